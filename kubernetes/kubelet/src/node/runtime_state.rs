@@ -40,8 +40,9 @@ impl RuntimeState {
             }
             None => Some(format!("{kind} is not reported")),
         };
+        let not_ready = error("RuntimeReady").map(|error| format!("container runtime not ready: {error}"));
         Self {
-            runtime: error("RuntimeReady").map(|error| format!("container runtime not ready: {error}")),
+            runtime: not_ready.or_else(|| runtime.pleg_error().map(str::to_owned)),
             network: error("NetworkReady").map(|error| format!("container runtime network not ready: {error}")),
         }
     }

@@ -22,8 +22,7 @@ use super::{
 };
 use crate::{
     host::Host,
-    metrics::operations::OPERATIONS,
-    runtime::{PlegEvent, labels},
+    runtime::{PlegEvent, cri, labels},
     spec,
     termination::{Termination, TerminationRequest},
 };
@@ -79,13 +78,18 @@ pub async fn run(host: Arc<Host>, informer: Informer<Pod>, mut terminations: mps
     };
     let sync_loop = async {
         let (mut synced, mut sources_ready) = (false, false);
-        let mut relisted: Option<Instant> = None;
+        let mut next_search = Instant::now();
         let mut housekeeping = tokio::time::interval(HOUSEKEEPING_PERIOD);
         housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             *host.sync_loop_entered.lock() = Instant::now();
             // A pod counts as orphaned only when all sources have been read.
-            if synced && !sources_ready && manager.static_pods.complete {
+            // The search for them waits for the runtime's list, and must not hold up the other pods if there is none.
+            if synced && !sources_ready && manager.static_pods.complete && Instant::now() >= next_search {
+                if manager.sandboxes().await.is_none() {
+                    next_search = Instant::now() + LIST_TIMEOUT;
+                    continue;
+                }
                 manager.terminate_orphans().await;
                 host.devices.release_all_except(&manager.known_uids());
                 sources_ready = true;
@@ -94,7 +98,7 @@ pub async fn run(host: Arc<Host>, informer: Informer<Pod>, mut terminations: mps
                 () = informer.synced(), if !synced => synced = true,
                 _ = housekeeping.tick(), if sources_ready => manager.housekeeping().await,
                 // Waiting for a source must not fail the health check.
-                () = tokio::time::sleep(HOUSEKEEPING_PERIOD), if !sources_ready => {}
+                () = tokio::time::sleep(LIST_TIMEOUT), if !sources_ready => {}
                 delta = deltas.recv() => manager.on_api_delta(&delta),
                 Ok(()) = static_pods.changed() => {
                     let found = static_pods.borrow_and_update().clone();
@@ -107,12 +111,7 @@ pub async fn run(host: Arc<Host>, informer: Informer<Pod>, mut terminations: mps
                 }
                 Some(event) = pleg_events.recv() => match event {
                     PlegEvent::Pod(uid) => manager.wake(&uid),
-                    PlegEvent::Relist => {
-                        if let Some(previous) = relisted.replace(Instant::now()) {
-                            OPERATIONS.relist_interval.observe(previous.elapsed().as_secs_f64());
-                        }
-                        manager.wake_all();
-                    }
+                    PlegEvent::Relist => manager.wake_all(),
                 },
                 uids = host.waker.next() => uids.iter().for_each(|uid| manager.wake(uid)),
                 Some(result) = manager.tasks.join_next() => match result {
@@ -245,12 +244,15 @@ impl PodManager {
         desired.chain(self.workers.keys().cloned()).collect()
     }
 
+    /// `None` if the runtime fails or hangs.
+    async fn sandboxes(&self) -> Option<Vec<cri::PodSandbox>> {
+        tokio::time::timeout(LIST_TIMEOUT, self.host.runtime.sandboxes(None)).await.ok()?.ok()
+    }
+
     /// A sandbox outlives its worker if its removal failed, or if its creation was interrupted and completed later.
     /// A pod's directory does if its clean-up failed.
     async fn housekeeping(&mut self) {
-        let Ok(Ok(sandboxes)) = tokio::time::timeout(LIST_TIMEOUT, self.host.runtime.sandboxes(None)).await else {
-            return;
-        };
+        let Some(sandboxes) = self.sandboxes().await else { return };
         let known = self.known_uids();
         let on_disk = orphans::on_disk(&self.host).await;
         let in_runtime = sandboxes.iter().filter_map(|sandbox| sandbox.labels.get(labels::POD_UID));

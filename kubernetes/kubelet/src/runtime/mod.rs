@@ -4,13 +4,16 @@ pub mod labels;
 pub mod observed;
 mod observer;
 mod pleg;
+mod relist;
 mod rpc_error;
 mod settings;
 pub mod snapshots;
 mod termination_message;
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
+use tokio::time::Instant;
 use tonic::{Request, Status, transport::Channel};
 
 #[allow(clippy::all, reason = "generated")]
@@ -40,6 +43,8 @@ pub struct Runtime {
     channel: Channel,
     runtime: RuntimeServiceClient<Channel>,
     images: ImageServiceClient<Channel>,
+    /// When the PLEG started, or last completed a relist.
+    relisted: Arc<Mutex<Option<Instant>>>,
 }
 
 fn with_default_timeout<T>(message: T) -> Request<T> {
@@ -65,6 +70,7 @@ impl Runtime {
             runtime: RuntimeServiceClient::new(channel.clone()).max_decoding_message_size(MAX_RESPONSE_SIZE),
             images: ImageServiceClient::new(channel.clone()).max_decoding_message_size(MAX_RESPONSE_SIZE),
             channel,
+            relisted: Arc::default(),
         })
     }
 

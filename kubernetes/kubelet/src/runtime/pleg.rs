@@ -11,13 +11,13 @@ use super::{
     Runtime,
     containerd::{Envelope, SubscribeRequest, TaskExit, events_client::EventsClient},
     cri, labels,
+    relist::{RESYNC_PERIOD, Relister},
 };
 
 /// The most events that wait for the receiver.
 const CHANNEL_CAPACITY: usize = 1024;
-/// The relist period with a runtime that has no events, and then with one that has, in case an event was lost.
+/// The relist period with a runtime that has no events.
 const RELIST_PERIOD: Duration = Duration::from_secs(1);
-const EVENTED_RELIST_PERIOD: Duration = Duration::from_secs(30);
 
 /// The longest pause between two polls for an exit to appear in CRI, and then the time limit for it.
 const MAX_EXIT_POLL: Duration = Duration::from_millis(250);
@@ -39,6 +39,7 @@ impl Runtime {
     pub fn events(&self) -> mpsc::Receiver<PlegEvent> {
         let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
         let runtime = self.clone();
+        *self.relisted.lock() = Some(tokio::time::Instant::now());
         tokio::spawn(async move {
             let follow = runtime.follow(&sender);
             tokio::select! {
@@ -50,28 +51,24 @@ impl Runtime {
     }
 
     async fn follow(&self, sender: &mpsc::Sender<PlegEvent>) {
-        let mut logged = false;
+        let (mut logged, mut relister) = (false, Relister::default());
         loop {
-            let wait = match self.follow_once(sender).await {
-                Ok(()) => RELIST_PERIOD,
+            match self.follow_once(sender, &mut relister).await {
+                Ok(()) => {}
                 Err(status) if status.code() == tonic::Code::Unimplemented => {
                     if !std::mem::replace(&mut logged, true) {
                         info!("the runtime has no events: relisting every second");
                     }
-                    RELIST_PERIOD
                 }
-                Err(status) => {
-                    debug!(error = %status.message(), "the runtime's events ended");
-                    RELIST_PERIOD
-                }
-            };
+                Err(status) => debug!(error = %status.message(), "the runtime's events ended"),
+            }
             // A delay: the runtime is down or has no events, so it can only be polled.
-            tokio::time::sleep(wait).await;
-            let _ = sender.send(PlegEvent::Relist).await;
+            tokio::time::sleep(RELIST_PERIOD).await;
+            relister.relist(self, sender).await;
         }
     }
 
-    async fn follow_once(&self, sender: &mpsc::Sender<PlegEvent>) -> Result<(), Status> {
+    async fn follow_once(&self, sender: &mpsc::Sender<PlegEvent>, relister: &mut Relister) -> Result<(), Status> {
         let filters = vec!["namespace==k8s.io,topic==\"/tasks/exit\"".into()];
         let follow = async {
             match EventsClient::new(self.channel.clone()).subscribe(SubscribeRequest { filters }).await {
@@ -88,14 +85,15 @@ impl Runtime {
         let relist = async {
             // A delay: nothing confirms the subscription, and an exit between the relist and it would be missed.
             tokio::time::sleep(RELIST_PERIOD).await;
-            while sender.send(PlegEvent::Relist).await.is_ok() {
+            loop {
+                let answered = relister.relist(self, sender).await;
                 // A delay: this relist is for lost events, which nothing announces.
-                tokio::time::sleep(EVENTED_RELIST_PERIOD).await;
+                tokio::time::sleep(if answered { RESYNC_PERIOD } else { RELIST_PERIOD }).await;
             }
         };
         tokio::select! {
             ended = follow => ended,
-            () = relist => Ok(()),
+            never = relist => never,
         }
     }
 

@@ -8,16 +8,22 @@ use crate::host::Host;
 /// The pod manager's loop runs at least once a minute.
 const MAX_SYNC_LOOP_PAUSE: Duration = Duration::from_secs(300);
 
-/// Upstream's checks, each with its error.
-fn checks(host: &Host) -> [(&'static str, Option<&'static str>); 4] {
+/// Upstream's checks and `pleg`, each with its error.
+fn checks(host: &Host) -> [(&'static str, Option<&'static str>); 5] {
     let is_stuck = host.sync_loop_entered.lock().elapsed() > MAX_SYNC_LOOP_PAUSE;
     [
         ("ping", None),
         // Upstream checks that its log buffer is flushed. This kubelet has no such buffer.
         ("log", None),
         ("syncloop", is_stuck.then_some("sync Loop took longer than expected")),
+        ("pleg", host.runtime.pleg_error()),
         ("device-plugin", (!host.devices.has_socket()).then_some("the socket for device plugins is missing")),
     ]
+}
+
+/// `/healthz` on `healthzPort`, where a watchdog asks whether the kubelet still makes progress.
+pub fn progress(host: &Host) -> Result<String, HttpError> {
+    one(host, "syncloop").and(one(host, "pleg"))
 }
 
 /// `/healthz/{name}`

@@ -99,7 +99,11 @@ pub async fn serve(host: Arc<Host>, stats: Arc<StatsProvider>, extension: Option
     let healthz = async {
         if options.healthz_port != 0 {
             let listener = listen(SocketAddr::new(options.healthz_address, options.healthz_port)).await;
-            accept(listener, |stream, activity| serve_http(stream, activity, healthz_only)).await;
+            accept(listener, |stream, activity| {
+                let host = host.clone();
+                serve_http(stream, activity, move |request| healthz_only(host.clone(), request))
+            })
+            .await;
         }
     };
     tokio::join!(secure, healthz);
@@ -124,9 +128,10 @@ async fn serve_tls(server: Arc<Server>, mut configs: watch::Receiver<Option<TlsA
     .await;
 }
 
-async fn healthz_only(request: Request<Body>) -> Response<Body> {
+async fn healthz_only(host: Arc<Host>, request: Request<Body>) -> Response<Body> {
     let first = request.uri().path().trim_start_matches('/').split('/').next();
-    if first == Some("healthz") { Response::new(body("ok")) } else { unknown_path().into_response() }
+    let checked = if first == Some("healthz") { health::progress(&host) } else { Err(unknown_path()) };
+    checked.map_or_else(HttpError::into_response, |text| Response::new(body(text)))
 }
 
 fn unknown_path() -> HttpError {

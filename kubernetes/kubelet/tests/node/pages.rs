@@ -17,7 +17,7 @@ pub async fn the_kubelet_describes_itself(kubelet: &Kubelet) {
     has("/statusz", "Emulation version: 1.36\n").await;
     has("/flagz", "\nhostname-override=test\n").await;
 
-    has("/healthz?verbose", "[+]syncloop ok\n[+]device-plugin ok\nhealthz check passed\n").await;
+    has("/healthz?verbose", "[+]syncloop ok\n[+]pleg ok\n[+]device-plugin ok\nhealthz check passed\n").await;
     fs::remove_file("/var/lib/kubelet/device-plugins/kubelet.sock").unwrap();
     let (code, text) = get("/healthz").await;
     assert!(code == 500 && text.contains("[-]device-plugin failed"), "{code} {text}");
