@@ -192,6 +192,10 @@ impl PodManager {
     /// Hands the pod to its worker, and starts the worker if there is none.
     fn update(&mut self, pod: Arc<Pod>) {
         let uid = pod.uid().to_owned();
+        // Another component may have failed a pod that still runs, and the scheduler then gives its devices away.
+        if pod.is_terminal() {
+            self.host.devices.expect_release(&uid);
+        }
         if let Some(worker) = self.workers.get(&uid) {
             worker.desired.send_replace(pod);
             return;
@@ -265,6 +269,7 @@ impl PodManager {
     async fn terminate_orphans(&mut self) {
         for pod in orphans::find(&self.host, &self.known_uids(), &mut self.clean_ups).await {
             info!(pod = pod.name(), namespace = pod.namespace(), "terminating an orphaned pod");
+            self.host.devices.expect_release(pod.uid());
             self.update(mark_deleted(Arc::new(pod)));
         }
         self.sync_mirror_pods();

@@ -65,6 +65,16 @@ pub async fn run(mut options: Options) {
     }
     stop.cancel();
     running.await.unwrap().unwrap();
+
+    // The containers ignore the stop signal, so the orphans hold their devices when the successor is admitted.
+    ["gpu", "successor"].into_iter().for_each(|name| api.force_delete(name));
+    create_with(api, "heir", json!({GPU: "2"}));
+    let (running, stop) = start();
+    until("the pod waits for the plugin", || api.get("events", "heir.AdmissionPostponed").is_some()).await;
+    let _plugin = FakePlugin::start(Path::new(PLUGINS), GPU, &GPUS).await;
+    assert_eq!(outcome(api, "heir").await, "Running");
+    stop.cancel();
+    running.await.unwrap().unwrap();
 }
 
 /// Reserving pages would change the host, so only this test machine's view of sysfs has some.
