@@ -62,6 +62,7 @@ pub async fn run() {
         readiness_follows_the_condition_of_a_gate(&api),
         a_rule_restarts_all_containers_with_a_new_env_file(&api),
         what_the_node_lacks_is_refused(&api),
+        a_group_needs_no_user(&api),
         resources::a_pod_is_resized_as_a_whole(&api),
         resources::a_critical_pod_evicts_another(&api),
     );
@@ -321,6 +322,13 @@ async fn a_rule_restarts_all_containers_with_a_new_env_file(api: &Api) {
         ["containerStatuses", "initContainerStatuses"].map(|list| pod.int(&format!("/status/{list}/0/restartCount")));
     assert_eq!((pod.text("/status/phase"), restarts), ("Succeeded", [Some(1), Some(1)]));
     assert_eq!(in_runtime("again", "sandbox").len(), 1);
+}
+
+async fn a_group_needs_no_user(api: &Api) {
+    let container = json!({"name": "c", "command": ["sh", "-c", "test $(id -u):$(id -g) = 0:1000"]});
+    let spec = json!({"restartPolicy": "Never", "securityContext": {"runAsGroup": 1000}, "containers": [container]});
+    create(api, "grouped", spec);
+    pod(api, "grouped", |pod| pod["status"]["phase"] == "Succeeded").await;
 }
 
 async fn what_the_node_lacks_is_refused(api: &Api) {

@@ -144,7 +144,8 @@ pub fn of_sandbox(pod: &Pod, users: Option<&cri::UserNamespace>) -> cri::LinuxSa
         namespace_options: Some(namespaces(pod, users)),
         selinux_options: context.se_linux_options.as_deref().map(selinux),
         run_as_user: int64(context.run_as_user),
-        run_as_group: int64(context.run_as_group),
+        // The runtime refuses a group without a user, and the sandbox image's user is not known here.
+        run_as_group: int64(context.run_as_user.and(context.run_as_group)),
         supplemental_groups: supplemental_groups(&context),
         supplemental_groups_policy: supplemental_groups_policy(&context),
         privileged: of_containers.any(|context| context.privileged == Some(true)),
@@ -180,7 +181,8 @@ pub fn of_container(
         namespace_options: Some(namespaces(pod, users)),
         selinux_options: own.se_linux_options.as_deref().or(of_pod.se_linux_options.as_deref()).map(selinux),
         run_as_username: if user.is_none() { image.username.clone() } else { String::new() },
-        run_as_user: int64(user).or(image.uid),
+        // An image without a user runs as root. The runtime refuses a group unless it is told so.
+        run_as_user: int64(user).or(image.uid).or(int64(image.username.is_empty().then_some(0))),
         run_as_group: int64(own.run_as_group.or(of_pod.run_as_group)),
         readonly_rootfs: own.read_only_root_filesystem == Some(true),
         supplemental_groups: supplemental_groups(&of_pod),
