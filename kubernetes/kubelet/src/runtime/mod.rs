@@ -35,6 +35,9 @@ use crate::metrics::operations::runtime_call;
 
 /// The timeout of most calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// The longest that the runtime is told to wait: 68 years. Go counts nanoseconds in 64 bits, so a few centuries would
+/// wrap around, and a gRPC timeout has only eight digits.
+const MAX_WAIT: Duration = Duration::from_secs(i32::MAX as u64);
 const MAX_RESPONSE_SIZE: usize = 16 << 20;
 
 /// Cheap to clone; clones share the connection.
@@ -53,8 +56,13 @@ fn with_default_timeout<T>(message: T) -> Request<T> {
 
 fn with_timeout<T>(limit: Duration, message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.set_timeout(limit);
+    request.set_timeout(limit.min(MAX_WAIT + CALL_TIMEOUT));
     request
+}
+
+/// A time limit as CRI takes it. It is rounded up, so that a grace period does not lose the second that has begun.
+fn whole_seconds(limit: Duration) -> i64 {
+    i64::try_from(limit.min(MAX_WAIT).as_nanos().div_ceil(1_000_000_000)).unwrap_or(i64::MAX)
 }
 
 fn connect(endpoint: &str) -> Result<Channel, tonic::transport::Error> {
@@ -208,7 +216,7 @@ impl Runtime {
 
     /// Returns when the container has exited after its stop signal, or has been killed after `grace`.
     pub async fn stop_container(&self, id: &str, grace: Duration) -> Result<(), Status> {
-        let timeout = i64::try_from(grace.as_secs()).unwrap_or(i64::MAX);
+        let timeout = whole_seconds(grace);
         let request = cri::StopContainerRequest { container_id: id.to_owned(), timeout };
         match runtime_call(
             "stop_container",
@@ -272,7 +280,7 @@ impl Runtime {
     /// As upstream, `limit` can only extend the default timeout.
     pub async fn checkpoint_container(&self, id: &str, location: &str, limit: Duration) -> Result<(), Status> {
         let limit = limit.max(CALL_TIMEOUT);
-        let timeout = i64::try_from(limit.as_secs()).unwrap_or(i64::MAX);
+        let timeout = whole_seconds(limit);
         let request =
             cri::CheckpointContainerRequest { container_id: id.to_owned(), location: location.to_owned(), timeout };
         runtime_call("checkpoint_container", self.runtime.clone().checkpoint_container(with_timeout(limit, request)))
@@ -291,7 +299,7 @@ impl Runtime {
         command: Vec<String>,
         limit: Duration,
     ) -> Result<cri::ExecSyncResponse, Status> {
-        let timeout = i64::try_from(limit.as_secs()).unwrap_or(i64::MAX);
+        let timeout = whole_seconds(limit);
         let request = cri::ExecSyncRequest { container_id: id.to_owned(), cmd: command, timeout };
         // The runtime enforces `limit`. The longer timeout only guards against a runtime that hangs.
         let response = runtime_call(
@@ -374,4 +382,16 @@ fn pod_selector(uid: Option<&str>) -> HashMap<String, String> {
 
 fn image_spec(name: &str) -> cri::ImageSpec {
     cri::ImageSpec { image: name.to_owned(), ..Default::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_limits_are_rounded_up_and_fit_into_go_and_grpc() {
+        let limits = [Duration::ZERO, Duration::from_millis(4999), Duration::from_secs(5), Duration::MAX];
+        assert_eq!(limits.map(whole_seconds), [0, 5, 5, i32::MAX.into()]);
+        assert_eq!(with_timeout(Duration::MAX, ()).metadata().get("grpc-timeout").unwrap(), "35791396M");
+    }
 }
