@@ -22,7 +22,7 @@ use super::{Error, Mounted, directories, manager, mounter, plugin::propagates_to
 use crate::{
     Options, blocking,
     paths::pod_directory,
-    spec::expansion::expand,
+    spec::expansion::{Budget, expand},
     tree::{open_beneath, open_child, open_directory, proc_path, remove_tree},
 };
 
@@ -39,7 +39,7 @@ pub fn resolve(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Res
     };
     let path = match mount.sub_path_expr.as_str() {
         "" => mount.sub_path.to_string(),
-        expression => expand(expression, value),
+        expression => expand(expression, value, &mut Budget::new("subPathExpr", 64 << 10))?,
     };
     let missing: Vec<String> = missing.into_inner().into_iter().collect();
     if !missing.is_empty() {

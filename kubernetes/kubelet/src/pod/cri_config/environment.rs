@@ -9,7 +9,11 @@ use api_types::{
 
 use super::env_file;
 use crate::{
-    spec::{downward_api, expansion::expand, references::Sources},
+    spec::{
+        downward_api,
+        expansion::{Budget, TooLarge, expand},
+        references::Sources,
+    },
     volume::Volumes,
 };
 
@@ -21,12 +25,36 @@ pub enum Error {
     KeyNotFound { key: Str, kind: &'static str, namespace: Str, name: Str },
     #[error(transparent)]
     DownwardApi(#[from] downward_api::Error),
+    #[error(transparent)]
+    TooLarge(#[from] TooLarge),
     #[error("fileKeyRef: no volume \"{0}\"")]
     VolumeNotFound(Str),
     #[error("couldn't find key {key} in file \"{path}\" of volume \"{volume}\"")]
     FileKeyNotFound { key: Str, path: Str, volume: Str },
     #[error("env file \"{path}\" of volume \"{volume}\": {source}")]
     File { path: Str, volume: Str, source: env_file::Error },
+}
+
+const ENVIRONMENT: &str = "the container's environment";
+/// What a variable costs a process besides its name and value: a pointer, `=` and a zero byte.
+const VARIABLE_OVERHEAD: usize = 10;
+
+/// Variables within a budget. One that is replaced still counts, so the budget also bounds the time.
+struct Variables {
+    values: BTreeMap<String, String>,
+    budget: Budget,
+}
+
+impl Variables {
+    fn new(subject: &'static str) -> Self {
+        Self { values: BTreeMap::new(), budget: Budget::of_process(subject) }
+    }
+
+    fn set(&mut self, name: String, value: String) -> Result<(), TooLarge> {
+        self.budget.spend(name.len() + value.len() + VARIABLE_OVERHEAD)?;
+        self.values.insert(name, value);
+        Ok(())
+    }
 }
 
 /// Where the values come from, besides the pod itself.
@@ -40,34 +68,42 @@ pub struct Inputs<'a> {
 
 /// `env` takes precedence over `envFrom`, and both over the variables for services.
 pub fn variables(pod: &Pod, container: &Container, inputs: &Inputs) -> Result<BTreeMap<String, String>, Error> {
-    let mut variables = BTreeMap::new();
+    let mut variables = Variables::new(ENVIRONMENT);
     for from in &container.env_from {
         let name = |key: &Str| format!("{}{key}", from.prefix);
         if let Some(reference) = &from.config_map_ref
             && let Some(config_map) = config_map(inputs.sources, &reference.name, reference.optional)?
         {
-            variables.extend(config_map.data.iter().map(|(key, value)| (name(key), value.to_string())));
+            config_map.data.iter().try_for_each(|(key, value)| variables.set(name(key), value.to_string()))?;
         }
         if let Some(reference) = &from.secret_ref
             && let Some(secret) = secret(inputs.sources, &reference.name, reference.optional)?
         {
-            variables.extend(secret.data.iter().map(|(key, value)| (name(key), String::from_utf8_lossy(value).into())));
+            secret
+                .data
+                .iter()
+                .try_for_each(|(key, value)| variables.set(name(key), String::from_utf8_lossy(value).into()))?;
         }
     }
     for variable in &container.env {
         let value = match variable.value_from.as_ref().filter(|_| variable.value.is_empty()) {
             Some(from) => value_from(pod, container, from, inputs)?,
             None => {
-                let lookup = |name: &str| variables.get(name).or_else(|| inputs.services.get(name)).map(String::as_str);
-                Some(expand(&variable.value, lookup))
+                let lookup =
+                    |name: &str| variables.values.get(name).or_else(|| inputs.services.get(name)).map(String::as_str);
+                Some(expand(&variable.value, lookup, &mut Budget::of_process(ENVIRONMENT))?)
             }
         };
-        variables.extend(value.map(|value| (variable.name.to_string(), value)));
+        if let Some(value) = value {
+            variables.set(variable.name.to_string(), value)?;
+        }
     }
     for (name, value) in inputs.services {
-        variables.entry(name.clone()).or_insert_with(|| value.clone());
+        if !variables.values.contains_key(name) {
+            variables.set(name.clone(), value.clone())?;
+        }
     }
-    Ok(variables)
+    Ok(variables.values)
 }
 
 /// Returns `None` if an optional source or key is missing.
@@ -123,8 +159,8 @@ fn secret<'a>(sources: &'a Sources, name: &Str, optional: Option<bool>) -> Resul
 }
 
 /// The variables for the `kubernetes` Service and, with `links`, for the Services of the pod's namespace.
-pub fn of_services(services: &[Arc<Service>], namespace: &str, links: bool) -> BTreeMap<String, String> {
-    let mut variables = BTreeMap::new();
+pub fn of_services(services: &[Arc<Service>], namespace: &str, links: bool) -> Result<BTreeMap<String, String>, Error> {
+    let mut variables = Variables::new("the variables for Services, which enableServiceLinks: false turns off,");
     let is_api = |service: &Service| service.namespace() == "default" && service.name() == "kubernetes";
     let mut visible: Vec<&Arc<Service>> = services
         .iter()
@@ -139,27 +175,27 @@ pub fn of_services(services: &[Arc<Service>], namespace: &str, links: bool) -> B
         let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
         let upper = |name: &str| name.replace('-', "_").to_uppercase();
         let prefix = upper(service.name());
-        variables.insert(format!("{prefix}_SERVICE_HOST"), address.to_owned());
-        variables.insert(format!("{prefix}_SERVICE_PORT"), first.port.to_string());
+        variables.set(format!("{prefix}_SERVICE_HOST"), address.to_owned())?;
+        variables.set(format!("{prefix}_SERVICE_PORT"), first.port.to_string())?;
         for (index, port) in service.spec.ports.iter().enumerate() {
             let number = port.port;
             if let Some(name) = port.name.non_empty() {
-                variables.insert(format!("{prefix}_SERVICE_PORT_{}", upper(name)), number.to_string());
+                variables.set(format!("{prefix}_SERVICE_PORT_{}", upper(name)), number.to_string())?;
             }
             let protocol = if port.protocol == Protocol::Unset { "TCP" } else { port.protocol.as_str() };
             let scheme = protocol.to_lowercase();
             let url = format!("{scheme}://{host}:{number}");
             if index == 0 {
-                variables.insert(format!("{prefix}_PORT"), url.clone());
+                variables.set(format!("{prefix}_PORT"), url.clone())?;
             }
             let port = format!("{prefix}_PORT_{number}_{protocol}");
-            variables.insert(format!("{port}_PROTO"), scheme);
-            variables.insert(format!("{port}_PORT"), number.to_string());
-            variables.insert(format!("{port}_ADDR"), address.to_owned());
-            variables.insert(port, url);
+            variables.set(format!("{port}_PROTO"), scheme)?;
+            variables.set(format!("{port}_PORT"), number.to_string())?;
+            variables.set(format!("{port}_ADDR"), address.to_owned())?;
+            variables.set(port, url)?;
         }
     }
-    variables
+    Ok(variables.values)
 }
 
 #[cfg(test)]
@@ -178,8 +214,8 @@ mod tests {
             })))
         };
         let services = [service("default", "kubernetes"), service("a", "my-db"), service("b", "other")];
-        assert_eq!(of_services(&services, "a", false).len(), 8);
-        let services = of_services(&services, "a", true);
+        assert_eq!(of_services(&services, "a", false).unwrap().len(), 8);
+        let services = of_services(&services, "a", true).unwrap();
         assert_eq!(services["MY_DB_SERVICE_PORT_WEB_UI"], "80");
         assert_eq!(services["MY_DB_PORT_80_TCP"], "tcp://10.96.0.1:80");
         assert!(!services.contains_key("OTHER_SERVICE_HOST"));
@@ -213,5 +249,28 @@ mod tests {
         assert_eq!(variables(missing).unwrap_err().to_string(), "couldn't find key no in ConfigMap a/c");
         let missing = json!({"envFrom": [{"secretRef": {"name": "gone"}}]});
         assert_eq!(variables(missing).unwrap_err().to_string(), "secret \"gone\" not found");
+    }
+
+    #[test]
+    fn a_small_pod_cannot_make_a_huge_environment() {
+        let mut sources = Sources::default();
+        let large = fixture(json!({"data": {"K": "v".repeat(1 << 20)}}));
+        sources.config_maps.insert("c".into(), Some(Arc::new(large)));
+        let (services, volumes, context) = Default::default();
+        let inputs = Inputs { services: &services, sources: &sources, volumes: &volumes, context: &context };
+        let reference = json!({"name": "A", "valueFrom": {"configMapKeyRef": {"name": "c", "key": "K"}}});
+        for (list, first, repeated) in [
+            ("env", json!({"name": "A", "value": "x"}), json!({"name": "A", "value": "$(A)$(A)"})),
+            ("env", reference.clone(), reference),
+            ("envFrom", json!({}), json!({"configMapRef": {"name": "c"}})),
+        ] {
+            let with = |count| {
+                let items = [vec![first.clone()], vec![repeated.clone(); count]].concat();
+                variables(&Pod::default(), &fixture(json!({list: items})), &inputs).map(drop)
+            };
+            with(6).unwrap();
+            let refused = with(100).unwrap_err().to_string();
+            assert_eq!(refused, "the container's environment would take more than 8388608 bytes", "{repeated}");
+        }
     }
 }

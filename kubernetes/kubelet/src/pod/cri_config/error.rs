@@ -4,7 +4,7 @@ use std::{io, path::PathBuf};
 
 use api_types::Str;
 
-use crate::volume;
+use crate::{spec::expansion::TooLarge, volume};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -32,6 +32,8 @@ pub enum Error {
     NonNumericUser { user: String, pod: String, container: Str },
     #[error("unknown stopSignal {0}")]
     StopSignal(String),
+    #[error(transparent)]
+    TooLarge(#[from] TooLarge),
 
     #[error("cannot find volume \"{volume}\" to mount into container \"{container}\"")]
     MissingVolume { volume: Str, container: Str },

@@ -23,7 +23,7 @@ use crate::{
     options::Options,
     paths,
     runtime::{cri, labels},
-    spec::expansion::expand,
+    spec::expansion::{Budget, expand},
 };
 
 /// Upstream's `generatePodSandboxConfig`.
@@ -96,8 +96,10 @@ pub struct ContainerInputs<'a> {
 /// Upstream's `generateContainerConfig`.
 pub fn container(inputs: ContainerInputs) -> Result<cri::ContainerConfig, Error> {
     let ContainerInputs { pod, container, restarts, image, variables, mut mounts, target, resources, options } = inputs;
-    let expanded = |arguments: &[Str]| {
-        arguments.iter().map(|argument| expand(argument, |name| variables.get(name).map(String::as_str))).collect()
+    let mut budget = Budget::of_process("the container's command and arguments");
+    let mut expanded = |arguments: &[Str]| {
+        let value = |name: &str| variables.get(name).map(String::as_str);
+        arguments.iter().map(|argument| expand(argument, value, &mut budget)).collect::<Result<_, _>>()
     };
     let users = user_namespace::of_pod(options, pod)?;
     let mut security = security::of_container(pod, container, image, options, users.as_ref())?;
@@ -120,8 +122,8 @@ pub fn container(inputs: ContainerInputs) -> Result<cri::ContainerConfig, Error>
             user_specified_image: container.image.to_string(),
             ..Default::default()
         }),
-        command: expanded(&container.command),
-        args: expanded(&container.args),
+        command: expanded(&container.command)?,
+        args: expanded(&container.args)?,
         working_dir: container.working_dir.to_string(),
         envs: variables
             .iter()

@@ -210,7 +210,7 @@ async fn container_config(
         host.services.synced().await;
     }
     let links = pod.spec.enable_service_links != Some(false);
-    let services = environment::of_services(&host.services.list(""), pod.namespace(), links);
+    let services = environment::of_services(&host.services.list(""), pod.namespace(), links)?;
     let context = host.downward_context(addresses.clone());
     let own = (pod.clone(), container.clone(), volumes.clone());
     // A `fileKeyRef` is read from a volume.

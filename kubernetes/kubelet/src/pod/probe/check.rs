@@ -1,6 +1,6 @@
 //! A single exec, HTTP, TCP or gRPC check (`pkg/probe`).
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use api_types::core::{Container, ExecAction, HTTPGetAction, Probe};
 use tokio::{net::TcpStream, time::timeout};
@@ -11,7 +11,7 @@ use super::http;
 use crate::{
     host::Host,
     runtime::{cri, rpc_text},
-    spec::expansion::expand,
+    spec::expansion::{Budget, expand},
     time::duration_text,
 };
 
@@ -59,11 +59,15 @@ pub fn exec_output(response: &cri::ExecSyncResponse) -> String {
 
 async fn exec(host: &Host, action: &ExecAction, container: &Container, id: &str, limit: Duration) -> Outcome {
     // Only variables with a literal value are expanded.
-    let variable = |name: &str| {
-        let variable = container.env.iter().find(|variable| variable.name == name)?;
-        (!variable.value.is_empty() || variable.value_from.is_none()).then_some(variable.value.as_str())
+    let literal = container.env.iter().filter(|variable| !variable.value.is_empty() || variable.value_from.is_none());
+    let values: HashMap<&str, &str> =
+        literal.map(|variable| (variable.name.as_str(), variable.value.as_str())).collect();
+    let mut budget = Budget::of_process("the probe's command");
+    let command = action.command.iter().map(|argument| expand(argument, |name| values.get(name).copied(), &mut budget));
+    let command = match command.collect() {
+        Ok(command) => command,
+        Err(error) => return Outcome::Unknown(error.to_string()),
     };
-    let command = action.command.iter().map(|argument| expand(argument, variable)).collect();
     match host.runtime.exec_sync(id, command, limit).await {
         Ok(response) if response.exit_code == 0 => Outcome::Success,
         Ok(response) => {
