@@ -149,7 +149,7 @@ impl Cgroups {
     /// Gives the Burstable class the CPU shares for its pods' requests, which weighs it against the Guaranteed pods.
     pub fn update_qos(&self, pods: &[Arc<Pod>]) -> io::Result<()> {
         let burstable = pods.iter().filter(|pod| !pod.is_terminal() && pod.qos_class() == PodQOSClass::Burstable);
-        let burstable_cpu = burstable.map(|pod| resources::pod_request(pod, "cpu")).sum();
+        let burstable_cpu = burstable.map(|pod| resources::pod_request(pod, "cpu")).fold(0, i64::saturating_add);
         let shares = Some(resources::shares(burstable_cpu));
         self.set(&self.path(&["burstable"]), &Limits { shares, ..Limits::default() })
     }
@@ -379,5 +379,17 @@ mod tests {
             cgroups(directory.path(), true, false).with_cpu_quota(enforced).set("kubepods", &limited).unwrap();
             assert_eq!(read("kubepods/cpu.max"), quota);
         }
+    }
+
+    #[test]
+    fn huge_requests_give_the_largest_weight() {
+        let directory = tempfile::tempdir().unwrap();
+        let weight = directory.path().join("kubepods/burstable/cpu.weight");
+        fs::create_dir_all(weight.parent().unwrap()).unwrap();
+        fs::write(&weight, "").unwrap();
+        let pod = json!({"spec": {"containers": [{"resources": {"requests": {"cpu": "9e18"}}}]}});
+        let pod = Arc::new(Pod::from_json(&pod).unwrap());
+        cgroups(directory.path(), true, false).update_qos(&[pod.clone(), pod]).unwrap();
+        assert_eq!(fs::read_to_string(weight).unwrap(), "10000");
     }
 }

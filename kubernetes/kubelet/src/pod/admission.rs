@@ -1,14 +1,15 @@
 //! Admission: whether a pod that is bound to this node may start. It repeats some of the scheduler's checks, because a
 //! pod can be bound without the scheduler, and two bindings can race.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use api_types::{
     ApiObject,
-    core::{
-        ContainerPort, Node, NodeConditionType, OSName, Pod, PodQOSClass, Protocol, SupplementalGroupsPolicy, Taint,
-        TaintEffect,
-    },
+    core::{Node, NodeConditionType, OSName, Pod, PodQOSClass, Protocol, SupplementalGroupsPolicy, Taint, TaintEffect},
     rules::{PodResourcesOptions, RequiredNodeAffinity, find_untolerated_taint},
 };
 
@@ -20,6 +21,9 @@ use crate::{
 };
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A worker looks at all containers of its pod before each step, so starting them takes quadratic time.
+const MAX_CONTAINERS: usize = 1000;
 
 /// Sysctls that are namespaced and cannot affect other pods or the node.
 const SAFE_SYSCTLS: [&str; 12] = [
@@ -125,6 +129,11 @@ fn check(pod: &Pod, state: &NodeState, others: &[Arc<Pod>]) -> Result<(), Reject
     if state.shutting_down {
         return Err(Rejection::new("NodeShutdown", "Pod was rejected as the node is shutting down."));
     }
+    let containers = pod.spec.all_containers().count();
+    if containers > MAX_CONTAINERS {
+        let message = format!("Pod has {containers} containers, and the limit is {MAX_CONTAINERS}");
+        return Err(Rejection::new("TooManyContainers", message));
+    }
     check_pressure(pod, state.pressure)?;
     check_sysctls(pod, state.allowed_unsafe_sysctls)?;
     if pod.spec.os.as_ref().is_some_and(|os| os.name != OSName::Linux) {
@@ -147,8 +156,7 @@ fn check(pod: &Pod, state: &NodeState, others: &[Arc<Pod>]) -> Result<(), Reject
     if !RequiredNodeAffinity::new(&pod.spec).matches(state.node) {
         return Err(Rejection::predicate("NodeAffinity", "node(s) didn't match Pod's node affinity/selector"));
     }
-    let is_used = |port| others.iter().flat_map(|other| host_ports(other)).any(|used| ports_conflict(port, used));
-    if host_ports(pod).any(is_used) {
+    if ports_conflict(pod, others) {
         return Err(Rejection::predicate("NodePorts", "node(s) didn't have free ports for the requested pod ports"));
     }
     let no_execute = |taint: &Taint| taint.effect == TaintEffect::NoExecute;
@@ -200,7 +208,7 @@ fn check_sysctls(pod: &Pod, allowed_unsafe: &[String]) -> Result<(), Rejection> 
 /// Checks that the pod's requests fit into the node's allocatable resources beside those of `others`.
 pub fn check_resources(pod: &Pod, node: &Node, others: &[Arc<Pod>]) -> Result<(), Rejection> {
     let check = |resource: &str, requested: i64, used: i64, capacity: i64| {
-        if requested == 0 || requested <= capacity - used {
+        if requested == 0 || requested <= capacity.saturating_sub(used) {
             return Ok(());
         }
         let amounts = format!("requested: {requested}, used: {used}, capacity: {capacity}");
@@ -219,23 +227,28 @@ pub fn check_resources(pod: &Pod, node: &Node, others: &[Arc<Pod>]) -> Result<()
         // An extended resource that the node does not list is managed elsewhere in the cluster. Huge pages never are.
         let capacity = amount(allocatable, resource).or_else(|| resource.starts_with("hugepages-").then_some(0));
         let Some(capacity) = capacity else { continue };
-        let used = used.iter().filter_map(|requests| amount(requests, resource)).sum();
+        let used = used.iter().filter_map(|requests| amount(requests, resource)).fold(0, i64::saturating_add);
         check(resource, amount(&requested, resource).unwrap_or(0), used, capacity)?;
     }
     Ok(())
 }
 
-fn host_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
-    pod.spec.all_containers().flat_map(|container| &container.ports).filter(|port| port.host_port > 0)
+/// The number and protocol of each host port, with its address. `None` stands for all addresses.
+fn host_ports(pod: &Pod) -> impl Iterator<Item = ((i32, &str), Option<&str>)> {
+    let ports = pod.spec.all_containers().flat_map(|container| &container.ports).filter(|port| port.host_port > 0);
+    ports.map(|port| {
+        let protocol = if port.protocol == Protocol::Unset { "TCP" } else { port.protocol.as_str() };
+        ((port.host_port, protocol), Some(port.host_ip.as_str()).filter(|address| !matches!(*address, "" | "0.0.0.0")))
+    })
 }
 
-/// A port without an address, or with the wildcard address, is taken on all addresses.
-fn ports_conflict(one: &ContainerPort, other: &ContainerPort) -> bool {
-    let is_wildcard = |port: &ContainerPort| matches!(port.host_ip.as_str(), "" | "0.0.0.0");
-    let is_tcp = |port: &ContainerPort| matches!(port.protocol, Protocol::TCP | Protocol::Unset);
-    one.host_port == other.host_port
-        && (one.protocol == other.protocol || (is_tcp(one) && is_tcp(other)))
-        && (one.host_ip == other.host_ip || is_wildcard(one) || is_wildcard(other))
+fn ports_conflict(pod: &Pod, others: &[Arc<Pod>]) -> bool {
+    let wanted: HashSet<_> = host_ports(pod).collect();
+    let on_any_address: HashSet<_> = wanted.iter().map(|(port, _)| *port).collect();
+    others.iter().flat_map(|other| host_ports(other)).any(|(port, address)| match address {
+        None => on_any_address.contains(&port),
+        Some(_) => wanted.contains(&(port, address)) || wanted.contains(&(port, None)),
+    })
 }
 
 #[cfg(test)]
@@ -328,5 +341,15 @@ mod tests {
         assert!(
             !fits(exempt("tenant", 2_000_000_000), Pod::default()) && !fits(exempt("kube-system", 0), Pod::default())
         );
+    }
+
+    #[test]
+    fn huge_pods_are_rejected() {
+        let node = fixture(json!({"status": {"allocatable": {"cpu": "2"}}}));
+        let huge = Arc::new(pod("huge", "9e18", json!({})));
+        let rejection = check(&pod("a", "1", json!({})), &state(&node), &[huge.clone(), huge]).unwrap_err();
+        assert_eq!(rejection.reason, "OutOfcpu");
+        let with = |count| check(&fixture(json!({"spec": {"containers": vec![json!({}); count]}})), &state(&node), &[]);
+        assert_eq!((with(1000), with(1001).unwrap_err().reason.as_str()), (Ok(()), "TooManyContainers"));
     }
 }

@@ -1,6 +1,6 @@
 //! A pod's DNS configuration (`pkg/kubelet/network/dns`).
 
-use std::net::IpAddr;
+use std::{collections::HashSet, net::IpAddr};
 
 use api_types::{
     ApiObject,
@@ -74,8 +74,9 @@ pub fn of_pod(pod: &Pod, settings: &Settings) -> (DnsConfig, Vec<(&'static str, 
     dns.searches = unique(dns.searches.into_iter().chain(own.searches.iter().map(Into::into)));
     for option in &own.options {
         let (name, value) = (&option.name, option.value.as_deref().unwrap_or_default());
-        set_option(&mut dns.options, if value.is_empty() { name.into() } else { format!("{name}:{value}") });
+        dns.options.push(if value.is_empty() { name.into() } else { format!("{name}:{value}") });
     }
+    keep_last_of_each_name(&mut dns.options);
     limit(&mut dns, &mut warnings);
     (dns, warnings)
 }
@@ -91,18 +92,18 @@ fn parse(resolv_conf: &str) -> DnsConfig {
                 let domains = words.filter(|domain| *domain != ".");
                 dns.searches = domains.map(|domain| domain.trim_end_matches('.').to_owned()).collect();
             }
-            Some("options") => words.for_each(|option| set_option(&mut dns.options, option.to_owned())),
+            Some("options") => dns.options.extend(words.map(str::to_owned)),
             _ => {}
         }
     }
     dns
 }
 
-/// An option of the same name is replaced.
-fn set_option(options: &mut Vec<String>, option: String) {
-    let name = |option: &str| option.split(':').next().unwrap_or_default().to_owned();
-    options.retain(|other| name(other) != name(&option));
-    options.push(option);
+fn keep_last_of_each_name(options: &mut Vec<String>) {
+    let mut names = HashSet::new();
+    options.reverse();
+    options.retain(|option| names.insert(option.split(':').next().unwrap_or_default().to_owned()));
+    options.reverse();
 }
 
 fn unique(texts: impl Iterator<Item = String>) -> Vec<String> {

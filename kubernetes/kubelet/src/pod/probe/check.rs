@@ -52,9 +52,10 @@ pub async fn run(
     }
 }
 
-/// Standard output, then standard error.
+/// The start of standard output, then standard error.
 pub fn exec_output(response: &cri::ExecSyncResponse) -> String {
-    String::from_utf8_lossy(&[response.stdout.as_slice(), response.stderr.as_slice()].concat()).into_owned()
+    let output: Vec<u8> = response.stdout.iter().chain(&response.stderr).take(MAX_OUTPUT).copied().collect();
+    String::from_utf8_lossy(&output).into_owned()
 }
 
 async fn exec(host: &Host, action: &ExecAction, container: &Container, id: &str, limit: Duration) -> Outcome {
@@ -70,11 +71,7 @@ async fn exec(host: &Host, action: &ExecAction, container: &Container, id: &str,
     };
     match host.runtime.exec_sync(id, command, limit).await {
         Ok(response) if response.exit_code == 0 => Outcome::Success,
-        Ok(response) => {
-            let mut output = exec_output(&response);
-            output.truncate((0..=MAX_OUTPUT).rfind(|end| output.is_char_boundary(*end)).unwrap_or_default());
-            Outcome::Failure(output)
-        }
+        Ok(response) => Outcome::Failure(exec_output(&response)),
         Err(status) if status.code() == Code::DeadlineExceeded => {
             Outcome::Failure(format!("command timed out: {}", rpc_text(&status)))
         }

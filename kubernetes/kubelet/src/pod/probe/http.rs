@@ -28,6 +28,8 @@ use url::{Position, Url};
 /// How many bytes of a response's body are read.
 const MAX_BODY: usize = 10 << 10;
 const MAX_REDIRECTS: usize = 10;
+/// A `HeaderMap` panics at about 25,000 names.
+const MAX_HEADERS: usize = 1000;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -49,6 +51,8 @@ pub enum Error {
     RedirectScheme { url: String },
     #[error("stopped after {MAX_REDIRECTS} redirects")]
     TooManyRedirects,
+    #[error("more than {MAX_HEADERS} httpHeaders")]
+    TooManyHeaders,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -122,6 +126,9 @@ fn path(action: &HTTPGetAction) -> String {
 }
 
 fn headers(action: &HTTPGetAction, agent: &str) -> Result<HeaderMap, Error> {
+    if action.http_headers.len() > MAX_HEADERS {
+        return Err(Error::TooManyHeaders);
+    }
     let mut headers = HeaderMap::new();
     for given in &action.http_headers {
         headers.append(given.name.parse::<header::HeaderName>()?, given.value.parse()?);
@@ -314,5 +321,12 @@ mod tests {
         let given = json!({"httpHeaders": [{"name": "accept", "value": ""}, {"name": "User-Agent", "value": "mine"}]});
         let headers = headers(&fixture(given), "default").unwrap();
         assert_eq!((headers.len(), headers[header::USER_AGENT].to_str().unwrap()), (1, "mine"));
+    }
+
+    #[test]
+    fn more_headers_than_a_map_holds_are_an_error() {
+        let header = |index| api_types::core::HTTPHeader { name: format!("h{index}").into(), ..Default::default() };
+        let action = HTTPGetAction { http_headers: (0..40_000).map(header).collect(), ..Default::default() };
+        assert_eq!(headers(&action, "default").unwrap_err().to_string(), "more than 1000 httpHeaders");
     }
 }

@@ -68,12 +68,14 @@ pub struct Probes {
     results: Arc<Mutex<HashMap<String, ProbeResults>>>,
     /// Wakes the pod's worker when a result changes.
     wake: Arc<Notify>,
+    /// The pod for events and metrics. All probes share it, because it may be large.
+    pod: Option<Arc<Pod>>,
     tasks: HashMap<(String, ProbeType), AbortOnDropHandle<()>>,
 }
 
 impl Probes {
     pub fn new(wake: Arc<Notify>) -> Self {
-        Self { results: Arc::default(), wake, tasks: HashMap::new() }
+        Self { results: Arc::default(), wake, pod: None, tasks: HashMap::new() }
     }
 
     pub fn results(&self) -> HashMap<String, ProbeResults> {
@@ -100,9 +102,10 @@ impl Probes {
                 let key = (running.id.clone(), type_);
                 active.insert(key.clone());
                 if !self.tasks.contains_key(&key) {
+                    let pod = self.pod.get_or_insert_with(|| Arc::new(pod.clone())).clone();
                     let task = self.spawn(ProbeWorker {
                         host: host.clone(),
-                        pod: pod.clone(),
+                        pod,
                         container: container.clone(),
                         probe: probe.clone(),
                         type_,

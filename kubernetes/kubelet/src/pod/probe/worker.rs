@@ -19,7 +19,7 @@ const WARM_UP_DELAYS: [u64; 6] = [50, 100, 200, 400, 800, 1600];
 
 pub struct ProbeWorker {
     pub host: Arc<Host>,
-    pub pod: Pod,
+    pub pod: Arc<Pod>,
     pub container: Container,
     pub probe: Probe,
     pub type_: ProbeType,

@@ -1,5 +1,7 @@
 //! The conditions that the kubelet sets on a pod (`pkg/kubelet/status/generate.go`).
 
+use std::collections::HashSet;
+
 use api_types::{
     Condition,
     core::{Container, ContainerStatus, Pod, PodCondition, PodConditionType, PodPhase},
@@ -108,8 +110,9 @@ fn containers_ready(
         PodPhase::Failed => return condition(false, "PodFailed", ""),
         _ => {}
     }
-    let is_ready = |name: &str| init.iter().chain(regular).any(|status| status.name == name && status.ready);
-    let unready = pod.spec.sidecars().chain(&pod.spec.containers).filter(|container| !is_ready(&container.name));
+    let ready: HashSet<_> =
+        init.iter().chain(regular).filter(|status| status.ready).map(|status| &status.name).collect();
+    let unready = pod.spec.sidecars().chain(&pod.spec.containers).filter(|container| !ready.contains(&container.name));
     unless_any(unready, "ContainersNotReady", "containers with unready status")
 }
 

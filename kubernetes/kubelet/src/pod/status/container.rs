@@ -1,7 +1,7 @@
 //! The API status of one container (upstream's `convertToAPIContainerStatuses`).
 
 use api_types::{
-    ApiObject, List,
+    ApiObject, List, Str,
     core::{
         Container, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting,
         ContainerStatus, ContainerUser, LinuxContainerUser, Pod, RecursiveReadOnlyMode, ResourceRequirements,
@@ -20,6 +20,26 @@ use crate::{
 };
 
 pub const CRASH_LOOP_BACK_OFF: &str = "CrashLoopBackOff";
+/// The bytes of termination messages that the containers of a pod share equally, as upstream.
+const MAX_TERMINATION_MESSAGES: usize = 12 << 10;
+/// The same for the messages of waiting containers, in which the runtime may quote a whole command.
+const MAX_WAITING_MESSAGES: usize = 128 << 10;
+
+/// Cuts the messages of one of a pod's `containers`, so that the API server can store the status.
+pub fn with_short_messages(mut status: ContainerStatus, containers: usize) -> ContainerStatus {
+    let cut = |message: &mut Str, shared: usize| {
+        let limit = shared / containers.max(1);
+        if message.len() > limit {
+            let end = (0..=limit).rfind(|end| message.is_char_boundary(*end)).unwrap_or(0);
+            *message = message[..end].into();
+        }
+    };
+    for state in [&mut status.state, &mut status.last_state] {
+        state.terminated.iter_mut().for_each(|state| cut(&mut state.message, MAX_TERMINATION_MESSAGES));
+        state.waiting.iter_mut().for_each(|state| cut(&mut state.message, MAX_WAITING_MESSAGES));
+    }
+    status
+}
 
 pub fn status(
     pod: &Pod,
@@ -176,4 +196,19 @@ fn volume_mounts(container: &Container, recursive_read_only: &[String]) -> List<
         ..VolumeMountStatus::default()
     };
     container.volume_mounts.iter().map(status).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn containers_share_the_room_for_messages() {
+        let long = "€".repeat(100_000);
+        let status =
+            ContainerStatus { state: waiting("Error", &long), last_state: status_unknown(&long), ..Default::default() };
+        let short = with_short_messages(status, 4);
+        let lengths = (short.state.waiting.unwrap().message.len(), short.last_state.terminated.unwrap().message.len());
+        assert_eq!(lengths, (32_766, 3072));
+    }
 }

@@ -10,6 +10,8 @@ mod phase;
 mod terminate;
 mod writer;
 
+use std::collections::HashMap;
+
 use api_types::{
     ApiObject, Ip,
     core::{
@@ -41,9 +43,12 @@ pub fn generate(pod: &Pod, observed: &Observed, state: &WorkerState, node_ips: &
         let (reason, message) = (rejection.reason.as_str().into(), rejection.message.as_str().into());
         return PodStatus { phase: PodPhase::Failed, reason, message, ..base };
     }
+    let count = pod.spec.containers.len() + pod.spec.init_containers.len() + pod.spec.ephemeral_containers.len();
     let statuses = |containers: &[Container], old: &[ContainerStatus]| -> Vec<ContainerStatus> {
-        let old = |container: &Container| old.iter().find(|status| status.name == container.name);
-        containers.iter().map(|one| container::status(pod, one, old(one), observed, state, now)).collect()
+        let old: HashMap<&str, &ContainerStatus> = old.iter().map(|status| (status.name.as_str(), status)).collect();
+        let status =
+            |one: &Container| container::status(pod, one, old.get(one.name.as_str()).copied(), observed, state, now);
+        containers.iter().map(|one| container::with_short_messages(status(one), count)).collect()
     };
     let mut regular = statuses(&pod.spec.containers, &old.container_statuses);
     let mut init = statuses(&pod.spec.init_containers, &old.init_container_statuses);

@@ -11,7 +11,7 @@ use schema::ObjectExt;
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::patch::status_patch;
 use crate::{host::Host, pod::source::mirror, runtime::observed::Observed, spec, time::Time};
@@ -99,6 +99,11 @@ impl Task {
                 match self.write(&mut pod, status.as_ref()).await {
                     Ok(()) => break drop(self.written.send_replace(Written::of(status))),
                     Err(error) if is_pod_gone(&error) => return drop(self.written.send_replace(Written::PodGone)),
+                    // The pod's deletion waits for its last status, and must not wait for one that cannot be stored.
+                    Err(error) if is_too_large(&error) => {
+                        warn!(%error, namespace = pod.namespace(), name = pod.name(), "the pod is too large for its status");
+                        break drop(self.written.send_replace(Written::of(status)));
+                    }
                     Err(error) => {
                         debug!(%error, namespace = pod.namespace(), name = pod.name(), "cannot write the status");
                         tokio::time::sleep(RETRY).await;
@@ -162,6 +167,12 @@ impl Task {
         }
         Ok(())
     }
+}
+
+/// kube-apiserver passes some of etcd's and gRPC's refusals on as internal errors.
+fn is_too_large(error: &Error) -> bool {
+    let text = error.to_string();
+    error.code() == Some(413) || text.contains("request is too large") || text.contains("message larger than max")
 }
 
 /// Whether the pod was deleted, or another pod has its name. In that case validation refuses the patch's uid.
