@@ -4,7 +4,9 @@
 
 use std::{fs, io, path::Path};
 
-use procfs::{Current, Meminfo};
+use procfs::{CpuInfo, Current, Meminfo};
+
+use crate::hardware::parse_list;
 
 /// The facts that are read once at startup.
 #[derive(Clone, Debug, Default)]
@@ -28,8 +30,13 @@ impl Machine {
         let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
         let name = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
         let machine_id = first(&["/etc/machine-id", "/var/lib/dbus/machine-id"]);
+        // Containers get the machine's CPUs, whatever the affinity and the quota of this process.
+        let cpus = match parse_list(&first(&["/sys/devices/system/cpu/online"])) {
+            Some(online) if !online.is_empty() => online.len(),
+            _ => CpuInfo::current().map_err(io::Error::other)?.num_cores(),
+        };
         Ok(Self {
-            cpus: i64::try_from(std::thread::available_parallelism()?.get()).map_err(io::Error::other)?,
+            cpus: i64::try_from(cpus).map_err(io::Error::other)?,
             memory: saturate(Meminfo::current().map_err(io::Error::other)?.mem_total),
             system_uuid: match first(&["/sys/class/dmi/id/product_uuid", "/proc/device-tree/vm,uuid"]) {
                 text if text.is_empty() => machine_id.clone(),
@@ -74,4 +81,21 @@ pub fn disk(path: &Path) -> io::Result<Disk> {
         inodes: saturate(found.f_files),
         inodes_free: saturate(found.f_favail),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cpu_capacity_does_not_depend_on_the_affinity() {
+        let thread = fs::read_link("/proc/thread-self").unwrap();
+        let allowed = fs::read_to_string("/proc/thread-self/status").unwrap();
+        let allowed =
+            parse_list(allowed.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).unwrap().trim());
+        let mut confine = std::process::Command::new("taskset");
+        confine.args(["-cp", &allowed.unwrap().first().unwrap().to_string()]).arg(thread.file_name().unwrap());
+        assert!(confine.output().unwrap().status.success());
+        assert_eq!(Machine::read().unwrap().cpus, saturate(CpuInfo::current().unwrap().num_cores() as u64));
+    }
 }
