@@ -103,6 +103,9 @@ async fn run_parts(
     }
     let cgroups = cgroup::Cgroups::new(systemd_cgroups).with_cpu_quota(options.cpu_quota);
     let cgroups = cgroups.with_exclusive_cpus(managers.cpu_count().is_some());
+    if !cgroups.has_memory_controller() {
+        warn!("the memory cgroup controller is off: pods' memory is neither limited nor measured");
+    }
     if let Err(error) = cgroups.prepare(&cgroup::kubepods_limits(&options, &machine)) {
         warn!(%error, "cannot create the cgroups for pods");
     }

@@ -72,6 +72,15 @@ impl Cgroups {
         Self { root, unified, systemd, cpu_quota: true, exclusive_cpus: false, applied: Arc::default() }
     }
 
+    /// Without it no memory limit is enforced. Raspberry Pi OS turns it off by default.
+    pub fn has_memory_controller(&self) -> bool {
+        if !self.unified {
+            return self.root.join("memory").exists();
+        }
+        let controllers = fs::read_to_string(self.root.join("cgroup.controllers")).unwrap_or_default();
+        controllers.split_whitespace().any(|controller| controller == "memory")
+    }
+
     /// With false, pods' CPU limits are not enforced.
     pub fn with_cpu_quota(self, cpu_quota: bool) -> Self {
         Self { cpu_quota, ..self }
@@ -391,5 +400,16 @@ mod tests {
         let pod = Arc::new(Pod::from_json(&pod).unwrap());
         cgroups(directory.path(), true, false).update_qos(&[pod.clone(), pod]).unwrap();
         assert_eq!(fs::read_to_string(weight).unwrap(), "10000");
+    }
+
+    #[test]
+    fn a_missing_memory_controller_is_noticed() {
+        let root = tempfile::tempdir().unwrap();
+        let has_it = || [true, false].map(|unified| cgroups(root.path(), unified, false).has_memory_controller());
+        fs::write(root.path().join("cgroup.controllers"), "cpuset cpu io pids\n").unwrap();
+        assert_eq!(has_it(), [false, false]);
+        fs::write(root.path().join("cgroup.controllers"), "cpu memory\n").unwrap();
+        fs::create_dir(root.path().join("memory")).unwrap();
+        assert_eq!(has_it(), [true, true]);
     }
 }
