@@ -8,8 +8,8 @@ use api_types::{
     ApiObject, BuiltIn, Str,
     core::{
         Capabilities, Container, HostPathType, HostPathVolumeSource, Node, PersistentVolume, PersistentVolumePhase,
-        Pod, PodPhase, PodSpec, PullPolicy, RestartPolicy, SecurityContext, TerminationMessagePolicy, Toleration,
-        TolerationOperator, Volume, VolumeMount,
+        Pod, PodPhase, PodSpec, PullPolicy, RestartPolicy, SELinuxOptions, SecurityContext, TerminationMessagePolicy,
+        Toleration, TolerationOperator, Volume, VolumeMount,
     },
     meta::ObjectMeta,
 };
@@ -129,8 +129,13 @@ pub fn pod(volume: &PersistentVolume, root: &str, node: &Node) -> Pod {
         ..Capabilities::default()
     };
     // The image's own user could not remove what others wrote.
-    let as_root =
-        SecurityContext { run_as_user: Some(0), capabilities: Some(capabilities.into()), ..SecurityContext::default() };
+    let as_root = SecurityContext {
+        run_as_user: Some(0),
+        capabilities: Some(capabilities.into()),
+        // The files have the SELinux categories of another pod.
+        se_linux_options: Some(SELinuxOptions { type_: "spc_t".into(), ..SELinuxOptions::default() }.into()),
+        ..SecurityContext::default()
+    };
     let directory = format!("/volumes/{}", volume.name());
     let container = Container {
         name: "remove".into(),

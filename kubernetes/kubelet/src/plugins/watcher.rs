@@ -4,7 +4,7 @@
 
 use std::{
     collections::HashMap,
-    fs,
+    fs, io,
     os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
     time::Duration,
@@ -21,6 +21,7 @@ use super::registration::{Handlers, follow};
 const RESCAN: Duration = Duration::from_secs(60);
 /// The period instead, if inotify is not available.
 const POLL: Duration = Duration::from_secs(1);
+const SELINUX_LABEL: &[u8] = b"system_u:object_r:container_file_t:s0";
 
 /// The inode and modification time. They tell a socket from a new one at the same path.
 type Identity = (u64, i64, i64);
@@ -32,14 +33,17 @@ pub async fn run(root_dir: &Path, handlers: Handlers) {
     let events = Inotify::init().and_then(|inotify| inotify.into_event_stream([0; 1024]));
     let mut events = events.inspect_err(|error| warn!(%error, "no inotify: polling for plugins instead")).ok();
     let mut followed: HashMap<PathBuf, (Identity, CancellationToken)> = HashMap::new();
-    let mut tasks = FuturesUnordered::new();
+    let (mut tasks, mut is_first) = (FuturesUnordered::new(), true);
     loop {
         // Plugins mount both directories as hostPaths that must exist.
         for directory in [&directory, &root_dir.join("plugins")] {
-            if let Err(error) = fs::DirBuilder::new().recursive(true).mode(0o750).create(directory) {
-                warn!(%error, directory = %directory.display(), "cannot create a directory for plugins");
+            if (is_first || !directory.exists())
+                && let Err(error) = prepare(directory)
+            {
+                warn!(%error, directory = %directory.display(), "cannot prepare a directory for plugins");
             }
         }
+        is_first = false;
         let (sockets, all_watched) = scan(&directory, events.as_ref());
         for (path, (identity, removed)) in &followed {
             if sockets.get(path) != Some(identity) {
@@ -60,6 +64,15 @@ pub async fn run(root_dir: &Path, handlers: Handlers) {
             () = tokio::time::sleep(if all_watched { RESCAN } else { POLL }) => {}
         }
     }
+}
+
+/// Creates the directory. With SELinux, only its label lets unprivileged plugins put their sockets there.
+fn prepare(directory: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o750).create(directory)?;
+    if Path::new("/sys/fs/selinux/enforce").exists() {
+        rustix::fs::setxattr(directory, "security.selinux", SELINUX_LABEL, rustix::fs::XattrFlags::empty())?;
+    }
+    Ok(())
 }
 
 async fn task(socket: PathBuf, handlers: &Handlers, removed: CancellationToken) -> PathBuf {

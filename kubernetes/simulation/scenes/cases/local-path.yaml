@@ -35,6 +35,7 @@ shared:
   - patch: {of: nodes/node-1, with: {metadata: {annotations: {simulation/seconds: "3600", simulation/stop-seconds: "10"}}}}
   - create: *released
   - expect: {of: pods@kube-system, has: {spec: {priorityClassName: system-cluster-critical}, status: {phase: Running}}}
+  - check: {of: pods@kube-system, has: {spec: {containers: [{securityContext: {seLinuxOptions: {type: spc_t}}}]}}}
   is-cancelled: &is-cancelled
   - always: {of: "persistentvolumes?role=released", has: {metadata: {deletionTimestamp: null}}}
   - expect: {of: pods@kube-system, count: 0, within: 15}
