@@ -22,7 +22,7 @@
 //! firewall, balancer
 //! services, dns, policies, routes, host_ports, floating, api_connections
 //! pod_network
-//! objects (accessors for API objects), settings (ConfigMaps)
+//! objects (accessors for API objects), settings (ConfigMaps), budget (limits for each namespace)
 //! kernel (nft, ip, iptables, conntrack, netlink, sysctls), http, retry
 //! error
 //! ```
@@ -36,6 +36,7 @@
 
 pub mod api_connections;
 pub mod balancer;
+mod budget;
 pub mod dns;
 mod error;
 mod firewall;

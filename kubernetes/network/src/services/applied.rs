@@ -174,7 +174,7 @@ impl AppliedServices {
         };
         ports.retain_mut(|port| {
             port.external.retain(&mut take);
-            port.firewalled.retain(|frontend| port.external.contains(frontend));
+            port.firewalled.retain(|frontend| port.external.binary_search(frontend).is_ok());
             take(&port.cluster)
         });
         if has_conflict {
@@ -184,8 +184,9 @@ impl AppliedServices {
         if !self.waiting.is_empty() && old.iter().flat_map(ServicePort::frontends).any(is_released) {
             update.requeue.extend(std::mem::take(&mut self.waiting));
         }
+        let old: HashMap<Frontend, &ServicePort> = old.iter().map(|old| (old.cluster, old)).collect();
         for port in &mut ports {
-            let before = old.iter().find(|old| old.cluster == port.cluster);
+            let before = old.get(&port.cluster).copied();
             if let Some(before) = before {
                 port.cluster_endpoints =
                     keep_indexes(&before.cluster_endpoints, std::mem::take(&mut port.cluster_endpoints));

@@ -1,14 +1,14 @@
 //! Selects the endpoints of a Service that this node sends traffic to, as upstream's `CategorizeEndpoints` does.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashMap},
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
 
 use api_types::{
     List,
-    core::Protocol,
+    core::ServicePort,
     discovery::{self, EndpointSlice, ForNode, ForZone},
 };
 
@@ -42,31 +42,42 @@ impl Endpoint {
     }
 }
 
+/// The ports of a Service's EndpointSlices by name and protocol, each as its number and the slice's endpoints.
+pub struct Targets<'a>(HashMap<(&'a str, &'a str), Vec<Target<'a>>>);
+
+pub type Target<'a> = (u16, &'a [discovery::Endpoint]);
+
+impl<'a> Targets<'a> {
+    pub fn new(slices: &'a [Arc<EndpointSlice>]) -> Self {
+        let mut targets: HashMap<_, Vec<Target<'a>>> = HashMap::new();
+        for slice in slices {
+            for port in &slice.ports {
+                let Some(Ok(number @ 1..)) = port.port.map(u16::try_from) else { continue };
+                let key = (port.name.as_deref().unwrap_or_default(), objects::protocol_or_tcp(&port.protocol).as_str());
+                targets.entry(key).or_default().push((number, &slice.endpoints));
+            }
+        }
+        Self(targets)
+    }
+
+    pub fn of(&self, port: &'a ServicePort) -> &[Target<'a>] {
+        self.0.get(&(port.name.as_str(), objects::protocol_or_tcp(&port.protocol).as_str())).map_or(&[], Vec::as_slice)
+    }
+}
+
 /// Returns the endpoints of one Service port, ordered by address.
-pub fn endpoints(
-    slices: &[Arc<EndpointSlice>],
-    port_name: &str,
-    protocol: &Protocol,
-    family: Family,
-    node: &NodeInfo,
-) -> Vec<Endpoint> {
+pub fn endpoints(targets: &[Target<'_>], family: Family, node: &NodeInfo) -> Vec<Endpoint> {
     let mut found: BTreeMap<SocketAddr, Endpoint> = BTreeMap::new();
-    for slice in slices {
-        let ports = slice.ports.iter().filter(|port| {
-            port.name.as_deref().unwrap_or_default() == port_name
-                && objects::protocol_or_tcp(&port.protocol) == protocol
-        });
-        for number in ports.filter_map(|port| u16::try_from(port.port?).ok()).filter(|port| *port != 0) {
-            for endpoint in &slice.endpoints {
-                let Some(ip) = endpoint.addresses.first().and_then(|ip| ip.addr()) else { continue };
-                if Family::of(ip) != family {
-                    continue;
-                }
-                let endpoint = from_api(endpoint, SocketAddr::new(ip, number), node);
-                // An address can appear twice: for a terminating pod, and for the pod that has reused it.
-                if !endpoint.terminating || !found.contains_key(&endpoint.address) {
-                    found.insert(endpoint.address, endpoint);
-                }
+    for (number, listed) in targets {
+        for endpoint in *listed {
+            let Some(ip) = endpoint.addresses.first().and_then(|ip| ip.addr()) else { continue };
+            if Family::of(ip) != family {
+                continue;
+            }
+            let endpoint = from_api(endpoint, SocketAddr::new(ip, *number), node);
+            // An address can appear twice: for a terminating pod, and for the pod that has reused it.
+            if !endpoint.terminating || !found.contains_key(&endpoint.address) {
+                found.insert(endpoint.address, endpoint);
             }
         }
     }
@@ -154,7 +165,8 @@ mod tests {
     }
 
     fn of(endpoints: Value) -> Vec<Endpoint> {
-        super::endpoints(&slice(endpoints), "web", &Protocol::TCP, Family::V4, &node())
+        let port = ServicePort { name: "web".into(), ..ServicePort::default() };
+        super::endpoints(Targets::new(&slice(endpoints)).of(&port), Family::V4, &node())
     }
 
     fn text(addresses: Vec<SocketAddr>) -> Vec<String> {

@@ -16,7 +16,7 @@ use api_types::{
 };
 use ipnet::IpNet;
 
-use super::endpoint::{NodeInfo, cluster_endpoints, endpoints, local_endpoints};
+use super::endpoint::{NodeInfo, Target, Targets, cluster_endpoints, endpoints, local_endpoints};
 use crate::{
     kernel::{Family, Protocol, element::Key},
     objects,
@@ -24,6 +24,8 @@ use crate::{
 
 /// The API's default for `sessionAffinityConfig.clientIP.timeoutSeconds`.
 const DEFAULT_AFFINITY_SECONDS: u32 = 10800;
+/// What a range or a rule costs, in elements. They are written with `nft`, which needs far more memory than netlink.
+const NFT_COST: usize = 10;
 
 /// An address, protocol and port that clients of a Service connect to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -49,7 +51,7 @@ impl fmt::Display for Frontend {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServicePort {
     pub cluster: Frontend,
-    /// Node ports, external IPs and load balancer IPs.
+    /// Node ports, external IPs and load balancer IPs, in order.
     pub external: Vec<Frontend>,
     /// The load balancer frontends that only `source_ranges` may use.
     pub firewalled: Vec<Frontend>,
@@ -76,14 +78,41 @@ impl ServicePort {
     }
 }
 
+fn is_proxied(service: &Service) -> bool {
+    service.label(objects::SERVICE_PROXY_NAME_LABEL).is_none()
+        && service.spec.type_ != ServiceType::ExternalName
+        && objects::cluster_ips(service).next().is_some()
+}
+
+/// About the number of elements that [`ports`] leads to, in time that is linear in the objects.
+pub fn cost(service: &Service, slices: &[Arc<EndpointSlice>]) -> usize {
+    if !is_proxied(service) {
+        return 0;
+    }
+    let (spec, targets) = (&service.spec, Targets::new(slices));
+    let (balancers, families) = (service.status.load_balancer.ingress.len(), objects::cluster_ips(service).count());
+    let has_rules =
+        spec.session_affinity == ServiceAffinity::ClientIP && objects::cluster_ips(service).any(|ip| ip.is_ipv6());
+    let of_port = |port: &core::ServicePort| {
+        let frontends = 1 + usize::from(port.node_port != 0) + spec.external_ips.len() + balancers;
+        let entries = families + targets.of(port).iter().map(|(_, endpoints)| endpoints.len()).sum::<usize>();
+        let ranges = spec.load_balancer_source_ranges.len().saturating_mul(balancers.max(1));
+        let through_nft = ranges.saturating_add(if has_rules { entries } else { 0 }).saturating_mul(NFT_COST);
+        frontends.saturating_mul(entries).saturating_add(through_nft)
+    };
+    spec.ports.iter().map(of_port).fold(0, usize::saturating_add)
+}
+
 /// Returns no ports for a Service that has no cluster IP or that another proxy serves.
 pub fn ports(service: &Service, slices: &[Arc<EndpointSlice>], node: &NodeInfo) -> Vec<ServicePort> {
-    if service.label(objects::SERVICE_PROXY_NAME_LABEL).is_some() || service.spec.type_ == ServiceType::ExternalName {
+    if !is_proxied(service) {
         return Vec::new();
     }
-    let mut ports = Vec::new();
+    let (mut ports, targets) = (Vec::new(), Targets::new(slices));
     for address in objects::cluster_ips(service) {
-        ports.extend(service.spec.ports.iter().filter_map(|port| service_port(service, port, address, slices, node)));
+        ports.extend(
+            service.spec.ports.iter().filter_map(|port| service_port(service, port, address, targets.of(port), node)),
+        );
     }
     ports
 }
@@ -92,7 +121,7 @@ fn service_port(
     service: &Service,
     port: &core::ServicePort,
     address: IpAddr,
-    slices: &[Arc<EndpointSlice>],
+    targets: &[Target<'_>],
     node: &NodeInfo,
 ) -> Option<ServicePort> {
     let spec = &service.spec;
@@ -131,7 +160,7 @@ fn service_port(
     let internal_policy_local = spec.internal_traffic_policy == Some(ServiceInternalTrafficPolicy::Local);
     let external_policy_local =
         is_externally_accessible && spec.external_traffic_policy == ServiceExternalTrafficPolicy::Local;
-    let endpoints = endpoints(slices, &port.name, objects::protocol_or_tcp(&port.protocol), family, node);
+    let endpoints = endpoints(targets, family, node);
     let cluster_endpoints = if internal_policy_local && !is_externally_accessible {
         Vec::new()
     } else {
@@ -173,4 +202,33 @@ fn affinity_seconds(service: &Service) -> Option<u32> {
     let config = service.spec.session_affinity_config.as_deref();
     let seconds = config.and_then(|config| u32::try_from(config.client_ip.as_deref()?.timeout_seconds?).ok());
     (service.spec.session_affinity == ServiceAffinity::ClientIP).then(|| seconds.unwrap_or(DEFAULT_AFFINITY_SECONDS))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::services::element::elements;
+
+    #[test]
+    fn the_cost_bounds_the_elements_whichever_lists_are_long() {
+        for long in 0..32 {
+            let list = |bit: usize| 0..if long >> bit & 1 == 1 { 9 } else { 1 };
+            let ports: Vec<_> = list(0).map(|n| json!({"name": format!("p{n}"), "port": 80 + n})).collect();
+            let spec = json!({
+                "clusterIP": "10.96.0.9", "ports": ports,
+                "externalIPs": list(1).map(|n| format!("192.0.2.{n}")).collect::<Vec<_>>(),
+                "loadBalancerSourceRanges": list(2).map(|n| format!("255.255.255.{}/32", 255 - 2 * n)).collect::<Vec<_>>(),
+            });
+            let ingress: Vec<_> = list(3).map(|n| json!({"ip": format!("198.51.100.{n}")})).collect();
+            let endpoints: Vec<_> = list(4).map(|n| json!({"addresses": [format!("10.1.0.{n}")]})).collect();
+            let service: Arc<Service> =
+                objects::fixture(json!({"spec": spec, "status": {"loadBalancer": {"ingress": ingress}}}));
+            let slices = [objects::fixture(json!({"ports": ports, "endpoints": endpoints}))];
+            let (count, cost) =
+                (elements(&super::ports(&service, &slices, &NodeInfo::default())).len(), cost(&service, &slices));
+            assert!((cost / NFT_COST..=2 * cost).contains(&count), "{long:05b}: {count} elements for the cost {cost}");
+        }
+    }
 }

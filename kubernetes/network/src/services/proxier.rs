@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use api_client::{Client, Delta, Informer, Key, Selection};
+use api_client::{Client, Delta, EventRecorder, Informer, Key, Kind, Selection};
 use api_types::{
     ApiObject,
     core::{Node, NodeAddressType, Service},
@@ -30,6 +30,7 @@ use super::{
 };
 use crate::{
     Error,
+    budget::{self, Budget},
     kernel::{self, Family, RouteEvents, Table, element::Transaction, exec, nft},
     objects,
     retry::Retry,
@@ -43,6 +44,11 @@ pub const ROUTE_PROTOCOL: &str = "178";
 /// After a backlog of this many deltas, all Services are compared with the table. A subscription that is so far behind
 /// omits objects that were created and deleted meanwhile, although a sync may have read them from the cache.
 const LONG_BACKLOG: usize = 4096;
+/// The most that the Services of one namespace may cost, as [`port::cost`] counts.
+const NAMESPACE_LIMIT: usize = 500_000;
+
+/// A Service, unless it is deleted, and its EndpointSlices.
+type Objects = (Option<Arc<Service>>, Vec<Arc<EndpointSlice>>);
 
 /// Removes the proxy's table and the route to the Service range.
 pub async fn remove_services() -> Result<(), Error> {
@@ -61,6 +67,8 @@ pub struct Proxier {
     node: Informer<Node>,
     node_info: NodeInfo,
     applied: AppliedServices,
+    budget: Budget<NAMESPACE_LIMIT>,
+    events: EventRecorder,
     health_checks: BTreeMap<Key, HealthCheck>,
     health_checks_changed: bool,
     health: Arc<Health>,
@@ -76,9 +84,11 @@ impl Proxier {
             families: Family::available().collect(),
             services: client.informer(),
             slices: client.informer(),
+            events: EventRecorder::new(client.clone(), "kube-proxy", &options.node),
             node: Informer::start(client, own_node),
             node_info: NodeInfo { name: options.node.clone(), ..NodeInfo::default() },
             applied: AppliedServices::default(),
+            budget: Budget::default(),
             health_checks: BTreeMap::new(),
             health_checks_changed: false,
             health,
@@ -213,8 +223,9 @@ impl Proxier {
         self.applied = AppliedServices::default();
         self.health_checks.clear();
         let mut update = Update::default();
-        for key in self.all_services() {
-            let ports = self.plan(&key);
+        self.budget = Budget::default();
+        for (key, objects) in self.read(self.all_services().into_iter().collect()).await {
+            let ports = self.plan(&key, objects);
             self.applied.load(key, ports, &mut update);
             tokio::task::consume_budget().await;
         }
@@ -263,8 +274,8 @@ impl Proxier {
     /// Leaves in `changed` the Services that need another sync. Returns false if a full sync is needed instead.
     async fn partial_sync(&mut self, changed: &mut BTreeSet<Key>) -> Result<bool, Error> {
         let mut changes = BTreeMap::new();
-        for key in std::mem::take(changed) {
-            let ports = self.plan(&key);
+        for (key, objects) in self.read(std::mem::take(changed)).await {
+            let ports = self.plan(&key, objects);
             changes.insert(key, ports);
         }
         let update = self.applied.change(changes);
@@ -276,11 +287,29 @@ impl Proxier {
         Ok(true)
     }
 
+    /// Reads these Services, and those that their costs push over the namespace's limit or back under it.
+    async fn read(&mut self, mut keys: BTreeSet<Key>) -> BTreeMap<Key, Objects> {
+        let mut read = BTreeMap::new();
+        while let Some(key) = keys.pop_first() {
+            let mut slices = objects::service_slices(&self.slices, &key.namespace, &key.name);
+            slices.retain(|slice| slice.label(objects::HEADLESS_LABEL).is_none());
+            let service = self.services.by_key(&key);
+            let cost = service.as_ref().map_or(0, |service| port::cost(service, &slices));
+            keys.extend(self.budget.set(&key, cost).into_iter().filter(|other| !read.contains_key(other)));
+            read.insert(key, (service, slices));
+            tokio::task::consume_budget().await;
+        }
+        read
+    }
+
     /// Returns a Service's ports, and records its health check.
-    fn plan(&mut self, key: &Key) -> Vec<ServicePort> {
-        let mut slices = objects::service_slices(&self.slices, &key.namespace, &key.name);
-        slices.retain(|slice| slice.label(objects::HEADLESS_LABEL).is_none());
-        let service = self.services.by_key(key);
+    fn plan(&mut self, key: &Key, (mut service, slices): Objects) -> Vec<ServicePort> {
+        if let Some(refused) = service.take_if(|_| self.budget.refuses(key)) {
+            let message = format!(
+                "it is not proxied: a namespace may have {NAMESPACE_LIMIT} combinations of a port, an address and an endpoint"
+            );
+            self.events.record(&*refused, Kind::Warning, budget::REASON, message);
+        }
         let check = service.as_ref().and_then(|service| health::check(service, &slices, &self.node_info.name));
         self.health_checks_changed |= self.health_checks.get(key) != check.as_ref();
         match check {
