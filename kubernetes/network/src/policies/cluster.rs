@@ -14,11 +14,16 @@ use api_types::{
     networking::NetworkPolicy,
 };
 
-use super::selector::{Namespaces, PodSelector, SelectorIndex};
-use crate::{kernel::Family, objects::pod_address};
+use super::{
+    rules,
+    selector::{Namespaces, PodSelector, SelectorIndex},
+};
+use crate::{budget::Budget, kernel::Family, objects::pod_address};
 
 /// The namespace in which policies see the built-in DNS server.
 pub const DNS_NAMESPACE: &str = "kube-system";
+/// The most that the policies of one namespace may cost, as [`rules::cost`] counts.
+pub const NAMESPACE_LIMIT: usize = 100_000;
 
 /// It is built from the deltas' new states alone. These add up to the informers' caches even if deltas were merged.
 #[derive(Default)]
@@ -32,6 +37,7 @@ pub struct Cluster {
     namespaces: HashMap<Str, Arc<Namespace>>,
     policies: BTreeMap<Key, (Arc<NetworkPolicy>, PodSelector)>,
     policy_index: SelectorIndex<Key>,
+    pub budget: Budget<NAMESPACE_LIMIT>,
     changes: Changes,
 }
 
@@ -100,6 +106,7 @@ impl Cluster {
         if let Some((_, selector)) = self.policies.remove(&key) {
             self.policy_index.remove(&key, &selector);
         }
+        self.changes.policies.extend(self.budget.set(&key, delta.new.as_deref().map_or(0, rules::cost)));
         if let Some(policy) = delta.new {
             let selector = PodSelector::of_policy(&policy);
             self.policy_index.insert(&key, &selector);
@@ -115,6 +122,11 @@ impl Cluster {
             old.get(address).zip(self.claims.get(address)).is_some_and(|(old, new)| Arc::ptr_eq(old, new))
         };
         self.changes.addresses.extend(old.keys().chain(self.claims.keys()).filter(|address| !is_kept(address)));
+    }
+
+    /// The policies that have changed since the last plan, and are beyond their namespace's budget.
+    pub fn newly_refused(&self) -> impl Iterator<Item = &NetworkPolicy> {
+        self.changes.policies.iter().filter(|key| self.budget.refuses(key)).filter_map(|key| self.policy(key))
     }
 
     pub fn take_changes(&mut self) -> Changes {

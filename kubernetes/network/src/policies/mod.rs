@@ -24,20 +24,23 @@ mod verdict;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use api_client::{Caches, Client, Delta, Subscription};
+use api_client::{Caches, Client, Delta, EventRecorder, Kind, Subscription};
 use api_types::{ApiObject, core::Namespace, networking::NetworkPolicy};
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use self::{applied::AppliedRules, cluster::Cluster};
+use self::{
+    applied::AppliedRules,
+    cluster::{Cluster, NAMESPACE_LIMIT},
+};
 pub use self::{
     gate::Gate,
     rules::{Direction, dns_server_pod},
     verdict::{Packet, Peer, Verdict},
 };
 pub use crate::objects::PodSource;
-use crate::{Error, kernel, retry::Retry};
+use crate::{Error, budget, kernel, retry::Retry};
 
 /// The name of the nftables table.
 pub const TABLE: &str = "rudder-policies";
@@ -104,6 +107,7 @@ async fn enforce(client: &Client, options: &Options, gate: &Gate, pod_source: Po
     // Most clusters have no policy, so pods and namespaces are watched only from the first one on.
     let (mut pods, mut namespaces) = (None, None);
     let (mut cluster, mut applied) = (Cluster::default(), AppliedRules::new(options.clone()));
+    let events = EventRecorder::new(client.clone(), "network-policies", &options.node);
     let (mut checks, mut retry) = (kernel::checks(), Retry::default());
     loop {
         if pods.is_none() && cluster.has_policies() {
@@ -127,6 +131,12 @@ async fn enforce(client: &Client, options: &Options, gate: &Gate, pod_source: Po
         }
         if pods.is_none() && cluster.has_policies() {
             continue;
+        }
+        for policy in cluster.newly_refused() {
+            let message = format!(
+                "it isolates its pods but allows nothing: its namespace's policies cost more than {NAMESPACE_LIMIT}"
+            );
+            events.record(policy, Kind::Warning, budget::REASON, message);
         }
         let is_enforced = retry.run("network policies are not enforced", applied.sync(&mut cluster)).await.is_some();
         if is_enforced {

@@ -162,7 +162,10 @@ impl Planner {
         };
         for key in used {
             if !self.policies.contains_key(key) {
-                let rules = cluster.policy(key).map(|policy| PolicyRules::new(policy, &context));
+                let rules = cluster.policy(key).map(|policy| match cluster.budget.refuses(key) {
+                    true => PolicyRules::closed(policy),
+                    false => PolicyRules::new(policy, &context),
+                });
                 self.policies.insert(key.clone(), rules.unwrap_or_default());
             }
         }

@@ -22,6 +22,8 @@ use super::{
 };
 use crate::kernel::{Family, nft};
 
+/// What a rule of nftables and its set cost, in ports.
+const RULE_COST: usize = 10;
 const DNS_PORT: i32 = 53;
 /// The protocols of the DNS server, each with its name in nftables and the name of its port.
 const DNS_PORTS: [(core::Protocol, &str, &str); 2] =
@@ -103,7 +105,34 @@ pub struct Context<'a> {
     pub dns_namespace: Option<&'a Namespace>,
 }
 
+/// About the size of a policy's rules, in ports and address ranges. It takes time that is linear in the policy.
+pub fn cost(policy: &NetworkPolicy) -> usize {
+    let of_rule = |rule: Rule<'_>| {
+        let blocks = || rule.peers.iter().filter_map(|peer| peer.ip_block.as_deref());
+        // Each bit by which an exception is narrower than its block leaves one range.
+        let ranges = blocks().map(|block| {
+            let length = |range: Option<IpNet>| usize::from(range.map_or(0, |range| range.prefix_len()));
+            let bits =
+                block.except.iter().map(|except| length(except.net()).saturating_sub(length(block.cidr.net())).max(1));
+            1 + bits.sum::<usize>()
+        });
+        let selectors = rule.peers.len() - blocks().count();
+        // The ports are repeated for each selector, and once for all blocks.
+        let peers = selectors + usize::from(selectors == 0 || selectors < rule.peers.len());
+        peers.saturating_mul(RULE_COST + rule.ports.len()).saturating_add(ranges.sum())
+    };
+    let directions = Direction::ALL.into_iter().filter(|direction| direction.applies(policy));
+    directions.flat_map(|direction| direction.rules(policy)).map(of_rule).fold(0, usize::saturating_add)
+}
+
 impl PolicyRules {
+    /// For a policy beyond its namespace's budget: it isolates its pods, and allows nothing.
+    pub fn closed(policy: &NetworkPolicy) -> Self {
+        let directions = Direction::ALL.into_iter().filter(|direction| direction.applies(policy));
+        let chain = |direction| (direction, Chain { name: chain_name(policy, direction), rules: Arc::default() });
+        Self { chains: directions.map(chain).collect(), sets: BTreeMap::new() }
+    }
+
     pub fn new(policy: &NetworkPolicy, context: &Context<'_>) -> Self {
         let mut translated = Self::default();
         for direction in Direction::ALL.into_iter().filter(|direction| direction.applies(policy)) {
@@ -224,13 +253,14 @@ fn subtract(range: IpNet, except: &[IpNet], remainder: &mut Vec<IpNet>) {
     if except.iter().any(|except| except.contains(&range)) {
         return;
     }
-    if !except.iter().any(|except| range.contains(except)) {
+    let except: Vec<IpNet> = except.iter().copied().filter(|except| range.contains(except)).collect();
+    if except.is_empty() {
         remainder.push(range);
         return;
     }
     // The range is not a single address, since it contains a smaller range.
     for half in range.subnets(range.prefix_len() + 1).into_iter().flatten() {
-        subtract(half, except, remainder);
+        subtract(half, &except, remainder);
     }
 }
 

@@ -463,3 +463,32 @@ fn an_empty_list_of_policy_types_has_the_api_servers_default() {
         assert_eq!(Direction::ALL.map(|direction| node.planner.isolates([10, 1, 0, 1].into(), direction)), isolated);
     }
 }
+
+#[test]
+fn a_policy_beyond_the_budget_allows_nothing_until_there_is_room() {
+    let mut node = Node::new();
+    let policy = |namespace: &str, name: &str, peers: usize| {
+        let from: Vec<Json> =
+            (0..peers).map(|n| json!({"podSelector": {"matchLabels": {"n": n.to_string()}}})).collect();
+        let ports: Vec<Json> = (1..=990).map(|port| json!({"port": port})).collect();
+        json!({"metadata": {"namespace": namespace, "name": name}, "spec": {"ingress": [{"from": from, "ports": ports}]}})
+    };
+    for (namespace, address) in [("a", "10.1.0.1"), ("b", "10.1.0.2")] {
+        node.pod(
+            json!({"metadata": {"namespace": namespace}, "spec": {"nodeName": NODE}, "status": {"podIP": address}}),
+            true,
+        );
+        node.policy(policy(namespace, "large", 60), true);
+    }
+    for (has_second, rules) in [(false, [60, 60]), (true, [0, 60]), (false, [60, 60])] {
+        node.policy(policy("a", "second", 50), has_second);
+        assert_eq!(node.cluster.newly_refused().count(), usize::from(has_second));
+        node.sync();
+        assert_eq!(
+            ["a", "b"].map(|namespace| node.kernel.chains[&format!("policy/{namespace}/large/ingress")].len()),
+            rules
+        );
+        assert!(node.planner.isolates([10, 1, 0, 1].into(), Direction::Ingress));
+        assert_eq!(node.kernel.contents(), node.planned_from_nothing().contents());
+    }
+}
