@@ -194,12 +194,8 @@ fn resolve(plan: &Plan, services: &Watched<Service>, slices: &Watched<EndpointSl
     fn by_service(slice: &EndpointSlice) -> Vec<Str> {
         service_of(slice).iter().map(|service| service.to_string().into()).collect()
     }
-    let backends = plan.ports.iter().filter_map(|(name, wanted)| {
-        let service = services.cache.by_key(&wanted.service)?;
-        let slices = slices.cache.by_index(by_service, &wanted.service.to_string());
-        Some((name.clone(), backends::backend(&service, wanted.find(Some(&service)).ok()?, &slices)))
-    });
-    config.backends = Some(backends.collect());
+    let read = |key: &Key| Some((services.cache.by_key(key)?, slices.cache.by_index(by_service, &key.to_string())));
+    config.backends = Some(backends::resolve(&plan.ports, read));
 }
 
 struct Proxy {

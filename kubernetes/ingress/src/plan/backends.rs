@@ -1,6 +1,10 @@
 //! The endpoints of the Services that routes name.
 
-use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    net::SocketAddr,
+    sync::Arc,
+};
 
 use api_client::Key;
 use api_types::{
@@ -8,8 +12,13 @@ use api_types::{
     discovery::{AddressType, Endpoint, EndpointSlice},
     networking::ServiceBackendPort,
 };
+use tracing::warn;
 
 use crate::config::Backend;
+
+/// The endpoints and ports of EndpointSlices that are read for one namespace. Each port of a Service that a route names
+/// reads all slices again.
+const MAX_ENTRIES: usize = 500_000;
 
 pub struct ServicePort {
     pub service: Key,
@@ -39,6 +48,30 @@ impl ServicePort {
             _ => Ok(port),
         }
     }
+}
+
+/// The backend of each of `ports` that exists and is within its namespace's limit. `read` returns a Service with its
+/// EndpointSlices.
+pub fn resolve(
+    ports: &BTreeMap<String, ServicePort>,
+    read: impl Fn(&Key) -> Option<(Arc<Service>, Vec<Arc<EndpointSlice>>)>,
+) -> BTreeMap<String, Backend> {
+    let mut entries: HashMap<&str, usize> = HashMap::new();
+    let backends = ports.iter().filter_map(|(name, wanted)| {
+        let entries = entries.entry(&wanted.service.namespace).or_default();
+        let (service, slices) = (*entries <= MAX_ENTRIES).then(|| read(&wanted.service))??;
+        *entries += slices.iter().map(|slice| 1 + slice.endpoints.len() + slice.ports.len()).sum::<usize>();
+        if *entries > MAX_ENTRIES {
+            warn!(
+                backend = name,
+                limit = MAX_ENTRIES,
+                "too many endpoints in a namespace: its further backends get 503"
+            );
+            return None;
+        }
+        Some((name.clone(), backend(&service, wanted.find(Some(&service)).ok()?, &slices)))
+    });
+    backends.collect()
 }
 
 pub fn backend(service: &Service, port: &core::ServicePort, slices: &[Arc<EndpointSlice>]) -> Backend {

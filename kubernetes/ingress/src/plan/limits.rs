@@ -8,11 +8,14 @@ use api_types::{
     networking::{Ingress, IngressRule},
 };
 
-use super::Plan;
+use super::{Plan, owners::SHARED_WITH};
 
 const LIMITS: [(usize, &str); 3] =
     [(2000, "hosts in rules and TLS entries"), (5000, "paths"), (100, "paths without a host or with a wildcard")];
 const MAX_PATH_LENGTH: usize = 512;
+/// The annotations are read again for each host.
+const MAX_ANNOTATIONS: usize = 500;
+const MAX_SHARED_WITH_LENGTH: usize = 8192;
 
 /// Returns the Ingresses that fit, in their order.
 pub(super) fn admit(ingresses: &[Arc<Ingress>], plan: &mut Plan) -> Vec<Arc<Ingress>> {
@@ -26,6 +29,11 @@ pub(super) fn admit(ingresses: &[Arc<Ingress>], plan: &mut Plan) -> Vec<Arc<Ingr
             plan.warn(ingress, "LimitExceeded", format!("it is not served: a namespace may have {limit} {what}"));
         } else if paths.any(|path| path.path.len() > MAX_PATH_LENGTH) {
             plan.warn(ingress, "LimitExceeded", format!("it is not served: a path may have {MAX_PATH_LENGTH} bytes"));
+        } else if ingress.metadata.annotations.len() > MAX_ANNOTATIONS {
+            plan.warn(ingress, "LimitExceeded", format!("it is not served: it may have {MAX_ANNOTATIONS} annotations"));
+        } else if ingress.annotation(SHARED_WITH).is_some_and(|guests| guests.len() > MAX_SHARED_WITH_LENGTH) {
+            let message = format!("it is not served: {SHARED_WITH} may have {MAX_SHARED_WITH_LENGTH} bytes");
+            plan.warn(ingress, "LimitExceeded", message);
         } else {
             *used = total;
             admitted.push(ingress.clone());

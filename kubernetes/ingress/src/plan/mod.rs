@@ -10,7 +10,7 @@ mod tests;
 mod tls;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
@@ -70,6 +70,8 @@ impl Plan {
 #[derive(Default)]
 struct Host<'a> {
     routes: Vec<(&'a Ingress, Route)>,
+    /// The Ingress that has each path of `routes`.
+    paths: HashMap<Match, &'a Ingress>,
     certificate: Option<(&'a Ingress, String)>,
 }
 

@@ -34,7 +34,7 @@ pub(super) fn add<'a>(ingress: &'a Ingress, name: &str, host: &mut Host<'a>, pla
     }
     wanted.extend(ingress.spec.default_backend.as_deref().map(|backend| (Match::Default, backend, "")));
     for (path, backend, text) in wanted {
-        if let Some((first, _)) = host.routes.iter().find(|(_, route)| route.path == path) {
+        if let Some(first) = host.paths.get(&path) {
             // For an Ingress with hosts, the requests for unknown hosts are only a side line of its default backend.
             if path != Match::Default {
                 plan.warn(ingress, "PathConflict", format!("{name}{text} is not served: {} has it", describe(first)));
@@ -46,6 +46,7 @@ pub(super) fn add<'a>(ingress: &'a Ingress, name: &str, host: &mut Host<'a>, pla
         // A route that cannot work still has its requests, which would otherwise go to a shorter prefix.
         let backend = service_port(ingress, backend, plan).filter(|_| !is_restricted);
         let redirects_to_https = ingress.annotation(SSL_REDIRECT) == Some("true");
+        host.paths.insert(path.clone(), ingress);
         host.routes.push((ingress, Route { path, backend, redirects_to_https, is_plain_only: false }));
         plan.served.insert(Key::from_object(ingress));
     }

@@ -191,3 +191,16 @@ fn the_default_certificate_stays_with_its_namespace() {
     assert_eq!(site.certificate.as_deref(), Some("admin/tls"));
     assert_eq!(Vec::from_iter(site.routes.iter().map(|route| route.is_plain_only)), [true, false]);
 }
+
+#[test]
+fn large_annotations_and_endpoint_lists_cost_only_their_namespace() {
+    let many = (0..501).fold(ingress("many", &["m / Prefix"]), |it, n| annotated(it, &format!("a{n}"), ""));
+    let long = annotated(ingress("long", &["l / Prefix"]), owners::SHARED_WITH, &"a,".repeat(5000));
+    let plan = planned(&[many, long, ingress("big", &["b / Prefix"]), ingress("small", &["s / Prefix"])], "");
+    assert_eq!(problems(&plan), ["many LimitExceeded", "long LimitExceeded"]);
+
+    let service: Arc<Service> = decode(&json!({"spec": {"ports": [{"port": 80, "protocol": "TCP"}]}}));
+    let slice: Arc<EndpointSlice> = decode(&json!({"endpoints": vec![json!({}); 1000]}));
+    let read = |key: &Key| Some((service.clone(), vec![slice.clone(); if key.namespace == "big" { 500 } else { 499 }]));
+    assert_eq!(Vec::from_iter(backends::resolve(&plan.ports, read).into_keys()), ["small/web:80"]);
+}
