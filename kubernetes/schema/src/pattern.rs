@@ -2,10 +2,22 @@
 //!
 //! Patterns are translated for the `regex` crate, whose syntax is similar. In Go, `\d`, `\w`, `\s` and `\b` match only
 //! ASCII, classes do not nest, and a `{` or `-` that has no other meaning is a literal.
+//!
+//! Use [`Pattern`] for patterns from API objects: its memory and compile time are bounded.
+
+mod alphabet;
+mod compiled;
 
 use regex::Regex;
 
+pub use self::compiled::{Pattern, validate};
+
 const REPEATS_MAX: u32 = 1000;
+const BYTES_MAX: usize = 100_000;
+/// Each Unicode class takes kilobytes while it is parsed, and milliseconds if it ignores case.
+const UNICODE_CLASSES_MAX: usize = 256;
+/// A range with more characters counts as a Unicode class.
+const NARROW_RANGE_MAX: u32 = 1000;
 
 /// An invalid pattern.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -31,13 +43,16 @@ enum Reason {
     PerlSyntax(String),
     #[error("invalid escape sequence: `\\{0}`")]
     Escape(char),
+    #[error("expression too large: more than {0} {1}")]
+    TooLarge(usize, &'static str),
     #[error("{reason}: `{pattern}`")]
     Compile { reason: String, pattern: String },
 }
 
-/// Compiles a pattern. Errors use Go's messages where those are known.
+/// Compiles a pattern as a plain [`Regex`], which is too large if it repeats a Unicode class hundreds of times. Errors use
+/// Go's messages where those are known.
 pub fn parse(pattern: &str) -> Result<Regex, PatternError> {
-    let translated = Reader { rest: pattern }.translate();
+    let translated = Reader::new(pattern).translate();
     let compiled = translated.and_then(|text| Regex::new(&text).map_err(|error| compile_error(&error, pattern)));
     compiled.map_err(PatternError)
 }
@@ -48,7 +63,7 @@ pub fn compile(pattern: &str) -> Result<Regex, String> {
 }
 
 /// Rewrites an error of the `regex` crate, which would show the translated pattern instead of the user's.
-fn compile_error(error: &regex::Error, pattern: &str) -> Reason {
+fn compile_error(error: &dyn std::error::Error, pattern: &str) -> Reason {
     let message = error.to_string();
     let why = match message.rsplit("error: ").next().unwrap_or_default() {
         "unclosed group" => "missing closing )",
@@ -75,9 +90,17 @@ impl Atom {
 
 struct Reader<'a> {
     rest: &'a str,
+    /// Whether to drop flags. Without `(?i)`, a pattern is much cheaper to check.
+    drops_flags: bool,
+    ignores_case: bool,
+    unicode_classes: usize,
 }
 
 impl<'a> Reader<'a> {
+    fn new(pattern: &'a str) -> Reader<'a> {
+        Reader { rest: pattern, drops_flags: false, ignores_case: false, unicode_classes: 0 }
+    }
+
     fn take(&mut self, bytes: usize) -> &'a str {
         let (taken, rest) = self.rest.split_at(bytes);
         self.rest = rest;
@@ -97,7 +120,10 @@ impl<'a> Reader<'a> {
         self.rest.split_once(end).inspect(|(_, rest)| self.rest = rest).map(|(before, _)| before)
     }
 
-    fn translate(mut self) -> Result<String, Reason> {
+    fn translate(&mut self) -> Result<String, Reason> {
+        if self.rest.len() > BYTES_MAX {
+            return Err(Reason::TooLarge(BYTES_MAX, "bytes"));
+        }
         let mut out = String::new();
         while !self.rest.is_empty() {
             if let Some(repeat) = self.repeat()? {
@@ -108,12 +134,16 @@ impl<'a> Reader<'a> {
                 continue;
             }
             out += &match self.rest.as_bytes() {
+                [b'(', b'?', b'<', b'=' | b'!', ..] => return Err(Reason::NamedCapture),
                 [b'(', b'?', b'=' | b'!', ..] => {
                     return Err(Reason::PerlSyntax(self.take(3).to_owned()));
                 }
                 // Group names are dropped: no caller uses them, and Go allows duplicates.
-                [b'(', b'?', b'P', b'<', ..] => self.until(">").map(|_| "(").ok_or(Reason::NamedCapture)?.to_owned(),
-                [b'(', b'?', ..] | [b'\\', b'A' | b'z', ..] => self.take(2).to_owned(),
+                [b'(', b'?', b'P', b'<', ..] | [b'(', b'?', b'<', ..] => {
+                    self.until(">").map(|_| "(").ok_or(Reason::NamedCapture)?.to_owned()
+                }
+                [b'(', b'?', ..] => self.flags()?,
+                [b'\\', b'A' | b'z', ..] => self.take(2).to_owned(),
                 [b'\\', b'b' | b'B', ..] => format!("(?-u:{})", self.take(2)),
                 [b'\\', b'Q', ..] => {
                     regex::escape(&self.until(r"\E").unwrap_or_else(|| self.take(self.rest.len()))[2..])
@@ -123,7 +153,31 @@ impl<'a> Reader<'a> {
                 _ => self.atom()?.text(),
             };
         }
+        if self.unicode_classes > UNICODE_CLASSES_MAX {
+            return Err(Reason::TooLarge(UNICODE_CLASSES_MAX, "Unicode classes"));
+        }
         Ok(out)
+    }
+
+    /// Consumes `(?flags)` or `(?flags:`.
+    fn flags(&mut self) -> Result<String, Reason> {
+        let whole = self.rest;
+        self.take(2);
+        let flags = self.take(self.rest.bytes().take_while(|flag| b"imsU-".contains(flag)).count());
+        let (set, cleared) = flags.split_once('-').unwrap_or((flags, ""));
+        let end = self.character().filter(|end| [':', ')'].contains(end));
+        let Some(end) = end.filter(|_| !flags.ends_with('-') && !cleared.contains('-')) else {
+            return Err(Reason::PerlSyntax(whole[..whole.len() - self.rest.len()].to_owned()));
+        };
+        self.ignores_case |= set.contains('i');
+        // Go allows a flag to be repeated, and the last mention wins.
+        let cleared: String = "imsU".chars().filter(|flag| cleared.contains(*flag)).collect();
+        let set: String = "imsU".chars().filter(|flag| set.contains(*flag) && !cleared.contains(*flag)).collect();
+        Ok(match (self.drops_flags || flags.is_empty(), end) {
+            (true, ':') => "(?:".to_owned(),
+            (true, _) => "(?:)".to_owned(),
+            (false, _) => format!("(?{set}{}{cleared}{end}", if cleared.is_empty() { "" } else { "-" }),
+        })
     }
 
     /// Consumes a repetition operator such as `*`, `+?` or `{2,}`.
@@ -154,13 +208,21 @@ impl<'a> Reader<'a> {
                 return Err(Reason::UnclosedClass(whole.to_owned()));
             }
             let atom = self.named_class().map_or_else(|| self.atom(), Ok)?;
-            let may_be_range = matches!(atom, Atom::Char(_)) && self.rest.len() > 1 && !self.rest.starts_with("-]");
-            out += &atom.text();
-            if may_be_range && self.skip("-") {
-                let last @ Atom::Char(_) = self.atom()? else {
+            let first = if let Atom::Char(first) = atom { Some(first) } else { None };
+            let class = atom.text();
+            // A negated class inside brackets, such as `[\S]`, spans nearly all of Unicode.
+            self.unicode_classes += usize::from(self.ignores_case && first.is_none() && class.contains('^'));
+            out += &class;
+            if let Some(first) = first
+                && self.rest.len() > 1
+                && !self.rest.starts_with("-]")
+                && self.skip("-")
+            {
+                let Atom::Char(last) = self.atom()? else {
                     return Err(Reason::ClassRange);
                 };
-                out = out + "-" + &last.text();
+                self.unicode_classes += usize::from(u32::from(last).abs_diff(first.into()) > NARROW_RANGE_MAX);
+                out = out + "-" + &Atom::Char(last).text();
             }
             if self.skip("]") {
                 return Ok(out + "]");
@@ -188,6 +250,7 @@ impl<'a> Reader<'a> {
         let not = if character.is_uppercase() { "^" } else { "" };
         let class = |letters: &str| Some(Atom::Class(format!("[{not}{letters}]")));
         let code = |digits: &str, base: u32| char::from_u32(u32::from_str_radix(digits, base).ok()?).map(Atom::Char);
+        self.unicode_classes += usize::from(matches!(character, 'p' | 'P'));
         match character {
             'd' | 'D' => class("0-9"),
             'w' | 'W' => class("0-9A-Za-z_"),
@@ -222,13 +285,15 @@ mod tests {
             (r"^{{.*}}a{,2}$", "{{x}}a{,2}", "{{x}}aa"),
             (r"\<a\>\Q.*\E\b", "<a>.*b", "<a>.*é"),
             (r"(?i-s)^[]a[:digit:]]\x41\101\pL\p{^L}$", "]aaé1", "baaé1"),
+            (r"^(?ii:a)(?)(?i-i:b)(?<c>c)$", "Abc", "ABc"),
             (r"^(?P<a>x)+?(?P<a>[\S])\B", "xyz", "x z"),
         ] {
-            let regex = parse(pattern).unwrap();
+            let (regex, compiled) = (parse(pattern).unwrap(), Pattern::get(pattern).unwrap());
             assert!(regex.is_match(fits) && !regex.is_match(other), "{pattern}");
+            assert!(compiled.is_match(fits) && !compiled.is_match(other), "{pattern}");
         }
-        for pattern in ["(?!a)", "a**", "a{1001}", r"(a)\1", r"\u0041", "[a", "(", r"[a-\d]", "\\"] {
-            assert!(parse(pattern).is_err(), "{pattern}");
+        for pattern in ["(?!a)", "a**", "a{1001}", r"(a)\1", r"\u0041", "[a", "(", r"[a-\d]", "\\", "(?x)", "(?i-)"] {
+            assert!(parse(pattern).is_err() && validate(pattern).is_err(), "{pattern}");
         }
     }
 

@@ -250,7 +250,7 @@ fn junctors(at: At<'_>, int_or_string: Option<&Value>) {
     }
     let pattern = at.at("pattern");
     if pattern.is_set()
-        && let Err(error) = crate::pattern::parse(pattern.text())
+        && let Err(error) = crate::pattern::validate(pattern.text())
     {
         pattern.invalid(&format!("must be a valid regular expression, but isn't: {error}"));
     }

@@ -234,8 +234,8 @@ impl Checker {
             self.record(outcome, "FieldValueTooLong", message.clone(), &message);
         } else if let Some(min) = rules.min_length.filter(|min| length() < *min) {
             self.invalid(outcome, &quote(text), &format!("should be at least {min} chars long"));
-        } else if let Some((pattern, regex)) = &rules.pattern {
-            match regex {
+        } else if let Some((pattern, _)) = &rules.pattern {
+            match crate::pattern::Pattern::get(pattern) {
                 Ok(regex) if regex.is_match(text) => {}
                 Ok(_) => self.invalid(outcome, &quote(text), &format!("should match '{pattern}'")),
                 Err(error) => {

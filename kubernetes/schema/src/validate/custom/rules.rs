@@ -22,6 +22,8 @@ pub struct Rules {
     pub multiple_of: Option<f64>,
     pub max_length: Option<u64>,
     pub min_length: Option<u64>,
+    /// The source of the pattern, for [`Pattern::get`](crate::pattern::Pattern::get). Patterns are compiled at first use
+    /// and shared, so the second element is always an error.
     pub pattern: Option<(String, Result<Regex, String>)>,
     pub max_items: Option<u64>,
     pub min_items: Option<u64>,
@@ -106,8 +108,7 @@ impl Rules {
             multiple_of: number("multipleOf"),
             max_length: count("maxLength"),
             min_length: count("minLength"),
-            pattern: pattern
-                .map(|text| (text.to_owned(), crate::pattern::parse(text).map_err(|error| error.to_string()))),
+            pattern: pattern.map(|text| (text.to_owned(), Err(String::new()))),
             max_items: count("maxItems"),
             min_items: count("minItems"),
             has_unique_items: flag("uniqueItems"),
