@@ -5,6 +5,8 @@ use std::collections::HashMap;
 use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, ListExpr, LiteralValue, operators};
 
 use crate::budget::Budget;
+use crate::error::ERRORS_MAX;
+use crate::failure::shortened;
 use crate::functions;
 use crate::signatures::{self, TYPE_PARAMETERS_MAX};
 use crate::types::{Kind, Substitution, Type, shown};
@@ -47,9 +49,6 @@ pub fn bound(name: &str, count: usize) -> usize {
     }
 }
 
-/// A type with this many nested parameters is treated as `dyn`.
-const TYPE_NODES_MAX: usize = 1000;
-
 pub struct Checked {
     /// The declared variables that the expression references.
     pub free: Vec<String>,
@@ -76,7 +75,7 @@ pub fn check(expression: &IdedExpr, variables: &[(&str, Type)], is_typed: bool) 
         format_depth: 0,
     };
     let result_type = checker.visit(expression);
-    let result_type = checker.known.resolve(&result_type);
+    let result_type = checker.known.resolve(&result_type).without_variables();
     let errors = if checker.errors.is_empty() { checker.literal_errors } else { checker.errors };
     Checked {
         free: checker.free,
@@ -110,14 +109,19 @@ struct Checker<'a> {
 }
 
 impl<'a> Checker<'a> {
+    /// Errors beyond the limit are only counted, so their text is dropped.
+    fn error(&mut self, id: u64, reason: String) {
+        self.errors.push((id, if self.errors.len() < ERRORS_MAX { shortened(reason) } else { String::new() }));
+    }
+
     fn undeclared(&mut self, id: u64, name: &str) -> Type {
-        self.errors.push((id, format!("undeclared reference to '{name}' (in container '')")));
+        self.error(id, format!("undeclared reference to '{name}' (in container '')"));
         Type::Dyn
     }
 
     fn type_error(&mut self, id: u64, reason: String) -> Type {
         if self.is_typed {
-            self.errors.push((id, reason));
+            self.error(id, reason);
         }
         Type::Dyn
     }
@@ -127,11 +131,18 @@ impl<'a> Checker<'a> {
         Type::Dyn
     }
 
+    fn resolved(&mut self, found: &Type) -> Type {
+        self.known.try_resolve(found).unwrap_or_else(|| self.assume_dyn())
+    }
+
     fn visit(&mut self, expression: &'a IdedExpr) -> Type {
         let found = self.type_of(expression);
+        let (found, kind) = match self.known.try_resolve(&found) {
+            Some(resolved) => (found, resolved.kind()),
+            None => (self.assume_dyn(), Kind::Other),
+        };
         if self.is_typed {
             // An assumed type must not push the cost estimate over the limit.
-            let kind = self.known.resolve(&found).kind();
             self.kinds
                 .insert(expression.id, if self.has_assumed_dyn && kind == Kind::Other { Kind::Scalar } else { kind });
         }
@@ -159,8 +170,7 @@ impl<'a> Checker<'a> {
                 }
                 let first = self.known.free(TYPE_PARAMETERS_MAX);
                 let parts = vec![key.found.unwrap_or(Type::Free(first)), value.found.unwrap_or(Type::Free(first + 1))];
-                let map = self.known.resolve(&Type::with("map", parts));
-                if map.is_smaller(&mut TYPE_NODES_MAX.clone()) { map } else { self.assume_dyn() }
+                self.resolved(&Type::with("map", parts))
             }
             Expr::Struct(object) => {
                 for entry in &object.entries {
@@ -168,7 +178,7 @@ impl<'a> Checker<'a> {
                         self.visit(&field.value);
                     }
                 }
-                Type::Named(object.type_name.clone().into(), Vec::new())
+                Type::Named(shortened(object.type_name.clone()).into(), Vec::new())
             }
             Expr::Literal(literal) => Type::named(match literal {
                 LiteralValue::Boolean(_) => "bool",
@@ -223,7 +233,7 @@ impl<'a> Checker<'a> {
     fn list(&mut self, list: &'a ListExpr) -> Type {
         let mut item = ElementType::default();
         for (at, element) in list.elements.iter().enumerate() {
-            self.join(&mut item, element, list.optional_indices.contains(&at));
+            self.join(&mut item, element, list.optional_indices.binary_search(&at).is_ok());
         }
         let item = item.found.unwrap_or_else(|| Type::Free(self.known.free(1)));
         Type::with("list", vec![item])
@@ -244,7 +254,8 @@ impl<'a> Checker<'a> {
         if !is_same {
             if self.is_typed && self.format_depth == 0 && !all.is_mixed {
                 let (known, found) = (self.known.resolve(known), self.known.resolve(&found));
-                self.literal_errors.push((element.id, format!("expected type '{known}' but found '{found}'")));
+                self.literal_errors
+                    .push((element.id, shortened(format!("expected type '{known}' but found '{found}'"))));
             }
             *all = ElementType { found: Some(Type::Dyn), is_mixed: true };
         }
@@ -254,8 +265,8 @@ impl<'a> Checker<'a> {
     fn range(&mut self, expression: &'a IdedExpr) -> (Type, Type) {
         let range = self.visit(expression);
         match self.known.resolve(&range) {
-            Type::Named(kind, parts) if kind == "list" => (Type::named("int"), parts[0].clone()),
-            Type::Named(kind, parts) if kind == "map" => (parts[0].clone(), parts[1].clone()),
+            Type::Named(kind, parts) if kind == "list" && parts.len() == 1 => (Type::named("int"), parts[0].clone()),
+            Type::Named(kind, parts) if kind == "map" && parts.len() == 2 => (parts[0].clone(), parts[1].clone()),
             Type::Dyn | Type::Free(_) => (Type::Dyn, Type::Dyn),
             other => {
                 let reason = format!(
@@ -356,7 +367,7 @@ impl<'a> Checker<'a> {
         for (name, found) in call.args[..count].iter().rev().zip([value.clone(), key.clone()]) {
             match &name.expr {
                 Expr::Ident(name) => self.bound.push((name, found)),
-                _ => self.errors.push((name.id, "argument must be a simple name".to_owned())),
+                _ => self.error(name.id, "argument must be a simple name".to_owned()),
             }
         }
         let last = body.iter().fold(Type::Dyn, |_, argument| self.visit(argument));
@@ -369,8 +380,7 @@ impl<'a> Checker<'a> {
             "transformMap" => Type::with("map", vec![key, last]),
             _ => Type::named("bool"),
         };
-        let result_type = self.known.resolve(&result_type);
-        if result_type.is_smaller(&mut TYPE_NODES_MAX.clone()) { result_type } else { self.assume_dyn() }
+        self.resolved(&result_type)
     }
 
     /// The type inside an optional.
@@ -412,12 +422,12 @@ impl<'a> Checker<'a> {
     /// Reports a duration, timestamp or regular expression literal that cannot be parsed.
     fn literal(&mut self, name: &str, call: &CallExpr) {
         let Some((argument, text)) = call.args.last().and_then(|last| Some((last, text(last)?))) else { return };
-        let arguments = match name {
-            "duration" | "timestamp" => vec![Val::text(text)],
-            "matches" => vec![Val::text(""), Val::text(text)],
-            _ => return,
+        let is_invalid = || match name {
+            "duration" | "timestamp" => functions::call(name, &[Val::text(text)], &Budget::default()).is_err(),
+            "matches" => schema::pattern::validate(text).is_err(),
+            _ => false,
         };
-        if self.is_typed && functions::call(name, &arguments, &Budget::default()).is_err() {
+        if self.is_typed && is_invalid() {
             self.literal_errors.push((argument.id, format!("invalid {name} argument")));
         }
     }

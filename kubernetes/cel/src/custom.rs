@@ -45,6 +45,10 @@ const VARIABLES: [&str; 2] = ["self", "oldSelf"];
 const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
+/// The size of an object's errors at which no further rules are run, and of its warnings at which further ones are
+/// dropped.
+const REPORT_BYTES_MAX: usize = 256 << 10;
+const TOO_MANY_ERRORS: &str = "too many errors, no further validation rules will be run";
 
 impl Compiled {
     fn new(rule: &Rule) -> Compiled {
@@ -83,6 +87,8 @@ impl<'a> Variables<'a> for Scope<'a> {
 struct Validator<'a> {
     budget: &'a Budget,
     result: ValidationResult,
+    fault_bytes: usize,
+    warning_bytes: usize,
 }
 
 /// A cost limit was exceeded, so no further rules are evaluated.
@@ -114,7 +120,8 @@ impl CustomRules {
     /// Validates `new`. `schema` must be the schema that these rules were compiled from.
     pub fn validate(&self, schema: &Rules, new: &Value, old: Option<&Value>) -> ValidationResult {
         let budget = Budget::default();
-        let mut validator = Validator { budget: &budget, result: ValidationResult::default() };
+        let mut validator =
+            Validator { budget: &budget, result: ValidationResult::default(), fault_bytes: 0, warning_bytes: 0 };
         // The reason for an early stop is already recorded as an error.
         let _ = validator.value(self, schema, "", new, old, false);
         validator.result
@@ -140,6 +147,8 @@ impl Validator<'_> {
             return Ok(());
         }
         let is_unchanged = old.map_or(is_unchanged, |old| old == new);
+        // Transition rules treat an old null as no old value.
+        let old = old.filter(|old| !old.is_null());
         self.own(rules, schema, path, new, old, is_unchanged)?;
         for part in &rules.all_of {
             self.value(part, schema, path, new, old, is_unchanged)?;
@@ -187,14 +196,18 @@ impl Validator<'_> {
         let field_path = if path.is_empty() { "<nil>" } else { path };
         let error = |detail: &str| invalid(field_path, Some(&kind), detail);
         for compiled in &rules.own {
+            if self.fault_bytes > REPORT_BYTES_MAX {
+                self.fail(error(TOO_MANY_ERRORS));
+                return Err(Stop);
+            }
             if self.budget.is_spent() {
-                self.result.faults.push(error(OUT_OF_BUDGET));
+                self.fail(error(OUT_OF_BUDGET));
                 return Err(Stop);
             }
             let program = match &compiled.program {
                 Ok(program) => program,
                 Err(reason) => {
-                    self.result.faults.push(error(&format!("rule compile error: compilation failed: {reason}")));
+                    self.fail(error(&format!("rule compile error: compilation failed: {reason}")));
                     continue;
                 }
             };
@@ -217,29 +230,39 @@ impl Validator<'_> {
                             "'{failure}': no further validation rules will be run due to call cost exceeds limit for rule: {text}"
                         )
                     };
-                    self.result.faults.push(error(&reason));
+                    self.fail(error(&reason));
                     return Err(Stop);
                 }
                 Err(failure) if failure == Failure::no_overload() => {
                     let text = compiled.text();
-                    self.result.faults.push(error(&format!(
+                    self.fail(error(&format!(
                         "'{failure}': call arguments did not match a supported operator, function or macro signature for rule: {text}"
                     )));
                     continue;
                 }
                 Err(failure) => {
-                    self.result.faults.push(error(&format!("{failure} evaluating rule: {}", compiled.text())));
+                    self.fail(error(&format!("{failure} evaluating rule: {}", compiled.text())));
                     continue;
                 }
             }
+            let is_ratcheted = is_unchanged && !compiled.is_transition;
+            if is_ratcheted && self.warning_bytes > REPORT_BYTES_MAX {
+                continue;
+            }
             let cause = violation(compiled, field_path, new, self.message(compiled, &scope));
-            if is_unchanged && !compiled.is_transition {
+            if is_ratcheted {
+                self.warning_bytes += cause.field.len() + cause.message.len();
                 self.result.warnings.push(cause.to_string());
             } else {
-                self.result.faults.push(cause);
+                self.fail(cause);
             }
         }
         Ok(())
+    }
+
+    fn fail(&mut self, cause: Cause) {
+        self.fault_bytes += cause.field.len() + cause.message.len();
+        self.result.faults.push(cause);
     }
 
     /// The result of `messageExpression`, if it is a single non-empty line within the size limit.
@@ -333,6 +356,42 @@ mod tests {
             validate(&schema(), &json!({"spec": {"replicas": 1}}), None),
             ["spec: Invalid value: \"object\": no such key: max evaluating rule: self.replicas <= self.max"]
         );
+    }
+
+    #[test]
+    fn a_null_field_is_absent() {
+        let schema = |rule: &str, of_field: &str| {
+            let text = json!({"type": "string", "nullable": true});
+            json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}], "properties": {
+                "a": {"type": "string", "nullable": true, "x-kubernetes-validations": [{"rule": of_field}]},
+                "map": {"type": "object", "additionalProperties": text},
+            }})
+        };
+        let null = json!({"a": null, "map": {"a": null}});
+        for rule in ["!has(self.a)", "!self.?a.hasValue()", "self == oldSelf", "has(self.map.a) && self.map.a == null"]
+        {
+            assert_eq!(validate(&schema(rule, "true"), &null, Some(&null)), [""; 0], "{rule}");
+        }
+        assert_eq!(validate(&schema("true", "self == oldSelf"), &json!({"a": "x"}), Some(&null)), [""; 0]);
+    }
+
+    #[test]
+    fn errors_and_warnings_are_limited() {
+        let items = json!({"type": "integer", "x-kubernetes-validations": [{"rule": "false"}]});
+        let (schema, list) = (json!({"type": "array", "items": items}), Value::from(vec![0; 20_000]));
+        let errors = validate(&schema, &list, None);
+        assert!(errors.len() < 10_000 && errors.last().unwrap().ends_with(TOO_MANY_ERRORS));
+        let warnings = validate(&schema, &list, Some(&list));
+        assert!(warnings.len() < 10_000 && warnings.iter().all(|text| text.starts_with("warning")));
+    }
+
+    #[test]
+    fn long_lists_of_type_map_are_compared_in_any_order() {
+        let schema = json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["n"],
+            "x-kubernetes-validations": [{"rule": "self == oldSelf && size(self + oldSelf) == size(self)"}],
+            "items": {"type": "object", "x-kubernetes-validations": [{"rule": "self.n == oldSelf.n"}]}});
+        let items = || (0..10_000).map(|n| json!({"n": n}));
+        assert_eq!(validate(&schema, &items().collect(), Some(&items().rev().collect())), [""; 0]);
     }
 
     #[test]

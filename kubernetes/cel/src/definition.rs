@@ -3,7 +3,7 @@
 
 use schema::validate::{Cause, Rule, Rules, go_json, quote};
 
-use crate::error::CompileError;
+use crate::error::{CompileError, ERRORS_MAX};
 use crate::program::Program;
 use crate::types::Type;
 use crate::{CustomRules, estimate};
@@ -115,6 +115,9 @@ fn visit(schema: &Rules, place: &str, context: Context<'_>, found: &mut Findings
         _ => Type::Dyn,
     };
     for (at, rule) in schema.expressions.iter().enumerate() {
+        if found.errors.len() >= ERRORS_MAX {
+            break;
+        }
         let field = |name: &str| format!("{place}.x-kubernetes-validations[{at}].{name}");
         match compile(rule, &own, uncorrelatable) {
             Ok((program, message)) => {

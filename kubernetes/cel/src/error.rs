@@ -2,8 +2,12 @@
 
 /// The maximum length of an expression in code points, as upstream.
 pub const CODE_POINTS_MAX: usize = 100_000;
-/// The maximum nesting depth, which keeps recursive traversals from overflowing the stack.
+/// The maximum nesting of brackets, and the maximum depth of operators, selections and member calls, as upstream.
 pub const DEPTH_MAX: usize = 250;
+/// The maximum depth of a syntax tree with its macros expanded. Dropping a tree recurses on any thread.
+pub const TREE_DEPTH_MAX: usize = 1024;
+/// The maximum number of errors that are reported for one expression, as upstream.
+pub const ERRORS_MAX: usize = 100;
 
 pub const UNEXPECTED_END: &str = "Syntax error: mismatched input '<EOF>' expecting {'[', '{', '(', '.', '-', '!', \
     'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
@@ -23,6 +27,8 @@ pub enum CompileError {
     /// The type checker's errors, in the same format.
     #[error("{}", .0.join("\n"))]
     Check(Vec<String>),
+    #[error("failed to start a thread for compilation: {0}")]
+    Thread(String),
 }
 
 /// An expression is unusable for the field that holds it.

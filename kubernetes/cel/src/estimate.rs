@@ -23,13 +23,13 @@ const NEW_MAP: u64 = 30;
 pub fn cost(program: &Program, schema: &Rules) -> u64 {
     let own = Estimate { origin: Origin::At(schema), ..Estimate::UNBOUNDED };
     let variables = vec![("self", own), ("oldSelf", own)];
-    Estimator { program, variables, root: Some(schema) }.visit(&program.expression).cost
+    Estimator { program, variables, root: Some(schema) }.total()
 }
 
 /// The estimated cost of an expression whose only variable is `name`.
 pub fn cost_with(program: &Program, name: &str, schema: &Rules) -> u64 {
     let variables = vec![(name, Estimate { origin: Origin::At(schema), ..Estimate::UNBOUNDED })];
-    Estimator { program, variables, root: None }.visit(&program.expression).cost
+    Estimator { program, variables, root: None }.total()
 }
 
 /// The schema node that a value comes from.
@@ -89,6 +89,11 @@ struct Estimator<'a> {
 }
 
 impl<'a> Estimator<'a> {
+    fn total(mut self) -> u64 {
+        let program = self.program;
+        program.traverse(move || self.visit(&program.expression).cost).unwrap_or(UNKNOWN)
+    }
+
     fn visit(&mut self, expression: &'a IdedExpr) -> Estimate<'a> {
         let kind = self.program.kinds.get(&expression.id).copied().unwrap_or(Kind::Scalar);
         let part = match &expression.expr {

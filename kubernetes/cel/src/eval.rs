@@ -1,14 +1,21 @@
 //! The interpreter, with runtime cost tracking.
 
+mod macros;
+
 use std::rc::Rc;
 
-use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, LiteralValue, operators};
+use cel::common::ast::{
+    CallExpr, EntryExpr, Expr, IdedEntryExpr, IdedExpr, ListExpr, LiteralValue, SelectExpr, operators,
+};
 
-use crate::budget::{Budget, CALL_LIMIT};
+use crate::budget::Budget;
 use crate::failure::Failure;
 use crate::functions;
 use crate::program::Program;
-use crate::value::{Result, Val};
+use crate::value::{Index, Result, Val};
+
+const NEW_LIST_COST: u64 = 10;
+const NEW_MAP_COST: u64 = 30;
 
 /// Resolves variable names to values (an activation, in cel-go).
 pub trait Variables<'a> {
@@ -23,11 +30,7 @@ impl<'a, const N: usize> Variables<'a> for [(&str, Val<'a>); N] {
 
 impl Program {
     pub fn eval<'a>(&'a self, variables: &dyn Variables<'a>, budget: &Budget) -> Result<'a> {
-        // A nested evaluation, such as that of a policy variable, has its own per-call limit.
-        let outer = budget.call.replace(CALL_LIMIT);
-        let value = Interpreter { variables, budget }.value(&self.expression, None);
-        budget.call.set(outer);
-        value
+        budget.call(|| Interpreter { variables, budget }.value(&self.expression, None))
     }
 }
 
@@ -46,53 +49,49 @@ struct Interpreter<'w, 'a> {
     budget: &'w Budget,
 }
 
-/// An error counts as not true.
-fn is_true(value: &Result<'_>) -> bool {
-    matches!(value, Ok(Val::Bool(true)))
-}
-
 fn name_of(expression: &IdedExpr) -> Option<&str> {
     if let Expr::Ident(name) = &expression.expr { Some(name) } else { None }
 }
 
-impl<'w, 'a> Interpreter<'w, 'a> {
+fn is_literal(expression: &IdedExpr) -> bool {
+    matches!(expression.expr, Expr::Literal(_))
+}
+
+/// Upstream builds a list of literals at compile time, so it costs nothing, and neither does a search in it.
+fn is_constant(list: &ListExpr) -> bool {
+    list.elements.iter().all(is_literal)
+}
+
+impl<'a> Interpreter<'_, 'a> {
     fn value(&self, expression: &'a IdedExpr, scope: Enclosing<'_, 'a>) -> Result<'a> {
-        match &expression.expr {
-            Expr::Literal(literal) => Ok(self::literal(literal)),
-            Expr::Ident(name) => {
-                self.budget.spend(1)?;
-                self.variable(name, scope)
-            }
-            Expr::Select(select) => {
-                self.budget.spend(u64::from(!select.test))?;
-                if let Some(name) = type_of(expression) {
-                    return Ok(Val::Type(name));
-                }
-                let operand = self.value(&select.operand, scope)?;
-                if select.test { has(&operand, &select.field) } else { self::field(&operand, &select.field) }
-            }
+        self.budget.check()?;
+        let value = match &expression.expr {
+            Expr::Literal(literal) => self::literal(literal),
+            Expr::Ident(name) => self.variable(name, 1, scope),
+            Expr::Select(select) => self.select(select, scope),
             Expr::Call(call) => self.call(call, scope),
             Expr::Comprehension(fold) => self.fold(fold, scope),
-            Expr::List(list) => {
-                self.budget.spend(10)?;
-                let mut items = Vec::with_capacity(list.elements.len());
-                for (at, element) in list.elements.iter().enumerate() {
-                    let value = self.value(element, scope)?;
-                    if !list.optional_indices.contains(&at) {
-                        items.push(value);
-                    } else if let Val::Optional(value) = value {
-                        items.extend(value.as_deref().cloned());
-                    }
-                }
-                Ok(Val::list(items))
-            }
-            Expr::Map(map) => self.entries(map.entries.iter().map(|entry| &entry.expr), scope),
-            Expr::Struct(object) => self.entries(object.entries.iter().map(|entry| &entry.expr), scope),
-            Expr::Unspecified => Err(Failure::new("unspecified expression")),
-        }
+            Expr::List(list) => self.list(list, scope),
+            Expr::Map(map) => self.entries(&map.entries, scope),
+            Expr::Struct(object) => self.entries(&object.entries, scope),
+            Expr::Unspecified => Err(Failure::no_overload()),
+        };
+        self.charged(value)
     }
 
-    fn variable(&self, name: &str, mut scope: Enclosing<'_, 'a>) -> Result<'a> {
+    /// Charges for a subexpression's result, which may be a copy, and may be kept in a list.
+    fn charged(&self, result: Result<'a>) -> Result<'a> {
+        self.budget.allocate(match &result {
+            Ok(value @ (Val::Bytes(_) | Val::Url(_) | Val::Version(_))) => value.footprint() + value.text_bytes(),
+            Ok(value) => value.footprint(),
+            Err(Failure::Error(text)) => size_of::<Val<'_>>() + text.len(),
+            Err(Failure::TooCostly) => 0,
+        })?;
+        result
+    }
+
+    fn variable(&self, name: &str, cost: u64, mut scope: Enclosing<'_, 'a>) -> Result<'a> {
+        self.budget.spend(cost)?;
         let name = name.trim_start_matches('.');
         while let Some(inner) = scope {
             if inner.name == name {
@@ -104,96 +103,129 @@ impl<'w, 'a> Interpreter<'w, 'a> {
         value.ok_or_else(|| Failure::new(format!("no such attribute(s): {name}")))
     }
 
-    fn entries(&self, entries: impl Iterator<Item = &'a EntryExpr>, scope: Enclosing<'_, 'a>) -> Result<'a> {
-        self.budget.spend(30)?;
-        let mut result: Vec<(Val<'a>, Val<'a>)> = Vec::new();
-        for entry in entries {
-            let (key, value, is_optional) = match entry {
-                EntryExpr::MapEntry(entry) => (self.value(&entry.key, scope)?, &entry.value, entry.optional),
-                EntryExpr::StructField(field) => (Val::text(field.field.as_str()), &field.value, field.optional),
-            };
-            if result.iter().any(|(known, _)| known.equals(&key)) {
-                return Err(Failure::new("Failed with repeated key"));
-            }
-            match self.value(value, scope)? {
-                Val::Optional(value) if is_optional => result.extend(value.map(|value| (key, (*value).clone()))),
-                value => result.push((key, value)),
-            }
+    fn select(&self, select: &'a SelectExpr, scope: Enclosing<'_, 'a>) -> Result<'a> {
+        if let Some(name) = qualified_type(select) {
+            return Ok(Val::Type(name));
         }
-        Ok(Val::Map(Rc::new(result)))
+        let operand = self.value(&select.operand, scope)?;
+        self.charge_selection(&operand, &select.field, u64::from(!select.test))?;
+        if select.test { has(&operand, &select.field) } else { field(&operand, &select.field) }
+    }
+
+    fn charge_selection(&self, operand: &Val<'a>, name: &str, cost: u64) -> std::result::Result<(), Failure> {
+        match operand {
+            Val::Optional(Some(inner)) => return self.charge_selection(inner, name, cost),
+            Val::Map(entries) => self.budget.visit(entries.len() * (1 + name.len() / 64))?,
+            _ => self.budget.allocate(name.len())?,
+        }
+        self.budget.spend(cost)
+    }
+
+    fn list(&self, list: &'a ListExpr, scope: Enclosing<'_, 'a>) -> Result<'a> {
+        self.budget.spend(if is_constant(list) { 0 } else { NEW_LIST_COST })?;
+        let mut items = Vec::with_capacity(list.elements.len());
+        for (at, element) in list.elements.iter().enumerate() {
+            add_item(&mut items, self.value(element, scope), list.optional_indices.binary_search(&at).is_ok())?;
+        }
+        Val::list(items).checked(self.budget)
+    }
+
+    fn entries(&self, entries: &'a [IdedEntryExpr], scope: Enclosing<'_, 'a>) -> Result<'a> {
+        let is_constant = |entry: &IdedEntryExpr| matches!(&entry.expr, EntryExpr::MapEntry(entry) if is_literal(&entry.key) && is_literal(&entry.value));
+        self.budget.spend(if entries.iter().all(is_constant) { 0 } else { NEW_MAP_COST })?;
+        let mut map = MapBuilder::default();
+        for entry in entries {
+            let (key, value, is_optional) = match &entry.expr {
+                EntryExpr::MapEntry(entry) => (self.value(&entry.key, scope), &entry.value, entry.optional),
+                EntryExpr::StructField(field) => {
+                    (Ok(Val::Text(field.field.as_str().into())), &field.value, field.optional)
+                }
+            };
+            map.add(key?, self.value(value, scope), is_optional, self.budget)?;
+        }
+        map.finish(self.budget)
     }
 
     fn call(&self, call: &'a CallExpr, scope: Enclosing<'_, 'a>) -> Result<'a> {
-        let (name, args) = (call.func_name.as_str(), call.args.as_slice());
-        if let Some(result) = self.operator(name, args, scope) {
-            return result;
-        }
-        if let Some(target) = &call.target
-            && let Some(result) = self.macro_call(name, target, args, scope)
-        {
-            return result;
-        }
-        let mut values = Vec::with_capacity(args.len() + 1);
-        let mut full = String::new();
-        if let Some(target) = &call.target {
-            match name_of(target).filter(|namespace| functions::is_known(&format!("{namespace}.{name}"))) {
-                Some(namespace) if self.variables.get(namespace).is_none() => full = format!("{namespace}.{name}"),
-                _ => values.push(self.value(target, scope)?),
-            }
-        }
-        for argument in args {
-            values.push(self.value(argument, scope)?);
-        }
-        self.budget.spend(1)?;
-        if let (Some(Val::Host(host)), true) = (values.first(), full.is_empty() && call.target.is_some())
-            && host.map().is_none()
-        {
-            self.budget.spend(host.cost(name))?;
-            return host.call(name, &values[1..]).unwrap_or_else(|| Err(Failure::no_overload()));
-        }
-        functions::call(if full.is_empty() { name } else { &full }, &values, self.budget)
-    }
-
-    /// Evaluates the operators that short-circuit, and optional selection. Returns `None` for other calls.
-    fn operator(&self, name: &str, args: &'a [IdedExpr], scope: Enclosing<'_, 'a>) -> Option<Result<'a>> {
-        Some(match (name, args) {
-            (operators::CONDITIONAL, [condition, yes, no]) => match self.value(condition, scope) {
-                Ok(Val::Bool(true)) => self.value(yes, scope),
-                Ok(Val::Bool(false)) => self.value(no, scope),
-                Ok(_) => Err(Failure::no_overload()),
-                Err(failure) => Err(failure),
-            },
-            (operators::LOGICAL_AND | operators::LOGICAL_OR, args) => {
+        match (call.func_name.as_str(), call.args.as_slice()) {
+            (operators::CONDITIONAL, [condition, yes, no]) => self.conditional(condition, yes, no, scope),
+            (name @ (operators::LOGICAL_AND | operators::LOGICAL_OR), args) => {
                 self.logic(name == operators::LOGICAL_OR, args, scope)
             }
-            (operators::NOT_STRICTLY_FALSE, [argument]) => match self.value(argument, scope) {
-                Err(Failure::TooCostly) => Err(Failure::TooCostly),
-                value => Ok(Val::Bool(!matches!(value, Ok(Val::Bool(false))))),
-            },
-            (operators::OPT_SELECT, [operand, field]) => {
-                let field =
-                    if let Expr::Literal(LiteralValue::String(field)) = &field.expr { field.inner() } else { "" };
-                self.value(operand, scope).and_then(|value| optionally(value, |value| value.field(field, true)))
+            (operators::NOT_STRICTLY_FALSE, [argument]) => self.not_strictly_false(argument, scope),
+            (operators::OPT_SELECT, [operand, field]) => self.optional_select(operand, field, scope),
+            _ if macros::is_macro(call) => self.macro_call(call, scope),
+            _ => self.function(call, scope),
+        }
+    }
+
+    fn function(&self, call: &'a CallExpr, scope: Enclosing<'_, 'a>) -> Result<'a> {
+        let qualified = self.qualified_name(call);
+        let target = call.target.as_deref().filter(|_| qualified.is_none());
+        let mut values = Vec::with_capacity(call.args.len() + 1);
+        for argument in target.into_iter().chain(&call.args) {
+            values.push(self.value(argument, scope)?);
+        }
+        self.apply(call, qualified.as_deref(), &values)
+    }
+
+    /// The name of a function in a namespace, such as `lists.range`, unless a variable shadows the namespace.
+    fn qualified_name(&self, call: &CallExpr) -> Option<String> {
+        let namespace = name_of(call.target.as_ref()?)?;
+        let name = [namespace, ".", &call.func_name].concat();
+        (functions::is_known(&name) && self.variables.get(namespace).is_none()).then_some(name)
+    }
+
+    fn apply(&self, call: &CallExpr, qualified: Option<&str>, values: &[Val<'a>]) -> Result<'a> {
+        let name = qualified.unwrap_or(&call.func_name);
+        match (name, values, call.args.last().map(|last| &last.expr)) {
+            (_, [Val::Host(host), arguments @ ..], _)
+                if qualified.is_none() && call.target.is_some() && host.map().is_none() =>
+            {
+                self.budget.spend(host.cost(name))?;
+                host.call(name, arguments).unwrap_or_else(|| Err(Failure::no_overload()))
             }
-            (operators::OPT_INDEX, [operand, index]) => {
-                let value = self.value(operand, scope);
-                value.and_then(|value| {
-                    let index = self.value(index, scope)?;
-                    optionally(value, |value| functions::index(value, &index).ok())
-                })
+            (operators::OPT_INDEX, [operand, key], _) => {
+                self.budget.spend(1)?;
+                functions::optional_index(operand, key, self.budget)
             }
-            _ => return None,
-        })
+            (operators::IN, _, Some(Expr::List(list))) if is_constant(list) => {
+                functions::run(name, values, self.budget)
+            }
+            _ => functions::call(name, values, self.budget),
+        }
+    }
+
+    fn conditional(
+        &self,
+        condition: &'a IdedExpr,
+        yes: &'a IdedExpr,
+        no: &'a IdedExpr,
+        scope: Enclosing<'_, 'a>,
+    ) -> Result<'a> {
+        let branch = if self.condition(condition, scope)? { yes } else { no };
+        // Upstream does not charge for a variable as a branch.
+        match name_of(branch) {
+            Some(name) => self.variable(name, 0, scope),
+            None => self.value(branch, scope),
+        }
+    }
+
+    fn condition(&self, expression: &'a IdedExpr, scope: Enclosing<'_, 'a>) -> std::result::Result<bool, Failure> {
+        match self.value(expression, scope) {
+            Ok(Val::Bool(flag)) => Ok(flag),
+            Ok(_) => Err(Failure::no_overload()),
+            Err(failure) => Err(failure),
+        }
     }
 
     /// Evaluates `&&` or `||`. An operand that decides the result wins, even if another operand fails.
     fn logic(&self, decides: bool, args: &'a [IdedExpr], scope: Enclosing<'_, 'a>) -> Result<'a> {
         let mut failure = None;
         for argument in args {
-            match self.value(argument, scope) {
-                Ok(Val::Bool(value)) if value == decides => return Ok(Val::Bool(decides)),
-                Ok(Val::Bool(_)) => {}
-                Ok(_) => failure = Some(Failure::no_overload()),
+            match self.condition(argument, scope) {
+                Ok(value) if value == decides => return Ok(Val::Bool(decides)),
+                Ok(_) => {}
                 Err(Failure::TooCostly) => return Err(Failure::TooCostly),
                 Err(reason) => failure = failure.or(Some(reason)),
             }
@@ -201,157 +233,64 @@ impl<'w, 'a> Interpreter<'w, 'a> {
         failure.map_or(Ok(Val::Bool(!decides)), Err)
     }
 
-    /// Evaluates the macros that declare variables. Returns `None` for other calls.
-    fn macro_call(
-        &self,
-        name: &str,
-        target: &'a IdedExpr,
-        args: &'a [IdedExpr],
-        scope: Enclosing<'_, 'a>,
-    ) -> Option<Result<'a>> {
-        Some(match (name, args) {
-            ("bind", [variable, value, body]) if name_of(target) == Some("cel") => {
-                self.value(value, scope).and_then(|value| {
-                    let inner = Scope { name: name_of(variable).unwrap_or(""), value: Ok(value), parent: scope };
-                    self.value(body, Some(&inner))
-                })
-            }
-            ("optMap" | "optFlatMap", [variable, body]) => self.value(target, scope).and_then(|value| match value {
-                Val::Optional(None) => Ok(Val::Optional(None)),
-                Val::Optional(Some(value)) => {
-                    let value = (*value).clone();
-                    let inner = Scope { name: name_of(variable).unwrap_or(""), value: Ok(value), parent: scope };
-                    let result = self.value(body, Some(&inner))?;
-                    Ok(if name == "optMap" { Val::some(result) } else { result })
-                }
-                _ => Err(Failure::no_overload()),
-            }),
-            ("sortBy", [variable, key]) => self.sort_by(target, name_of(variable).unwrap_or(""), key, scope),
-            (
-                "all" | "exists" | "existsOne" | "exists_one" | "transformList" | "transformMap" | "transformMapEntry",
-                [first, second, rest @ ..],
-            ) if !rest.is_empty() => {
-                let names = (name_of(first).unwrap_or(""), name_of(second).unwrap_or(""));
-                self.pairs(name, target, names, rest, scope)
-            }
-            _ => return None,
-        })
-    }
-
-    fn sort_by(&self, target: &'a IdedExpr, name: &'a str, key: &'a IdedExpr, scope: Enclosing<'_, 'a>) -> Result<'a> {
-        let list = self.value(target, scope)?;
-        let items = list.items().ok_or_else(Failure::no_overload)?;
-        self.budget.spend_for(items.len() * 10)?;
-        let mut keyed = Vec::with_capacity(items.len());
-        for item in items.iter() {
-            let inner = Scope { name, value: Ok(item.clone()), parent: scope };
-            keyed.push((self.value(key, Some(&inner))?, item.clone()));
-        }
-        keyed.sort_by(|(a, _), (b, _)| a.compare(b).unwrap_or(std::cmp::Ordering::Equal));
-        Ok(Val::list(keyed.into_iter().map(|(_, item)| item).collect()))
-    }
-
-    /// Evaluates a two-variable comprehension over indexes and elements, or keys and values.
-    fn pairs(
-        &self,
-        name: &str,
-        target: &'a IdedExpr,
-        names: (&'a str, &'a str),
-        rest: &'a [IdedExpr],
-        scope: Enclosing<'_, 'a>,
-    ) -> Result<'a> {
-        let range = self.value(target, scope)?;
-        let pairs: Vec<(Val<'a>, Val<'a>)> = match (range.items(), range.entries()) {
-            (Some(items), _) => (0i64..).map(Val::Int).zip(items.iter().cloned()).collect(),
-            (None, Some(entries)) => entries.into_owned(),
-            (None, None) => return Err(Failure::no_overload()),
-        };
-        let (filter, body) = if let [filter, body] = rest { (Some(filter), body) } else { (None, &rest[0]) };
-        let (mut list, mut map, mut count, mut failure) = (Vec::new(), Vec::new(), 0, None);
-        for (key, value) in pairs {
-            self.budget.spend(2)?;
-            let outer = Scope { name: names.0, value: Ok(key.clone()), parent: scope };
-            let inner = Scope { name: names.1, value: Ok(value), parent: Some(&outer) };
-            if let Some(filter) = filter
-                && let Val::Bool(false) = self.value(filter, Some(&inner))?
-            {
-                continue;
-            }
-            let result = self.value(body, Some(&inner));
-            match (name, result) {
-                (_, Err(Failure::TooCostly)) => return Err(Failure::TooCostly),
-                ("all", Ok(Val::Bool(false))) => return Ok(Val::Bool(false)),
-                ("exists", Ok(Val::Bool(true))) => return Ok(Val::Bool(true)),
-                ("all" | "exists", Err(reason)) => failure = Some(reason),
-                ("all" | "exists", Ok(_)) => {}
-                (_, Err(reason)) => return Err(reason),
-                ("existsOne" | "exists_one", result) => count += u32::from(is_true(&result)),
-                ("transformList", Ok(result)) => list.push(result),
-                ("transformMap", Ok(result)) => map.push((key, result)),
-                (_, Ok(result)) => map.extend(result.entries().ok_or_else(Failure::no_overload)?.into_owned()),
-            }
-        }
-        match name {
-            "all" | "exists" => failure.map_or(Ok(Val::Bool(name == "all")), Err),
-            "existsOne" | "exists_one" => Ok(Val::Bool(count == 1)),
-            "transformList" => Ok(Val::list(list)),
-            _ => Ok(Val::Map(Rc::new(map))),
+    fn not_strictly_false(&self, argument: &'a IdedExpr, scope: Enclosing<'_, 'a>) -> Result<'a> {
+        self.budget.spend(1)?;
+        match self.condition(argument, scope) {
+            Err(Failure::TooCostly) => Err(Failure::TooCostly),
+            value => Ok(Val::Bool(value != Ok(false))),
         }
     }
 
-    fn fold(&self, fold: &'a ComprehensionExpr, scope: Enclosing<'_, 'a>) -> Result<'a> {
-        let range = self.value(&fold.iter_range, scope)?;
-        let items = match (range.items(), range.entries()) {
-            (Some(items), _) => items.into_owned(),
-            (None, Some(entries)) => entries.iter().map(|(key, _)| key.clone()).collect(),
-            (None, None) => return Err(Failure::no_overload()),
-        };
-        let name = fold.accu_var.as_str();
-        if let Some((condition, element)) = list_append_step(&fold.loop_step, name) {
-            let mut list = Vec::new();
-            for value in items {
-                self.budget.spend(2)?;
-                let inner = Scope { name: &fold.iter_var, value: Ok(value), parent: scope };
-                match condition.map(|condition| self.value(condition, Some(&inner))).transpose()? {
-                    None | Some(Val::Bool(true)) => list.push(self.value(element, Some(&inner))?),
-                    Some(Val::Bool(false)) => {}
-                    Some(_) => return Err(Failure::no_overload()),
-                }
-            }
-            return Ok(Val::list(list));
-        }
-        let mut state = self.value(&fold.accu_init, scope);
-        for value in items {
-            self.budget.spend(2)?;
-            let outer = Scope { name, value: state, parent: scope };
-            if !is_true(&self.value(&fold.loop_cond, Some(&outer))) {
-                state = outer.value;
-                break;
-            }
-            let inner = Scope { name: &fold.iter_var, value: Ok(value), parent: Some(&outer) };
-            state = self.value(&fold.loop_step, Some(&inner));
-        }
-        self.value(&fold.result, Some(&Scope { name, value: state, parent: scope }))
+    fn optional_select(&self, operand: &'a IdedExpr, field: &'a IdedExpr, scope: Enclosing<'_, 'a>) -> Result<'a> {
+        let name = if let Expr::Literal(LiteralValue::String(field)) = &field.expr { field.inner() } else { "" };
+        let operand = self.value(operand, scope)?;
+        self.charge_selection(&operand, name, 1)?;
+        Ok(optional_field(&operand, name))
     }
 }
 
-/// Recognizes the step of a `map` or `filter` comprehension, and returns its condition and the appended element.
-fn list_append_step<'a>(step: &'a IdedExpr, name: &str) -> Option<(Option<&'a IdedExpr>, &'a IdedExpr)> {
-    let Expr::Call(call) = &step.expr else { return None };
-    match (call.func_name.as_str(), call.args.as_slice()) {
-        (operators::ADD, [state, added]) if name_of(state) == Some(name) => match &added.expr {
-            Expr::List(list) if list.elements.len() == 1 => Some((None, &list.elements[0])),
-            _ => None,
-        },
-        (operators::CONDITIONAL, [condition, step, state]) if name_of(state) == Some(name) => {
-            list_append_step(step, name).map(|(_, element)| (Some(condition), element))
+fn add_item<'a>(items: &mut Vec<Val<'a>>, item: Result<'a>, is_optional: bool) -> std::result::Result<(), Failure> {
+    match item? {
+        Val::Optional(item) if is_optional => items.extend(item.as_deref().cloned()),
+        _ if is_optional => {}
+        item => items.push(item),
+    }
+    Ok(())
+}
+
+#[derive(Default)]
+struct MapBuilder<'a> {
+    entries: Vec<(Val<'a>, Val<'a>)>,
+    keys: Index<'a>,
+}
+
+impl<'a> MapBuilder<'a> {
+    fn add(
+        &mut self,
+        key: Val<'a>,
+        value: Result<'a>,
+        is_optional: bool,
+        budget: &Budget,
+    ) -> std::result::Result<(), Failure> {
+        let value = match value? {
+            Val::Optional(None) if is_optional => return Ok(()),
+            Val::Optional(Some(value)) if is_optional => value.copy(budget)?,
+            value => value,
+        };
+        if self.keys.insert(key.clone(), self.entries.len(), budget)?.is_some() {
+            return Err(Failure::new("Failed with repeated key"));
         }
-        _ => None,
+        self.entries.push((key, value));
+        Ok(())
+    }
+
+    fn finish(self, budget: &Budget) -> Result<'a> {
+        Val::Map(Rc::new(self.entries)).checked(budget)
     }
 }
 
-fn literal(literal: &LiteralValue) -> Val<'_> {
-    match literal {
+fn literal(literal: &LiteralValue) -> Result<'_> {
+    Ok(match literal {
         LiteralValue::Boolean(flag) => Val::Bool(*flag.inner()),
         LiteralValue::Bytes(bytes) => Val::Bytes(bytes.inner().into()),
         LiteralValue::Double(double) => Val::Double(*double.inner()),
@@ -359,19 +298,19 @@ fn literal(literal: &LiteralValue) -> Val<'_> {
         LiteralValue::Null => Val::Null,
         LiteralValue::String(text) => Val::Text(text.inner().into()),
         LiteralValue::UInt(int) => Val::Uint(*int.inner()),
-    }
+    })
 }
 
 /// Resolves a qualified type name such as `google.protobuf.Timestamp`.
-fn type_of(expression: &IdedExpr) -> Option<&'static str> {
-    fn path(expression: &IdedExpr) -> Option<String> {
-        match &expression.expr {
-            Expr::Ident(name) if ["google", "kubernetes", "net"].contains(&name.as_str()) => Some(name.clone()),
-            Expr::Select(select) if !select.test => Some(format!("{}.{}", path(&select.operand)?, select.field)),
-            _ => None,
+fn qualified_type(select: &SelectExpr) -> Option<&'static str> {
+    let package = match &select.operand.expr {
+        Expr::Ident(name) if ["kubernetes", "net"].contains(&name.as_str()) => name,
+        Expr::Select(inner) if inner.field == "protobuf" && name_of(&inner.operand) == Some("google") => {
+            "google.protobuf"
         }
-    }
-    functions::type_named(&path(expression)?)
+        _ => return None,
+    };
+    functions::type_named(&format!("{package}.{}", select.field)).filter(|_| !select.test)
 }
 
 fn has<'a>(operand: &Val<'a>, name: &str) -> Result<'a> {
@@ -386,20 +325,16 @@ fn has<'a>(operand: &Val<'a>, name: &str) -> Result<'a> {
 }
 
 fn field<'a>(operand: &Val<'a>, name: &str) -> Result<'a> {
-    match operand {
-        Val::Optional(_) => optionally(operand.clone(), |value| value.field(name, true)),
-        Val::Host(host) => host.field(name).unwrap_or_else(|| Err(Failure::new(format!("no such key: {name}")))),
-        Val::Object(..) | Val::Map(_) | Val::Null => {
-            operand.field(name, true).ok_or_else(|| Failure::new(format!("no such key: {name}")))
-        }
-        _ => Err(Failure::no_overload()),
-    }
+    let found = match operand {
+        Val::Optional(_) => Some(Ok(optional_field(operand, name))),
+        Val::Host(host) => host.field(name),
+        Val::Object(..) | Val::Map(_) | Val::Null => operand.field(name, true).map(Ok),
+        _ => Some(Err(Failure::no_overload())),
+    };
+    found.unwrap_or_else(|| Err(Failure::new(format!("no such key: {name}"))))
 }
 
-fn optionally<'a>(value: Val<'a>, get: impl Fn(&Val<'a>) -> Option<Val<'a>>) -> Result<'a> {
-    let found = match &value {
-        Val::Optional(inner) => inner.as_ref().and_then(|inner| get(inner)),
-        value => get(value),
-    };
-    Ok(Val::Optional(found.map(Rc::new)))
+fn optional_field<'a>(operand: &Val<'a>, name: &str) -> Val<'a> {
+    let operand = if let Val::Optional(inner) = operand { inner.as_deref() } else { Some(operand) };
+    Val::Optional(operand.and_then(|operand| operand.field(name, true)).map(Rc::new))
 }

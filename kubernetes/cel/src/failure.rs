@@ -2,6 +2,18 @@
 
 use std::fmt;
 
+/// Messages can quote values of any size.
+const MESSAGE_BYTES_MAX: usize = 4096;
+
+/// Shortens an error message that is too long.
+pub(crate) fn shortened(text: String) -> String {
+    if text.len() <= MESSAGE_BYTES_MAX {
+        return text;
+    }
+    let end = (0..=MESSAGE_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+    format!("{}...", &text[..end])
+}
+
 /// An evaluation error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
@@ -13,7 +25,7 @@ pub enum Failure {
 
 impl Failure {
     pub fn new(text: impl Into<String>) -> Failure {
-        Failure::Error(text.into())
+        Failure::Error(shortened(text.into()))
     }
 
     pub fn no_overload() -> Failure {

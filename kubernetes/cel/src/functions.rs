@@ -1,5 +1,6 @@
 //! The function library. Calls are dispatched by name and argument types.
 
+mod cost;
 mod lists;
 mod names;
 mod network;
@@ -7,13 +8,15 @@ mod strings;
 mod time;
 mod urls;
 
+use std::collections::HashSet;
 use std::rc::Rc;
+use std::sync::LazyLock;
 
 use jiff::SignedDuration;
 
 use crate::budget::Budget;
 use crate::failure::Failure;
-use crate::value::{Result, Val, to_cel_string};
+use crate::value::{Result, Val, equal, to_cel_string};
 
 /// The names of functions and operators. In a name with a dot, the prefix is a namespace.
 const NAMES: &str = "
@@ -30,7 +33,8 @@ const NAMES: &str = "
 ";
 
 pub fn is_known(name: &str) -> bool {
-    NAMES.split_whitespace().any(|known| known == name)
+    static KNOWN: LazyLock<HashSet<&str>> = LazyLock::new(|| NAMES.split_whitespace().collect());
+    KNOWN.contains(name)
 }
 
 const TYPES: [&str; 16] = [
@@ -57,43 +61,52 @@ pub fn type_named(name: &str) -> Option<&'static str> {
     TYPES.into_iter().chain(OTHER_TYPES).find(|known| *known == name)
 }
 
+/// Charges for a call and runs it.
 pub fn call<'a>(name: &str, args: &[Val<'a>], budget: &Budget) -> Result<'a> {
-    if let Some(length) = args.first().and_then(Val::len) {
-        budget.spend_for(length)?;
-    }
-    for call in [basic, arithmetic, strings::call, lists::call, time::call, network::call, urls::call, names::call] {
-        if let Some(result) = call(name, args) {
-            return result;
-        }
-    }
-    Err(Failure::no_overload())
+    cost::charge(name, args, budget)?;
+    run(name, args, budget)
+}
+
+/// Runs a call. It charges only for the work that the arguments' sizes do not show.
+pub fn run<'a>(name: &str, args: &[Val<'a>], budget: &Budget) -> Result<'a> {
+    let result = basic(name, args, budget)
+        .or_else(|| arithmetic(name, args))
+        .or_else(|| lists::call(name, args, budget))
+        .or_else(|| strings::call(name, args, budget))
+        .or_else(|| [time::call, network::call, urls::call, names::call].into_iter().find_map(|call| call(name, args)));
+    result.unwrap_or_else(|| Err(Failure::no_overload()))
+}
+
+/// Sorts pairs of a key and an item, and returns the items.
+pub fn sort_by_key<'a>(keyed: Vec<(Val<'a>, Val<'a>)>, budget: &Budget) -> Result<'a> {
+    budget.spend(cost::sort(keyed.len() as u64, keyed.first().map(|(key, _)| key)))?;
+    lists::sort(keyed, budget)
 }
 
 fn bool<'a>(value: bool) -> Option<Result<'a>> {
     Some(Ok(Val::Bool(value)))
 }
 
-fn basic<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
+fn basic<'a>(name: &str, args: &[Val<'a>], budget: &Budget) -> Option<Result<'a>> {
     let order = |wanted: fn(std::cmp::Ordering) -> bool| {
         let [a, b] = args else { return Err(Failure::no_overload()) };
         a.compare(b).map(|order| Val::Bool(wanted(order))).ok_or_else(Failure::no_overload)
     };
     Some(match (name, args) {
-        ("_==_", [a, b]) => Ok(Val::Bool(a.equals(b))),
-        ("_!=_", [a, b]) => Ok(Val::Bool(!a.equals(b))),
+        ("_==_", [a, b]) => equal(a, b, budget).map(Val::Bool),
+        ("_!=_", [a, b]) => equal(a, b, budget).map(|is_equal| Val::Bool(!is_equal)),
         ("_<_", _) => order(std::cmp::Ordering::is_lt),
         ("_<=_", _) => order(std::cmp::Ordering::is_le),
         ("_>_", _) => order(std::cmp::Ordering::is_gt),
         ("_>=_", _) => order(std::cmp::Ordering::is_ge),
         ("!_", [Val::Bool(flag)]) => Ok(Val::Bool(!flag)),
-        ("_[_]", [value, key]) => index(value, key),
-        ("@in", [key, list @ (Val::Array(..) | Val::List(_))]) => {
-            return bool(list.items()?.iter().any(|item| item.equals(key)));
-        }
+        ("_[_]", [value, key]) => index(value, key, budget),
         ("@in", [key, Val::Host(host)]) if host.map().is_some() => {
             return bool(host.map().into_iter().flatten().any(|(own, _)| own.equals(key)));
         }
-        ("@in", [key, map @ (Val::Object(..) | Val::Map(_))]) => return bool(map.get(key).is_some()),
+        ("@in", [key, map @ (Val::Object(..) | Val::Map(_))]) => {
+            map.lookup(key, budget).map(|found| Val::Bool(found.is_some()))
+        }
         ("size", [value]) => {
             let length = value.len().and_then(|length| i64::try_from(length).ok());
             length.map(Val::Int).ok_or_else(Failure::no_overload)
@@ -112,10 +125,10 @@ fn basic<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
             Ok(text) => Ok(Val::text(text)),
             Err(_) => Err(Failure::new("invalid UTF-8 in bytes, cannot convert to string")),
         },
-        ("string", [value]) => Ok(Val::text(to_cel_string(value))),
+        ("string", [value]) => value.charge_conversion(budget).map(|()| Val::text(to_cel_string(value))),
         ("int" | "uint" | "double", [value]) => number(name, value),
         ("optional.none", []) => Ok(Val::Optional(None)),
-        ("optional.of", [value]) => Ok(Val::some(value.clone())),
+        ("optional.of", [value]) => some(value, budget),
         ("optional.ofNonZeroValue", [value]) => {
             let is_zero = value.is_empty()
                 || match value {
@@ -124,7 +137,7 @@ fn basic<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
                     Val::Duration(duration) => duration.is_zero(),
                     _ => false,
                 };
-            Ok(if is_zero { Val::Optional(None) } else { Val::some(value.clone()) })
+            if is_zero { Ok(Val::Optional(None)) } else { some(value, budget) }
         }
         ("hasValue", [Val::Optional(value)]) => return bool(value.is_some()),
         ("value", [Val::Optional(value)]) => {
@@ -138,12 +151,25 @@ fn basic<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
     })
 }
 
-pub fn index<'a>(value: &Val<'a>, key: &Val<'a>) -> Result<'a> {
-    if let Val::Optional(inner) = value {
-        return Ok(Val::Optional(inner.as_ref().and_then(|inner| index(inner, key).ok()).map(Rc::new)));
+fn some<'a>(value: &Val<'a>, budget: &Budget) -> Result<'a> {
+    Val::some(value.copy(budget)?).checked(budget)
+}
+
+/// Implements `value[?key]`.
+pub fn optional_index<'a>(value: &Val<'a>, key: &Val<'a>, budget: &Budget) -> Result<'a> {
+    let value = if let Val::Optional(inner) = value { inner.as_deref() } else { Some(value) };
+    match value.map(|value| index(value, key, budget)) {
+        Some(Err(Failure::TooCostly)) => Err(Failure::TooCostly),
+        found => Ok(Val::Optional(found.and_then(Result::ok).map(Rc::new))),
     }
-    if let Some(entries) = value.get(key) {
-        return Ok(entries);
+}
+
+fn index<'a>(value: &Val<'a>, key: &Val<'a>, budget: &Budget) -> Result<'a> {
+    if let Val::Optional(_) = value {
+        return optional_index(value, key, budget);
+    }
+    if let Some(found) = value.lookup(key, budget)? {
+        return Ok(found);
     }
     match value {
         Val::Array(..) | Val::List(_) => {
@@ -153,17 +179,13 @@ pub fn index<'a>(value: &Val<'a>, key: &Val<'a>) -> Result<'a> {
                 Val::Double(at) if at.fract() == 0.0 => *at as i64,
                 _ => return Err(Failure::no_overload()),
             };
-            let position = usize::try_from(at).ok();
-            let item = match (value, position) {
-                (Val::Array(items, rules), Some(position)) => {
-                    items.get(position).map(|item| Val::of(item, rules.and_then(|rules| rules.items.as_deref())))
-                }
-                (Val::List(items), Some(position)) => items.get(position).cloned(),
-                _ => None,
-            };
-            item.ok_or_else(|| Failure::new(format!("index out of bounds: {at}")))
+            let item = value.item(usize::try_from(at).unwrap_or(usize::MAX), budget)?;
+            item.ok_or_else(|| Failure::new(format!("index out of bounds: {at}")))?.copy(budget)
         }
-        Val::Object(..) | Val::Map(_) => Err(Failure::new(format!("no such key: {}", to_cel_string(key)))),
+        Val::Object(..) | Val::Map(_) => {
+            key.charge_conversion(budget)?;
+            Err(Failure::new(format!("no such key: {}", to_cel_string(key))))
+        }
         _ => Err(Failure::no_overload()),
     }
 }
@@ -234,9 +256,6 @@ fn arithmetic<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
         })),
         ("_+_", [Val::Text(a), Val::Text(b)]) => Ok(Val::text(format!("{a}{b}"))),
         ("_+_", [Val::Bytes(a), Val::Bytes(b)]) => Ok(Val::Bytes([&a[..], &b[..]].concat().into())),
-        ("_+_", [a @ (Val::Array(..) | Val::List(_)), b @ (Val::Array(..) | Val::List(_))]) => {
-            Ok(lists::concatenate(a, b))
-        }
         ("_+_", [Val::Duration(a), Val::Duration(b)]) => a.checked_add(*b).map(Val::Duration).ok_or_else(overflow),
         ("_-_", [Val::Duration(a), Val::Duration(b)]) => a.checked_sub(*b).map(Val::Duration).ok_or_else(overflow),
         ("_+_", [Val::Time(time), Val::Duration(by)] | [Val::Duration(by), Val::Time(time)]) => {

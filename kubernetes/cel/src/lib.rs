@@ -8,7 +8,8 @@
 //! Policy::new(&policy).validate(&input)                      evaluates a validating admission policy
 //! ```
 //!
-//! Invariant: evaluation has no side effects, and its cost budget guarantees that it terminates.
+//! Invariants: evaluation has no side effects, and its [`Budget`] bounds its time and memory. No expression overflows a
+//! 2 MiB stack.
 
 mod budget;
 mod check;

@@ -294,6 +294,12 @@ impl Policy {
         if let Some(reason) = expression.type_name_mismatch() {
             return Some(Err(MutationError::TypeName(reason)));
         }
+        if let Err(cause) = value.charge_conversion(&budget) {
+            return Some(Err(MutationError::Eval(EvalError::Failed {
+                expression: expression.text().to_owned(),
+                cause,
+            })));
+        }
         Some(match (*is_patch, value.items().is_some(), value.entries().is_some()) {
             (true, true, _) => Ok(Mutation::Patch(value.to_json())),
             (true, ..) => Err(MutationError::PatchNotList),

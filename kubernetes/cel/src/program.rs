@@ -1,5 +1,7 @@
 //! Compilation: size limits, parsing and checking.
 
+mod limits;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -7,8 +9,14 @@ use cel::common::ast::{IdedExpr, SourceInfo};
 use cel::parser::{ParseErrors, PrattParser};
 
 use crate::check::{Checked, check};
-use crate::error::{CODE_POINTS_MAX, CompileError, DEPTH_MAX, UNEXPECTED_END};
+use crate::error::{CompileError, DEPTH_MAX, ERRORS_MAX, UNEXPECTED_END};
+use crate::failure::shortened;
 use crate::types::{Kind, Type};
+
+/// Further errors are only counted once the reported ones have this size. Each of them quotes a source line.
+const REPORT_BYTES_MAX: usize = 16 << 10;
+/// A longer source line is not quoted, as upstream.
+const SNIPPET_BYTES_MAX: usize = 16 << 10;
 
 /// A compiled expression.
 #[derive(Debug)]
@@ -18,65 +26,7 @@ pub struct Program {
     free: Vec<String>,
     pub(crate) result_type: Option<Type>,
     pub(crate) kinds: HashMap<u64, Kind>,
-}
-
-/// Rejects an expression that is too long or may nest too deeply. Each operator counts as one level until the next
-/// comma or logical operator.
-fn check_limits(source: &str) -> Result<(), CompileError> {
-    let size = source.chars().count();
-    if size > CODE_POINTS_MAX {
-        return Err(CompileError::TooLong { size });
-    }
-    // Each open bracket counts its conditionals and the levels since the last comma. The depth is the sum of all.
-    let (mut open, mut depth) = (vec![(0, 0)], 0);
-    let (mut rest, mut before) = (source, ' ');
-    let is_word = |c: char| c.is_alphanumeric() || c == '_';
-    while let Some(character) = rest.chars().next() {
-        let mut length = character.len_utf8();
-        let (conditions, levels): &mut (usize, usize) = open.last_mut().expect("the outermost never closes");
-        let counted = *conditions + *levels;
-        match character {
-            '"' | '\'' => length = string_literal_length(rest, matches!(before, 'r' | 'R')),
-            '/' if rest.starts_with("//") => length = rest.find('\n').unwrap_or(rest.len()),
-            ',' => (*conditions, *levels) = (0, 0),
-            '&' | '|' | ':' => *levels = 0,
-            '?' => (*conditions, *levels) = (*conditions + 1, 0),
-            '=' if matches!(before, '=' | '!' | '<' | '>') => {}
-            '.' | '+' | '-' | '*' | '/' | '%' | '!' | '<' | '>' | '=' | '(' | '[' | '{' => *levels += 1,
-            'i' if rest.starts_with("in") && !is_word(before) && !rest[2..].starts_with(is_word) => *levels += 1,
-            ')' | ']' | '}' => (*conditions, *levels) = (0, 0),
-            _ => {}
-        }
-        depth = depth + *conditions + *levels - counted;
-        if depth > DEPTH_MAX {
-            return Err(CompileError::TooDeep);
-        }
-        match character {
-            '(' | '[' | '{' => open.push((0, 0)),
-            ')' | ']' | '}' if open.len() > 1 => drop(open.pop()),
-            _ => {}
-        }
-        before = character;
-        rest = &rest[length..];
-    }
-    Ok(())
-}
-
-/// The length in bytes of a string literal, including its single or triple quotes.
-fn string_literal_length(source: &str, is_raw: bool) -> usize {
-    let quote = &source[..1];
-    let triple = quote.repeat(3);
-    let quotes = if source.starts_with(&triple) { triple.as_str() } else { quote };
-    let mut at = quotes.len();
-    while at < source.len() && !source[at..].starts_with(quotes) {
-        let mut characters = source[at..].chars();
-        let is_escape = characters.next() == Some('\\') && !is_raw;
-        if is_escape {
-            characters.next();
-        }
-        at = source.len() - characters.as_str().len();
-    }
-    source.len().min(at + quotes.len())
+    may_be_deep: bool,
 }
 
 impl Program {
@@ -105,22 +55,23 @@ impl Program {
         if source.trim().is_empty() {
             return Err(CompileError::Empty);
         }
-        check_limits(source)?;
-        let expression = parse(source).map_err(|errors| {
-            let errors = errors.errors.iter().map(|error| format_error(source, error.pos, &error.msg));
-            CompileError::Syntax(errors.collect())
-        })?;
-        let Checked { free, result_type, kinds, errors } = check(&expression, variables, is_typed);
-        if errors.is_empty() {
-            return Ok(Program { expression, free, result_type, kinds });
-        }
-        let positions = Positions::of(source);
-        let mut errors: Vec<_> =
-            errors.into_iter().map(|(id, reason)| (positions.position(source, id), reason)).collect();
-        errors.sort_unstable();
-        errors.dedup();
-        let texts = errors.into_iter().map(|(position, reason)| format_error(source, position, &reason));
-        Err(CompileError::Check(texts.collect()))
+        limits::check_source(source)?;
+        let may_be_deep = limits::may_be_deep(source);
+        limits::with_stack(may_be_deep, || {
+            let expression = parse(source).map_err(|errors| syntax_error(source, &errors))?;
+            limits::check_tree(&expression)?;
+            let Checked { free, result_type, kinds, errors } = check(&expression, variables, is_typed);
+            if errors.is_empty() {
+                Ok(Program { expression, free, result_type, kinds, may_be_deep })
+            } else {
+                Err(check_error(source, errors))
+            }
+        })?
+    }
+
+    /// Runs a recursive pass over the expression on a stack that is large enough for it.
+    pub(crate) fn traverse<T: Send>(&self, pass: impl FnOnce() -> T + Send) -> Result<T, CompileError> {
+        limits::with_stack(self.may_be_deep, pass)
     }
 
     pub fn uses(&self, variable: &str) -> bool {
@@ -129,7 +80,42 @@ impl Program {
 }
 
 fn parse(source: &str) -> Result<IdedExpr, ParseErrors> {
-    PrattParser::new().enable_optional_syntax(true).enable_ident_escape_syntax(true).parse(source)
+    let parser = PrattParser::new().max_recursion_depth(DEPTH_MAX as u16).enable_variadic_operator_asts(true);
+    parser.enable_optional_syntax(true).enable_ident_escape_syntax(true).parse(source)
+}
+
+fn syntax_error(source: &str, ParseErrors { errors }: &ParseErrors) -> CompileError {
+    if errors.iter().any(|error| error.msg.starts_with("expression recursion limit exceeded")) {
+        return CompileError::TooDeep;
+    }
+    CompileError::Syntax(report(errors.len(), errors.iter().map(|error| format_error(source, error.pos, &error.msg))))
+}
+
+fn check_error(source: &str, mut errors: Vec<(u64, String)>) -> CompileError {
+    let omitted = errors.len().saturating_sub(ERRORS_MAX);
+    errors.truncate(ERRORS_MAX);
+    let positions = Positions::of(source);
+    let mut errors: Vec<_> = errors.into_iter().map(|(id, reason)| (positions.position(source, id), reason)).collect();
+    errors.sort_unstable();
+    errors.dedup();
+    let texts = errors.iter().map(|(position, reason)| format_error(source, *position, reason));
+    CompileError::Check(report(errors.len() + omitted, texts))
+}
+
+/// The first of `count` errors, and a line that counts the others.
+fn report(count: usize, errors: impl Iterator<Item = String>) -> Vec<String> {
+    let (mut shown, mut bytes) = (Vec::new(), 0);
+    for error in errors.take(ERRORS_MAX) {
+        bytes += error.len();
+        shown.push(error);
+        if bytes >= REPORT_BYTES_MAX {
+            break;
+        }
+    }
+    if count > shown.len() {
+        shown.push(format!("{} more errors were truncated", count - shown.len()));
+    }
+    shown
 }
 
 /// The source positions of subexpressions. The parser exposes them only in errors, so a syntax error is appended to get
@@ -170,6 +156,10 @@ fn format_error(source: &str, (line, column): (isize, isize), text: &str) -> Str
         }
         _ => (column, text),
     };
+    let text = shortened(text);
+    if shown.len() > SNIPPET_BYTES_MAX {
+        return format!("ERROR: <input>:{line}:{column}: {text}");
+    }
     let shown = shown.replace('\t', " ");
     let dots = ".".repeat(usize::try_from(column - 1).unwrap_or(0));
     format!("ERROR: <input>:{line}:{column}: {text}\n | {shown}\n | {dots}^")

@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+/// An inferred type with more nodes is treated as `dyn`. Type variables can make a type exponentially large.
+const NODES_MAX: usize = 100;
+
 #[derive(Clone, Debug, PartialEq)]
 pub enum Type {
     /// Any type. The actual type is known only at runtime.
@@ -115,6 +118,15 @@ impl Type {
             }
     }
 
+    /// Replaces type variables with `dyn`, because they have no meaning in another expression.
+    pub(crate) fn without_variables(self) -> Type {
+        match self {
+            Type::Free(_) => Type::Dyn,
+            Type::Named(name, parts) => Type::Named(name, parts.into_iter().map(Type::without_variables).collect()),
+            other => other,
+        }
+    }
+
     pub fn has_dyn(&self) -> bool {
         match self {
             Type::Dyn | Type::Free(_) => true,
@@ -193,23 +205,44 @@ impl Substitution {
     }
 
     pub fn resolve(&self, found: &Type) -> Type {
+        self.try_resolve(found).unwrap_or(Type::Dyn)
+    }
+
+    /// Returns `None` if the type is too large.
+    pub fn try_resolve(&self, found: &Type) -> Option<Type> {
+        self.resolve_within(found, &mut { NODES_MAX })
+    }
+
+    fn resolve_within(&self, found: &Type, nodes: &mut usize) -> Option<Type> {
+        *nodes = nodes.checked_sub(1)?;
         match found {
-            Type::Free(at) => self.types[*at].as_ref().map_or(Type::Free(*at), |known| self.resolve(known)),
+            Type::Free(at) => match self.types.get(*at) {
+                Some(Some(known)) => self.resolve_within(known, nodes),
+                _ => Some(Type::Free(*at)),
+            },
             Type::Named(name, parts) => {
-                Type::Named(name.clone(), parts.iter().map(|part| self.resolve(part)).collect())
+                let parts = parts.iter().map(|part| self.resolve_within(part, nodes)).collect::<Option<_>>()?;
+                Some(Type::Named(name.clone(), parts))
             }
-            _ => found.clone(),
+            _ => Some(found.clone()),
         }
     }
 
     /// Whether `given` is assignable to `wanted`. It binds type variables as needed.
     pub fn unify(&mut self, given: &Type, wanted: &Type) -> bool {
+        self.unify_within(given, wanted, &mut { NODES_MAX })
+    }
+
+    fn unify_within(&mut self, given: &Type, wanted: &Type, nodes: &mut usize) -> bool {
+        // Like `dyn`, a type that is too large matches anything.
+        let Some(left) = nodes.checked_sub(1) else { return true };
+        *nodes = left;
         match (given, wanted) {
-            (other, Type::Free(free)) | (Type::Free(free), other) => self.bind(*free, other),
+            (other, Type::Free(free)) | (Type::Free(free), other) => self.bind(*free, other, nodes),
             (Type::Dyn, _) | (_, Type::Dyn) => true,
-            (Type::Object(a), Type::Object(b)) => a == b,
+            (Type::Object(a), Type::Object(b)) => Arc::ptr_eq(a, b) || a == b,
             (Type::Named(a, given), Type::Named(b, wanted)) if a == b => {
-                a == "type" || given.iter().zip(wanted).all(|(given, wanted)| self.unify(given, wanted))
+                a == "type" || given.iter().zip(wanted).all(|(given, wanted)| self.unify_within(given, wanted, nodes))
             }
             (Type::Named(null, _), other) | (other, Type::Named(null, _)) if null == "null_type" => other.is_nullable(),
             (other, Type::Named(null, _)) if null == "null_type" => other.is_nullable(),
@@ -217,7 +250,7 @@ impl Substitution {
         }
     }
 
-    fn bind(&mut self, free: usize, other: &Type) -> bool {
+    fn bind(&mut self, free: usize, other: &Type, nodes: &mut usize) -> bool {
         let Some(known) = self.types[free].clone() else {
             let resolved = self.resolve(other);
             if resolved != Type::Free(free) {
@@ -228,7 +261,7 @@ impl Substitution {
             }
             return true;
         };
-        let unify = known == *other || self.unify(other, &known);
+        let unify = known == *other || self.unify_within(other, &known, nodes);
         if unify && *other == Type::Dyn && !matches!(known, Type::Free(_)) {
             self.set(free, Type::Dyn);
         }

@@ -1,5 +1,7 @@
 //! Runtime values. Values from a JSON document borrow from it instead of copying.
 
+mod access;
+mod equality;
 mod host;
 mod text;
 
@@ -15,7 +17,9 @@ use schema::Quantity;
 use schema::validate::{Rules, parse_duration_format};
 use serde_json::{Map, Value};
 
+use crate::budget::Budget;
 use crate::failure::Failure;
+pub use equality::{Index, equal};
 pub use host::Host;
 pub use text::{scientific, to_cel_string};
 
@@ -175,7 +179,7 @@ impl<'a> Val<'a> {
     /// Looks up a map key.
     pub fn get(&self, key: &Val<'a>) -> Option<Val<'a>> {
         match self {
-            Val::Map(entries) => entries.iter().find(|(name, _)| name.equals(key)).map(|(_, value)| value.clone()),
+            Val::Map(_) => self.lookup(key, &Budget::unlimited()).ok()?,
             Val::Object(..) => self.field(key.as_text()?, false),
             Val::Host(host) if host.map().is_some() => host.field(key.as_text()?)?.ok(),
             _ => None,
@@ -183,6 +187,8 @@ impl<'a> Val<'a> {
     }
 
     /// Looks up a field. With `is_escaped`, `name` may also be the escaped form that expressions use.
+    ///
+    /// A null field is absent if the schema declares fields. In a map, null is an ordinary value.
     pub fn field(&self, name: &str, is_escaped: bool) -> Option<Val<'a>> {
         match self {
             Val::Object(fields, rules) => {
@@ -191,7 +197,8 @@ impl<'a> Val<'a> {
                     None if is_escaped => fields.get_key_value(&unescape(name)?)?,
                     found => found?,
                 };
-                Some(Val::of(value, rules.and_then(|rules| rules.of(name))))
+                let is_absent = value.is_null() && rules.is_some_and(|rules| !rules.properties.is_empty());
+                (!is_absent).then(|| Val::of(value, rules.and_then(|rules| rules.of(name))))
             }
             Val::Map(_) | Val::Host(_) => self.get(&Val::text(name)),
             _ => None,
@@ -199,32 +206,7 @@ impl<'a> Val<'a> {
     }
 
     pub fn equals(&self, other: &Val<'a>) -> bool {
-        match (self, other) {
-            (Val::Null, Val::Null) => true,
-            (Val::Bool(a), Val::Bool(b)) => a == b,
-            (Val::Text(a), Val::Text(b)) => a == b,
-            (Val::Bytes(a), Val::Bytes(b)) => a == b,
-            (Val::Duration(a), Val::Duration(b)) => a == b,
-            (Val::Time(a), Val::Time(b)) => a == b,
-            (Val::Type(a), Val::Type(b)) | (Val::Format(a), Val::Format(b)) => a == b,
-            (Val::Quantity(a), Val::Quantity(b)) => a == b,
-            (Val::Url(a), Val::Url(b)) => a == b,
-            (Val::Ip(a), Val::Ip(b)) => a == b,
-            (Val::Network(a, m), Val::Network(b, n)) => (a, m) == (b, n),
-            (Val::Version(a), Val::Version(b)) => a.cmp_precedence(b) == Ordering::Equal,
-            (Val::Optional(a), Val::Optional(b)) => match (a, b) {
-                (None, None) => true,
-                (Some(a), Some(b)) => a.equals(b),
-                _ => false,
-            },
-            (Val::Array(..) | Val::List(_), Val::Array(..) | Val::List(_)) => same_items(self, other),
-            (Val::Object(..) | Val::Map(_), Val::Object(..) | Val::Map(_)) => {
-                let entries = self.entries().unwrap_or_default();
-                self.len() == other.len()
-                    && entries.iter().all(|(key, value)| other.get(key).is_some_and(|other| other.equals(value)))
-            }
-            _ => self.compare(other) == Some(Ordering::Equal),
-        }
+        equal(self, other, &Budget::unlimited()) == Ok(true)
     }
 
     /// Returns `None` if the values are not comparable.
@@ -271,20 +253,6 @@ impl<'a> Val<'a> {
             _ => Value::String(to_cel_string(self)),
         }
     }
-}
-
-/// Compares lists. Order is ignored for the list types `set` and `map`.
-fn same_items<'a>(a: &Val<'a>, b: &Val<'a>) -> bool {
-    if a.len() != b.len() {
-        return false;
-    }
-    let kind = |value: &Val<'a>| if let Val::Array(_, Some(rules)) = value { rules.list_type.as_str() } else { "" };
-    let is_unordered = ["set", "map"].contains(&kind(a)) || ["set", "map"].contains(&kind(b));
-    let (a, b) = (a.items().unwrap_or_default(), b.items().unwrap_or_default());
-    if is_unordered {
-        return a.iter().all(|item| b.iter().any(|other| other.equals(item)));
-    }
-    a.iter().zip(b.iter()).all(|(a, b)| a.equals(b))
 }
 
 /// CEL's reserved words. A field with such a name is escaped as `__name__`.

@@ -140,3 +140,78 @@ fn evaluation_stops_at_the_cost_limit() {
     let program = Program::compile_untyped(many, &[]).unwrap();
     assert_eq!(program.eval(&[("", Val::Null)], &Budget::default()).err(), Some(Failure::TooCostly));
 }
+
+/// The least budget with which the expression succeeds.
+fn cost(source: &str) -> u64 {
+    let object = json!({"numbers": (0..100).collect::<Vec<_>>(), "text": "x".repeat(1000)});
+    let program = Program::compile_untyped(source, &["self"]).unwrap();
+    let fails = |steps: &u64| program.eval(&[("self", Val::of(&object, None))], &Budget::new(steps + 1)).is_err();
+    (0..100_000).collect::<Vec<u64>>().partition_point(fails) as u64
+}
+
+#[test]
+fn runtime_costs_follow_upstreams_rules() {
+    // `self.numbers` and `self.text` cost 2.
+    for (source, expected) in [
+        ("1 in self.numbers", 2 + 100),
+        ("1 in [1, 2, 3]", 0),
+        ("size(self.text)", 2 + 1),
+        ("self.text == 'x'", 2 + 1),
+        ("self.text + self.text", 4 + 200),
+        ("self.text.contains(self.text)", 4 + 100 * 100),
+        ("self.text.matches('^x+$')", 2 + 101),
+        ("self.text.replace('x', 'y')", 2 + 200),
+        ("[self.text].join()", 2 + 10 + 200),
+        ("self.numbers.sum()", 2 + 100),
+        ("self.numbers + self.numbers", 4 + 1),
+        ("sets.contains(self.numbers, self.numbers)", 4 + 1 + 100 * 100),
+        ("sets.equivalent(self.numbers, self.numbers)", 4 + 1 + 2 * 100 * 100),
+        ("self.numbers.distinct()", 2 + 11 + 2 * 100 * 100),
+        ("lists.range(500)", 11 + 500),
+        ("self.numbers.all(n, n >= 0)", 2 + 100 * 5 + 1),
+    ] {
+        assert_eq!(cost(source), expected, "{source}");
+    }
+}
+
+#[test]
+fn values_that_grow_stop_at_the_limit() {
+    let doubled = |start: &str, step: &str| format!("[{start}]{}", format!(".map(x, {step})").repeat(60));
+    let long = format!("['{}'].map(x, x + x + x + x)[0]", "x".repeat(25_000));
+    for source in [
+        doubled("'x'", "x + x"),
+        doubled("b'x'", "x + x"),
+        doubled("[1]", "x + x"),
+        doubled("1", "{1: x, 2: x}"),
+        doubled("'xx'", "x.replace('x', x)"),
+        doubled("'x'", "'%s%s'.format([x, x])"),
+        doubled("'x'", "[x, x].join()"),
+        format!("cel.bind(x, {long}, x.replace('', x))"),
+        format!("cel.bind(x, {long}, lists.range(50000).map(n, x))"),
+        format!(
+            "cel.bind(x, {long}, x.matches('(x|y)*x(x|y){{1000}}(.?){{1000}}(.?){{1000}}(.?){{1000}}(.?){{1000}}(.?){{1000}}z'))"
+        ),
+        format!("cel.bind(x, {long}, x.findAll('.*y|x'))"),
+        "lists.range(9223372036854775807)".to_owned(),
+    ] {
+        assert_eq!(eval(&source), "failed: operation cancelled: actual cost limit exceeded", "{source:.80}");
+    }
+    let deep = format!("[1]{}", ".map(x, [[[[[[x]]]]]])".repeat(60));
+    assert_eq!(eval(&deep), "failed: value is nested more than 256 levels deep");
+}
+
+#[test]
+fn a_pattern_is_charged_once_and_may_repeat_unicode_classes() {
+    check(&[
+        (r"lists.range(2000).all(n, 'é1'.matches(r'^[\p{L}\p{N}_.-]{1,1000}$'))", "true"),
+        (r"'1 né 漢字 €'.findAll(r'\pL{1,500}')", r#"["né","漢字"]"#),
+    ]);
+}
+
+#[test]
+fn only_totally_ordered_lists_are_sorted() {
+    check(&[
+        ("[1, 'a'].sort()", "failed: list elements must have the same type"),
+        ("lists.range(99).map(n, n % 3 == 0 ? 0.0 / 0.0 : double(n * 7 % 11)).sort().size()", "99"),
+    ]);
+}

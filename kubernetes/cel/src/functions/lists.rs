@@ -1,116 +1,174 @@
 //! The list and set libraries.
 
 use std::cmp::Ordering;
+use std::rc::Rc;
 
+use crate::budget::Budget;
 use crate::failure::Failure;
-use crate::value::{Result, Val};
+use crate::value::{Index, Result, Val, equal};
 
 /// Concatenates two lists. List type `map` merges by key, with `b` taking precedence, and list type `set` is a union.
-pub fn concatenate<'a>(a: &Val<'a>, b: &Val<'a>) -> Val<'a> {
-    let mut items = a.items().unwrap_or_default().into_owned();
-    let others = b.items().unwrap_or_default();
-    let rules = if let Val::Array(_, rules) = a { *rules } else { None };
-    match rules.map_or("", |rules| rules.list_type.as_str()) {
-        "set" => {
-            for other in others.iter() {
-                if !items.iter().any(|item| item.equals(other)) {
-                    items.push(other.clone());
-                }
-            }
+fn concatenate<'a>(a: &Val<'a>, b: &Val<'a>, budget: &Budget) -> Result<'a> {
+    let (mut items, others) = (a.copy_items(budget)?, b.copy_items(budget)?);
+    let keys = match (a, a.list_type()) {
+        (Val::Array(_, Some(rules)), "map") => Some(&rules.list_keys),
+        (_, "set") => None,
+        _ => {
+            items.extend(others);
+            return Ok(Val::list(items));
         }
-        "map" => {
-            let keys = rules.map_or(&[][..], |rules| &rules.list_keys);
-            let is_same = |a: &Val<'a>, b: &Val<'a>| {
-                keys.iter().all(|key| match (a.field(key, false), b.field(key, false)) {
-                    (Some(a), Some(b)) => a.equals(&b),
-                    (None, None) => true,
-                    _ => false,
-                })
-            };
-            for other in others.iter() {
-                match items.iter_mut().find(|item| is_same(item, other)) {
-                    Some(item) => *item = other.clone(),
-                    None => items.push(other.clone()),
-                }
-            }
+    };
+    let identity = |item: &Val<'a>| match keys {
+        Some(keys) => Val::list(keys.iter().map(|key| Val::Optional(item.field(key, false).map(Rc::new))).collect()),
+        None => item.clone(),
+    };
+    let mut index = Index::of(items.iter().map(identity), budget)?;
+    for other in others {
+        match index.insert(identity(&other), items.len(), budget)? {
+            Some(at) if keys.is_some() => items[at] = other,
+            Some(_) => {}
+            None => items.push(other),
         }
-        _ => items.extend(others.iter().cloned()),
     }
-    Val::list(items)
+    Ok(Val::list(items))
 }
 
-pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
+pub fn call<'a>(name: &str, args: &[Val<'a>], budget: &Budget) -> Option<Result<'a>> {
     if let ("lists.range", [Val::Int(count)]) = (name, args) {
-        if *count > 1_000_000 {
-            return Some(Err(Failure::TooCostly));
-        }
-        return Some(Ok(Val::list((0..*count).map(Val::Int).collect())));
+        let bytes = usize::try_from(*count).unwrap_or(0).saturating_mul(size_of::<Val<'_>>());
+        return Some(budget.allocate(bytes).map(|()| Val::list((0..*count).map(Val::Int).collect())));
     }
-    let items = args.first()?.items()?;
-    let other = args.get(1);
-    let place = |at: Option<usize>| Ok(Val::Int(at.and_then(|at| i64::try_from(at).ok()).unwrap_or(-1)));
-    let has = |items: &[Val<'a>], wanted: &Val<'a>| items.iter().any(|item| item.equals(wanted));
-    let in_order = |pair: &[Val<'a>]| pair[0].compare(&pair[1]).is_some_and(Ordering::is_le);
-    Some(match name {
-        "isSorted" => Ok(Val::Bool(items.windows(2).all(in_order))),
-        "sum" => sum(&items),
-        "min" | "max" => {
+    if let ("@in", [item, list]) = (name, args) {
+        return list.is_list().then(|| position(list, item, false, budget).map(|at| Val::Bool(at.is_some())));
+    }
+    let (list, rest) = args.split_first().filter(|(list, _)| list.is_list())?;
+    let items = || list.copy_items(budget);
+    Some(match (name, rest) {
+        ("_+_", [other]) if other.is_list() => concatenate(list, other, budget),
+        ("isSorted", _) => {
+            items().map(|items| Val::Bool(items.is_sorted_by(|a, b| a.compare(b).is_some_and(Ordering::is_le))))
+        }
+        ("sum", _) => items().and_then(|items| sum(&items)),
+        ("min" | "max", _) => items().and_then(|items| {
             let wanted = if name == "min" { Ordering::Less } else { Ordering::Greater };
-            let better =
-                |best: Val<'a>, item: &Val<'a>| if item.compare(&best) == Some(wanted) { item.clone() } else { best };
-            match items.split_first() {
-                Some((first, rest)) => Ok(rest.iter().fold(first.clone(), better)),
-                None => Err(Failure::new(format!("{name} called on empty list"))),
-            }
+            let better = |best: Val<'a>, item: Val<'a>| if item.compare(&best) == Some(wanted) { item } else { best };
+            items.into_iter().reduce(better).ok_or_else(|| Failure::new(format!("{name} called on empty list")))
+        }),
+        ("indexOf" | "lastIndexOf", [item]) => position(list, item, name == "lastIndexOf", budget)
+            .map(|at| Val::Int(at.and_then(|at| i64::try_from(at).ok()).unwrap_or(-1))),
+        ("sets.contains" | "sets.intersects" | "sets.equivalent", [other]) if other.is_list() => {
+            compare_sets(name, list, other, budget).map(Val::Bool)
         }
-        "indexOf" => place(items.iter().position(|item| other.is_some_and(|other| item.equals(other)))),
-        "lastIndexOf" => place(items.iter().rposition(|item| other.is_some_and(|other| item.equals(other)))),
-        "sets.contains" => Ok(Val::Bool(other?.items()?.iter().all(|item| has(&items, item)))),
-        "sets.intersects" => Ok(Val::Bool(other?.items()?.iter().any(|item| has(&items, item)))),
-        "sets.equivalent" => {
-            let others = other?.items()?;
-            Ok(Val::Bool(others.iter().all(|item| has(&items, item)) && items.iter().all(|item| has(&others, item))))
+        ("slice", [Val::Int(from), Val::Int(until)]) => slice(list, *from, *until, budget),
+        ("flatten", [Val::Int(..0)]) => Err(Failure::new("level must be non-negative")),
+        ("flatten", _) => {
+            let mut flat = Vec::new();
+            flatten(list, rest.first().and_then(Val::as_int).unwrap_or(1), &mut flat, budget).map(|()| Val::list(flat))
         }
-        "slice" => {
-            let [_, Val::Int(from), Val::Int(until)] = args else { return None };
-            let range = usize::try_from(*from).ok().zip(usize::try_from(*until).ok());
-            let part = range.and_then(|(from, until)| items.get(from..until));
-            part.map(|part| Val::list(part.to_vec()))
-                .ok_or_else(|| Failure::new(format!("cannot slice({from}, {until}), list is length {}", items.len())))
-        }
-        "flatten" => {
-            let depth = other.and_then(Val::as_int).unwrap_or(1);
-            if depth < 0 { Err(Failure::new("level must be non-negative")) } else { Ok(Val::list(flat(&items, depth))) }
-        }
-        "distinct" => {
-            let mut kept: Vec<Val<'a>> = Vec::new();
-            for item in items.iter() {
-                if !has(&kept, item) {
-                    kept.push(item.clone());
-                }
-            }
-            Ok(Val::list(kept))
-        }
-        "reverse" => Ok(Val::list(items.iter().rev().cloned().collect())),
-        "sort" => {
-            let mut sorted = items.into_owned();
-            sorted.sort_by(|a, b| a.compare(b).unwrap_or(Ordering::Equal));
-            Ok(Val::list(sorted))
+        ("distinct", _) => distinct(list, budget),
+        ("reverse", _) => items().map(|items| Val::list(items.into_iter().rev().collect())),
+        ("sort", _) => {
+            items().and_then(|items| sort(items.into_iter().map(|item| (item.clone(), item)).collect(), budget))
         }
         _ => return None,
     })
 }
 
-fn flat<'a>(items: &[Val<'a>], depth: i64) -> Vec<Val<'a>> {
-    let inner = |item: &Val<'a>| match item.items() {
-        Some(items) if depth > 0 => flat(&items, depth - 1),
-        _ => vec![item.clone()],
+/// The position of the first or the last item that equals `wanted`.
+fn position<'a>(
+    list: &Val<'a>,
+    wanted: &Val<'a>,
+    is_last: bool,
+    budget: &Budget,
+) -> std::result::Result<Option<usize>, Failure> {
+    let length = list.len().unwrap_or(0);
+    for step in 0..length {
+        let at = if is_last { length - 1 - step } else { step };
+        if let Some(item) = list.item(at, budget)?
+            && equal(&item, wanted, budget)?
+        {
+            return Ok(Some(at));
+        }
+    }
+    Ok(None)
+}
+
+fn compare_sets<'a>(name: &str, a: &Val<'a>, b: &Val<'a>, budget: &Budget) -> std::result::Result<bool, Failure> {
+    // Whether `items` has an item for which membership in `set` is `wanted`.
+    let any = |items: &Val<'a>, set: &Val<'a>, wanted: bool| {
+        for item in items.elements(budget) {
+            if position(set, &*item?, false, budget)?.is_some() == wanted {
+                return Ok::<_, Failure>(true);
+            }
+        }
+        Ok(false)
     };
-    items.iter().flat_map(inner).collect()
+    Ok(match name {
+        "sets.intersects" => any(b, a, true)?,
+        "sets.contains" => !any(b, a, false)?,
+        _ => !any(b, a, false)? && !any(a, b, false)?,
+    })
+}
+
+fn slice<'a>(list: &Val<'a>, from: i64, until: i64, budget: &Budget) -> Result<'a> {
+    let length = list.len().unwrap_or(0);
+    let range = usize::try_from(from).ok().zip(usize::try_from(until).ok());
+    let Some((from, until)) = range.filter(|&(from, until)| from <= until && until <= length) else {
+        return Err(Failure::new(format!("cannot slice({from}, {until}), list is length {length}")));
+    };
+    let items = (from..until).filter_map(|at| list.item(at, budget).transpose());
+    items.map(|item| item?.copy(budget)).collect::<std::result::Result<_, _>>().map(Val::list)
+}
+
+fn flatten<'a>(
+    list: &Val<'a>,
+    depth: i64,
+    flat: &mut Vec<Val<'a>>,
+    budget: &Budget,
+) -> std::result::Result<(), Failure> {
+    for item in list.elements(budget) {
+        match &*item? {
+            item if item.is_list() && depth > 0 => flatten(item, depth - 1, flat, budget)?,
+            item => flat.push(item.copy(budget)?),
+        }
+    }
+    Ok(())
+}
+
+fn distinct<'a>(list: &Val<'a>, budget: &Budget) -> Result<'a> {
+    let (mut index, mut kept) = (Index::default(), Vec::new());
+    for item in list.copy_items(budget)? {
+        if index.insert(item.clone(), kept.len(), budget)?.is_none() {
+            kept.push(item);
+        }
+    }
+    Ok(Val::list(kept))
+}
+
+/// Sorts pairs of a key and an item, and returns the items.
+pub fn sort<'a>(mut keyed: Vec<(Val<'a>, Val<'a>)>, budget: &Budget) -> Result<'a> {
+    // The standard library's sort panics unless the order is total.
+    if let Some((first, _)) = keyed.first() {
+        if first.compare(first).is_none() && !matches!(first, Val::Double(_)) {
+            return Err(Failure::new("list elements must be comparable"));
+        }
+        if keyed.iter().any(|(key, _)| key.type_name() != first.type_name()) {
+            return Err(Failure::new("list elements must have the same type"));
+        }
+    }
+    budget.allocate(keyed.iter().map(|(key, _)| key.text_bytes()).sum())?;
+    keyed.sort_by(|(a, _), (b, _)| match (a, b) {
+        (Val::Double(a), Val::Double(b)) => a.total_cmp(b),
+        _ => a.compare(b).unwrap_or(Ordering::Equal),
+    });
+    Ok(Val::list(keyed.into_iter().map(|(_, item)| item).collect()))
 }
 
 fn sum<'a>(items: &[Val<'a>]) -> Result<'a> {
     let Some((first, rest)) = items.split_first() else { return Ok(Val::Int(0)) };
+    if !matches!(first, Val::Int(_) | Val::Uint(_) | Val::Double(_) | Val::Duration(_)) {
+        return Err(Failure::no_overload());
+    }
     let add = |total: Val<'a>, item: &Val<'a>| {
         super::arithmetic("_+_", &[total, item.clone()]).unwrap_or_else(|| Err(Failure::no_overload()))
     };

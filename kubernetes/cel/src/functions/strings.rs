@@ -1,17 +1,43 @@
 //! The string and regular expression libraries.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
-use regex::Regex;
+use schema::pattern::Pattern;
 
+use crate::budget::Budget;
 use crate::failure::Failure;
 use crate::value::{Result, Val, scientific, to_cel_string};
 
 /// The maximum precision of a formatting clause.
 const DIGITS_MAX: usize = 1000;
+/// A search rarely takes all the steps that its pattern allows, so this many count as one unit of work.
+const SEARCH_STEPS_PER_WORK: usize = 32;
+/// The memory of a short string in a list.
+const PART_BYTES: usize = size_of::<Val<'_>>() + 8;
 
-fn regex(pattern: &str) -> std::result::Result<Regex, Failure> {
-    schema::pattern::parse(pattern).map_err(|error| Failure::new(error.to_string()))
+/// Returns the compiled pattern, and charges for a search of `text`.
+fn pattern(source: &str, text: &str, budget: &Budget) -> std::result::Result<Arc<Pattern>, Failure> {
+    let pattern = budget.pattern(source)?;
+    budget.visit(text.len().saturating_mul(pattern.positions()) / SEARCH_STEPS_PER_WORK)?;
+    Ok(pattern)
+}
+
+fn find_all<'a>(source: &str, text: &str, limit: usize, budget: &Budget) -> std::result::Result<Vec<Val<'a>>, Failure> {
+    let mut found = Vec::new();
+    pattern(source, text, budget)?.find_each(text, limit, |range| {
+        // Each search may have read to the end of the text.
+        budget.scan(text.len() - range.start)?;
+        budget.allocate(PART_BYTES + range.len())?;
+        found.push(Val::text(&text[range]));
+        Ok::<_, Failure>(())
+    })?;
+    Ok(found)
+}
+
+/// A count argument. A negative one means no limit.
+fn limit(argument: Option<&Val<'_>>) -> usize {
+    argument.and_then(Val::as_int).and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
 /// The byte offset of a character. CEL indexes strings by code point.
@@ -25,7 +51,7 @@ fn characters<'a>(text: &str) -> Result<'a> {
     Ok(Val::Int(i64::try_from(text.chars().count()).unwrap_or(i64::MAX)))
 }
 
-pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
+pub fn call<'a>(name: &str, args: &[Val<'a>], budget: &Budget) -> Option<Result<'a>> {
     if name == "strings.quote" {
         let characters = args.first()?.as_text()?.chars().map(|character| match character {
             '\x07'..='\r' | '"' | '\\' => {
@@ -47,13 +73,9 @@ pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
         ("contains", _) => Ok(Val::Bool(text.contains(other?))),
         ("startsWith", _) => Ok(Val::Bool(text.starts_with(other?))),
         ("endsWith", _) => Ok(Val::Bool(text.ends_with(other?))),
-        ("matches", _) => regex(other?).map(|regex| Val::Bool(regex.is_match(text))),
-        ("find", _) => regex(other?).map(|regex| Val::text(regex.find(text).map_or("", |found| found.as_str()))),
-        ("findAll", _) => regex(other?).map(|regex| {
-            let limit =
-                args.get(2).and_then(Val::as_int).and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
-            Val::list(regex.find_iter(text).take(limit).map(|found| Val::text(found.as_str())).collect())
-        }),
+        ("matches", _) => pattern(other?, text, budget).map(|pattern| Val::Bool(pattern.is_match(text))),
+        ("find", _) => find_all(other?, text, 1, budget).map(|mut found| found.pop().unwrap_or(Val::text(""))),
+        ("findAll", _) => find_all(other?, text, limit(args.get(2)), budget).map(Val::list),
         ("lowerAscii", [_]) => Ok(Val::text(text.to_ascii_lowercase())),
         ("upperAscii", [_]) => Ok(Val::text(text.to_ascii_uppercase())),
         ("trim", [_]) => Ok(Val::text(text.trim())),
@@ -88,10 +110,10 @@ pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
         }
         ("replace", [_, _, new, rest @ ..]) => {
             let (old, new) = (other?, new.as_text()?);
-            let limit = rest.first().and_then(Val::as_int).and_then(|limit| usize::try_from(limit).ok());
-            Ok(Val::text(limit.map_or_else(|| text.replace(old, new), |limit| text.replacen(old, new, limit))))
+            let count = text.matches(old).take(limit(rest.first())).count();
+            budget.allocate(count.saturating_mul(new.len())).map(|()| Val::text(text.replacen(old, new, count)))
         }
-        ("split", [_, _, rest @ ..]) => Ok(split(text, other?, rest.first().and_then(Val::as_int).unwrap_or(-1))),
+        ("split", [_, _, rest @ ..]) => split(text, other?, limit(rest.first()), budget),
         ("substring", [_, Val::Int(from), rest @ ..]) => {
             let until = match rest {
                 [Val::Int(until)] => position(text, *until),
@@ -102,32 +124,29 @@ pub fn call<'a>(name: &str, args: &[Val<'a>]) -> Option<Result<'a>> {
                 part.map(Val::text).ok_or_else(|| Failure::new("invalid substring range"))
             })
         }
-        ("format", [_, values]) => format(text, &values.items()?).map(Val::text),
+        ("format", [_, values]) if values.is_list() => {
+            values.copy_items(budget).and_then(|values| format(text, &values, budget)).map(Val::text)
+        }
         ("jsonpatch.escapeKey", [_]) => Ok(Val::text(text.replace('~', "~0").replace('/', "~1"))),
         _ => return None,
     };
     Some(result)
 }
 
-fn split<'a>(text: &str, by: &str, limit: i64) -> Val<'a> {
-    let characters = || text.chars().map(String::from).collect::<Vec<String>>();
-    let parts: Vec<String> = match usize::try_from(limit) {
-        Ok(0) => Vec::new(),
-        Ok(limit) if by.is_empty() => {
-            let mut characters = characters();
-            let rest = characters.split_off(characters.len().min(limit - 1));
-            characters.extend((!rest.is_empty()).then(|| rest.concat()));
-            characters
-        }
-        Ok(limit) => text.splitn(limit, by).map(str::to_owned).collect(),
-        Err(_) if by.is_empty() => characters(),
-        Err(_) => text.split(by).map(str::to_owned).collect(),
-    };
-    Val::list(parts.into_iter().map(Val::text).collect())
+fn split<'a>(text: &str, by: &str, limit: usize, budget: &Budget) -> Result<'a> {
+    let count = limit.min(if by.is_empty() { text.chars().count() } else { text.matches(by).count() + 1 });
+    budget.allocate(count * PART_BYTES + text.len())?;
+    if !by.is_empty() {
+        return Ok(Val::list(text.splitn(count, by).map(Val::text).collect()));
+    }
+    let parts = text.char_indices().take(count).enumerate().map(|(number, (at, character))| {
+        Val::text(if number + 1 == count { &text[at..] } else { &text[at..at + character.len_utf8()] })
+    });
+    Ok(Val::list(parts.collect()))
 }
 
 /// Implements `format` with the clauses `%s`, `%d`, `%f`, `%e`, `%b`, `%x`, `%X` and `%o`, and an optional precision.
-fn format(text: &str, values: &[Val<'_>]) -> std::result::Result<String, Failure> {
+fn format(text: &str, values: &[Val<'_>], budget: &Budget) -> std::result::Result<String, Failure> {
     let mut output = String::with_capacity(text.len());
     let mut values = values.iter();
     let mut rest = text;
@@ -148,6 +167,8 @@ fn format(text: &str, values: &[Val<'_>]) -> std::result::Result<String, Failure
             return Err(Failure::new(format!("precision {digits} exceeds maximum allowed precision {DIGITS_MAX}")));
         }
         let value = values.next().ok_or_else(|| Failure::new("index out of range"))?;
+        value.charge_conversion(budget)?;
+        budget.allocate(digits)?;
         let part: Cow<'_, str> = match (kind_letter, value) {
             ('s', value) => to_cel_string(value).into(),
             ('d', Val::Int(int)) => int.to_string().into(),

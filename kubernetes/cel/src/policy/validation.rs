@@ -4,6 +4,7 @@ use schema::validate::{Cause, quote};
 use serde_json::Value;
 
 use super::expression::{Environment, list, mutation, text};
+use crate::error::ERRORS_MAX;
 
 struct Validator {
     errors: Vec<Cause>,
@@ -22,7 +23,7 @@ impl Validator {
     ) {
         let text = text(owner, field);
         let text = if is_trimmed { text.trim() } else { text.as_str() };
-        if text.trim().is_empty() {
+        if text.trim().is_empty() || self.errors.len() >= ERRORS_MAX {
             return;
         }
         if let Err(reason) = environment.compile(text, types) {

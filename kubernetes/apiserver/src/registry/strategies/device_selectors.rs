@@ -5,6 +5,10 @@ use std::collections::HashSet;
 use schema::{Cause, Object, ObjectExt, ResourceInfo};
 use serde_json::Value;
 
+/// The limit on the total size of an object's new expressions, which bounds the time to compile them and their errors.
+const BYTES_MAX: usize = 256 << 10;
+const ERRORS_MAX: usize = 32;
+
 /// The paths of a resource's expressions. `*` stands for all items of a list.
 fn expression_paths(plural: &str) -> &'static [&'static str] {
     match plural {
@@ -23,7 +27,7 @@ fn expression_paths(plural: &str) -> &'static [&'static str] {
 
 /// Returns the errors of expressions that do not compile. Expressions in the old object are exempt.
 pub fn compile_errors(resource: &ResourceInfo, new: &Object, old: Option<&Object>) -> Vec<Cause> {
-    let mut errors = Vec::new();
+    let (mut errors, mut bytes) = (Vec::new(), 0);
     for steps in expression_paths(resource.plural) {
         let mut before = HashSet::new();
         if let Some(old) = old {
@@ -32,9 +36,14 @@ pub fn compile_errors(resource: &ResourceInfo, new: &Object, old: Option<&Object
             });
         }
         find(new, steps, String::new(), &mut |path, text| {
-            if !before.contains(text) {
-                errors.extend(cel_rules::validate_device_selector(text, path));
+            if before.contains(text) || bytes > BYTES_MAX || errors.len() >= ERRORS_MAX {
+                return;
             }
+            bytes += text.len();
+            errors.extend(cel_rules::validate_device_selector(text, path.clone()).or_else(|| {
+                let message = format!("Too long: all selectors together may not be more than {BYTES_MAX} bytes");
+                (bytes > BYTES_MAX).then_some(Cause { reason: "FieldValueTooLong", field: path, message })
+            }));
         });
     }
     errors
@@ -78,5 +87,17 @@ mod tests {
               ERROR: <input>:1:3: undeclared reference to 'b' (in container '')\n | a/b\n | ..^"]
         );
         assert_eq!(compile_errors(resource, &bad, Some(&bad)), []);
+    }
+
+    #[test]
+    fn the_size_of_all_expressions_and_the_number_of_errors_are_limited() {
+        let resource = schema::resource("resource.k8s.io", "v1", "deviceclasses").unwrap();
+        let errors = |text: &str| {
+            let selectors = vec![json!({"cel": {"expression": text}}); 100];
+            compile_errors(resource, &json!({"spec": {"selectors": selectors}}), None)
+        };
+        assert_eq!(errors("a").len(), ERRORS_MAX);
+        let errors = errors(&format!("device.driver == '{}'", "a".repeat(10_000)));
+        assert!(matches!(&errors[..], [error] if error.message.contains("all selectors together")), "{errors:?}");
     }
 }
