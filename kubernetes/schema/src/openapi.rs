@@ -2,7 +2,9 @@
 //!
 //! Each group version gets one OpenAPI v3 document, built from the type tables, and [`v2`] merges such documents into
 //! one OpenAPI v2 document. The tables hold no descriptions, so a caller that has them adds them with [`describe`].
+//! An [`Assembly`] merges and encodes many documents with little memory.
 
+mod assembly;
 mod merge;
 mod paths;
 mod protobuf;
@@ -14,6 +16,7 @@ use serde_json::{Map, Value, json};
 use crate::object::ObjectExt;
 use crate::resources::{ResourceInfo, Subresource};
 
+pub use assembly::{Assembly, Format};
 pub use merge::merge_v2;
 pub use protobuf::v2_protobuf;
 pub use v2::v2;

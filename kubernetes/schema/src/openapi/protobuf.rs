@@ -1,7 +1,9 @@
 //! Encodes an OpenAPI v2 document as protobuf (gnostic's `openapi.v2.Document`), which is what kubectl requests.
 
 use prost::encoding::{WireType, encode_key, encode_varint};
-use serde_json::Value;
+use serde_json::{Value, json};
+
+use super::assembly::Entries;
 
 /// The protobuf type of a field.
 enum FieldType {
@@ -132,6 +134,37 @@ pub fn v2_protobuf(document: &Value) -> Vec<u8> {
     message(Message::Document, document)
 }
 
+/// Encodes one entry of a document's `paths`.
+pub(super) fn path_entry(name: &str, item: &Value) -> Vec<u8> {
+    let mut out = Vec::new();
+    named(2, name, &message(Message::PathItem, item), &mut out);
+    out
+}
+
+/// Encodes one entry of a document's `definitions`, or of a schema's `properties`.
+pub(super) fn definition_entry(name: &str, schema: &Value) -> Vec<u8> {
+    let mut out = Vec::new();
+    named(1, name, &message(Message::Schema, schema), &mut out);
+    out
+}
+
+/// Writes a document whose paths and definitions are already encoded. `frame` has its other fields.
+pub(super) fn write_document(frame: &Value, paths: &Entries, definitions: &Entries, out: &mut Vec<u8>) {
+    for (name, number, _) in DOCUMENT {
+        let entries = match *name {
+            "paths" => paths,
+            "definitions" => definitions,
+            _ => {
+                out.extend(v2_protobuf(&json!({*name: frame[name]})));
+                continue;
+            }
+        };
+        encode_key(*number, WireType::LengthDelimited, out);
+        encode_varint(entries.values().map(|entry| entry.len() as u64).sum(), out);
+        entries.values().for_each(|entry| out.extend_from_slice(entry));
+    }
+}
+
 fn bytes(number: u32, bytes: &[u8], out: &mut Vec<u8>) {
     encode_key(number, WireType::LengthDelimited, out);
     encode_varint(bytes.len() as u64, out);
@@ -175,12 +208,8 @@ fn message(of: Message, value: &Value) -> Vec<u8> {
             };
             out = within(1, &parameter);
         }
-        Message::Paths => {
-            entries().for_each(|(name, item)| named(2, name, &message(Message::PathItem, item), &mut out))
-        }
-        Message::Schemas => {
-            entries().for_each(|(name, item)| named(1, name, &message(Message::Schema, item), &mut out))
-        }
+        Message::Paths => entries().for_each(|(name, item)| out.extend(path_entry(name, item))),
+        Message::Schemas => entries().for_each(|(name, item)| out.extend(definition_entry(name, item))),
         Message::Responses => entries().for_each(|(name, item)| {
             named(1, name, &within(1, &message(Message::Response, item)), &mut out);
         }),
