@@ -1,6 +1,7 @@
 //! The resources being served: the enabled built-in resources, and custom resources.
 
 pub mod custom;
+mod lazy;
 pub mod priorities;
 
 use std::{collections::HashMap, sync::Arc};
@@ -10,6 +11,7 @@ use schema::{
     types::{Text, TypeRef},
 };
 
+pub use self::lazy::Lazy;
 use self::{custom::Custom, priorities::rank};
 use crate::config::Config;
 
@@ -27,7 +29,7 @@ pub struct Resource {
     pub categories: Vec<Text>,
     pub verbs: Vec<Text>,
     pub subresources: Vec<Subresource>,
-    pub schema: TypeRef,
+    pub schema: Arc<Lazy<TypeRef>>,
     /// `None` for virtual resources, which are not stored.
     pub stored: Option<Stored>,
     /// Whether a PUT creates a missing object (upstream's `AllowCreateOnUpdate`).
@@ -58,7 +60,7 @@ pub struct Resource {
 pub struct Stored {
     /// The stored `apiVersion`. `schema` is its type.
     pub api_version: Text,
-    pub schema: TypeRef,
+    pub schema: Arc<Lazy<TypeRef>>,
     /// The key prefix, such as `/registry/pods/`.
     pub prefix: Arc<str>,
 }
@@ -100,10 +102,10 @@ impl Resource {
             categories: texts(&info.categories),
             verbs: texts(&info.verbs),
             subresources: info.subresources.iter().map(subresource).collect(),
-            schema: info.schema.clone(),
+            schema: Lazy::new(0, || info.schema.clone()),
             stored: info.stored.as_ref().map(|stored| Stored {
                 api_version: api_version(stored.group, stored.version).into(),
-                schema: stored_type(info, stored),
+                schema: Lazy::new(0, move || stored_type(info, stored)),
                 prefix: format!("{prefix}/{}", stored.prefix).into(),
             }),
             creates_on_update: info.creates_on_update,

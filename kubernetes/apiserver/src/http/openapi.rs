@@ -1,6 +1,7 @@
 //! Serves `/openapi/v3`, and `/openapi/v2` for older clients.
 //!
-//! The v3 documents are generated on demand. Only their hashes are cached, which clients use as cache keys.
+//! Documents are generated on demand, one CRD at a time. The hashes of all v3 documents are cached, because clients use
+//! them as cache keys, and so is the text of those that were read.
 
 use std::{cell::LazyCell, collections::HashMap, sync::Arc};
 
@@ -9,7 +10,10 @@ use descriptions::Descriptions;
 use futures::future::join_all;
 use http::{HeaderMap, HeaderValue, Response, header};
 use parking_lot::Mutex;
-use schema::{ObjectExt, ResourceInfo, openapi};
+use schema::{
+    ObjectExt, ResourceInfo,
+    openapi::{self, Assembly},
+};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha512};
 use time::{Duration, OffsetDateTime, macros::format_description};
@@ -29,11 +33,21 @@ use crate::{
 /// The cache of OpenAPI documents.
 #[derive(Default)]
 pub struct OpenApiCache {
-    /// The fingerprint of each v3 document's inputs and the document's hash, by path.
-    hashes: Mutex<HashMap<String, (String, String)>>,
+    /// The v3 documents by path.
+    v3: Mutex<HashMap<String, Document>>,
     /// The last v2 document, which covers all groups: its format, the fingerprint of its inputs, its bytes and hash.
     v2: Mutex<Option<(Format, String, Bytes, String)>>,
 }
+
+struct Document {
+    /// The fingerprint of its inputs.
+    fingerprint: String,
+    hash: String,
+    text: Option<Bytes>,
+}
+
+/// The cached v3 texts are dropped when they have reached this size.
+const V3_BYTES_MAX: usize = 32 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Format {
@@ -72,11 +86,8 @@ pub async fn serve(server: &Arc<Server>, context: &RequestContext, parts: &[&str
     if form(headers, None).is_none() {
         return Err(not_acceptable(&[JSON]));
     }
-    let text = {
-        let (group, version) = (group.to_owned(), version.to_owned());
-        run_blocking(move || document(&resources, &group, &version, &Descriptions::unpack()).to_string()).await?
-    };
-    let hash = hash(text.as_bytes());
+    let (of, key) = (server.clone(), path(group, version));
+    let (text, hash) = run_blocking(move || of.documents.v3(key, &resources)).await?;
     let wanted = context.query.text("hash");
     if !wanted.is_empty() && wanted != hash {
         let mut moved = body::response(301, JSON, Bytes::new());
@@ -84,7 +95,7 @@ pub async fn serve(server: &Arc<Server>, context: &RequestContext, parts: &[&str
         moved.headers_mut().insert(header::LOCATION, url.map_err(|error| Status::internal(&error.to_string()))?);
         return Ok(moved);
     }
-    let mut response = with_etag(headers, JSON, text.into(), &hash);
+    let mut response = with_etag(headers, JSON, text, &hash);
     if !wanted.is_empty() {
         let in_a_year = OffsetDateTime::now_utc() + Duration::days(365);
         let form =
@@ -152,24 +163,42 @@ fn with_etag(request: &HeaderMap, content_type: &str, bytes: Bytes, hash: &str) 
 impl OpenApiCache {
     /// Returns the URL of each group version's document.
     fn paths(&self, catalog: &Catalog) -> Map<String, Value> {
-        let mut hashes = self.hashes.lock();
-        let (mut paths, mut known) = (Map::new(), HashMap::new());
+        let mut documents = self.v3.lock();
+        let (mut paths, mut current) = (Map::new(), HashMap::new());
         let descriptions = LazyCell::new(Descriptions::unpack);
         for (group, versions) in catalog.groups() {
             for version in versions {
                 let (path, resources) = (path(&group, &version), resources(catalog, &group, &version));
                 let fingerprint = fingerprint(&resources);
-                let before = hashes.remove(&path).filter(|(before, _)| *before == fingerprint);
-                let hash = before.map_or_else(
-                    || hash(document(&resources, &group, &version, &descriptions).to_string().as_bytes()),
-                    |(_, hash)| hash,
-                );
-                paths.insert(path.clone(), json!({"serverRelativeURL": url(&path, &hash)}));
-                known.insert(path, (fingerprint, hash));
+                let known = documents.remove(&path).filter(|known| known.fingerprint == fingerprint);
+                let document = known.unwrap_or_else(|| Document {
+                    fingerprint,
+                    hash: hash(&v3_text(&resources, &descriptions)),
+                    text: None,
+                });
+                paths.insert(path.clone(), json!({"serverRelativeURL": url(&path, &document.hash)}));
+                current.insert(path, document);
             }
         }
-        *hashes = known;
+        *documents = current;
         paths
+    }
+
+    /// Returns the v3 document of a group version's resources, and its hash.
+    fn v3(&self, path: String, resources: &[Arc<Resource>]) -> (Bytes, String) {
+        let (mut documents, fingerprint) = (self.v3.lock(), fingerprint(resources));
+        if let Some(Document { fingerprint: known, hash, text: Some(text) }) = documents.get(&path)
+            && *known == fingerprint
+        {
+            return (text.clone(), hash.clone());
+        }
+        if documents.values().flat_map(|document| &document.text).map(Bytes::len).sum::<usize>() > V3_BYTES_MAX {
+            documents.values_mut().for_each(|document| document.text = None);
+        }
+        let text = v3_text(resources, &Descriptions::unpack());
+        let hash = hash(&text);
+        documents.insert(path, Document { fingerprint, hash: hash.clone(), text: Some(text.clone()) });
+        (text, hash)
     }
 
     /// Returns the merged v2 document and its hash. `others` are extension servers' path prefixes and documents.
@@ -181,21 +210,19 @@ impl OpenApiCache {
         {
             return (bytes.clone(), hash.clone());
         }
+        *last = None;
         let descriptions = Descriptions::unpack();
-        let mut documents = Vec::new();
+        let mut assembly = Assembly::new(match form {
+            Format::Json => openapi::Format::V2,
+            Format::Protobuf => openapi::Format::V2Protobuf,
+        });
         for (group, versions) in catalog.groups() {
-            let of = |version: &schema::types::Text| {
-                document(&resources(catalog, &group, version), &group, version, &descriptions)
-            };
-            documents.extend(versions.iter().map(of));
+            for version in versions {
+                add_resources(&mut assembly, &resources(catalog, &group, &version), &descriptions);
+            }
         }
-        let mut document = openapi::v2(&documents);
-        document["info"]["version"] = VERSION.into();
-        others.iter().for_each(|(prefix, other)| openapi::merge_v2(&mut document, other, prefix));
-        let bytes: Bytes = match form {
-            Format::Json => document.to_string().into(),
-            Format::Protobuf => openapi::v2_protobuf(&document).into(),
-        };
+        others.iter().for_each(|(prefix, other)| assembly.add_aggregated(other, prefix));
+        let bytes = Bytes::from(assembly.finish(VERSION));
         let hash = hash(&bytes);
         *last = Some((form, fingerprint, bytes.clone(), hash.clone()));
         (bytes, hash)
@@ -205,7 +232,7 @@ impl OpenApiCache {
 /// Fingerprints the resources. Built-in ones never change; custom ones change with their CRD.
 fn fingerprint(resources: &[Arc<Resource>]) -> String {
     let definitions = resources.iter().filter_map(|resource| resource.custom.as_ref()).map(|custom| {
-        let definition = &custom.definition;
+        let definition = &custom.definition.outline;
         format!("{}/{}", definition.uid(), definition.int("/metadata/generation").unwrap_or(0))
     });
     definitions.collect::<Vec<String>>().join(",")
@@ -228,25 +255,25 @@ fn hash(bytes: &[u8]) -> String {
     Sha512::digest(bytes).iter().map(|byte| format!("{byte:02X}")).collect()
 }
 
-fn document(resources: &[Arc<Resource>], group: &str, version: &str, descriptions: &Descriptions) -> Value {
+fn v3_text(resources: &[Arc<Resource>], descriptions: &Descriptions) -> Bytes {
+    let mut assembly = Assembly::new(openapi::Format::V3);
+    add_resources(&mut assembly, resources, descriptions);
+    assembly.finish(VERSION).into()
+}
+
+/// Adds the resources of one group version.
+fn add_resources(assembly: &mut Assembly, resources: &[Arc<Resource>], descriptions: &Descriptions) {
     let built_in: Vec<&ResourceInfo> = resources.iter().filter_map(|resource| resource.built_in).collect();
-    let custom = resources.iter().filter_map(|resource| resource.custom.as_ref());
-    let mut documents = custom.filter_map(|custom| openapi::of_custom(&custom.definition, version));
-    let first = if built_in.is_empty() { documents.next() } else { None };
-    let mut all = first.unwrap_or_else(|| openapi::of_version(group, version, &built_in));
-    all["info"]["version"] = VERSION.into();
-    for mut document in documents {
-        for path in ["/paths", "/components/schemas"] {
-            let more = document.pointer_mut(path).map(Value::take);
-            if let (Some(Value::Object(all)), Some(Value::Object(more))) = (all.pointer_mut(path), more) {
-                all.extend(more);
-            }
-        }
+    let built_in = built_in.first().map(|first| openapi::of_version(first.group, first.version, &built_in));
+    let custom = resources
+        .iter()
+        .filter_map(|resource| openapi::of_custom(&resource.custom.as_ref()?.definition.object(), &resource.version));
+    for mut document in built_in.into_iter().chain(custom) {
+        openapi::describe(&mut document, |schema, property| {
+            descriptions.of(schema, property).or_else(|| common_description(descriptions, schema, property))
+        });
+        assembly.add(document);
     }
-    openapi::describe(&mut all, |schema, property| {
-        descriptions.of(schema, property).or_else(|| common_description(descriptions, schema, property))
-    });
-    all
 }
 
 /// Describes `apiVersion`, `kind` and `metadata` for lists and custom resources, which have no descriptions.
@@ -258,7 +285,31 @@ fn common_description<'t>(descriptions: &'t Descriptions, schema: &str, property
 
 #[cfg(test)]
 mod tests {
+    use tokio_util::sync::CancellationToken;
+
     use super::*;
+    use crate::{
+        catalog::custom::{Definition, resource},
+        loopback::View,
+        testing::FakeView,
+    };
+
+    #[test]
+    fn a_v3_document_is_built_again_only_when_a_crd_changes() {
+        let (cache, view): (_, Arc<dyn View>) = (OpenApiCache::default(), FakeView::new());
+        let read = |generation: i64| {
+            let schema = json!({"openAPIV3Schema": {"type": "object", "description": generation.to_string()}});
+            let definition = Definition::new(&json!({"metadata": {"uid": "a", "generation": generation},
+                "spec": {"group": "b.io", "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]}}));
+            let resources = resource::resources(&definition, "", &view, &CancellationToken::new());
+            let document = cache.v3(path("b.io", "v1"), &resources);
+            assert!(!resources[0].schema.is_compiled());
+            document
+        };
+        let (first, again, changed) = (read(1), read(1), read(2));
+        assert_eq!(first.0.as_ptr(), again.0.as_ptr());
+        assert_ne!(first.1, changed.1);
+    }
 
     #[test]
     fn the_first_supported_format_is_chosen() {

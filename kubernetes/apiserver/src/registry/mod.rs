@@ -193,7 +193,7 @@ impl Registry {
             // Converted values depend on the version and on the CRD, so each combination needs its own hub.
             Some(custom) => {
                 let version = format!("{all} {} ", resource.version);
-                let name: Arc<str> = format!("{version}{}", custom.definition.resource_version()).into();
+                let name: Arc<str> = format!("{version}{}", custom.definition.outline.resource_version()).into();
                 hubs.retain(|known, _| !known.starts_with(&version) || *known == name);
                 name
             }

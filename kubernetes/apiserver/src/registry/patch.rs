@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use schema::{
-    Encoding, Object, ObjectExt, Strictness,
+    Encoding, Object, ObjectExt, Strictness, TypeRef,
     apply::{self, ApplyError},
     codec::{self, decode_untyped, joined},
     patch::{PatchError, apply_json_patch, apply_merge_patch, apply_strategic_patch, unknown_patch_fields},
@@ -217,7 +217,7 @@ impl WriteContext<'_> {
         let catalog = self.registry.catalog();
         let convert = |object: &Object, wanted: &str| {
             if wanted == api_version && object.get("apiVersion").is_none_or(|own| own == wanted) {
-                return Some((object.clone(), resource.schema.clone()));
+                return Some((object.clone(), TypeRef::clone(&resource.schema)));
             }
             let (group, version) = wanted.split_once('/').unwrap_or(("", wanted));
             let other = catalog.find(group, version, &resource.plural)?;
@@ -229,7 +229,7 @@ impl WriteContext<'_> {
                 }
                 Some(_) => object["apiVersion"] = wanted.into(),
             }
-            Some((object, other.schema.clone()))
+            Some((object, TypeRef::clone(&other.schema)))
         };
         done(&apply::Write {
             schema: &resource.schema,

@@ -209,7 +209,10 @@ impl Converter for Conversion {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{FakeView, MockServer};
+    use crate::{
+        catalog::custom::Definition,
+        testing::{FakeView, MockServer},
+    };
 
     #[tokio::test]
     async fn the_webhook_converts_only_objects_in_other_versions() {
@@ -236,7 +239,8 @@ mod tests {
             let webhook = json!({"conversionReviewVersions": ["v2", "v1"], "clientConfig": client});
             let definition = json!({"spec": {"group": "example.com", "names": {"kind": "Widget"},
                 "versions": [{"name": "v1"}, {"name": "v2"}], "conversion": {"strategy": "Webhook", "webhook": webhook}}});
-            Conversion::new(&definition, "v2", "v1", &Arc::new(Schemas::new(&definition)), &view).unwrap()
+            Conversion::new(&definition, "v2", "v1", &Arc::new(Schemas::new(&Definition::new(&definition))), &view)
+                .unwrap()
         };
         let object =
             |version: &str| value::encode(&json!({"kind": "Widget", "apiVersion": version, "metadata": {"name": "a"}}));

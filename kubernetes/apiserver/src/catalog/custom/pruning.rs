@@ -1,11 +1,12 @@
 //! Pruning, defaulting and metadata coercion of custom resources.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc};
 
 use schema::{Object, ObjectExt, TypeRef, custom, time};
 use serde_json::Value;
 
-use crate::catalog::{Resource, api_version};
+use super::Definition;
+use crate::catalog::{Lazy, Resource, api_version};
 
 /// Coerces the metadata to `ObjectMeta` and prunes unknown fields. Returns a warning for each dropped field. An error
 /// is returned to the client as a 400.
@@ -30,20 +31,28 @@ impl Resource {
 
 /// The schemas of all versions of a CRD, served or not, by `apiVersion`.
 #[derive(Debug)]
-pub struct Schemas(HashMap<String, TypeRef>);
+pub struct Schemas(HashMap<String, Arc<Lazy<TypeRef>>>);
 
 impl Schemas {
-    pub fn new(definition: &Object) -> Schemas {
-        let (group, kind) = (definition.text("/spec/group"), definition.text("/status/acceptedNames/kind"));
-        let keeps_unknown = definition.flag("/spec/preserveUnknownFields");
-        let of = |version: &Value| {
-            (api_version(group, version.text("/name")), custom::type_of(version, group, kind, keeps_unknown))
+    pub fn new(definition: &Arc<Definition>) -> Schemas {
+        let of = |(at, version): (usize, &Value)| {
+            let compile = move |definition: &Object| {
+                let (group, kind) = (definition.text("/spec/group"), definition.text("/status/acceptedNames/kind"));
+                let keeps_unknown = definition.flag("/spec/preserveUnknownFields");
+                custom::type_of(&definition["spec"]["versions"][at], group, kind, keeps_unknown)
+            };
+            (api_version(definition.outline.text("/spec/group"), version.text("/name")), definition.lazy(compile))
         };
-        Schemas(definition.items("/spec/versions").iter().map(of).collect())
+        Schemas(definition.outline.items("/spec/versions").iter().enumerate().map(of).collect())
+    }
+
+    /// Returns a version's schema without compiling it.
+    pub fn lazy(&self, api_version: &str) -> Option<&Arc<Lazy<TypeRef>>> {
+        self.0.get(api_version)
     }
 
     pub fn get(&self, api_version: &str) -> Option<&TypeRef> {
-        self.0.get(api_version)
+        self.lazy(api_version).map(|of| &***of)
     }
 
     /// Prunes the object with the schema of its own version.

@@ -9,23 +9,23 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tokio_util::sync::CancellationToken;
 
-use super::{Conversion, Schemas};
+use super::{Conversion, Definition, Schemas};
 use crate::{
-    catalog::{Resource, Stored, Subresource, api_version, head, priority},
+    catalog::{Lazy, Resource, Stored, Subresource, api_version, head, priority},
     loopback::View,
 };
 
 /// The parts of a resource that are specific to custom resources.
 #[derive(Debug)]
 pub struct Custom {
-    pub definition: Arc<Object>,
+    pub definition: Arc<Definition>,
     pub schemas: Arc<Schemas>,
     /// Cancelled when the CRD is deleted, or its spec or accepted names change.
     pub retired: CancellationToken,
     /// The OpenAPI schema validation, without CEL rules.
-    pub checks: CustomType,
+    pub checks: Arc<Lazy<CustomType>>,
     /// The CEL rules (`x-kubernetes-validations`), if there are any.
-    pub rules: Option<CustomRules>,
+    pub rules: Arc<Lazy<Option<CustomRules>>>,
     /// Whether all objects were stored with the current schema, and so need no pruning or defaulting on read.
     pub is_stored_as_served: bool,
     /// Built from `additionalPrinterColumns`.
@@ -59,19 +59,19 @@ fn path(text: &str) -> String {
 
 /// Returns the resources of all served versions. `prefix` is the storage key prefix, such as `/registry`.
 pub fn resources(
-    definition: &Arc<Object>,
+    definition: &Arc<Definition>,
     prefix: &str,
     view: &Arc<dyn View>,
     retired: &CancellationToken,
 ) -> Vec<Arc<Resource>> {
     let schemas = Arc::new(Schemas::new(definition));
-    let served = definition.items("/spec/versions").iter().filter(|version| version["served"] == true);
+    let served = definition.outline.items("/spec/versions").iter().filter(|version| version["served"] == true);
     served.filter_map(|version| resource(definition, version, &schemas, prefix, view, retired)).map(Arc::new).collect()
 }
 
 /// Returns the resource of the storage version, served or not.
-pub fn stored(definition: &Arc<Object>, prefix: &str, view: &Arc<dyn View>) -> Option<Arc<Resource>> {
-    let version = definition.items("/spec/versions").iter().find(|version| version["storage"] == true)?;
+pub fn stored(definition: &Arc<Definition>, prefix: &str, view: &Arc<dyn View>) -> Option<Arc<Resource>> {
+    let version = definition.outline.items("/spec/versions").iter().find(|version| version["storage"] == true)?;
     let schemas = Arc::new(Schemas::new(definition));
     resource(definition, version, &schemas, prefix, view, &CancellationToken::new()).map(Arc::new)
 }
@@ -83,13 +83,14 @@ pub fn stored_version(definition: &Object) -> Option<&str> {
 }
 
 fn resource(
-    definition: &Arc<Object>,
+    source: &Arc<Definition>,
     version: &Value,
     schemas: &Arc<Schemas>,
     prefix: &str,
     view: &Arc<dyn View>,
     retired: &CancellationToken,
 ) -> Option<Resource> {
+    let definition = &source.outline;
     let stored = stored_version(definition)?;
     let names = &definition["status"]["acceptedNames"];
     let (group, name) = (definition.text("/spec/group"), version.text("/name"));
@@ -124,15 +125,22 @@ fn resource(
     if scale.is_some() {
         subresources.push(part("scale", "autoscaling", "v1", "Scale", &[]));
     }
-    let of = schemas.get(&api_version(group, name))?.clone();
-    let checks = CustomType::of_type(definition, name, &of)?;
+    let of = schemas.lazy(&api_version(group, name))?.clone();
+    let checks = source.lazy({
+        let (name, of) = (name.to_owned(), of.clone());
+        move |definition| CustomType::of_type(definition, &name, &of).expect("the CRD has the versions of its outline")
+    });
+    let rules = Lazy::new(source.json_bytes(), {
+        let checks = checks.clone();
+        move || CustomRules::new(checks.rules())
+    });
     let conversion = Conversion::new(definition, name, stored, schemas, view);
     // With a conversion webhook, the storage layer converts the object.
     let written = if conversion.is_some() { name } else { stored };
     // A new object is stored without a status, and gets the default status when it is read.
     let is_stored_as_served = definition.int("/metadata/generation") == Some(1)
         && definition.items("/spec/versions").len() == 1
-        && version.pointer("/schema/openAPIV3Schema/properties/status/default").is_none();
+        && !source.has_status_default;
     let selectable = version.items("/selectableFields").iter().map(|field| owned(&path(field.text("/jsonPath"))));
     Some(Resource {
         group: owned(group),
@@ -164,12 +172,12 @@ fn resource(
         deprecation: deprecation(definition, version).into(),
         built_in: None,
         custom: Some(Custom {
-            rules: CustomRules::new(checks.rules()),
+            rules,
             checks,
             is_stored_as_served,
             schemas: schemas.clone(),
             retired: retired.clone(),
-            definition: definition.clone(),
+            definition: source.clone(),
             // CRD validation has already rejected invalid JSONPaths.
             table: Table::custom(version.items("/additionalPrinterColumns"))
                 .or_else(|_| Table::custom(&[]))
@@ -208,6 +216,30 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::FakeView;
+
+    #[test]
+    fn a_version_is_compiled_at_first_use() {
+        let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-validations": [{"rule": "true"}],
+            "properties": {"size": {"type": "integer", "default": 3}}}});
+        let version = |name: &str| json!({"name": name, "served": true, "storage": name == "v1", "schema": schema});
+        let definition = Definition::new(&json!({"metadata": {"annotations": {"applied": schema.to_string()}},
+            "spec": {"group": "example.com", "versions": [version("v1"), version("v2")]},
+            "status": {"acceptedNames": {"plural": "boats", "kind": "Boat"}}}));
+        assert!(!definition.outline.to_string().contains("size"));
+        let view: Arc<dyn View> = FakeView::new();
+        let served = resources(&definition, "/registry", &view, &CancellationToken::new());
+        let compiled = |at: usize| {
+            let custom = served[at].custom.as_ref().unwrap();
+            [served[at].schema.is_compiled(), custom.checks.is_compiled(), custom.rules.is_compiled()]
+        };
+        assert_eq!([compiled(0), compiled(1)], [[false; 3]; 2]);
+        let mut object = json!({});
+        served[1].complete(&mut object);
+        assert_eq!(object, json!({"size": 3}));
+        assert!(served[1].custom.as_ref().unwrap().rules.is_some());
+        assert_eq!([compiled(0), compiled(1)], [[false; 3], [true; 3]]);
+    }
 
     #[test]
     fn the_deprecation_warning_names_the_newest_served_version() {

@@ -15,7 +15,10 @@ use tracing::warn;
 
 use crate::{
     api::Status,
-    catalog::{Resource, custom::resource},
+    catalog::{
+        Resource,
+        custom::{Definition, resource},
+    },
     loopback::{Change, View},
     registry::{Registry, loopback::LoopbackClient, strategies::custom_resource_definition::FINALIZER},
     storage::{At, detach_leases, is_leader_change},
@@ -36,7 +39,7 @@ pub async fn start(registry: &Arc<Registry>, tasks: &tokio_util::task::TaskTrack
 
 async fn run_controller(loopback: LoopbackClient, ready: oneshot::Sender<()>) {
     let view: Arc<dyn View> = Arc::new(loopback.clone());
-    let mut known: BTreeMap<String, Arc<Object>> = BTreeMap::new();
+    let mut known: BTreeMap<String, Arc<Definition>> = BTreeMap::new();
     let (mut ready, mut is_synced) = (Some(ready), false);
     let mut changes = loopback.watch(GROUP, PLURAL);
     while let Some(change) = changes.next().await {
@@ -47,14 +50,14 @@ async fn run_controller(loopback: LoopbackClient, ready: oneshot::Sender<()>) {
                 continue;
             }
             Change::Applied(definition) => {
-                let name = definition.name().to_owned();
-                if definition.is_deleted() {
-                    let is_new = known.get(&name).is_none_or(|before| !before.is_deleted());
+                let (name, definition) = (definition.name().to_owned(), Definition::new(&definition));
+                if definition.outline.is_deleted() {
+                    let is_new = known.get(&name).is_none_or(|before| !before.outline.is_deleted());
                     if is_new {
                         tokio::spawn(finalize(loopback.clone(), definition.clone()));
                     }
                 }
-                if definition.text("/spec/names/plural") == "events" && !known.contains_key(&name) {
+                if definition.outline.text("/spec/names/plural") == "events" && !known.contains_key(&name) {
                     let repair = stop_expiry(loopback.0.clone(), definition.clone());
                     tokio::spawn(loopback.0.stopping.clone().run_until_cancelled_owned(repair));
                 }
@@ -67,7 +70,8 @@ async fn run_controller(loopback: LoopbackClient, ready: oneshot::Sender<()>) {
             Change::Deleted(definition) => {
                 known.remove(definition.name());
                 // The deleted CRD's names may resolve conflicts.
-                let waiting = known.iter().filter(|(_, other)| is_synced && !other.is_condition_true("NamesAccepted"));
+                let waiting =
+                    known.iter().filter(|(_, other)| is_synced && !other.outline.is_condition_true("NamesAccepted"));
                 for name in waiting.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
                     sync_status(&loopback, &name, &mut known).await;
                 }
@@ -92,9 +96,9 @@ async fn run_controller(loopback: LoopbackClient, ready: oneshot::Sender<()>) {
 }
 
 /// Publishes the established CRDs to the catalog.
-fn publish(registry: &Registry, known: &BTreeMap<String, Arc<Object>>, view: &Arc<dyn View>) {
+fn publish(registry: &Registry, known: &BTreeMap<String, Arc<Definition>>, view: &Arc<dyn View>) {
     let prefix = format!("/{}", registry.config.store_prefix.trim_matches('/'));
-    let established = known.values().filter(|definition| definition.is_condition_true("Established"));
+    let established = known.values().filter(|definition| definition.outline.is_condition_true("Established"));
     let before = registry.catalog();
     let before = || before.resources().iter().filter_map(|resource| Some((resource, resource.custom.as_ref()?)));
     let resources = established.flat_map(|definition| {
@@ -104,7 +108,7 @@ fn publish(registry: &Registry, known: &BTreeMap<String, Arc<Object>>, view: &Ar
         if !same.is_empty() {
             return same;
         }
-        let equivalent = before().find(|(_, custom)| is_served_identically(&custom.definition, definition));
+        let equivalent = before().find(|(_, custom)| custom.definition.is_served_like(definition));
         resource::resources(
             definition,
             &prefix,
@@ -114,26 +118,22 @@ fn publish(registry: &Registry, known: &BTreeMap<String, Arc<Object>>, view: &Ar
     });
     registry.serve_custom(resources.collect());
     for (_, custom) in before() {
-        if !known.get(custom.definition.name()).is_some_and(|now| is_served_identically(&custom.definition, now)) {
+        if !known.get(custom.definition.outline.name()).is_some_and(|now| custom.definition.is_served_like(now)) {
             custom.retired.cancel();
         }
     }
 }
 
-fn is_served_identically(a: &Arc<Object>, b: &Arc<Object>) -> bool {
-    let names = |definition: &Object| definition.pointer("/status/acceptedNames").cloned();
-    Arc::ptr_eq(a, b) || a.uid() == b.uid() && a["spec"] == b["spec"] && names(a) == names(b)
-}
-
 /// Updates a CRD's accepted names and conditions.
-async fn sync_status(loopback: &LoopbackClient, name: &str, known: &mut BTreeMap<String, Arc<Object>>) {
-    let Some(definition) = known.get(name).filter(|definition| !definition.is_deleted()).cloned() else { return };
-    let mut status = names::status(&definition, known.values().map(AsRef::as_ref));
+async fn sync_status(loopback: &LoopbackClient, name: &str, known: &mut BTreeMap<String, Arc<Definition>>) {
+    let Some(definition) = known.get(name).filter(|definition| !definition.outline.is_deleted()) else { return };
+    let definition = definition.object();
+    let mut status = names::status(&definition, known.values().map(|other| &other.outline));
     conditions::update(&definition, &mut status);
     if status == definition["status"] {
         return;
     }
-    let mut changed = Object::clone(&definition);
+    let mut changed = definition;
     changed["status"] = status;
     let mut written = loopback.update(GROUP, PLURAL, "status", changed.clone()).await;
     // No event follows a write that an election has discarded, so the CRD would never be established.
@@ -143,14 +143,15 @@ async fn sync_status(loopback: &LoopbackClient, name: &str, known: &mut BTreeMap
     match written {
         // A watch event for the newer state will follow.
         Err(status) if status.is_conflict() || status.is_not_found() => {}
-        Err(status) => warn!(%status, definition = definition.name(), "failed to update the CRD's status"),
+        Err(status) => warn!(%status, definition = name, "failed to update the CRD's status"),
         // The next CRD may be synced before this write's event arrives.
-        Ok(updated) => drop(known.insert(name.to_owned(), updated)),
+        Ok(updated) => drop(known.insert(name.to_owned(), Definition::new(&updated))),
     }
 }
 
 /// Earlier releases stored the objects of a custom resource named `events` with the TTL of the built-in Events.
-async fn stop_expiry(registry: Arc<Registry>, definition: Arc<Object>) {
+async fn stop_expiry(registry: Arc<Registry>, definition: Arc<Definition>) {
+    let definition = &definition.outline;
     let prefix = registry.storage.key(&format!("{}/events/", definition.text("/spec/group")));
     while let Err(error) = detach_leases(registry.storage.client(), &prefix).await {
         warn!(%error, definition = definition.name(), "failed to remove the TTL of custom resources; retrying");
@@ -160,12 +161,13 @@ async fn stop_expiry(registry: Arc<Registry>, definition: Arc<Object>) {
 }
 
 /// Deletes all custom resources of a CRD, then removes its finalizer.
-async fn finalize(loopback: LoopbackClient, definition: Arc<Object>) {
+async fn finalize(loopback: LoopbackClient, definition: Arc<Definition>) {
     let view: Arc<dyn View> = Arc::new(loopback.clone());
     let prefix = format!("/{}", loopback.0.config.store_prefix.trim_matches('/'));
     let resource = resource::stored(&definition, &prefix, &view);
+    let definition = &definition.outline;
     loop {
-        match try_finalize(&loopback, &definition, resource.as_ref()).await {
+        match try_finalize(&loopback, definition, resource.as_ref()).await {
             Ok(true) => return,
             Ok(false) => {}
             Err(status) => {

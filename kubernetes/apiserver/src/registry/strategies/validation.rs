@@ -156,7 +156,7 @@ fn judge(
 ) -> Result<(), Status> {
     let mut faults = custom.checks.validate(new, old, subresource);
     let mut warnings = finalizer_warnings(new, old);
-    if let Some(rules) = &custom.rules {
+    if let Some(rules) = &**custom.rules {
         match blocks_expressions(&faults) {
             Some(cause) => faults.push(cause),
             None => {
