@@ -348,19 +348,19 @@ fn node_ports_for_create(items: &mut [Value], allocates: bool) -> (Vec<PortReque
     // For each `port`, the first node port that an entry asks for, and the position of its first request.
     let asked = items.iter().rev().filter_map(|item| Some((item["port"].as_i64(), port(&item["nodePort"])?)));
     let (asked, mut firsts): (HashMap<_, u16>, HashMap<_, usize>) = (asked.collect(), HashMap::new());
-    for index in 0..items.len() {
-        let own = port(&items[index]["nodePort"]);
+    for (index, item) in items.iter_mut().enumerate() {
+        let own = port(&item["nodePort"]);
         if own.is_none() && !allocates {
             continue;
         }
-        let number = items[index]["port"].as_i64();
+        let number = item["port"].as_i64();
         let like = firsts.get(&number).map(|at| &wanted[*at]);
         match (like, own) {
             (None, _) => {
                 firsts.insert(number, wanted.len());
                 let requested = asked.get(&number).copied();
                 if let Some(requested) = requested {
-                    items[index]["nodePort"] = requested.into();
+                    item["nodePort"] = requested.into();
                 }
                 wanted.push(PortRequest { index: Some(index), requested });
             }
