@@ -95,6 +95,9 @@ impl Budget {
         if stack_start.is_none() {
             self.stack_start.set(Some(stack_position()));
             self.work.call.set(CALL_WORK_MAX);
+            if schema::interrupt::is_requested() {
+                self.work.total.set(0);
+            }
         }
         let outer = self.cost.call.replace(CALL_COST_MAX);
         let result = evaluate();
