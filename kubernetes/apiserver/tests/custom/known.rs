@@ -75,14 +75,17 @@ impl Mismatch<'_> {
             let name = text.rsplit([' ', '.', '[']).next().unwrap_or_default();
             name.ends_with(']') || self.step.body.contains(&format!("\"{name}\":null"))
         };
+        let sent: Value = serde_json::from_str(&self.step.body).expect("the generator writes JSON");
         // Upstream drops the null, or replaces it with a default.
         let is_emptied = |difference: &Difference| {
             let mut places = std::iter::successors(Some(difference.pointer.as_str()), |pointer| {
                 pointer.rsplit_once('/').map(|(parent, _)| parent)
             });
-            places.any(|place| self.found.body.pointer(place).is_some_and(is_empty))
+            // Nested defaults may have filled the value again, but nothing that was stored may be missing.
+            let is_new = self.before.pointer(&difference.pointer).is_none();
+            let is_empty_in = |object: &Value, place: &str| object.pointer(place).is_some_and(is_empty);
+            places.any(|place| is_empty_in(&self.found.body, place) || is_new && is_empty_in(&sent, place))
         };
-        let sent: Value = serde_json::from_str(&self.step.body).expect("the generator writes JSON");
         let mut content = self.differences.iter().filter(|difference| !difference.pointer.starts_with("/metadata/"));
         // A null in the request leaves a list or object as it is, and pruning then empties it.
         let is_sent_over_content = !errors.is_empty() && has_new_null(self.before, None, &sent);
