@@ -130,7 +130,8 @@ where
                 Some(id) = pinged.recv() => Frame::Ping(id),
                 message = from_client.next() => {
                     let data = match message.transpose()? {
-                        Some(Message::Binary(data)) => data,
+                        // The Python client sends strings as text messages.
+                        Some(message @ (Message::Binary(_) | Message::Text(_))) => message.into_data(),
                         None | Some(Message::Close(_)) => return Ok(()),
                         Some(_) => continue,
                     };

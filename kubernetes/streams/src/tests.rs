@@ -121,7 +121,7 @@ async fn cat(mut request: Request<Incoming>) -> Response<Body> {
 async fn exec_over_websocket() {
     let streams = Streams { stdin: true, stdout: true, ..Streams::default() };
     let mut socket = websocket(proxied(Some(streams), cat), "v5.channel.k8s.io").await;
-    socket.send(Message::binary(&b"\x00hello"[..])).await.unwrap();
+    socket.send(Message::text("\x00hello")).await.unwrap();
     // Close stdin.
     socket.send(Message::binary(&b"\xff\x00"[..])).await.unwrap();
     let mut received = Vec::new();
