@@ -22,6 +22,11 @@ class Official {
     }
 
     public static void main(String[] arguments) throws Exception {
+        // The client's threads would keep the program running after a failure.
+        Thread.currentThread().setUncaughtExceptionHandler((thread, error) -> {
+            error.printStackTrace();
+            System.exit(1);
+        });
         var client = Config.defaultClient().setReadTimeout(0);
         var api = new CoreV1Api(client);
         var pods = api.listPodForAllNamespaces().execute().getItems();
