@@ -45,6 +45,27 @@ fn the_cases_pass_with_and_without_crashes() {
 }
 
 #[test]
+fn generated_objects_are_refused_or_stored_and_harm_nobody() {
+    // One seed for each base object.
+    let all = passing(&["objects", "--seeds", "72", "--size", "100"]);
+    let (_, rest) = all.lines().last().unwrap().split_once("failed, ").unwrap();
+    let accepted: u32 = rest.split_once('%').unwrap().0.parse().unwrap();
+    assert!(accepted > 70, "{all}");
+}
+
+#[test]
+fn printed_requests_follow_from_the_seed_and_stay_in_their_namespace() {
+    let print = || passing(&["objects", "--print", "team", "--seeds", "30", "--size", "10"]);
+    let all = print();
+    assert!(all == print() && all.lines().count() > 30);
+    for line in all.lines() {
+        let request: serde_json::Value = serde_json::from_str(line).unwrap();
+        let path = request["path"].as_str().unwrap();
+        assert!(path.contains("/namespaces/team/") && !path.contains("/status"), "{path}");
+    }
+}
+
+#[test]
 fn a_controller_without_a_scene_is_an_error() {
     let output = simulate(&["--scenes", concat!(env!("CARGO_MANIFEST_DIR"), "/tests")]);
     assert!(!output.status.success());
