@@ -11,7 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
-use crate::{cluster, config, limits, progress, systemd};
+use crate::{cluster, config, limits, monitoring, progress, systemd};
 
 /// How long the remaining tasks may take to finish after the command has returned.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,6 +48,7 @@ where
         let stop = CancellationToken::new();
         handle_signals(stop.clone())?;
         tokio::spawn(limits::return_freed_memory());
+        tokio::spawn(monitoring::stalls::log());
         command(stop).await
     });
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);

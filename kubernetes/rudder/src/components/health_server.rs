@@ -30,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::serving;
+use crate::monitoring::stalls;
 
 /// The timeout for the TLS handshake and for a request's headers.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -123,7 +124,7 @@ async fn serve_client(stream: TcpStream, acceptor: TlsAcceptor, client: Client) 
 
 async fn respond(client: &Client, method: &Method, path: &str, headers: &HeaderMap) -> Response<Body> {
     let (code, text) = match path {
-        "/healthz" | "/livez" | "/readyz" => (StatusCode::OK, "ok".to_owned()),
+        "/healthz" | "/livez" | "/readyz" => health(path, &stalls::names()),
         "/metrics" => match authorize(client, method, path, headers).await {
             Ok(()) => (StatusCode::OK, encode([prometheus::gather(), client.request_metrics()].concat())),
             Err(denial) => denial,
@@ -135,6 +136,16 @@ async fn respond(client: &Client, method: &Method, path: &str, headers: &HeaderM
     let kind = header::HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
     response
+}
+
+/// A failure has the format of the API server's checks.
+fn health(path: &str, stalled: &[String]) -> (StatusCode, String) {
+    if stalled.is_empty() {
+        return (StatusCode::OK, "ok".to_owned());
+    }
+    let lines: Vec<_> =
+        stalled.iter().map(|name| format!("[-]{name} failed: it has stopped making progress\n")).collect();
+    (StatusCode::INTERNAL_SERVER_ERROR, format!("{}{} check failed\n", lines.concat(), &path[1..]))
 }
 
 /// Authenticates the bearer token and authorizes the request through the API server.
@@ -204,8 +215,9 @@ mod tests {
         Client::over(Service::new(service))
     }
 
-    #[tokio::test]
-    async fn health_is_open_and_metrics_are_not() {
+    /// The stalls of the whole process count, so one test has both the healthy and the stalled case.
+    #[tokio::test(start_paused = true)]
+    async fn health_names_what_is_stalled_and_only_metrics_need_a_token() {
         let client = reviewer();
         let status = async |path: &str, token: &str| {
             let mut headers = HeaderMap::new();
@@ -220,5 +232,24 @@ mod tests {
         );
         let metrics = (status("/metrics", "").await, status("/metrics", "bad").await, status("/metrics", "good").await);
         assert_eq!(metrics, (403, 401, 200));
+
+        let silent = tower::service_fn(|_| std::future::pending::<Result<Response<Body>, BoxError>>());
+        let (silent, stop) = (Client::over(Service::new(silent)), CancellationToken::new());
+        let account = silent.clone();
+        let options = controllers::Options::new(silent.clone(), move |_: &str| account.clone());
+        let options = controllers::Options { controllers: vec!["job-controller".into()], ..options };
+        tokio::spawn(controllers::run(options, stop.clone()));
+        let scheduling = tokio::spawn(scheduler::run(silent, scheduler::Options::default(), stop.clone()));
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(status("/healthz", "").await, 200);
+        tokio::time::sleep(api_client::progress::STALL_TIMEOUT).await;
+        let response = respond(&client, &Method::GET, "/healthz", &HeaderMap::new()).await;
+        assert_eq!(response.status(), 500);
+        let text = String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().into()).unwrap();
+        assert!(text.contains("[-]scheduler failed: it has stopped making progress\n"), "{text}");
+        assert!(text.contains("[-]job-controller failed") && text.ends_with("healthz check failed\n"), "{text}");
+        stop.cancel();
+        scheduling.await.unwrap().unwrap();
+        assert!(!stalls::names().contains(&"scheduler".to_owned()));
     }
 }

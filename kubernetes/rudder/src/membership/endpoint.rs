@@ -104,7 +104,11 @@ impl Endpoint {
     async fn handle(&self, operation: &str, content: Body) -> anyhow::Result<Value> {
         let (store, data_dir, state) = (self.local.store(), self.local.data_dir(), self.local.state());
         Ok(match operation {
-            "status" => json!(Status { generation: state.generation, version: env!("CARGO_PKG_VERSION").into() }),
+            "status" => json!(Status {
+                generation: state.generation,
+                version: env!("CARGO_PKG_VERSION").into(),
+                stalled: crate::monitoring::stalls::names(),
+            }),
             "settings" => json!(Settings {
                 ranges: self.node.ranges.to_string(),
                 port: self.local.api_port(),

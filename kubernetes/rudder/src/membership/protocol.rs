@@ -89,6 +89,9 @@ pub struct Removal {
 pub struct Status {
     pub generation: i64,
     pub version: String,
+    /// The controllers and the scheduler, as far as they have stopped making progress.
+    #[serde(default)]
+    pub stalled: Vec<String>,
 }
 
 /// What servers show each other. It is derived from a shared key, and does not yield the keys.

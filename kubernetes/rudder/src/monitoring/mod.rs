@@ -10,6 +10,7 @@
 
 pub mod certificates;
 pub mod dns;
+pub mod stalls;
 pub mod store;
 
 use api_client::{

@@ -44,6 +44,8 @@ pub struct Server {
     pub version: Option<String>,
     /// Why it is not ready.
     pub error: Option<String>,
+    /// Its components that have stopped making progress. They do not fail `/readyz`: the API server still works.
+    pub stalled: Vec<String>,
     #[serde(skip)]
     pub is_own: bool,
     /// Its store's peer port.
@@ -56,6 +58,14 @@ pub struct Server {
 impl Server {
     pub fn label(&self) -> &str {
         self.name.as_deref().or(self.url.as_deref()).unwrap_or_default()
+    }
+
+    fn stall(&self) -> Option<Finding> {
+        let stalled: Vec<&str> = self.stalled.iter().map(String::as_str).collect();
+        (!stalled.is_empty()).then(|| {
+            let message = format!("no progress on the server {}: {}", self.label(), some_of(&stalled));
+            Finding::error(message, "`journalctl -u rudder` on that server shows what each is stuck in")
+        })
     }
 
     async fn probe(&mut self, machine: &Machine, limit: Duration) {
@@ -74,7 +84,9 @@ impl Server {
             timeout(limit, client.request_bytes(Method::POST, &status_path, None)),
         );
         let status = status.ok().and_then(|json| serde_json::from_slice::<protocol::Status>(&json.ok()?).ok());
-        self.version = status.map(|status| status.version);
+        if let Some(status) = status {
+            (self.version, self.stalled) = (Some(status.version), status.stalled);
+        }
         (self.status, self.error) = match ready {
             Ok(Ok(_)) => (Health::Ready, None),
             Ok(Err(error)) if error.code().is_some() => (Health::NotReady, Some(failed_checks(&error.to_string()))),
@@ -133,6 +145,7 @@ impl Cluster {
         let mut findings = self.store.as_ref().map_or_else(Vec::new, |store| store.findings(&self.servers));
         let has_lost_quorum = self.store.as_ref().is_some_and(|store| !store.has_quorum);
         let is_served = self.servers.iter().any(|server| server.status == Health::Ready);
+        findings.extend(self.servers.iter().filter_map(Server::stall));
         for server in &self.servers {
             let (name, cause) = (server.label(), server.error.as_deref().unwrap_or_default());
             let severity = Severity::error_if(server.is_own || !is_served && !has_lost_quorum);
