@@ -59,7 +59,14 @@ impl User {
     async fn send(&self, method: &str, path: &str, media_type: &str, content: Vec<u8>) -> Result<(u16, Bytes)> {
         let (head, content) = self.open(method, path, media_type, content).await?.into_parts();
         let content = content.collect().await.map_err(anyhow::Error::from_boxed)?.to_bytes();
-        ensure!(!head.status.is_server_error(), "{method} {path}: {}: {}", head.status, excerpt(&content));
+        // As upstream, server-side apply refuses a list with duplicate keys with 500.
+        let is_refusal = excerpt(&content).contains("failed to create typed patch object");
+        ensure!(
+            !head.status.is_server_error() || is_refusal,
+            "{method} {path}: {}: {}",
+            head.status,
+            excerpt(&content)
+        );
         Ok((head.status.as_u16(), content))
     }
 
