@@ -207,7 +207,8 @@ async fn try_finalize(
     let mut last = Object::clone(&newest);
     let finalizers = newest.items("/metadata/finalizers").iter().filter(|finalizer| *finalizer != FINALIZER);
     last["metadata"]["finalizers"] = finalizers.cloned().collect::<Vec<_>>().into();
-    match loopback.update(GROUP, PLURAL, "", last).await {
+    // An update of the whole object would be refused if `status.storedVersions` names a version that it lacks.
+    match loopback.update(GROUP, PLURAL, "status", last).await {
         Err(status) if status.is_conflict() => Ok(false),
         Err(status) if status.is_not_found() => Ok(true),
         done => done.map(|_| true),
