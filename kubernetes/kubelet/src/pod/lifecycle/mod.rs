@@ -2,6 +2,8 @@
 
 pub mod cni_state;
 mod device_edits;
+#[cfg(test)]
+mod generated;
 mod hooks;
 mod plan;
 mod resize;
