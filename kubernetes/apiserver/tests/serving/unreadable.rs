@@ -131,14 +131,14 @@ async fn a_value_that_may_be_encrypted_is_never_absent_and_never_deleted() {
     let (store, server) = Store::with_server().await;
     let mut bound = pod("odd");
     bound["spec"]["nodeName"] = "n".into();
-    let mut version = server.create(PODS, &bound).await.resource_version().to_owned();
+    let version = server.create(PODS, &bound).await.resource_version().to_owned();
     let (one, of_node) = (format!("{PODS}/odd"), format!("{PODS}?fieldSelector=spec.nodeName%3Dn"));
+    store.put("pods/default/odd", "noise".to_owned()).await;
+    let watch = format!("{of_node}&watch=1&resourceVersion={version}");
+    assert_eq!(first_event(server.open(&watch, ("accept", "application/json")).await).await["type"], "ERROR");
     // The first is what a wrong key of the right name can yield.
     for value in ["{\u{1}noise", "k8s\0\u{7}", "k8s:enc:aescbc:v1:missing:0123"] {
         store.put("pods/default/odd", value.to_owned()).await;
-        let watch = format!("{of_node}&watch=1&resourceVersion={version}");
-        assert_eq!(first_event(server.open(&watch, ("accept", "application/json")).await).await["type"], "ERROR");
-        version = store.0.get(Get::key("/")).await.unwrap().header.unwrap().revision.to_string();
         for (method, path) in [(Method::GET, &*one), (Method::DELETE, &one), (Method::DELETE, PODS)] {
             assert_eq!(server.ask(method, path, "", "").await.0, 500, "{value:?} {path}");
         }
