@@ -1,8 +1,8 @@
 //! A history that was kept is judged again by itself, and what is wrong with it is named.
 
-mod binaries;
-
 use std::{fs, path::Path};
+
+use crate::binaries;
 
 const KEPT: &str = "tests/histories/register.jsonl";
 

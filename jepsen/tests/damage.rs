@@ -1,6 +1,6 @@
 //! Damaged files are noticed.
 
-mod binaries;
+use crate::binaries;
 
 #[test]
 fn no_damaged_file_leads_to_a_wrong_answer() {

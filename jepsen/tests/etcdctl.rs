@@ -1,6 +1,6 @@
 //! etcdctl prints the same for Pintle and etcd, and pintlectl what etcdctl prints.
 
-mod binaries;
+use crate::binaries;
 
 fn compare(nodes: &str, others: &[&str]) {
     let [etcdctl, etcd, pintle] = [

@@ -3,8 +3,6 @@
 //! Left out of the comparison are the values that no two clusters share, and the words in which broken JSON is refused.
 
 #[allow(dead_code, reason = "the other tests use the rest")]
-mod binaries;
-
 use std::{
     io::{Read as _, Write as _},
     net::TcpStream,
@@ -14,6 +12,8 @@ use std::{
 
 use launch::{Process, free_port, local_url};
 use serde_json::Value;
+
+use crate::binaries;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 /// One request a line: method, path, headers, body. Empty lines and those that begin with # are passed over.

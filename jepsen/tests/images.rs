@@ -1,6 +1,6 @@
 //! Whatever a crash leaves of a short run is recovered, and what is done wrong on purpose is found.
 
-mod binaries;
+use crate::binaries;
 
 /// Less than what the command does by itself: it is to take less than a minute.
 fn images(scenario: &str, writes: &str, share: &str, further: &[&str]) {

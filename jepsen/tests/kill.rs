@@ -1,6 +1,6 @@
 //! Nothing acknowledged is lost when members are killed.
 
-mod binaries;
+use crate::binaries;
 
 fn kill(binary: &str, nodes: &str, rounds: &str, further: &[&str]) {
     let arguments = ["kill", "--binary", binary, "--nodes", nodes, "--rounds", rounds];

@@ -1,7 +1,7 @@
 //! Nothing acknowledged is lost when the power of members is cut. Needs root: each member has a network and a disk of its
 //! own.
 
-mod binaries;
+use crate::binaries;
 
 #[test]
 fn three_members_lose_nothing_when_their_power_is_cut() {

@@ -1,6 +1,6 @@
 //! What load seldom makes comes out right, too.
 
-mod binaries;
+use crate::binaries;
 
 #[test]
 fn every_probe_holds() {

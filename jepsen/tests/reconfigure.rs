@@ -1,6 +1,6 @@
 //! Nothing acknowledged is lost when members are added, replaced and removed.
 
-mod binaries;
+use crate::binaries;
 
 fn reconfigure(binary: std::path::PathBuf, further: &[&str]) {
     let binary = binary.to_str().expect("the path is text");

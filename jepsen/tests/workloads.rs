@@ -1,6 +1,6 @@
 //! What clients are told is right while members on machines of their own are struck by every fault. Needs root.
 
-mod binaries;
+use crate::binaries;
 
 fn test(binary: &str, workload: &str, nemesis: &str, time: &str) {
     let arguments = ["test", "--binary", binary, "--workload", workload, "--nemesis", nemesis, "--time", time];

@@ -1,8 +1,5 @@
 //! Alarms and the quota, by what etcd answers and shows.
 
-mod member;
-
-use member::Member;
 use proto::{
     EtcdError,
     etcdserverpb::{
@@ -13,6 +10,8 @@ use proto::{
     },
 };
 use tonic::{Status, transport::Channel};
+
+use crate::member::Member;
 
 struct Served {
     member: Member,

@@ -12,16 +12,15 @@
 //! | writer | write `w/…` |
 //! | root | everything |
 
-mod doors;
-mod etcd;
-mod member;
-
 use std::{collections::BTreeSet, fs, path::Path};
 
-use doors::{CALLERS, DOORS, World};
-use etcd::Etcd;
-use member::Member;
 use prost_reflect::DescriptorPool;
+
+use crate::{
+    doors::{CALLERS, DOORS, World},
+    etcd::Etcd,
+    member::Member,
+};
 
 /// What may be done without being anyone.
 const OPEN: [&str; 2] = ["Auth/AuthStatus", "Auth/Authenticate"];

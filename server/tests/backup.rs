@@ -1,8 +1,5 @@
 //! Backups to a directory, and back to any revision: with real members, crashes, and directories that fail.
 
-mod member;
-mod recorded;
-
 use std::{
     collections::BTreeSet,
     fs,
@@ -11,7 +8,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use member::{Member, Places};
 use offline::{
     backup::{
         BackupError,
@@ -26,9 +22,13 @@ use proto::{
     mvccpb::KeyValue,
 };
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IteratorRandom as _};
-use recorded::{Recording, Seen, channel, kv, put, read_all};
 use tempfile::TempDir;
 use walkdir::{DirEntry, WalkDir};
+
+use crate::{
+    member::{self, Member, Places},
+    recorded::{Recording, Seen, channel, kv, put, read_all},
+};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 

@@ -1,10 +1,7 @@
 //! The Election and Lock services of one member, by what etcd answers.
 
-mod member;
-
 use std::{path::Path, time::Duration};
 
-use member::Member;
 use proto::{
     etcdserverpb::{
         DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest,
@@ -18,6 +15,8 @@ use proto::{
     v3lockpb::{LockRequest, UnlockRequest, lock_client::LockClient},
 };
 use tonic::{Code, Status, Streaming, transport::Channel};
+
+use crate::member::Member;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 

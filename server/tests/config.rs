@@ -1,10 +1,8 @@
 //! What a member is told: flags, environment and configuration file.
 
-mod member;
-
 use std::fs;
 
-use member::{Member, command, free_ports, refusal};
+use crate::member::{self, Member, command, free_ports, refusal};
 
 #[test]
 fn a_configuration_file_goes_before_flags_and_environment() {

@@ -1,15 +1,14 @@
 //! The console's data: what it tells, and that it tells nobody what the API would not.
 
-mod member;
-
 use std::{
     process::Command,
     time::{Duration, Instant},
 };
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
-use member::{Member, Places, command, free_ports, get_with, post, refusal};
 use serde_json::{Value, json};
+
+use crate::member::{self, Member, Places, command, free_ports, get_with, post, refusal};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 const PAGE: [&str; 4] = ["", "app.js", "style.css", "icon.svg"];

@@ -1,18 +1,18 @@
 //! The console's page in a real browser. With `PINTLE_REWRITE=1` the screenshots in `docs/console` are taken anew, to be
 //! looked at before they are committed.
 
-mod browser;
-mod member;
-
 use std::path::Path;
 
-use browser::Page;
-use member::{Member, Places};
 use proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
     AuthUserGrantRoleRequest, DeleteRangeRequest, PutRequest, auth_client::AuthClient, kv_client::KvClient,
 };
 use tonic::transport::Channel;
+
+use crate::{
+    browser::Page,
+    member::{Member, Places},
+};
 
 /// What would run if a key or a value were taken for HTML.
 const HOSTILE_KEY: &str = "<img src=x onerror=document.title='caught'>";

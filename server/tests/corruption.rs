@@ -1,10 +1,7 @@
 //! The corruption checks, on three members of which one was given other data than it should have.
 
-mod member;
-
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
-use member::{Member, Places};
 use prost::Message;
 use proto::{
     command::{Command, command::Op},
@@ -16,6 +13,8 @@ use proto::{
 use storage::{Change, LogEntry, Observer, Options, Payload, Store};
 use tempfile::TempDir;
 use tonic::transport::Channel;
+
+use crate::member::{self, Member, Places};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 const PATIENCE: Duration = Duration::from_secs(30);

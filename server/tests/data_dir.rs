@@ -1,18 +1,18 @@
 //! Data directories that are moved, copied, or opened by etcd by mistake.
 
-mod etcd;
-mod member;
-
 use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
 };
 
-use etcd::{Etcd, etcdctl};
 use launch::local_url;
-use member::{Member, free_ports, refusal};
 use tempfile::TempDir;
+
+use crate::{
+    etcd::{Etcd, etcdctl},
+    member::{Member, free_ports, refusal},
+};
 
 /// One member's flags, which etcd and Pintle are both started with. Paths are relative to `root`.
 struct Setup {

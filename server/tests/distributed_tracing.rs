@@ -1,10 +1,7 @@
 //! Spans reach a collector.
 
-mod member;
-
 use std::time::Duration;
 
-use member::{Member, free_ports};
 use opentelemetry_proto::tonic::{
     collector::trace::v1::{
         ExportTraceServiceRequest, ExportTraceServiceResponse,
@@ -15,6 +12,8 @@ use opentelemetry_proto::tonic::{
 use proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, transport::Channel};
+
+use crate::member::{Member, free_ports};
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const PARENT: &str = "b7ad6b7169203331";

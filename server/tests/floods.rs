@@ -1,7 +1,5 @@
 //! Clients that do harm, on a small scale; `pintle-jepsen flood` does it on a large one.
 
-mod member;
-
 use std::{
     io::{Read as _, Write as _},
     net::TcpStream,
@@ -11,10 +9,11 @@ use std::{
 
 use axum::body::{Body, Bytes};
 use futures::{StreamExt as _, future::join_all, stream};
-use member::{Member, command, free_ports};
 use proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 use tonic::{Code, Request, metadata::AsciiMetadataValue, transport::Channel};
 use tower::{Service as _, ServiceExt as _};
+
+use crate::member::{Member, command, free_ports};
 
 const MIB: usize = 1 << 20;
 

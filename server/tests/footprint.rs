@@ -1,14 +1,13 @@
 //! What a member takes: memory at rest, and room on the disk for what is written.
 
-mod member;
-
 use std::os::unix::fs::MetadataExt as _;
 
 use futures::{StreamExt as _, stream};
-use member::Member;
 use proto::etcdserverpb::{PutRequest, kv_client::KvClient};
 use rand::{RngCore as _, SeedableRng as _, rngs::StdRng};
 use tonic::transport::Channel;
+
+use crate::member::{self, Member};
 
 const MIB: u64 = 1 << 20;
 /// The log's files are made whole, and two are kept for later.

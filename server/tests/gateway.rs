@@ -1,7 +1,5 @@
 //! The JSON gateway, and what guards HTTP: by what etcd and grpc-gateway 2 answer.
 
-mod member;
-
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
     net::TcpStream,
@@ -9,12 +7,13 @@ use std::{
 };
 
 use futures::{SinkExt as _, Stream, StreamExt as _};
-use member::Member;
 use serde_json::{Value, json};
 use tokio_tungstenite::{
     client_async,
     tungstenite::{Error, Message},
 };
+
+use crate::member::Member;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 

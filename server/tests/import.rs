@@ -1,9 +1,5 @@
 //! Moving in: snapshots and data directories of the real etcd, imported, compared with it, and taken back to it.
 
-mod etcd;
-mod member;
-mod same;
-
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -11,15 +7,18 @@ use std::{
     sync::Arc,
 };
 
-use etcd::{Etcd, etcdctl};
-use member::{Member, Places, command, free_ports};
 use proto::etcdserverpb::{
     HashRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RequestOp, TxnRequest,
     lease_client::LeaseClient, maintenance_client::MaintenanceClient, request_op::Request as Op,
 };
-use same::{assert_same, compact, connect, delete, hash_kv, kv, put, read_all};
 use tokio::task::spawn_blocking;
 use tonic::transport::Channel;
+
+use crate::{
+    etcd::{self, Etcd, etcdctl},
+    member::{self, Member, Places, command, free_ports},
+    same::{assert_same, compact, connect, delete, hash_kv, kv, put, read_all},
+};
 
 const LEASES: [i64; 3] = [7, i64::MAX, 0x1234];
 

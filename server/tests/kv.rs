@@ -1,10 +1,7 @@
 //! The KV, Cluster and Maintenance services of one member, by what etcd answers.
 
-mod member;
-
 use std::path::Path;
 
-use member::Member;
 use proto::{
     EtcdError,
     etcdserverpb::{
@@ -19,6 +16,8 @@ use tonic_reflection::pb::v1::{
     ServerReflectionRequest, server_reflection_client::ServerReflectionClient,
     server_reflection_request::MessageRequest, server_reflection_response::MessageResponse,
 };
+
+use crate::member::Member;
 
 struct Served {
     member: Member,

@@ -1,8 +1,5 @@
 //! Leadership that moves, and the cluster's version, by what etcd answers and shows.
 
-mod member;
-
-use member::{Member, Places, get};
 use proto::{
     EtcdError,
     etcdserverpb::{
@@ -11,6 +8,8 @@ use proto::{
     },
 };
 use tonic::{Status, transport::Channel};
+
+use crate::member::{Member, Places, get};
 
 async fn maintenance(member: &Member) -> MaintenanceClient<Channel> {
     MaintenanceClient::new(Channel::from_shared(member.endpoint()).unwrap().connect().await.unwrap())

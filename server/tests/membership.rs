@@ -1,19 +1,18 @@
 //! Members that come and go, as processes.
 
-mod member;
-
 use std::{
     io::{BufRead as _, BufReader},
     process::Stdio,
 };
 
-use member::{Member, command, free_ports, get, refusal};
 use proto::etcdserverpb::{
     MemberAddRequest, MemberAddResponse, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
     MemberUpdateRequest, PutRequest, RangeRequest, cluster_client::ClusterClient, kv_client::KvClient,
 };
 use tempfile::TempDir;
 use tonic::{Code, Status, transport::Channel};
+
+use crate::member::{Member, command, free_ports, get, refusal};
 
 const WITHOUT_STRICT: &str = "--strict-reconfig-check=false";
 

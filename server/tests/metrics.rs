@@ -1,14 +1,11 @@
 //! Metrics move when the thing they count is done.
 
-mod member;
-
 use std::{
     collections::BTreeMap,
     io::{BufRead as _, BufReader},
     process::{Command, Stdio},
 };
 
-use member::Member;
 use proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, DeleteRangeRequest, HashKvRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
     LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
@@ -16,6 +13,8 @@ use proto::etcdserverpb::{
     watch_client::WatchClient, watch_request::RequestUnion,
 };
 use tonic::{Request, transport::Channel};
+
+use crate::member::{self, Member};
 
 /// Samples by name with labels.
 struct Samples(BTreeMap<String, f64>);

@@ -1,12 +1,11 @@
 //! The dashboard and the alert rules ask for metrics that are there, and what to do about each alert is written down.
 
-mod member;
-
 use std::collections::{BTreeMap, BTreeSet};
 
-use member::{Places, post};
 use proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 use serde_json::Value;
+
+use crate::member::{Places, post};
 
 const RULES: &str = include_str!("../packaging/monitoring/alerts.yaml");
 const DASHBOARD: &str = include_str!("../packaging/monitoring/grafana.json");

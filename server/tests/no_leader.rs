@@ -1,10 +1,7 @@
 //! The signals by which clients and alerts leave a member that has lost the majority.
 
-mod member;
-
 use std::time::{Duration, Instant};
 
-use member::{Member, free_ports};
 use proto::{
     etcdserverpb::{
         LeaseKeepAliveRequest, MemberAddRequest, PutRequest, RangeRequest, StatusRequest, WatchRequest,
@@ -17,6 +14,8 @@ use proto::{
 use tempfile::TempDir;
 use tonic::{Code, Request, Status, Streaming, transport::Channel};
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
+
+use crate::member::{self, Member, free_ports};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 

@@ -1,12 +1,11 @@
 //! TLS between members, with certificates of the test's own.
 
-mod certs;
-mod member;
-
 use std::{path::Path, thread};
 
-use certs::{Authority, Issued};
-use member::{Member, free_ports};
+use crate::{
+    certs::{self, Authority, Issued},
+    member::{Member, free_ports},
+};
 
 /// Three members that start at once; `flags` are those of each.
 fn cluster(dir: &Path, flags: impl Fn(usize) -> Vec<String>) -> Vec<Member> {

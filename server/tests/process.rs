@@ -1,7 +1,5 @@
 //! The process: endpoints, signals, and what it refuses to start with.
 
-mod member;
-
 use std::{
     collections::HashSet,
     fs,
@@ -12,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use member::{Member, command, free_ports, get, refusal};
+use crate::member::{Member, command, free_ports, get, refusal};
 
 #[test]
 fn a_port_is_given_to_one_test_only() {

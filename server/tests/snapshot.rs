@@ -1,13 +1,7 @@
 //! Backups as etcd's own tools take them: saved, looked into, restored, and an etcd started from them.
 
-mod etcd;
-mod member;
-mod same;
-
 use std::{fs, path::Path};
 
-use etcd::{Etcd, etcdctl, etcdutl};
-use member::Member;
 use proto::{
     EtcdError,
     etcdserverpb::{
@@ -15,8 +9,13 @@ use proto::{
         TxnRequest, lease_client::LeaseClient, maintenance_client::MaintenanceClient, request_op::Request as Op,
     },
 };
-use same::{assert_same, compact, connect, delete, hash_kv, kv, put, read_all};
 use sha2::{Digest as _, Sha256};
+
+use crate::{
+    etcd::{self, Etcd, etcdctl, etcdutl},
+    member::Member,
+    same::{assert_same, compact, connect, delete, hash_kv, kv, put, read_all},
+};
 
 fn save(member: &Member, file: &Path) {
     etcdctl(&["--endpoints", &member.endpoint(), "snapshot", "save", file.to_str().unwrap()]);

@@ -1,8 +1,5 @@
 //! TLS and Unix sockets for clients, with certificates of the test's own.
 
-mod certs;
-mod member;
-
 use std::{
     fs,
     io::{Read as _, Write as _},
@@ -11,9 +8,12 @@ use std::{
     path::Path,
 };
 
-use certs::{Authority, Issued};
-use member::{Member, command, free_ports, refusal};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+
+use crate::{
+    certs::{self, Authority, Issued},
+    member::{Member, command, free_ports, refusal},
+};
 
 /// A member with TLS for clients; the last of several equal flags counts.
 fn secured(dir: &Path, server: &Issued, more: &[String]) -> Member {
