@@ -78,6 +78,12 @@ pub fn run(
     })
 }
 
+/// Returns the `nft` script that removes the rules.
+#[deprecated(since = "0.2.0", note = "use `network::remove_policies`, which also runs the script")]
+pub fn remove() -> String {
+    kernel::nft::delete_table(TABLE)
+}
+
 #[deprecated(note = "use `policies::run`, which needs no `Caches`")]
 pub fn policies(
     caches: Arc<Caches>,
