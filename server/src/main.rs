@@ -101,5 +101,6 @@ fn refuse(error: &dyn std::error::Error) -> ExitCode {
 fn print_version() {
     println!("etcd Version: {ETCD_VERSION}");
     println!("Pintle Version: {}", env!("CARGO_PKG_VERSION"));
+    println!("Git SHA: {}", option_env!("PINTLE_COMMIT").unwrap_or("unknown"));
     println!("OS/Arch: {}/{}", std::env::consts::OS, std::env::consts::ARCH);
 }

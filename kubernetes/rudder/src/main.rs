@@ -29,7 +29,7 @@
 //! | [`preflight`], [`confirm`], [`options`], [`caller`] | checks before a command runs; the command line; the caller's kubeconfig |
 //! | [`data_dir`], [`kubeconfig`], [`certificates`], [`ranges`], [`families`] | the state on disk |
 //! | [`containerd`], [`pause_image`], [`systemd`], [`host`] | the machine |
-//! | [`supervisor`], [`files`], [`limits`], [`allocator`], [`table`], [`progress`] | restarts of failed components, atomic writes, kernel settings, memory, output |
+//! | [`supervisor`], [`files`], [`limits`], [`allocator`], [`table`], [`progress`], [`version`] | restarts of failed components, atomic writes, kernel settings, memory, output |
 //! | [`yaml`], [`directory`] | reading the files that people write, and noticing their changes |
 //!
 //! Under the names `rudder-dns` and `rudder-ingress` the program is one of the processes that outlive `rudder`.
@@ -85,6 +85,7 @@ mod status;
 mod supervisor;
 mod systemd;
 mod table;
+mod version;
 mod why;
 mod wireguard;
 mod yaml;
@@ -202,7 +203,7 @@ fn run_command() -> ExitCode {
         Some(Command::Backups(command)) => run("warn", |stop| command.run(stop)),
         Some(Command::Why(options)) => why::run(&options),
         Some(Command::Version) => {
-            println!("rudder {}", options::version());
+            println!("rudder {}", *version::WITH_KUBERNETES);
             ExitCode::SUCCESS
         }
     }

@@ -1,6 +1,6 @@
 //! The command line of Rudder's own commands. The flags of single components are in `components`.
 
-use std::{net::IpAddr, path::PathBuf, sync::LazyLock, time::Duration};
+use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use clap::{Arg, Args, Parser, Subcommand};
 use ipnet::IpNet;
@@ -11,12 +11,10 @@ use crate::{
     host, join, membership,
     ranges::Ranges,
     settings::{NodeSettings, PAIR, ServerSettings},
+    version,
 };
 
 pub const TOKEN_VARIABLE: &str = "RUDDER_TOKEN";
-
-static VERSION: LazyLock<String> =
-    LazyLock::new(|| format!("{} (Kubernetes {})", env!("CARGO_PKG_VERSION"), apiserver::VERSION));
 
 /// A whole Kubernetes cluster in one process. Without a command, it runs a server.
 ///
@@ -25,7 +23,7 @@ static VERSION: LazyLock<String> =
 #[derive(Debug, Parser)]
 #[command(
     name = "rudder",
-    version = VERSION.as_str(),
+    version = version::WITH_KUBERNETES.as_str(),
     propagate_version = true,
     args_conflicts_with_subcommands = true
 )]
@@ -121,10 +119,6 @@ pub enum Command {
     Why(crate::why::Options),
     /// Prints the versions of Rudder and of Kubernetes.
     Version,
-}
-
-pub fn version() -> &'static str {
-    &VERSION
 }
 
 #[derive(Debug, Clone, Args)]

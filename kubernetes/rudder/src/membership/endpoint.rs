@@ -31,7 +31,7 @@ use super::{
     servers::Server,
     token, transient,
 };
-use crate::node::Node;
+use crate::{node::Node, version};
 
 const BODY_BYTES_MAX: usize = 16 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -106,7 +106,7 @@ impl Endpoint {
         Ok(match operation {
             "status" => json!(Status {
                 generation: state.generation,
-                version: env!("CARGO_PKG_VERSION").into(),
+                version: version::RUDDER.clone(),
                 stalled: crate::monitoring::stalls::names(),
             }),
             "settings" => json!(Settings {

@@ -30,7 +30,7 @@ use crate::{
     credentials::listing::Certificate,
     data_dir::DataDir,
     findings::{Finding, Output, Severity},
-    options::{self, DataOptions, parse_duration},
+    options::{DataOptions, parse_duration},
     preflight,
 };
 
@@ -109,7 +109,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         result: Severity::of(&findings),
         name: machine.name,
         role: machine.role,
-        version: options::version(),
+        version: &crate::version::WITH_KUBERNETES,
         pid: machine.process,
         servers: cluster.servers,
         store: cluster.store,

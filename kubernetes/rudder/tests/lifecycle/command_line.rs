@@ -69,7 +69,8 @@ pub async fn the_version_is_the_same_everywhere(client: &Client) {
     assert!(version.starts_with(&format!("v{}.{}.", served.text("/major"), served.text("/minor"))), "{served}");
     assert_eq!(client.get(&NODES, "", "machine").await.unwrap().text("/status/nodeInfo/kubeletVersion"), version);
     for flag in ["version", "--version"] {
-        let expected = format!("rudder {} (Kubernetes {version})", env!("CARGO_PKG_VERSION"));
+        let commit = option_env!("PINTLE_COMMIT").map(|commit| format!("+{commit}")).unwrap_or_default();
+        let expected = format!("rudder {}{commit} (Kubernetes {version})", env!("CARGO_PKG_VERSION"));
         assert_eq!(must(&format!("$RUDDER {flag}")), expected);
     }
     for component in ["apiserver", "controller-manager", "scheduler", "kubelet", "proxy"] {
