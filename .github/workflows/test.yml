@@ -1,0 +1,32 @@
+name: test
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: test-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    # The scripts install Debian's packages, and the tests create namespaces, mounts and containers.
+    container:
+      image: debian:bookworm
+      options: --privileged
+    steps:
+      - run: apt-get update -qq && apt-get install -y -qq --no-install-recommends ca-certificates git zstd
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/pintle/rocksdb
+          key: rocksdb-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'script/build-rocksdb') }}
+      - run: script/test
