@@ -1,4 +1,4 @@
-//! The console's page in a real browser. With `PINTLE_REWRITE=1` the screenshots in `docs/console` are taken anew, to be
+//! The console's page in a real browser. With `PINTLE_REWRITE=1` the screenshots in `docs/pintle/console` are taken anew, to be
 //! looked at before they are committed.
 
 use std::path::Path;
@@ -40,7 +40,7 @@ fn at(view: &str, key: &str) -> String {
 
 async fn screenshot(page: &mut Page, name: &str) {
     if std::env::var_os("PINTLE_REWRITE").is_some() {
-        let file = Path::new("../docs/console").join(name);
+        let file = Path::new("../docs/pintle/console").join(name);
         page.screenshot(&file).await;
         let bytes = std::fs::metadata(&file).unwrap().len();
         assert!(bytes < 150 << 10, "{name} has {bytes} bytes");

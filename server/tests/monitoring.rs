@@ -9,7 +9,7 @@ use crate::member::{Places, post};
 
 const RULES: &str = include_str!("../packaging/monitoring/alerts.yaml");
 const DASHBOARD: &str = include_str!("../packaging/monitoring/grafana.json");
-const OPERATIONS: &str = include_str!("../../docs/operations.md");
+const OPERATIONS: &str = include_str!("../../docs/pintle/operations.md");
 /// Names that metrics begin with.
 const PREFIXES: [&str; 5] = ["etcd_", "pintle_", "grpc_", "process_", "os_fd_"];
 /// What Prometheus adds to what it scrapes.
@@ -87,6 +87,6 @@ fn what_to_do_about_each_alert_is_written_down() {
     let alerts: Vec<&str> = RULES.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     assert_eq!(alerts.len(), expressions_of_rules().len());
     for alert in alerts {
-        assert!(OPERATIONS.contains(&format!("| `{alert}` |")), "docs/operations.md does not tell of {alert}");
+        assert!(OPERATIONS.contains(&format!("| `{alert}` |")), "docs/pintle/operations.md does not tell of {alert}");
     }
 }

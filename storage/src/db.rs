@@ -22,7 +22,7 @@ use crate::{
     table,
 };
 
-/// Column families, with what they hold. Their layout is in `docs/format.md`.
+/// Column families, with what they hold. Their layout is in `docs/development/format.md`.
 pub(crate) const DATA: &str = "data";
 pub(crate) const EVENTS: &str = "events";
 pub(crate) const LEASE: &str = "lease";

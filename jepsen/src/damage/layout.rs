@@ -1,4 +1,4 @@
-//! Where Pintle keeps what, as far as damage must be aimed: `docs/format.md` says more.
+//! Where Pintle keeps what, as far as damage must be aimed: `docs/development/format.md` says more.
 //!
 //! A segment of the log is a header of 4096 bytes and records: length u32, crc32 u32, batch u64, kind u8, last u8, all
 //! big-endian, and as many bytes as the length says.

@@ -5,7 +5,7 @@
 //!        └> recent entries (memory) ─> replication, apply      older ones are read from the files
 //! ```
 //!
-//! [`record`] says what stands in the files, [`recovery`] what is believed of it after a crash, `docs/format.md` both.
+//! [`record`] says what stands in the files, [`recovery`] what is believed of it after a crash, `docs/development/format.md` both.
 
 #[cfg(any(fuzzing, test))]
 pub(crate) mod fuzzing;

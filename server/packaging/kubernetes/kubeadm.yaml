@@ -1,5 +1,5 @@
 # What kubeadm needs to put a control plane on a Pintle cluster: kubeadm init --config kubeadm.yaml
-# docs/operations.md has the steps before.
+# docs/pintle/operations.md has the steps before.
 # kubeadm before 1.31 knows v1beta3, with the same fields here.
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration

@@ -1,4 +1,4 @@
-# Prometheus rules. The job's label is pintle: change job="pintle" where yours is another. docs/operations.md says of each
+# Prometheus rules. The job's label is pintle: change job="pintle" where yours is another. docs/pintle/operations.md says of each
 # alert what to do.
 groups:
   - name: pintle

@@ -1,6 +1,6 @@
 //! Compares custom resources with kube-apiserver's: random schemas, objects, and writes by several managers.
 //!
-//! Both commands run on a test machine, so they need root. `docs/testing.md` has examples.
+//! Both commands run on a test machine, so they need root. `docs/development/testing.md` has examples.
 
 #[path = "../../tests/common/mod.rs"]
 mod common;

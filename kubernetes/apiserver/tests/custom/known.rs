@@ -1,4 +1,4 @@
-//! The differences from kube-apiserver that have a known reason. `docs/testing.md` lists them.
+//! The differences from kube-apiserver that have a known reason. `docs/development/testing.md` lists them.
 
 use schema::ObjectExt;
 use serde_json::Value;

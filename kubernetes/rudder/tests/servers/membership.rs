@@ -1,4 +1,4 @@
-//! Servers join, leave, are replaced and are recovered, as docs/servers.md describes it.
+//! Servers join, leave, are replaced and are recovered, as docs/rudder/servers.md describes it.
 
 use api_client::resource::CONFIG_MAPS;
 use schema::ObjectExt as _;

@@ -9,7 +9,7 @@ use crate::harness::{Lab, Machine, pod, until};
 
 const VALUES: &str = include_str!("../../packaging/monitoring/kube-prometheus-stack.yaml");
 const RULES: &str = include_str!("../../packaging/monitoring/alerts.yaml");
-const MANUAL: &str = include_str!("../../../../docs/monitoring.md");
+const MANUAL: &str = include_str!("../../../../docs/rudder/monitoring.md");
 
 /// Beginnings of lines that each page has, with a value other than zero, once the workload runs.
 const SERVER_PAGES: [(&str, &[&str]); 4] = [

@@ -6,7 +6,7 @@
 //!           head.rs, body.rs          └> any other, with a body that is read as it comes ────┤
 //! socket <─ out.rs <─ protocol.rs <── answers: messages, frames, trailers <──────────────────┘
 //! ```
-//! Why this is not hyper's: `docs/decisions.md`.
+//! Why this is not hyper's: `docs/development/decisions.md`.
 
 mod body;
 mod head;

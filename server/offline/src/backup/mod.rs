@@ -7,7 +7,7 @@
 //! pintlectl ─> catalog.rs: what is there, and what it covers ─> verify.rs, restore.rs, history.rs ─> file.rs, segment.rs
 //! ```
 //!
-//! [`segment`] and [`manifest`] say what stands in the files; `docs/format.md` says both, `docs/backups.md` how to use it.
+//! [`segment`] and [`manifest`] say what stands in the files; `docs/development/format.md` says both, `docs/pintle/backups.md` how to use it.
 //!
 //! Invariants:
 //! - What is missing in the archive is never skipped: a *chain* is the log without a gap, and after a gap begins another,

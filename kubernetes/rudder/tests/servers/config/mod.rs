@@ -1,4 +1,4 @@
-//! The procedures of docs/configuration.md.
+//! The procedures of docs/rudder/configuration.md.
 
 pub mod disable;
 pub mod file;

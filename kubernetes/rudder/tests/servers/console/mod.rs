@@ -1,6 +1,6 @@
 //! `rudder console`, in Chromium.
 //!
-//! `PINTLE_REWRITE=1` takes the screenshots in `docs/cluster-console` again. `RUDDER_TEST_CONSOLE_PODS=10000` measures
+//! `PINTLE_REWRITE=1` takes the screenshots in `docs/rudder/console` again. `RUDDER_TEST_CONSOLE_PODS=10000` measures
 //! the page with that many pods.
 
 #[allow(dead_code, reason = "the tests of Pintle's console use the rest")]
@@ -69,7 +69,7 @@ async fn text(page: &mut Page) -> String {
 async fn screenshot(page: &mut Page, name: &str) {
     if env::var_os("PINTLE_REWRITE").is_some() {
         page.size(1240, 660).await;
-        page.screenshot(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/cluster-console").join(name)).await;
+        page.screenshot(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/rudder/console").join(name)).await;
     }
 }
 

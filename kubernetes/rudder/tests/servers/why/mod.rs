@@ -1,4 +1,4 @@
-//! The cases of docs/troubleshooting.md, on one cluster that has all the faults at once.
+//! The cases of docs/rudder/troubleshooting.md, on one cluster that has all the faults at once.
 
 mod objects;
 
