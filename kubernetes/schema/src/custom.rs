@@ -42,7 +42,7 @@ pub(crate) struct Structural {
 /// Builds the type of one version of a custom resource from its entry in the CRD's `spec.versions`.
 pub fn type_of(version: &Value, group: &str, kind: &str, keeps_unknown: bool) -> TypeRef {
     let schema = version.pointer("/schema/openAPIV3Schema");
-    let mut rules = Rules::new(schema.unwrap_or(&json!({})));
+    let mut rules = Rules::lazy(schema.unwrap_or(&json!({})));
     defaulting::prune_defaults(&mut rules);
     let metadata = Shape::Struct(builtin("meta/v1.ObjectMeta").expect("all objects have metadata"));
     let fields = OBJECT_FIELDS.into_iter().zip([Shape::String, Shape::String, metadata]);

@@ -55,7 +55,7 @@ impl CustomType {
         let row = spec.get("versions")?.as_array()?.iter().find(|row| row["name"] == version)?;
         let rules = match &of.structural {
             Some(structural) => structural.rules.clone(),
-            None => Arc::new(Rules::new(&row["schema"]["openAPIV3Schema"])),
+            None => Arc::new(Rules::lazy(&row["schema"]["openAPIV3Schema"])),
         };
         let scale = row.pointer("/subresources/scale").map(|scale| {
             let path = |name: &str| scale.get(name).and_then(Value::as_str).map(str::to_owned);

@@ -194,7 +194,7 @@ fn rule_compile_errors(new: &Object, old: Option<&Object>) -> Vec<schema::Cause>
             continue;
         }
         let Some(path) = schema_field_path(new, at) else { continue };
-        faults.extend(cel_rules::validate_rules(&Rules::new(&version["schema"]["openAPIV3Schema"]), &path));
+        faults.extend(cel_rules::validate_rules(&Rules::lazy(&version["schema"]["openAPIV3Schema"]), &path));
     }
     faults
 }

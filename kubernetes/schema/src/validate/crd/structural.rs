@@ -140,7 +140,7 @@ fn root_with_status(schema: At<'_>) {
 fn default_values(at: At<'_>, is_metadata: bool) {
     let default = at.at("default");
     if default.is_set() {
-        let (rules, mut pruned) = (Rules::new(at.value), default.value.clone());
+        let (rules, mut pruned) = (Rules::lazy(at.value), default.value.clone());
         custom::prune_value(&mut pruned, &rules);
         if !is_metadata && pruned != *default.value {
             default.invalid("must not have unknown fields");
