@@ -356,6 +356,15 @@ mod tests {
         assert!(!is_valid("", json!(1_u64 << 63)) && !is_valid("int64", json!(1e18)));
     }
 
+    #[test]
+    fn a_bound_may_exceed_the_range_of_its_format() {
+        let kind = with_spec(&json!({"type": "integer", "format": "int32", "minimum": 0, "maximum": u32::MAX}));
+        assert_eq!(texts(&kind, &object(&json!(65_000)), None), [""; 0]);
+        assert_eq!(texts(&kind, &object(&json!(-1)), None).len(), 1);
+        let kind = with_spec(&json!({"type": "integer", "format": "int64", "maximum": i64::MAX}));
+        assert_eq!(texts(&kind, &object(&json!(i64::MAX)), None), [""; 0]);
+    }
+
     /// With a quadratic step, this would take hours.
     #[test]
     fn a_long_map_list_is_correlated_and_its_errors_are_capped() {

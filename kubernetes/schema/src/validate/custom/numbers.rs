@@ -1,5 +1,8 @@
 //! The numeric constraints of a schema. Like upstream, they compare an integer with the constraint's integer part, and
 //! only a float with the exact constraint.
+//!
+//! Since 1.36, upstream also refuses every value of a field whose constraint does not fit its format. That is left out,
+//! because many CRDs declare an `int32` with a maximum of 4294967295.
 
 use std::cmp::Ordering;
 
@@ -42,9 +45,9 @@ pub fn matches_enum(value: &Number, allowed: &Number) -> bool {
 
 impl Rules {
     pub(super) fn number_violations(&self, number: &Number) -> Vec<Violation> {
-        let mut found = Vec::from_iter(self.range_violation("Checked", number.as_i64(), float(number)));
+        let integer = number.as_i64();
+        let mut found = Vec::from_iter(self.range_violation(integer, float(number)));
         if let Some(factor) = self.multiple_of {
-            let integer = self.comparable(number, "MultipleOf", factor, &mut found);
             let shown = if integer.is_some() { factor.trunc() } else { factor };
             let is_multiple = match integer {
                 _ if shown <= 0.0 => false,
@@ -56,12 +59,10 @@ impl Rules {
                 found.push(Violation::Value(format!("should be a multiple of {factor}")));
             }
         }
-        for (bound, name, beyond, relation) in [
-            (self.minimum, "Minimum boundary", Ordering::Less, "greater"),
-            (self.maximum, "Maximum boundary", Ordering::Greater, "less"),
-        ] {
+        let bounds = [(self.minimum, Ordering::Less, "greater"), (self.maximum, Ordering::Greater, "less")];
+        for (bound, beyond, relation) in bounds {
             let Some(Bound { value: limit, is_exclusive }) = bound else { continue };
-            let (order, limit) = match self.comparable(number, name, limit, &mut found) {
+            let (order, limit) = match integer {
                 Some(integer) => (Some(i128::from(integer).cmp(&(limit as i128))), limit.trunc() + 0.0),
                 None => (float(number).partial_cmp(&limit), limit),
             };
@@ -73,15 +74,7 @@ impl Rules {
         found
     }
 
-    /// Checks that a constraint fits the field's type. Returns the value if it is to be compared as an integer.
-    fn comparable(&self, number: &Number, name: &str, constraint: f64, found: &mut Vec<Violation>) -> Option<i64> {
-        let violation = self.range_violation(name, None, constraint);
-        let integer = number.as_i64().filter(|_| violation.is_none());
-        found.extend(violation);
-        integer
-    }
-
-    fn range_violation(&self, name: &str, integer: Option<i64>, float: f64) -> Option<Violation> {
+    fn range_violation(&self, integer: Option<i64>, float: f64) -> Option<Violation> {
         let integer = || integer.or_else(|| float.to_string().parse().ok());
         let (kind, fits) = match (self.types.as_slice(), self.format.as_str()) {
             (["integer"], "int32") => ("integer", integer().is_some_and(|integer| i32::try_from(integer).is_ok())),
@@ -90,8 +83,8 @@ impl Rules {
             _ => return None,
         };
         (!fits).then(|| match self.format.as_str() {
-            "" => Violation::Range(format!("{name} value must be of type {kind} (default format)")),
-            format => Violation::Range(format!("{name} value must be of type {kind} with format {format}")),
+            "" => Violation::Range(format!("Checked value must be of type {kind} (default format)")),
+            format => Violation::Range(format!("Checked value must be of type {kind} with format {format}")),
         })
     }
 }
