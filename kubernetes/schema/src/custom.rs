@@ -61,8 +61,10 @@ pub fn type_of(version: &Value, group: &str, kind: &str, keeps_unknown: bool) ->
 /// Gives a validated object the form in which it is stored, whatever an apply, a default or admission has added.
 pub fn prepare_for_storage(object: &mut Value, of: &Type) {
     prune(object, of);
-    // Validation has rejected invalid metadata.
-    drop(coerce_embedded_metadata(object, of));
+    // A write to the status is not checked for malformed metadata, which would make every later patch fail.
+    if let Some(structural) = of.structural.as_ref().filter(|_| of.embeds) {
+        metadata::coerce_value(object, &structural.rules);
+    }
     normalize_numbers(object);
 }
 
@@ -135,6 +137,15 @@ mod tests {
         let mut object = json!({"spec": [{"id": {"a": 1}, "known": {"b": 2}}]});
         assert_eq!(prune(&mut object, &of), ["spec[0].known.b"]);
         assert_eq!(object, json!({"spec": [{"id": {"a": 1}, "known": {}}]}));
+    }
+
+    #[test]
+    fn malformed_embedded_metadata_is_not_stored() {
+        let of = type_of(&version(), "b.io", "A", false);
+        let mut object = json!({"spec": {"template": {"metadata": {"name": "p", "creationTimestamp": "soon"}}}});
+        assert!(coerce_embedded_metadata(&mut object, &of).is_err());
+        prepare_for_storage(&mut object, &of);
+        assert_eq!(object, json!({"spec": {"template": {"metadata": {"name": "p"}}}}));
     }
 
     #[test]

@@ -61,9 +61,10 @@ pub fn coerce_embedded(object: &mut Value, of: &Type) -> Result<Vec<String>, Str
     coerce_embedded_metadata(object, of).map_err(|error| error.to_string())
 }
 
-/// Coerces the embedded resources in a value that is not a whole object, up to the first invalid one.
+/// Coerces the embedded resources in a value, and drops the malformed fields of their metadata. It stops at a resource
+/// that is invalid even then.
 pub(super) fn coerce_value(value: &mut Value, rules: &Rules) {
-    drop(Coercer::default().value(value, rules));
+    drop(Coercer { drops_malformed: true, ..Coercer::default() }.value(value, rules));
 }
 
 /// Whether a value can be or contain an embedded resource.
@@ -74,6 +75,7 @@ pub(super) fn embeds(rules: &Rules) -> bool {
 
 #[derive(Default)]
 struct Coercer {
+    drops_malformed: bool,
     path: String,
     strict_errors: Vec<String>,
     reported_bytes: usize,
@@ -124,7 +126,15 @@ impl Coercer {
         if let Some(metadata @ Value::Null) = resource.get_mut("metadata") {
             *metadata = json!({});
         }
-        let unknown = coerce_own(resource).map_err(|source| CoerceError::Metadata {
+        let mut unknown = coerce_own(resource);
+        if self.drops_malformed
+            && unknown.is_err()
+            && let Some(Value::Object(fields)) = resource.get_mut("metadata")
+        {
+            fields.retain(|name, value| coerce_own(&mut json!({"metadata": {name.as_str(): value.clone()}})).is_ok());
+            unknown = coerce_own(resource);
+        }
+        let unknown = unknown.map_err(|source| CoerceError::Metadata {
             path: path.clone(),
             value: go_json(&resource["metadata"]),
             source,

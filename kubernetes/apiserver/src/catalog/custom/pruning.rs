@@ -66,7 +66,7 @@ impl Schemas {
     /// requested.
     pub fn read(&self, object: &mut Object) {
         if let Some(of) = self.get(object.text("/apiVersion")) {
-            custom::prune(object, of);
+            custom::prepare_for_storage(object, of);
             custom::fill_defaults(object, of);
         }
     }
