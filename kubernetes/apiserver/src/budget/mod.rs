@@ -9,6 +9,7 @@
 //! | decoding an object that is kept across an await | [`reserve`], [`reserve_for`] |
 //! | reading a list from the store | [`read_list`] |
 //! | buffering a request body | [`buffer`] |
+//! | waiting under a timeout that fails open, or for a lock that all flows share | [`in_own_task`] |
 //!
 //! A request has a thread only during a poll, not while it waits for the store or a webhook. If one is slow on the
 //! shared threads all the same, the next requests of its flow are offloaded from their start.
@@ -38,6 +39,7 @@ use tokio::{
     runtime::{Handle, RuntimeFlavor},
     sync::Notify,
 };
+use tokio_util::task::AbortOnDropHandle;
 
 pub use self::pool::{FlowId, Pool};
 use self::{
@@ -254,6 +256,23 @@ pub async fn offload_for(bytes: usize) {
     if bytes > SHARED_BYTES_MAX {
         offload().await;
     }
+}
+
+/// Runs `work`, which must compute little, on the shared threads. A flow decides how long its offloaded requests wait
+/// for a thread, and that time must neither count towards a timeout nor be spent with a lock that other flows need.
+pub async fn in_own_task<T: Send + 'static>(work: BoxFuture<'static, T>) -> T {
+    if current().is_none() {
+        return work.await;
+    }
+    let error = match AbortOnDropHandle::new(tokio::spawn(work)).await {
+        Ok(output) => return output,
+        Err(error) => error,
+    };
+    if error.is_panic() {
+        std::panic::resume_unwind(error.into_panic());
+    }
+    // The runtime is shutting down, and drops this request too.
+    std::future::pending().await
 }
 
 /// If the [`footprint`] is large, offloads the current request and waits until there is memory for it.

@@ -20,6 +20,7 @@ use serde_json::Value;
 use super::WebhookError;
 use super::service_resolver::resolve_service;
 use crate::{
+    budget,
     loopback::View,
     transport::{
         Egress, Network, Peer,
@@ -206,19 +207,22 @@ impl WebhookClient {
             request = request.header(header::AUTHORIZATION, value);
         }
         let request = request.body(Full::new(body)).map_err(|error| failed(error.into()))?;
-        let result = async {
-            let response = self.client.request(request).await.map_err(|source| WebhookError::Connection {
+        let (client, owned_url) = (self.client.clone(), url.to_owned());
+        let result = async move {
+            let response = client.request(request).await.map_err(|source| WebhookError::Connection {
                 verb,
-                url: url.to_owned(),
+                url: owned_url.clone(),
                 source,
             })?;
             let status = response.status();
             let has_retry_after = response.headers().contains_key(header::RETRY_AFTER);
             let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-            Ok::<_, WebhookError>((status, has_retry_after, body.map_err(failed)?.to_bytes()))
+            let body = body.map_err(|source| WebhookError::Request { verb, url: owned_url, source })?;
+            Ok::<_, WebhookError>((status, has_retry_after, body.to_bytes()))
         };
-        let (status, has_retry_after, body) =
-            tokio::time::timeout(timeout, result).await.map_err(|_| failed("context deadline exceeded".into()))??;
+        // Otherwise a client could delay its own request until a webhook that ignores failures has timed out.
+        let result = budget::in_own_task(Box::pin(tokio::time::timeout(timeout, result))).await;
+        let (status, has_retry_after, body) = result.map_err(|_| failed("context deadline exceeded".into()))??;
         if !status.is_success() {
             let body = String::from_utf8_lossy(&body[..body.len().min(1024)]).trim().to_owned();
             return Err(WebhookError::Status { code: status.as_u16(), body, has_retry_after });
@@ -264,6 +268,24 @@ mod tests {
         // A 400 is not retried.
         remote.post_with_retries(&json!({}), within).await.unwrap_err();
         assert_eq!(server.requests.lock().len(), 3);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn a_call_goes_on_while_its_request_is_not_polled() {
+        let (called, calls) = std::sync::mpsc::channel();
+        let server = MockServer::start(move |_, _| json!(called.send(()).is_ok())).await;
+        let view: Arc<dyn View> = FakeView::new();
+        let remote = WebhookClient::new(&Peer { url: server.url(), ..Peer::default() }, &view).unwrap();
+        let work = Box::pin(async move {
+            budget::offload().await;
+            let (review, within) = (json!({}), Duration::from_secs(60));
+            let mut call = Box::pin(remote.post(&review, within));
+            let _ = futures::poll!(&mut call);
+            calls.recv_timeout(within).is_ok()
+        });
+        let pool = Arc::new(budget::Pool::new(2, budget::CPU_TIME_MAX));
+        let flow = pool.flow_of(&crate::api::User::default(), "");
+        assert_eq!(budget::Budget::new(&pool, flow).run(work, || {}).await, Ok(true));
     }
 
     #[test]
