@@ -48,7 +48,7 @@ pub use self::{
     watcher::Watcher,
 };
 use self::{encryption::Encryption, landmarks::Landmarks, last_written::LastWritten};
-use crate::{api::Status, metrics::steps};
+use crate::{api::Status, budget, metrics::steps};
 
 /// The maximum number of keys per range request. Longer lists take several requests at one revision.
 const PAGE: i64 = 1000;
@@ -253,12 +253,20 @@ impl Storage {
     /// Gets several keys at one revision.
     async fn get_all(&self, keys: impl Iterator<Item = Bytes>, revision: i64) -> Result<Vec<Stored>, Status> {
         let txn = keys.map(|key| Op::get(Get::key(key).revision(revision))).fold(Txn::new(), Txn::then);
-        self.decode_all(range_results(self.client.txn(txn).await.map_err(failure)?).collect()).await
+        let client = self.client.clone();
+        let response = budget::in_own_task(Box::pin(async move { client.txn(txn).await })).await;
+        self.decode_all(range_results(response.map_err(failure)?).collect()).await
     }
 
     async fn range(&self, operation: &str, key: &str, get: Get, at: At) -> Result<pb::RangeResponse, Status> {
         let began = Instant::now();
-        let response = self.client.get(read(get, at)).await;
+        let response = if operation == "get" {
+            self.client.get(read(get, at)).await
+        } else {
+            // The embedded store reads only a few ranges at once, and a call keeps its place until it is polled again.
+            let client = self.client.clone();
+            budget::in_own_task(Box::pin(async move { client.get(read(get, at)).await })).await
+        };
         steps::store(operation, keys::resource(self.path(key.as_bytes())), began, response.is_err());
         match (response, at) {
             (Err(client::Error::Etcd(EtcdError::FutureRev)), At::Exactly(requested)) => {
@@ -321,7 +329,9 @@ impl Storage {
         let value = encrypted.map_err(|why| Status::new(500, "", why))?;
         let mut put = Put::new(key.clone(), value);
         if ttl_seconds > 0 {
-            put = put.lease(self.leases.of(&self.client, ttl_seconds).await.map_err(failure)?);
+            let (leases, client) = (self.leases.clone(), self.client.clone());
+            let lease = budget::in_own_task(Box::pin(async move { leases.of(&client, ttl_seconds).await })).await;
+            put = put.lease(lease.map_err(failure)?);
         }
         Ok(put)
     }
