@@ -84,7 +84,7 @@ impl Flow {
 }
 
 impl Pool {
-    /// Of each resource there is enough for more than two flows, because a tenant is often both a user and the service
+    /// Of each resource there is enough for at least three flows, because a tenant is often both a user and the service
     /// accounts of a namespace.
     pub fn new(cpus: usize, cpu_time_max: Duration) -> Pool {
         let threads_per_flow = (cpus / 2).max(1);
@@ -94,19 +94,20 @@ impl Pool {
             threads_per_flow,
             cpu_time_max,
             threads: Arc::new(Semaphore::new(4 * threads_per_flow)),
-            memory: Arc::new(Semaphore::new(footprint::MAX * 5 / 2)),
+            memory: Arc::new(Semaphore::new(3 * footprint::MAX)),
             overdrafts: Arc::new(Semaphore::new(3)),
             bodies: Arc::new(Semaphore::new(3 * BODY_BYTES_PER_FLOW)),
         }
     }
 
     /// The flow of a request. The service accounts of a namespace are one flow, because their owner can create any
-    /// number of them. The cluster's own components have one for each namespace that they work on.
+    /// number of them. The cluster's own components have one for each namespace that they work on. Anonymous
+    /// requests are one flow: the audit log reads their bodies before authorization, whatever namespace they name.
     pub fn flow_of(&self, user: &User, namespace: &str) -> FlowId {
         let account = user.name.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':'));
         self.id(match account {
             Some((home, _)) if home != "kube-system" => ("", home),
-            _ if user.name.starts_with("system:") => (user.name.as_str(), namespace),
+            _ if user.name.starts_with("system:") && user.name != "system:anonymous" => (user.name.as_str(), namespace),
             _ => (user.name.as_str(), ""),
         })
     }

@@ -145,6 +145,15 @@ async fn a_large_list_delays_the_next_until_its_request_ends() {
     waiting.await.unwrap().unwrap();
 }
 
+#[test]
+fn two_flows_leave_a_whole_share_of_memory_and_anonymous_requests_are_one_flow() {
+    let pool = pool();
+    let shares = ["a", "b", "c"].map(|user| budget(&pool, user).flow().memory.try_take(footprint::MAX as u32));
+    assert!(shares.iter().all(Option::is_some));
+    let anonymous = User { name: "system:anonymous".to_owned(), ..User::default() };
+    assert_eq!(pool.flow_of(&anonymous, "a"), pool.flow_of(&anonymous, "b"));
+}
+
 #[tokio::test]
 async fn a_single_threaded_runtime_keeps_all_work() {
     let work = async {
