@@ -22,8 +22,11 @@ impl VolumePlugin for LocalVolumeSource {
             return local_device::map(request, source);
         }
         let path = request.directory("local-volume")?;
-        directories::create(&path, directories::PRIVATE)?;
+        // The mount table is checked first, because any access to the path would wait for a disk that hangs.
         let is_new = !mounter::is_mounted(&path)?;
+        if is_new {
+            directories::create(&path, directories::PRIVATE)?;
+        }
         if is_new || request.first_use {
             let (on_device, mut options) = (is_block_device(source)?, request.mount_options());
             if on_device {

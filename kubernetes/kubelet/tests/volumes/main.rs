@@ -80,6 +80,7 @@ async fn run() {
         pods::a_restarted_container_sees_a_changed_config_map,
         pods::what_cannot_be_mounted_is_refused,
         stalls::a_container_does_not_restart_without_its_volume,
+        stalls::an_update_does_not_access_a_local_volume,
         pods::images_are_mounted_and_released,
     );
     // Alone, since the removal of any pod wakes all workers.

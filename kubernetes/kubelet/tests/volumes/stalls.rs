@@ -1,6 +1,6 @@
 //! A file server that stops responding, and a driver that is slow during a shutdown.
 
-use std::{fs, time::Duration};
+use std::{cell::RefCell, collections::HashSet, fs, time::Duration};
 
 use kubelet::Options;
 use schema::{Object, ObjectExt};
@@ -52,6 +52,32 @@ pub async fn a_stalled_share_holds_up_only_its_own_pods(api: &Api, kubelet: &mut
     assert_eq!([restarting.output().await, resumed.output().await], ["runs"; 2]);
     tokio::join!(restarting.delete(), resumed.delete());
     println!("stalls::a_stalled_share_holds_up_only_its_own_pods: ok");
+}
+
+pub async fn an_update_does_not_access_a_local_volume(api: &Api) {
+    let share = Share::mount("/run/data/updated");
+    let items = json!([{"path": "all", "fieldRef": {"fieldPath": "metadata.labels"}}]);
+    let volumes = vec![
+        claim(api, "updated", json!({}), json!({"local": {"path": "/run/data/updated"}})),
+        json!({"name": "labels", "downwardAPI": {"items": items}}),
+    ];
+    let pod = Pod::new(api, "updated", "true", volumes).create();
+    pod.output().await;
+
+    share.stall();
+    let file = format!("{}/volumes/kubernetes.io~downward-api/labels/all", pod.directory());
+    let versions = RefCell::new(HashSet::new());
+    // The second update shows that the first one has ended.
+    let is_updated_twice = || {
+        let labels = json!({"n": rand::random::<u32>().to_string()});
+        api.change("pods", "updated", |pod| pod["metadata"]["labels"] = labels);
+        versions.borrow_mut().extend(fs::read_to_string(&file));
+        (versions.borrow().len() > 2).then_some(())
+    };
+    until(|| pod.describe("two updates"), is_updated_twice).await;
+    assert!(!api.events("updated").iter().any(|message| message.contains(SLOW)), "{}", pod.describe("a slow update"));
+    share.resume();
+    pod.delete().await;
 }
 
 /// The runtime would create the missing directory for the next container.
