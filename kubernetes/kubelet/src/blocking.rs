@@ -49,9 +49,26 @@ where
     in_turn(CALLS.of(path), work).await
 }
 
-/// Like [`on_path`], in a queue of its own: counting the files of a large volume must not delay its containers.
+/// Like [`on_path`], in a queue of its own: counting the files of a large volume must not delay its containers. The
+/// work runs [`without_descriptors`].
 pub async fn measure<T: Send + 'static>(path: &Path, work: impl Work<T, io::Error>) -> io::Result<T> {
-    in_turn(MEASUREMENTS.of(path), work).await
+    in_turn(MEASUREMENTS.of(path), move || without_descriptors(work)).await
+}
+
+/// Runs `work` on a thread that shares no file descriptors with the process, and waits for it.
+///
+/// Not even SIGKILL ends a thread whose request a FUSE server has read and not answered. If that thread shared the
+/// descriptors, the process's ports and locks would stay taken, and it could not be started again.
+///
+/// `work` must not capture or return a descriptor, wake an async task, or use `/proc/self/fd`.
+pub fn without_descriptors<T: Send + 'static>(work: impl Work<T, io::Error>) -> io::Result<T> {
+    let thread = std::thread::Builder::new().name("kubelet-disk".into()).spawn(move || {
+        // SAFETY: this closes only copies in a new table of this thread, which uses none of them. Before Linux 5.9 it
+        // fails, and the table stays shared.
+        unsafe { libc::syscall(libc::SYS_close_range, libc::STDERR_FILENO + 1, u32::MAX, libc::CLOSE_RANGE_UNSHARE) };
+        work()
+    })?;
+    thread.join().map_err(|_| io::Error::other("a file system call has panicked"))?
 }
 
 /// Whether a call of [`on_path`] is running.
@@ -78,9 +95,13 @@ where
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{
-        atomic::{AtomicUsize, Ordering},
-        mpsc,
+    use std::{
+        net::TcpListener,
+        os::fd::AsRawFd,
+        sync::{
+            atomic::{AtomicUsize, Ordering},
+            mpsc,
+        },
     };
 
     use futures::FutureExt;
@@ -103,6 +124,15 @@ mod tests {
         resume.send(()).unwrap();
         assert_eq!(on_path(share, count).await.unwrap(), 2);
         assert!(!is_busy(share));
+    }
+
+    #[tokio::test]
+    async fn a_measurement_holds_no_port_of_the_process() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let link = format!("/proc/thread-self/fd/{}", listener.as_raw_fd());
+        let holds_port = move || io::Result::Ok(Path::new(&link).is_symlink());
+        assert!(!measure(Path::new("/port"), holds_port.clone()).await.unwrap());
+        assert!(holds_port().unwrap());
     }
 
     #[test]

@@ -138,7 +138,7 @@ pub fn mount_id(file: impl AsFd) -> io::Result<u64> {
         return Ok(stat.stx_mnt_id);
     }
     // Before Linux 5.8 only procfs has it. The error must not be NotFound, which callers take for a vanished entry.
-    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_fd().as_raw_fd())).unwrap_or_default();
+    let info = fs::read_to_string(format!("/proc/thread-self/fdinfo/{}", file.as_fd().as_raw_fd())).unwrap_or_default();
     let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
     id.ok_or_else(|| io::Error::other("neither statx nor /proc/self/fdinfo gives the mount id"))
 }

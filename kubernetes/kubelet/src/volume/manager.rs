@@ -75,7 +75,8 @@ impl Drop for Owner {
 #[allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
 pub async fn reach(path: &Path) -> io::Result<()> {
     let own = path.to_owned();
-    blocking::on_path(path, move || fs::metadata(&own).map(drop).map_err(at(&own))).await
+    let access = move || fs::metadata(&own).map(drop).map_err(at(&own));
+    blocking::on_path(path, move || blocking::without_descriptors(access)).await
 }
 
 /// Runs `work`, which changes what the pod has on the node, after the pod's earlier calls for the same `subject`.
