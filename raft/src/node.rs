@@ -14,7 +14,7 @@ use openraft::{SnapshotPolicy, async_runtime::WatchReceiver as _};
 use proto::{EtcdError, MemberId, command::Outcome, peer};
 use storage::{Store, host, planted};
 use tokio::{
-    sync::{Notify, watch},
+    sync::{Notify, OnceCell, watch},
     time::{Instant, timeout_at},
 };
 
@@ -57,6 +57,8 @@ struct Inner {
     election_timeout: Duration,
     raft: Raft,
     log: WeakLog,
+    /// Set once the entries that were applied again at the start are in the store's files.
+    replay_flushed: OnceCell<()>,
     store: Store,
     peers: Peers,
     leadership: Leadership,
@@ -187,6 +189,7 @@ impl Node {
             election_timeout: config.election_timeout,
             raft,
             log: weak_log,
+            replay_flushed: OnceCell::new(),
             store,
             peers,
             leadership,
@@ -290,6 +293,16 @@ impl Node {
     /// so this asks for a flush too, and is meant to be called periodically.
     pub async fn trim_log(&self, bytes: u64) {
         let Some(index) = self.inner.log.upgrade().and_then(|log| log.last_beyond(bytes)) else { return };
+        // openraft takes what it applied again at the start for a snapshot, although nothing has flushed that.
+        let flush = || async {
+            let store = self.inner.store.clone();
+            let flushed = host::blocking(move || store.flush()).await;
+            flushed.map_err(|panic| panic.to_string())?.map_err(|error| error.to_string())
+        };
+        if let Err(error) = self.inner.replay_flushed.get_or_try_init(flush).await {
+            tracing::warn!(%error, "the log is not trimmed, because the store could not be flushed");
+            return;
+        }
         // These fail only if Raft has stopped, which the status tells.
         let _ = self.inner.raft.trigger().snapshot().await;
         let _ = self.inner.raft.trigger().purge_log(index).await;

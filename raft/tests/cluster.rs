@@ -185,6 +185,39 @@ async fn a_log_of_few_large_entries_is_trimmed_by_size() {
     assert_eq!(value(cluster.store(0), "large").unwrap()[0], 69);
 }
 
+/// Restarts the only member from its files as they are now. RocksDB would flush when it is closed.
+async fn restart_after_a_kill(cluster: &mut Cluster) {
+    let files = TempDir::new().unwrap();
+    copy(cluster.dirs[0].path(), files.path());
+    cluster.crash(0).await;
+    cluster.dirs[0] = files;
+    cluster.start_node(0).await;
+    cluster.leader().await;
+    cluster.node(0).read_index().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trimming_loses_nothing_that_was_applied_again_after_a_kill() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.leader().await;
+    put_on(cluster.node(0), "a", "1").await;
+    let index = cluster.store(0).applied().index;
+    // The log notes an entry as committed together with a later one.
+    for _ in 0..5 {
+        put_on(cluster.node(0), "b", "1").await;
+    }
+    restart_after_a_kill(&mut cluster).await;
+    let trimmed = async {
+        while cluster.node(0).logged(index..=index).await.is_some() {
+            cluster.node(0).trim_log(0).await;
+        }
+    };
+    timeout(60 * ELECTION, trimmed).await.unwrap();
+    put_on(cluster.node(0), "b", "2").await;
+    restart_after_a_kill(&mut cluster).await;
+    assert_eq!(value(cluster.store(0), "a").unwrap(), "1");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_far_behind_gets_a_snapshot() {
     let (mut cluster, late, leader) = one_far_behind().await;
@@ -357,7 +390,8 @@ fn copy(from: &Path, to: &Path) {
                 fs::create_dir(&to).unwrap();
                 copy(&entry.path(), &to);
             }
-            false => drop(fs::copy(entry.path(), to).unwrap()),
+            // A running store may remove an obsolete file meanwhile.
+            false => assert!(fs::copy(entry.path(), to).is_ok() || !entry.path().exists()),
         }
     }
 }
