@@ -25,6 +25,9 @@ use super::{
 /// The `reason` of a chain that follows one which was ended for the size of its log.
 pub const REASON: &str = "the log grew fast, and is kept in parts that can be removed before older backups";
 
+/// A chain that took this fraction of the time between full backups to fill, or more, is a busy cluster's ordinary log.
+const ORDINARY_DIVISOR: u32 = 12;
+
 /// Like [`room::prune`], for a member that takes a full backup every `interval`.
 pub fn prune(
     dir: &Path,
@@ -40,7 +43,7 @@ pub fn prune(
     // Where the log always grows fast, the backups from before must not stay for ever.
     let retained = interval.saturating_mul(keep as u32 + 1);
     if oldest_base(member_dir)?.is_some_and(|oldest| between(oldest, Time::now()) < retained) {
-        for chain in removable(member_dir, interval)? {
+        for chain in removable(member_dir, interval / ORDINARY_DIVISOR)? {
             if !Room::measure(dir, member_dir)?.is_some_and(|room| room.is_tight()) {
                 break;
             }
@@ -53,9 +56,9 @@ pub fn prune(
     room::prune(dir, member_dir, keep + extra, current)
 }
 
-/// The chains of bursts that lasted less than `interval`, and that a later full backup follows. Those that cover the
+/// The chains of bursts that lasted less than `duration`, and that a later full backup follows. Those that cover the
 /// fewest hours come first, and among them the oldest.
-fn removable(member_dir: &Path, interval: Duration) -> Result<Vec<PathBuf>, BackupError> {
+fn removable(member_dir: &Path, duration: Duration) -> Result<Vec<PathBuf>, BackupError> {
     let (mut found, mut is_followed) = (Vec::new(), false);
     for (number, chain) in chains(member_dir)?.into_iter().rev() {
         let has_base = !bases(&chain)?.is_empty();
@@ -63,7 +66,7 @@ fn removable(member_dir: &Path, interval: Duration) -> Result<Vec<PathBuf>, Back
             && let Some(began) = burst_began(&chain)
             && let Some((_, last)) = segment_manifests(&chain)?.pop()
             && let Ok(Some(last)) = read_json::<SegmentManifest>(&last)
-            && between(began, last.last_time) < interval
+            && between(began, last.last_time) < duration
         {
             found.push((between(began, last.last_time).as_secs() / 3600, number, chain));
         }

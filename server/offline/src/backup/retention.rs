@@ -178,6 +178,8 @@ mod tests {
         store: Store,
         applier: Applier,
         archive: Option<Archive>,
+        /// The time from one entry to the next.
+        entry_ms: i64,
     }
 
     impl Member {
@@ -185,7 +187,7 @@ mod tests {
             let dir = TempDir::new().unwrap();
             let store = open(&dir.path().join("store"));
             fs::create_dir_all(dir.path().join("backups/1/2")).unwrap();
-            Member { applier: store.applier(), archive: None, store, dir }
+            Member { applier: store.applier(), archive: None, entry_ms: 1, store, dir }
         }
 
         fn backups(&self) -> PathBuf {
@@ -202,7 +204,7 @@ mod tests {
                 let payload = Payload::Command(command.encode_to_vec().into());
                 let entry = LogEntry { index, term: 1, payload };
                 self.applier.apply(std::slice::from_ref(&entry)).unwrap();
-                entries.push(Entry::new(&entry, self.store.revision(), Time { unix_ms: index as i64 }));
+                entries.push(Entry::new(&entry, self.store.revision(), Time { unix_ms: index as i64 * self.entry_ms }));
             }
             let archive = self.archive.as_mut().unwrap();
             archive.append(&entries).unwrap().unwrap();
@@ -221,7 +223,7 @@ mod tests {
                 member: 2,
                 name: "m".into(),
                 after_index: self.store.applied().index,
-                began: Time { unix_ms: self.store.applied().index as i64 },
+                began: Time { unix_ms: self.store.applied().index as i64 * self.entry_ms },
                 reason: reason.into(),
             };
             self.archive = Some(Archive::begin(&self.backups().join("1/2"), manifest).unwrap());
@@ -304,8 +306,9 @@ mod tests {
     }
 
     /// Goes through a long burst in a directory that has room for a small part of it, and returns what is covered then.
-    fn covered_after_a_burst(interval: Duration) -> Vec<(i64, i64)> {
+    fn covered_after_a_burst(interval: Duration, entry_ms: i64) -> Vec<(i64, i64)> {
         let mut member = member();
+        member.entry_ms = entry_ms;
         let (backups, member_dir) = (member.backups(), member.backups().join("1/2"));
         let limit = 4 * room::size(&member_dir);
         room::set_limit(&backups, limit).unwrap();
@@ -322,14 +325,21 @@ mod tests {
 
     #[test]
     fn a_burst_displaces_its_own_start_and_not_the_backups_before_it() {
-        let covered = covered_after_a_burst(Duration::from_secs(86_400));
+        let covered = covered_after_a_burst(Duration::from_secs(86_400), 1);
         assert_eq!(covered[..2], [(1, 26), (26, 51)]);
         assert!(covered[2].0 > 51 && covered.last() == Some(&(2651, 2751)), "{covered:?}");
     }
 
     #[test]
+    fn a_steady_load_keeps_its_latest_backups_and_loses_the_oldest() {
+        // Each chain lasts ten hours.
+        let covered = covered_after_a_burst(Duration::from_secs(86_400), 360_000);
+        assert!(covered[0].0 > 51 && covered.windows(2).all(|pair| pair[0].1 == pair[1].0), "{covered:?}");
+    }
+
+    #[test]
     fn backups_beyond_their_retention_are_not_protected_from_a_burst() {
-        let covered = covered_after_a_burst(Duration::ZERO);
+        let covered = covered_after_a_burst(Duration::ZERO, 1);
         assert!(covered[0].0 > 51 && covered.windows(2).all(|pair| pair[0].1 == pair[1].0), "{covered:?}");
     }
 
