@@ -18,6 +18,8 @@ use crate::{backup::print, history::kinds};
 /// How long a definition that was just created may take to be served.
 const SERVED_TIMEOUT: Duration = Duration::from_secs(30);
 const SERVED_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a write is repeated after 429, as in client-go.
+const RETRIES: usize = 10;
 
 struct Run<'a> {
     client: &'a Client,
@@ -85,6 +87,17 @@ pub async fn find(client: &Client, resource: &Resource, namespace: &str, name: &
     }
 }
 
+/// Repeats a write that the server has asked to wait. A large namespace exceeds what a client may write at once.
+async fn retry_throttled<T, F: Future<Output = Result<T, Error>>>(write: impl Fn() -> F) -> Result<T, Error> {
+    for _ in 0..RETRIES {
+        match write().await {
+            Err(error) if error.code() == Some(429) => sleep(error.retry_after().ok_or(error)?).await,
+            result => return result,
+        }
+    }
+    write().await
+}
+
 impl<'a> Run<'a> {
     fn resource(&self, typed: &Object) -> anyhow::Result<Resource> {
         kinds::resource(typed, self.definitions).context("its CustomResourceDefinition is gone; undelete that first")
@@ -123,7 +136,7 @@ impl<'a> Run<'a> {
         }
         let deadline = Instant::now() + SERVED_TIMEOUT;
         while let Some(Err(error)) =
-            if self.dry_run { None } else { Some(self.client.create(&resource, &object).await) }
+            if self.dry_run { None } else { Some(retry_throttled(|| self.client.create(&resource, &object)).await) }
         {
             if error.is_already_exists() {
                 return self.fill_default_account(&resource, &object).await;
@@ -184,7 +197,7 @@ impl<'a> Run<'a> {
             if found.annotation(FORMER_UID) == Some(stored.uid()) && found.items("/metadata/ownerReferences").is_empty()
             {
                 let patch = Patch::Merge(json!({"metadata": {"uid": found.uid(), "ownerReferences": owners}}));
-                self.client.patch(&resource, stored.namespace(), stored.name(), &patch).await?;
+                retry_throttled(|| self.client.patch(&resource, stored.namespace(), stored.name(), &patch)).await?;
             }
         }
         Ok(if self.created.contains(&stored.uid()) { lost } else { Vec::new() })
@@ -206,4 +219,24 @@ fn release_taken(service: &mut Object, refusal: &str) -> Option<String> {
     let port = service.int(&format!("{parent}/{field}"))?;
     remove(service, &parent, &[field]);
     Some(format!("its node port {port} is taken, so it gets another"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_throttled_write_waits_as_asked_but_not_for_ever() {
+        let refused_for = async |seconds: u64| {
+            let began = Instant::now();
+            let write = || {
+                let status = Box::new(json!({"details": {"retryAfterSeconds": 7}}));
+                let refusal = Error::Status { code: 429, reason: String::new(), message: String::new(), status };
+                std::future::ready(if began.elapsed().as_secs() < seconds { Err(refusal) } else { Ok(()) })
+            };
+            (retry_throttled(write).await.is_ok(), began.elapsed().as_secs())
+        };
+        assert_eq!(refused_for(10).await, (true, 14));
+        assert_eq!(refused_for(1000).await, (false, 70));
+    }
 }
