@@ -37,15 +37,18 @@ impl Index {
 
     /// Records a change of the object in `slot`. `objects` are all of the informer's, by slot.
     pub fn update(&mut self, slot: Slot, old: Option<&Object>, new: Option<&Object>, objects: &[Option<Object>]) {
-        let [old_values, new_values] = [old, new].map(|object| object.map(&self.function).unwrap_or_default());
+        let [mut old_values, mut new_values] = [old, new].map(|object| object.map(&self.function).unwrap_or_default());
         let Some(object) = new.or(old).filter(|_| old_values != new_values) else { return };
         let name = name_of(&**object);
-        for value in old_values.iter().filter(|value| !new_values.contains(value)) {
+        // An object may have 100,000 values, such as labels, and all readers of the informer wait meanwhile.
+        old_values.sort_unstable();
+        new_values.sort_unstable();
+        for value in old_values.iter().filter(|value| new_values.binary_search(value).is_err()) {
             if self.buckets.get_mut(value).is_some_and(|bucket| bucket.remove(&name, slot)) {
                 self.buckets.remove(value);
             }
         }
-        for value in new_values.into_iter().filter(|value| !old_values.contains(value)) {
+        for value in new_values.into_iter().filter(|value| old_values.binary_search(value).is_err()) {
             let insert = |bucket: &mut Bucket| bucket.insert(name.clone(), slot, objects);
             self.buckets.entry(value).and_modify(insert).or_insert(Bucket::One(slot));
         }
@@ -145,5 +148,22 @@ mod tests {
             }
             assert!(index.buckets.is_empty());
         }
+    }
+
+    #[test]
+    fn one_of_very_many_values_changes() {
+        let values = |object: &Object| -> Vec<Str> {
+            let own = Str::from(object.resource_version());
+            (0..100_000).map(|number| Str::from(number.to_string())).chain([own]).collect()
+        };
+        let mut index = Index::new(Box::new(values));
+        let [old, new] = ["old", "new"].map(|version| {
+            let mut map = ConfigMap::default();
+            map.metadata.resource_version = version.into();
+            Some(Arc::new(map) as Object)
+        });
+        index.update(0, None, old.as_ref(), std::slice::from_ref(&old));
+        index.update(0, old.as_ref(), new.as_ref(), std::slice::from_ref(&new));
+        assert_eq!(["old", "new", "0", "99999"].map(|value| index.count(value)), [0, 1, 1, 1]);
     }
 }
