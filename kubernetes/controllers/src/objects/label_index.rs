@@ -62,7 +62,10 @@ pub fn count_candidates<K: BuiltIn>(view: &View, namespace: &str, selector: &Lab
 fn narrowest<K: BuiltIn>(view: &View, namespace: &str, selector: &LabelSelector) -> Option<(usize, Vec<String>)> {
     let candidates = with_values(selector).map(|requirement| {
         let values = requirement.values().iter().map(|value| label_value(namespace, requirement.key(), value));
-        let values: Vec<String> = values.collect();
+        let mut values: Vec<String> = values.collect();
+        // Each repetition of a value would read all its objects again.
+        values.sort_unstable();
+        values.dedup();
         (values.iter().map(|value| view.count_by_index(by_label::<K>, value)).sum(), values)
     });
     candidates.min_by_key(|(count, _)| *count)
@@ -219,5 +222,13 @@ mod tests {
         assert_eq!(selecting::<ConfigMap>(&view, "n", &labels), [Key::new("n", "long")]);
         labels.remove("a39");
         assert_eq!(selecting::<ConfigMap>(&view, "n", &labels), []);
+    }
+
+    #[test]
+    fn a_repeated_value_is_looked_up_once() {
+        let view = View::fixed().with(pod("p", Labels::from([("a", "1")])));
+        let requirement = Requirement::new("a", Operator::In, vec!["1".to_owned(); 100]).unwrap();
+        assert_eq!(select::<Pod>(&view, "n", &LabelSelector::new(vec![requirement])).len(), 1);
+        assert_eq!(view.cost(), 1);
     }
 }
