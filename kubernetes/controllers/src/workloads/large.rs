@@ -2,8 +2,8 @@
 
 use api_client::Key;
 use api_types::{
-    BuiltIn,
-    apps::{ReplicaSet, StatefulSet},
+    ApiObject, BuiltIn, Json,
+    apps::{ControllerRevision, ReplicaSet, StatefulSet},
     batch::Job,
 };
 use serde_json::{Value, json};
@@ -69,4 +69,22 @@ fn the_claims_of_a_stateful_set_are_limited() {
         refused.events[0].message,
         "no pods are managed: the set has 3000 volumeClaimTemplates, and the limit is 256"
     );
+}
+
+#[test]
+fn pods_below_the_partition_count_with_the_size_of_their_revision() {
+    let template = |bytes: usize| json!({"metadata": {"labels": {"a": "a"}}, "spec": {"containers": [{"name": "a", "args": ["a".repeat(bytes)]}]}});
+    let spec = json!({
+        "replicas": 500, "podManagementPolicy": "Parallel", "selector": {"matchLabels": {"a": "a"}},
+        "template": template(1), "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 500}},
+    });
+    let metadata = json!({"namespace": "n", "name": "a", "uid": "1"});
+    let set = json!({"metadata": metadata, "spec": spec, "status": {"currentRevision": "old"}});
+    let set = StatefulSet::from_json(&set).unwrap();
+    let owners = [set.controller_reference().to_json()];
+    let metadata = json!({"namespace": "n", "name": "old", "labels": {"a": "a"}, "ownerReferences": owners});
+    let old = json!({"metadata": metadata, "revision": 1, "data": {"spec": {"template": template(100_000)}}});
+    let view = View::fixed().with(set).with(ControllerRevision::from_json(&old).unwrap());
+    let plan = StatefulSets.plan(&Key::new("n", "a"), &view, OffsetDateTime::UNIX_EPOCH).unwrap();
+    assert_eq!(created(&plan.steps).0, 40);
 }

@@ -6,7 +6,7 @@
 use std::{cell::LazyCell, collections::BTreeMap, sync::Arc, time::Duration};
 
 use api_types::{
-    ApiObject, DecodeError, Json, Str,
+    ApiObject, DecodeError, Str,
     apps::{ControllerRevision, PodManagementPolicyType, StatefulSet, StatefulSetUpdateStrategyType},
     core::{Pod, PodPhase},
 };
@@ -74,7 +74,9 @@ impl<'a> Control<'a> {
         // Each pod waits only for its own claims: a quota that rejects the last claim must not block all pods.
         let (mut chains, mut may_proceed, mut creates_pod) = (Vec::new(), true, false);
         let burst = LazyCell::new(|| {
-            let bytes = self.set.spec.template.to_json_bytes().len() + storage::claim_bytes(self.set);
+            // Pods below the partition are made from the current revision, which may be far larger than the template.
+            let template = self.current.data.as_str().len().max(self.update.data.as_str().len());
+            let bytes = template + storage::claim_bytes(self.set);
             pods::limit_by_size(pods::burst_size(self.pods.len()), bytes)
         });
         for ordinal in ordinals(self.set) {
