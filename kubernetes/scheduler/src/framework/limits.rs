@@ -7,11 +7,14 @@ use api_types::{
 };
 
 /// What is counted, and its limit. A selector may list all nodes of a large cluster, and a pod a range of ports.
-const LIMITS: [(&str, usize, fn(&PodSpec) -> usize); 8] = [
+const LIMITS: [(&str, usize, fn(&PodSpec) -> usize); 9] = [
     ("pod affinity terms", 256, |spec| affinity_terms(spec).count()),
     ("topology spread constraints", 256, |spec| spec.topology_spread_constraints.len()),
     ("resource claims", 256, |spec| spec.resource_claims.len()),
     ("volumes", 1000, |spec| spec.volumes.len()),
+    ("monitors of RBD volumes", 256, |spec| {
+        spec.volumes.iter().filter_map(|volume| volume.rbd.as_ref()).map(|rbd| rbd.monitors.len()).sum()
+    }),
     ("tolerations", 1000, |spec| spec.tolerations.len()),
     ("requested resources in one container", 1000, |spec| {
         spec.all_containers().map(|container| container.resources.requests.len()).max().unwrap_or(0)
@@ -95,8 +98,9 @@ mod tests {
 
     #[test]
     fn a_pod_is_scheduled_up_to_each_limit_and_told_beyond_it() {
-        let cases: [(&str, usize, fn(usize) -> Value); 4] = [
+        let cases: [(&str, usize, fn(usize) -> Value); 5] = [
             ("pod affinity terms", 256, |count| json!({"affinity": anti_affinity(count)})),
+            ("monitors of RBD volumes", 256, |count| json!({"volumes": [{"rbd": {"monitors": vec!["a"; count]}}]})),
             ("tolerations", 1000, |count| json!({"tolerations": vec![json!({"key": "a"}); count]})),
             (
                 "host ports",
