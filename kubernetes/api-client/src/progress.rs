@@ -91,7 +91,8 @@ impl Progress {
     fn stall(&self) -> Option<String> {
         let (mut state, mut cause) = (self.state.lock(), None);
         for (informer, resource, failing_since) in &mut state.informers {
-            if informer.has_synced() && !informer.is_interrupted() {
+            // A cluster may turn an API off. Its controllers then have no work, and a restart would only stop the others.
+            if informer.is_not_served() || (informer.has_synced() && !informer.is_interrupted()) {
                 *failing_since = None;
             } else if failing_since.get_or_insert_with(Instant::now).elapsed() >= STALL_TIMEOUT {
                 cause = Some(format!("it cannot list or watch {resource}"));

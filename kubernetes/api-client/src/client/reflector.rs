@@ -66,6 +66,8 @@ struct Progress {
     was_refused: bool,
     /// Whether a request has failed, and no list or watch has succeeded since.
     is_interrupted: bool,
+    /// Whether the last failure was NotFound.
+    is_not_served: bool,
 }
 
 impl ReflectorHandle {
@@ -118,6 +120,11 @@ impl ReflectorHandle {
 
     pub fn is_interrupted(&self) -> bool {
         self.progress.borrow().is_interrupted
+    }
+
+    pub fn is_not_served(&self) -> bool {
+        let progress = self.progress.borrow();
+        progress.is_interrupted && progress.is_not_served
     }
 
     /// `None` before the first list.
@@ -220,7 +227,10 @@ impl<S: Store> Reflector<S> {
     }
 
     async fn back_off(&mut self, error: &Error) {
-        self.progress.send_modify(|progress| progress.is_interrupted = true);
+        self.progress.send_modify(|progress| {
+            progress.is_interrupted = true;
+            progress.is_not_served = error.code() == Some(404);
+        });
         if self.failures >= 3 && !std::mem::replace(&mut self.warned, true) {
             warn!(resource = %self.resource.plural, %error, "cannot list and watch, retrying");
         }

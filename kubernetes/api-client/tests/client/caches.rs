@@ -1,6 +1,10 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use api_client::{Body, BoxError, Cache, Client, Selection, Token, body, resource::PODS};
+use api_client::{
+    Body, BoxError, Cache, Client, Selection, Token, body,
+    progress::{Progress, STALL_TIMEOUT, stalls},
+    resource::PODS,
+};
 use api_types::{ApiObject, Str, core::Pod};
 use bytes::Bytes;
 use futures::{StreamExt, channel::mpsc::unbounded};
@@ -379,4 +383,16 @@ async fn the_error_of_a_list_names_the_object_that_cannot_be_decoded() {
     let respond = async { server.list().await.respond(list(20, &[odd])) };
     let error = tokio::join!(client.api::<Pod>().list(&all), respond).0.unwrap_err().to_string();
     assert!(error.starts_with("cannot decode Pod a/odd: spec.containers: "), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resource_that_is_not_served_is_no_stall() {
+    let _components = [("not served", 404), ("failing", 500)].map(|(name, code)| {
+        let (progress, client) = (Progress::register(name), client(move |_| async move { Ok(status(code)) }));
+        progress.needs(client.informer::<Pod>().erase(), "pods");
+        progress
+    });
+    assert!(stalls().is_empty());
+    sleep(STALL_TIMEOUT).await;
+    assert_eq!(stalls().iter().map(|stall| stall.component).collect::<Vec<_>>(), ["failing"]);
 }

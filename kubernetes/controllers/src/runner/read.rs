@@ -123,12 +123,21 @@ impl Read<Vec<PartialObjectMetadata>> {
 
 /// Sends the reads concurrently, for code outside a plan. The responses are in the order of the reads.
 pub async fn send_all<T: Send + Sync + 'static>(client: &Client, reads: Vec<Read<T>>) -> Vec<Response<T>> {
-    let responses = send_requests(client, reads.into_iter().map(|read| read.request).collect()).await;
+    let responses = send_requests(client, reads.into_iter().map(|read| read.request).collect(), &|| ()).await;
     responses.into_iter().map(|(_, response)| downcast(response)).collect()
 }
 
-pub(super) async fn send_requests(client: &Client, requests: Vec<Request>) -> Vec<(ReadId, AnyResponse)> {
-    let send = |request: Request| async move { (request.id, (request.send)(client.clone()).await) };
+/// `on_response` is called as each read ends. Reads that time out take minutes together, which is not a stall.
+pub(super) async fn send_requests(
+    client: &Client,
+    requests: Vec<Request>,
+    on_response: &(dyn Fn() + Sync),
+) -> Vec<(ReadId, AnyResponse)> {
+    let send = |request: Request| async move {
+        let response = (request.send)(client.clone()).await;
+        on_response();
+        (request.id, response)
+    };
     let sending: Vec<_> = requests.into_iter().map(send).collect();
     stream::iter(sending).buffered(CONCURRENCY).collect().await
 }

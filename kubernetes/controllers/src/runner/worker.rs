@@ -193,7 +193,7 @@ impl Worker {
                 }
                 Err(Stop::Read(requests)) => requests,
             };
-            view.responses.extend(send_requests(&self.client, requests).await);
+            view.responses.extend(send_requests(&self.client, requests, &|| work.advance()).await);
         }
         Err(SyncError::TooManyReads)
     }

@@ -127,6 +127,11 @@ impl<K: Cached + ?Sized> Informer<K> {
         self.running.reflector.is_interrupted()
     }
 
+    /// Whether it is interrupted because the API server does not serve the resource.
+    pub(crate) fn is_not_served(&self) -> bool {
+        self.running.reflector.is_not_served()
+    }
+
     /// The namespace is empty for a cluster-scoped kind.
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
         self.running.state.lock().get(namespace, name).cloned().map(K::downcast)
