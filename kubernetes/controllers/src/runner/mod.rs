@@ -3,6 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `watch.rs` | event handlers, which map a change of an object to queue keys |
+//! | `slow_events.rs` | moves a handler off the runtime's threads while its events are slow |
 //! | `view.rs`, `informers.rs`, `read.rs` | what a plan reads: informer caches, live reads and its own state |
 //! | `plan.rs`, `write.rs` | what a plan returns |
 //! | `worker.rs` | the work queue loop, with backoff |
@@ -17,6 +18,7 @@ mod informers;
 mod metrics;
 mod plan;
 mod read;
+mod slow_events;
 mod throttle;
 mod view;
 mod watch;

@@ -28,6 +28,7 @@ use super::{
     metrics::Metrics,
     plan::State,
     read::send_requests,
+    slow_events::SlowEvents,
     throttle::{Throttle, period_for},
 };
 
@@ -113,11 +114,12 @@ impl Worker {
     async fn handle_events(self: Arc<Self>, watch: Watch, mut deltas: Subscription<dyn ApiObject>) {
         let Some(handler) = watch.handler else { return };
         let view = View::new(self.informers.clone(), None);
+        let mut slow_events = SlowEvents::default();
         loop {
             let delta = deltas.recv().await;
             let object = delta.object().clone();
             // A panic over one object must not end the handling of all others.
-            match catch_unwind(AssertUnwindSafe(|| handler(delta, &view))) {
+            match slow_events.handle(|| catch_unwind(AssertUnwindSafe(|| handler(delta, &view)))) {
                 Ok(keys) => keys.into_iter().for_each(|key| self.enqueue(key)),
                 Err(_) => {
                     let object = format!("{} {}", watch.resource.plural, Key::from_object(&*object));
