@@ -223,3 +223,14 @@ async fn deleting_a_crd_named_like_the_crd_resource_keeps_other_crds() {
     soon(async || server.get(&path).await.0 == 404).await;
     assert_eq!(server.get(DEFINITION).await.0, 200);
 }
+
+#[tokio::test]
+async fn a_crd_whose_status_names_an_unknown_stored_version_can_be_deleted() {
+    let server = serving(&[version("v1", json!({}))]).await;
+    server.create(THINGS, &thing("v1", json!({}))).await;
+    let versions = json!({"status": {"storedVersions": ["v0", "v1"]}});
+    let (code, stored) = server.merge(&format!("{DEFINITION}/status"), &versions).await;
+    assert_eq!((code, &stored["status"]["storedVersions"]), (200, &json!(["v0", "v1"])), "{stored}");
+    assert_eq!(server.ask(Method::DELETE, DEFINITION, "", "").await.0, 200);
+    soon(async || server.get(DEFINITION).await.0 == 404).await;
+}

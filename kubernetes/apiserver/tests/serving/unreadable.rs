@@ -6,7 +6,7 @@ use schema::{ObjectExt, codec::MAX_DEPTH};
 use serde_json::{Value, json};
 
 use crate::{
-    PODS, PROTOBUF, Server, first_event, named, pod,
+    MAPS, PODS, PROTOBUF, Server, first_event, named, pod,
     restarts::{DEFINITIONS, definition},
     soon,
 };
@@ -230,4 +230,15 @@ async fn an_unreadable_restriction_refuses_requests_until_it_is_deleted() {
         assert_eq!(server.ask(Method::DELETE, &format!("{base}/{plural}/odd"), "", "").await.0, 200);
         soon(async || create().await.0 == 201).await;
     }
+}
+
+#[tokio::test]
+async fn an_object_with_the_largest_generation_can_be_deleted() {
+    let (server, path) = (Server::start(|_| {}).await, format!("{MAPS}/a"));
+    let metadata = json!({"name": "a", "generation": i64::MAX, "finalizers": ["a.example/stays"]});
+    server.create(MAPS, &json!({"metadata": metadata})).await;
+    let (code, deleted) = server.ask(Method::DELETE, &path, "", "").await;
+    assert_eq!((code, &deleted["metadata"]["generation"]), (200, &json!(i64::MAX)), "{deleted}");
+    assert_eq!(server.merge(&path, &json!({"metadata": {"finalizers": null}})).await.0, 200);
+    assert_eq!(server.get(&path).await.0, 404);
 }
