@@ -54,7 +54,7 @@ pub fn is_indexed_by_node(resource: &Resource) -> bool {
 }
 
 /// The node of a value that cannot be read. It is in the list of every node, so that it does not look deleted.
-pub const UNKNOWN_NODE: &str = "?";
+pub const UNKNOWN_NODE: &str = "\0";
 
 /// The `spec.nodeName` of a stored value; empty if it has none.
 pub fn node_of(value: &[u8]) -> Box<str> {
@@ -64,5 +64,20 @@ pub fn node_of(value: &[u8]) -> Box<str> {
     if value.starts_with(b"{\"") && str::from_utf8(value).is_ok_and(|text| !text.contains("nodeName")) {
         return Box::default();
     }
-    PROJECTION.read(value).as_ref().map_or(UNKNOWN_NODE, |part| part.text(NODE)).into()
+    let Some(part) = PROJECTION.read(value) else { return UNKNOWN_NODE.into() };
+    // A Binding may name any node, and must not put its pod into the list of every node.
+    if part.text(NODE) == UNKNOWN_NODE { Box::default() } else { part.text(NODE).into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_value_that_cannot_be_read_is_on_the_unknown_node() {
+        let bound_to = |node: &str| node_of(json!({"spec": {"nodeName": node}}).to_string().as_bytes());
+        assert_eq!([&*bound_to("?"), &*bound_to(UNKNOWN_NODE), &*node_of(b"noise")], ["?", "", UNKNOWN_NODE]);
+    }
 }
