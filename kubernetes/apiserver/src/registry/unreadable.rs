@@ -58,6 +58,16 @@ impl Resource {
         self.decode(value, revision).or_else(|status| self.decode(&cut_json(value), revision).map_err(|_| status))
     }
 
+    /// Like [`decode`](Self::decode), for an update. An object that was terminating before it became unreadable may get
+    /// no further delete, so it loses its fields of the wrong type here.
+    pub(super) fn decode_for_update(&self, stored: &Stored) -> Result<Object, Status> {
+        let mut object = self.decode(&stored.value, stored.revision)?;
+        if object.is_deleted() {
+            self.drop_mismatches(&mut object);
+        }
+        Ok(object)
+    }
+
     /// Decodes as much of an object as possible, so that it can be deleted.
     pub fn salvage(&self, stored: &Stored) -> Result<(Object, Salvaged), Status> {
         let Stored { key, value, revision, .. } = stored;

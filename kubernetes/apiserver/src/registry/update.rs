@@ -137,7 +137,7 @@ async fn replace(
         Change::Patch(patch) if patch.copies() => budget::reserve(footprint::MAX).await,
         _ => call.reserve_for(&stored.value).await,
     };
-    let old = Arc::new(resource.decode(&stored.value, stored.revision)?);
+    let old = Arc::new(resource.decode_for_update(stored)?);
     let changed = || match change {
         Change::Replace(object) => {
             if !object.uid().is_empty() && object.uid() != old.uid() {

@@ -127,6 +127,19 @@ async fn a_terminating_object_becomes_readable_and_waits_for_its_finalizers() {
 }
 
 #[tokio::test]
+async fn an_object_that_is_already_terminating_becomes_readable_with_its_next_update() {
+    let (store, server) = Store::with_server().await;
+    let (path, mut odd) = (format!("{PODS}/odd"), pod("odd"));
+    odd["metadata"]["finalizers"] = json!(["example.com/a"]);
+    server.create(PODS, &odd).await;
+    assert_eq!(server.ask(Method::DELETE, &path, "", "").await.0, 200);
+    let damaged = r#""volumes":[{"name":"v","csi":{"driver":"d","volumeAttributes":5}}],"containers":"#;
+    store.damage("pods/default/odd", r#""containers":"#, damaged).await;
+    let (code, patched) = server.merge(&format!("{path}/status"), &json!({"status": {"phase": "Failed"}})).await;
+    assert_eq!((code, &patched["spec"]["volumes"][0]["csi"]), (200, &json!({"driver": "d"})), "{patched}");
+}
+
+#[tokio::test]
 async fn a_value_that_may_be_encrypted_is_never_absent_and_never_deleted() {
     let (store, server) = Store::with_server().await;
     let mut bound = pod("odd");
