@@ -63,15 +63,24 @@ impl View {
 
     /// The namespace is empty for a cluster-scoped kind.
     pub fn get<K: BuiltIn>(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
-        let object: Arc<K> = match &self.source {
-            Source::Informers(informers) => typed(informers).get(namespace, name),
-            #[cfg(test)]
-            Source::Fixed(_) => self.fixed_list::<K>(namespace).into_iter().find(|object| object.name() == name),
-        }?;
+        let object = self.cached::<K>(namespace, name)?;
         if object.is_unreadable() {
             self.unreadable.get_or_init(|| format!("{} {}", K::KIND, Key::from_object(&*object)));
         }
         Some(object)
+    }
+
+    /// Whether the object exists but cannot be decoded. Unlike [`View::get`], this does not discard the plan.
+    pub(crate) fn is_unreadable<K: BuiltIn>(&self, key: &Key) -> bool {
+        self.cached::<K>(&key.namespace, &key.name).is_some_and(|object| object.is_unreadable())
+    }
+
+    fn cached<K: BuiltIn>(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
+        match &self.source {
+            Source::Informers(informers) => typed(informers).get(namespace, name),
+            #[cfg(test)]
+            Source::Fixed(_) => self.fixed_list::<K>(namespace).into_iter().find(|object| object.name() == name),
+        }
     }
 
     /// False while the kind of an optional watch has not been listed.

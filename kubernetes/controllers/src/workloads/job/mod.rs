@@ -90,6 +90,12 @@ impl Controller for Jobs {
     }
 
     fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
+        let tracked = || view.by_index(tracked_by_job, &format!("{}/{}", key.namespace, key.name));
+        // No sync counts these pods, and a namespace's deletion reaches the Job only when they are gone.
+        if view.is_unreadable::<Job>(key) {
+            let terminating = tracked().into_iter().filter(|pod| pod.is_deleted());
+            return Ok(Step::Parallel(terminating.map(|pod| tracking::remove_finalizer(&pod)).collect()).into());
+        }
         let job = view.by_key::<Job>(key);
         let manager = job.as_ref().and_then(|job| job.spec.managed_by.as_ref()?.non_empty());
         if manager.is_some_and(|manager| manager != CONTROLLER_NAME) {
@@ -97,7 +103,7 @@ impl Controller for Jobs {
         }
         let job = job.filter(|job| finished_condition(job).is_none());
         // No sync would remove the finalizer from pods whose Job is finished, deleted or replaced.
-        let mut orphans = view.by_index(tracked_by_job, &format!("{}/{}", key.namespace, key.name));
+        let mut orphans = tracked();
         if let Some(job) = &job {
             orphans.retain(|pod| pod.controller().is_some_and(|owner| owner.uid != job.uid()));
         }
@@ -119,4 +125,28 @@ fn sync_job(job: &Job, view: &View, now: OffsetDateTime) -> Planned {
         Claimed::Objects(pods) => JobSync::new(job, pods, now).plan(view.state()),
         Claimed::Pending(plan) => plan,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use api_types::{Json, salvage};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_job_that_cannot_be_decoded_releases_only_its_terminating_pods() {
+        let job: Job = salvage(br#"{"metadata":{"namespace":"a","name":"j","uid":"u"},"spec":5}"#).unwrap();
+        let pod = |name: &str, deleted: Option<&str>| {
+            let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "u", "controller": true});
+            let metadata = json!({
+                "namespace": "a", "name": name, "deletionTimestamp": deleted,
+                "ownerReferences": [owner], "finalizers": [TRACKING_FINALIZER],
+            });
+            Pod::from_json(&json!({"metadata": metadata})).unwrap()
+        };
+        let view = View::fixed().with(job).with(pod("running", None)).with(pod("old", Some("2026-01-01T00:00:00Z")));
+        let plan = Jobs.plan(&Key::new("a", "j"), &view, OffsetDateTime::UNIX_EPOCH).unwrap();
+        assert!(matches!(&plan.steps[..], [Step::Parallel(writes)] if writes.len() == 1));
+    }
 }
