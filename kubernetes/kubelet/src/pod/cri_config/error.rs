@@ -30,6 +30,11 @@ pub enum Error {
          (pod: \"{pod}\", container: {container})"
     )]
     NonNumericUser { user: String, pod: String, container: Str },
+    #[error(
+        "container has runAsNonRoot and image has an invalid user id ({uid}). (Must be 1-(2147483647)) \
+         (pod: \"{pod}\", container: {container})"
+    )]
+    InvalidUserId { uid: i64, pod: String, container: Str },
     #[error("unknown stopSignal {0}")]
     StopSignal(String),
     #[error(transparent)]

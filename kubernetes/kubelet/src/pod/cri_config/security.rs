@@ -214,6 +214,10 @@ fn verify_non_root(pod: &Pod, container: &Container, user: Option<i64>, image: &
         }
         // An image without a user runs as root.
         (None, None | Some(0)) => Err(Error::RootImage { pod, container }),
+        // Older runtimes cut the id to 32 bits, which can make it root's.
+        (None, Some(uid)) if !(1..=i64::from(i32::MAX)).contains(&uid) => {
+            Err(Error::InvalidUserId { uid, pod, container })
+        }
         _ => Ok(()),
     }
 }
@@ -281,5 +285,14 @@ mod tests {
     fn sysctl_names_with_slashes() {
         assert_eq!(sysctl_name("net/ipv4/conf/eth0.100/rp_filter"), "net.ipv4.conf.eth0/100.rp_filter");
         assert_eq!(sysctl_name("net.ipv4.conf.eth0/100.rp_filter"), "net.ipv4.conf.eth0/100.rp_filter");
+    }
+
+    #[test]
+    fn an_image_user_that_could_wrap_around_is_not_taken_for_non_root() {
+        let is_accepted = |uid: i64| {
+            let image = cri::Image { uid: int64(Some(uid)), ..Default::default() };
+            verify_non_root(&Pod::default(), &Container::default(), None, &image).is_ok()
+        };
+        assert_eq!([1, (1 << 31) - 1, 1 << 32, -(1 << 32)].map(is_accepted), [true, true, false, false]);
     }
 }
