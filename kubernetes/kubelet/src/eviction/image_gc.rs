@@ -16,7 +16,7 @@ use crate::{
     host::Host,
     node,
     pod::image::pull_records::Records,
-    runtime::{Runtime, cri},
+    runtime::{Runtime, cri, list_all},
     time::Time,
 };
 
@@ -86,7 +86,8 @@ impl ImageGc {
             warn!(%error, "failed to prune the pull records of removed images");
         }
         let mut used: HashSet<String> = HashSet::new();
-        for container in host.runtime.containers(None).await? {
+        let containers = |uid: Option<String>| async move { host.runtime.containers(uid.as_deref()).await };
+        for container in list_all(host.pod_uids(), containers).await? {
             used.insert(container.image_ref);
             used.extend(container.image.map(|image| image.image));
         }

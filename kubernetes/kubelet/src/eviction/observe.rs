@@ -51,7 +51,7 @@ pub fn allocatable_memory(host: &Host) -> Option<Observation> {
 /// The writable layers of exited containers, by pod uid. A pod that crashed on a full disk has its data there.
 pub async fn exited_containers(host: &Host, snapshot: &Snapshot) -> HashMap<String, DiskUsage> {
     let mut exited: HashMap<String, DiskUsage> = HashMap::new();
-    for stats in host.runtime.container_stats().await.unwrap_or_default() {
+    for stats in host.runtime.container_stats(host.pod_uids()).await.unwrap_or_default() {
         let Some((mut container, layer)) = stats.attributes.zip(stats.writable_layer) else { continue };
         let counted = snapshot.pods.iter().flat_map(|pod| &pod.containers).any(|running| running.id == container.id);
         if let Some(uid) = container.labels.remove(labels::POD_UID).filter(|_| !counted) {

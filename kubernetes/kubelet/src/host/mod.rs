@@ -86,6 +86,11 @@ pub struct Host {
 }
 
 impl Host {
+    /// The uids of the pods that have a status, orphans included.
+    pub fn pod_uids(&self) -> Vec<String> {
+        self.status_cache.list().iter().map(|pod| pod.metadata.uid.to_string()).collect()
+    }
+
     pub fn downward_context(&self, pod_addresses: Vec<String>) -> downward_api::Context {
         let node_addresses = self.node_addresses.clone();
         downward_api::Context { node_addresses, pod_addresses, allocatable: self.allocatable }

@@ -17,19 +17,18 @@ use tracing::{debug, info, warn};
 use super::{
     gc,
     lifecycle::{Signals, Worker, cni_state},
-    orphans,
+    orphans::{self, LIST_TIMEOUT},
     source::{self, mark_deleted, static_pods::StaticPods},
 };
 use crate::{
     host::Host,
-    runtime::{PlegEvent, cri, labels},
+    runtime::PlegEvent,
     spec,
     termination::{Termination, TerminationRequest},
 };
 
 /// How often the manager looks for orphaned sandboxes, directories and logs.
 const HOUSEKEEPING_PERIOD: Duration = Duration::from_secs(60);
-const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sending side of a worker's [`Signals`].
 struct WorkerHandle {
@@ -86,11 +85,10 @@ pub async fn run(host: Arc<Host>, informer: Informer<Pod>, mut terminations: mps
             // A pod counts as orphaned only when all sources have been read.
             // The search for them waits for the runtime's list, and must not hold up the other pods if there is none.
             if synced && !sources_ready && manager.static_pods.complete && Instant::now() >= next_search {
-                if manager.sandboxes().await.is_none() {
+                if !manager.terminate_orphans().await {
                     next_search = Instant::now() + LIST_TIMEOUT;
                     continue;
                 }
-                manager.terminate_orphans().await;
                 host.devices.release_all_except(&manager.known_uids());
                 sources_ready = true;
             }
@@ -248,30 +246,25 @@ impl PodManager {
         desired.chain(self.workers.keys().cloned()).collect()
     }
 
-    /// `None` if the runtime fails or hangs.
-    async fn sandboxes(&self) -> Option<Vec<cri::PodSandbox>> {
-        tokio::time::timeout(LIST_TIMEOUT, self.host.runtime.sandboxes(None)).await.ok()?.ok()
-    }
-
     /// A sandbox outlives its worker if its removal failed, or if its creation was interrupted and completed later.
     /// A pod's directory does if its clean-up failed.
     async fn housekeeping(&mut self) {
-        let Some(sandboxes) = self.sandboxes().await else { return };
-        let known = self.known_uids();
-        let on_disk = orphans::on_disk(&self.host).await;
-        let in_runtime = sandboxes.iter().filter_map(|sandbox| sandbox.labels.get(labels::POD_UID));
-        if in_runtime.chain(&on_disk).any(|uid| !known.contains(uid)) {
-            self.terminate_orphans().await;
+        if self.terminate_orphans().await {
+            gc::remove_orphaned_logs(&self.host.options, self.known_uids()).await;
         }
-        gc::remove_orphaned_logs(&self.host.options, self.known_uids()).await;
     }
 
-    async fn terminate_orphans(&mut self) {
-        for pod in orphans::find(&self.host, &self.known_uids(), &mut self.clean_ups).await {
+    /// Returns false if the runtime fails or hangs.
+    async fn terminate_orphans(&mut self) -> bool {
+        let Some(found) = orphans::find(&self.host, &self.known_uids(), &mut self.clean_ups).await else {
+            return false;
+        };
+        for pod in found {
             info!(pod = pod.name(), namespace = pod.namespace(), "terminating an orphaned pod");
             self.host.devices.expect_release(pod.uid());
             self.update(mark_deleted(Arc::new(pod)));
         }
         self.sync_mirror_pods();
+        true
     }
 }

@@ -20,22 +20,22 @@ use super::{gc, volumes::PodVolumes};
 use crate::{
     blocking,
     host::Host,
-    runtime::{Observer, cri, labels},
+    runtime::{Observer, cri, labels, list_all},
     volume::{self, manager::Owner},
 };
 
-const RETRY: Duration = Duration::from_secs(1);
+pub const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the orphaned pods that have a sandbox, and starts to clean up after those that have none.
-pub async fn find(host: &Arc<Host>, known: &HashSet<String>, clean_ups: &mut JoinSet<()>) -> Vec<Pod> {
+/// Returns the orphaned pods that have a sandbox, and starts to clean up after those that have none. `None` if the
+/// runtime fails or hangs.
+pub async fn find(host: &Arc<Host>, known: &HashSet<String>, clean_ups: &mut JoinSet<()>) -> Option<Vec<Pod>> {
     let mut found: HashMap<String, Pod> = HashMap::new();
-    let sandboxes = loop {
-        match host.runtime.sandboxes(None).await {
-            Ok(sandboxes) => break sandboxes,
-            Err(status) => debug!(error = status.message(), "cannot list the runtime's sandboxes"),
-        }
-        tokio::time::sleep(RETRY).await;
-    };
+    let unknown: Vec<String> = on_disk(host).await.difference(known).cloned().collect();
+    let runtime = &host.runtime;
+    let list = |uid: Option<String>| async move { runtime.sandboxes(uid.as_deref()).await };
+    let listed = tokio::time::timeout(LIST_TIMEOUT, list_all(unknown.clone(), list)).await.ok()?;
+    let sandboxes =
+        listed.inspect_err(|status| debug!(error = status.message(), "cannot list the runtime's sandboxes")).ok()?;
     for sandbox in sandboxes {
         let uid = sandbox.labels.get(labels::POD_UID).cloned().unwrap_or_default();
         if !uid.is_empty() && !known.contains(&uid) {
@@ -44,21 +44,20 @@ pub async fn find(host: &Arc<Host>, known: &HashSet<String>, clean_ups: &mut Joi
         }
     }
     while clean_ups.try_join_next().is_some() {}
-    for uid in on_disk(host).await {
+    for uid in unknown {
         // The clean-up of an earlier round may still wait for a driver or a file server.
-        if !known.contains(&uid)
-            && !found.contains_key(&uid)
+        if !found.contains_key(&uid)
             && let Some(owner) = host.volumes.try_own(&uid)
         {
             clean_ups.spawn(clean_up(host.clone(), uid, owner));
         }
     }
     host.dra.unprepare_orphans(|uid| known.contains(uid) || found.contains_key(uid));
-    found.into_values().collect()
+    Some(found.into_values().collect())
 }
 
 /// The uids of the pods that have a directory on the node.
-pub async fn on_disk(host: &Host) -> HashSet<String> {
+async fn on_disk(host: &Host) -> HashSet<String> {
     let options = host.options.clone();
     let list = move || io::Result::Ok(volume::pod_uids_on_disk(&options));
     blocking::on_path(&host.options.root_dir, list).await.unwrap_or_default()

@@ -25,6 +25,10 @@ pub const PORTS: &str = "io.kubernetes.container.ports";
 /// Not upstream's. See `pod::restart_all`.
 pub const RESTART_ROUND: &str = "io.rudder.container.restartRound";
 
+/// The bytes that the containers of a pod share for each annotation that is copied from the spec. JSON can be six times
+/// as large as the stored pod, and the pod's containers must fit into one list.
+const MAX_COPIED: usize = 1 << 20;
+
 fn strings(map: &Labels) -> HashMap<String, String> {
     map.iter().map(|(key, value)| (key.into(), value.into())).collect()
 }
@@ -57,8 +61,9 @@ pub fn container_annotations(pod: &Pod, container: &Container, restarts: u32) ->
         (MESSAGE_PATH.to_owned(), container.termination_message_path.to_string()),
         (MESSAGE_POLICY.to_owned(), container.termination_message_policy.to_string()),
     ]);
+    let limit = MAX_COPIED / pod.spec.all_containers().count().max(1);
     let mut put = |key: &str, value: Option<String>| {
-        annotations.extend(value.map(|value| (key.to_owned(), value)));
+        annotations.extend(value.filter(|value| value.len() <= limit).map(|value| (key.to_owned(), value)));
     };
     put(DELETION_GRACE_PERIOD, pod.metadata.deletion_grace_period_seconds.map(|seconds| seconds.to_string()));
     put(GRACE_PERIOD, pod.spec.termination_grace_period_seconds.map(|seconds| seconds.to_string()));
@@ -90,5 +95,15 @@ mod tests {
         // Upstream's function computed these values.
         assert_eq!(hash(&json!({"name": "c<&", "image": "busybox:1.36"})), "52881e21");
         assert_eq!(hash(&json!({"name": "a", "image": "nginx", "command": ["x"]})), "9a9f78b");
+    }
+
+    #[test]
+    fn a_huge_hook_is_not_copied() {
+        let is_copied = |length: usize| {
+            let container = json!({"lifecycle": {"preStop": {"exec": {"command": ["\u{1}".repeat(length)]}}}});
+            let container = Container::from_json(&container).unwrap();
+            container_annotations(&Pod::default(), &container, 0).contains_key(PRE_STOP)
+        };
+        assert_eq!([100_000, 200_000].map(is_copied), [true, false]);
     }
 }

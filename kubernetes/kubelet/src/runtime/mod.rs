@@ -326,8 +326,15 @@ impl Runtime {
             .url)
     }
 
-    pub async fn container_stats(&self) -> Result<Vec<cri::ContainerStats>, Status> {
-        let request = with_default_timeout(cri::ListContainerStatsRequest { filter: None });
+    /// Of all containers, or at least of those of the pods with these uids.
+    pub async fn container_stats(&self, uids: Vec<String>) -> Result<Vec<cri::ContainerStats>, Status> {
+        list_all(uids, |uid| self.list_stats(uid)).await
+    }
+
+    async fn list_stats(&self, uid: Option<String>) -> Result<Vec<cri::ContainerStats>, Status> {
+        let filter =
+            uid.map(|uid| cri::ContainerStatsFilter { label_selector: pod_selector(Some(&uid)), ..Default::default() });
+        let request = with_default_timeout(cri::ListContainerStatsRequest { filter });
         Ok(runtime_call("list_container_stats", self.runtime.clone().list_container_stats(request))
             .await?
             .into_inner()
@@ -376,6 +383,27 @@ impl Runtime {
     }
 }
 
+/// Large annotations can push a list for the whole node over gRPC's limit. Each pod's own list still fits.
+fn is_too_large(status: &Status) -> bool {
+    matches!(status.code(), tonic::Code::ResourceExhausted | tonic::Code::OutOfRange)
+}
+
+/// Calls `list` for the whole node, and if that is too large, for each of the pods with these uids.
+pub async fn list_all<T, F>(uids: Vec<String>, list: impl Fn(Option<String>) -> F) -> Result<Vec<T>, Status>
+where
+    F: Future<Output = Result<Vec<T>, Status>>,
+{
+    match list(None).await {
+        Err(status) if is_too_large(&status) => {}
+        other => return other,
+    }
+    let mut all = Vec::new();
+    for uid in uids {
+        all.append(&mut list(Some(uid)).await?);
+    }
+    Ok(all)
+}
+
 fn pod_selector(uid: Option<&str>) -> HashMap<String, String> {
     uid.map(|uid| (labels::POD_UID.to_owned(), uid.to_owned())).into_iter().collect()
 }
@@ -393,5 +421,17 @@ mod tests {
         let limits = [Duration::ZERO, Duration::from_millis(4999), Duration::from_secs(5), Duration::MAX];
         assert_eq!(limits.map(whole_seconds), [0, 5, 5, i32::MAX.into()]);
         assert_eq!(with_timeout(Duration::MAX, ()).metadata().get("grpc-timeout").unwrap(), "35791396M");
+    }
+
+    #[tokio::test]
+    async fn a_list_that_is_too_large_is_read_pod_by_pod() {
+        let listed = |of_node: Result<Vec<String>, Status>| {
+            list_all(vec!["a".into(), "b".into()], move |uid| {
+                std::future::ready(uid.map_or_else(|| of_node.clone(), |uid| Ok(vec![uid])))
+            })
+        };
+        assert_eq!(listed(Ok(vec!["all".into()])).await.unwrap(), ["all"]);
+        assert_eq!(listed(Err(Status::resource_exhausted("too large"))).await.unwrap(), ["a", "b"]);
+        assert!(listed(Err(Status::unavailable("down"))).await.is_err());
     }
 }

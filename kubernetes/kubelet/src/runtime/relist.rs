@@ -6,9 +6,9 @@ use std::{
 };
 
 use tokio::{sync::mpsc, time::Instant};
-use tonic::{Code, Status};
+use tonic::Status;
 
-use super::{PlegEvent, Runtime, labels};
+use super::{PlegEvent, Runtime, is_too_large, labels};
 use crate::metrics::operations::OPERATIONS;
 
 /// How often all pods are synced, in case an event or a change was missed.
@@ -30,8 +30,7 @@ impl Relister {
     pub async fn relist(&mut self, runtime: &Runtime, out: &mpsc::Sender<PlegEvent>) -> bool {
         let states = match states(runtime).await {
             Ok(states) => Some(states),
-            // Large annotations can push the node's list over gRPC's limit. Each pod's own list still fits.
-            Err(status) if matches!(status.code(), Code::ResourceExhausted | Code::OutOfRange) => None,
+            Err(status) if is_too_large(&status) => None,
             Err(_) => return false,
         };
         match &states {

@@ -88,7 +88,7 @@ impl StatsProvider {
 
     pub async fn snapshot(self: &Arc<Self>) -> Snapshot {
         let mut snapshot = self.cpu_and_memory();
-        let stats = self.host.runtime.container_stats().await;
+        let stats = self.host.runtime.container_stats(self.host.pod_uids()).await;
         let stats =
             stats.inspect_err(|error| tracing::debug!(error = error.message(), "failed to get container stats"));
         let layers =
