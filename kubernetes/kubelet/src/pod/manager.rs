@@ -2,12 +2,14 @@
 
 use std::{
     collections::{HashMap, HashSet},
+    panic::AssertUnwindSafe,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use api_client::{Delta, Informer};
 use api_types::{ApiObject, Str, core::Pod};
+use futures::FutureExt;
 use tokio::{
     sync::{Notify, mpsc, watch},
     task::JoinSet,
@@ -29,6 +31,7 @@ use crate::{
 
 /// How often the manager looks for orphaned sandboxes, directories and logs.
 const HOUSEKEEPING_PERIOD: Duration = Duration::from_secs(60);
+const WORKER_RESTART_DELAY: Duration = Duration::from_secs(10);
 
 /// The sending side of a worker's [`Signals`].
 struct WorkerHandle {
@@ -122,6 +125,14 @@ pub async fn run(host: Arc<Host>, informer: Informer<Pod>, mut terminations: mps
     tokio::join!(static_sources, sync_loop);
 }
 
+/// A pod without a worker could be neither evicted nor deleted. A new one continues as after a restart of the kubelet.
+async fn restart_after_panics<F: Future<Output = ()>>(uid: &str, mut worker: impl FnMut() -> F) {
+    while AssertUnwindSafe(worker()).catch_unwind().await.is_err() {
+        warn!(uid, "a pod worker has panicked, restarting it");
+        tokio::time::sleep(WORKER_RESTART_DELAY).await;
+    }
+}
+
 impl PodManager {
     fn on_api_delta(&mut self, delta: &Delta<Pod>) {
         if delta.states().any(spec::is_mirror) {
@@ -210,10 +221,10 @@ impl PodManager {
             wake: handle.wake.clone(),
             mirror_changed: handle.mirror_changed.clone(),
         };
-        let worker = Worker::new(self.host.clone(), signals);
+        let host = self.host.clone();
         self.workers.insert(uid.clone(), handle);
         self.tasks.spawn(async move {
-            worker.run().await;
+            restart_after_panics(&uid, move || Worker::new(host.clone(), signals.clone()).run()).await;
             uid
         });
     }
@@ -266,5 +277,22 @@ impl PodManager {
         }
         self.sync_mirror_pods();
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_worker_that_panics_is_replaced() {
+        let mut starts = 0;
+        let worker = || {
+            starts += 1;
+            let is_third = starts == 3;
+            async move { assert!(is_third) }
+        };
+        restart_after_panics("uid", worker).await;
+        assert_eq!(starts, 3);
     }
 }

@@ -47,6 +47,7 @@ const MAX_MOUNT_BACKOFF: Duration = Duration::from_secs(122);
 const RESYNC_SECONDS: std::ops::Range<u64> = 60..90;
 
 /// A worker's inputs from the pod manager.
+#[derive(Clone)]
 pub struct Signals {
     /// The pod as its source has it.
     pub desired: watch::Receiver<Arc<Pod>>,
