@@ -92,7 +92,9 @@ pub async fn run(host: Arc<Host>, informer: Informer<Pod>, mut terminations: mps
                     next_search = Instant::now() + LIST_TIMEOUT;
                     continue;
                 }
-                host.devices.release_all_except(&manager.known_uids());
+                let known = manager.known_uids();
+                host.dra.unprepare_orphans(|uid| known.contains(uid));
+                host.devices.release_all_except(&known);
                 sources_ready = true;
             }
             tokio::select! {

@@ -52,7 +52,6 @@ pub async fn find(host: &Arc<Host>, known: &HashSet<String>, clean_ups: &mut Joi
             clean_ups.spawn(clean_up(host.clone(), uid, owner));
         }
     }
-    host.dra.unprepare_orphans(|uid| known.contains(uid) || found.contains_key(uid));
     Some(found.into_values().collect())
 }
 
