@@ -297,7 +297,7 @@ impl Node {
         let flush = || async {
             let store = self.inner.store.clone();
             let flushed = host::blocking(move || store.flush()).await;
-            flushed.map_err(|panic| panic.to_string())?.map_err(|error| error.to_string())
+            flushed.map_err(|panic| panic.to_string())?.map(drop).map_err(|error| error.to_string())
         };
         if let Err(error) = self.inner.replay_flushed.get_or_try_init(flush).await {
             tracing::warn!(%error, "the log is not trimmed, because the store could not be flushed");
