@@ -74,6 +74,7 @@ mod time;
 mod tree;
 mod volume;
 
+pub use certificate::convert_client_key;
 pub use error::Error;
 pub use images::Images;
 pub use network_gate::NetworkGate;

@@ -128,6 +128,7 @@ impl Membership {
             files::write(&node_conf, &read(&next)?, 0o600)?;
             files::remove(&next)?;
         }
+        kubelet::convert_client_key(&self.kubelet(data_dir, node));
         let mut config = parse(&node_conf)?;
         if let Some(server) = config.pointer_mut("/clusters/0/cluster/server").filter(|server| **server != *self.server)
         {

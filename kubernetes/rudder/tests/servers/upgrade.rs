@@ -50,6 +50,7 @@ pub async fn a_cluster_is_upgraded_and_grows_with_its_pods_running(lab: Lab) {
         machine.restart().await;
         nothing_was_disturbed(&format!("after the upgrade of {}", machine.name())).await;
     }
+    worker.must("grep -q 'BEGIN EC PRIVATE KEY' /var/lib/rudder/pki/kubelet-client-current.pem");
     let found = built_in_objects(&first.client()).await;
     let missing: Vec<&String> = expected.iter().filter(|entry| !found.contains(entry)).collect();
     assert!(missing.is_empty(), "{missing:#?}");
