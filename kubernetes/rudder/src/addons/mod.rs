@@ -23,7 +23,7 @@ use crate::{cluster_info, kubeconfig::ADMIN_GROUP};
 
 /// Raise this in each release that changes an object below. During a rolling upgrade, it keeps an older server that
 /// restarts from changing the object back.
-const REVISION: u32 = 2;
+const REVISION: u32 = 3;
 
 /// The user of the cluster DNS and of network policy enforcement. Workers are bound to the ClusterRole of this name.
 pub const NETWORK_USER: &str = "rudder:network";
@@ -40,6 +40,7 @@ fn cluster_roles() -> [ClusterRole; 3] {
         rule(&["list", "watch"], "rudder.io", &["podnetworks"]),
         rule(&["list", "watch"], "discovery.k8s.io", &["endpointslices"]),
         rule(&["list", "watch"], "networking.k8s.io", &["networkpolicies"]),
+        rule(&["create", "patch"], "", &["events"]),
     ];
     [
         cluster_role(NETWORK_USER, network),

@@ -37,6 +37,7 @@ pub async fn identities_have_least_privilege(client: &Client) {
     for user in ["rudder:metrics", "rudder:network", "kube-apiserver-kubelet-client"] {
         assert!(!is_allowed(client, user, &[], "get", "secrets").await, "{user}");
     }
+    assert!(is_allowed(client, "rudder:network", &[], "create", "events").await);
     until("metrics.k8s.io reports the node", async || {
         client.ask(Method::GET, "/apis/metrics.k8s.io/v1beta1/nodes/machine", None).await.is_ok()
     })
