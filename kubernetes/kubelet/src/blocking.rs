@@ -12,7 +12,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedMutexGuard, oneshot};
 
 /// They are static because the threads outlive a kubelet that is restarted within the process.
 static CALLS: Locks<tokio::sync::Mutex<()>> = Locks::new();
@@ -81,7 +81,34 @@ where
     T: Send + 'static,
     E: From<io::Error> + Send + 'static,
 {
-    let (turn, (sender, result)) = (lock.lock_owned().await, oneshot::channel());
+    let (mut sender, result) = oneshot::channel();
+    if let Ok(turn) = lock.clone().try_lock_owned() {
+        start(turn, work, sender)?;
+    } else {
+        // A task of its own waits, because a caller that is not being polled would get the turn and never pass it on.
+        tokio::spawn(async move {
+            let turn = tokio::select! {
+                biased;
+                () = sender.closed() => return,
+                turn = lock.lock_owned() => turn,
+            };
+            if let Err(error) = start(turn, work, sender) {
+                tracing::warn!(%error, "cannot start a thread for a file system call");
+            }
+        });
+    }
+    result.await.map_err(|_| io::Error::other("a file system call has panicked or got no thread"))?
+}
+
+fn start<T, E>(
+    turn: OwnedMutexGuard<()>,
+    work: impl Work<T, E>,
+    sender: oneshot::Sender<Result<T, E>>,
+) -> io::Result<()>
+where
+    T: Send + 'static,
+    E: Send + 'static,
+{
     let runtime = tokio::runtime::Handle::current();
     std::thread::Builder::new().name("kubelet-disk".into()).spawn(move || {
         // The work may hold the last reference to something whose destructor needs the runtime.
@@ -90,7 +117,7 @@ where
         drop(turn);
         let _ = sender.send(result);
     })?;
-    result.await.map_err(|_| io::Error::other("a file system call has panicked"))?
+    Ok(())
 }
 
 #[cfg(test)]
@@ -124,6 +151,17 @@ mod tests {
         resume.send(()).unwrap();
         assert_eq!(on_path(share, count).await.unwrap(), 2);
         assert!(!is_busy(share));
+    }
+
+    #[tokio::test]
+    async fn a_caller_that_is_not_polled_holds_up_no_other() {
+        let path = Path::new("/unpolled");
+        let (resume, stalled) = mpsc::channel::<()>();
+        assert!(on_path(path, move || stalled.recv().map_err(io::Error::other)).now_or_never().is_none());
+        let mut unpolled = Box::pin(on_path(path, || io::Result::Ok(())));
+        assert!((&mut unpolled).now_or_never().is_none());
+        resume.send(()).unwrap();
+        on_path(path, || io::Result::Ok(())).await.unwrap();
     }
 
     #[tokio::test]
