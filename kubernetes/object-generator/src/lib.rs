@@ -84,9 +84,19 @@ impl Case {
     /// The object with its defaults, if it is valid.
     pub fn defaulted(&self) -> Option<Object> {
         let object = defaulted(&self.object, self.resource)?;
-        let change = Change { resource: self.resource, subresource: "", new: &object, old: None };
-        change.validate().is_empty().then_some(object)
+        (count_errors(self.resource, "", object.clone(), None) == 0).then_some(object)
     }
+}
+
+/// Validates as the API server does, which converts an autoscaler to `v2` first.
+fn count_errors(mut resource: &ResourceInfo, subresource: &str, mut new: Object, mut old: Option<Object>) -> usize {
+    if let Some(target) = schema::resource(resource.group, "v2", resource.plural).filter(|_| resource.version == "v1") {
+        for object in std::iter::once(&mut new).chain(&mut old) {
+            schema::convert(object, &target.api_version());
+        }
+        resource = target;
+    }
+    Change { resource, subresource, new: &new, old: old.as_ref() }.validate().len()
 }
 
 fn decoded(object: &Object, resource: &ResourceInfo) -> Option<Object> {
@@ -119,7 +129,7 @@ impl Generator {
         };
         let Some(new) = stored(object) else { return usize::MAX };
         let (subresource, old) = old.map_or(("", None), |(subresource, old)| (subresource, stored(old)));
-        Change { resource: self.resource, subresource, new: &new, old: old.as_ref() }.validate().len()
+        count_errors(self.resource, subresource, new, old)
     }
 
     fn slots(&mut self, object: &Object) -> Vec<Slot> {
