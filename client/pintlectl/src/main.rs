@@ -203,8 +203,7 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
     let command = match cli.command {
         Command::Version { args: _ } => {
             print_line(concat!("pintlectl version: ", env!("CARGO_PKG_VERSION")))?;
-            print_line("API version: 3.5")?;
-            return print_line(&format!("Git SHA: {}", option_env!("PINTLE_COMMIT").unwrap_or("unknown")));
+            return print_line("API version: 3.5");
         }
         Command::Completion(completion) => return completion.run(),
         Command::Backup(backup) => return backup.run(cli.global.printer()?.format).await,
