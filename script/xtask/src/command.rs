@@ -1,0 +1,38 @@
+//! Runs other programs.
+
+use std::{
+    env,
+    path::PathBuf,
+    process::{Command, Stdio},
+};
+
+use anyhow::{Context as _, Result, ensure};
+
+/// The features of the tests that need root.
+pub const ROOT_FEATURES: &str = "rudder/machines,jepsen-cluster/machines,kubelet/containers,network/packets";
+
+/// A cargo command for the whole workspace with the tests' settings. One profile serves all crates, so that nothing is
+/// compiled twice.
+pub fn test_build(verb: &str) -> Command {
+    let mut command = Command::new("script/build");
+    command.args([verb, "--release", "--config", "script/test.toml", "--locked", "--workspace"]);
+    command
+}
+
+pub fn target_directory() -> Result<PathBuf> {
+    env::var_os("CARGO_TARGET_DIR").map(PathBuf::from).context("CARGO_TARGET_DIR is not set; script/env sets it")
+}
+
+/// Fails unless the command succeeds.
+pub fn run(command: &mut Command) -> Result<()> {
+    let status = command.status().with_context(|| format!("cannot start {command:?}"))?;
+    ensure!(status.success(), "{command:?} failed with {status}");
+    Ok(())
+}
+
+/// The standard output of a command that must succeed.
+pub fn output(command: &mut Command) -> Result<String> {
+    let output = command.stderr(Stdio::inherit()).output().with_context(|| format!("cannot start {command:?}"))?;
+    ensure!(output.status.success(), "{command:?} failed with {}", output.status);
+    String::from_utf8(output.stdout).with_context(|| format!("the output of {command:?} is not UTF-8"))
+}

@@ -1,0 +1,19 @@
+//! The logic of the scripts in `script/` that has outgrown the shell. The scripts are the interface: they install what is
+//! missing, set the variables of `script/env`, and run this program in the repository's root.
+
+mod command;
+mod lint;
+mod test;
+
+use std::env;
+
+use anyhow::{Result, bail};
+
+fn main() -> Result<()> {
+    let arguments: Vec<String> = env::args().skip(1).collect();
+    match arguments.split_first().map(|(task, rest)| (task.as_str(), rest)) {
+        Some(("lint", [])) => lint::run(),
+        Some(("test", selection)) => test::run(selection),
+        _ => bail!("unknown task {arguments:?}; run one of the scripts in script/"),
+    }
+}
