@@ -501,13 +501,14 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         cancelled: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        // The leader goes on from where it takes the member to be then, which is where `_snapshot` ends.
-        let journey = self.peers.travelling.begin();
         // openraft tries again and again, and a checkpoint flushes the store: it is not made for one who is not there.
         // (etcd: raft.go, maybeSendSnapshot, RecentActive.)
         let option = RPCOption::new(self.peers.election_timeout);
         let question = peer::IsBootstrappedRequest { member: self.target };
         call(&option, self.client().is_bootstrapped(question)).await?;
+        // The leader goes on from where `_snapshot` ends, so the log is kept from here on. Not earlier: the question to a
+        // member that is down is nearly always pending, and the log would never be trimmed.
+        let journey = self.peers.travelling.begin();
         let (meter, target) = (self.peers.meter.clone(), MemberId(self.target));
         let parts = self.peers.snapshots.send(vote);
         let began = Instant::now();
@@ -529,6 +530,52 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 }
                 Ok(SnapshotResponse::new(vote))
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use storage::{Change, Observer, Options, Store};
+    use tempfile::TempDir;
+    use tokio::sync::Notify;
+
+    use super::*;
+    use crate::types::SnapshotMeta;
+
+    struct NoObserver;
+
+    impl Observer for NoObserver {
+        fn applied(&self, _: Change) {}
+        fn restored(&self, _: i64, _: i64) {}
+    }
+
+    #[tokio::test]
+    async fn a_member_that_does_not_answer_does_not_hold_the_log() {
+        let dir = TempDir::new().unwrap();
+        let options = Options { observer: Arc::new(NoObserver), cache_bytes: 1 << 20 };
+        let store = Store::open(&dir.path().join("db"), options).unwrap();
+        let snapshots = transfer::Folder::open(dir.path().join("snapshots"), store, Arc::new(())).unwrap();
+        let asked = Arc::new(Notify::new());
+        let silent = PeerChannel::new(tower::service_fn({
+            let asked = asked.clone();
+            move |_| {
+                asked.notify_one();
+                pending()
+            }
+        }));
+        let reach = Reach::Requests(Arc::new(move |_| silent.clone()));
+        let peers = Peers::new(1, 1, Duration::from_secs(3600), Arc::new(snapshots), Arc::new(()), reach);
+        let mut connection = Connection::new(peers.clone(), 2, vec!["http://127.0.0.1:2380".into()]);
+        let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot: SnapshotData::Own };
+        let sent = connection.full_snapshot(Vote::new(1, 1), snapshot, pending(), RPCOption::new(Duration::MAX));
+        // Borrowed, because `select!` drops its futures before it runs a branch.
+        tokio::pin!(sent);
+        tokio::select! {
+            _ = &mut sent => panic!("the snapshot ended without a response"),
+            () = asked.notified() => assert!(!peers.travelling().is_any()),
         }
     }
 }
