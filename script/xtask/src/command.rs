@@ -1,8 +1,8 @@
 //! Runs other programs.
 
 use std::{
-    env,
-    path::PathBuf,
+    env, fs, io,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
@@ -23,6 +23,11 @@ pub fn target_directory() -> Result<PathBuf> {
     env::var_os("CARGO_TARGET_DIR").map(PathBuf::from).context("CARGO_TARGET_DIR is not set; script/env sets it")
 }
 
+/// Where the script was called. Relative paths among its arguments begin there.
+pub fn caller_directory() -> PathBuf {
+    env::var_os("CALLER_DIRECTORY").map(PathBuf::from).unwrap_or_default()
+}
+
 /// Fails unless the command succeeds.
 pub fn run(command: &mut Command) -> Result<()> {
     let status = command.status().with_context(|| format!("cannot start {command:?}"))?;
@@ -35,4 +40,12 @@ pub fn output(command: &mut Command) -> Result<String> {
     let output = command.stderr(Stdio::inherit()).output().with_context(|| format!("cannot start {command:?}"))?;
     ensure!(output.status.success(), "{command:?} failed with {}", output.status);
     String::from_utf8(output.stdout).with_context(|| format!("the output of {command:?} is not UTF-8"))
+}
+
+/// Removes a directory with its contents, if it exists.
+pub fn remove_directory(path: &Path) -> Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result.with_context(|| format!("cannot remove {}", path.display())),
+    }
 }

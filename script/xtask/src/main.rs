@@ -3,6 +3,9 @@
 
 mod command;
 mod lint;
+mod notices;
+mod planted;
+mod release;
 mod test;
 
 use std::env;
@@ -13,6 +16,9 @@ fn main() -> Result<()> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     match arguments.split_first().map(|(task, rest)| (task.as_str(), rest)) {
         Some(("lint", [])) => lint::run(),
+        Some(("notices", packages)) => notices::run(packages),
+        Some(("release", arguments)) => release::run(arguments),
+        Some(("simulate-planted", arguments)) => planted::run(arguments),
         Some(("test", selection)) => test::run(selection),
         _ => bail!("unknown task {arguments:?}; run one of the scripts in script/"),
     }

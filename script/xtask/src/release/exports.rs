@@ -1,0 +1,116 @@
+//! Compares what the library crates export with the last release, from rustdoc's JSON of both.
+
+use std::{
+    collections::BTreeMap,
+    env, fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+
+use super::{last_release::LastRelease, signatures};
+use crate::command::{self, target_directory};
+
+/// A package with a library.
+#[derive(Debug)]
+struct Library {
+    /// The name of its JSON file.
+    crate_name: String,
+    /// `internal = true` under `[package.metadata]`: its exports are not promised.
+    is_internal: bool,
+}
+
+type Libraries = BTreeMap<String, Library>;
+
+pub fn compare(last_release: &LastRelease) -> Result<()> {
+    let (old_source, new_source) = (last_release.source()?, env::current_dir()?);
+    let (old, new) = (libraries(&packages(&old_source)?), libraries(&packages(&new_source)?));
+    let (promised, removed): (Vec<&str>, Vec<&str>) = promised(&old, &new).partition(|name| new.contains_key(*name));
+    let mut broken: Vec<String> = removed.iter().map(|name| format!("{name} (removed)")).collect();
+
+    let old_json = document(&old_source, &last_release.target(), &promised)?;
+    // The dependencies are checked there already, by script/test.
+    let new_json = document(&new_source, &target_directory()?.join("lint"), &promised)?;
+    for name in promised {
+        println!("---- {name}");
+        let old = old_json.join(&old[name].crate_name).with_extension("json");
+        let new = new_json.join(&new[name].crate_name).with_extension("json");
+        // Without --release-type, the step from 0.1 to 0.2 would allow every change.
+        let mut check = Command::new("cargo");
+        check.args(["semver-checks", "--release-type", "minor"]);
+        check.arg("--baseline-rustdoc").arg(&old).arg("--current-rustdoc").arg(&new);
+        let passed = check.status().context("cannot start cargo")?.success();
+        let changes = signatures::changes(&read(&old)?, &read(&new)?);
+        changes.iter().for_each(|change| println!("{change}"));
+        if !passed || !changes.is_empty() {
+            broken.push(name.to_owned());
+        }
+    }
+    ensure!(broken.is_empty(), "exports of the last release are broken in {}", broken.join(", "));
+    Ok(())
+}
+
+pub fn packages_with_default_features() -> Result<Vec<String>> {
+    let has_default = |package: &&Value| package["features"]["default"].as_array().is_some_and(|list| !list.is_empty());
+    let packages = packages(Path::new("."))?;
+    Ok(packages.iter().filter(has_default).filter_map(|package| Some(package["name"].as_str()?.to_owned())).collect())
+}
+
+/// The workspace's packages, as `cargo metadata` describes them.
+fn packages(source: &Path) -> Result<Vec<Value>> {
+    let mut metadata = Command::new("cargo");
+    metadata.args(["metadata", "--no-deps", "--format-version", "1"]).current_dir(source);
+    let mut metadata: Value = serde_json::from_str(&command::output(&mut metadata)?)?;
+    serde_json::from_value(metadata["packages"].take()).context("cargo has listed no packages")
+}
+
+fn libraries(packages: &[Value]) -> Libraries {
+    let library = |package: &Value| {
+        let target = package["targets"].as_array()?.iter().find(|target| target["kind"][0] == "lib")?;
+        let crate_name = target["name"].as_str()?.replace('-', "_");
+        let is_internal = package["metadata"]["internal"] == true;
+        Some((package["name"].as_str()?.to_owned(), Library { crate_name, is_internal }))
+    };
+    packages.iter().filter_map(library).collect()
+}
+
+/// The last release's libraries that neither it nor the current source declares internal.
+fn promised<'a>(old: &'a Libraries, new: &'a Libraries) -> impl Iterator<Item = &'a str> {
+    let is_internal = |name: &str| old[name].is_internal || new.get(name).is_some_and(|library| library.is_internal);
+    old.keys().map(String::as_str).filter(move |name| !is_internal(name))
+}
+
+/// Returns the directory with the JSON of these packages.
+fn document(source: &Path, target: &Path, packages: &[&str]) -> Result<PathBuf> {
+    let mut doc = Command::new(source.join("script/build"));
+    doc.args(["doc", "--release", "--config", "script/test.toml", "--locked", "--no-deps", "--lib"]);
+    doc.args(packages.iter().flat_map(|name| ["-p", name]));
+    doc.env("RUSTDOC", env::current_dir()?.join("script/rustdoc-json")).env("CARGO_TARGET_DIR", target);
+    command::run(&mut doc)?;
+    Ok(target.join("doc"))
+}
+
+fn read(path: &Path) -> Result<Value> {
+    let json = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    serde_json::from_slice(&json).with_context(|| format!("cannot parse {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn new_and_internal_crates_and_programs_are_left_out() {
+        let package = |name: &str, kind: &str, metadata: Value| json!({"name": name, "metadata": metadata, "targets": [{"kind": [kind], "name": name}]});
+        let library = |name: &str| package(name, "lib", Value::Null);
+        let internal = |name: &str| package(name, "lib", json!({"internal": true}));
+        let old =
+            [library("kept"), library("gone"), library("closed"), internal("opened"), package("p", "bin", Value::Null)];
+        let new = [library("kept"), internal("closed"), library("opened"), library("new"), library("p")];
+        assert_eq!(promised(&libraries(&old), &libraries(&new)).collect::<Vec<_>>(), ["gone", "kept"]);
+    }
+}

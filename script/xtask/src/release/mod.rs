@@ -1,0 +1,222 @@
+//! `script/release`: builds the packages once, and runs the checks that are too slow for `script/test`.
+
+mod exports;
+mod last_release;
+mod options;
+mod signatures;
+
+use std::{
+    fs,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Instant,
+};
+
+use anyhow::{Context as _, Result, bail, ensure};
+
+use self::{
+    last_release::LastRelease,
+    options::{Options, Step},
+};
+use crate::command::{self, ROOT_FEATURES, target_directory, test_build};
+
+/// What `script/conformance` needs in the directory of `--programs`.
+const CONFORMANCE_PROGRAMS: [&str; 7] = ["e2e.test", "ginkgo", "kubectl", "agnhost", "nnp", "sample-apiserver", "etcd"];
+
+pub fn run(arguments: &[String]) -> Result<()> {
+    if arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
+        print!("{}", options::help());
+        return Ok(());
+    }
+    let caller = command::caller_directory();
+    let release =
+        Release { options: Options::parse(arguments, &caller)?, directory: target_directory()?.join("release-check") };
+    // A run takes hours, so everything that is missing is named before the first step.
+    let missing: Vec<String> = (release.options.steps.iter())
+        .filter_map(|step| Some(format!("{}: {:#}", step.name(), release.check_prerequisites(*step).err()?)))
+        .collect();
+    ensure!(missing.is_empty(), "nothing was run, because prerequisites are missing:\n{}", missing.join("\n"));
+
+    let mut failed = Vec::new();
+    for step in &release.options.steps {
+        println!("==== {}", step.name());
+        let began = Instant::now();
+        let result = release.run(*step);
+        let minutes = began.elapsed().as_secs() / 60;
+        match result {
+            Ok(()) => println!("==== {} passed in {minutes} min", step.name()),
+            Err(error) => {
+                println!("==== {} FAILED after {minutes} min: {error:#}", step.name());
+                failed.push(step.name());
+            }
+        }
+    }
+    ensure!(failed.is_empty(), "these steps failed: {}", failed.join(", "));
+    Ok(())
+}
+
+struct Release {
+    options: Options,
+    /// Holds the packages, and the builds that no other script uses.
+    directory: PathBuf,
+}
+
+impl Release {
+    fn check_prerequisites(&self, step: Step) -> Result<()> {
+        if matches!(step, Step::Upgrade | Step::Conformance | Step::Installation | Step::Record) {
+            ensure!(fs::metadata("/proc/self")?.uid() == 0, "this step needs root");
+        }
+        match step {
+            Step::Dependencies | Step::Features | Step::MinimumRust => return Ok(()),
+            Step::Exports => return LastRelease::find(&self.directory).map(drop),
+            Step::Package => {
+                let changes = command::output(Command::new("git").args(["status", "--porcelain"]))?;
+                ensure!(changes.is_empty(), "the programs would name a commit that lacks the uncommitted changes");
+                if !self.options.is_plain {
+                    command::run(Command::new("script/optimize").arg("--check")).context("give --plain instead")?;
+                }
+                return Ok(());
+            }
+            Step::Record => return self.check_previous(),
+            Step::Upgrade => self.check_previous()?,
+            Step::Conformance => {
+                CONFORMANCE_PROGRAMS.iter().try_for_each(|name| self.upstream_program(name).map(drop))?;
+                self.kubernetes_source()?;
+            }
+            Step::Installation => drop(self.upstream_program("kubectl")?),
+        }
+        if !self.options.steps.contains(&Step::Package) {
+            self.rudder()?;
+        }
+        Ok(())
+    }
+
+    fn run(&self, step: Step) -> Result<()> {
+        match step {
+            Step::Dependencies => {
+                setup(&["--release", "cargo-deny"])?;
+                command::run(Command::new("cargo").args(["deny", "--locked", "check"]))
+            }
+            Step::Features => self.check_without_default_features(),
+            Step::MinimumRust => self.check_with_minimum_rust(),
+            Step::Exports => {
+                setup(&["--release", "cargo-semver-checks"])?;
+                exports::compare(&LastRelease::find(&self.directory)?)
+            }
+            Step::Package => {
+                // No later step may take the programs of an earlier run for those of this one.
+                command::remove_directory(&self.packages())?;
+                let kind = if self.options.is_plain { "--plain" } else { "--optimized" };
+                command::run(Command::new("script/package").arg(kind).arg(self.packages()))
+            }
+            Step::Upgrade => {
+                let next = self.rudder()?;
+                self.scenario("upgrade::", ("RUDDER_TEST_NEXT", &next))
+            }
+            Step::Conformance => {
+                let mut conformance = Command::new("script/conformance");
+                conformance.env("RUDDER", self.rudder()?).arg(self.upstream_programs()?).arg(self.kubernetes_source()?);
+                command::run(&mut conformance)
+            }
+            Step::Installation => command::run(
+                Command::new("script/test-install").arg(self.debian_package()?).arg(self.upstream_program("kubectl")?),
+            ),
+            Step::Record => self.scenario("releases::", ("RUDDER_TEST_RECORD", Path::new(&last_release::name()?))),
+        }
+    }
+
+    /// One package at a time, because the features of packages that are checked together add up.
+    fn check_without_default_features(&self) -> Result<()> {
+        for package in exports::packages_with_default_features()? {
+            let mut check = Command::new("script/build");
+            check.args(["check", "--locked", "--no-default-features", "--all-targets", "-p", &package]);
+            command::run(check.env("CARGO_TARGET_DIR", self.directory.join("features")))?;
+        }
+        Ok(())
+    }
+
+    fn check_with_minimum_rust(&self) -> Result<()> {
+        setup(&["--release", "minimum-rust"])?;
+        let mut check = Command::new("script/build");
+        check.arg(concat!("+", env!("CARGO_PKG_RUST_VERSION")));
+        check.args(["check", "--locked", "--workspace", "--all-targets", "--features", ROOT_FEATURES]);
+        command::run(check.env("CARGO_TARGET_DIR", self.directory.join("minimum-rust")))
+    }
+
+    /// Runs the scenario of `kubernetes/rudder/tests/servers` that `filter` selects, with the last release's program.
+    fn scenario(&self, filter: &str, (variable, value): (&str, &Path)) -> Result<()> {
+        setup(&["--test"])?;
+        let previous = match &self.options.previous {
+            Some(program) => program.clone(),
+            None => LastRelease::find(&self.directory)?.build_rudder()?,
+        };
+        let test = || {
+            let mut test = test_build("test");
+            test.args(["--features", ROOT_FEATURES, "--test", "servers", "--", filter]);
+            test
+        };
+        // A filter that selects nothing would pass.
+        ensure!(command::output(test().arg("--list"))?.contains(filter), "no scenario matches {filter}");
+        command::run(test().env("RUDDER_TEST_PREVIOUS", previous).env(variable, value))
+    }
+
+    fn check_previous(&self) -> Result<()> {
+        match &self.options.previous {
+            Some(program) => ensure!(program.is_file(), "--previous: {} is not a file", program.display()),
+            None => drop(LastRelease::find(&self.directory)?),
+        }
+        Ok(())
+    }
+
+    fn packages(&self) -> PathBuf {
+        self.directory.join("package")
+    }
+
+    /// The program that the step `package` has built of the current commit.
+    fn rudder(&self) -> Result<PathBuf> {
+        let program = self.packages().join("rudder");
+        ensure!(program.is_file(), "{} is missing: run `script/release package`", program.display());
+        let commit = std::env::var("PINTLE_COMMIT").context("the source is not a git repository")?;
+        let version = command::output(Command::new(&program).arg("--version"))?;
+        ensure!(
+            version.contains(&commit),
+            "{} is `{}`, and not of the commit {commit}: run `script/release package`",
+            program.display(),
+            version.trim()
+        );
+        Ok(program)
+    }
+
+    fn debian_package(&self) -> Result<PathBuf> {
+        self.rudder()?;
+        for entry in fs::read_dir(self.packages())? {
+            let path = entry?.path();
+            let is_rudder = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("rudder_"));
+            if is_rudder && path.extension().is_some_and(|extension| extension == "deb") {
+                return Ok(path);
+            }
+        }
+        bail!("{} has no rudder_*.deb: run `script/release package`", self.packages().display())
+    }
+
+    fn upstream_programs(&self) -> Result<&Path> {
+        self.options.programs.as_deref().context("give --programs, a directory with upstream's programs")
+    }
+
+    fn upstream_program(&self, name: &str) -> Result<PathBuf> {
+        let program = self.upstream_programs()?.join(name);
+        ensure!(program.is_file(), "--programs: {} is missing", program.display());
+        Ok(program)
+    }
+
+    fn kubernetes_source(&self) -> Result<&Path> {
+        let source = self.options.source.as_deref().context("give --source, a tree of Kubernetes")?;
+        ensure!(source.join("test/images").is_dir(), "--source: {} has no test/images", source.display());
+        Ok(source)
+    }
+}
+
+fn setup(arguments: &[&str]) -> Result<()> {
+    command::run(Command::new("script/setup").args(arguments))
+}
