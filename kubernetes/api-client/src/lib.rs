@@ -25,7 +25,6 @@ pub mod metrics;
 pub mod progress;
 mod queue;
 pub mod resource;
-mod text_file;
 mod tls;
 mod token;
 mod transport;

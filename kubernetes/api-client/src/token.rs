@@ -6,10 +6,7 @@ use http::HeaderValue;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::{
-    Error,
-    text_file::{ReadError, read_text},
-};
+use crate::Error;
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -46,14 +43,15 @@ impl Token {
             Self::File(file) => file,
         };
         let mut last = file.last.lock();
-        let mut failure = ReadError::Empty;
+        let mut failure = None;
         if last.read_at.is_none_or(|at| at.elapsed() >= RELOAD_INTERVAL) {
-            match read_text(&file.path) {
+            match host::text::read(&file.path) {
                 Ok(text) if text.trim().is_empty() => {}
                 Ok(text) => *last = Last { token: Some(text.trim().to_owned()), read_at: Some(Instant::now()) },
-                Err(error) => failure = error,
+                Err(error) => failure = Some(error.to_string()),
             }
         }
+        let failure = failure.as_deref().unwrap_or("the file is empty");
         last.token.clone().ok_or_else(|| Error::Config(format!("token file {}: {failure}", file.path.display())))
     }
 

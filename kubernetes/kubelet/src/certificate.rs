@@ -7,7 +7,6 @@ use std::{
     collections::BTreeSet,
     fs, io,
     net::IpAddr,
-    os::unix::fs::{OpenOptionsExt, symlink},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -17,6 +16,7 @@ use api_types::{
     ApiObject, Json, Str,
     certificates::{CertificateSigningRequest, KeyUsage, RequestConditionType},
 };
+use host::atomic;
 use rand::Rng;
 use rcgen::{CertificateParams, DnType, KeyPair, SanType};
 
@@ -222,35 +222,18 @@ fn store(options: &Options, purpose: Purpose, chain: &str, key: &str) -> io::Res
     let stamp = format_description!("[year]-[month]-[day]-[hour]-[minute]-[second]");
     let stamp = OffsetDateTime::now_utc().format(&stamp).map_err(io::Error::other)?;
     let file = options.cert_dir.join(format!("{}-{stamp}.pem", purpose.name()));
-    write_private(&file, format!("{chain}{}", pki::with_sec1_key(key).as_deref().unwrap_or(key)).as_bytes())?;
-    let next = options.cert_dir.join(format!("{}-next.pem", purpose.name()));
-    let _ = fs::remove_file(&next);
-    symlink(&file, &next)?;
-    fs::rename(next, purpose.file(options))?;
-    fs::File::open(&options.cert_dir)?.sync_all()
+    atomic::replace(&file, format!("{chain}{}", pki::with_sec1_key(key).as_deref().unwrap_or(key)), 0o600)?;
+    atomic::replace_link(&purpose.file(options), &file)
 }
 
 /// Rewrites the PKCS #8 client key of an earlier release in the form that every client library reads.
 pub fn convert_client_key(options: &Options) {
     let Ok(file) = Purpose::Client.file(options).canonicalize() else { return };
     if let Some(pem) = fs::read_to_string(&file).ok().and_then(|pem| pki::with_sec1_key(&pem))
-        && let Err(error) = write_private(&file, pem.as_bytes())
+        && let Err(error) = atomic::replace(&file, pem, 0o600)
     {
         warn!(%error, file = %file.display(), "cannot rewrite the key in a form that Java clients read");
     }
-}
-
-/// After a power failure the file is complete or unchanged. That matters because the bootstrap token may have expired
-/// by then.
-pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    let _ = fs::remove_file(&temporary);
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    io::Write::write_all(&mut file, content)?;
-    file.sync_all()?;
-    fs::rename(temporary, path)?;
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    fs::File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 /// Writes the node's kubeconfig, with the cluster of the bootstrap kubeconfig.
@@ -269,7 +252,7 @@ pub fn write_kubeconfig(options: &Options, bootstrap: &Path, own: &Path) -> Resu
         }],
     });
     own.parent().map_or(Ok(()), fs::create_dir_all)?;
-    Ok(write_private(own, config.to_string().as_bytes())?)
+    Ok(atomic::replace(own, config.to_string(), 0o600)?)
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ pub fn watch(client: &Client, name: &str) -> Informer<ConfigMap> {
 pub fn read(map: &ConfigMap, keys: &[&str], mut entry: impl FnMut(&str, &[&str]) -> Result<(), String>) -> Vec<String> {
     let texts = map.data.iter().map(|(key, text)| (key, Some(text.to_string())));
     // kubectl puts a file that is not UTF-8 into `binaryData`.
-    let files = map.binary_data.iter().map(|(key, bytes)| (key, decode(bytes)));
+    let files = map.binary_data.iter().map(|(key, bytes)| (key, host::text::decode(bytes)));
     let mut errors = Vec::new();
     for (key, text) in texts.chain(files) {
         if !keys.contains(&key.as_str()) {
@@ -54,16 +54,6 @@ pub fn read(map: &ConfigMap, keys: &[&str], mut entry: impl FnMut(&str, &[&str])
         errors.push(format!("{more} more entries are invalid"));
     }
     errors
-}
-
-fn decode(bytes: &[u8]) -> Option<String> {
-    let (rest, unit): (_, fn([u8; 2]) -> u16) = match bytes {
-        [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
-        _ => return String::from_utf8(bytes.to_vec()).ok(),
-    };
-    let (pairs, []) = rest.as_chunks() else { return None };
-    char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
 }
 
 /// The object, the reason and the message of a Warning event.

@@ -10,7 +10,6 @@ use serde_json::Value;
 use serde_saphyr::options::DuplicateKeyPolicy;
 
 use super::error::KubeconfigError;
-use crate::text_file::{ReadError, read_text};
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
@@ -30,7 +29,7 @@ pub(super) fn parse(text: &str) -> Result<Value, KubeconfigError> {
     options.with_snippet = false;
     let documents: Vec<Value> = serde_saphyr::from_multiple_with_options(text, options)
         .map_err(|error| KubeconfigError::Yaml(Box::new(error)))?;
-    documents.into_iter().next().ok_or(ReadError::Empty.into())
+    documents.into_iter().next().ok_or(KubeconfigError::Empty)
 }
 
 /// A mapping. A field that is null or empty counts as not set.
@@ -143,7 +142,8 @@ impl<'a> Section<'a> {
             }
             (None, Some(file)) => {
                 let path = self.directory.join(file);
-                let text = read_text(&path).map_err(|source| self.error(KubeconfigError::File { field, path, source }));
+                let text =
+                    host::text::read(&path).map_err(|source| self.error(KubeconfigError::File { field, path, source }));
                 text.map(|text| Some(text.into_bytes()))
             }
         }

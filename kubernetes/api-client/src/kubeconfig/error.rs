@@ -2,13 +2,17 @@
 
 use std::path::PathBuf;
 
-use crate::{Error, text_file::ReadError};
+use host::text::ReadError;
+
+use crate::Error;
 
 /// `kind` is `cluster`, `user` or `context`, and `field` is the name of a field.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum KubeconfigError {
     #[error(transparent)]
     Read(#[from] ReadError),
+    #[error("the file is empty")]
+    Empty,
     #[error("invalid YAML: {0}")]
     Yaml(#[source] Box<serde_saphyr::Error>),
     /// An error inside a mapping such as `user "admin"`.

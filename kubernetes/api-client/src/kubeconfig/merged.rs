@@ -8,10 +8,7 @@ use super::{
     error::KubeconfigError,
     in_file,
 };
-use crate::{
-    ClientConfig, Error,
-    text_file::{ReadError, read_text},
-};
+use crate::{ClientConfig, Error};
 
 /// A context of a kubeconfig.
 pub struct Context {
@@ -27,8 +24,8 @@ impl Context {
         let mut documents = Vec::new();
         for path in paths {
             let absolute = std::path::absolute(path).map_err(|error| in_file(path, error))?;
-            match read_text(path).map_err(KubeconfigError::from).and_then(|text| document::parse(&text)) {
-                Err(KubeconfigError::Read(ReadError::Empty)) => {}
+            match host::text::read(path).map_err(KubeconfigError::from).and_then(|text| document::parse(&text)) {
+                Err(KubeconfigError::Empty) => {}
                 parsed => documents.push((absolute, parsed.map_err(|error| in_file(path, error))?)),
             }
         }

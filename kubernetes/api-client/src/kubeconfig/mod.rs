@@ -11,11 +11,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tracing::warn;
 
-use crate::{
-    Client, ClientConfig, Error, Token, Trust,
-    connect::basic_auth,
-    text_file::{ReadError, read_text},
-};
+use crate::{Client, ClientConfig, Error, Token, Trust, connect::basic_auth};
 use document::Section;
 use error::KubeconfigError;
 pub use merged::Context;
@@ -29,8 +25,8 @@ fn in_file(path: &Path, reason: impl std::error::Error) -> Error {
 
 fn with_file<T>(path: &Path, read: impl FnOnce(&Section<'_>) -> Result<T, KubeconfigError>) -> Result<T, Error> {
     let run = || {
-        let document = document::parse(&read_text(path)?)?;
-        let path = std::path::absolute(path).map_err(ReadError::Io)?;
+        let document = document::parse(&host::text::read(path)?)?;
+        let path = std::path::absolute(path).map_err(host::text::ReadError::Io)?;
         read(&Section::root(&document, path.parent().unwrap_or(&path))?)
     };
     run().map_err(|reason| in_file(path, reason))

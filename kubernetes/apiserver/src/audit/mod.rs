@@ -1,13 +1,12 @@
 //! Audit logging: `audit.k8s.io/v1` events go to a log as JSON lines and to a webhook as EventLists.
 
-mod file;
 mod policy;
 mod sink;
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use file::Log;
+use host::log_file::{self, Log};
 use http::{HeaderMap, header};
 pub(crate) use policy::{Decision, Level};
 use schema::{Encoding, Object, Strictness, codec, time};
@@ -60,10 +59,11 @@ impl Auditor {
             queue
         };
         if let Some(path) = &audit.log {
+            let Rotation { megabytes, files, days, is_compressed } = audit.rotation;
             let opened = match path.as_os_str() == "-" {
                 true => None,
                 false => Some(
-                    Log::open(path, audit.rotation)
+                    Log::open(path, log_file::Rotation { megabytes, files, days, is_compressed })
                         .await
                         .map_err(|source| StartError::Log { path: path.clone(), source })?,
                 ),

@@ -11,8 +11,6 @@ use api_types::{
 use serde::{Deserialize, Deserializer, Serialize};
 use tracing::error;
 
-use crate::certificate::write_private;
-
 pub const FILE_NAME: &str = "dra_manager_state";
 
 #[derive(Serialize, Deserialize)]
@@ -118,7 +116,7 @@ pub fn write(path: &Path, claims: Vec<ClaimRecord>) -> io::Result<()> {
     let content =
         Content { kind: "DRACheckpoint".into(), api_version: "checkpoint.dra.kubelet.k8s.io/v1".into(), claims };
     let data = serde_json::to_string(&content)?;
-    write_private(path, &serde_json::to_vec(&Envelope { checksum: checksum(&data), data })?)
+    host::atomic::replace(path, serde_json::to_vec(&Envelope { checksum: checksum(&data), data })?, 0o600)
 }
 
 fn checksum(data: &str) -> u32 {

@@ -118,7 +118,7 @@ fn files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
 
 fn entries(file: &Path) -> Result<Vec<Object>, String> {
     let bytes = fs::read(file).map_err(|error| error.to_string())?;
-    let text = manifest::text(&bytes).ok_or("the file is not in UTF-8, or in UTF-16 with a byte order mark")?;
+    let text = host::text::decode(&bytes).ok_or("the file is not in UTF-8, or in UTF-16 with a byte order mark")?;
     let document =
         manifest::documents(&text).map_err(|error| error.to_string())?.into_iter().next().unwrap_or_default();
     if document["kind"] != "CredentialProviderConfig"

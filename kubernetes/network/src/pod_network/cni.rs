@@ -168,10 +168,9 @@ pub fn write(conf_dir: &Path, name: &str, mut conflist: Value) -> Result<bool, E
     if present.as_ref() == Some(&conflist) {
         return Ok(false);
     }
-    let new = conf_dir.join(format!(".{name}.new"));
     fs::create_dir_all(conf_dir).map_err(|source| Error::File { path: conf_dir.into(), source })?;
-    fs::write(&new, format!("{conflist:#}\n")).map_err(|source| Error::File { path: new.clone(), source })?;
-    fs::rename(&new, &file).map_err(|source| Error::File { path: file, source })?;
+    host::atomic::replace(&file, format!("{conflist:#}\n"), 0o644)
+        .map_err(|source| Error::File { path: file, source })?;
     Ok(true)
 }
 

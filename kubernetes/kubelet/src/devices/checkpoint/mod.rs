@@ -10,9 +10,7 @@ mod memory;
 
 use std::{
     fmt::Display,
-    fs,
-    io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -63,7 +61,7 @@ impl Checkpoints {
     pub fn write(&mut self, texts: [Option<String>; 3]) -> io::Result<()> {
         for ((path, old), new) in self.0.iter_mut().zip(texts).filter(|((_, old), new)| old != new) {
             match &new {
-                Some(text) => replace(path, text),
+                Some(text) => host::atomic::replace(path, text, 0o600),
                 None if path.exists() => fs::remove_file(&path),
                 None => Ok(()),
             }
@@ -83,14 +81,6 @@ fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
             None
         }
     }
-}
-
-fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let temporary = path.with_extension("new");
-    let mut file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(temporary, path)
 }
 
 /// 32-bit FNV-1a.

@@ -3,7 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "the node's own files, never a volume")]
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{collections::BTreeSet, fs, io, path::Path};
 
 use api_types::{ApiObject, core::Pod};
 use parking_lot::Mutex;
@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::Error;
 use crate::{
+    blocking,
     options::Options,
     paths::pod_directory,
     runtime::cri::{IdMapping, NamespaceMode, UserNamespace},
@@ -34,29 +35,46 @@ fn read(directory: &Path) -> Option<u32> {
     u32::try_from(stored.pointer("/uidMappings/0/hostId")?.as_u64()?).ok()
 }
 
+/// Allocates the pod's range off the async runtime, so that [`of_pod`] does not wait for the disk to sync.
+pub async fn allocate(options: &Options, pod: &Pod) -> Result<(), Error> {
+    if pod.spec.host_users != Some(false) {
+        return Ok(());
+    }
+    let (root_dir, directory) = (options.root_dir.clone(), pod_directory(options, pod.uid()));
+    let path = directory.join(FILE);
+    let allocated = blocking::on_path(&path, move || io::Result::Ok(first_id(&root_dir, &directory))).await;
+    allocated.map_err(|source| Error::UserNamespaceFile { path, source })?.map(drop)
+}
+
 /// The pod's user namespace, which the first call allocates. Returns `None` for a pod in the host's user namespace.
 pub fn of_pod(options: &Options, pod: &Pod) -> Result<Option<UserNamespace>, Error> {
     if pod.spec.host_users != Some(false) {
         return Ok(None);
     }
     let directory = pod_directory(options, pod.uid());
+    // Reading needs no lock, which another pod may hold while its file is synced.
+    let first = read(&directory).map_or_else(|| first_id(&options.root_dir, &directory), Ok)?;
+    Ok(Some(namespace(first)))
+}
+
+/// The first host id of the pod's range. A pod that has none gets the lowest free one.
+fn first_id(root_dir: &Path, directory: &Path) -> Result<u32, Error> {
     let _allocating = ALLOCATING.lock();
-    if let Some(first) = read(&directory) {
-        return Ok(Some(namespace(first)));
+    if let Some(first) = read(directory) {
+        return Ok(first);
     }
-    let others = fs::read_dir(options.root_dir.join("pods")).into_iter().flatten().flatten();
+    let others = fs::read_dir(root_dir.join("pods")).into_iter().flatten().flatten();
     let used: BTreeSet<u32> = others.filter_map(|other| read(&other.path())).collect();
     let first = (1..u32::MAX / LENGTH).map(|index| index * LENGTH).find(|first| !used.contains(first));
     let first = first.ok_or(Error::UserNamespacesExhausted)?;
     let mapping = json!([{"hostId": first, "containerId": 0, "length": LENGTH}]);
     let text = json!({"uidMappings": mapping, "gidMappings": mapping}).to_string();
     // The write is atomic, because an unreadable file would let another pod get the same range.
-    let (temporary, path) = (directory.join(".userns"), directory.join(FILE));
-    fs::create_dir_all(&directory)
-        .and_then(|()| fs::write(&temporary, text))
-        .and_then(|()| fs::rename(&temporary, &path))
+    let path = directory.join(FILE);
+    fs::create_dir_all(directory)
+        .and_then(|()| host::atomic::replace(&path, text, 0o644))
         .map_err(|source| Error::UserNamespaceFile { path, source })?;
-    Ok(Some(namespace(first)))
+    Ok(first)
 }
 
 #[cfg(test)]

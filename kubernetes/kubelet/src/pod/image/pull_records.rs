@@ -8,9 +8,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
-    io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
+    fs, io,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -126,14 +124,8 @@ impl Records {
         if new == old {
             return Ok(());
         }
-        let (path, temporary) = (root_dir.join(FILE), root_dir.join(format!("{FILE}.new")));
-        let write = || {
-            let mut file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-            file.write_all(&serde_json::to_vec(&new)?)?;
-            file.sync_all()?;
-            fs::rename(&temporary, &path)?;
-            fs::File::open(root_dir)?.sync_all()
-        };
+        let path = root_dir.join(FILE);
+        let write = || host::atomic::replace(&path, serde_json::to_vec(&new)?, 0o600);
         write().map_err(|source| Error { path, source })
     }
 

@@ -93,6 +93,7 @@ pub async fn sandbox(host: &Host, pod: &Pod, attempt: u32) -> Result<(), SyncErr
 }
 
 async fn run_sandbox(host: &Host, pod: &Pod, attempt: u32) -> Result<(), Error> {
+    user_namespace::allocate(&host.options, pod).await?;
     let config = sandbox_config(host, pod, attempt)?;
     create_log_directory(config.log_directory.clone().into()).await?;
     host.cgroups.set_pod(pod, host.options.max_pod_processes).map_err(Error::Cgroup)?;

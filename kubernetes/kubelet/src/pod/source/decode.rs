@@ -9,7 +9,7 @@ use api_types::{
 use schema::{Encoding, Object, ObjectExt, Strictness, validate::Change};
 
 use crate::{
-    manifest::{documents, text},
+    manifest::documents,
     spec::{CONFIG_HASH, CONFIG_SOURCE, references::References},
 };
 
@@ -46,7 +46,7 @@ pub enum Error {
 
 /// The pod, and warnings about what was ignored.
 pub fn pod(bytes: &[u8], file: &Path, node: &str) -> Result<(Pod, Vec<String>), Error> {
-    let text = text(bytes).ok_or(Error::Encoding)?;
+    let text = host::text::decode(bytes).ok_or(Error::Encoding)?;
     let documents = documents(&text)?;
     let document = documents.first().ok_or(Error::Empty)?;
     let (pod, mut warnings) = from_document(document, "file", node, || uid(&text, document, file, node))?;
@@ -58,7 +58,7 @@ pub fn pod(bytes: &[u8], file: &Path, node: &str) -> Result<(Pod, Vec<String>), 
 
 /// The pods of a response with a Pod or a PodList, and warnings. An empty response has no pods.
 pub fn from_url(bytes: &[u8], url: &str, node: &str) -> Result<(Vec<Pod>, Vec<String>), Error> {
-    let documents = documents(&text(bytes).ok_or(Error::Encoding)?)?;
+    let documents = documents(&host::text::decode(bytes).ok_or(Error::Encoding)?)?;
     let (mut pods, mut warnings) = (Vec::new(), Vec::new());
     if documents.len() > 1 {
         warnings.push(format!("only the first of {} YAML documents is used", documents.len()));

@@ -12,12 +12,12 @@
 #![allow(clippy::disallowed_methods, reason = "records in the kubelet's directory, never a mounted volume")]
 
 use std::{
-    fs::{self, File},
-    io::{self, Write},
+    fs, io,
     path::{Path, PathBuf},
 };
 
 use api_types::Str;
+use host::atomic;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -35,6 +35,7 @@ const DEVICES: &str = "plugins/kubernetes.io/csi/volumeDevices";
 const POD_VOLUMES: &str = "volumes/kubernetes.io~csi";
 const POD_DEVICES: &str = "volumeDevices/kubernetes.io~csi";
 const RECORD: &str = "vol_data.json";
+/// What an interrupted write of release 0.1.0 has left.
 const NEW_RECORD: &str = "vol_data.json.new";
 
 /// Both fields are empty for a volume whose record is missing or damaged.
@@ -251,20 +252,16 @@ fn write_record(directory: &Path, record: &Value) -> io::Result<bool> {
         return if is_same { Ok(false) } else { Err(at(directory)(other())) };
     }
     directories::create(directory, directories::PRIVATE)?;
-    let write = || {
-        let mut file = File::create(directory.join(NEW_RECORD))?;
-        file.write_all(format!("{record}\n").as_bytes())?;
-        file.sync_all()?;
-        fs::rename(directory.join(NEW_RECORD), directory.join(RECORD))?;
-        File::open(directory)?.sync_all()
-    };
-    write().map_err(at(directory))?;
+    atomic::replace(&directory.join(RECORD), format!("{record}\n"), 0o644).map_err(at(directory))?;
     Ok(true)
 }
 
 /// The directory stays if the driver keeps files of its own there.
 fn remove_record(directory: &Path) -> io::Result<()> {
-    [NEW_RECORD, RECORD].iter().try_for_each(|name| remove_entry(&directory.join(name)))?;
+    let record = directory.join(RECORD);
+    [directory.join(NEW_RECORD), atomic::temporary_path(&record), record]
+        .iter()
+        .try_for_each(|file| remove_entry(file))?;
     let _ = fs::remove_dir(directory);
     Ok(())
 }

@@ -15,7 +15,6 @@ use sha2::{Digest, Sha256};
 
 use super::{fc, iscsi};
 use crate::{
-    certificate::write_private,
     tree::at,
     volume::{
         directories::{self, names, remove_entry},
@@ -88,7 +87,7 @@ impl Disk {
         let _held = lock.lock();
         directories::create(&marker, directories::PRIVATE)?;
         directories::create(&root.join(RECORDS), directories::PRIVATE)?;
-        write_private(&record, &serde_json::to_vec(self)?).map_err(at(&record))?;
+        host::atomic::replace(&record, serde_json::to_vec(self)?, 0o600).map_err(at(&record))?;
         Ok(true)
     }
 
