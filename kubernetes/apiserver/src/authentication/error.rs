@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use jwt::KeyError;
 use x509_parser::{
     error::{PEMError, X509Error},
     nom,
@@ -40,33 +41,6 @@ pub enum ConfigError {
     Signer(#[source] SignerError),
     #[error("the signer of tokens lets them live for {longest} s, and {needed} s are needed")]
     SignerExpiration { longest: i64, needed: i64 },
-}
-
-/// Why a key cannot be parsed, or cannot sign a token.
-#[derive(Debug, thiserror::Error)]
-pub enum KeyError {
-    #[error("a key cannot be read: {0}")]
-    Pem(#[from] PEMError),
-    #[error(transparent)]
-    Der(#[from] nom::Err<X509Error>),
-    #[error(transparent)]
-    PublicKey(#[from] X509Error),
-    #[error(transparent)]
-    PrivateKey(#[from] rustls::Error),
-    #[error("unknown public key type, must be RSA or ECDSA with P-256, P-384 or P-521")]
-    UnsupportedType,
-    #[error("data does not contain any valid RSA or ECDSA keys")]
-    NoKeys,
-    #[error("data does not contain a valid RSA or ECDSA private key")]
-    NoPrivateKey,
-    #[error("the key has no public part")]
-    NoPublicKey,
-    #[error("tokens cannot be signed with P-521")]
-    SigningWithP521,
-    #[error("the key cannot sign tokens")]
-    UnsupportedScheme,
-    #[error("the signature has an unknown form")]
-    SignatureEncoding,
 }
 
 /// Why a CA bundle is unusable, or a client certificate is rejected.

@@ -2,14 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
+use jwt::{KeyError, PublicKey, Signer};
 use parking_lot::RwLock;
 use serde_json::Value;
 
-use super::{
-    error::KeyError,
-    jwt::{PublicKey, Signer},
-    signer::{ExternalSigner, SignerError},
-};
+use super::signer::{ExternalSigner, SignerError};
 
 /// How long clients may cache keys from files.
 const STATIC_KEYS_MAX_AGE: Duration = Duration::from_secs(3600);

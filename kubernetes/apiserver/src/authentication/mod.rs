@@ -11,7 +11,6 @@ mod configuration;
 mod discovery;
 mod error;
 mod front_proxy;
-mod jwt;
 mod keys;
 mod lookup;
 mod oidc;

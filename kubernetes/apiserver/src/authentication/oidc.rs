@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use jwt::Token;
 use parking_lot::Mutex;
 use schema::{ObjectExt, time::Time};
 use serde_json::Value;
@@ -10,7 +11,6 @@ use super::{
     claims::{self, ClaimError, Claims},
     configuration::JwtAuthenticator,
     error::ConfigError,
-    jwt::Token,
     verifier::{Requirements, TIMEOUT, Verifier, VerifyError},
 };
 use crate::{

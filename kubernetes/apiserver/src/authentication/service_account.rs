@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use jwt::{KeyError, Token};
 use schema::{
     Object, ObjectExt,
     time::{self, Time},
@@ -13,8 +14,7 @@ use subtle::ConstantTimeEq;
 
 use super::{
     aggregate,
-    error::{ConfigError, KeyError},
-    jwt::Token,
+    error::ConfigError,
     keys::Keys,
     lookup::{self, Failure, LiveUids},
     signer::ExternalSigner,

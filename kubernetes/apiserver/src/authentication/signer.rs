@@ -7,13 +7,13 @@ use std::{
 };
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use jwt::{KeyError, PublicKey};
 use parking_lot::RwLock;
 use prost::Message;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{error::KeyError, jwt::PublicKey};
 use crate::transport::grpc_socket::{CallError, Socket};
 
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -2,12 +2,13 @@ use std::time::Duration;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use http::Request;
+use jwt::Signer;
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use rustls::pki_types::CertificateDer;
 use schema::ObjectExt;
 use serde_json::{Value, json};
 
-use super::{jwt::Signer, *};
+use super::*;
 use crate::{
     config::{FrontProxy as FrontProxyConfig, ServiceAccounts, TokenWebhook},
     testing::{FakeView, MockServer},
@@ -291,24 +292,6 @@ async fn a_webhook_authenticates_tokens() {
         ["alice", "Unauthorized", "bob"]
     );
     assert!(authenticator.tokens.review("good", &["another-service".to_owned()]).await.is_err());
-}
-
-#[test]
-fn an_issuer_may_sign_with_p521() {
-    use base64::Engine;
-    use p521::ecdsa::{Signature, SigningKey, signature::Signer};
-
-    let text = |bytes: &[u8]| base64::prelude::BASE64_URL_SAFE_NO_PAD.encode(bytes);
-    let key = SigningKey::from_slice(&[1; 66]).unwrap();
-    let point = key.verifying_key().to_sec1_bytes();
-    let jwk = json!({"kty": "EC", "crv": "P-521", "x": text(&point[1..67]), "y": text(&point[67..])});
-    let head = text(br#"{"alg":"ES512"}"#);
-    let signature: Signature = key.sign(format!("{head}.{}", text(b"{}")).as_bytes());
-    for (claims, is_signed) in [(b"{}", true), (b"[]", false)] {
-        let token = format!("{head}.{}.{}", text(claims), text(&signature.to_bytes()));
-        let token = super::jwt::Token::parse(&token).unwrap();
-        assert_eq!(super::jwt::PublicKey::from_jwk(&jwk).unwrap().verifies(&token), is_signed);
-    }
 }
 
 #[tokio::test]

@@ -5,11 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use jwt::{PublicKey, Token};
 use parking_lot::RwLock;
 use schema::{ObjectExt, time::Time};
 use serde_json::Value;
 
-use super::jwt::{PublicKey, Token};
 use crate::outbound::{WebhookError, webhook_client::WebhookClient};
 
 pub const TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,13 +3,10 @@
 
 use api_client::{Delta, Key, Selection};
 use api_types::core::{ConfigMap, Secret};
-use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use jsonwebtoken::{Algorithm, EncodingKey, crypto};
-use serde_json::json;
 use time::OffsetDateTime;
 
 use super::secret::{bootstrap_tokens, expiration, is_bootstrap_token, text};
-use crate::runner::{Controller, Plan, Planned, Stop, View, Watch, Write};
+use crate::runner::{Controller, Plan, Planned, View, Watch, Write};
 
 const NAMESPACE: &str = "kube-public";
 const NAME: &str = "cluster-info";
@@ -37,34 +34,9 @@ impl Controller for BootstrapSigner {
                 && text(secret, "usage-bootstrap-signing") == Some("true")
                 && expiration(secret).is_none_or(|expiration| expiration > now)
             {
-                next.data.insert(format!("{SIGNATURE_PREFIX}{id}"), sign(kubeconfig, id, token).map_err(Stop::retry)?);
+                next.data.insert(format!("{SIGNATURE_PREFIX}{id}"), jwt::sign_detached(kubeconfig, id, token));
             }
         }
         Ok(if next.data == info.data { Plan::none() } else { Write::update(next).into() })
-    }
-}
-
-/// A JSON web signature with detached content (RFC 7515, appendix F).
-fn sign(content: &str, id: &str, token: &str) -> Result<String, jsonwebtoken::errors::Error> {
-    let header = BASE64_URL_SAFE_NO_PAD.encode(json!({"alg": "HS256", "kid": id}).to_string());
-    let message = format!("{header}.{}", BASE64_URL_SAFE_NO_PAD.encode(content));
-    let signature = crypto::sign(message.as_bytes(), &EncodingKey::from_secret(token.as_bytes()), Algorithm::HS256)?;
-    Ok(format!("{header}..{signature}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn signatures_are_those_of_kubeadm() {
-        // This test vector is from `cluster-bootstrap/token/jws`.
-        let signature = sign(
-            "Hello from the other side. I must have called a thousand times.",
-            "joshua",
-            "my voice is my passcode",
-        );
-        let expected = "eyJhbGciOiJIUzI1NiIsImtpZCI6Impvc2h1YSJ9..VShe2taLd-YTrmWuRkcL_8QTNDHYxQIEBsAYYiIj1_8";
-        assert_eq!(signature.unwrap(), expected);
     }
 }

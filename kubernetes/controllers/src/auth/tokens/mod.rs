@@ -4,13 +4,13 @@
 
 mod bootstrap_cleaner;
 mod bootstrap_signer;
-mod jwt;
 mod legacy_cleaner;
 mod secret;
+mod signing_key;
 mod token_controller;
 
 pub use bootstrap_cleaner::TokenCleaner;
 pub use bootstrap_signer::BootstrapSigner;
-pub use jwt::KeyError;
 pub use legacy_cleaner::LegacyTokenCleaner;
+pub use signing_key::KeyError;
 pub use token_controller::TokenSecrets;

@@ -10,8 +10,8 @@ use serde_json::json;
 use time::OffsetDateTime;
 
 use super::{
-    jwt::{KeyError, TokenSigner},
     secret::{ACCOUNT_UID_ANNOTATION, account_name, belongs_to, service_account_tokens},
+    signing_key::{self, KeyError},
 };
 use crate::runner::{Controller, Plan, Planned, Read, Stop, View, Watch, Write};
 
@@ -20,7 +20,7 @@ const NAMESPACE_KEY: &str = "namespace";
 const ROOT_CA_KEY: &str = "ca.crt";
 
 pub struct TokenSecrets {
-    signer: TokenSigner,
+    signer: jwt::Signer,
     root_ca: Option<Bytes>,
 }
 
@@ -62,7 +62,7 @@ impl Controller for TokenSecrets {
 impl TokenSecrets {
     /// Both arguments are PEM.
     pub fn new(key: &str, root_ca: Option<&str>) -> Result<Self, KeyError> {
-        Ok(Self { signer: TokenSigner::new(key)?, root_ca: root_ca.filter(|pem| !pem.is_empty()).map(Bytes::from) })
+        Ok(Self { signer: signing_key::parse(key)?, root_ca: root_ca.filter(|pem| !pem.is_empty()).map(Bytes::from) })
     }
 
     fn is_filled(&self, secret: &Secret) -> bool {
@@ -88,7 +88,8 @@ impl TokenSecrets {
                 "kubernetes.io/serviceaccount/secret.name": secret.name(),
                 "kubernetes.io/serviceaccount/service-account.name": account.name(),
                 "kubernetes.io/serviceaccount/service-account.uid": account.uid(),
-            }))?;
+            }));
+            let token = token.map_err(|error| KeyError::Signing(error.to_string()))?;
             filled.data.insert(TOKEN_KEY, token.into_bytes());
         }
         filled.metadata.annotations.insert(ACCOUNT_UID_ANNOTATION, account.uid());

@@ -1,22 +1,54 @@
 //! JSON Web Tokens (RFC 7519): parsing, signing, verification, and conversion of keys to and from JWKs.
 
+mod der;
+
 use std::sync::Arc;
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use p521::ecdsa::{Signature, VerifyingKey, signature::Verifier};
 use ring::{
     digest::{SHA256, digest},
+    hmac,
     signature::{self, UnparsedPublicKey, VerificationAlgorithm},
 };
 use rustls::{SignatureScheme, crypto::ring::sign::any_supported_type, pki_types::PrivateKeyDer, sign::SigningKey};
 use serde_json::{Value, json};
 use x509_parser::{
+    error::{PEMError, X509Error},
+    nom,
     pem::Pem,
     prelude::{FromDer, SubjectPublicKeyInfo, X509Certificate},
     public_key::PublicKey as Parsed,
 };
 
-use super::error::KeyError;
+use self::der::{integer, rsa_components, sequence, to_fixed_width};
+
+/// Why a key cannot be parsed, or cannot sign a token.
+#[derive(Debug, thiserror::Error)]
+pub enum KeyError {
+    #[error("a key cannot be read: {0}")]
+    Pem(#[from] PEMError),
+    #[error(transparent)]
+    Der(#[from] nom::Err<X509Error>),
+    #[error(transparent)]
+    PublicKey(#[from] X509Error),
+    #[error(transparent)]
+    PrivateKey(#[from] rustls::Error),
+    #[error("unknown public key type, must be RSA or ECDSA with P-256, P-384 or P-521")]
+    UnsupportedType,
+    #[error("data does not contain any valid RSA or ECDSA keys")]
+    NoKeys,
+    #[error("data does not contain a valid RSA or ECDSA private key")]
+    NoPrivateKey,
+    #[error("the key has no public part")]
+    NoPublicKey,
+    #[error("tokens cannot be signed with P-521")]
+    SigningWithP521,
+    #[error("the key cannot sign tokens")]
+    UnsupportedScheme,
+    #[error("the signature has an unknown form")]
+    SignatureEncoding,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum KeyType {
@@ -202,7 +234,7 @@ fn private_key(block: &Pem) -> Option<PrivateKeyDer<'static>> {
 }
 
 impl Signer {
-    fn new(key: PrivateKeyDer<'static>) -> Result<Self, KeyError> {
+    pub fn new(key: PrivateKeyDer<'static>) -> Result<Self, KeyError> {
         let key = any_supported_type(&key)?;
         let public = PublicKey::new(&key.public_key().ok_or(KeyError::NoPublicKey)?)?;
         Ok(Self { key, public })
@@ -223,7 +255,7 @@ impl Signer {
             KeyType::P384 => (SignatureScheme::ECDSA_NISTP384_SHA384, Some(48)),
         };
         let header = json!({"alg": self.public.algorithm(), "kid": self.public.id});
-        let encode = |decode_segment: &Value| BASE64_URL_SAFE_NO_PAD.encode(decode_segment.to_string());
+        let encode = |segment: &Value| BASE64_URL_SAFE_NO_PAD.encode(segment.to_string());
         let mut token = format!("{}.{}", encode(&header), encode(claims));
         let signer = self.key.choose_scheme(&[scheme]).ok_or(KeyError::UnsupportedScheme)?;
         let mut signature = signer.sign(token.as_bytes())?;
@@ -236,66 +268,12 @@ impl Signer {
     }
 }
 
-/// Splits off the leading DER value if it has `tag` (`0x30` SEQUENCE, `0x02` INTEGER): its content and the rest.
-fn der_value(tag: u8, der: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (&found, rest) = der.split_first()?;
-    let (&first, rest) = rest.split_first()?;
-    let (length, rest) = if first < 0x80 {
-        (usize::from(first), rest)
-    } else {
-        let (length, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
-        (length.iter().fold(0, |length, byte| length << 8 | usize::from(*byte)), rest)
-    };
-    if found == tag { rest.split_at_checked(length) } else { None }
-}
-
-/// Strips the leading zeros of a big-endian integer.
-fn strip_leading_zeros(number: &[u8]) -> &[u8] {
-    &number[number.iter().take_while(|byte| **byte == 0).count()..]
-}
-
-/// Returns the modulus and exponent of a DER `RSAPublicKey`.
-fn rsa_components(key: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (numbers, _) = der_value(0x30, key)?;
-    let (modulus, rest) = der_value(0x02, numbers)?;
-    let (exponent, _) = der_value(0x02, rest)?;
-    Some((strip_leading_zeros(modulus), strip_leading_zeros(exponent)))
-}
-
-fn der_encode(tag: u8, content: &[u8]) -> Vec<u8> {
-    let length = content.len().to_be_bytes();
-    let length = strip_leading_zeros(&length);
-    let mut der = vec![tag];
-    if content.len() >= 0x80 {
-        der.push(0x80 | u8::try_from(length.len()).expect("a length has at most 8 bytes"));
-    }
-    der.extend(if content.is_empty() { &[0] } else { length });
-    der.extend(content);
-    der
-}
-
-fn integer(number: &[u8]) -> Vec<u8> {
-    let number = strip_leading_zeros(number);
-    // DER integers are signed: a set high bit needs a leading zero.
-    let sign: &[u8] = if number.first().is_none_or(|first| *first >= 0x80) { &[0] } else { &[] };
-    der_encode(0x02, &[sign, number].concat())
-}
-
-fn sequence(content: &[u8]) -> Vec<u8> {
-    der_encode(0x30, content)
-}
-
-/// Converts a DER ECDSA signature to the JWS format: `r` and `s`, each padded to `size` bytes.
-fn to_fixed_width(der: &[u8], size: usize) -> Option<Vec<u8>> {
-    let (numbers, _) = der_value(0x30, der)?;
-    let (r, rest) = der_value(0x02, numbers)?;
-    let (s, _) = der_value(0x02, rest)?;
-    let mut to_fixed_width: Vec<u8> = Vec::with_capacity(2 * size);
-    for number in [strip_leading_zeros(r), strip_leading_zeros(s)] {
-        to_fixed_width.resize(to_fixed_width.len() + size.checked_sub(number.len())?, 0);
-        to_fixed_width.extend(number);
-    }
-    Some(to_fixed_width)
+/// An HS256 signature with detached content (RFC 7515, appendix F).
+pub fn sign_detached(content: &str, key_id: &str, secret: &str) -> String {
+    let header = BASE64_URL_SAFE_NO_PAD.encode(json!({"alg": "HS256", "kid": key_id}).to_string());
+    let message = format!("{header}.{}", BASE64_URL_SAFE_NO_PAD.encode(content));
+    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), message.as_bytes());
+    format!("{header}..{}", BASE64_URL_SAFE_NO_PAD.encode(signature))
 }
 
 #[cfg(test)]
@@ -322,7 +300,7 @@ mod tests {
 
     #[test]
     fn rsa_keys_round_trip_through_a_jwk() {
-        let pem = include_bytes!("testdata/rsa.pem");
+        let pem = include_bytes!("../../apiserver/src/authentication/testdata/rsa.pem");
         let signer = Signer::from_pem(pem).unwrap();
         let text = signer.sign(&json!({"a": 1})).unwrap();
         let token = Token::parse(&text).unwrap();
@@ -330,5 +308,34 @@ mod tests {
         assert_eq!(again.key, signer.public.key);
         assert!(again.verifies(&token));
         assert_eq!(PublicKey::all_from_pem(pem).unwrap()[0].id, signer.public.id);
+    }
+
+    #[test]
+    fn an_issuer_may_sign_with_p521() {
+        use p521::ecdsa::{SigningKey, signature::Signer as _};
+
+        let text = |bytes: &[u8]| BASE64_URL_SAFE_NO_PAD.encode(bytes);
+        let key = SigningKey::from_slice(&[1; 66]).unwrap();
+        let point = key.verifying_key().to_sec1_bytes();
+        let jwk = json!({"kty": "EC", "crv": "P-521", "x": text(&point[1..67]), "y": text(&point[67..])});
+        let head = text(br#"{"alg":"ES512"}"#);
+        let signature: Signature = key.sign(format!("{head}.{}", text(b"{}")).as_bytes());
+        for (claims, is_signed) in [(b"{}", true), (b"[]", false)] {
+            let token = format!("{head}.{}.{}", text(claims), text(&signature.to_bytes()));
+            let token = Token::parse(&token).unwrap();
+            assert_eq!(PublicKey::from_jwk(&jwk).unwrap().verifies(&token), is_signed);
+        }
+    }
+
+    #[test]
+    fn detached_signatures_are_those_of_kubeadm() {
+        // This test vector is from `cluster-bootstrap/token/jws`.
+        let signature = sign_detached(
+            "Hello from the other side. I must have called a thousand times.",
+            "joshua",
+            "my voice is my passcode",
+        );
+        let expected = "eyJhbGciOiJIUzI1NiIsImtpZCI6Impvc2h1YSJ9..VShe2taLd-YTrmWuRkcL_8QTNDHYxQIEBsAYYiIj1_8";
+        assert_eq!(signature, expected);
     }
 }
