@@ -9,17 +9,11 @@ use std::{
 };
 
 use rustls::{
-    ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    client::{
-        WebPkiServerVerifier,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_name,
-    },
-    crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
-    server::ParsedCertificate,
+    ClientConfig, RootCertStore,
+    crypto::ring,
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
 };
-use trust::{Shown, Use};
+use trust::ServerVerifier;
 
 use crate::{Error, Result};
 
@@ -59,16 +53,13 @@ impl Tls {
 
     pub(crate) fn config(&self) -> Result<Arc<ClientConfig>> {
         let provider = Arc::new(ring::default_provider());
-        let verifier: Arc<dyn ServerCertVerifier> = if self.insecure_skip_verify {
-            Arc::new(Anyone(provider.clone()))
-        } else {
-            Arc::new(Authorities::new(self.ca.as_deref(), provider.clone())?)
-        };
+        let verifier =
+            if self.insecure_skip_verify { ServerVerifier::any_certificate() } else { trusting(self.ca.as_deref())? };
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| Error::Tls(error.to_string()))?
             .dangerous()
-            .with_custom_certificate_verifier(verifier);
+            .with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = match &self.identity {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
@@ -97,117 +88,16 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     if all.is_empty() { Err(of_file(path, "there is no certificate in it")) } else { Ok(all) }
 }
 
-#[derive(Debug)]
-struct Authorities {
-    inner: Arc<WebPkiServerVerifier>,
-    given: trust::Authorities,
-    provider: Arc<CryptoProvider>,
-}
-
-impl Authorities {
-    fn new(ca: Option<&Path>, provider: Arc<CryptoProvider>) -> Result<Authorities> {
-        let mut roots = RootCertStore::empty();
-        let given = match ca {
-            Some(path) => {
-                let given = certificates(path)?;
-                for certificate in given.clone() {
-                    roots.add(certificate).map_err(|error| of_file(path, error))?;
-                }
-                given
-            }
-            None => {
-                // Some of the system's may be in a form that is not understood.
-                let found = rustls_native_certs::load_native_certs();
-                roots.add_parsable_certificates(found.certs.clone());
-                if roots.is_empty() {
-                    let reason = "this system has no certificates of authorities; name a file of them (--cacert)";
-                    return Err(Error::Tls(reason.to_string()));
-                }
-                found.certs
-            }
-        };
-        let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
-        let inner = inner.map_err(|error| Error::Tls(error.to_string()))?;
-        Ok(Authorities { inner, given: given.into_iter().collect(), provider })
+/// Trusts the authorities of this file, all of which must be usable, or else the system's.
+fn trusting(ca: Option<&Path>) -> Result<ServerVerifier> {
+    let Some(path) = ca else {
+        let verifier = ServerVerifier::new(rustls_native_certs::load_native_certs().certs);
+        let reason = "this system has no certificates of authorities; name a file of them (--cacert)";
+        return if verifier.trusts_nobody() { Err(Error::Tls(reason.to_string())) } else { Ok(verifier) };
+    };
+    let given = certificates(path)?;
+    for certificate in &given {
+        RootCertStore::empty().add(certificate.clone()).map_err(|error| of_file(path, error))?;
     }
-}
-
-impl ServerCertVerifier for Authorities {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let verified = self.inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        if let Err(refused) = verified {
-            let shown = Shown { certificate: end_entity, intermediates, wanted: Use::Server, now };
-            self.given.reconsider(refused, shown, &self.provider.signature_verification_algorithms)?;
-            verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.inner.verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
-    }
-}
-
-/// Asks for no more than that the server has the key of the certificate it shows.
-#[derive(Debug)]
-struct Anyone(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for Anyone {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, dss, &self.0.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &self.0.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
+    Ok(ServerVerifier::new(given))
 }

@@ -9,6 +9,8 @@
 //!
 //! Constraints of names are not evaluated: an authority that has some cannot vouch for these certificates.
 
+mod server;
+
 use std::{cell::Cell, collections::HashSet};
 
 use rustls::{
@@ -20,6 +22,8 @@ use rustls::{
 use x509_parser::{
     certificate::X509Certificate, extensions::ParsedExtension, prelude::FromDer as _, x509::X509Version,
 };
+
+pub use self::server::ServerVerifier;
 
 /// Signatures that are looked at for one certificate, at most. (Go: `crypto/x509`, maxChainSignatureChecks.)
 const SIGNATURES_MAX: usize = 100;

@@ -3,16 +3,12 @@
 use std::sync::Arc;
 
 use rustls::{
-    ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    client::{
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor, verify_server_name,
-    },
-    crypto::{CryptoProvider, WebPkiSupportedAlgorithms},
-    server::ParsedCertificate,
+    ClientConfig,
+    crypto::CryptoProvider,
     sign::{CertifiedKey, SingleCertAndKey},
 };
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use trust::ServerVerifier;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The trusted certificate authorities and the client's own identity, in PEM.
@@ -47,19 +43,15 @@ pub(crate) enum TlsError {
 
 pub(crate) fn config(trust: &Trust, skip_verify: bool) -> Result<ClientConfig, TlsError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let trusted = match (&trust.authorities, skip_verify) {
+    let verifier = match (&trust.authorities, skip_verify) {
         (Some(_), true) => return Err(TlsError::SkipVerifyWithAuthority),
-        (None, true) => None,
-        (Some(pem), false) => {
-            let (roots, authorities) = trusted(CertificateDer::pem_slice_iter(pem).flatten().collect());
-            if roots.is_empty() {
-                return Err(TlsError::InvalidAuthority);
-            }
-            Some((roots, authorities))
-        }
-        (None, false) => Some(trusted(rustls_native_certs::load_native_certs().certs)),
+        (None, true) => ServerVerifier::any_certificate(),
+        (Some(pem), false) => ServerVerifier::new(CertificateDer::pem_slice_iter(pem).flatten().collect()),
+        (None, false) => ServerVerifier::new(rustls_native_certs::load_native_certs().certs),
     };
-    let verifier = Verifier { trusted, algorithms: provider.signature_verification_algorithms };
+    if trust.authorities.is_some() && verifier.trusts_nobody() {
+        return Err(TlsError::InvalidAuthority);
+    }
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(TlsError::Protocol)?
@@ -67,12 +59,6 @@ pub(crate) fn config(trust: &Trust, skip_verify: bool) -> Result<ClientConfig, T
         .with_custom_certificate_verifier(Arc::new(verifier));
     let Some((chain, key)) = &trust.identity else { return Ok(builder.with_no_client_auth()) };
     Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity(chain, key, &provider)?))))
-}
-
-fn trusted(certificates: Vec<CertificateDer<'static>>) -> (RootCertStore, trust::Authorities) {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates.iter().cloned());
-    (roots, certificates.into_iter().collect())
 }
 
 /// Built here because rustls refuses certificates of X.509 version 1, which `openssl x509 -req` makes.
@@ -93,54 +79,4 @@ fn identity(chain: &[u8], key: &[u8], provider: &CryptoProvider) -> Result<Certi
         return Err(TlsError::KeyMismatch);
     }
     Ok(CertifiedKey::new(chain.clone(), key))
-}
-
-/// Like rustls' own verifier, but a server may present a certificate that is marked as a CA's.
-#[derive(Debug)]
-struct Verifier {
-    /// `None` accepts every certificate.
-    trusted: Option<(RootCertStore, trust::Authorities)>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if let Some((roots, authorities)) = &self.trusted {
-            let parsed = ParsedCertificate::try_from(certificate)?;
-            let shown = trust::Shown { certificate, intermediates, wanted: trust::Use::Server, now };
-            verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)
-                .or_else(|refused| authorities.reconsider(refused, shown, &self.algorithms))?;
-            verify_server_name(&parsed, name)?;
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        trust::verify_tls12_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        trust::verify_tls13_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
 }

@@ -5,17 +5,13 @@ use std::{sync::Arc, time::Duration};
 use http::Uri;
 use hyper_util::client::legacy::{connect as pool, connect::Connected};
 use rustls::{
-    ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    client::{
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor, verify_server_name,
-    },
-    crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
-    server::ParsedCertificate,
+    ClientConfig,
+    crypto::ring,
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
+use trust::ServerVerifier;
 
 use super::{Egress, Identity};
 use crate::api::Status;
@@ -96,20 +92,14 @@ pub fn tls(identity: Option<&Identity>, ca: Option<&[u8]>) -> Result<Arc<ClientC
 
 pub fn client_config(trust: Trust<'_>, identity: Option<&Identity>) -> Result<ClientConfig, TlsError> {
     let provider = Arc::new(ring::default_provider());
-    let trusted: Option<Vec<CertificateDer<'static>>> = match trust {
-        Trust::Insecure => None,
-        Trust::System => Some(rustls_native_certs::load_native_certs().certs),
+    let verifier = match trust {
+        Trust::Insecure => ServerVerifier::any_certificate(),
+        Trust::System => ServerVerifier::new(rustls_native_certs::load_native_certs().certs),
         Trust::CaBundle(pem) => {
             let read = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok();
-            Some(read.filter(|read| !read.is_empty()).ok_or(TlsError::CaBundle)?)
+            ServerVerifier::new(read.filter(|read| !read.is_empty()).ok_or(TlsError::CaBundle)?)
         }
     };
-    let trusted = trusted.map(|trusted| {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(trusted.iter().cloned());
-        (roots, trusted.into_iter().collect())
-    });
-    let verifier = Verifier { trusted, algorithms: provider.signature_verification_algorithms };
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("the provider has the default versions")
@@ -119,55 +109,6 @@ pub fn client_config(trust: Trust<'_>, identity: Option<&Identity>) -> Result<Cl
     let chain = CertificateDer::pem_slice_iter(&identity.certificates).collect::<Result<Vec<_>, _>>()?;
     let key = PrivateKeyDer::from_pem_slice(&identity.key)?;
     Ok(builder.with_client_auth_cert(chain, key)?)
-}
-
-/// Verifies by Go's rules, which accept a CA certificate as the leaf. Many webhooks serve one from `openssl req -x509`.
-#[derive(Debug)]
-struct Verifier {
-    trusted: Option<(RootCertStore, trust::Authorities)>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if let Some((roots, authorities)) = &self.trusted {
-            let parsed = ParsedCertificate::try_from(certificate)?;
-            let shown = trust::Shown { certificate, intermediates, wanted: trust::Use::Server, now };
-            verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)
-                .or_else(|refused| authorities.reconsider(refused, shown, &self.algorithms))?;
-            verify_server_name(&parsed, name)?;
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
 }
 
 #[cfg(test)]
