@@ -135,7 +135,7 @@ impl Connection {
 
 impl Tcp {
     fn tunnel(self) -> Result<Tunnel, ConfigError> {
-        let url: Uri = self.url.parse().map_err(|source| ConfigError::Url { url: self.url.clone(), source })?;
+        let url: Uri = self.url.parse().map_err(ConfigError::Url)?;
         let tls = match (url.scheme_str(), self.tls_config) {
             (Some("http"), None) => None,
             (Some("https"), Some(tls)) => {
@@ -158,11 +158,16 @@ mod tests {
     #[test]
     fn invalid_selections_are_rejected_with_a_reason() {
         let socket = "transport: {uds: {udsName: /run/a}}";
+        let bad_url = "transport: {tcp: {url: 'http://user:secret@proxy .test'}}";
         for (selections, fault) in [
             (format!("{{name: etcd, connection: {{proxyProtocol: GRPC, {socket}}}}}"), "only be reached directly"),
             (format!("{{name: cluster, connection: {{proxyProtocol: Direct, {socket}}}}}"), "must be absent"),
             ("{name: cluster, connection: {proxyProtocol: GRPC}}".to_owned(), "UDS must be set"),
             ("{name: cluster, connection: {proxyProtocol: SOCKS}}".to_owned(), "unknown variant `SOCKS`"),
+            (
+                format!("{{name: cluster, connection: {{proxyProtocol: HTTPConnect, {bad_url}}}}}"),
+                "invalid proxy server url",
+            ),
             ("{name: master, connection: {proxyProtocol: Direct}}".to_owned(), "supported values"),
             ("{name: Etcd, connection: {proxyProtocol: Direct}},".repeat(2), "\"etcd\": Duplicate value"),
         ] {
@@ -171,7 +176,7 @@ mod tests {
                 VERSIONS[0]
             );
             let message = Egress::parse(text.as_bytes()).err().unwrap().to_string();
-            assert!(message.contains(fault), "{message}");
+            assert!(message.contains(fault) && !message.contains("secret"), "{message}");
         }
     }
 }

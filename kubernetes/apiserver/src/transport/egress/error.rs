@@ -2,14 +2,15 @@
 
 use std::path::PathBuf;
 
-use http::{Uri, uri::InvalidUri};
+use http::uri::InvalidUri;
 
 use crate::{
     config_file::FileError,
     transport::{dial::TlsError, grpc_socket::CallError},
 };
 
-/// Why an `EgressSelectorConfiguration` or a proxy from the environment is unusable.
+/// Why an `EgressSelectorConfiguration` or a proxy from the environment is unusable. No variant holds a proxy's URL,
+/// which may contain a password.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error(transparent)]
@@ -32,12 +33,12 @@ pub enum ConfigError {
     GrpcWithoutUds,
     #[error("one of TCP or UDS must be set")]
     TransportCount,
-    #[error("invalid proxy server url {url:?}: {source}")]
-    Url { url: String, source: InvalidUri },
+    #[error("invalid proxy server url: {0}")]
+    Url(#[source] InvalidUri),
     #[error("url must be one of https:// with a tlsConfig, or one of http:// without")]
     SchemeAndTls,
-    #[error("the proxy {0} is neither one of http:// nor of https://")]
-    ProxyScheme(Uri),
+    #[error("the proxy of HTTPS_PROXY or ALL_PROXY is neither one of http:// nor of https://")]
+    ProxyScheme,
 }
 
 /// Why a konnectivity tunnel cannot be opened.

@@ -40,7 +40,7 @@ impl Tunnel {
         let tls = match url.scheme_str() {
             Some("http") => None,
             Some("https") => Some((Arc::new(client_config(Trust::System, None)?), host_and_port(&url).0.to_owned())),
-            _ => return Err(ConfigError::ProxyScheme(url)),
+            _ => return Err(ConfigError::ProxyScheme),
         };
         Ok(Some(Tunnel::Tcp { url, tls, authorization: found.basic_auth().cloned() }))
     }
