@@ -15,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::AsyncRead,
     time::{Instant, sleep, timeout},
@@ -66,7 +67,7 @@ pub async fn serve(
     }
     let serving = sockets.serve(&server);
     let take_over = async {
-        lock.take(libc::SIGTERM).await.map_err(failed)?;
+        lock.take(Signal::TERM).await.map_err(failed)?;
         stop.cancelled().await;
         Ok::<_, Error>(())
     };
@@ -88,7 +89,7 @@ pub async fn kill(lock: &Path) -> Result<(), Error> {
     if !lock.exists() {
         return Ok(());
     }
-    let killed = async { Lock::open(lock)?.take(libc::SIGKILL).await };
+    let killed = async { Lock::open(lock)?.take(Signal::KILL).await };
     killed.await.map_err(|source| Error::File { path: lock.to_owned(), source })
 }
 
@@ -123,21 +124,18 @@ impl Lock {
     }
 
     /// Takes the lock, and sends this signal to a process that has it.
-    async fn take(&self, signal: libc::c_int) -> io::Result<()> {
+    async fn take(&self, signal: Signal) -> io::Result<()> {
         let began = Instant::now();
         loop {
             match self.control(libc::F_SETLK) {
                 Err(error) if matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::EACCES)) => {}
                 result => return result.map(drop),
             }
-            match self.holder()? {
-                Some(..=0) => return Err(io::Error::other("a process of another PID namespace has the lock")),
-                Some(holder) => {
-                    let signal = if began.elapsed() < HANDOVER_TIMEOUT { signal } else { libc::SIGKILL };
-                    // SAFETY: the call takes no pointer.
-                    unsafe { libc::kill(holder, signal) };
-                }
-                None => {}
+            if let Some(holder) = self.holder()? {
+                let holder = Pid::from_raw(holder.max(0))
+                    .ok_or_else(|| io::Error::other("a process of another PID namespace has the lock"))?;
+                // It may have ended by now.
+                let _ = kill_process(holder, if began.elapsed() < HANDOVER_TIMEOUT { signal } else { Signal::KILL });
             }
             sleep(LOCK_POLL).await;
         }

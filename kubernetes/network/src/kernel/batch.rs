@@ -4,9 +4,9 @@
 use std::{
     io::{self, ErrorKind},
     net::IpAddr,
-    os::fd::AsRawFd as _,
 };
 
+use rustix::net::sockopt::set_socket_send_buffer_size_force;
 use socket2::Socket;
 
 use super::{
@@ -121,14 +121,8 @@ impl Batch {
 }
 
 fn enlarge_send_buffer(socket: &Socket, bytes: usize) -> io::Result<()> {
-    let size = libc::c_int::try_from(bytes).map_err(io::Error::other)?;
-    let (option, length) = (libc::SO_SNDBUFFORCE, size_of_val(&size) as libc::socklen_t);
-    // SAFETY: the socket is open, and the pointer and length describe `size`.
-    match unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, option, (&raw const size).cast(), length) } {
-        0 => Ok(()),
-        // In a user namespace, the limit `net.core.wmem_max` applies.
-        _ => socket.set_send_buffer_size(bytes),
-    }
+    // In a user namespace, the limit `net.core.wmem_max` applies.
+    set_socket_send_buffer_size_force(socket, bytes).or_else(|_| socket.set_send_buffer_size(bytes))
 }
 
 fn push_boundary(messages: &mut Vec<u8>, kind: i32) {

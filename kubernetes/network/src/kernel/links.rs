@@ -1,6 +1,6 @@
 //! The node's network interfaces, and other listings and batches of `ip` and `bridge`.
 
-use std::{ffi::CString, net::IpAddr};
+use std::{net::IpAddr, os::unix::net::UnixDatagram};
 
 use ipnet::IpNet;
 use schema::ObjectExt;
@@ -57,9 +57,7 @@ pub fn named<'a>(links: &'a [Link], name: &str) -> Option<&'a Link> {
 
 /// The index of an interface, without starting a process. One that is created again gets a new index.
 pub fn index(name: &str) -> Option<u32> {
-    let name = CString::new(name).ok()?;
-    // SAFETY: the pointer is to a C string that outlives the call.
-    Some(unsafe { libc::if_nametoindex(name.as_ptr()) }).filter(|index| *index != 0)
+    rustix::net::netdevice::name_to_index(UnixDatagram::unbound().ok()?, name).ok()
 }
 
 /// Runs a `show` command, and returns the entries of its JSON output.

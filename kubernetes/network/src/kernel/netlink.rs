@@ -4,10 +4,10 @@
 use std::{
     io::{self, ErrorKind, Read},
     net::IpAddr,
-    os::fd::AsRawFd,
     time::Duration,
 };
 
+use rustix::net::netlink::SocketAddrNetlink;
 use socket2::{Domain, Socket, Type};
 
 use super::addresses::Address;
@@ -172,16 +172,8 @@ impl RouteEvents {
             | libc::RTMGRP_IPV6_ROUTE;
         let subscribed = open(libc::NETLINK_ROUTE).and_then(|socket| {
             socket.set_nonblocking(true)?;
-            // SAFETY: all zeroes are a valid `sockaddr_nl`.
-            let mut address: libc::sockaddr_nl = unsafe { std::mem::zeroed() };
-            address.nl_family = libc::AF_NETLINK as u16;
-            address.nl_groups = groups as u32;
-            let length = size_of_val(&address) as libc::socklen_t;
-            // SAFETY: the socket is open, and the pointer and length describe `address`.
-            match unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), length) } {
-                0 => Ok(Self(socket)),
-                _ => Err(io::Error::last_os_error()),
-            }
+            rustix::net::bind(&socket, &SocketAddrNetlink::new(0, groups as u32))?;
+            Ok(Self(socket))
         });
         subscribed.map_err(|error| Failure::Netlink(error).into())
     }
