@@ -7,14 +7,20 @@ use std::{
     time::Duration,
 };
 
+use cluster_config::config_file;
+use host::systemd;
+use terminal::progress;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
-use crate::{cluster, config, limits, monitoring, progress, systemd};
+use crate::{memory, stalls};
 
 /// How long the remaining tasks may take to finish after the command has returned.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// This variable is set in a restarted process, which retries after an error that would end a first start.
+pub const RESTARTED_VARIABLE: &str = "RUDDER_BEGAN_ANEW";
 
 /// Ends a command that has printed its result with this exit code, and without a further message.
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +39,7 @@ where
             .with_writer(|| progress::Stderr)
             .init(),
         Err(error) => {
-            eprintln!("rudder: {}", config::describe(&error));
+            eprintln!("rudder: {}", config_file::describe(&error));
             return ExitCode::from(2);
         }
     }
@@ -47,8 +53,8 @@ where
     let result = runtime.block_on(async {
         let stop = CancellationToken::new();
         handle_signals(stop.clone())?;
-        tokio::spawn(limits::return_freed_memory());
-        tokio::spawn(monitoring::stalls::log());
+        tokio::spawn(memory::return_freed_memory());
+        tokio::spawn(stalls::log());
         command(stop).await
     });
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
@@ -58,8 +64,8 @@ where
             if let Some(Exit(code)) = error.downcast_ref() {
                 exit(*code);
             }
-            eprintln!("rudder: {}", config::describe(&error));
-            if error.is::<cluster::Restart>() {
+            eprintln!("rudder: {}", config_file::describe(&error));
+            if error.is::<Restart>() {
                 eprintln!("rudder: {}", exec_self());
             }
             exit(libc::EXIT_FAILURE)
@@ -74,7 +80,7 @@ fn exec_self() -> io::Error {
     if let Some(name) = arguments.next() {
         command.arg0(name);
     }
-    command.args(arguments).env(cluster::RESTARTED_VARIABLE, "1").envs(systemd::notify_variable()).exec()
+    command.args(arguments).env(RESTARTED_VARIABLE, "1").envs(systemd::notify_variable()).exec()
 }
 
 pub fn parse_log(log: &str) -> anyhow::Result<EnvFilter> {
@@ -83,11 +89,14 @@ pub fn parse_log(log: &str) -> anyhow::Result<EnvFilter> {
 
 /// A bare level applies to Rudder's components. Libraries and the store log only warnings unless they are named.
 fn log_filter(log: &str) -> String {
-    let components = ["rudder", "apiserver", "controllers", "scheduler", "kubelet", "network"];
+    // A filter matches the beginning of a target, so `rudder` includes the crates `rudder-*`.
+    let components = ["rudder", "host", "apiserver", "controllers", "scheduler", "kubelet", "network"];
     // openraft warns several times a second while a member is down. The store says so once.
     let mut filter = "warn,openraft=error,openraft::raft::stream_append=off".to_owned();
     for directive in log.split(',').map(str::trim).filter(|directive| !directive.is_empty()) {
-        if directive.contains('=') {
+        if let Some(level) = directive.strip_prefix("rudder=") {
+            filter.push_str(&format!(",{directive},host={level}"));
+        } else if directive.contains('=') {
             filter.push_str(&format!(",{directive}"));
         } else {
             filter.extend(components.map(|component| format!(",{component}={directive}")));
@@ -116,4 +125,39 @@ fn exit(code: i32) -> ! {
     let _ = io::stdout().flush();
     // SAFETY: `_exit` may be called at any time.
     unsafe { libc::_exit(code) }
+}
+
+/// Why the process replaces itself with a new one.
+#[derive(Debug, thiserror::Error)]
+pub enum Restart {
+    /// Threads of the failed store may still be running.
+    #[error("restarting; containers keep running")]
+    Failure,
+    /// Certificates, endpoints and `admin.conf` all contain the address.
+    #[error("this machine's address is now {0}: restarting; containers keep running")]
+    NewAddress(std::net::IpAddr),
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::{Level, enabled, subscriber::with_default};
+
+    use super::*;
+
+    #[test]
+    fn a_level_for_rudder_applies_to_its_libraries() {
+        let shown = |log: &str| {
+            with_default(tracing_subscriber::fmt().with_env_filter(parse_log(log).unwrap()).finish(), || {
+                [
+                    enabled!(target: "rudder_backup::keeper", Level::INFO),
+                    enabled!(target: "host::supervisor", Level::INFO),
+                    enabled!(target: "kubelet::pod", Level::INFO),
+                    enabled!(target: "h2::codec", Level::INFO),
+                ]
+            })
+        };
+        assert_eq!(shown("info"), [true, true, true, false]);
+        assert_eq!(shown("rudder=info"), [true, true, false, false]);
+        assert_eq!(shown("info,rudder=warn"), [false, false, true, false]);
+    }
 }

@@ -1,0 +1,15 @@
+//! What Rudder adds to a cluster through the API. Everything here is an ordinary API client.
+//!
+//! This crate is internal to Rudder: what it exports may change in any release.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`remove`] | removes the objects of a disabled part |
+//! | [`objects`] | Rudder's RBAC objects, the DNS Service and the StorageClass |
+//! | [`manifests`] | applies the files in `--manifests-dir` |
+//! | [`metrics_api`] | serves `metrics.k8s.io` |
+
+pub mod manifests;
+pub mod metrics_api;
+pub mod objects;
+pub mod remove;

@@ -1,0 +1,92 @@
+//! Removes what disabled parts have left behind. An object of the same name that a replacement has taken over stays.
+
+use api_client::{
+    Client, DeleteOptions, Patch, Resource, Selection,
+    resource::{API_SERVICES, ENDPOINTS, SERVICES, STORAGE_CLASSES},
+};
+use network::balancer::POOL_CONDITION;
+use schema::{Object, ObjectExt as _};
+use serde_json::json;
+
+use crate::metrics_api;
+
+const NAMESPACE: &str = "kube-system";
+/// The field manager that the API server derives from the default user agent.
+const MANAGER: &str = "rudder";
+
+/// The Service `kube-dns`. If CoreDNS' manifest was applied over it, only the label that hides it from proxies goes.
+pub async fn dns(client: Client) -> anyhow::Result<()> {
+    const LABEL: &str = "service.kubernetes.io/service-proxy-name";
+    let has_label = |service: &Object| service.label(LABEL) == Some("rudder-dns");
+    let is_ours = |service: &Object| has_label(service) && is_set_by_rudder_alone(service, "f:spec");
+    delete(&client, &SERVICES, NAMESPACE, "kube-dns", is_ours).await?;
+    if client.get(&SERVICES, NAMESPACE, "kube-dns").await.is_ok_and(|service| has_label(&service)) {
+        let patch = Patch::Merge(json!({"metadata": {"labels": {LABEL: null}}}));
+        client.patch(&SERVICES, NAMESPACE, "kube-dns", &patch).await?;
+    }
+    Ok(())
+}
+
+/// The StorageClass. Volumes and their data do not depend on it. The user's may have the same name and provisioner.
+pub async fn local_path(client: Client) -> anyhow::Result<()> {
+    let is_ours = |class: &Object| is_set_by_rudder_alone(class, "f:provisioner");
+    delete(&client, &STORAGE_CLASSES, "", controllers::local_path_class().name(), is_ours).await
+}
+
+/// Whether Rudder has written a top-level field, and nobody else has written or applied any of it.
+fn is_set_by_rudder_alone(object: &Object, field: &str) -> bool {
+    let managers = object.items("/metadata/managedFields").iter().filter(|entry| !entry["fieldsV1"][field].is_null());
+    managers.map(|entry| entry.text("/manager")).eq([MANAGER])
+}
+
+pub async fn metrics(client: Client) -> anyhow::Result<()> {
+    let is_ours = |api: &Object| api.text("/spec/service/name") == metrics_api::NAME;
+    delete(&client, &API_SERVICES, "", "v1beta1.metrics.k8s.io", is_ours).await?;
+    delete(&client, &SERVICES, NAMESPACE, metrics_api::NAME, |_| true).await?;
+    delete(&client, &ENDPOINTS, NAMESPACE, metrics_api::NAME, |_| true).await
+}
+
+/// The addresses that Rudder has given to LoadBalancer Services.
+pub async fn load_balancer(client: Client) -> anyhow::Result<()> {
+    let is_ours = |fields: &Object| {
+        fields.text("/manager") == MANAGER && fields.pointer("/fieldsV1/f:status/f:loadBalancer/f:ingress").is_some()
+    };
+    for service in client.list(&SERVICES, &Selection::all()).await?.items {
+        let mut status = json!({});
+        if service.items("/metadata/managedFields").iter().any(is_ours) {
+            status["loadBalancer"] = json!({"ingress": null});
+        }
+        if service.is_condition_true(POOL_CONDITION) {
+            let conditions = service.items("/status/conditions").iter();
+            status["conditions"] =
+                conditions.filter(|condition| condition["type"] != POOL_CONDITION).cloned().collect();
+        }
+        if status != json!({}) {
+            let patch = Patch::Merge(json!({"status": status})).with_resource_version(service.resource_version());
+            client.patch_status(&SERVICES, service.namespace(), service.name(), &patch).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn delete(
+    client: &Client,
+    resource: &Resource,
+    namespace: &str,
+    name: &str,
+    is_ours: impl Fn(&Object) -> bool,
+) -> anyhow::Result<()> {
+    let deleted = async {
+        let object = client.get(resource, namespace, name).await?;
+        if is_ours(&object) {
+            let resource_version = Some(object.resource_version().to_owned());
+            client.delete(resource, namespace, name, &DeleteOptions { resource_version, ..Default::default() }).await?;
+            tracing::info!(kind = %resource.kind, name, "deleted, since its part is disabled");
+        }
+        Ok::<_, api_client::Error>(())
+    };
+    match deleted.await {
+        Err(error) if !error.is_not_found() => Err(error.into()),
+        _ => Ok(()),
+    }
+}

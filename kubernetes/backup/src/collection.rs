@@ -1,0 +1,322 @@
+//! The backups that a command reads, from directories and buckets, and the choice of the one that has a moment.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use cluster_config::options::s3_location::Location;
+use offline::backup::{
+    Time, archive,
+    base::shared_path,
+    catalog::{Catalog, Chain, Choice, Goal, Member, Span},
+    room, segment,
+};
+use proto::etcdserverpb::RangeRequest;
+
+use crate::{
+    keys,
+    s3::{
+        Bucket,
+        mirror::{self, UploadedSeries},
+    },
+    scratch::Scratch,
+    series::{self, Info},
+    source::SourceOptions,
+};
+
+pub struct Collection {
+    pub series: Vec<Series>,
+    /// Where it was looked for, for messages.
+    pub places: Vec<String>,
+    downloads: Option<Scratch>,
+}
+
+pub struct Series {
+    /// The series itself, or the downloaded part of it.
+    pub dir: PathBuf,
+    /// Its path or URL.
+    pub place: String,
+    pub info: Option<Info>,
+    pub catalog: Option<Catalog>,
+    /// What the manifests show to be damaged or missing.
+    pub problems: Vec<String>,
+    remote: Option<(Bucket, UploadedSeries)>,
+}
+
+/// A range of moments without a gap.
+pub struct Coverage<'a> {
+    pub series: &'a Series,
+    pub member: &'a Member,
+    pub chain: &'a Chain,
+    pub span: Span<'a>,
+}
+
+impl Collection {
+    /// Reads `--from`, or else the backup directory and, if `with_s3`, the configured bucket.
+    pub async fn open(options: &SourceOptions, with_s3: bool) -> anyhow::Result<Self> {
+        let mut all = Self { series: Vec::new(), places: Vec::new(), downloads: None };
+        for place in &options.from {
+            if place.starts_with("s3://") {
+                all.add_bucket(&place.parse().map_err(|why| anyhow!("--from: {why}"))?, options).await?;
+            } else {
+                ensure!(Path::new(place).is_dir(), "--from {place}: no such directory");
+                all.add_directory(&std::path::absolute(place)?)?;
+            }
+        }
+        if options.from.is_empty() {
+            all.add_directory(&options.storage.dir(&options.data_dir()))?;
+            if let Some(location) = options.storage.backup_s3.as_ref().filter(|_| with_s3) {
+                all.add_bucket(location, options).await.context("--backup-s3 (--from DIRECTORY does without it)")?;
+            }
+        }
+        if let Some(name) = &options.from_server {
+            all.series.retain(|series| series.server() == name || series::name(&series.dir) == name);
+            ensure!(!all.series.is_empty(), "--from-server {name}: {} has no such backups", all.places.join(" or "));
+        }
+        Ok(all)
+    }
+
+    fn add_directory(&mut self, dir: &Path) -> anyhow::Result<()> {
+        let found = if dir.join(series::INFO_FILE).exists() { vec![dir.to_owned()] } else { series::list(dir)? };
+        self.series.extend(found.into_iter().map(|dir| Series::read(dir.display().to_string(), dir, None)));
+        self.places.push(dir.display().to_string());
+        Ok(())
+    }
+
+    async fn add_bucket(&mut self, location: &Location, options: &SourceOptions) -> anyhow::Result<()> {
+        let bucket = Bucket::new(location, &options.storage)?;
+        let listing = bucket.list("").await.with_context(|| location.to_string())?;
+        let scratch = self.downloads.take().map_or_else(|| Scratch::new(&options.data.data_dir), Ok)?;
+        let downloads = self.downloads.insert(scratch).join(&self.places.len().to_string());
+        for (name, stored) in mirror::group(&listing) {
+            let dir = downloads.join(name);
+            stored.fetch_index(&bucket, &dir).await.with_context(|| location.to_string())?;
+            self.series.push(Series::read(format!("{location}/{name}"), dir, Some((bucket.clone(), stored))));
+        }
+        self.places.push(location.to_string());
+        Ok(())
+    }
+
+    pub fn require_any(&self) -> anyhow::Result<()> {
+        ensure!(!self.series.is_empty(), "there are no backups in {}", self.places.join(" or "));
+        Ok(())
+    }
+
+    /// Keeps the series of the cluster whose id begins with `wanted`, which must be one cluster.
+    pub fn select_cluster(&mut self, wanted: &str) -> anyhow::Result<()> {
+        self.require_any()?;
+        let mut clusters = BTreeMap::<&str, Option<Time>>::new();
+        for series in &self.series {
+            if let Some(info) = series.info.as_ref().filter(|info| info.cluster.starts_with(wanted)) {
+                let end = clusters.entry(&info.cluster).or_default();
+                *end = series.coverage().map(|covered| covered.span.last.time).max().max(*end);
+            }
+        }
+        let described =
+            |(id, end): (&&str, &Option<Time>)| end.map_or((*id).to_owned(), |end| format!("{id} (until {end})"));
+        match clusters.len() {
+            1 => {}
+            0 if wanted.is_empty() => bail!("no backup is complete: {}", self.problems().join("; ")),
+            0 => bail!("--cluster {wanted}: there are no backups of such a cluster"),
+            _ => {
+                let ids: Vec<String> = clusters.iter().map(described).collect();
+                bail!("these are backups of several clusters; choose with --cluster: {}", ids.join(", "));
+            }
+        }
+        // A series that has lost its series.json may be this cluster's newest, so its problems still count.
+        self.series.retain(|series| match &series.info {
+            Some(info) => info.cluster.starts_with(wanted),
+            None => wanted.is_empty() && series.catalog.is_some(),
+        });
+        Ok(())
+    }
+
+    fn problems(&self) -> Vec<String> {
+        self.series.iter().flat_map(|series| series.problems.clone()).collect()
+    }
+
+    pub fn coverage(&self) -> impl Iterator<Item = Coverage<'_>> {
+        self.series.iter().filter(|series| series.info.is_some()).flat_map(Series::coverage)
+    }
+
+    /// The coverage that reaches furthest in the store that wrote last.
+    pub fn newest(&self) -> Option<Coverage<'_>> {
+        self.newest_of(self.coverage().max_by_key(|covered| covered.span.last.time)?.member.cluster)
+    }
+
+    /// The highest revision counts, since a member may have been behind.
+    fn newest_of(&self, store: u64) -> Option<Coverage<'_>> {
+        let of_store = self.coverage().filter(|covered| covered.member.cluster == store);
+        of_store.max_by_key(|covered| (covered.span.last.revision, covered.series.remote.is_none()))
+    }
+
+    /// Refuses to choose between a store and another that ran at the same time: a copy that was restored for a drill, or
+    /// former servers that went on after a restore. Only the user knows which is the real cluster.
+    pub fn check_ran_alone(&self, store: u64) -> anyhow::Result<()> {
+        let mut periods = BTreeMap::<u64, (Time, Time)>::new();
+        for Coverage { member, span, .. } in self.coverage() {
+            let (first, last) = periods.entry(member.cluster).or_insert((span.first.time, span.last.time));
+            (*first, *last) = (span.first.time.min(*first), span.last.time.max(*last));
+        }
+        let Some(&(began, ended)) = periods.get(&store) else { return Ok(()) };
+        periods.retain(|_, (first, last)| *first < ended && began < *last);
+        let described = periods.iter().filter_map(|(store, (first, last))| {
+            Some(format!("\n  {} (from {first} to {last})", series::name(&self.newest_of(*store)?.series.dir)))
+        });
+        ensure!(
+            periods.len() < 2,
+            "copies of this cluster ran at the same time; choose the real one with --from-server:{}",
+            described.collect::<String>()
+        );
+        Ok(())
+    }
+
+    /// Chooses what to read for the goal, and downloads it.
+    pub async fn choose(&self, goal: Goal) -> anyhow::Result<(&Series, Choice<'_>)> {
+        let mut best = None;
+        if goal == Goal::Newest {
+            best =
+                self.newest().map(|newest| self.check_is_newest(&newest).map(|()| ((0, false), newest))).transpose()?;
+        } else {
+            for covered in self.coverage().filter(|covered| covered.span.base_for(goal).is_some()) {
+                let rank = (covered.revision_at(goal).await?, covered.series.remote.is_none());
+                if best.as_ref().is_none_or(|(best, _)| rank > *best) {
+                    best = Some((rank, covered));
+                }
+            }
+        }
+        let Some((_, Coverage { series, member, chain, span })) = best else { return Err(self.not_covered(goal)) };
+        let base = span.base_for(goal).expect("the goal is covered");
+        let shared = base.manifest.files.iter().map(|file| shared_path(&member.dir, &file.sha256));
+        let log = chain.segments.iter().filter(|segment| segment.manifest.last_index > base.manifest.applied_index);
+        let needed: Vec<PathBuf> =
+            shared.chain(log.map(|segment| segment.path.clone())).chain([base.dir.clone()]).collect();
+        series.fetch(|path| needed.iter().any(|needed| path.starts_with(needed))).await?;
+        Ok((series, Choice { member, chain, base }))
+    }
+
+    /// Damage may hide a newer state, and an older one must not pass for the newest.
+    fn check_is_newest(&self, newest: &Coverage<'_>) -> anyhow::Result<()> {
+        let problems = self.problems();
+        let last = newest.span.last;
+        ensure!(
+            problems.is_empty(),
+            "the backups are damaged or incomplete: {}\nRevision {} of {} is the newest that is covered: name it with \
+             --to, or choose other backups with --from or --from-server",
+            problems.join("; "),
+            last.revision,
+            last.time
+        );
+        Ok(())
+    }
+
+    fn not_covered(&self, goal: Goal) -> anyhow::Error {
+        let mut lines = vec![match goal {
+            Goal::Newest => "there is no whole full backup".to_owned(),
+            Goal::Revision(revision) => format!("revision {revision} is not covered by the backups"),
+            Goal::Time(time) => format!("{time} is not covered by the backups"),
+        }];
+        lines.extend(self.coverage().map(|covered| format!("{} has {}", covered.series.server(), covered.span)));
+        lines.extend(self.problems());
+        anyhow!(lines.join("\n  "))
+    }
+}
+
+impl Series {
+    fn read(place: String, dir: PathBuf, remote: Option<(Bucket, UploadedSeries)>) -> Self {
+        let mut problems = Vec::new();
+        let info = Info::read(&dir).map_err(|error| problems.push(format!("{error:#}"))).ok();
+        // A series whose store has written nothing yet has no catalog.
+        let has_store = series::entries(&dir).is_ok_and(|entries| entries.iter().any(|entry| entry.is_dir()));
+        let catalog =
+            has_store.then(|| Catalog::read(&dir).map_err(|error| problems.push(error.to_string())).ok()).flatten();
+        if let Some(catalog) = &catalog {
+            problems.extend(catalog.problems.iter().map(ToString::to_string));
+            problems.extend(catalog.members.iter().filter_map(|member| lost_end(member.chains.last()?)));
+        }
+        let mut series = Self { dir, place, info, catalog, problems: Vec::new(), remote };
+        series.problems = problems.iter().map(|problem| series.explain(problem)).collect();
+        series
+    }
+
+    pub fn server(&self) -> &str {
+        self.info.as_ref().map_or("an unknown server", |info| &info.server)
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.remote.as_ref().map_or_else(|| room::size(&self.dir), |(_, stored)| stored.bytes())
+    }
+
+    pub fn coverage(&self) -> impl Iterator<Item = Coverage<'_>> {
+        let members = self.catalog.iter().flat_map(|catalog| &catalog.members);
+        let chains = members.flat_map(|member| member.chains.iter().map(move |chain| (member, chain)));
+        chains.flat_map(move |(member, chain)| {
+            chain.spans().into_iter().map(move |span| Coverage { series: self, member, chain, span })
+        })
+    }
+
+    /// The file with the newest keys.
+    pub fn keys(&self) -> anyhow::Result<PathBuf> {
+        keys::versions(&self.dir)?.pop().with_context(|| format!("{}: the keys are missing", self.place))
+    }
+
+    /// Downloads files of a series in a bucket.
+    pub async fn fetch(&self, is_wanted: impl Fn(&Path) -> bool) -> anyhow::Result<()> {
+        let Some((bucket, stored)) = &self.remote else { return Ok(()) };
+        stored.fetch(bucket, &self.dir, is_wanted).await.with_context(|| self.place.clone())
+    }
+
+    /// The message with URLs in place of the paths of downloaded files.
+    pub fn explain(&self, error: &impl std::fmt::Display) -> String {
+        format!("{error:#}").replace(&self.dir.display().to_string(), &self.place)
+    }
+}
+
+impl Coverage<'_> {
+    /// The revision that this member had at the goal.
+    async fn revision_at(&self, goal: Goal) -> anyhow::Result<i64> {
+        let Goal::Time(time) = goal else { return Ok(0) };
+        let base = self.span.base_for(goal).map_or(0, |base| base.manifest.revision);
+        let Some(file) = self.chain.segments.iter().rfind(|file| file.manifest.first_time <= time) else {
+            return Ok(base);
+        };
+        self.series.fetch(|path| path == file.path).await?;
+        // A damaged segment ranks last. If nothing else is there, the restore names the damage.
+        let Ok(read) = segment::read(&file.path, self.chain.manifest.chain) else { return Ok(0) };
+        Ok(read.entries.iter().filter(|entry| entry.time <= time).map(|entry| entry.revision).fold(base, i64::max))
+    }
+}
+
+/// Describes a chain whose log goes on beyond what can be restored.
+fn lost_end(chain: &Chain) -> Option<String> {
+    let dir = chain.dir.display();
+    let Some(covered) = chain.spans().last().map(|span| span.last.index) else {
+        return (!chain.segments.is_empty()).then(|| format!("{dir}: the full backup is missing"));
+    };
+    let described = archive::segment_manifests(&chain.dir).ok()?.into_iter().map(|(first, _)| first);
+    let mut firsts = described.chain(chain.segments.iter().map(|segment| segment.manifest.first_index));
+    firsts.any(|first| first > covered).then(|| format!("{dir}: a part of the log is missing after entry {covered}"))
+}
+
+/// Visits the keys with a prefix, and their values, in a store that was built from a backup.
+pub fn each_key(
+    store: &storage::Store,
+    prefix: &str,
+    mut visit: impl FnMut(&[u8], &[u8]) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let keys = client::Keys::prefix(prefix.to_owned());
+    let mut request = RangeRequest {
+        key: keys.key().clone(),
+        range_end: keys.range_end().clone(),
+        limit: 200,
+        ..RangeRequest::default()
+    };
+    loop {
+        let page = store.range(&request)?.kvs;
+        page.iter().try_for_each(|pair| visit(&pair.key, &pair.value))?;
+        let Some(last) = page.last() else { return Ok(()) };
+        request.key = [&last.key[..], b"\0"].concat().into();
+    }
+}

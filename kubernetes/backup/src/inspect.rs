@@ -1,0 +1,95 @@
+//! `rudder backup list` and `rudder backup verify`.
+
+use std::fmt::Write as _;
+
+use anyhow::ensure;
+use clap::Subcommand;
+use offline::{backup::verify, import::Progress};
+use terminal::{output::print, progress};
+use tokio::task::block_in_place;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    collection::{Collection, Series},
+    keys::{self, Keys},
+    source::SourceOptions,
+};
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Shows which moments the backups cover.
+    List(SourceOptions),
+    /// Reads all of the backups and checks them.
+    Verify(SourceOptions),
+}
+
+impl Command {
+    pub async fn run(self, stop: &CancellationToken) -> anyhow::Result<()> {
+        let (Self::List(options) | Self::Verify(options)) = &self;
+        let all = Collection::open(options, true).await?;
+        all.require_any()?;
+        let mut count = 0;
+        for series in &all.series {
+            let mut problems = series.problems.clone();
+            let mut text = describe(series, &mut problems)?;
+            if matches!(self, Self::Verify(_)) {
+                text += &check(series, options, stop, &mut problems).await?;
+            }
+            problems.sort();
+            problems.dedup();
+            for problem in &problems {
+                writeln!(text, "  PROBLEM: {problem}")?;
+            }
+            count += problems.len();
+            print(&text)?;
+        }
+        ensure!(count == 0, "the backups have {count} problem{}", if count == 1 { "" } else { "s" });
+        Ok(())
+    }
+}
+
+fn describe(series: &Series, problems: &mut Vec<String>) -> anyhow::Result<String> {
+    let cluster = series.info.as_ref().map_or("unknown", |info| &info.cluster);
+    let mebibytes = series.bytes() as f64 / f64::from(1 << 20);
+    let mut text = format!("{}\n  server {} of cluster {cluster}, {mebibytes:.1} MiB\n", series.place, series.server());
+    match series.keys().and_then(|path| keys::is_sealed(&path)) {
+        Ok(true) => text += "  keys: sealed with a passphrase\n",
+        Ok(false) => text += "  keys: not sealed\n",
+        Err(error) => problems.push(series.explain(&error)),
+    }
+    for (index, covered) in series.coverage().enumerate() {
+        if index > 0 && covered.chain.bases[0].dir == covered.span.bases[0].dir {
+            writeln!(text, "  gap: {}", covered.chain.manifest.reason)?;
+        }
+        writeln!(text, "  covers {}", covered.span)?;
+    }
+    if series.coverage().next().is_none() {
+        problems.push("there is no full backup".into());
+    }
+    Ok(text)
+}
+
+async fn check(
+    series: &Series,
+    options: &SourceOptions,
+    stop: &CancellationToken,
+    problems: &mut Vec<String>,
+) -> anyhow::Result<String> {
+    let mut text = String::new();
+    let passphrase = keys::read_passphrase(options.storage.backup_passphrase_file.as_deref())?;
+    if let Ok(path) = series.keys() {
+        if passphrase.is_none() && keys::is_sealed(&path).is_ok_and(|is_sealed| is_sealed) {
+            text += "  the keys were not opened: that needs --backup-passphrase-file\n";
+        } else if let Err(error) = Keys::load(&path, passphrase.as_deref()) {
+            problems.push(series.explain(&error));
+        }
+    }
+    if series.catalog.is_some() {
+        series.fetch(|_| true).await?;
+        progress::line(&format!("Verifying {}", series.place));
+        let found = block_in_place(|| verify::verify(&series.dir, &Progress::on_terminal(stop.clone())))?;
+        problems.extend(found.problems.iter().map(|problem| series.explain(problem)));
+        writeln!(text, "  checked {} full backups and {} log entries", found.bases, found.entries)?;
+    }
+    Ok(text)
+}

@@ -1,0 +1,355 @@
+//! What a server does for its backups besides the store: it saves the keys, removes ended series, uploads to S3, and
+//! reports on all of it. A failure is logged and counted, and never stops or slows the cluster.
+
+use std::{
+    fs::DirBuilder,
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant, SystemTime},
+};
+
+use anyhow::{Context as _, ensure};
+use client::Get;
+use cluster_config::{data_dir::DataDir, options::backup::Options};
+use control_plane::membership;
+use host::files;
+use offline::backup::room;
+use prometheus::{IntCounterVec, IntGauge, IntGaugeVec};
+use tokio::{
+    sync::Notify,
+    task::{JoinHandle, spawn_blocking},
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    history,
+    keys::{self, Keys},
+    s3::{Bucket, mirror::Mirror},
+    scratch,
+    series::{self, Info},
+};
+
+/// How often the store syncs its archived log. Each sync costs an idle server several blocks of disk writes.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+/// How often `pki` is compared with its backup.
+const KEYS_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the store is asked for the cluster's id until it has one.
+const CLUSTER_ID_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a backup directory that hangs may delay the report that the server is ready.
+const FIRST_SAVE_TIMEOUT: Duration = Duration::from_secs(10);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+/// The backup counts as failing if the store has not added to it for this long. A cluster writes every few seconds.
+pub const STALE: Duration = Duration::from_secs(120);
+/// How long the last upload may delay the exit.
+const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
+const DAY: Duration = Duration::from_secs(86_400);
+
+static LAST_SUCCESS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
+    let help = "Up to when the backup in the directory or in S3 is complete.";
+    prometheus::register_int_gauge_vec!("rudder_backup_last_success_timestamp_seconds", help, &["target"]).unwrap()
+});
+
+static FAILURES: LazyLock<IntCounterVec> = LazyLock::new(|| {
+    let help = "Attempts to bring the backup up to date that failed.";
+    prometheus::register_int_counter_vec!("rudder_backup_failures_total", help, &["target"]).unwrap()
+});
+
+static SIZE: LazyLock<IntGauge> = LazyLock::new(|| {
+    prometheus::register_int_gauge!("rudder_backup_size_bytes", "The size of this server's current series.").unwrap()
+});
+
+/// What a server's backups depend on.
+pub struct Settings {
+    pub backup: Options,
+    pub data_dir: DataDir,
+    /// The value of `--node-name`.
+    pub node_name: Option<String>,
+    pub has_embedded_store: bool,
+}
+
+impl Settings {
+    fn is_on(&self) -> bool {
+        self.backup.backup && self.has_embedded_store
+    }
+}
+
+/// Checks the settings, and warns about those that leave the cluster or its keys unprotected.
+pub fn check(flags: &Options, has_embedded_store: bool) -> anyhow::Result<()> {
+    let storage = &flags.storage;
+    if flags.backup && has_embedded_store {
+        let passphrase = keys::read_passphrase(storage.backup_passphrase_file.as_deref())?;
+        if let Some(location) = &storage.backup_s3 {
+            Bucket::new(location, storage)?;
+            if passphrase.is_none() {
+                tracing::warn!(
+                    "whoever can read {location} gets the cluster's keys; --backup-passphrase-file seals them"
+                );
+            }
+        }
+    } else if flags.backup {
+        ensure!(
+            storage.backup_dir.is_none() && storage.backup_s3.is_none(),
+            "--backup-dir and --backup-s3 cannot be used with --etcd-servers: Rudder backs up only its embedded store"
+        );
+        tracing::warn!("no backups are made with --etcd-servers: back up that store and the pki directory");
+    }
+    Ok(())
+}
+
+/// Call it before the store starts.
+pub fn prepare(settings: &Settings) -> anyhow::Result<()> {
+    let data_dir = &settings.data_dir;
+    ensure!(!data_dir.restore_marker().exists(), "`rudder restore` was interrupted: run it again");
+    check(&settings.backup, settings.has_embedded_store)?;
+    scratch::remove_abandoned(data_dir.path());
+    scratch::remove_abandoned(&data_dir.store());
+    // With a new backup disk or another --backup-dir the series would go on empty, and its copy in S3 would follow.
+    if !data_dir.has_store() || own_series(settings).is_some_and(|(series, _)| !series.exists()) {
+        files::remove(&data_dir.backup_series())?;
+    }
+    Ok(())
+}
+
+/// This server's series, and its node name. None if backups are off, or cannot begin.
+fn own_series(settings: &Settings) -> Option<(PathBuf, String)> {
+    let data_dir = &settings.data_dir;
+    let open = || {
+        let server = data_dir.node_name(settings.node_name.as_deref())?;
+        anyhow::Ok((settings.backup.storage.dir(data_dir).join(series::current(data_dir, &server)?), server))
+    };
+    settings.is_on().then(open)?.inspect_err(|error| tracing::error!("no backups are made: {error:#}")).ok()
+}
+
+pub fn store_arguments(settings: &Settings) -> Vec<String> {
+    let Some((series, _)) = own_series(settings) else { return Vec::new() };
+    vec![
+        format!("--backup-dir={}", series.display()),
+        format!("--backup-keep={}", settings.backup.backup_keep),
+        format!("--backup-log-interval={}s", LOG_INTERVAL.as_secs()),
+    ]
+}
+
+#[derive(Default)]
+pub struct Keeper {
+    stop: CancellationToken,
+    /// Cancelled after the first attempt to save `series.json` and the keys.
+    first_save: CancellationToken,
+    task: Option<JoinHandle<()>>,
+}
+
+impl Keeper {
+    pub fn start(settings: Settings) -> Self {
+        let Some((series, server)) = own_series(&settings) else {
+            if settings.is_on() {
+                // Backups that cannot begin must raise the alert for old ones.
+                LAST_SUCCESS.with_label_values(&["directory"]).set(0);
+            }
+            return Self::default();
+        };
+        let stop = CancellationToken::new();
+        let (stopped, first_save) = (stop.clone(), CancellationToken::new());
+        let saved = first_save.clone();
+        let task = tokio::spawn(async move {
+            let data_dir = settings.data_dir.clone();
+            let get = Get::key(history::CLUSTER_KEY);
+            let cluster = stopped.run_until_cancelled(cluster_id(&data_dir, get.clone().serializable())).await;
+            let Some(info) = cluster.map(|cluster| Info::new(cluster, server)) else { return };
+            let work = Arc::new(Work { settings, series, info, changed: Notify::new(), is_current: false.into() });
+            let catch_up = async {
+                cluster_id(&data_dir, get).await;
+                work.is_current.store(true, Ordering::Relaxed);
+            };
+            tokio::join!(
+                stopped.run_until_cancelled(catch_up),
+                stopped.run_until_cancelled(work.clone().keep_directory(saved)),
+                work.keep_bucket(&stopped)
+            );
+        });
+        Self { stop, first_save, task: Some(task) }
+    }
+
+    /// Waits until the series names its cluster and has the keys, or until that has failed. Without them it cannot be
+    /// restored, and `rudder restore` takes it for a damaged backup of any cluster in the same directory.
+    pub async fn first_save(&self) {
+        if self.task.is_some() && timeout(FIRST_SAVE_TIMEOUT, self.first_save.cancelled()).await.is_err() {
+            tracing::warn!("the backups have not begun yet");
+        }
+    }
+
+    /// Call it after the store has stopped, so that the last upload has the end of the log.
+    pub async fn stop(mut self) {
+        self.stop.cancel();
+        if let Some(task) = self.task.take()
+            && timeout(LAST_UPLOAD_TIMEOUT, task).await.is_err()
+        {
+            tracing::warn!("the last upload of the backups did not finish in time");
+        }
+    }
+}
+
+impl Drop for Keeper {
+    fn drop(&mut self) {
+        self.stop.cancel();
+    }
+}
+
+/// Waits until the store has the namespace `kube-system`, and returns its uid.
+async fn cluster_id(data_dir: &DataDir, get: Get) -> String {
+    loop {
+        let read = async {
+            let found = membership::connect(data_dir).ok()?.get(get.clone()).await;
+            history::uid(&found.ok()?.kvs.first()?.value)
+        };
+        match read.await {
+            Some(uid) => return uid,
+            // A watch is not possible while this member is a learner.
+            None => sleep(CLUSTER_ID_INTERVAL).await,
+        }
+    }
+}
+
+struct Work {
+    settings: Settings,
+    series: PathBuf,
+    info: Info,
+    /// Something was saved that should not wait for the next regular upload.
+    changed: Notify,
+    /// Whether the store has reached a majority since the start, and so has all that the other servers' backups have.
+    is_current: AtomicBool,
+}
+
+#[derive(Default)]
+struct Directory {
+    saved: Option<Keys>,
+    has_store: bool,
+    /// The last write that was seen. A new chain has none until its full backup is complete.
+    written: Option<SystemTime>,
+    expired: Option<Instant>,
+}
+
+impl Work {
+    /// The age at which ended series are removed. None while they may be the better backups: this server is behind, or
+    /// its series is young, as after a restore from backups that are older than the retention.
+    fn retention(&self) -> Option<Duration> {
+        let retention = DAY * u32::from(self.settings.backup.backup_keep);
+        let replaces_them =
+            self.is_current.load(Ordering::Relaxed) && series::began_longer_ago(&self.series, retention);
+        replaces_them.then_some(retention)
+    }
+
+    async fn keep_directory(self: Arc<Self>, first_save: CancellationToken) {
+        let (mut report, began) = (Report::new("directory"), SystemTime::now());
+        let mut state = Directory::default();
+        loop {
+            let work = self.clone();
+            let Ok((result, kept)) = spawn_blocking(move || (work.save(&mut state, began), state)).await else {
+                return;
+            };
+            state = kept;
+            report.note(result);
+            first_save.cancel();
+            sleep(KEYS_INTERVAL).await;
+        }
+    }
+
+    /// Returns up to when the series is complete.
+    fn save(&self, state: &mut Directory, began: SystemTime) -> anyhow::Result<Option<SystemTime>> {
+        let (backup, series) = (&self.settings.backup, self.series.as_path());
+        if state.saved.is_none() || keys::versions(series)?.is_empty() {
+            state.saved = None;
+            self.create(series).with_context(|| series.display().to_string())?;
+            room::set_limit(series, backup.backup_max_size)?;
+            self.info.write(series)?;
+        }
+        let keys = Keys::read_pki(&self.settings.data_dir.pki())?;
+        if state.saved.as_ref() != Some(&keys) {
+            keys.save(series, keys::read_passphrase(backup.storage.backup_passphrase_file.as_deref())?.as_deref())?;
+            state.saved = Some(keys);
+            self.changed.notify_one();
+        }
+        let written = series::last_write(series);
+        if !std::mem::replace(&mut state.has_store, written.is_some()) && written.is_some() {
+            self.changed.notify_one();
+        }
+        state.written = written.or(state.written);
+        if state.expired.is_none_or(|time| time.elapsed() > EXPIRY_INTERVAL) {
+            state.expired = Some(Instant::now());
+            SIZE.set(room::size(series) as i64);
+            series::expire(series, &self.info, self.retention(), backup.backup_max_size)?;
+        }
+        let age = state.written.unwrap_or(began).max(began).elapsed().unwrap_or_default();
+        ensure!(age < STALE, "the store adds nothing to {}; its own messages say why", series.display());
+        Ok(written)
+    }
+
+    /// A `--backup-dir` that has vanished may be a file system that is not mounted, so it is not created again.
+    fn create(&self, series: &Path) -> std::io::Result<()> {
+        let is_default = self.settings.backup.storage.backup_dir.is_none();
+        if series.is_dir() { Ok(()) } else { DirBuilder::new().recursive(is_default).mode(0o700).create(series) }
+    }
+
+    async fn keep_bucket(&self, stop: &CancellationToken) {
+        let backup = &self.settings.backup;
+        let Some(location) = &backup.storage.backup_s3 else { return };
+        let (mut report, mut mirror) = (Report::new("s3"), Mirror::new(self.series.clone()));
+        loop {
+            stop.run_until_cancelled(timeout(backup.backup_s3_interval, self.changed.notified())).await;
+            let is_last = stop.is_cancelled();
+            if is_last && report.failure.is_some() {
+                return;
+            }
+            let upload = async {
+                // The credentials are read each time, so they can be replaced without a restart.
+                let bucket = Bucket::new(location, &backup.storage)?;
+                mirror.update(&bucket, &self.info, self.retention()).await.with_context(|| location.to_string())
+            };
+            if is_last {
+                return report.note(upload.await);
+            }
+            if let Some(result) = stop.run_until_cancelled(upload).await {
+                report.note(result);
+            }
+        }
+    }
+}
+
+/// The metrics of one target, and its log messages. An error that repeats is logged once.
+struct Report {
+    target: &'static str,
+    failure: Option<String>,
+}
+
+impl Report {
+    fn new(target: &'static str) -> Self {
+        LAST_SUCCESS.with_label_values(&[target]).set(0);
+        FAILURES.with_label_values(&[target]).reset();
+        Self { target, failure: None }
+    }
+
+    fn note(&mut self, result: anyhow::Result<Option<SystemTime>>) {
+        let to = self.target;
+        match result {
+            Ok(complete) => {
+                if let Some(time) = complete.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok()) {
+                    LAST_SUCCESS.with_label_values(&[to]).set(time.as_secs() as i64);
+                }
+                if self.failure.take().is_some() {
+                    tracing::info!(to, "backups work again");
+                }
+            }
+            Err(error) => {
+                FAILURES.with_label_values(&[to]).inc();
+                let message = format!("{error:#}");
+                if self.failure.as_ref() != Some(&message) {
+                    tracing::error!(to, "backups fail: {message}; trying again");
+                }
+                self.failure = Some(message);
+            }
+        }
+    }
+}

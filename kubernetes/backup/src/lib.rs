@@ -1,0 +1,32 @@
+//! Backups of a cluster: the store's continuous backup and the keys, in a directory and optionally in S3.
+//!
+//! ```text
+//! the store ─────> <backup-dir>/<series>/<cluster>/<member>/   ─┐
+//! pki/ ─> keeper ─> <backup-dir>/<series>/keys-<time>.json      ─┴─> s3::mirror ─> s3://bucket/prefix/<series>/
+//! ```
+//!
+//! This crate is internal to Rudder: what it exports may change in any release.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`restore`], [`inspect`] | `rudder restore`; `rudder backup list` and `verify` |
+//! | [`on_disk`] | the backups on this machine, for `rudder status` and `rudder reset` |
+//! | [`keeper`] | what a running server does besides its store |
+//! | [`history`] | the past of objects: `rudder history` and `rudder undelete` |
+//! | [`collection`], [`source`], [`moment`] | the backups that a command reads, and which of them has a moment |
+//! | [`s3`] | the S3 client, and the mirror of a series in a bucket |
+//! | [`series`], [`keys`] | the backups of one store on one server; the saved `pki` directory |
+//! | [`scratch`] | temporary directories |
+
+mod collection;
+pub mod history;
+pub mod inspect;
+pub mod keeper;
+mod keys;
+mod moment;
+pub mod on_disk;
+pub mod restore;
+mod s3;
+mod scratch;
+mod series;
+pub mod source;

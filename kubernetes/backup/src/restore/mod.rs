@@ -1,0 +1,228 @@
+//! `rudder restore`: builds a store and a `pki` directory from the backups, checks them, and only then puts them in place
+//! of the present ones, which are set aside. [`state`] is what it checks and changes in the restored state.
+
+mod state;
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, DirBuilder, File},
+    io,
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context as _, anyhow, ensure};
+use api_client::{Client, Trust};
+use clap::Args;
+use cluster_config::data_dir::DataDir;
+use control_plane::membership::{self, state::State};
+use credentials::{certificates, encryption::Decryptor, key_files};
+use host::files;
+use offline::{
+    backup::{
+        Time,
+        catalog::Goal,
+        restore::{Restored, restore_into},
+    },
+    import::{Membership, Progress, Target},
+};
+use terminal::{confirm, progress};
+use tokio::{task::block_in_place, time::timeout};
+use tokio_util::sync::CancellationToken;
+
+use self::state::Summary;
+use crate::{
+    collection::{Collection, Coverage},
+    keys::{self, Keys},
+    moment,
+    scratch::{self, Scratch},
+    series,
+    source::SourceOptions,
+};
+
+/// The name prefix of a directory with the store and the keys that a restore has replaced.
+const SET_ASIDE: &str = "before-restore-";
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct Options {
+    /// The moment to go back to: '10 minutes ago', 2026-11-21T18:00:00Z, or a revision.
+    #[arg(long, value_name = "MOMENT", default_value = "newest", value_parser = moment::parse)]
+    to: Goal,
+
+    /// The cluster's id or the beginning of it, if there are backups of several.
+    #[arg(long, value_name = "ID")]
+    cluster: Option<String>,
+
+    /// A keys-TIME.json of the backups to use instead of the newest.
+    #[arg(long, value_name = "FILE")]
+    keys: Option<PathBuf>,
+
+    /// Does all the checks, and changes nothing.
+    #[arg(long)]
+    dry_run: bool,
+
+    /// Restores although the cluster still runs on other servers.
+    #[arg(long)]
+    force: bool,
+
+    /// Does not ask for confirmation.
+    #[arg(long, short)]
+    yes: bool,
+
+    #[command(flatten)]
+    source: SourceOptions,
+}
+
+pub(crate) fn set_aside(data_dir: &DataDir) -> Vec<PathBuf> {
+    let entries = [data_dir.path(), &data_dir.store()].map(|dir| series::entries(dir).unwrap_or_default());
+    entries.into_iter().flatten().filter(|path| series::name(path).starts_with(SET_ASIDE)).collect()
+}
+
+pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<()> {
+    let data_dir = options.source.data_dir();
+    ensure!(!data_dir.is_worker(), "this machine is a worker: take it out with `rudder reset` first");
+    data_dir.check_is_free()?;
+    let mut backups = Collection::open(&options.source, true).await?;
+    backups.select_cluster(options.cluster.as_deref().unwrap_or_default())?;
+    // A dry run may go on beside the server.
+    let _lock = (!options.dry_run).then(|| data_dir.lock()).transpose()?;
+    // Each is built on the file system that it will be on.
+    let (new_keys, new_store) = (Scratch::new(data_dir.path())?, Scratch::new(&data_dir.store())?);
+    let (pki, store) = (new_keys.join("pki"), new_store.join("store"));
+    let built = build(options, &backups, &pki, &store, stop).await;
+    let (restored, summary) = built.map_err(|error| anyhow!("{error:#}\nNothing was changed."))?;
+    println!(
+        "The backup holds the cluster as of {} (revision {}): {} objects, {} nodes.",
+        restored.time, summary.revision, summary.objects, summary.nodes
+    );
+    if options.dry_run {
+        println!("It can be restored. Nothing was changed.");
+        return Ok(());
+    }
+    // Servers that joined after that moment are not in the restored state.
+    let others = State::read(&data_dir)?.unwrap_or_default().others;
+    if !options.force {
+        check_servers_are_down(summary.servers.into_iter().chain(others).collect(), &pki).await?;
+    }
+    if !options.yes {
+        let consequences = "The cluster goes back to that moment: pods that were created later are stopped.\n\
+                            The contents of volumes are not in the backup, and stay as they are.";
+        confirm::ask(consequences, stop).await?;
+    }
+    for dir in install(&data_dir, &pki, &store)? {
+        println!("What was here before is in {}.", dir.display());
+    }
+    println!(
+        "The cluster is restored, with this machine as its only server.\n\
+         1. Start it: `systemctl enable --now rudder`, or `rudder` with your flags. Running workers follow.\n\
+         2. On each former server run `rudder reset`, then the command that `rudder token --control-plane` prints here.\n\
+         3. Delete the Nodes of machines that are gone: `kubectl delete node NAME`."
+    );
+    Ok(())
+}
+
+async fn build(
+    options: &Options,
+    backups: &Collection,
+    pki: &Path,
+    store: &Path,
+    stop: &CancellationToken,
+) -> anyhow::Result<(Restored, Summary)> {
+    let (series, choice) = backups.choose(options.to).await?;
+    // The newest keys read all older Secrets, and running workers have certificates that only they accept.
+    let Coverage { series: newest, member, .. } = backups.newest().expect("a backup was chosen");
+    backups.check_ran_alone(choice.member.cluster)?;
+    backups.check_ran_alone(member.cluster)?;
+    let file = options.keys.clone().map_or_else(|| newest.keys(), Ok)?;
+    let passphrase = keys::read_passphrase(options.source.storage.backup_passphrase_file.as_deref())?;
+    let keys = Keys::load(&file, passphrase.as_deref()).map_err(|error| anyhow!(newest.explain(&error)))?;
+    keys.write_pki(pki).with_context(|| pki.display().to_string())?;
+    key_files::recover(pki)?;
+    certificates::Keys::open(pki).context("the keys in the backup cannot be used")?;
+    let decryptor = Decryptor::open(pki).await?;
+
+    println!("Reading {}", series.place);
+    let peer = format!("unix://{}", options.source.data_dir().store_peer_socket().display());
+    let target = Target::new(&Membership {
+        name: Some("rudder".into()),
+        data_dir: Some(store.into()),
+        initial_cluster: Some(format!("rudder={peer}")),
+        initial_advertise_peer_urls: Some(peer),
+        // It gives the store a new id, so the former members cannot replicate with it.
+        initial_cluster_token: Some(format!("{:032x}", rand::random::<u128>())),
+        ..Membership::default()
+    })?;
+    let highest = backups.coverage().map(|covered| covered.span.last.revision).max().unwrap_or_default();
+    let bump = first_revision(highest, Time::now()) - choice.base.manifest.revision;
+    let (progress, mut summary) = (Progress::on_terminal(stop.clone()), Summary::default());
+    progress::line(&format!("Rebuilding the store from the full backup of revision {}", choice.base.manifest.revision));
+    let restored = block_in_place(|| {
+        restore_into(&target, &choice, options.to, Some(bump), &progress, |store| {
+            progress::line("Checking the restored objects");
+            progress.wait("checking the restored objects");
+            state::prepare(store, &decryptor).map(|found| summary = found)
+        })
+    });
+    progress.end();
+    Ok((restored.map_err(|error| anyhow!(series.explain(&error)))?, summary))
+}
+
+/// A revision above any that a client has seen. Clients may have seen more than the backups have, and also the revisions
+/// of an earlier restore whose backups are lost. The clock covers those: no cluster makes 100 revisions a millisecond.
+fn first_revision(highest_backed_up: i64, now: Time) -> i64 {
+    (highest_backed_up + 1_000_000_000).max(now.unix_ms * 100)
+}
+
+/// Workers stay with servers that work, so there would be two clusters with the same keys.
+async fn check_servers_are_down(servers: BTreeSet<String>, pki: &Path) -> anyhow::Result<()> {
+    let trust = Trust { authorities: Some(fs::read(pki.join("ca.crt"))?), identity: None };
+    let is_ready = async |url: &String| {
+        let Ok(client) = Client::connect(url, &trust, None) else { return false };
+        matches!(timeout(PROBE_TIMEOUT, client.request_bytes(http::Method::GET, "/readyz", None)).await, Ok(Ok(_)))
+    };
+    let ready = futures::future::join_all(servers.iter().map(is_ready)).await;
+    let running: Vec<&str> = servers.iter().zip(ready).filter(|(_, ready)| *ready).map(|(url, _)| &**url).collect();
+    ensure!(
+        running.is_empty(),
+        "the cluster still runs at {}: stop rudder on all servers first, or give --force for a separate copy of the \
+         cluster.\nNothing was changed.",
+        running.join(", ")
+    );
+    Ok(())
+}
+
+/// Puts the new keys and store in place, and returns where the old ones are.
+fn install(data_dir: &DataDir, pki: &Path, store: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    files::write(&data_dir.restore_marker(), "", 0o600)?;
+    data_dir.save_node_name(&data_dir.node_name(None)?)?;
+    let name = format!("{SET_ASIDE}{}", Time::now().to_string().replace(['-', ':'], ""));
+    let (aside, on_store_disk) = (data_dir.path().join(&name), data_dir.store().join(&name));
+    if data_dir.pki().symlink_metadata().is_ok() {
+        move_into(&data_dir.pki(), &aside).with_context(|| data_dir.pki().display().to_string())?;
+    }
+    for entry in series::entries(&data_dir.store())? {
+        if scratch::is_scratch(&entry) || series::name(&entry).starts_with(SET_ASIDE) || entry.ends_with("lost+found") {
+            continue;
+        }
+        // The store's directory may be a disk of its own.
+        let moved = match move_into(&entry, &aside.join("store")) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => move_into(&entry, &on_store_disk),
+            moved => moved,
+        };
+        moved.with_context(|| entry.display().to_string())?;
+    }
+    move_into(pki, data_dir.path())?;
+    series::entries(store)?.iter().try_for_each(|entry| move_into(entry, &data_dir.store()))?;
+    membership::begin_alone(data_dir)?;
+    files::remove(&data_dir.restore_marker())?;
+    Ok([aside, on_store_disk].into_iter().filter(|dir| dir.exists()).collect())
+}
+
+fn move_into(path: &Path, dir: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    fs::rename(path, dir.join(path.file_name().unwrap_or_default()))?;
+    File::open(dir)?.sync_all()
+}

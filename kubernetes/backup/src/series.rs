@@ -1,0 +1,183 @@
+//! A series is the backups of one store on one server. A new or restored store begins a new series under a unique name,
+//! so servers and clusters can share a directory or a bucket, and an empty cluster never displaces a lost one's backups.
+//!
+//! ```text
+//! <backup-dir>/20261121T180000Z-node1-5f2c01ab/
+//!   series.json             which cluster and server
+//!   keys-<time>.json        the pki directory
+//!   max-bytes               the size limit, which the store reads
+//!   <cluster>/<member>/     the store's backups
+//! ```
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+
+use anyhow::{Context as _, ensure};
+use cluster_config::data_dir::DataDir;
+use host::files;
+use offline::backup::{archive, room};
+use serde::{Deserialize, Serialize};
+
+pub const INFO_FILE: &str = "series.json";
+const FORMAT: u32 = 1;
+const REMOVING: &str = ".removing";
+/// A series that was written to this recently has a running server.
+const ACTIVE: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Info {
+    format: u32,
+    /// The uid of the namespace `kube-system`, which outlasts restores and new keys.
+    pub cluster: String,
+    pub server: String,
+}
+
+impl Info {
+    pub fn new(cluster: String, server: String) -> Self {
+        Self { format: FORMAT, cluster, server }
+    }
+
+    pub fn parse(json: &[u8]) -> anyhow::Result<Self> {
+        let info: Self = serde_json::from_slice(json)?;
+        ensure!(info.format == FORMAT, "format {} needs a newer release", info.format);
+        Ok(info)
+    }
+
+    pub fn read(series: &Path) -> anyhow::Result<Self> {
+        let path = series.join(INFO_FILE);
+        let read = || Self::parse(&fs::read(&path)?);
+        read().with_context(|| path.display().to_string())
+    }
+
+    pub fn write(&self, series: &Path) -> anyhow::Result<()> {
+        if !Self::read(series).is_ok_and(|found| found == *self) {
+            files::write(&series.join(INFO_FILE), &serde_json::to_string(self)?, 0o600)?;
+        }
+        Ok(())
+    }
+}
+
+/// The name of the series that this data directory writes to. It begins one if there is none.
+pub fn current(data_dir: &DataDir, server: &str) -> anyhow::Result<String> {
+    if let Some(name) = files::read_if_exists(&data_dir.backup_series())?.filter(|name| is_name(name)) {
+        return Ok(name);
+    }
+    let name = format!("{}-{server:.40}-{:08x}", time_ago(Duration::ZERO), rand::random::<u32>());
+    files::write(&data_dir.backup_series(), &name, 0o600)?;
+    Ok(name)
+}
+
+/// A time in the form that a series' name begins with.
+fn time_ago(age: Duration) -> String {
+    schema::time::format(schema::time::now() - age).replace(['-', ':'], "")
+}
+
+pub fn began_longer_ago(series: &Path, age: Duration) -> bool {
+    name(series) < time_ago(age).as_str()
+}
+
+pub fn is_name(name: &str) -> bool {
+    let is_hex = |part: &str| part.len() == 8 && part.bytes().all(|byte| byte.is_ascii_hexdigit());
+    name.get(15..17) == Some("Z-")
+        && name.bytes().take(8).all(|byte| byte.is_ascii_digit())
+        && name.rsplit('-').next().is_some_and(is_hex)
+        && !name.contains('/')
+}
+
+pub fn name(series: &Path) -> &str {
+    series.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+}
+
+/// The entries of a directory, sorted. A missing directory has none.
+pub fn entries(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let paths = fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut paths: Vec<PathBuf> = match paths {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        paths => paths.with_context(|| dir.display().to_string())?,
+    };
+    paths.sort();
+    Ok(paths)
+}
+
+/// The series in a directory, oldest first.
+pub fn list(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    Ok(entries(dir)?.into_iter().filter(|path| is_name(name(path)) && path.is_dir()).collect())
+}
+
+/// When the store last added to the series. None unless its current chain has a full backup.
+pub fn last_write(series: &Path) -> Option<SystemTime> {
+    let members = entries(series).ok()?.into_iter().filter_map(|cluster| entries(&cluster).ok()).flatten();
+    let of_member = |member: PathBuf| {
+        let (_, chain) = archive::chains(&member).ok()?.pop()?;
+        let newest = [archive::bases(&chain).ok()?.pop()?].into_iter().chain(archive::segments(&chain).ok()?.pop());
+        newest.filter_map(|(_, path)| path.metadata().ok()?.modified().ok()).max()
+    };
+    members.filter_map(of_member).max()
+}
+
+pub fn remove(series: &Path) -> anyhow::Result<()> {
+    // The name goes first, so that a crash leaves no half of a series.
+    let hidden = series.with_file_name(format!("{}{REMOVING}", name(series)));
+    fs::rename(series, &hidden).and_then(|()| fs::remove_dir_all(&hidden)).with_context(|| series.display().to_string())
+}
+
+/// Removes the series of the same cluster that ended longer than `retention` ago, if that is given, and this server's
+/// earlier ones as far as they exceed the size limit. Those of other clusters stay.
+pub fn expire(own: &Path, info: &Info, retention: Option<Duration>, limit: u64) -> anyhow::Result<()> {
+    let Some(dir) = own.parent().filter(|_| last_write(own).is_some()) else { return Ok(()) };
+    for path in entries(dir)?.iter().filter(|path| name(path).strip_suffix(REMOVING).is_some_and(is_name)) {
+        fs::remove_dir_all(path).with_context(|| path.display().to_string())?;
+    }
+    let mut used = room::size(own);
+    for series in list(dir)?.iter().rev().filter(|series| *series != own) {
+        let Some(other) = Info::read(series).ok().filter(|other| other.cluster == info.cluster) else { continue };
+        let written = last_write(series).or_else(|| series.metadata().ok()?.modified().ok());
+        let age = written.and_then(|time| time.elapsed().ok()).unwrap_or_default();
+        let is_earlier = other.server == info.server && age > ACTIVE;
+        used += if is_earlier { room::size(series) } else { 0 };
+        if retention.is_some_and(|retention| age > retention) || (is_earlier && used > limit) {
+            tracing::info!(series = name(series), "removing old backups");
+            remove(series)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: Duration = Duration::from_secs(86_400);
+
+    #[test]
+    fn only_ended_series_of_the_same_cluster_expire() {
+        let dir = tempfile::tempdir().unwrap();
+        let make = |number: u32, cluster: &str, server: &str, age: Duration| {
+            let series = dir.path().join(format!("20260101T00000{number}Z-{server}-00000000"));
+            let base = series.join("a/b/chain-0000000001/base-1");
+            fs::create_dir_all(&base).unwrap();
+            fs::write(base.join("CURRENT"), [0; 1000]).unwrap();
+            fs::File::open(base).unwrap().set_modified(SystemTime::now() - age).unwrap();
+            Info::new(cluster.into(), server.into()).write(&series).unwrap();
+            series
+        };
+        let foreign = make(1, "other", "a", 30 * DAY);
+        let dead = make(2, "ours", "dead", 8 * DAY);
+        make(3, "ours", "a", 2 * DAY);
+        let (earlier, peer) = (make(4, "ours", "a", DAY), make(5, "ours", "b", DAY));
+        let own = make(6, "ours", "a", Duration::ZERO);
+        expire(&own, &Info::read(&own).unwrap(), None, 2500).unwrap();
+        assert!(dead.exists());
+        expire(&own, &Info::read(&own).unwrap(), Some(7 * DAY), 2500).unwrap();
+        assert_eq!(entries(dir.path()).unwrap(), [foreign, earlier, peer, own]);
+    }
+
+    #[test]
+    fn a_name_tells_when_the_series_began() {
+        let series = PathBuf::from(format!("/backups/{}-a-00000000", time_ago(2 * DAY)));
+        assert!(began_longer_ago(&series, DAY) && !began_longer_ago(&series, 3 * DAY));
+    }
+}

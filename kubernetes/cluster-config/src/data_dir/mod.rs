@@ -1,0 +1,304 @@
+//! The data directory: its files, its permissions, and the lock that keeps a second process out.
+
+pub mod listing;
+pub mod removal;
+
+use std::{
+    fs::{self, DirBuilder, File},
+    io,
+    os::{
+        fd::AsRawFd as _,
+        unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
+    },
+    path::{Path, PathBuf},
+};
+
+use anyhow::Context as _;
+use credentials::kubeconfig;
+use host::{files, name};
+use schema::ObjectExt as _;
+
+use crate::ranges::Ranges;
+
+/// The name prefix of a `pki` directory that `rudder replace-authority` has set aside.
+pub const REPLACED_PKI: &str = "pki.replaced-";
+
+#[derive(Clone, Debug)]
+pub struct DataDir(PathBuf);
+
+/// Held for as long as a process uses the directory.
+pub struct Lock {
+    _file: File,
+}
+
+impl DataDir {
+    pub fn at(path: &Path) -> Self {
+        Self(path.to_owned())
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    pub fn pki(&self) -> PathBuf {
+        self.0.join("pki")
+    }
+
+    pub fn store(&self) -> PathBuf {
+        self.0.join("store")
+    }
+
+    /// Says which member of which cluster the store is.
+    pub fn store_identity(&self) -> PathBuf {
+        self.store().join("member/identity")
+    }
+
+    pub fn has_store(&self) -> bool {
+        self.store_identity().exists() || self.store().join("pintle").exists()
+    }
+
+    /// The store that this machine had before it joined again, which may hold writes that the cluster lacks.
+    pub fn former_store(&self) -> PathBuf {
+        self.store().join("former")
+    }
+
+    /// Makes room for the store of a new member.
+    pub fn set_store_aside(&self) -> anyhow::Result<()> {
+        let (member, former) = (self.store().join("member"), self.former_store());
+        if member.exists() {
+            kubelet::remove_tree(&former)?;
+            fs::rename(&member, &former).with_context(|| member.display().to_string())?;
+        }
+        Ok(())
+    }
+
+    pub fn store_socket(&self) -> PathBuf {
+        self.0.join("store.sock")
+    }
+
+    pub fn store_endpoint(&self) -> String {
+        format!("unix://{}", self.store_socket().display())
+    }
+
+    pub fn store_peer_socket(&self) -> PathBuf {
+        self.0.join("store-peer.sock")
+    }
+
+    /// The authority that the store trusts, and its identities as a server and as a client of its peers.
+    pub fn store_tls(&self) -> [PathBuf; 3] {
+        ["authority.pem", "server.pem", "client.pem"].map(|name| self.0.join("store-tls").join(name))
+    }
+
+    /// A server's place in its cluster.
+    pub fn server_state(&self) -> PathBuf {
+        self.0.join("server.json")
+    }
+
+    pub fn admin_conf(&self) -> PathBuf {
+        self.0.join("admin.conf")
+    }
+
+    /// Exists from `rudder replace-authority` until the next start has revoked the join tokens.
+    pub fn replacement_marker(&self) -> PathBuf {
+        self.0.join("authority-replaced")
+    }
+
+    /// A worker's kubeconfig with the join token. It exists only until the worker has its certificate.
+    pub fn join_conf(&self) -> PathBuf {
+        self.0.join("join.conf")
+    }
+
+    /// A worker's kubeconfig with its own certificate.
+    pub fn node_conf(&self) -> PathBuf {
+        self.0.join("node.conf")
+    }
+
+    /// A worker's copy of the cluster's authority.
+    pub fn authority(&self) -> PathBuf {
+        self.0.join("ca.crt")
+    }
+
+    /// A worker's copy of the cluster's address ranges.
+    pub fn ranges(&self) -> PathBuf {
+        self.0.join("cluster.json")
+    }
+
+    /// The node's private WireGuard key, while the cluster runs with `--wireguard`.
+    pub fn wireguard_key(&self) -> PathBuf {
+        self.0.join("wireguard.key")
+    }
+
+    /// A worker's list of the cluster's API servers.
+    pub fn known_servers(&self) -> PathBuf {
+        self.0.join("servers.json")
+    }
+
+    /// The node's copy of the cluster's `--disable`.
+    pub fn disabled(&self) -> PathBuf {
+        self.0.join("disabled-parts")
+    }
+
+    /// The default `--images-dir`. Its files are the user's.
+    pub fn images(&self) -> PathBuf {
+        self.0.join("images")
+    }
+
+    /// Which image archives have been imported.
+    pub fn imported_images(&self) -> PathBuf {
+        self.0.join("imported-images.json")
+    }
+
+    /// Written once the first start has passed its checks, so it also marks the directory as Rudder's.
+    fn node_name_file(&self) -> PathBuf {
+        self.0.join("rudder-node-name")
+    }
+
+    /// The default `--backup-dir`.
+    pub fn backups(&self) -> PathBuf {
+        self.0.join("backups")
+    }
+
+    /// Has the name of the series of backups that the store writes to. Without it, a start begins a new one.
+    pub fn backup_series(&self) -> PathBuf {
+        self.0.join("backup-series")
+    }
+
+    /// Exists while `rudder restore` replaces the store and the keys, and keeps the server from starting.
+    pub fn restore_marker(&self) -> PathBuf {
+        self.0.join("restoring")
+    }
+
+    /// The key with which a server opens the cluster's new keys. Unlike those in `pki`, it is this machine's alone.
+    pub fn sealing_key(&self) -> PathBuf {
+        self.0.join("sealing.key")
+    }
+
+    /// Exists once `--etcd-servers` was used. Secrets in that store need the encryption keys even after a reset.
+    pub fn external_store_marker(&self) -> PathBuf {
+        self.0.join("used-external-store")
+    }
+
+    pub fn lock_file(&self) -> PathBuf {
+        self.0.join("rudder.lock")
+    }
+
+    /// The files that Rudder creates directly in the directory. Those that identify it as Rudder's come last.
+    pub fn files(&self) -> Vec<PathBuf> {
+        let mut files = vec![self.0.join("store.sock"), self.store_peer_socket(), self.server_state()];
+        files.extend([self.sealing_key(), self.wireguard_key()]);
+        files.extend([self.disabled(), self.imported_images(), self.replacement_marker(), self.lock_file()]);
+        files.extend([self.backup_series(), self.restore_marker()]);
+        if self.node_conf().exists() || self.join_conf().exists() {
+            files.extend([self.known_servers(), self.authority(), self.ranges(), self.join_conf(), self.node_conf()]);
+        }
+        files.extend([self.admin_conf(), self.node_name_file()]);
+        files
+    }
+
+    /// Whether Rudder has used the directory. File names alone do not tell: kubeadm has `admin.conf` and `pki` too.
+    pub fn is_rudders(&self) -> bool {
+        let read = |path: PathBuf| fs::read_to_string(path).unwrap_or_default();
+        let is_ours = |config: &serde_json::Value| config.text("/clusters/0/name") == "rudder";
+        self.node_name_file().exists()
+            || kubeconfig::parse(&read(self.admin_conf())).is_some_and(|config| is_ours(&config))
+            || read(self.ranges()).parse::<Ranges>().is_ok()
+    }
+
+    pub fn is_server(&self) -> bool {
+        self.admin_conf().exists() || self.server_state().exists()
+    }
+
+    pub fn is_worker(&self) -> bool {
+        !self.is_server() && self.node_conf().exists()
+    }
+
+    /// Creates the directory if it is missing, and locks it.
+    pub fn lock(&self) -> anyhow::Result<Lock> {
+        let context = || format!("--data-dir {}", self.0.display());
+        fs::create_dir_all(&self.0).with_context(context)?;
+        let mut open = File::options();
+        open.write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW);
+        let file = open.open(self.lock_file()).with_context(context)?;
+        // SAFETY: the descriptor is open.
+        if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
+            return Ok(Lock { _file: file });
+        }
+        let error = io::Error::last_os_error();
+        anyhow::ensure!(
+            error.kind() != io::ErrorKind::WouldBlock,
+            "{} is in use by a running rudder: stop it first",
+            context()
+        );
+        Err(error).with_context(context)
+    }
+
+    /// Refuses a directory in which Rudder would replace another program's `admin.conf`.
+    pub fn check_is_free(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            self.is_rudders() || !self.admin_conf().exists(),
+            "--data-dir {} has an admin.conf that is not Rudder's: choose another directory",
+            self.0.display()
+        );
+        Ok(())
+    }
+
+    /// Makes the directories with keys and volumes private to root. The data directory itself may hold other programs'
+    /// files, so its mode is left alone.
+    pub fn secure(&self) -> anyhow::Result<()> {
+        let found = fs::metadata(&self.0)?;
+        if found.uid() != 0 || found.mode() & 0o022 != 0 {
+            tracing::warn!(path = %self.0.display(), "users other than root can replace the files in --data-dir");
+        }
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(self.pki())
+            .with_context(|| self.pki().display().to_string())?;
+        for path in [self.pki(), self.0.join("volumes")] {
+            match fs::set_permissions(&path, fs::Permissions::from_mode(0o700)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                result => result.with_context(|| path.display().to_string())?,
+            }
+        }
+        Ok(())
+    }
+
+    /// A server's node name: the one given, else that of the last start, else the host name. Local volumes are
+    /// bound to the name, so a new host name must not change it.
+    pub fn node_name(&self, given: Option<&str>) -> anyhow::Result<String> {
+        Ok(name::node_name(given.or(files::read_if_exists(&self.node_name_file())?.as_deref()))?)
+    }
+
+    pub fn save_node_name(&self, name: &str) -> anyhow::Result<()> {
+        if files::read_if_exists(&self.node_name_file())?.as_deref() != Some(name) {
+            files::write(&self.node_name_file(), name, 0o644)?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kubeadms_directory_is_not_rudders() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = DataDir::at(directory.path());
+        fs::write(data_dir.admin_conf(), "clusters:\n- name: kubernetes\n").unwrap();
+        fs::write(data_dir.ranges(), "{}").unwrap();
+        drop(data_dir.lock().unwrap());
+        assert!(!data_dir.is_rudders() && data_dir.check_is_free().is_err());
+        fs::write(data_dir.admin_conf(), kubeconfig::with_token("https://10.0.0.1:6443", "", "")).unwrap();
+        assert!(data_dir.is_rudders());
+    }
+
+    #[test]
+    fn the_node_keeps_its_name() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = DataDir::at(directory.path());
+        data_dir.save_node_name("first").unwrap();
+        assert_eq!(data_dir.node_name(None).unwrap(), "first");
+        assert_eq!(data_dir.node_name(Some("Second")).unwrap(), "second");
+    }
+}

@@ -1,0 +1,66 @@
+//! Deletes the cluster's data from a data directory, and nothing that Rudder did not create.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use anyhow::Context as _;
+use credentials::key_files::{self, ENCRYPTION_FILE};
+use host::files;
+
+use super::{DataDir, REPLACED_PKI};
+
+pub fn remove_data(data_dir: &DataDir) -> anyhow::Result<()> {
+    // The Secrets in an external store outlive the reset, and only this file has their keys.
+    let keys = data_dir.pki().join(ENCRYPTION_FILE);
+    let keeps_keys = keys.exists() && data_dir.external_store_marker().exists();
+    if keeps_keys {
+        println!("kept {}, which decrypts the Secrets in the external store", keys.display());
+    } else {
+        files::remove(&data_dir.external_store_marker())?;
+    }
+    // The store's directory may be a disk of its own, or a link to one.
+    for entry in entries(&data_dir.store())?
+        .iter()
+        .filter(|entry| ["member", "pintle", "former", "recovery"].contains(&name(entry)))
+    {
+        kubelet::remove_tree(entry)?;
+    }
+    remove_if_empty(&data_dir.store());
+    for file in data_dir.store_tls() {
+        files::remove(&file)?;
+        file.parent().into_iter().for_each(remove_if_empty);
+    }
+    // A `pki` that is a link points to an authority that the administrator supplied, so it is kept.
+    let is_pki =
+        |path: &&PathBuf| !path.is_symlink() && (**path == data_dir.pki() || name(path).starts_with(REPLACED_PKI));
+    for pki in entries(data_dir.path())?.iter().filter(is_pki) {
+        let is_ours = |file: &&PathBuf| {
+            let name = name(file);
+            key_files::is_key_file(name) && !(keeps_keys && **file == keys)
+                || name.starts_with("kubelet-") && name.ends_with(".pem")
+        };
+        entries(pki)?.iter().filter(is_ours).try_for_each(|file| files::remove(file))?;
+        remove_if_empty(pki);
+    }
+    data_dir.files().iter().try_for_each(|file| files::remove(file))?;
+    Ok(())
+}
+
+/// A directory that still holds something, or is a mount point or a link, stays.
+pub fn remove_if_empty(directory: &Path) {
+    let _ = fs::remove_dir(directory);
+}
+
+pub fn entries(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let paths = fs::read_dir(directory).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    match paths {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        paths => paths.with_context(|| directory.display().to_string()),
+    }
+}
+
+pub fn name(path: &Path) -> &str {
+    path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+}

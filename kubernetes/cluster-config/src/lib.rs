@@ -1,0 +1,30 @@
+//! Turns flags and files into validated settings, and knows the data directory. It starts nothing.
+//!
+//! ```text
+//! config_file ─> options (Rudder's flags) ─> parts (each component's own settings)
+//! ```
+//!
+//! This crate is internal to Rudder: what it exports may change in any release.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`config_file`] | the configuration file, whose keys are the flags; the line that an error is about |
+//! | [`parts`] | `--apiserver-arg` and its siblings, parsed by each part's own parser |
+//! | [`registries`] | `--registries` |
+//! | [`preflight`] | checks of the flags against each other and against the machine |
+//! | [`options`] | the flags of a node, a server and a join |
+//! | [`built_ins`] | the parts that `--disable` turns off |
+//! | [`data_dir`] | the files of the data directory, and its lock |
+//! | [`cluster_info`], [`ranges`] | the settings that all nodes share |
+//! | [`yaml`] | YAML in which every value knows its line |
+
+pub mod built_ins;
+pub mod cluster_info;
+pub mod config_file;
+pub mod data_dir;
+pub mod options;
+pub mod parts;
+pub mod preflight;
+pub mod ranges;
+pub mod registries;
+pub mod yaml;

@@ -1,0 +1,86 @@
+//! The flags of backups.
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::{ArgAction, Args, builder::BoolishValueParser};
+
+use super::s3_location::Location;
+use crate::data_dir::DataDir;
+
+/// With less, a busy minute would push out everything else.
+const MIN_SIZE: i64 = 64 << 20;
+
+/// The backup settings of a server.
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub struct Options {
+    /// Backs up the embedded store and the keys continuously; --backup=false turns it off.
+    #[arg(
+        long, env = "RUDDER_BACKUP", default_value = "true", value_name = "BOOL", action = ArgAction::Set,
+        num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new()
+    )]
+    pub backup: bool,
+
+    /// How many daily full backups are kept, with every moment since the oldest.
+    #[arg(long, env = "RUDDER_BACKUP_KEEP", default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..))]
+    pub backup_keep: u16,
+
+    /// The size limit of this server's backups. The oldest are removed early to stay below it.
+    #[arg(long, env = "RUDDER_BACKUP_MAX_SIZE", default_value = "4Gi", value_parser = size)]
+    pub backup_max_size: u64,
+
+    /// How often new backup data is uploaded to S3.
+    #[arg(long, env = "RUDDER_BACKUP_S3_INTERVAL", default_value = "1m", value_parser = interval)]
+    pub backup_s3_interval: Duration,
+
+    #[command(flatten)]
+    pub storage: StorageOptions,
+}
+
+/// Where the backups are, for servers and for the commands that read them.
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub struct StorageOptions {
+    /// The directory of the backups. Servers may share it. [default: <data-dir>/backups]
+    #[arg(long, env = "RUDDER_BACKUP_DIR", value_parser = |path: &str| std::path::absolute(path))]
+    pub backup_dir: Option<PathBuf>,
+
+    /// A file with the passphrase that seals the keys in the backups.
+    #[arg(long, env = "RUDDER_BACKUP_PASSPHRASE_FILE")]
+    pub backup_passphrase_file: Option<PathBuf>,
+
+    /// The bucket that holds a copy of the backups, as in s3://bucket/prefix. Servers may share it.
+    #[arg(long, env = "RUDDER_BACKUP_S3")]
+    pub backup_s3: Option<Location>,
+
+    /// The URL of the S3 server. [default: Amazon's for the region]
+    #[arg(long, env = "RUDDER_BACKUP_S3_ENDPOINT")]
+    pub backup_s3_endpoint: Option<String>,
+
+    /// The bucket's region.
+    #[arg(long, env = "RUDDER_BACKUP_S3_REGION", default_value = "us-east-1")]
+    pub backup_s3_region: String,
+
+    /// A file with aws_access_key_id and aws_secret_access_key. [default: the variables of these names, in capitals]
+    #[arg(long, env = "RUDDER_BACKUP_S3_CREDENTIALS_FILE")]
+    pub backup_s3_credentials_file: Option<PathBuf>,
+
+    /// The certificate authority of the S3 server. [default: the system's]
+    #[arg(long, env = "RUDDER_BACKUP_S3_CA_FILE")]
+    pub backup_s3_ca_file: Option<PathBuf>,
+}
+
+impl StorageOptions {
+    pub fn dir(&self, data_dir: &DataDir) -> PathBuf {
+        self.backup_dir.clone().unwrap_or_else(|| data_dir.backups())
+    }
+}
+
+fn size(text: &str) -> Result<u64, &'static str> {
+    let bytes = text.parse::<schema::Quantity>().map(|size| size.value());
+    bytes.ok().filter(|bytes| *bytes >= MIN_SIZE).map(|bytes| bytes as u64).ok_or("at least 64Mi, as in 500Mi or 4Gi")
+}
+
+fn interval(text: &str) -> Result<Duration, &'static str> {
+    flags::duration(text).filter(|time| time.as_secs() >= 1).ok_or("at least 1s, as in 30s or 5m")
+}

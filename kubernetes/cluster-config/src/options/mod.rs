@@ -1,0 +1,220 @@
+//! The flags of a node, a server and a join. Those with a variable are also keys of the configuration file.
+
+#[cfg(feature = "embedded-store")]
+pub mod backup;
+mod cloud;
+pub mod parts;
+#[cfg(feature = "embedded-store")]
+pub mod s3_location;
+pub mod virtual_ip;
+mod wireguard;
+
+use std::{net::IpAddr, path::PathBuf, time::Duration};
+
+use clap::{Args, FromArgMatches as _};
+use host::{
+    address,
+    families::{Family, PerFamily},
+};
+use ipnet::IpNet;
+
+use self::{
+    parts::{NodePartOptions, PAIR, ServerPartOptions},
+    virtual_ip::VirtualIp,
+};
+use crate::{built_ins::Disabled, ranges::Ranges};
+
+pub const TOKEN_VARIABLE: &str = "RUDDER_TOKEN";
+
+pub const CONTAINERD_SOCKET: &str = "/run/containerd/containerd.sock";
+
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub struct DataOptions {
+    /// The directory for this machine's state: objects, certificates, admin.conf.
+    #[arg(long, env = "RUDDER_DATA_DIR", default_value = "/var/lib/rudder", value_parser = absolute)]
+    pub data_dir: PathBuf,
+}
+
+fn absolute(path: &str) -> std::io::Result<PathBuf> {
+    std::path::absolute(path)
+}
+
+/// The settings of any node, the first one or a worker.
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub struct NodeOptions {
+    #[command(flatten)]
+    pub data: DataOptions,
+
+    /// This machine's address, or one of each IP family with a comma between. By default the source address of
+    /// outgoing connections, also after it changes.
+    #[arg(long, env = "RUDDER_NODE_IP")]
+    pub node_ip: Option<PerFamily<IpAddr>>,
+
+    /// The node's name. By default the host name at the first start.
+    #[arg(long, env = "RUDDER_NODE_NAME")]
+    pub node_name: Option<String>,
+
+    /// A container runtime's socket. By default containerd's, which is started if it does not run.
+    #[arg(long, env = "RUDDER_CONTAINER_RUNTIME_ENDPOINT")]
+    pub container_runtime_endpoint: Option<String>,
+
+    /// Reaches other nodes through VXLAN even in the same subnet, for networks that drop packets from pod addresses.
+    #[arg(long, env = "RUDDER_VXLAN", value_parser = clap::builder::BoolishValueParser::new())]
+    pub vxlan: bool,
+
+    /// The MTU of pods. By default it is derived from the interface that has the node's address.
+    #[arg(long, env = "RUDDER_MTU")]
+    pub mtu: Option<u32>,
+
+    /// A kubelet flag, as in max-pods=250. May be repeated; in the variable, spaces separate them.
+    #[arg(long, env = "RUDDER_KUBELET_ARG", value_name = PAIR, value_delimiter = ' ', allow_hyphen_values = true)]
+    pub kubelet_arg: Vec<String>,
+
+    /// The log level, or levels by component, as in `info,scheduler=debug`.
+    #[arg(long, env = "RUDDER_LOG", default_value = "info")]
+    pub log: String,
+
+    #[command(flatten)]
+    pub parts: NodePartOptions,
+}
+
+impl NodeOptions {
+    /// The node's address in this family: the one from `--node-ip`, or else the machine's.
+    pub fn address(&self, family: Family, ranges: &Ranges) -> Result<IpAddr, address::NoAddress> {
+        let given = self.node_ip.as_ref().and_then(|given| given.of(family));
+        given.map_or_else(|| address::find(family, &ranges.both(), &network::floating::held()), Ok)
+    }
+
+    pub fn runtime_endpoint(&self) -> String {
+        self.container_runtime_endpoint.clone().unwrap_or_else(|| format!("unix://{}", CONTAINERD_SOCKET))
+    }
+}
+
+/// The settings of a server.
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub struct ClusterOptions {
+    #[command(flatten)]
+    pub node: NodeOptions,
+
+    #[command(flatten)]
+    pub parts: ServerPartOptions,
+
+    /// The API server's port.
+    #[arg(long, env = "RUDDER_PORT", default_value_t = 6443, value_parser = clap::value_parser!(u16).range(1..))]
+    pub port: u16,
+
+    /// The address range of pods, or one of each IP family. Fixed at the first start.
+    /// [default: 10.244.0.0/16; for IPv6 fd00:10:244::/56]
+    #[arg(long, env = "RUDDER_CLUSTER_CIDR")]
+    pub cluster_cidr: Option<PerFamily<IpNet>>,
+
+    /// The address range of Services, or one of each IP family, the primary one first. Fixed at the first start.
+    /// [default: 10.96.0.0/16; for IPv6 fd00:10:96::/112]
+    #[arg(long, env = "RUDDER_SERVICE_CIDR")]
+    pub service_cidr: Option<PerFamily<IpNet>>,
+
+    /// The DNS domain of Services. Fixed at the first start. [default: cluster.local]
+    #[arg(long, env = "RUDDER_CLUSTER_DOMAIN")]
+    pub cluster_domain: Option<String>,
+
+    /// Additional names and addresses for the API server's certificate.
+    #[arg(long, env = "RUDDER_TLS_SAN", value_delimiter = ',')]
+    pub tls_san: Vec<String>,
+
+    /// A free address in the servers' subnet, at which one ready server answers. The cluster keeps it; `none` removes it.
+    #[arg(long, env = "RUDDER_VIRTUAL_IP", value_name = "ADDRESS")]
+    pub virtual_ip: Option<VirtualIp>,
+    #[command(flatten)]
+    pub store: StoreOptions,
+
+    #[cfg(feature = "embedded-store")]
+    #[command(flatten)]
+    pub backup: backup::Options,
+}
+
+impl ClusterOptions {
+    /// Reads a server's flags and variables, without a configuration file. For tests of the other crates.
+    pub fn parse<'a>(flags: impl IntoIterator<Item = &'a str>) -> Result<Self, clap::Error> {
+        let command = Self::augment_args(clap::Command::new("rudder").no_binary_name(true));
+        Self::from_arg_matches(&command.try_get_matches_from(flags)?)
+    }
+
+    /// The parts that the cluster is to have disabled. `stored` is `None` for a new cluster.
+    pub fn disabled(&self, stored: Option<&Disabled>) -> anyhow::Result<Disabled> {
+        self.parts.built_ins.resolve(self.node.parts.cloud.is_external(), stored)
+    }
+}
+
+/// Which store a server uses.
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub struct StoreOptions {
+    /// The URLs of an external etcd or Pintle, which replaces the embedded store.
+    #[arg(long, env = "RUDDER_ETCD_SERVERS", value_delimiter = ',')]
+    pub etcd_servers: Vec<String>,
+
+    /// The certificate authority of the external store.
+    #[arg(long, env = "RUDDER_ETCD_CAFILE", requires = "etcd_servers")]
+    pub etcd_cafile: Option<PathBuf>,
+
+    /// The client certificate for the external store.
+    #[arg(long, env = "RUDDER_ETCD_CERTFILE", requires_all = ["etcd_servers", "etcd_keyfile"])]
+    pub etcd_certfile: Option<PathBuf>,
+
+    /// The private key for --etcd-certfile.
+    #[arg(long, env = "RUDDER_ETCD_KEYFILE", requires = "etcd_certfile")]
+    pub etcd_keyfile: Option<PathBuf>,
+
+    /// The port on which the stores of several servers talk to each other. It stays closed until a second server
+    /// joins, and later starts remember it. [default: 2380]
+    #[arg(long, env = "RUDDER_PEER_PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub peer_port: Option<u16>,
+}
+
+impl StoreOptions {
+    pub fn is_embedded(&self) -> bool {
+        self.etcd_servers.is_empty()
+    }
+}
+
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub struct JoinOptions {
+    /// The API server's URL, as `rudder token` prints it.
+    #[arg(env = "RUDDER_SERVER")]
+    pub server: String,
+
+    /// The token that `rudder token` prints. Needed only the first time.
+    #[arg(long, env = TOKEN_VARIABLE, hide_env_values = true)]
+    pub token: Option<String>,
+
+    /// A file with the token. It may be deleted once the machine has joined.
+    #[arg(long, env = "RUDDER_TOKEN_FILE", conflicts_with = "token")]
+    pub token_file: Option<PathBuf>,
+
+    /// Runs the node in this process. Without it, the Debian package's program sets up rudder.service and exits.
+    #[arg(long)]
+    pub foreground: bool,
+
+    /// Joins as a server, with a token from `rudder token --control-plane`. A server takes all flags of `rudder`.
+    #[arg(long, env = "RUDDER_CONTROL_PLANE", value_parser = clap::builder::BoolishValueParser::new())]
+    pub control_plane: bool,
+
+    /// Removes the dead server of this name first. Not needed if this machine has its name and its address.
+    #[arg(long, value_name = "NAME")]
+    pub replace: Option<String>,
+
+    #[command(flatten)]
+    pub cluster: ClusterOptions,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("as in 90m or 24h")]
+pub struct InvalidDuration;
+
+pub fn parse_duration(text: &str) -> Result<Duration, InvalidDuration> {
+    flags::duration(text).ok_or(InvalidDuration)
+}

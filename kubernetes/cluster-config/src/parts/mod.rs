@@ -1,0 +1,49 @@
+//! The settings of the parts inside `rudder`: their flags, and the checks that run before anything is changed.
+//!
+//! Each part's own parser reads its settings. The result is the base on which the caller sets what Rudder owns.
+
+mod api_server;
+mod arguments;
+mod audit_policy;
+mod control_plane;
+mod feature_gates;
+mod kubelet;
+mod proxy;
+#[cfg(feature = "embedded-store")]
+mod store;
+
+#[cfg(feature = "embedded-store")]
+pub use self::store::store_arguments;
+pub use self::{
+    api_server::api_server_config,
+    arguments::BadSetting,
+    control_plane::{check_controllers, scheduler_options, tune_controllers},
+    kubelet::kubelet_options,
+    proxy::proxy_options,
+};
+use crate::{
+    options::{ClusterOptions, NodeOptions},
+    registries::Registries,
+};
+
+pub fn check_node(options: &NodeOptions) -> anyhow::Result<()> {
+    feature_gates::read(&options.parts.feature_gates)?;
+    kubelet_options(options, Vec::new())?;
+    proxy_options(&options.parts.proxy_arg, "")?;
+    Registries::of(options).map(drop)
+}
+
+pub fn check_server(options: &ClusterOptions) -> anyhow::Result<()> {
+    check_node(&options.node)?;
+    api_server::check(options)?;
+    check_controllers(options, options.cluster_cidr.as_deref().unwrap_or_default())?;
+    scheduler_options(&options.parts.scheduler_arg)?;
+    #[cfg(feature = "embedded-store")]
+    store_arguments(options)?;
+    Ok(())
+}
+
+/// Runs a check without the warnings that the part logs again when it starts.
+pub fn quietly<T>(check: impl FnOnce() -> T) -> T {
+    tracing::subscriber::with_default(tracing::subscriber::NoSubscriber::default(), check)
+}

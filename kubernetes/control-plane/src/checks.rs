@@ -1,0 +1,74 @@
+//! Checks a server's flags against the machine and the cluster, before anything is changed.
+
+use std::{net::SocketAddr, path::Path};
+
+use anyhow::{bail, ensure};
+use cluster_config::{
+    built_ins::BuiltIn, data_dir::DataDir, options::ClusterOptions, parts, preflight, ranges::Ranges,
+};
+use node_agent::{node::Node, removal::CNI_FILE};
+
+use crate::{
+    membership::{lost_disk, peer},
+    stored_cluster::{self, StoredCluster},
+    virtual_ip,
+};
+
+/// If this start would create a cluster, checks that it may. It changes nothing.
+pub async fn check_new_cluster(options: &ClusterOptions, data_dir: &DataDir) -> anyhow::Result<()> {
+    if options.store.is_embedded() && !data_dir.has_store() && !data_dir.server_state().exists() {
+        // A first start that is refused leaves no store behind.
+        let node = checked_node(options, data_dir, &StoredCluster::default())?;
+        // With a pod network left behind there may be containers, which the node of a new cluster would end.
+        if Path::new(CNI_FILE).exists() {
+            let peer = SocketAddr::new(node.address, options.store.peer_port.unwrap_or(peer::DEFAULT_PORT));
+            if let Some(former) = lost_disk::former_cluster(peer).await {
+                bail!("{former}: run the command that `rudder token --control-plane` prints there");
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks the address ranges and the domain that a new cluster would have.
+pub fn check_new_ranges(options: &ClusterOptions) -> anyhow::Result<()> {
+    checked_ranges(options, None).map(drop)
+}
+
+/// The ranges that a server with these flags would use in a cluster that has `existing`, or in a new one.
+pub fn checked_ranges(options: &ClusterOptions, existing: Option<&Ranges>) -> anyhow::Result<Ranges> {
+    let ranges =
+        stored_cluster::resolve_ranges(options, &existing.map_or_else(StoredCluster::default, StoredCluster::with))?;
+    check_ranges(options, &ranges)?;
+    Ok(ranges)
+}
+
+fn check_ranges(options: &ClusterOptions, ranges: &Ranges) -> anyhow::Result<()> {
+    preflight::ranges(ranges)?;
+    parts::quietly(|| parts::check_controllers(options, &ranges.cluster_cidr))
+}
+
+/// The node of a server that is about to join a cluster with these ranges.
+pub fn joining_node(options: &ClusterOptions, data_dir: &DataDir, ranges: &Ranges) -> anyhow::Result<Node> {
+    preflight::tls_names(&options.tls_san)?;
+    checked_node(options, data_dir, &StoredCluster::with(ranges))
+}
+
+/// The node that the flags describe, checked against the machine and the stored cluster.
+pub(crate) fn checked_node(
+    options: &ClusterOptions,
+    data_dir: &DataDir,
+    stored: &StoredCluster,
+) -> anyhow::Result<Node> {
+    let ranges = stored_cluster::resolve_ranges(options, stored)?;
+    let disabled = options.disabled(stored.disabled.as_ref())?;
+    options.parts.wireguard.check(!disabled.contains(BuiltIn::PodNetwork))?;
+    check_ranges(options, &ranges)?;
+    preflight::host_networks(&ranges, stored.service_cidr.is_none())?;
+    let node = Node::new(data_dir.node_name(options.node.node_name.as_deref())?, ranges, &options.node)?;
+    virtual_ip::check(options.virtual_ip, &node)?;
+    let reserved = [node.kubelet.port, node.kubelet.healthz_port, 10249, 10256];
+    ensure!(!reserved.contains(&options.port), "--port {} belongs to the kubelet or the service proxy", options.port);
+    preflight::port_is_free("the kubelet's port", node.kubelet.port)?;
+    Ok(node)
+}

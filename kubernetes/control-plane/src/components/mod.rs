@@ -1,0 +1,199 @@
+//! Starts the components that run on top of the API server, each with its own identity.
+
+mod announced;
+mod built_in_objects;
+mod load_balancers;
+mod reserved;
+
+use std::{collections::HashMap, net::SocketAddr, sync::Arc};
+
+use addons::{
+    manifests, metrics_api,
+    objects::{self, old_nodes},
+    remove,
+};
+use anyhow::Context as _;
+use api_client::{Client, metrics::Pages};
+use apiserver::Servers;
+use cluster_config::{built_ins::BuiltIn, options::ClusterOptions, parts};
+use credentials::generation::{Credentials, KeyGeneration};
+use host::supervisor::{Supervisor, restarting};
+use node_agent::node::{Clients, Node};
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    api_server,
+    election::Candidate,
+    loopback::{CONTROLLER_MANAGER, Loopback},
+    monitoring,
+};
+
+/// The default controllers, and those that joining nodes need.
+const CONTROLLERS: [&str; 4] =
+    ["*", "bootstrap-signer-controller", "token-cleaner-controller", "kubelet-serving-approving-controller"];
+
+/// The Lease for Rudder's own controllers, which run also while upstream's controller manager holds its Lease.
+const SINGLETONS_LEASE: &str = "rudder-controllers";
+
+/// This server's name in the Leases.
+fn identity(options: &ClusterOptions, node: &Node) -> String {
+    if options.store.is_embedded() {
+        return node.name.clone();
+    }
+    format!("{}_{}", node.name, SocketAddr::new(node.address, options.port))
+}
+
+/// The controllers' part of the keys: the authorities' bundle, the signer's key and the service account key.
+fn signing_keys(current: &Arc<KeyGeneration>) -> (String, String, String) {
+    let keys = &current.keys;
+    (keys.authority.certificate().to_owned(), keys.authority.key().to_owned(), keys.service_accounts.clone())
+}
+
+/// Starts the control plane and the local node. `setup` is the client that may write the add-on objects.
+pub fn start(
+    supervisor: &mut Supervisor,
+    options: &ClusterOptions,
+    node: &Node,
+    loopback: &Loopback,
+    credentials: &Credentials,
+    setup: &Client,
+    (servers, pages, store): (Servers, &Pages, &client::Client),
+) -> anyhow::Result<()> {
+    let manager = loopback.client(CONTROLLER_MANAGER, &[])?.with_user_agent("kube-controller-manager").with_metrics();
+    monitoring::CONTROLLER_MANAGER.serve(supervisor, pages, &manager);
+    let address = servers.own().context("the API server advertises no address")?;
+    let candidate = Candidate {
+        identity: identity(options, node),
+        address,
+        servers: servers.clone(),
+        has_embedded_store: options.store.is_embedded(),
+        reader: manager.clone(),
+    };
+    let singletons = candidate.campaign(supervisor, SINGLETONS_LEASE, setup.clone());
+    let managing = candidate.campaign(supervisor, "kube-controller-manager", manager.clone());
+    let accounts = Mutex::new(HashMap::<String, Client>::new());
+    let (own, fallback) = (loopback.clone(), manager.clone());
+    let account = move |account: &str| {
+        let mut accounts = accounts.lock();
+        if let Some(client) = accounts.get(account) {
+            return client.clone();
+        }
+        match own.service_account(account) {
+            Ok(client) => {
+                let client = client.with_user_agent("kube-controller-manager").with_metrics_of(&fallback);
+                accounts.insert(account.to_owned(), client.clone());
+                client
+            }
+            Err(error) => {
+                tracing::error!(account, "{error}");
+                fallback.clone()
+            }
+        }
+    };
+    let controllers = controllers::Options {
+        controllers: CONTROLLERS.map(str::to_owned).into(),
+        cluster_cidrs: node.ranges.cluster_cidr.strings(),
+        allocate_node_cidrs: true,
+        certificates: controllers::CertificateOptions {
+            api_server_hosts: api_server::hosts(options, node)?,
+            service_cidrs: node.ranges.service_cidr.strings(),
+            cluster_domain: node.ranges.cluster_domain.clone(),
+            protect_existing_nodes: true,
+            reserved_node_names: vec![node.name.clone()],
+            ..controllers::CertificateOptions::default()
+        },
+        ..controllers::Options::new(manager, account)
+    };
+    let controllers = parts::tune_controllers(options, controllers)?;
+    let (keys, records) = (credentials.clone(), store.clone());
+    managing.spawn(supervisor, "controllers", move |term, stop| {
+        let (client, client_for) = (term.fence(&controllers.client), controllers.client_for.clone());
+        let client_for = Arc::new(move |account: &str| term.fence(&client_for(account)));
+        let options = controllers::Options { client, client_for, ..controllers.clone() };
+        let (store, has_run) = (records.clone(), Arc::default());
+        restarting(keys.clone(), signing_keys, stop, move |current, stop| {
+            let (authority, key, token_key) = signing_keys(&current);
+            let (root_ca, signer) = (Some(authority.clone()), Some((authority, key)));
+            reserved::run_controllers(
+                store.clone(),
+                controllers::Options { root_ca, signer, service_account_key: Some(token_key), ..options.clone() },
+                Arc::clone(&has_run),
+                stop,
+            )
+        })
+    });
+
+    if node.virtual_ip.is_none() {
+        let (client, own) = (setup.clone(), SocketAddr::new(address, options.port));
+        singletons.spawn(supervisor, "cluster-info", move |term, stop| {
+            let followed = announced::follow(term.fence(&client), servers.clone(), own);
+            async move { stop.run_until_cancelled(followed).await.unwrap_or(Ok(())) }
+        });
+    }
+    let upgrader = setup.clone();
+    singletons.spawn(supervisor, "upgrade", move |term, stop| {
+        let revoked = old_nodes::revoke(term.fence(&upgrader));
+        async move { stop.run_until_cancelled(revoked).await.unwrap_or(Ok(())) }
+    });
+
+    let dns = network::dns::Options {
+        addresses: node.ranges.dns_addresses()?,
+        domain: node.ranges.cluster_domain.clone(),
+        ..network::dns::Options::new(node.ranges.dns()?)
+    };
+    let reporter = setup.clone();
+    singletons.spawn(supervisor, "DNS settings", move |term, stop| {
+        let reported = network::dns::report_errors(term.fence(&reporter), dns.clone());
+        async move { stop.run_until_cancelled(reported).await.unwrap_or(Ok(())) }
+    });
+
+    let (admin, parts, started) = (setup.clone(), node.built_ins.clone(), time::OffsetDateTime::now_utc().into());
+    singletons.spawn(supervisor, "ingress controller", move |term, stop| {
+        let (client, remover) = (term.fence(&admin), term.fence(&admin));
+        let run = move |stop: CancellationToken| {
+            let running = ingress::controller::run(client.clone(), started);
+            async move { stop.run_until_cancelled(running).await.transpose().map(drop) }
+        };
+        parts.switch(BuiltIn::Ingress, run, move || ingress::controller::remove(remover.clone()))(stop)
+    });
+
+    let (address, keys) = (node.address, credentials.clone());
+    built_in_objects::start(supervisor, node, setup)?;
+    manifests::start(supervisor, setup, &options.parts.manifests_dir, &node.name);
+    let (setup, reader, parts) = (setup.clone(), loopback.client(objects::METRICS_USER, &[])?, node.built_ins.clone());
+    singletons.spawn(supervisor, "metrics", move |term, stop| {
+        let (setup, remover, reader, keys) = (term.fence(&setup), term.fence(&setup), reader.clone(), keys.clone());
+        let run = move |stop| metrics_api::run(setup.clone(), reader.clone(), address, keys.clone(), stop);
+        parts.switch(BuiltIn::Metrics, run, move || remove::metrics(remover.clone()))(stop)
+    });
+
+    let scheduling = parts::scheduler_options(&options.parts.scheduler_arg)?;
+    let scheduler = loopback.client("system:kube-scheduler", &[])?.with_user_agent("kube-scheduler").with_metrics();
+    monitoring::SCHEDULER.serve(supervisor, pages, &scheduler);
+    candidate.campaign(supervisor, "kube-scheduler", scheduler.clone()).spawn(
+        supervisor,
+        "scheduler",
+        move |term, stop| scheduler::run(term.fence(&scheduler), scheduling.clone(), stop),
+    );
+
+    let user = format!("system:node:{}", node.name);
+    let clients = Clients {
+        node: loopback.client(&user, &["system:nodes"])?.with_user_agent("kubelet").with_metrics(),
+        proxy: loopback.client("system:kube-proxy", &[])?.with_user_agent("kube-proxy").with_metrics(),
+        network: loopback.client(objects::NETWORK_USER, &[])?.with_user_agent("rudder-network"),
+        pods: network::policies::PodSource::Pods,
+        secrets: Some(loopback.client(CONTROLLER_MANAGER, &[])?.with_user_agent("rudder-ingress")),
+        credentials: Some(credentials.clone()),
+    };
+    node.start(supervisor, clients, node.kubelet.clone())?;
+    let (balancer, port, node) = (loopback.service_account("service-controller")?, options.port, node.clone());
+    let store = store.clone();
+    singletons.spawn(supervisor, "load balancers", move |term, stop| {
+        let (client, remover) = (term.fence(&balancer), term.fence(&balancer));
+        let (parts, store, node) = (node.built_ins.clone(), store.clone(), node.clone());
+        let run = move |stop| load_balancers::run(client.clone(), store.clone(), node.clone(), port, stop);
+        parts.switch(BuiltIn::LoadBalancer, run, move || remove::load_balancer(remover.clone()))(stop)
+    });
+    Ok(())
+}

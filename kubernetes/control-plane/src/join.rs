@@ -1,0 +1,224 @@
+//! `rudder join --control-plane`: fetches the cluster's keys with a server token. The server then adds itself to the
+//! store when it starts (`membership::enrollment`), so the token is needed only once and is never written to disk.
+
+use std::net::SocketAddr;
+
+use anyhow::{Context as _, bail, ensure};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use cluster_config::{
+    built_ins::Disabled,
+    data_dir::{self, DataDir},
+    options::{ClusterOptions, JoinOptions},
+    preflight,
+};
+use credentials::{
+    certificates,
+    key_files::{self, ENCRYPTION_FILE},
+};
+use host::{files, systemd};
+use node_agent::join::discovery;
+use terminal::progress::Step;
+use time::OffsetDateTime;
+
+use crate::{
+    checks,
+    membership::{
+        local, peer,
+        protocol::{self, Candidate, Keys, Remote, Settings},
+        state::{ExternalStore, Stage, State},
+        token::{self, KIND as SERVER_TOKEN, Token},
+    },
+    transient::wait_for_server,
+};
+
+/// In seconds. Beyond it, one server would reject the service account tokens that another has just issued.
+pub const CLOCK_SKEW_MAX: i64 = 60;
+
+/// Leaves the data directory ready for a start.
+pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool) -> anyhow::Result<()> {
+    ensure!(!data_dir.is_worker(), "this machine is a worker: drain it and run `rudder reset` before it joins again");
+    data_dir.check_is_free()?;
+    let server = discovery::server_url(&options.server)?;
+    let token = options.token.as_deref().filter(|token| !token.is_empty()).map(str::parse::<Token>).transpose()?;
+    let state = State::read(data_dir)?;
+    let own_cluster = "this machine has a cluster of its own: `rudder reset` removes it";
+    match (&state, &token) {
+        (None, _) => ensure!(!data_dir.is_server() && !data_dir.has_store(), own_cluster),
+        (Some(state), _) if state.stage == Stage::Member && !state.has_lost_store(data_dir) => {
+            ensure!(state.has_had_others, own_cluster);
+            return check_is_same_cluster(&server, token.as_ref(), data_dir).await;
+        }
+        // An attempt that has a store may be a voter already, without which the cluster cannot check a token.
+        (Some(state), _) if state.is_joining() && data_dir.has_store() => {
+            check_is_same_cluster(&server, token.as_ref(), data_dir).await?;
+            let (_lock, stage) = (lock(data_dir, as_service).await?, joining(options));
+            return State { stage, ..state.clone() }.write(data_dir);
+        }
+        // The start goes on with the join, or says why it cannot.
+        (Some(_), None) => return Ok(()),
+        (Some(_), Some(_)) => check_is_same_cluster(&server, token.as_ref(), data_dir).await?,
+    }
+    let token = token.context("--token is missing: `rudder token --control-plane` on a server prints it")?;
+    let _step = Step::begin(&format!("Fetching the cluster's keys from {server}"));
+    let authority = discovery::authority(&server, &token.authority).await?;
+    let remote = Remote::new(&server, authority, token.credential)?;
+    let settings: Settings = wait_for_server(|| remote.call("settings", &())).await?;
+    check_settings(&options.cluster, &settings)?;
+
+    let _lock = lock(data_dir, as_service && state.is_some()).await?;
+    preflight::port_is_free("--port", options.cluster.port)?;
+    let node = checks::joining_node(&options.cluster, data_dir, &settings.ranges.parse()?)?;
+    let peer_port = options.cluster.store.peer_port.unwrap_or(peer::DEFAULT_PORT);
+    let candidate = Candidate {
+        name: node.name.clone(),
+        api: SocketAddr::new(node.address, options.cluster.port),
+        peer: (!settings.has_external_store).then(|| SocketAddr::new(node.address, peer_port)),
+        replace: replaced(options),
+        member: None,
+    };
+    // The server checks that it reaches this port.
+    let _listener = candidate.peer.map(peer::bind).transpose()?;
+    let keys: Keys = wait_for_server(|| remote.call("keys", &candidate)).await?;
+    for address in &keys.peers {
+        peer::probe(*address).await.with_context(|| format!("this machine cannot reach the peer port at {address}"))?;
+    }
+
+    if state.is_none() {
+        check_replaces_no_key(&keys, data_dir)?;
+    }
+    check_adds_no_encryption(&keys, data_dir)?;
+
+    // A start refuses this stage, so that it cannot found a second cluster with some of the keys.
+    let mut state = State { stage: Stage::Copying, has_had_others: true, ..State::default() };
+    data_dir.save_node_name(&node.name)?;
+    state.write(data_dir)?;
+    data_dir.set_store_aside()?;
+    data_dir.secure()?;
+    save_keys(&keys, data_dir)?;
+    // The address that the token was used with may be the only one that this machine reaches.
+    state.others = std::iter::once(server).chain(keys.servers).collect();
+    state.others.dedup();
+    (state.peer, state.ranges, state.generation) = (candidate.peer, Some(settings.ranges), keys.generation);
+    State { stage: joining(options), external: ExternalStore::of(&options.cluster.store), ..state }.write(data_dir)
+}
+
+fn replaced(options: &JoinOptions) -> Option<String> {
+    options.replace.as_deref().map(|name| name.trim().to_ascii_lowercase())
+}
+
+fn joining(options: &JoinOptions) -> Stage {
+    Stage::Joining { replace: replaced(options) }
+}
+
+async fn lock(data_dir: &DataDir, stops_service: bool) -> anyhow::Result<data_dir::Lock> {
+    if stops_service {
+        systemd::stop().await?;
+    }
+    data_dir.lock()
+}
+
+/// A token that names another authority is either from before a rotation, and left in a unit or a configuration file,
+/// or for another cluster.
+async fn check_is_same_cluster(server: &str, token: Option<&Token>, data_dir: &DataDir) -> anyhow::Result<()> {
+    let own = files::read_if_exists(&data_dir.pki().join("ca.crt"))?;
+    let (Some(token), Some(own)) = (token, own) else { return Ok(()) };
+    if certificates::pem_fingerprint(&own)? != token.authority
+        && discovery::authority(server, &token.authority).await.is_ok()
+        && protocol::status(server, data_dir).await.is_none()
+    {
+        bail!("--token is for another cluster than the one whose keys this machine has: `rudder reset` removes them");
+    }
+    Ok(())
+}
+
+fn check_settings(options: &ClusterOptions, settings: &Settings) -> anyhow::Result<()> {
+    local::check_port(options.port, settings.port)?;
+    options.disabled(settings.disabled.as_deref().map(Disabled::parse).as_ref())?;
+    match (settings.has_external_store, options.store.is_embedded()) {
+        (true, true) => bail!("--etcd-servers is missing: this cluster has an external store"),
+        (false, false) => bail!("--etcd-servers: this cluster's servers use the embedded store"),
+        _ => {}
+    }
+    let skew = OffsetDateTime::now_utc().unix_timestamp() - settings.time;
+    let direction = if skew > 0 { "ahead of" } else { "behind" };
+    ensure!(skew.abs() <= CLOCK_SKEW_MAX, "this machine's clock is {} s {direction} the server's: set it", skew.abs());
+    Ok(())
+}
+
+/// The directory may hold an administrator's own authority, or the encryption keys of an external store.
+fn check_replaces_no_key(keys: &Keys, data_dir: &DataDir) -> anyhow::Result<()> {
+    for file in &keys.files {
+        let path = data_dir.pki().join(&file.name);
+        let differs = std::fs::read(&path).is_ok_and(|own| BASE64_STANDARD.encode(own) != file.content);
+        ensure!(!differs, "{} is not this cluster's: move it away", path.display());
+    }
+    Ok(())
+}
+
+/// This server would encrypt Secrets with a key that the others do not have.
+fn check_adds_no_encryption(keys: &Keys, data_dir: &DataDir) -> anyhow::Result<()> {
+    let path = data_dir.pki().join(ENCRYPTION_FILE);
+    let is_replaced = keys.files.iter().any(|file| file.name == ENCRYPTION_FILE);
+    ensure!(is_replaced || !path.exists(), "{} is not this cluster's: move it away", path.display());
+    Ok(())
+}
+
+fn save_keys(keys: &Keys, data_dir: &DataDir) -> anyhow::Result<()> {
+    key_files::remove_rotation(&data_dir.pki())?;
+    for file in &keys.files {
+        let is_plain = std::path::Path::new(&file.name).file_name().is_some_and(|name| *name == *file.name);
+        ensure!(is_plain, "the server sent a key named {:?}", file.name);
+        files::write_bytes(
+            &data_dir.pki().join(&file.name),
+            &BASE64_STANDARD.decode(&file.content)?,
+            file.mode & 0o644,
+        )?;
+    }
+    Ok(())
+}
+
+/// Checks the form of a server's URL and of a token of either kind.
+pub fn check_arguments(server: Option<&str>, token: Option<&str>) -> anyhow::Result<()> {
+    server.map(discovery::server_url).transpose().context("--server")?;
+    match token {
+        Some(token) if token.trim().starts_with(SERVER_TOKEN) => drop(token.parse::<token::Token>()?),
+        Some(token) => drop(token.parse::<node_agent::join::token::Token>()?),
+        None => {}
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_that_the_cluster_does_not_have_are_not_used() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = DataDir::at(directory.path());
+        let keys = Keys { files: Vec::new(), servers: Vec::new(), peers: Vec::new(), generation: 0 };
+        let [revoked, foreign] = [key_files::OTHER_TOKEN_KEY, ENCRYPTION_FILE].map(|name| data_dir.pki().join(name));
+        files::write(&revoked, "", 0o600).unwrap();
+        check_adds_no_encryption(&keys, &data_dir).unwrap();
+        files::write(&foreign, "", 0o600).unwrap();
+        assert!(check_adds_no_encryption(&keys, &data_dir).is_err());
+        save_keys(&keys, &data_dir).unwrap();
+        assert!(!revoked.exists() && foreign.exists());
+    }
+
+    #[test]
+    fn flags_and_clock_must_fit_the_cluster() {
+        let check = |flags: &[&str], behind: i64| {
+            let options = ClusterOptions::parse(flags.iter().copied()).unwrap();
+            let time = OffsetDateTime::now_utc().unix_timestamp() + behind;
+            let settings =
+                Settings { ranges: String::new(), port: 6443, has_external_store: false, disabled: None, time };
+            check_settings(&options, &settings).map_err(|error| error.to_string())
+        };
+        assert_eq!(check(&[], 20), Ok(()));
+        assert!(check(&[], 600).unwrap_err().contains("behind the server's"));
+        assert!(check(&[], -600).unwrap_err().contains("ahead of the server's"));
+        assert!(check(&["--port=7443"], 0).unwrap_err().ends_with("7443: the other servers of this cluster use 6443"));
+        assert!(check(&["--etcd-servers=http://10.0.0.9:2379"], 0).unwrap_err().contains("embedded store"));
+    }
+}

@@ -1,0 +1,342 @@
+//! This machine's server as a member of the cluster, from its start to its removal.
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use anyhow::{Context as _, bail, ensure};
+use client::{Client, Get};
+use cluster_config::{
+    data_dir::DataDir,
+    options::{NodeOptions, StoreOptions},
+    ranges::Ranges,
+};
+use futures::future::join_all;
+use host::systemd;
+use node_agent::node::Node;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    Removed, changes, lost_disk,
+    peer::{self, Port},
+    protocol::{self, Move, Remote},
+    servers::{self, Roster, Server},
+    state::{ExternalStore, Stage, State},
+};
+
+/// How often the other servers are asked whether the cluster has gone on without this one.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The store has no event for a learner's progress, or for regaining a majority.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct LocalMember(Arc<Shared>);
+
+struct Shared {
+    data_dir: DataDir,
+    name: String,
+    api_port: u16,
+    peer_port: u16,
+    store: Client,
+    state: Mutex<State>,
+    port: Mutex<Option<Port>>,
+    is_registered: AtomicBool,
+    /// Cancelled unless this start has created the cluster, and when the cluster grows.
+    first_start: CancellationToken,
+    /// Held while a first start listens on the peer port.
+    listening: tokio::sync::Mutex<()>,
+}
+
+impl LocalMember {
+    /// Checks that this machine may run as a server, and prepares the store's certificates and its peer port.
+    pub fn open(data_dir: &DataDir, node: &NodeOptions, store: &StoreOptions, api_port: u16) -> anyhow::Result<Self> {
+        let saved = State::read(data_dir)?.unwrap_or_default();
+        let external = ExternalStore::of(store);
+        check_may_start(&saved, external.is_some(), data_dir)?;
+        let peer_port = store.peer_port.or(saved.peer.map(|peer| peer.port()));
+        let peer_port = peer_port.unwrap_or(peer::DEFAULT_PORT);
+        let address = || match (&node.node_ip, &saved.ranges) {
+            (_, Some(ranges)) => {
+                let ranges: Ranges = ranges.parse()?;
+                anyhow::Ok(node.address(ranges.primary_family(), &ranges)?)
+            }
+            (Some(addresses), None) => Ok(addresses.primary()),
+            (None, None) => bail!("{} has no ranges", data_dir.server_state().display()),
+        };
+        let peer = saved.peer.filter(|_| external.is_none());
+        let peer = peer.map(|_| address()).transpose()?.map(|address| SocketAddr::new(address, peer_port));
+        let port = peer.map(|peer| Port::open(data_dir, peer)).transpose()?;
+        let state = State { peer, external, ..saved.clone() };
+        if state.peer != saved.peer {
+            state.write(data_dir)?;
+        }
+        if state.external.is_none() {
+            peer::write_identity(data_dir, &peer::authority(data_dir)?)?;
+        }
+        let first_start = CancellationToken::new();
+        if state.external.is_some() || state.peer.is_some() || data_dir.has_store() {
+            first_start.cancel();
+        }
+        Ok(Self(Arc::new(Shared {
+            data_dir: data_dir.clone(),
+            name: data_dir.node_name(node.node_name.as_deref())?,
+            api_port,
+            peer_port,
+            store: state.connect(data_dir)?,
+            state: Mutex::new(state),
+            port: Mutex::new(port),
+            is_registered: AtomicBool::new(false),
+            first_start,
+            listening: tokio::sync::Mutex::default(),
+        })))
+    }
+
+    pub fn data_dir(&self) -> &DataDir {
+        &self.0.data_dir
+    }
+
+    pub fn store(&self) -> &Client {
+        &self.0.store
+    }
+
+    pub fn name(&self) -> &str {
+        &self.0.name
+    }
+
+    pub fn api_port(&self) -> u16 {
+        self.0.api_port
+    }
+
+    pub fn state(&self) -> State {
+        self.0.state.lock().clone()
+    }
+
+    pub(super) fn update(&self, change: impl FnOnce(&mut State)) -> anyhow::Result<()> {
+        let mut state = self.0.state.lock();
+        let mut changed = state.clone();
+        change(&mut changed);
+        if State::read(self.data_dir())?.as_ref() != Some(&changed) {
+            changed.write(self.data_dir())?;
+        }
+        *state = changed;
+        Ok(())
+    }
+
+    pub(super) async fn other_server(&self) -> anyhow::Result<Remote> {
+        protocol::any_server(&self.state().others, self.data_dir()).await
+    }
+
+    /// An external store that does not answer the first request is not waited for: its address may be wrong.
+    pub async fn check_external_store(&self) -> anyhow::Result<()> {
+        if self.state().external.is_some()
+            && let Err(error) = self.store().get(Get::key(servers::PREFIX)).await
+        {
+            bail!("--etcd-servers: {error}");
+        }
+        Ok(())
+    }
+
+    /// Returns when this server votes in a store that has a majority.
+    pub async fn wait_for_store(&self) -> anyhow::Result<()> {
+        let state = self.state();
+        if state.external.is_some() {
+            return Ok(());
+        }
+        if state.is_joining() {
+            self.catch_up().await?;
+        }
+        let member = self.status().await?.header.context("the store did not name its member")?.member_id;
+        if let Some(peer) = state.peer {
+            self.wait_for_majority(&Move { member, peer }).await;
+        }
+        self.0.state.lock().member = Some(member);
+        Ok(())
+    }
+
+    pub(super) async fn status(&self) -> anyhow::Result<client::pb::StatusResponse> {
+        self.store().status(&self.data_dir().store_endpoint()).await.context("store")
+    }
+
+    /// Also tells the cluster this member's address. If that has changed, the leader cannot reach the member, and
+    /// another server must make the change.
+    async fn wait_for_majority(&self, place: &Move) {
+        let mut reminder = Instant::now();
+        let store = self.store().with_request_timeout(CHECK_INTERVAL);
+        loop {
+            let began = Instant::now();
+            let Err(error) = changes::update_address(&store, place).await else { return };
+            let told = async { self.other_server().await?.call::<()>("move", place).await };
+            // A request that fails at once is one of a learner that has yet to apply its promotion.
+            let has_waited = began.elapsed() >= CHECK_INTERVAL / 2 || !self.state().is_joining();
+            if has_waited && told.await.is_err() && reminder <= Instant::now() {
+                reminder = Instant::now() + REMINDER_INTERVAL;
+                tracing::warn!(
+                    others = self.state().others.join(" "),
+                    cause = format!("{error:#}"),
+                    "waiting for a majority of the servers; containers keep running. If the others are lost for good, \
+                     see `rudder member recover --help`"
+                );
+                // Waiting must not hold up the machine's boot.
+                systemd::notify_started("Waiting for a majority of the servers");
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Checks this server against the others, and writes its record.
+    pub async fn register(&self, node: &Node, tls_san: &[String]) -> anyhow::Result<()> {
+        let (store, state, port) = (self.store(), self.state(), self.0.api_port);
+        let roster = Roster::read(store).await.context("store")?;
+        self.check_is_member(&roster)?;
+        let url = peer::url(SocketAddr::new(node.address, port));
+        let member = state.member.filter(|_| state.external.is_none());
+        // The server that approves certificates may not know these addresses itself.
+        let further = node.addresses.iter().filter(|address| **address != node.address).chain(&node.virtual_ip);
+        let tls_san = tls_san.iter().cloned().chain(further.map(IpAddr::to_string)).collect();
+        let own = Server { name: self.0.name.clone(), url, tls_san, member, is_removed: false };
+        let former_name = self.data_dir().node_name(None)?;
+        let is_own = |server: &Server| match member {
+            Some(_) => server.member == member,
+            None => [&own.name, &former_name].contains(&&server.name) || server.url == own.url,
+        };
+        for other in roster.servers().filter(|server| !is_own(server)) {
+            ensure!(other.name != own.name, "--node-name {}: the server at {} has this name", own.name, other.url);
+            // A machine that shares only an external store and never joined is not known to be one of several.
+            if member.is_some() || !state.others.is_empty() {
+                check_port(port, peer::address(&other.url).map_or(port, |address| address.port()))?;
+            }
+        }
+        for record in roster.records.iter().filter(|record| record.name != own.name && !record.is_removed) {
+            if is_own(record) || roster.server(&record.name).is_none() {
+                servers::delete(store, &record.name).await?;
+            }
+        }
+        if roster.server(&own.name) != Some(&own) {
+            servers::put(store, &own).await?;
+        }
+        self.data_dir().save_node_name(&own.name)?;
+        peer::authority(self.data_dir())?;
+        self.update(|state| state.ranges = Some(node.ranges.to_string()))?;
+        self.0.is_registered.store(true, Ordering::Relaxed);
+        self.refresh().await
+    }
+
+    /// The embedded store ends by itself when its member is removed. With an external one the record says so.
+    fn check_is_member(&self, roster: &Roster) -> Result<(), Removed> {
+        let is_removed = roster.records.iter().any(|record| record.name == self.0.name && record.is_removed);
+        if is_removed && self.state().external.is_some() { Err(Removed::from_cluster()) } else { Ok(()) }
+    }
+
+    /// Saves the list of the other servers.
+    pub async fn refresh(&self) -> anyhow::Result<()> {
+        let roster = Roster::read_local(self.store()).await?;
+        self.check_is_member(&roster)?;
+        let others = roster.servers().filter(|server| server.name != self.0.name).map(|server| server.url.clone());
+        self.update(|state| {
+            state.others = others.collect();
+            state.has_had_others |= !state.others.is_empty();
+        })
+    }
+
+    /// Opens the peer port of a cluster that had one server so far.
+    pub async fn grow(&self, address: IpAddr) -> anyhow::Result<()> {
+        let Some(member) = self.state().member.filter(|_| self.state().external.is_none()) else { return Ok(()) };
+        let peer = SocketAddr::new(address, self.0.peer_port);
+        self.0.first_start.cancel();
+        let _listening = self.0.listening.lock().await;
+        if self.0.port.lock().is_none() {
+            let port = Port::open(self.data_dir(), peer)?;
+            self.update(|state| state.peer = Some(peer))?;
+            peer::write_identity(self.data_dir(), &peer::authority(self.data_dir())?)?;
+            *self.0.port.lock() = Some(port);
+            tracing::info!(%peer, "listening for the stores of other servers");
+        }
+        changes::update_address(self.store(), &Move { member, peer }).await
+    }
+
+    /// Fails if another server has been recovered or restored since this one last ran. Former members that still are a
+    /// majority among themselves would otherwise go on as a second cluster.
+    pub async fn check_generation(&self) -> Result<(), Removed> {
+        let state = self.state();
+        let statuses = join_all(state.others.iter().map(|url| protocol::status(url, self.data_dir()))).await;
+        let is_ahead = |status: &Option<protocol::Status>| {
+            status.as_ref().is_some_and(|status| status.generation > state.generation)
+        };
+        match state.others.iter().zip(statuses).find(|(_, status)| is_ahead(status)) {
+            Some((url, _)) => Err(Removed(format!("the cluster was recovered at {url} without this server"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if this start has created a cluster on a machine that is a member of another. It runs beside the start,
+    /// which would otherwise take seconds longer for everyone.
+    pub async fn check_first_start(&self, address: IpAddr) -> Result<(), Removed> {
+        let _listening = self.0.listening.lock().await;
+        let former = lost_disk::former_cluster(SocketAddr::new(address, self.0.peer_port));
+        let former = self.0.first_start.run_until_cancelled(former).await.flatten();
+        former.map_or(Ok(()), |former| Err(Removed(former)))
+    }
+
+    /// Keeps the list of the other servers current, until this one is found to be out of the cluster.
+    pub async fn monitor(&self) -> Removed {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            if let Err(removed) = self.check_generation().await {
+                return removed;
+            }
+            // A learner's copy is incomplete, and the member's record may still have a former name.
+            let is_registered = self.0.is_registered.load(Ordering::Relaxed);
+            match if is_registered { self.refresh().await } else { Ok(()) }.map_err(anyhow::Error::downcast) {
+                Ok(()) => {}
+                Err(Ok(removed)) => return removed,
+                Err(Err(error)) => tracing::debug!("the list of servers is not current: {error:#}"),
+            }
+        }
+    }
+
+    /// Makes later starts fail with the same reason.
+    pub fn record_removal(&self, Removed(reason): &Removed) -> anyhow::Result<()> {
+        self.update(|state| state.stage = Stage::Removed { reason: reason.clone() })
+    }
+}
+
+/// The Service `kubernetes` has one port for all servers.
+pub(crate) fn check_port(given: u16, others: u16) -> anyhow::Result<()> {
+    ensure!(given == others, "--port {given}: the other servers of this cluster use {others}");
+    Ok(())
+}
+
+/// Refuses every start that would create a second cluster, or vote without the member's log.
+fn check_may_start(state: &State, is_external: bool, data_dir: &DataDir) -> anyhow::Result<()> {
+    const JOIN: &str = "run the command that `rudder token --control-plane` prints on another server";
+    match &state.stage {
+        Stage::Removed { reason } => return Err(Removed(reason.clone()).into()),
+        Stage::Copying => bail!("the join of this server was interrupted: {JOIN}"),
+        Stage::Recovering => bail!("`rudder member recover` was interrupted: run it again"),
+        Stage::Joining { .. } | Stage::Member => {}
+    }
+    if state.others.is_empty() {
+        return Ok(());
+    }
+    ensure!(is_external || state.external.is_none(), "--etcd-servers is missing: this cluster has an external store");
+    ensure!(!is_external || state.external.is_some(), "--etcd-servers: this cluster's servers use the embedded store");
+    ensure!(
+        !state.has_lost_store(data_dir),
+        "this server is one of several, but its store in {} is gone: mount its disk, or {JOIN}",
+        data_dir.store().display()
+    );
+    for name in ["ca.key", "sa.key", "store-ca.key"] {
+        let path = data_dir.pki().join(name);
+        ensure!(path.exists(), "{} is missing: copy it from another server", path.display());
+    }
+    Ok(())
+}

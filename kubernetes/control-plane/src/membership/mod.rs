@@ -1,0 +1,78 @@
+//! The servers of a cluster: how one is added, listed and taken out.
+//!
+//! ```text
+//! new server                                      any server of the cluster
+//! `join`           ── token ──────────────────>   checks the request, opens its peer port, sends the shared keys
+//! `enrollment`     ── admit ──────────────────>   adds a learner to the store
+//!   store catches up ══ mutual TLS ═══════════    the store's leader
+//!                  ── promote ────────────────>   makes it a voter
+//! ```
+//!
+//! | module | job |
+//! |---|---|
+//! | [`commands`] | `rudder leave`, `rudder member list` and `remove` |
+//! | [`endpoint`] | serves the requests of other servers, on the API server's port |
+//! | [`local`] | this machine's server: waits for a majority, registers, notices its removal |
+//! | [`enrollment`] | its way from learner to voter |
+//! | [`changes`] | the rules for adding and removing members |
+//! | [`protocol`] | the requests between servers, and their client |
+//! | [`lost_disk`] | keeps a server that has lost its disk from creating a second cluster |
+//! | [`peer`] | the store's peer port and certificates |
+//! | [`servers`], [`token`] | the records in the store |
+//! | [`state`] | the record on this machine |
+
+pub(crate) mod changes;
+pub mod commands;
+pub mod endpoint;
+mod enrollment;
+pub mod local;
+pub(crate) mod lost_disk;
+pub mod peer;
+pub mod protocol;
+pub mod servers;
+pub mod state;
+pub mod token;
+
+use cluster_config::data_dir::DataDir;
+use host::privileges;
+
+use self::state::State;
+
+/// The label that `kubectl get nodes` shows as the node's role. A kubelet may not set it on its own Node.
+pub const ROLE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+
+/// This machine is no longer a server of its cluster. The text says why.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{0}. Its containers still run: `rudder reset` removes them, or the command that `rudder token --control-plane` \
+     prints on another server adds this one again"
+)]
+pub struct Removed(pub String);
+
+impl Removed {
+    pub fn from_cluster() -> Self {
+        Self("this server was removed from the cluster".into())
+    }
+}
+
+/// A client of this server's store, for commands that run beside the server.
+pub fn connect(data_dir: &DataDir) -> anyhow::Result<client::Client> {
+    privileges::root()?;
+    anyhow::ensure!(data_dir.is_server(), "--data-dir {}: this machine is not a server", data_dir.path().display());
+    State::read(data_dir)?.unwrap_or_default().connect(data_dir)
+}
+
+/// Whether the cluster had further servers when this one last ran.
+pub(crate) fn has_other_servers(data_dir: &DataDir) -> anyhow::Result<bool> {
+    Ok(State::read(data_dir)?.is_some_and(|state| !state.others.is_empty()))
+}
+
+/// Records that the store was rebuilt with this server as its only member. Former servers that reach it will stop.
+#[cfg(feature = "embedded-store")]
+pub fn begin_alone(data_dir: &DataDir) -> anyhow::Result<()> {
+    host::files::remove(&data_dir.backup_series())?;
+    let former = State::read(data_dir)?.unwrap_or_default();
+    // After a restore on a new machine the former generation is unknown, but the time is larger.
+    let generation = time::OffsetDateTime::now_utc().unix_timestamp().max(former.generation + 1);
+    State { generation, has_had_others: former.has_had_others, ..State::default() }.write(data_dir)
+}

@@ -1,0 +1,158 @@
+//! The requests between servers: JSON under `/rudder/v1/` on the API server's port.
+
+use std::{net::SocketAddr, time::Duration};
+
+use anyhow::Context as _;
+use api_client::{ClientConfig, Error, Token};
+use cluster_config::data_dir::DataDir;
+use http::Method;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::time::timeout;
+
+use super::{peer, token};
+use crate::transient::Unavailable;
+
+pub const PREFIX: &str = "/rudder/v1/";
+
+/// Every API server's certificate has this name, and no node can obtain one for it.
+pub const SERVER_NAME: &str = "kubernetes.default.svc";
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A machine that wants to be a server.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Candidate {
+    pub name: String,
+    /// The address of its API server.
+    pub api: SocketAddr,
+    /// Its peer port. A server with an external store has none.
+    pub peer: Option<SocketAddr>,
+    /// The dead server whose place it takes.
+    pub replace: Option<String>,
+    /// The member that an interrupted attempt has added, if its store still exists.
+    pub member: Option<u64>,
+}
+
+/// The answer to `settings`: what a candidate checks its flags against.
+#[derive(Serialize, Deserialize)]
+pub struct Settings {
+    pub ranges: String,
+    pub port: u16,
+    pub has_external_store: bool,
+    /// The cluster's `--disable`.
+    pub disabled: Option<String>,
+    /// The server's clock, in Unix seconds.
+    pub time: i64,
+}
+
+/// The answer to `keys`.
+#[derive(Serialize, Deserialize)]
+pub struct Keys {
+    pub files: Vec<KeyFile>,
+    /// The URLs of the other servers.
+    pub servers: Vec<String>,
+    /// The peer ports of the members that run.
+    pub peers: Vec<SocketAddr>,
+    pub generation: i64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct KeyFile {
+    pub name: String,
+    pub mode: u32,
+    /// In base64.
+    pub content: String,
+}
+
+/// The answer to `admit`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Admission {
+    pub cluster: u64,
+    pub member: u64,
+}
+
+/// The request `move`: a member has a new address.
+#[derive(Serialize, Deserialize)]
+pub struct Move {
+    pub member: u64,
+    pub peer: SocketAddr,
+}
+
+/// The request `remove`. With an id, a later member of the same name is left alone.
+#[derive(Serialize, Deserialize)]
+pub struct Removal {
+    pub name: String,
+    pub member: Option<u64>,
+}
+
+/// The answer to `status`, which needs no credential.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Status {
+    pub generation: i64,
+    pub version: String,
+    /// The controllers and the scheduler, as far as they have stopped making progress.
+    #[serde(default)]
+    pub stalled: Vec<String>,
+}
+
+/// What servers show each other. It is derived from a shared key, and does not yield the keys.
+pub(crate) fn credential(data_dir: &DataDir) -> anyhow::Result<String> {
+    let key = read_pki(data_dir, &format!("{}.key", peer::AUTHORITY))?;
+    Ok(token::hash(&format!("rudder server\n{key}")))
+}
+
+fn read_pki(data_dir: &DataDir, name: &str) -> anyhow::Result<String> {
+    let path = data_dir.pki().join(name);
+    std::fs::read_to_string(&path).with_context(|| path.display().to_string())
+}
+
+/// A client of another server.
+pub struct Remote {
+    url: String,
+    client: api_client::Client,
+}
+
+impl Remote {
+    pub fn new(url: &str, authority: String, credential: String) -> anyhow::Result<Self> {
+        let mut config = ClientConfig::default();
+        config.server = url.to_owned();
+        config.trust.authorities = Some(authority.into());
+        config.tls_server_name = Some(SERVER_NAME.to_owned());
+        config.token = Some(Token::Fixed(credential));
+        Ok(Self { url: url.to_owned(), client: config.connect()? })
+    }
+
+    /// A client with this server's own credential.
+    pub fn as_server(url: &str, data_dir: &DataDir) -> anyhow::Result<Self> {
+        Self::new(url, read_pki(data_dir, "ca.crt")?, credential(data_dir)?)
+    }
+
+    pub async fn call<T: DeserializeOwned>(&self, operation: &str, request: &impl Serialize) -> anyhow::Result<T> {
+        let (path, body) = (format!("{PREFIX}{operation}"), serde_json::to_vec(request)?);
+        let answer = timeout(TIMEOUT, self.client.request_bytes(Method::POST, &path, Some(body))).await;
+        let answer = answer.map_err(|_| Unavailable(format!("{}: no answer in time", self.url)))?.map_err(|error| {
+            // The client's message already has its causes.
+            let message = format!("{}: {error}", self.url);
+            let is_unavailable = matches!(error, Error::Transport(_)) || error.code() == Some(503);
+            if is_unavailable { Unavailable(message).into() } else { anyhow::anyhow!(message) }
+        })?;
+        serde_json::from_slice(&answer).with_context(|| self.url.clone())
+    }
+}
+
+/// Returns nothing if the server does not answer promptly.
+pub async fn status(url: &str, data_dir: &DataDir) -> Option<Status> {
+    timeout(STATUS_TIMEOUT, Remote::as_server(url, data_dir).ok()?.call("status", &())).await.ok()?.ok()
+}
+
+/// Returns a client of the server that answers first.
+pub(crate) async fn any_server(urls: &[String], data_dir: &DataDir) -> anyhow::Result<Remote> {
+    let probes = urls.iter().map(|url| async move { status(url, data_dir).await.map(|_| url) });
+    let mut probes: futures::stream::FuturesUnordered<_> = probes.collect();
+    while let Some(answered) = futures::StreamExt::next(&mut probes).await {
+        if let Some(url) = answered {
+            return Remote::as_server(url, data_dir);
+        }
+    }
+    Err(Unavailable(format!("no other server answers ({})", urls.join(", "))).into())
+}

@@ -1,0 +1,101 @@
+//! `server.json`: what a server must know about its place in the cluster before its store has a majority.
+
+use std::{net::SocketAddr, path::PathBuf};
+
+use anyhow::Context as _;
+use cluster_config::{data_dir::DataDir, options::StoreOptions};
+use host::files;
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct State {
+    pub stage: Stage,
+    /// Whether it has ever been one of several servers, so that `rudder join` may start it.
+    pub has_had_others: bool,
+    /// The id of its member in the embedded store.
+    pub member: Option<u64>,
+    /// Where it listens for the other members. A cluster that never had a second server has none.
+    pub peer: Option<SocketAddr>,
+    /// The cluster's address ranges, which this machine's own address is chosen to avoid.
+    pub ranges: Option<String>,
+    /// The URLs of the other servers.
+    pub others: Vec<String>,
+    /// Grows with each recovery and restore. A server that meets a larger one has been left behind.
+    pub generation: i64,
+    pub external: Option<ExternalStore>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Stage {
+    /// `rudder join` is writing the keys.
+    Copying,
+    /// From the keys until the API server has started once. `replace` names the server whose place this one takes.
+    Joining {
+        replace: Option<String>,
+    },
+    #[default]
+    Member,
+    /// `rudder member recover` is rebuilding the store.
+    Recovering,
+    Removed {
+        reason: String,
+    },
+}
+
+/// The values of `--etcd-servers` and its TLS flags.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ExternalStore {
+    endpoints: Vec<String>,
+    authority: Option<PathBuf>,
+    identity: Option<(PathBuf, PathBuf)>,
+}
+
+impl ExternalStore {
+    pub fn of(options: &StoreOptions) -> Option<Self> {
+        let absolute = |path: &Option<PathBuf>| std::path::absolute(path.as_ref()?).ok();
+        (!options.is_embedded()).then(|| Self {
+            endpoints: options.etcd_servers.clone(),
+            authority: absolute(&options.etcd_cafile),
+            identity: absolute(&options.etcd_certfile).zip(absolute(&options.etcd_keyfile)),
+        })
+    }
+
+    pub fn endpoints(&self) -> (Vec<String>, Option<client::Tls>) {
+        let tls = self.authority.clone().map(client::Tls::with_ca);
+        let tls = match self.identity.clone() {
+            Some((certificate, key)) => Some(tls.unwrap_or_default().identity(certificate, key)),
+            None => tls,
+        };
+        (self.endpoints.clone(), tls)
+    }
+}
+
+impl State {
+    pub fn read(data_dir: &DataDir) -> anyhow::Result<Option<Self>> {
+        let path = data_dir.server_state();
+        let parse = |text: String| serde_json::from_str(&text).with_context(|| path.display().to_string());
+        files::read_if_exists(&path)?.map(parse).transpose()
+    }
+
+    pub fn write(&self, data_dir: &DataDir) -> anyhow::Result<()> {
+        Ok(files::write(&data_dir.server_state(), &serde_json::to_string_pretty(self)?, 0o600)?)
+    }
+
+    pub fn is_joining(&self) -> bool {
+        matches!(self.stage, Stage::Joining { .. })
+    }
+
+    /// Whether this was one of several members, and the files of its store are gone.
+    pub fn has_lost_store(&self, data_dir: &DataDir) -> bool {
+        self.stage == Stage::Member && self.external.is_none() && !self.others.is_empty() && !data_dir.has_store()
+    }
+
+    pub fn connect(&self, data_dir: &DataDir) -> anyhow::Result<client::Client> {
+        let embedded = || (vec![data_dir.store_endpoint()], None);
+        let (endpoints, tls) = self.external.as_ref().map_or_else(embedded, ExternalStore::endpoints);
+        let options = client::Options { tls, ..client::Options::default() };
+        client::Client::with_options(endpoints, options).context("--etcd-servers")
+    }
+}

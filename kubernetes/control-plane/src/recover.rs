@@ -1,0 +1,154 @@
+//! `rudder member recover`: rebuilds the store from one survivor, as a new cluster with one member.
+//!
+//! ```text
+//! member ─> recovery/old ─> started alone, applies its whole log ─> snapshot ─> recovery/new ─> member
+//! ```
+//!
+//! The new store has another cluster id, so it ignores former members. Its revision is raised and marked as compacted,
+//! so clients that saw writes which this survivor lacks list again.
+
+use std::{fs, io::Write as _, os::unix::fs::DirBuilderExt as _, path::Path};
+
+use anyhow::{Context as _, bail, ensure};
+use cluster_config::data_dir::DataDir;
+use host::systemd;
+use offline::import::{self, Progress};
+use terminal::confirm;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    membership::{
+        self, peer, protocol,
+        servers::Roster,
+        state::{Stage, State},
+        token,
+    },
+    store::{Store, embedded},
+};
+
+/// More than the revisions that any survivor can lack.
+const REVISION_BUMP: u64 = 1_000_000_000;
+
+const CONSEQUENCES: &str = "This makes this machine the cluster's only server. Writes that had not reached it are lost.\n\
+                            Make sure that the other servers are off: they must join again.";
+
+pub async fn run(data_dir: &DataDir, is_confirmed: bool, stop: &CancellationToken) -> anyhow::Result<()> {
+    let state = State::read(data_dir)?.context("this machine is not one of several servers")?;
+    if state.stage != Stage::Recovering {
+        check(&state, data_dir).await?;
+    }
+    if !is_confirmed {
+        ensure!(confirm::is_possible(), "{CONSEQUENCES}\nGive --yes to confirm this without a terminal");
+        confirm::ask(CONSEQUENCES, stop).await?;
+    }
+    let was_running = systemd::is_available() && data_dir.lock().is_err();
+    if was_running {
+        systemd::stop().await?;
+    }
+    let lock = data_dir.lock()?;
+    let work = data_dir.store().join("recovery");
+    if state.stage != Stage::Recovering {
+        kubelet::remove_tree(&work)?;
+        // A start refuses this stage: it would find no store, or one without the raised revision.
+        State { stage: Stage::Recovering, ..state }.write(data_dir)?;
+    }
+    let (member, old, new) = (data_dir.store().join("member"), work.join("old"), work.join("new"));
+    // The old store is opened under another path, because its background threads outlive its stop and delete the
+    // files that they do not know.
+    if !old.join("member").exists() {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&old).with_context(|| old.display().to_string())?;
+        rename(&member, &old.join("member"))?;
+    }
+    if !member.exists() {
+        kubelet::remove_tree(&new)?;
+        let snapshot = work.join("snapshot.db");
+        let saved = stop.run_until_cancelled(save_snapshot(data_dir, &old, &snapshot)).await;
+        saved.context("interrupted: run this again")??;
+        rebuild(data_dir, &snapshot, &new).await?;
+        rename(&new.join("member"), &member)?;
+    }
+    membership::begin_alone(data_dir)?;
+    kubelet::remove_tree(&data_dir.former_store())?;
+    rename(&old.join("member"), &data_dir.former_store())?;
+    kubelet::remove_tree(&work)?;
+    drop(lock);
+    if was_running {
+        systemd::start().await?;
+    }
+    let start = if was_running { "" } else { " Start it." };
+    println!("This machine is now the cluster's only server.{start} Add others with `rudder token --control-plane`.");
+    Ok(())
+}
+
+/// Durable when it returns.
+fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
+    fs::rename(from, to).with_context(|| from.display().to_string())?;
+    for directory in [from, to].into_iter().filter_map(Path::parent) {
+        fs::File::open(directory)?.sync_all()?;
+    }
+    Ok(())
+}
+
+/// Refuses a recovery that is not needed, or that would split a working cluster.
+async fn check(state: &State, data_dir: &DataDir) -> anyhow::Result<()> {
+    ensure!(state.external.is_none(), "this cluster's store is external: recover it with its own tools");
+    ensure!(data_dir.has_store(), "{} holds no store", data_dir.store().display());
+    // `member` is then etcd's, and as old as the takeover.
+    let is_taken_over = data_dir.store().join("pintle").exists();
+    ensure!(!is_taken_over, "this store was taken over from etcd in place: recover another, or use `rudder restore`");
+    match &state.stage {
+        Stage::Removed { reason } => bail!("{reason}, so its data is out of date: recover from another server"),
+        Stage::Copying | Stage::Joining { .. } => bail!("this server has not finished joining: recover from another"),
+        Stage::Member | Stage::Recovering => {}
+    }
+    ensure!(state.peer.is_some(), "this machine is the cluster's only server already");
+    let advice = "has a majority, so nothing needs to be recovered: `rudder member remove` takes out a dead server";
+    if data_dir.lock().is_err() {
+        ensure!(Roster::read(&state.connect(data_dir)?).await.is_err(), "the cluster {advice}");
+    }
+    for url in &state.others {
+        let Some(status) = protocol::status(url, data_dir).await else { continue };
+        ensure!(status.generation <= state.generation, "the cluster was recovered at {url} already: join it");
+        let has_majority = protocol::Remote::as_server(url, data_dir)?.call::<()>("majority", &()).await.is_ok();
+        ensure!(!has_majority, "the server at {url} {advice}");
+    }
+    Ok(())
+}
+
+/// The peer port stays closed, so no other member takes part.
+async fn save_snapshot(data_dir: &DataDir, directory: &Path, path: &Path) -> anyhow::Result<()> {
+    peer::write_identity(data_dir, &peer::authority(data_dir)?)?;
+    let mut arguments = embedded::base_arguments(data_dir);
+    arguments.push(format!("--data-dir={}", directory.display()));
+    arguments.extend(["--initial-cluster-state=existing", "--force-new-cluster"].map(str::to_owned));
+    let store = Store::embedded(arguments, &CancellationToken::new()).await?;
+    let client = State::default().connect(data_dir)?.with_request_timeout(std::time::Duration::from_secs(600));
+    // A linearizable read returns once the whole log is applied.
+    Roster::read(&client).await.context("store")?;
+    let mut parts = client.snapshot(&data_dir.store_endpoint()).await?;
+    let mut file = fs::File::create(path).with_context(|| path.display().to_string())?;
+    while let Some(part) = parts.message().await? {
+        file.write_all(&part.blob).with_context(|| path.display().to_string())?;
+    }
+    drop((parts, client));
+    store.stop().await;
+    Ok(())
+}
+
+async fn rebuild(data_dir: &DataDir, snapshot: &Path, target: &Path) -> anyhow::Result<()> {
+    let options = import::Options {
+        source: snapshot.to_owned(),
+        membership: import::Membership {
+            name: Some(embedded::MEMBER_NAME.into()),
+            data_dir: Some(target.to_owned()),
+            initial_advertise_peer_urls: Some(embedded::lone_peer_url(data_dir)),
+            initial_cluster_token: Some(token::random(32)),
+            ..import::Membership::default()
+        },
+        bump_revision: REVISION_BUMP,
+        mark_compacted: true,
+        ..import::Options::default()
+    };
+    tokio::task::spawn_blocking(move || import::import(&options, &Progress::hidden())).await??;
+    Ok(())
+}

@@ -1,0 +1,66 @@
+//! The step between the start of the store and that of the API server.
+
+use anyhow::{Context as _, ensure};
+use cluster_config::{data_dir::DataDir, options::ClusterOptions};
+use credentials::{certificates, encryption, generation::KeyGeneration};
+use host::files;
+use node_agent::node::Node;
+
+use crate::{
+    checks::checked_node, key_reloader, membership::local::LocalMember, rotation::installer::KeyInstaller,
+    stored_cluster, virtual_ip,
+};
+
+/// What the API server and the other components are started with.
+pub struct Prepared {
+    pub node: Node,
+    pub current: KeyGeneration,
+    pub installer: KeyInstaller,
+    pub config: apiserver::Config,
+    pub has_own_encryption: bool,
+}
+
+/// Checks the flags against the stored cluster, and opens its keys. It is safe to repeat.
+pub async fn prepare(options: &ClusterOptions, data_dir: &DataDir, local: &LocalMember) -> anyhow::Result<Prepared> {
+    local.wait_for_store().await?;
+    local.check_generation().await?;
+    let store = local.store();
+    let setting = if options.store.is_embedded() { "store" } else { "--etcd-servers" };
+    let name = data_dir.node_name(options.node.node_name.as_deref())?;
+    let stored = stored_cluster::read(store, &name).await.context(setting)?;
+    let mut node = checked_node(options, data_dir, &stored)?;
+    ensure!(
+        stored.authority.is_some() || local.state().others.is_empty(),
+        "{setting} holds no cluster, but this server is one of several"
+    );
+    node.virtual_ip = virtual_ip::resolve(options.virtual_ip, store, &node).await?;
+    if !data_dir.is_rudders() {
+        data_dir.save_node_name(&name)?;
+    }
+    if !options.store.is_embedded() {
+        files::write(&data_dir.external_store_marker(), "", 0o600)?;
+    }
+
+    let is_replaced = data_dir.replacement_marker().exists();
+    let installer = KeyInstaller::open(store.clone(), data_dir, &name, options.store.is_embedded()).await?;
+    if let Some(announced) = stored.authority.filter(|_| !is_replaced && !options.store.is_embedded()) {
+        let own = files::read_if_exists(&data_dir.pki().join("ca.crt"))?;
+        ensure!(
+            own.is_some_and(|own| certificates::share_a_key(&own, &announced)),
+            "--etcd-servers holds a cluster with another certificate authority: join it with `rudder join \
+             --control-plane`, copy a server's pki directory to {}, or run `rudder replace-authority` if its keys are \
+             gone",
+            data_dir.pki().display()
+        );
+    }
+    if is_replaced {
+        stored_cluster::revoke_enrollment(store).await?;
+    }
+    local.register(&node, &options.tls_san).await?;
+    installer.register().await?;
+    let current = KeyGeneration::open(&data_dir.pki())?;
+    let mut config = key_reloader::api_config(options, &node, &current)?;
+    let has_own_encryption = config.encryption.is_some();
+    encryption::configure(&mut config, store, &data_dir.pki()).await?;
+    Ok(Prepared { node, current, installer, config, has_own_encryption })
+}

@@ -1,0 +1,173 @@
+//! Direct access to the store, for what must be settled before the API server accepts a request.
+
+use std::fmt;
+
+use anyhow::{Context as _, bail};
+use api_types::{
+    BuiltIn,
+    core::{ConfigMap, Node},
+    networking::ServiceCIDR,
+};
+use client::{Client, Delete, Get};
+use cluster_config::{built_ins::Disabled, cluster_info, options::ClusterOptions, ranges::Ranges};
+use host::families::{Family, PerFamily};
+use ipnet::IpNet;
+use schema::{Encoding, Strictness};
+
+use crate::membership::token;
+
+/// The settings of an existing cluster. All are missing for a new one.
+#[derive(Debug, Default)]
+pub struct StoredCluster {
+    pub cluster_cidr: Option<PerFamily<IpNet>>,
+    pub service_cidr: Option<PerFamily<IpNet>>,
+    pub cluster_domain: Option<String>,
+    /// The part of the pod range that this machine's node has.
+    pub node_cidr: Option<IpNet>,
+    /// The certificate authority (PEM) that the cluster last announced.
+    pub authority: Option<String>,
+    pub disabled: Option<Disabled>,
+}
+
+impl StoredCluster {
+    pub fn with(ranges: &Ranges) -> Self {
+        Self {
+            cluster_cidr: Some(ranges.cluster_cidr.clone()),
+            service_cidr: Some(ranges.service_cidr.clone()),
+            cluster_domain: Some(ranges.cluster_domain.clone()),
+            ..Self::default()
+        }
+    }
+}
+
+pub async fn read(store: &Client, node: &str) -> anyhow::Result<StoredCluster> {
+    let key = format!("/registry/configmaps/{}/{}", cluster_info::NAMESPACE, cluster_info::NAME);
+    let info: ConfigMap = object(store, key).await?;
+    let ranges = cluster_info::ranges(&info).ok();
+    // The ServiceCIDR decides which addresses Services get, whatever `cluster-info` says.
+    let services: ServiceCIDR = object(store, "/registry/servicecidrs/kubernetes".into()).await?;
+    let node: Node = object(store, format!("/registry/minions/{node}")).await?;
+    let node_cidr = node.spec.pod_cidr.net();
+    // The first release wrote the flags of each start into `cluster-info`, wrong ones too.
+    let is_in_use =
+        |pods: &PerFamily<IpNet>| node_cidr.is_none_or(|part| pods.iter().any(|range| range.contains(&part)));
+    // A range that was added to the ServiceCIDR by hand does not give pods a second family.
+    let families = ranges.as_ref().map_or(2, |ranges| ranges.cluster_cidr.len());
+    let service_cidr = services.spec.cidrs.iter().take(families).filter_map(|cidr| cidr.net()).collect();
+    Ok(StoredCluster {
+        node_cidr,
+        cluster_cidr: ranges.as_ref().map(|ranges| ranges.cluster_cidr.clone()).filter(is_in_use),
+        service_cidr: PerFamily::new(service_cidr).ok(),
+        cluster_domain: ranges.map(|ranges| ranges.cluster_domain),
+        authority: cluster_info::authority(&info),
+        disabled: Some(Disabled::of(&info)).filter(|_| !info.data.is_empty()),
+    })
+}
+
+/// Returns an empty object if the key does not exist.
+async fn object<K: BuiltIn>(store: &Client, key: String) -> anyhow::Result<K> {
+    let found = store.get(Get::key(key.clone())).await?;
+    let Some(stored) = found.kvs.first() else { return Ok(K::default()) };
+    let group = if K::GROUP.is_empty() { "core" } else { K::GROUP };
+    let type_name = format!("{group}/{}.{}", K::VERSION, K::KIND);
+    let object_type = schema::builtin(&type_name).with_context(|| format!("{type_name} is not a built-in type"))?;
+    // kube-apiserver writes protobuf.
+    let encoding = if stored.value.starts_with(b"k8s\0") { Encoding::Protobuf } else { Encoding::Json };
+    let decoded = schema::decode(&stored.value, &object_type, encoding, Strictness::Ignore).context(key.clone())?;
+    K::from_json(&decoded.object).context(key)
+}
+
+/// Returns the stored ranges, or for a new cluster those of the flags and defaults. A flag that differs from the stored
+/// value is rejected, because pods and Services keep the addresses that they have.
+pub fn resolve_ranges(options: &ClusterOptions, stored: &StoredCluster) -> anyhow::Result<Ranges> {
+    let domain = options.cluster_domain.as_ref().map(|domain| domain.trim_end_matches('.').to_ascii_lowercase());
+    let stored_domain = stored.cluster_domain.as_ref().map(|name| name.trim_end_matches('.').to_ascii_lowercase());
+    // The stored spelling is kept, since it is part of the issuer in service account tokens.
+    let domain = choose("--cluster-domain", domain, stored_domain)?.unwrap_or_else(|| "cluster.local".into());
+    let networks = |ranges: &Option<PerFamily<IpNet>>| ranges.as_ref().map(|ranges| ranges.map(IpNet::trunc));
+    let pods = choose("--cluster-cidr", networks(&options.cluster_cidr), networks(&stored.cluster_cidr))?;
+    let services = choose("--service-cidr", networks(&options.service_cidr), networks(&stored.service_cidr))?;
+    let families = services.as_ref().or(pods.as_ref()).map(PerFamily::families);
+    let families = families.or(options.node.node_ip.as_ref().map(PerFamily::families)).unwrap_or(Family::V4.into());
+    let default = |v4: &str, v6: &str| {
+        families.map(|family| if *family == Family::V4 { v4 } else { v6 }.parse::<IpNet>().expect("a valid literal"))
+    };
+    let ranges = Ranges {
+        cluster_cidr: pods.unwrap_or_else(|| default("10.244.0.0/16", "fd00:10:244::/56")),
+        service_cidr: services.unwrap_or_else(|| default("10.96.0.0/16", "fd00:10:96::/112")),
+        cluster_domain: stored.cluster_domain.clone().unwrap_or(domain),
+    };
+    if let Some(part) = stored.node_cidr.filter(|part| !ranges.cluster_cidr.iter().any(|range| range.contains(part))) {
+        bail!(
+            "--cluster-cidr {} does not contain {part}, where this node's pods are: give the range of the first start",
+            ranges.cluster_cidr
+        );
+    }
+    Ok(ranges)
+}
+
+fn choose<T: PartialEq + fmt::Display>(flag: &str, given: Option<T>, stored: Option<T>) -> anyhow::Result<Option<T>> {
+    match (given, stored) {
+        (Some(given), Some(stored)) if given != stored => {
+            bail!("{flag} {given}: this cluster was created with {stored}, which cannot be changed")
+        }
+        (given, stored) => Ok(given.or(stored)),
+    }
+}
+
+/// Deletes what would turn an old credential into a certificate of a new authority: join tokens, and certificate
+/// requests that are waiting to be approved or signed.
+pub async fn revoke_enrollment(store: &Client) -> anyhow::Result<()> {
+    for prefix in
+        ["/registry/secrets/kube-system/bootstrap-token-", "/registry/certificatesigningrequests/", token::PREFIX]
+    {
+        store.delete(Delete::prefix(prefix)).await.context(prefix)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pod_range_must_contain_the_nodes_part() {
+        let stored = StoredCluster { node_cidr: "10.50.0.0/24".parse().ok(), ..StoredCluster::default() };
+        let with = |flags: &[&str]| resolve_ranges(&ClusterOptions::parse(flags.iter().copied()).unwrap(), &stored);
+        assert!(with(&[]).unwrap_err().to_string().starts_with("--cluster-cidr 10.244.0.0/16 does not contain"));
+        assert_eq!(with(&["--cluster-cidr=10.50.0.1/16"]).unwrap().cluster_cidr.to_string(), "10.50.0.0/16");
+    }
+
+    fn resolved(flags: &str, stored: &StoredCluster) -> String {
+        let options = ClusterOptions::parse(flags.split_whitespace()).unwrap();
+        let text = |ranges: Ranges| format!("{} {}", ranges.cluster_cidr, ranges.service_cidr);
+        resolve_ranges(&options, stored).map_or_else(|error| error.to_string(), text)
+    }
+
+    #[test]
+    fn default_ranges_have_the_families_of_the_other_flags() {
+        for (flags, expected) in [
+            ("", "10.244.0.0/16 10.96.0.0/16"),
+            ("--node-ip fd00::1", "fd00:10:244::/56 fd00:10:96::/112"),
+            ("--node-ip 10.0.0.1,fd00::1", "10.244.0.0/16,fd00:10:244::/56 10.96.0.0/16,fd00:10:96::/112"),
+            (
+                "--node-ip 10.0.0.1 --cluster-cidr fd01::1/48,10.1.0.0/16",
+                "fd01::/48,10.1.0.0/16 fd00:10:96::/112,10.96.0.0/16",
+            ),
+            ("--service-cidr fd02::/108", "fd00:10:244::/56 fd02::/108"),
+        ] {
+            assert_eq!(resolved(flags, &StoredCluster::default()), expected);
+        }
+    }
+
+    #[test]
+    fn a_cluster_keeps_its_families() {
+        let (cluster_cidr, service_cidr) = ("10.1.0.0/16".parse().ok(), "10.2.0.0/16".parse().ok());
+        let stored = StoredCluster { cluster_cidr, service_cidr, ..StoredCluster::default() };
+        assert_eq!(resolved("--node-ip 10.0.0.1,fd00::1", &stored), "10.1.0.0/16 10.2.0.0/16");
+        assert_eq!(
+            resolved("--cluster-cidr 10.1.0.0/16,fd01::/48", &stored),
+            "--cluster-cidr 10.1.0.0/16,fd01::/48: this cluster was created with 10.1.0.0/16, which cannot be changed"
+        );
+    }
+}

@@ -1,0 +1,168 @@
+//! The kubeconfig files that Rudder writes.
+
+use std::{
+    os::unix::fs::{MetadataExt as _, chown},
+    path::Path,
+};
+
+use apiserver::Identity;
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use host::files;
+use schema::ObjectExt as _;
+use serde_json::{Value, json};
+use time::{Duration, OffsetDateTime};
+use tracing::warn;
+
+use crate::certificates::{self, Authority, Error, Subject};
+
+pub const ADMIN_USER: &str = "kubernetes-admin";
+/// The group of `admin.conf`, under kubeadm's name. Unlike `system:masters` it has only what RBAC grants.
+pub const ADMIN_GROUP: &str = "kubeadm:cluster-admins";
+const ADMIN_LIFETIME: Duration = Duration::days(365);
+const KEY: &str = "/users/0/user/client-key-data";
+
+/// Writes `admin.conf`, unless the existing one is current.
+pub fn ensure_admin(path: &Path, server: &str, authority: &Authority) -> Result<(), Error> {
+    if let Some(text) = files::read_if_exists(path)?
+        && is_current(&text, server, authority)
+    {
+        if let Err(error) = convert_key(path, &text) {
+            warn!(%error, path = %path.display(), "cannot rewrite the key in a form that Java clients read");
+        }
+        return Ok(());
+    }
+    let admin = Subject { user: ADMIN_USER, groups: &[ADMIN_GROUP], hosts: &[] };
+    let admin = authority.issue_for(&admin, ADMIN_LIFETIME)?;
+    Ok(files::write(path, &with_certificate(server, authority.certificate(), "rudder", "admin", &admin), 0o600)?)
+}
+
+/// Earlier releases wrote the key as PKCS #8. All else in the file stays, as do its owner and mode.
+fn convert_key(path: &Path, text: &str) -> anyhow::Result<()> {
+    let config = parse(text).unwrap_or_default();
+    let Some(key) = decoded(&config, KEY).and_then(|key| pki::with_sec1_key(&key)) else { return Ok(()) };
+    let (path, before) = (path.canonicalize()?, path.metadata()?);
+    files::write(&path, &text.replace(config.text(KEY), &BASE64_STANDARD.encode(key)), 0o600)?;
+    chown(&path, Some(before.uid()), Some(before.gid()))?;
+    Ok(std::fs::set_permissions(&path, before.permissions())?)
+}
+
+/// Returns a kubeconfig with a client certificate. `context` and `name` are the names of its entries.
+pub fn with_certificate(server: &str, authority: &str, context: &str, name: &str, user: &Identity) -> String {
+    let key = String::from_utf8_lossy(&user.key);
+    let config = json!({
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{"name": "rudder", "cluster": {
+            "server": server,
+            "certificate-authority-data": BASE64_STANDARD.encode(authority),
+        }}],
+        "users": [{"name": name, "user": {
+            "client-certificate-data": BASE64_STANDARD.encode(&user.certificates),
+            "client-key-data": BASE64_STANDARD.encode(pki::with_sec1_key(&key).as_deref().unwrap_or(&key)),
+        }}],
+        "contexts": [{"name": context, "context": {"cluster": "rudder", "user": name}}],
+        "current-context": context,
+    });
+    // JSON is YAML.
+    format!("{config:#}\n")
+}
+
+/// Returns a kubeconfig without credentials, for `cluster-info`.
+pub fn anonymous(server: &str, authority: &str) -> String {
+    let authority = BASE64_STANDARD.encode(authority);
+    let config = json!({
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{"name": "", "cluster": {"server": server, "certificate-authority-data": authority}}],
+    });
+    config.to_string()
+}
+
+/// Returns the bootstrap kubeconfig of a joining node.
+pub fn with_token(server: &str, authority: &str, token: &str) -> String {
+    let authority = BASE64_STANDARD.encode(authority);
+    let config = json!({
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{"name": "rudder", "cluster": {"server": server, "certificate-authority-data": authority}}],
+        "users": [{"name": "joining", "user": {"token": token}}],
+        "contexts": [{"name": "rudder", "context": {"cluster": "rudder", "user": "joining"}}],
+        "current-context": "rudder",
+    });
+    config.to_string()
+}
+
+/// Parses a kubeconfig that Rudder wrote as JSON, and that kubectl may have saved as YAML since.
+pub fn parse(text: &str) -> Option<Value> {
+    serde_saphyr::from_str(text).ok().filter(Value::is_object)
+}
+
+/// Returns the certificate authority (PEM) of a kubeconfig's first cluster.
+pub fn authority(config: &Value) -> Option<String> {
+    decoded(config, "/clusters/0/cluster/certificate-authority-data")
+}
+
+/// Returns the certificate chain (PEM) of a kubeconfig's first user.
+pub fn client_certificate(config: &Value) -> Option<String> {
+    decoded(config, "/users/0/user/client-certificate-data")
+}
+
+fn decoded(config: &Value, pointer: &str) -> Option<String> {
+    String::from_utf8(BASE64_STANDARD.decode(config.pointer(pointer)?.as_str()?).ok()?).ok()
+}
+
+/// Returns whether the kubeconfig is for this cluster and [`ADMIN_GROUP`], with at least half of its lifetime left.
+fn is_current(text: &str, server: &str, ours: &Authority) -> bool {
+    let Some(config) = parse(text) else { return false };
+    let Some(certificate) = client_certificate(&config) else { return false };
+    let left = certificates::validity(&certificate).map(|(_, until)| until - OffsetDateTime::now_utc());
+    config.text("/clusters/0/cluster/server") == server
+        && authority(&config).as_deref() == Some(ours.certificate())
+        && certificates::subject(&certificate).is_some_and(|subject| subject.organizations() == [ADMIN_GROUP])
+        && left.is_ok_and(|left| left > ADMIN_LIFETIME / 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pkcs8_key_is_rewritten_as_sec1_and_nothing_else_changes() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let directory = tempfile::tempdir().unwrap();
+        let authority = Authority::open(directory.path(), "ca", "kubernetes").unwrap();
+        let (path, server) = (directory.path().join("admin.conf"), "https://10.0.0.1:6443");
+        let admin = authority.issue(&Subject { user: ADMIN_USER, groups: &[ADMIN_GROUP], hosts: &[] }).unwrap();
+        let new = with_certificate(server, authority.certificate(), "rudder", "admin", &admin);
+        let config = parse(&new).unwrap();
+        assert!(decoded(&config, KEY).unwrap().starts_with("-----BEGIN EC PRIVATE KEY-----"));
+        for new in [new, serde_saphyr::to_string(&config).unwrap()] {
+            let old = new.replace(config.text(KEY), &BASE64_STANDARD.encode(&admin.key));
+            assert_ne!(old, new);
+            std::fs::write(&path, old).unwrap();
+            std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o640)).unwrap();
+            ensure_admin(&path, server, &authority).unwrap();
+            assert_eq!(std::fs::read_to_string(&path).unwrap(), new);
+            assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o640);
+        }
+    }
+
+    #[test]
+    fn a_file_for_system_masters_is_replaced_and_a_current_one_is_kept() {
+        let directory = tempfile::tempdir().unwrap();
+        let authority = Authority::open(directory.path(), "ca", "kubernetes").unwrap();
+        let (path, server) = (directory.path().join("admin.conf"), "https://10.0.0.1:6443");
+        let master = Subject { user: "kubernetes-admin", groups: &["system:masters"], hosts: &[] };
+        let old =
+            with_certificate(server, authority.certificate(), "rudder", "admin", &authority.issue(&master).unwrap());
+        std::fs::write(&path, &old).unwrap();
+        ensure_admin(&path, server, &authority).unwrap();
+        let new = std::fs::read_to_string(&path).unwrap();
+        assert_ne!(new, old);
+
+        let saved_by_kubectl = serde_saphyr::to_string(&parse(&new).unwrap()).unwrap();
+        std::fs::write(&path, &saved_by_kubectl).unwrap();
+        ensure_admin(&path, server, &authority).unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), saved_by_kubectl);
+    }
+}

@@ -1,0 +1,15 @@
+//! Finds what is wrong with a machine or a cluster. It changes nothing.
+//!
+//! This crate is internal to Rudder: what it exports may change in any release.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`doctor`] | `rudder doctor`: a machine, before or after the start |
+//! | [`status`] | `rudder status`: the cluster as this machine sees it |
+//! | [`config_check`] | `rudder check-config`, and the same checks before a start |
+//! | [`findings`] | a problem with its cure |
+
+pub mod config_check;
+pub mod doctor;
+pub mod findings;
+pub mod status;

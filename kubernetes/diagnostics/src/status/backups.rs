@@ -1,0 +1,69 @@
+//! Up to when this server's backups are complete. A running server says so in its metrics, so no bucket is contacted.
+
+use std::time::{Duration, SystemTime};
+
+use http::Method;
+use time::OffsetDateTime;
+use tokio::{task::spawn_blocking, time::timeout};
+
+use super::{
+    Backup, Options,
+    cluster::{Cluster, Health},
+    machine::{Machine, Role},
+};
+use crate::findings::Finding;
+
+/// Returns `None` where Rudder makes no backups, and an empty list if they are turned off or there are none.
+pub(super) async fn read(
+    machine: &Machine,
+    cluster: &Cluster,
+    options: &Options,
+    findings: &mut Vec<Finding>,
+) -> Option<Vec<Backup>> {
+    if machine.role != Role::Server || machine.state.external.is_some() {
+        return None;
+    }
+    let Some(metrics) = metrics(cluster, options.timeout).await else {
+        // A server that does not work adds nothing to its backups, so their age is no further finding.
+        let (data_dir, directory) = (machine.data_dir.clone(), options.backup_dir.clone());
+        let written =
+            timeout(options.timeout, spawn_blocking(move || backup::on_disk::last_write(&data_dir, directory))).await;
+        return Some(Vec::from_iter(written.ok()?.ok()?.map(|time| backup_of("directory", Some(time)))));
+    };
+    let mut backups = Vec::new();
+    for (target, interval) in [("directory", Duration::ZERO), ("s3", options.backup_s3_interval)] {
+        let Some(seconds) = sample(&metrics, "rudder_backup_last_success_timestamp_seconds", target) else { continue };
+        let complete = (seconds > 0).then(|| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
+        let has_failed = sample(&metrics, "rudder_backup_failures_total", target).is_some_and(|failures| failures > 0);
+        let limit = backup::keeper::STALE.saturating_add(interval.saturating_mul(2));
+        if has_failed && complete.is_none_or(|time| time.elapsed().unwrap_or_default() > limit) {
+            let (place, cure) = match target {
+                "s3" => ("S3", "check the bucket, its endpoint and the credentials"),
+                _ => ("the directory", "check that --backup-dir exists and has room"),
+            };
+            findings.push(Finding::warning(
+                format!("backups to {place} fail"),
+                format!("{cure}; `journalctl -u rudder -g 'backups fail'` shows the cause"),
+            ));
+        }
+        backups.push(backup_of(target, complete));
+    }
+    Some(backups)
+}
+
+fn backup_of(target: &'static str, complete: Option<SystemTime>) -> Backup {
+    let complete = complete.map(OffsetDateTime::from);
+    let age_seconds = complete.map(|time| (OffsetDateTime::now_utc() - time).whole_seconds().max(0));
+    Backup { target, last_success: complete.map(schema::time::format), age_seconds }
+}
+
+async fn metrics(cluster: &Cluster, limit: Duration) -> Option<String> {
+    let own = cluster.servers.iter().find(|server| server.is_own && server.status == Health::Ready)?;
+    let text = timeout(limit, own.client.as_ref()?.request_bytes(Method::GET, "/metrics", None)).await.ok()?.ok()?;
+    String::from_utf8(text.to_vec()).ok()
+}
+
+fn sample(metrics: &str, name: &str, target: &str) -> Option<u64> {
+    let series = format!("{name}{{target=\"{target}\"}} ");
+    metrics.lines().find_map(|line| line.strip_prefix(&series)?.parse::<f64>().ok()).map(|value| value as u64)
+}

@@ -1,0 +1,98 @@
+//! `rudder status`: the cluster as this machine sees it, on one screen. It only reads, and each request has a timeout.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`screen`] | the text |
+//! | [`cluster`] | asks the servers, and finds what is wrong with them |
+//! | [`store`], [`nodes`], [`backups`], [`certificates`] | one part of the report each, with its findings |
+//! | [`machine`] | this machine's role, process and credentials, from its data directory |
+
+#[cfg(feature = "embedded-store")]
+mod backups;
+pub(crate) mod certificates;
+pub(crate) mod cluster;
+pub(crate) mod machine;
+mod nodes;
+mod screen;
+mod store;
+
+use std::{path::PathBuf, time::Duration};
+
+use anyhow::Context as _;
+use cluster_config::data_dir::{DataDir, listing::Certificate};
+use host::privileges;
+use serde::Serialize;
+
+pub use self::screen::render;
+use self::{
+    cluster::{Cluster, Server},
+    machine::{Machine, Role},
+};
+use crate::findings::{Finding, Severity};
+
+pub struct Options {
+    /// How long a server or the store may take to answer.
+    pub timeout: Duration,
+    /// The server's `--backup-dir`.
+    pub backup_dir: Option<PathBuf>,
+    pub backup_s3_interval: Duration,
+}
+
+/// A part that this machine cannot know is `None`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Report {
+    pub result: Severity,
+    name: String,
+    role: Role,
+    version: &'static str,
+    /// The process of `rudder`, unless it is stopped.
+    pid: Option<i32>,
+    servers: Vec<Server>,
+    store: Option<store::Store>,
+    backups: Option<Vec<Backup>>,
+    certificates: Vec<Certificate>,
+    nodes: Option<nodes::Nodes>,
+    findings: Vec<Finding>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Backup {
+    /// `directory` or `s3`.
+    target: &'static str,
+    /// Up to when the backup is complete.
+    last_success: Option<String>,
+    age_seconds: Option<i64>,
+}
+
+/// `version` is this program's.
+pub async fn read(data_dir: &DataDir, options: &Options, version: &'static str) -> anyhow::Result<Report> {
+    privileges::root()?;
+    let machine = Machine::open(data_dir)?.with_context(|| {
+        let path = data_dir.path().display();
+        format!("--data-dir {path} holds no cluster; `rudder doctor` checks a machine before its first start")
+    })?;
+    let cluster = Cluster::read(&machine, options.timeout).await;
+    let mut findings = Vec::from_iter(machine.finding());
+    findings.extend(cluster.findings(&machine));
+    #[cfg(feature = "embedded-store")]
+    let backups = backups::read(&machine, &cluster, options, &mut findings).await;
+    #[cfg(not(feature = "embedded-store"))]
+    let backups = None;
+    let certificates = certificates::read(&machine, &mut findings);
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+    Ok(Report {
+        result: Severity::of(&findings),
+        name: machine.name,
+        role: machine.role,
+        version,
+        pid: machine.process,
+        servers: cluster.servers,
+        store: cluster.store,
+        backups,
+        certificates,
+        nodes: cluster.nodes.and_then(Result::ok),
+        findings,
+    })
+}

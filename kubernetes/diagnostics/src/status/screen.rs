@@ -1,0 +1,114 @@
+//! The report as text. Its length does not grow with the number of nodes.
+
+use schema::time::human_duration;
+use terminal::table;
+use time::OffsetDateTime;
+
+use super::{
+    Backup, Report,
+    cluster::{Health, Server},
+    machine::Role,
+    nodes::{Node, Nodes},
+    store::Store,
+};
+use crate::findings::{self, count, printable, size};
+
+const NODES_MAX: usize = 8;
+const MESSAGE_LENGTH_MAX: usize = 60;
+
+pub fn render(report: &Report) -> String {
+    let state = report.pid.map_or_else(|| "stopped".to_owned(), |pid| format!("running as process {pid}"));
+    let mut text = format!("{}: {}, {state}, rudder {}\n\n", report.name, report.role.name(), report.version);
+    let ready = report.servers.iter().filter(|server| server.status == Health::Ready).count();
+    text += &line("Servers", &format!("{ready} of {} ready", report.servers.len()));
+    text += &indented(&table::render(["NAME", "URL", "ROLE", "STATUS", "VERSION"], &rows(&report.servers, server)));
+    let unknown = match (report.role, report.pid) {
+        (Role::Worker, _) => "unknown on a worker",
+        (Role::Server, None) => "stopped",
+        (Role::Server, Some(_)) => "does not answer",
+    };
+    text += &line("Store", &report.store.as_ref().map_or_else(|| unknown.to_owned(), store));
+    text += &line("Last backup", &backups(report));
+    let first = report.certificates.first().map(|first| {
+        let left = (first.not_after - OffsetDateTime::now_utc()).whole_seconds();
+        match left {
+            0.. => format!("{} expires first, in {} ({})", first.file, human_duration(left), first.not_after.date()),
+            _ => format!("{} expired on {}", first.file, first.not_after.date()),
+        }
+    });
+    text += &line("Certificates", first.as_deref().unwrap_or("unknown"));
+    text += &report.nodes.as_ref().map_or_else(|| line("Nodes", "unknown"), nodes);
+    text += "\n";
+    text.extend(report.findings.iter().map(|finding| finding.render(&format!("{:9}", finding.severity.label()))));
+    text + &findings::tally(&report.findings)
+}
+
+fn line(title: &str, value: &str) -> String {
+    format!("{title:14}{}\n", printable(value))
+}
+
+fn indented(table: &str) -> String {
+    table.lines().map(|line| format!("  {line}\n")).collect()
+}
+
+fn rows<T, const N: usize>(items: &[T], row: fn(&T) -> [String; N]) -> Vec<[String; N]> {
+    items.iter().map(row).collect()
+}
+
+fn server(server: &Server) -> [String; 5] {
+    let status = format!("{:?}", server.status);
+    [server.name.as_deref(), server.url.as_deref(), server.role, Some(&*status), server.version.as_deref()]
+        .map(|cell| cell.unwrap_or("-").to_owned())
+}
+
+fn store(store: &Store) -> String {
+    let mut parts = vec![if store.is_external { "external" } else { "embedded" }.to_owned()];
+    let voters = store.voters.map(|voters| format!(" (needs {} of {})", voters / 2 + 1, count(voters, "voter")));
+    parts.push(format!("{}{}", if store.has_quorum { "quorum" } else { "NO QUORUM" }, voters.unwrap_or_default()));
+    parts.extend(store.leader.as_ref().map(|leader| format!("leader {leader}")));
+    parts.extend(store.revision.map(|revision| format!("revision {revision}")));
+    if let Some(used) = store.size_bytes {
+        parts.push(store.quota_bytes.map_or_else(|| size(used), |quota| format!("{} of {}", size(used), size(quota))));
+        parts.extend(store.alarms.is_empty().then(|| "no alarms".to_owned()));
+    }
+    parts.extend(store.alarms.iter().map(|alarm| format!("alarm {}", alarm.name)));
+    parts.join(", ")
+}
+
+fn backups(report: &Report) -> String {
+    let backup = |backup: &Backup| match backup.age_seconds {
+        Some(age) => format!("{} {} ago", backup.target, human_duration(age)),
+        None => format!("{} none since the start", backup.target),
+    };
+    match report.backups.as_deref() {
+        None if report.role == Role::Worker => "unknown on a worker".into(),
+        None if report.store.as_ref().is_some_and(|store| store.is_external) => "not made of an external store".into(),
+        None => "unknown".into(),
+        Some([]) => "none: turned off, or not begun".into(),
+        Some(backups) => backups.iter().map(backup).collect::<Vec<_>>().join(", "),
+    }
+}
+
+/// A large cluster shows only nodes with something to say.
+fn nodes(nodes: &Nodes) -> String {
+    let mut text = line("Nodes", &format!("{} of {} Ready", nodes.ready, nodes.total));
+    let notable = nodes.items.iter().filter(|node| nodes.total <= NODES_MAX || !node.is_unremarkable()).count();
+    let shown = &nodes.items[..notable.min(NODES_MAX)];
+    if !shown.is_empty() {
+        let last = if nodes.ready < nodes.total { "MESSAGE" } else { "" };
+        text += &indented(&table::render(["NAME", "ADDRESS", "STATUS", last], &rows(shown, node)));
+    }
+    if notable > shown.len() {
+        text += &format!("  and {} more that are not Ready, under pressure or cordoned\n", notable - shown.len());
+    }
+    text
+}
+
+fn node(node: &Node) -> [String; 4] {
+    let mut status = vec![if node.is_ready { "Ready" } else { "NotReady" }];
+    status.extend(node.pressures.iter().map(String::as_str));
+    status.extend(node.is_unschedulable.then_some("SchedulingDisabled"));
+    let address = node.addresses.first().map_or_else(|| "-".to_owned(), ToString::to_string);
+    let message = node.message.iter().flat_map(|message| message.chars()).take(MESSAGE_LENGTH_MAX).collect();
+    [node.name.clone(), address, status.join(","), message]
+}

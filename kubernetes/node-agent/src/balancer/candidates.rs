@@ -1,0 +1,101 @@
+//! The addresses at which a worker looks for an API server, and the file that keeps them across restarts.
+
+use std::{net::SocketAddr, path::PathBuf};
+
+use api_types::discovery::EndpointSlice;
+use host::files;
+use serde::{Deserialize, Serialize};
+
+/// How many servers are remembered after they have left the endpoints. One that is down now may be the only survivor
+/// later.
+const FORMER_SERVERS: usize = 8;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Candidate {
+    /// The address that was given to `rudder join`. It is in the kubeconfig.
+    Joined,
+    Server(SocketAddr),
+}
+
+impl Candidate {
+    pub fn is_server_at(self, url: &str) -> bool {
+        matches!(self, Self::Server(address) if format!("https://{address}") == url)
+    }
+}
+
+pub struct KnownServers {
+    path: PathBuf,
+    saved: Saved,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Saved {
+    /// The address given to `rudder join`. The list is dropped when that changes, because it may be another cluster's.
+    joined: String,
+    /// The current servers, then the former ones.
+    servers: Vec<SocketAddr>,
+}
+
+impl KnownServers {
+    /// A missing or damaged file counts as an empty list: the first server that answers fills it again.
+    pub fn read(path: PathBuf, joined: &str) -> Self {
+        let saved = std::fs::read(&path).ok().and_then(|json| serde_json::from_slice::<Saved>(&json).ok());
+        let saved = saved.filter(|saved| saved.joined == joined);
+        Self { path, saved: saved.unwrap_or_else(|| Saved { joined: joined.to_owned(), servers: Vec::new() }) }
+    }
+
+    /// The list is never empty.
+    pub fn candidates(&self) -> Vec<Candidate> {
+        let mut candidates: Vec<_> = self.saved.servers.iter().copied().map(Candidate::Server).collect();
+        if !candidates.iter().any(|candidate| candidate.is_server_at(&self.saved.joined)) {
+            candidates.push(Candidate::Joined);
+        }
+        candidates
+    }
+
+    /// Records the current servers. If all are new, the cluster has moved, and the former ones are dropped.
+    pub fn update(&mut self, current: &[SocketAddr]) -> Result<(), files::Error> {
+        let mut servers = current.to_vec();
+        if self.saved.servers.iter().any(|server| current.contains(server)) {
+            servers.extend(self.saved.servers.iter().filter(|server| !current.contains(server)).take(FORMER_SERVERS));
+        }
+        if servers.is_empty() || servers == self.saved.servers {
+            return Ok(());
+        }
+        self.saved.servers = servers;
+        files::write(&self.path, &format!("{:#}\n", serde_json::json!(self.saved)), 0o644)
+    }
+}
+
+/// The API servers in the EndpointSlice of the `kubernetes` Service.
+pub fn addresses(slice: &EndpointSlice) -> Vec<SocketAddr> {
+    let Some(port) = slice.ports.iter().find_map(|port| u16::try_from(port.port?).ok()) else { return Vec::new() };
+    let addresses = slice.endpoints.iter().flat_map(|endpoint| &endpoint.addresses).filter_map(|ip| ip.addr());
+    addresses.map(|address| SocketAddr::new(address, port)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const JOINED: &str = "https://10.0.0.1:6443";
+
+    #[test]
+    fn servers_are_remembered_until_the_cluster_moves() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("servers.json");
+        let [a, b, c, d] = [1, 2, 3, 4].map(|host| SocketAddr::from(([10, 0, 0, host], 6443)));
+        let after = |current: &[SocketAddr]| {
+            KnownServers::read(path.clone(), JOINED).update(current).unwrap();
+            KnownServers::read(path.clone(), JOINED).candidates()
+        };
+        let (server, joined) = (Candidate::Server, Candidate::Joined);
+        assert_eq!(after(&[a, b, c]), [server(a), server(b), server(c)]);
+        assert_eq!(after(&[c]), [server(c), server(a), server(b)]);
+        assert_eq!(after(&[]), [server(c), server(a), server(b)]);
+        assert_eq!(after(&[d]), [server(d), joined]);
+        assert_eq!(KnownServers::read(path.clone(), "https://other:6443").candidates(), [joined]);
+        std::fs::write(&path, "{").unwrap();
+        assert_eq!(after(&[b]), [server(b), joined]);
+    }
+}

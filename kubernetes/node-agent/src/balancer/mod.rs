@@ -1,0 +1,246 @@
+//! A worker's choice of API server. The balancer is a service inside the process, so it opens no port.
+//!
+//! All requests go to one server, whose `/readyz` is probed every second. When a probe fails or is slow, the worker
+//! moves to the first [candidate](candidates) that is ready, and its open requests and watches end with an error. While
+//! no candidate does better it stays, because an overloaded server would only get more lists.
+
+pub mod announcement;
+mod candidates;
+mod link;
+
+use std::{convert::Infallible, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+
+use api_client::{Body, Client, Informer, Selection, Service};
+use api_types::discovery::EndpointSlice;
+use cluster_config::data_dir::DataDir;
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use host::supervisor::Supervisor;
+use http::Request;
+use parking_lot::Mutex;
+use rand::seq::SliceRandom as _;
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep, timeout, timeout_at},
+};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{info, warn};
+
+use self::{
+    candidates::{Candidate, KnownServers},
+    link::Link,
+};
+
+/// A silent server is left after the sum of these three times at most.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+const LAST_PROBE_TIMEOUT: Duration = Duration::from_millis(400);
+/// The least time between two probes, however many requests fail.
+const PROBE_PAUSE: Duration = Duration::from_millis(100);
+/// Candidates are tried in random order at this distance, which spreads the workers over the servers.
+const STAGGER: Duration = Duration::from_millis(30);
+/// After this time a search starts again, with new connections and the current candidates.
+const SEARCH_ROUND: Duration = Duration::from_secs(5);
+/// Requests wait for the next server during this first part of an outage. Failures would make their senders back off.
+const HOLD_REQUESTS: Duration = Duration::from_secs(5);
+/// How long the worker must have been without a server before it follows an [`announcement`].
+const FOLLOW_ANNOUNCEMENT_AFTER: Duration = Duration::from_secs(10);
+
+/// The URLs at which a worker that has joined this address looks for an API server.
+pub fn urls(data_dir: &DataDir, joined: &str) -> Vec<String> {
+    let url = |candidate| match candidate {
+        Candidate::Joined => joined.to_owned(),
+        Candidate::Server(address) => format!("https://{address}"),
+    };
+    KnownServers::read(data_dir.known_servers(), joined).candidates().into_iter().map(url).collect()
+}
+
+#[derive(Clone)]
+pub struct Balancer(Arc<Shared>);
+
+struct Shared {
+    kubeconfig: PathBuf,
+    known: Mutex<KnownServers>,
+    link: Mutex<Link>,
+    /// `None` while the server is ready.
+    outage: Mutex<Option<Outage>>,
+    outage_ended: Notify,
+    request_failed: Notify,
+}
+
+struct Outage {
+    began: Instant,
+    /// The address that a server has sent during the outage.
+    announced: Option<SocketAddr>,
+}
+
+impl Outage {
+    fn begin() -> Self {
+        Self { began: Instant::now(), announced: None }
+    }
+}
+
+impl Balancer {
+    /// Begins with a random one of the known servers. `joined` is the address that was given to `rudder join`.
+    pub fn new(data_dir: &DataDir, joined: &str) -> Result<Self, api_client::Error> {
+        let (kubeconfig, known) = (data_dir.node_conf(), KnownServers::read(data_dir.known_servers(), joined));
+        let mut candidates = known.candidates();
+        candidates.shuffle(&mut rand::rng());
+        Ok(Self(Arc::new(Shared {
+            link: Mutex::new(Link::new(&kubeconfig, candidates[0])?),
+            kubeconfig,
+            known: Mutex::new(known),
+            outage: Mutex::new(Some(Outage::begin())),
+            outage_ended: Notify::new(),
+            request_failed: Notify::new(),
+        })))
+    }
+
+    /// A client with the node's identity, whose requests go to the current server.
+    pub fn client(&self) -> Client {
+        let shared = self.0.clone();
+        Client::over(Service::new(tower::service_fn(move |request: Request<Body>| {
+            let shared = shared.clone();
+            async move {
+                shared.wait_for_server().await;
+                shared.link().send(request).await.inspect_err(|_| shared.request_failed.notify_one())
+            }
+        })))
+    }
+
+    pub fn start(&self, supervisor: &mut Supervisor) {
+        let balancer = self.clone();
+        supervisor.spawn("balancer", move |stop| {
+            let balancer = balancer.clone();
+            async move {
+                let both = async { tokio::join!(balancer.0.monitor(), balancer.discover()) };
+                stop.run_until_cancelled(both).await;
+                Ok::<_, Infallible>(())
+            }
+        });
+    }
+
+    /// Keeps the list of servers up to date with the endpoints of the `kubernetes` Service.
+    async fn discover(&self) {
+        let selection = Selection::all().namespace("default").fields("metadata.name=kubernetes");
+        let mut changes = Informer::<EndpointSlice>::start(self.client(), selection).subscribe();
+        loop {
+            if let Some(slice) = changes.recv().await.new
+                && let Err(error) = self.0.known.lock().update(&candidates::addresses(&slice))
+            {
+                warn!(%error, "the list of servers could not be saved");
+            }
+        }
+    }
+}
+
+impl Shared {
+    fn link(&self) -> Link {
+        self.link.lock().clone()
+    }
+
+    async fn wait_for_server(&self) {
+        let ended = self.outage_ended.notified();
+        let Some(began) = self.outage.lock().as_ref().map(|outage| outage.began) else { return };
+        let _ = timeout_at(began + HOLD_REQUESTS, ended).await;
+    }
+
+    async fn monitor(&self) {
+        // The first server was a guess, and has no watches to lose yet.
+        let mut patience = LAST_PROBE_TIMEOUT;
+        loop {
+            let current = self.link();
+            if !current.is_ready_within(patience).await {
+                self.outage.lock().get_or_insert_with(Outage::begin);
+                self.replace(&current).await;
+            }
+            *self.outage.lock() = None;
+            self.outage_ended.notify_waiters();
+            patience = PROBE_TIMEOUT;
+            sleep(PROBE_PAUSE).await;
+            let _ = timeout(PROBE_INTERVAL - PROBE_PAUSE, self.request_failed.notified()).await;
+        }
+    }
+
+    /// Returns when `current` is ready again, or has been replaced by a link that is.
+    async fn replace(&self, current: &Link) {
+        loop {
+            let next = tokio::select! {
+                () = current.ready() => return,
+                next = self.search(current) => next,
+            };
+            if is_better(&next, current).await {
+                info!(from = current.server(), to = next.server(), "changing the API server");
+                *self.link.lock() = next;
+                return current.close();
+            }
+        }
+    }
+
+    /// Returns a new link to a server that is ready. The joined address is a candidate even if it is the current one:
+    /// behind a virtual IP, a DNS name or a load balancer, a new connection may reach another server.
+    async fn search(&self, current: &Link) -> Link {
+        loop {
+            let mut candidates = self.known.lock().candidates();
+            candidates.extend(self.announced().map(Candidate::Server));
+            candidates.retain(|candidate| !candidate.is_server_at(current.server()));
+            candidates.shuffle(&mut rand::rng());
+            let attempt = async |candidate, position: u32| {
+                sleep(STAGGER * position).await;
+                // The requests on the current link report what is wrong with the kubeconfig.
+                let Ok(link) = Link::new(&self.kubeconfig, candidate) else { return std::future::pending().await };
+                link.ready().await;
+                link
+            };
+            let mut attempts: FuturesUnordered<_> =
+                candidates.into_iter().zip(0..).map(|(candidate, position)| attempt(candidate, position)).collect();
+            tokio::select! {
+                Some(link) = attempts.next() => return link,
+                () = sleep(SEARCH_ROUND) => {}
+            }
+        }
+    }
+
+    fn announced(&self) -> Option<SocketAddr> {
+        self.outage.lock().as_ref().filter(|outage| outage.began.elapsed() >= FOLLOW_ANNOUNCEMENT_AFTER)?.announced
+    }
+}
+
+/// Probes both side by side: `next` must be ready, and `current` must fail or be much slower. All servers are slow during
+/// an election in the store or under load, and both links may lead to the same one.
+async fn is_better(next: &Link, current: &Link) -> bool {
+    let (began, current) = (Instant::now(), current.clone());
+    let probe = AbortOnDropHandle::new(tokio::spawn(async move { current.is_ready().await }));
+    next.is_ready_within(SEARCH_ROUND).await
+        && !matches!(timeout(LAST_PROBE_TIMEOUT + began.elapsed(), probe).await, Ok(Ok(true)))
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Response;
+
+    use super::*;
+
+    /// A link whose server answers with this status after this many milliseconds.
+    fn link((status, delay): (u16, u64)) -> Link {
+        let server = tower::service_fn(move |_: Request<Body>| async move {
+            sleep(Duration::from_millis(delay)).await;
+            Ok::<_, api_client::BoxError>(Response::builder().status(status).body(api_client::body(""))?)
+        });
+        Link::over(String::new(), Client::over(Service::new(server)))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_server_is_left_only_for_a_better_one() {
+        for (next, current, is_left) in [
+            ((200, 10), (500, 10), true),
+            ((200, 10), (200, 1_000), true),
+            ((200, 1_800), (200, 60_000), true),
+            ((200, 10), (200, 300), false),
+            ((200, 1_600), (200, 1_900), false),
+            ((500, 2_000), (500, 2_000), false),
+            ((200, 60_000), (500, 10), false),
+        ] {
+            assert_eq!(is_better(&link(next), &link(current)).await, is_left, "{next:?}, {current:?}");
+        }
+    }
+}

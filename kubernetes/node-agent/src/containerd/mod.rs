@@ -1,0 +1,121 @@
+//! The container runtime: the system's containerd, started if it does not run.
+
+pub mod hosts;
+mod pause_image;
+
+use std::{
+    io,
+    os::{
+        linux::net::SocketAddrExt as _,
+        unix::net::{SocketAddr, UnixDatagram as StdDatagram},
+    },
+    process::Stdio,
+    time::Duration,
+};
+
+use cluster_config::options::CONTAINERD_SOCKET;
+use host::{limits, systemd};
+use tokio::{
+    io::{AsyncBufReadExt as _, BufReader},
+    net::{UnixDatagram, UnixStream},
+    process::{Child, ChildStderr, Command},
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+
+/// How long containerd may take to stop before it is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+
+/// Keeps a containerd running until `stop`, unless it runs already or systemd can start it. Containers outlive it.
+pub async fn run(stop: CancellationToken) -> io::Result<()> {
+    // A containerd of our own would compete with systemd's for the socket whenever that one restarts.
+    if UnixStream::connect(CONTAINERD_SOCKET).await.is_ok() || systemd::start_containerd().await? {
+        tracing::info!(socket = CONTAINERD_SOCKET, "using the running containerd");
+        ensure_pause_image().await;
+        return Ok(());
+    }
+    let mut backoff = BACKOFF_MIN;
+    loop {
+        let started = tokio::time::Instant::now();
+        let (mut child, ready) = start()?;
+        let last_line = child.stderr.take().map(|stderr| tokio::spawn(log(stderr)));
+        let prepare = async {
+            // containerd reports its readiness once, through sd_notify.
+            if ready.recv(&mut [0; 256]).await.is_ok() {
+                ensure_pause_image().await;
+            }
+            std::future::pending().await
+        };
+        let status = tokio::select! {
+            status = child.wait() => status?,
+            () = prepare => continue,
+            () = stop.cancelled() => return terminate(child).await,
+        };
+        let last_line = match last_line {
+            Some(line) => timeout(BACKOFF_MIN, line).await.ok().and_then(Result::ok).unwrap_or_default(),
+            None => String::new(),
+        };
+        tracing::error!(%status, last_line, "containerd has exited; restarting it");
+        backoff = if started.elapsed() > BACKOFF_MAX { BACKOFF_MIN } else { BACKOFF_MAX.min(backoff * 2) };
+        if timeout(backoff, stop.cancelled()).await.is_ok() {
+            return Ok(());
+        }
+    }
+}
+
+/// A failure is only logged, because containerd can still pull the image from a registry.
+async fn ensure_pause_image() {
+    if let Err(error) = pause_image::ensure().await {
+        tracing::warn!(%error, "the pause image could not be imported into containerd");
+    }
+}
+
+/// Starts containerd in its own process group, so that Ctrl-C in the terminal does not reach it. Returns the socket on
+/// which it reports readiness.
+fn start() -> io::Result<(Child, UnixDatagram)> {
+    let name = format!("rudder-containerd-{}", std::process::id());
+    let ready = StdDatagram::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
+    ready.set_nonblocking(true)?;
+    let mut containerd = Command::new("containerd");
+    // SAFETY: the closure makes one system call, which is safe between fork and exec.
+    unsafe {
+        containerd.pre_exec(|| {
+            limits::use_huge_pages(true);
+            Ok(())
+        });
+    }
+    let child = containerd
+        .args(["--log-level", "warn"])
+        .env("NOTIFY_SOCKET", format!("@{name}"))
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .process_group(0)
+        .spawn()?;
+    Ok((child, UnixDatagram::from_std(ready)?))
+}
+
+/// Logs containerd's output and returns its last line, which has the cause of a failure.
+async fn log(stderr: ChildStderr) -> String {
+    let mut lines = BufReader::new(stderr).lines();
+    let mut last = String::new();
+    while let Ok(Some(line)) = lines.next_line().await {
+        tracing::debug!(target: "containerd", "{line}");
+        last = line;
+    }
+    last
+}
+
+async fn terminate(mut child: Child) -> io::Result<()> {
+    if let Some(id) = child.id().and_then(|id| i32::try_from(id).ok()) {
+        // SAFETY: the child has not been waited for, so its PID cannot have been reused.
+        unsafe { libc::kill(id, libc::SIGTERM) };
+    }
+    if timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
+        tracing::warn!("containerd did not stop in time; killing it");
+        child.kill().await?;
+    }
+    Ok(())
+}

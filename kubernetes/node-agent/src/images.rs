@@ -1,0 +1,252 @@
+//! Imports the archives in `--images-dir` into containerd, and tells the kubelet which images to keep.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fs::File,
+    io::{self, Read, Seek as _, Write},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, ensure};
+use host::{
+    directory::{self, Listing, POLL_INTERVAL, Version},
+    files,
+};
+use schema::ObjectExt as _;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use terminal::progress::Step;
+use tokio::sync::watch;
+
+const EXTENSIONS: [&str; 10] = ["tar", "gz", "tgz", "zst", "tzst", "xz", "txz", "bz2", "tbz", "lz4"];
+/// The first bytes of compressed files, and the programs that read them.
+const COMPRESSIONS: [(&[u8], &str); 5] = [
+    (b"\x1f\x8b", "gzip"),
+    (b"\x28\xb5\x2f\xfd", "zstd"),
+    (b"\xfd7zXZ\0", "xz"),
+    (b"BZh", "bzip2"),
+    (b"\x04\x22\x4d\x18", "lz4"),
+];
+const MAX_INDEX_SIZE: u64 = 16 << 20;
+const BACKOFF_MIN: Duration = Duration::from_secs(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(3600);
+
+#[derive(Clone)]
+pub struct Importer {
+    pub directory: PathBuf,
+    /// Remembers what is imported, so that a restart does not read all archives again.
+    pub state_file: PathBuf,
+    /// containerd's socket.
+    pub socket: String,
+    /// The names of all imported images, or `None` during an import.
+    pub names: watch::Sender<Option<Vec<String>>>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct Imported {
+    version: Version,
+    names: Vec<String>,
+}
+
+type State = BTreeMap<String, Imported>;
+
+impl Importer {
+    /// Returns only on an error that concerns all archives. The kubelet does not wait for the next attempt.
+    pub async fn run(self) -> anyhow::Result<()> {
+        let saved = files::read_if_exists(&self.state_file).ok().flatten();
+        let mut state: State = saved.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
+        let result = self.follow(&mut state).await;
+        self.publish(&state);
+        result
+    }
+
+    async fn follow(&self, state: &mut State) -> anyhow::Result<()> {
+        let mut list = directory::poller(&self.directory, &EXTENSIONS);
+        let mut previous = list()?;
+        if !previous.is_empty() {
+            let present = self.present().await?;
+            state.retain(|_, imported| imported.names.iter().all(|name| present.contains(name)));
+        }
+        let mut failures = HashMap::new();
+        loop {
+            let (listing, before) = (list()?, state.clone());
+            state.retain(|path, _| listing.keys().any(|listed| listed.to_string_lossy() == *path));
+            // A file that is still being copied changes between two polls.
+            let settled = listing.iter().filter(|(path, version)| previous.get(*path) == Some(version));
+            let settled = settled.map(|(path, version)| (path.clone(), *version)).collect();
+            self.import_new(&settled, state, &mut failures).await?;
+            self.publish(state);
+            if *state != before {
+                files::write(&self.state_file, &serde_json::to_string(state)?, 0o600)?;
+            }
+            previous = listing;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn import_new(
+        &self,
+        listing: &Listing,
+        state: &mut State,
+        failures: &mut HashMap<PathBuf, (Version, Instant, Duration)>,
+    ) -> anyhow::Result<()> {
+        failures.retain(|path, (version, ..)| listing.get(path) == Some(version));
+        for (path, &version) in listing {
+            let file = path.to_string_lossy().into_owned();
+            let is_waiting = failures.get(path).is_some_and(|(_, failed, backoff)| failed.elapsed() < *backoff);
+            if is_waiting || state.get(&file).is_some_and(|imported| imported.version == version) {
+                continue;
+            }
+            self.names.send_replace(None);
+            let (ctr, archive) = (self.ctr(), path.clone());
+            match tokio::task::spawn_blocking(move || import(ctr, &archive)).await? {
+                Ok(names) => {
+                    tracing::info!(file, images = names.join(" "), "imported");
+                    failures.remove(path);
+                    state.insert(file, Imported { version, names });
+                }
+                Err(error) => {
+                    tracing::error!(file, "the image archive is not imported: {error:#}");
+                    let backoff = failures.get(path).map_or(BACKOFF_MIN, |(.., last)| BACKOFF_MAX.min(*last * 4));
+                    failures.insert(path.clone(), (version, Instant::now(), backoff));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn publish(&self, state: &State) {
+        self.names.send_replace(Some(state.values().flat_map(|imported| imported.names.clone()).collect()));
+    }
+
+    fn ctr(&self) -> Command {
+        let mut ctr = Command::new("ctr");
+        ctr.args(["--address", &self.socket, "--namespace", "k8s.io", "images"]);
+        ctr
+    }
+
+    /// The names of containerd's images. It waits for containerd, without which no pod starts either.
+    async fn present(&self) -> anyhow::Result<Vec<String>> {
+        while tokio::net::UnixStream::connect(&self.socket).await.is_err() {
+            tokio::time::sleep(POLL_INTERVAL / 10).await;
+        }
+        let output = tokio::process::Command::from(self.ctr()).args(["ls", "-q"]).output().await.context("ctr")?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+        Ok(String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect())
+    }
+}
+
+/// Streams an archive into `ctr`, and returns the names of its images.
+fn import(mut ctr: Command, path: &Path) -> anyhow::Result<Vec<String>> {
+    let mut file = File::open(path)?;
+    let mut start = Vec::new();
+    (&file).take(8).read_to_end(&mut start)?;
+    file.rewind()?;
+    let mut step = Step::with_bytes(&format!("Importing the images in {path:?}"), file.metadata()?.len());
+    // The decompressor shares this descriptor's offset.
+    let mut shared = file.try_clone()?;
+    let on_read = || step.set_bytes(shared.stream_position().unwrap_or_default());
+    let program = COMPRESSIONS.iter().find(|(magic, _)| start.starts_with(magic)).map_or("cat", |(_, program)| program);
+    let mut reader = Command::new(program);
+    reader.args((program != "cat").then_some("-dc")).stdin(file).stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut reader = reader.spawn().with_context(|| format!("it needs the program {program}"))?;
+    let importer = ctr.args(["import", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
+    let (from, importer) = (reader.stdout.take(), importer.context("ctr"));
+    let result = importer.and_then(|mut importer| {
+        let (from, to) = from.zip(importer.stdin.take()).context("no pipe")?;
+        let names = image_names(Tee { from, to, on_read });
+        let output = importer.wait_with_output()?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+        names.context("not a complete tar archive")
+    });
+    let status = reader.wait()?;
+    // A signal is the SIGPIPE after a failure further down.
+    ensure!(status.code().is_none_or(|code| code == 0), "{program} cannot read it: it is damaged or incomplete");
+    let names = result?;
+    ensure!(!names.is_empty(), "its images have no names: save them by name, not by ID");
+    Ok(names)
+}
+
+/// Passes on what is read. `ctr` may stop reading before the end, and reports its own errors.
+struct Tee<R, W, F> {
+    from: R,
+    to: W,
+    on_read: F,
+}
+
+impl<R: Read, W: Write, F: FnMut()> Read for Tee<R, W, F> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.from.read(buffer)?;
+        let _ = self.to.write_all(&buffer[..length]);
+        (self.on_read)();
+        Ok(length)
+    }
+}
+
+/// The names under which containerd imports the images: from an OCI layout's index, or else from Docker's manifest.
+fn image_names(archive: impl Read) -> anyhow::Result<Vec<String>> {
+    let mut archive = tar::Archive::new(io::BufReader::with_capacity(1 << 16, archive));
+    let (mut index, mut manifest) = (Value::Null, Value::Null);
+    for entry in archive.entries()? {
+        let entry = entry?;
+        let target = match entry.path_bytes().strip_prefix(b"./").unwrap_or(&entry.path_bytes()) {
+            b"index.json" => &mut index,
+            b"manifest.json" => &mut manifest,
+            _ => continue,
+        };
+        *target = serde_json::from_reader(entry.take(MAX_INDEX_SIZE))?;
+    }
+    io::copy(&mut archive.into_inner(), &mut io::sink())?;
+    if index.is_null() {
+        let tags = manifest.items("").iter().flat_map(|image| image.items("/RepoTags"));
+        return Ok(tags.filter_map(Value::as_str).map(qualified).collect());
+    }
+    let name = |image: &Value| {
+        let annotation = |key: &str| image["annotations"][key].as_str();
+        // The standard annotation may be a tag alone.
+        let standard = annotation("org.opencontainers.image.ref.name").filter(|name| name.contains(['/', ':', '@']));
+        annotation("io.containerd.image.name").or(standard).map(str::to_owned)
+    };
+    Ok(index.items("/manifests").iter().filter_map(name).collect())
+}
+
+/// `nginx:1` is `docker.io/library/nginx:1`.
+fn qualified(name: &str) -> String {
+    let (host, path) = match name.split_once('/') {
+        Some((host, path)) if host.contains(['.', ':']) || host == "localhost" => (host, path),
+        _ => ("docker.io", name),
+    };
+    if host == "docker.io" && !path.contains('/') { format!("{host}/library/{path}") } else { format!("{host}/{path}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn names(path: &str, content: &Value) -> Vec<String> {
+        let (mut archive, mut header, content) =
+            (tar::Builder::new(Vec::new()), tar::Header::new_gnu(), content.to_string());
+        header.set_size(content.len() as u64);
+        archive.append_data(&mut header, path, content.as_bytes()).unwrap();
+        image_names(&archive.into_inner().unwrap()[..]).unwrap()
+    }
+
+    #[test]
+    fn names_are_those_that_containerd_gives() {
+        let docker = json!([{"RepoTags": ["nginx:1", "me/app:2", "r.example:5000/a:3"]}, {"RepoTags": null}]);
+        assert_eq!(
+            names("manifest.json", &docker),
+            ["docker.io/library/nginx:1", "docker.io/me/app:2", "r.example:5000/a:3"]
+        );
+        let oci = json!({"manifests": [
+            {"annotations": {"io.containerd.image.name": "r.example/a:1", "org.opencontainers.image.ref.name": "1"}},
+            {"annotations": {"org.opencontainers.image.ref.name": "r.example/b:2"}},
+            {"annotations": {"org.opencontainers.image.ref.name": "latest"}},
+        ]});
+        assert_eq!(names("./index.json", &oci), ["r.example/a:1", "r.example/b:2"]);
+    }
+}

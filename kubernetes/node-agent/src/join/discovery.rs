@@ -1,0 +1,167 @@
+//! Discovers the cluster's certificate authority from its fingerprint. The API server sends the authority in its
+//! certificate chain, and is trusted only if that authority has signed its certificate.
+
+use std::{net::Ipv6Addr, sync::Arc, time::Duration};
+
+use anyhow::Context as _;
+use credentials::certificates::{fingerprint, pem};
+use http::Uri;
+use parking_lot::Mutex;
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    client::{
+        WebPkiServerVerifier,
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    },
+    crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature},
+    pki_types::{CertificateDer, ServerName, UnixTime},
+};
+use tokio::{net::TcpStream, time::timeout};
+use tokio_rustls::TlsConnector;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_PORT: u16 = 6443;
+
+/// Completes an address that may lack the scheme or the port to the form `https://10.0.0.1:6443`.
+pub fn server_url(text: &str) -> anyhow::Result<String> {
+    let url = match text.parse::<Ipv6Addr>() {
+        Ok(address) => format!("https://[{address}]"),
+        Err(_) if text.contains("://") => text.to_owned(),
+        Err(_) => format!("https://{text}"),
+    };
+    let uri: Uri = url.parse().with_context(|| format!("{text:?} is not an address"))?;
+    let host = uri.host().with_context(|| format!("{text:?} is not an address"))?;
+    Ok(format!("https://{host}:{}", uri.port_u16().unwrap_or(DEFAULT_PORT)))
+}
+
+/// Returns the certificate (PEM) of the authority with this fingerprint.
+pub async fn authority(server: &str, fingerprint: &str) -> anyhow::Result<String> {
+    let uri: Uri = server.parse()?;
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+    let provider = Arc::new(ring::default_provider());
+    let pinned = Arc::new(PinnedAuthority { fingerprint: fingerprint.to_owned(), provider, found: Mutex::default() });
+    let config = ClientConfig::builder_with_provider(pinned.provider.clone())
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(pinned.clone())
+        .with_no_client_auth();
+    let handshake = async {
+        let stream = TcpStream::connect((host.as_str(), uri.port_u16().unwrap_or(DEFAULT_PORT))).await?;
+        TlsConnector::from(Arc::new(config)).connect(ServerName::try_from(host.clone())?, stream).await?;
+        anyhow::Ok(())
+    };
+    timeout(TIMEOUT, handshake).await.with_context(|| server.to_owned())?.with_context(|| server.to_owned())?;
+    let found = pinned.found.lock().take().context("the API server sent no certificate authority")?;
+    Ok(pem(&found))
+}
+
+#[derive(Debug)]
+struct PinnedAuthority {
+    fingerprint: String,
+    provider: Arc<CryptoProvider>,
+    found: Mutex<Option<CertificateDer<'static>>>,
+}
+
+impl ServerCertVerifier for PinnedAuthority {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let matches = |other: &&CertificateDer<'_>| fingerprint(other).is_ok_and(|found| found == self.fingerprint);
+        // After a rotation, a cross certificate with the same key comes before the authority's own.
+        let Some(authority) = intermediates.iter().rfind(matches) else {
+            return Err(Error::General("this is not the cluster that the token is for".into()));
+        };
+        let mut roots = RootCertStore::empty();
+        roots.add(authority.clone().into_owned())?;
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone()).build();
+        let verifier = verifier.map_err(|_| Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
+        let verified = verifier.verify_server_cert(end_entity, intermediates, name, ocsp, now)?;
+        *self.found.lock() = Some(authority.clone().into_owned());
+        Ok(verified)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, &self.provider.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.provider.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::{
+        ServerConfig,
+        pki_types::{PrivateKeyDer, pem::PemObject as _},
+    };
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+
+    use super::*;
+    use credentials::certificates::{Authority, Subject, der};
+
+    #[test]
+    fn scheme_and_port_are_optional() {
+        for text in ["10.0.0.1", "10.0.0.1:6443", "https://10.0.0.1:6443/"] {
+            assert_eq!(server_url(text).unwrap(), "https://10.0.0.1:6443");
+        }
+        for text in ["fd00::1", "[fd00::1]", "https://[fd00::1]:6443"] {
+            assert_eq!(server_url(text).unwrap(), "https://[fd00::1]:6443");
+        }
+        assert!(server_url("a b").is_err());
+    }
+
+    #[tokio::test]
+    async fn only_the_authority_in_the_token_is_trusted() {
+        let directory = tempfile::tempdir().unwrap();
+        let ours = Authority::open(directory.path(), "ca", "kubernetes").unwrap();
+        let other = Authority::open(directory.path(), "other", "kubernetes").unwrap();
+        let serve = async |signer: &Authority| {
+            let hosts = ["127.0.0.1".to_owned()];
+            let identity = signer.issue(&Subject { user: "kube-apiserver", groups: &[], hosts: &hosts }).unwrap();
+            let mut chain = vec![der(std::str::from_utf8(&identity.certificates).unwrap()).unwrap()];
+            // A man in the middle can send the real authority, but has no certificate that it signed.
+            chain.push(der(ours.certificate()).unwrap());
+            let key = PrivateKeyDer::from_pem_slice(&identity.key).unwrap();
+            let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_no_client_auth()
+                .with_single_cert(chain, key)
+                .unwrap();
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let server = format!("https://{}", listener.local_addr().unwrap());
+            tokio::spawn(async move {
+                let (stream, _) = listener.accept().await.unwrap();
+                let _ = TlsAcceptor::from(Arc::new(config)).accept(stream).await;
+            });
+            server
+        };
+        let known = fingerprint(&der(ours.certificate()).unwrap()).unwrap();
+        let found = authority(&serve(&ours).await, &known).await.unwrap();
+        assert_eq!(der(&found).unwrap(), der(ours.certificate()).unwrap());
+        assert!(authority(&serve(&other).await, &known).await.is_err());
+        let error = authority(&serve(&ours).await, &"0".repeat(64)).await.unwrap_err();
+        assert!(format!("{error:#}").contains("not the cluster"), "{error:#}");
+    }
+}

@@ -1,0 +1,200 @@
+//! A worker's credentials and the server that they are for: obtained with a token, then kept in the data directory.
+
+use std::path::Path;
+
+use anyhow::{Context as _, bail, ensure};
+use api_client::{Client, Trust};
+use api_types::core::{self, NodeConditionType};
+use cluster_config::{cluster_info, data_dir::DataDir, options::JoinOptions, ranges::Ranges};
+use credentials::{certificates, kubeconfig};
+use host::{files, name};
+use schema::ObjectExt as _;
+use terminal::progress::Step;
+use time::OffsetDateTime;
+
+use super::{discovery, token::Token};
+use crate::{node::Node, wireguard};
+
+pub struct Membership {
+    pub name: String,
+    pub server: String,
+    /// The cluster's certificate authority (PEM).
+    pub authority: String,
+    pub ranges: Ranges,
+    /// The bootstrap token, if the node has yet to request its certificate.
+    token: Option<String>,
+}
+
+/// The membership that an earlier `rudder join` has saved.
+struct Saved {
+    membership: Membership,
+    /// The node's client certificate (PEM).
+    certificate: String,
+    is_expired: bool,
+}
+
+/// Whether a token for the authority with this fingerprint is needed to get a certificate that the cluster accepts.
+fn needs_token(fingerprint: &str, authorities: &str, certificate: &str) -> bool {
+    let known = certificates::pem_blocks(authorities);
+    match known.iter().position(|pem| certificates::pem_fingerprint(pem).is_ok_and(|found| found == fingerprint)) {
+        None => true,
+        // A rotation may have ended before this node renewed its certificate.
+        Some(0) => known.len() > 1 && !certificates::is_signed_by(certificate, authorities),
+        // The token of the first join, during a rotation.
+        Some(_) => false,
+    }
+}
+
+impl Membership {
+    /// Combines the command line with the saved membership. This changes no file, so a mistake leaves a running
+    /// worker alone.
+    pub async fn plan(options: &JoinOptions, data_dir: &DataDir) -> anyhow::Result<Self> {
+        let server = discovery::server_url(&options.server)?;
+        let token = options.token.as_deref().filter(|token| !token.is_empty()).map(str::parse::<Token>).transpose()?;
+        let given_name =
+            options.cluster.node.node_name.as_deref().map(|name| name::node_name(Some(name))).transpose()?;
+        let Some(Saved { membership, certificate, is_expired }) = saved(data_dir)? else {
+            let token = token.context("--token is missing: `rudder token` on a server prints it")?;
+            return Self::enroll(server, token, name::node_name(given_name.as_deref())?, true).await;
+        };
+        if let Some(name) = given_name.filter(|name| *name != membership.name) {
+            bail!("--node-name {name}: this machine has joined as {}; `rudder reset` takes it out", membership.name);
+        }
+        let fingerprint = certificates::pem_fingerprint(&membership.authority)?;
+        let is_needed = |token: &Token| needs_token(&token.authority, &membership.authority, &certificate);
+        if let Some(token) = token.filter(|token| is_expired || is_needed(token)) {
+            let enrolled = Self::enroll(server.clone(), token, membership.name.clone(), false).await;
+            match enrolled {
+                // A token from before `rudder replace-authority` may still be in a unit or in the environment.
+                Err(error) if !is_expired => tracing::warn!("--token is not used: {error:#}"),
+                enrolled => return enrolled,
+            }
+        }
+        ensure!(!is_expired, "this node's certificate has expired: join again with a new --token from `rudder token`");
+        if server != membership.server {
+            let moved = discovery::authority(&server, &fingerprint).await;
+            moved.with_context(|| format!("this node stays with {}", membership.server))?;
+        }
+        Ok(Self { server, ..membership })
+    }
+
+    async fn enroll(server: String, token: Token, name: String, is_new: bool) -> anyhow::Result<Self> {
+        let _step = Step::begin(&format!("Contacting {server}"));
+        let authority = discovery::authority(&server, &token.authority).await?;
+        let trust = Trust { authorities: Some(authority.clone().into()), ..Trust::default() };
+        let client = Client::connect(&server, &trust, Some(api_client::Token::Fixed(token.secret.clone())))?;
+        let ranges = cluster_info::read(&client).await;
+        let ranges = ranges.context("the cluster does not take the token: `rudder token` prints a new one")?;
+        if is_new {
+            wireguard::check_can_join(&client).await?;
+        }
+        match client.api::<core::Node>().get("", &name).await {
+            Ok(node) if is_new && node.status.conditions.is_true(NodeConditionType::Ready) => bail!(
+                "the cluster has a Ready node named {name}: give another --node-name, or run \
+                 `kubectl delete node {name}` if this machine replaces it"
+            ),
+            Ok(_) => tracing::warn!(
+                "the cluster has a node named {name}, so an administrator must approve this machine's request: \
+                 `kubectl get csr`, then `kubectl certificate approve NAME`"
+            ),
+            // A server of the first release does not let tokens read nodes.
+            Err(error) if error.is_not_found() || error.code() == Some(403) => {}
+            Err(error) => return Err(error.into()),
+        }
+        Ok(Self { name, server, authority, ranges, token: Some(token.secret) })
+    }
+
+    /// Whether this replaces a membership under another authority.
+    pub fn changes_authority(&self, data_dir: &DataDir) -> bool {
+        self.token.is_some()
+            && data_dir.is_worker()
+            && read(&data_dir.authority()).is_ok_and(|old| old != self.authority)
+    }
+
+    /// Writes the files, and waits for the node's certificate if it needs one. An earlier membership stays intact until
+    /// the new certificate is issued. The caller removes `join.conf`, which has the token.
+    pub async fn establish(&self, data_dir: &DataDir, node: &Node) -> anyhow::Result<()> {
+        let node_conf = data_dir.node_conf();
+        if let Some(token) = &self.token {
+            let _step = Step::begin("Requesting the node's certificate");
+            let next = node_conf.with_extension("next");
+            files::remove(&next)?;
+            files::write(&data_dir.join_conf(), &kubeconfig::with_token(&self.server, &self.authority, token), 0o600)?;
+            let (kubeconfig, bootstrap_kubeconfig) = (Some(next.clone()), Some(data_dir.join_conf()));
+            kubelet::connect(&kubelet::Options { kubeconfig, bootstrap_kubeconfig, ..self.kubelet(data_dir, node) })
+                .await?;
+            files::remove(&data_dir.pki().join("kubelet-server-current.pem"))?;
+            files::write(&data_dir.authority(), &self.authority, 0o644)?;
+            files::write(&data_dir.ranges(), &self.ranges.to_string(), 0o644)?;
+            files::write(&node_conf, &read(&next)?, 0o600)?;
+            files::remove(&next)?;
+        }
+        kubelet::convert_client_key(&self.kubelet(data_dir, node));
+        let mut config = parse(&node_conf)?;
+        if let Some(server) = config.pointer_mut("/clusters/0/cluster/server").filter(|server| **server != *self.server)
+        {
+            *server = self.server.as_str().into();
+            files::write(&node_conf, &config.to_string(), 0o600)?;
+        }
+        Ok(())
+    }
+
+    /// The node's kubelet settings with its credentials.
+    pub fn kubelet(&self, data_dir: &DataDir, node: &Node) -> kubelet::Options {
+        kubelet::Options {
+            kubeconfig: Some(data_dir.node_conf()),
+            cert_dir: data_dir.pki(),
+            server_bootstrap: true,
+            // A rotation changes the file while the node runs.
+            client_ca: Some(read(&data_dir.authority()).unwrap_or_else(|_| self.authority.clone()).into()),
+            ..node.kubelet.clone()
+        }
+    }
+}
+
+fn saved(data_dir: &DataDir) -> anyhow::Result<Option<Saved>> {
+    let certificate = files::read_if_exists(&data_dir.pki().join("kubelet-client-current.pem"))?.unwrap_or_default();
+    let user = certificates::subject(&certificate).map(|subject| subject.common_name);
+    let Some(name) = user.as_deref().and_then(|user| user.strip_prefix("system:node:")) else { return Ok(None) };
+    if !data_dir.node_conf().exists() {
+        return Ok(None);
+    }
+    let membership = Membership {
+        name: name.to_owned(),
+        server: parse(&data_dir.node_conf())?.text("/clusters/0/cluster/server").to_owned(),
+        authority: read(&data_dir.authority())?,
+        ranges: read(&data_dir.ranges())?.parse().with_context(|| data_dir.ranges().display().to_string())?,
+        token: None,
+    };
+    let is_expired = certificates::validity(&certificate).is_ok_and(|(_, until)| until < OffsetDateTime::now_utc());
+    Ok(Some(Saved { membership, certificate, is_expired }))
+}
+
+fn read(path: &Path) -> anyhow::Result<String> {
+    files::read_if_exists(path)?.with_context(|| format!("{} is missing", path.display()))
+}
+
+fn parse(path: &Path) -> anyhow::Result<serde_json::Value> {
+    kubeconfig::parse(&read(path)?).with_context(|| format!("{} is not a kubeconfig", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use credentials::certificates::{Authority, Subject};
+
+    #[test]
+    fn during_a_rotation_only_a_node_that_was_left_behind_uses_a_token() {
+        let directory = tempfile::tempdir().unwrap();
+        let [old, new] = ["old", "new"].map(|name| Authority::open(directory.path(), name, name).unwrap());
+        let needs = |token: &Authority, known: &str, signer: &Authority| {
+            let identity = signer.issue(&Subject { user: "system:node:a", ..Subject::default() }).unwrap();
+            let fingerprint = certificates::pem_fingerprint(token.certificate()).unwrap();
+            needs_token(&fingerprint, known, str::from_utf8(&identity.certificates).unwrap())
+        };
+        let both = [new.certificate(), old.certificate()].concat();
+        assert!(needs(&new, old.certificate(), &old) && needs(&new, &both, &old));
+        assert!(!needs(&old, &both, &old) && !needs(&old, &both, &new) && !needs(&new, &both, &new));
+        assert!(!needs(&old, old.certificate(), &new));
+    }
+}

@@ -1,0 +1,23 @@
+//! What runs on every machine of a cluster, and how a worker joins and finds its servers.
+//!
+//! This crate is internal to Rudder: what it exports may change in any release.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`removal`] | takes the node's pods and network off the machine |
+//! | [`join`] | a worker's token, the discovery of the authority, and its first certificate |
+//! | [`node`] | starts the kubelet, the pod network, the proxy, policies, DNS and Ingress |
+//! | [`balancer`] | a worker's choice of API server |
+//! | [`keys`] | a node's part in the rotation of keys |
+//! | [`built_ins`], [`wireguard`] | follow `--disable` and `--wireguard` in `cluster-info` |
+//! | [`containerd`], [`images`] | the container runtime, its registries and pause image; image archives |
+
+pub mod balancer;
+pub mod built_ins;
+pub mod containerd;
+pub mod images;
+pub mod join;
+pub mod keys;
+pub mod node;
+pub mod removal;
+pub mod wireguard;

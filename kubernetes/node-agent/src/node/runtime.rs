@@ -1,0 +1,36 @@
+//! Prepares the container runtime: its registry settings, containerd itself, and the imported images.
+
+use cluster_config::{data_dir::DataDir, options::NodeOptions, registries::Registries};
+use host::supervisor::Supervisor;
+use tokio::sync::watch;
+
+use crate::{
+    containerd::{self, hosts},
+    images::Importer,
+};
+
+/// Returns the kubelet's share. Until the archives are imported, it keeps the kubelet from pulling.
+pub fn start(supervisor: &mut Supervisor, options: &NodeOptions) -> anyhow::Result<kubelet::Images> {
+    let registries = Registries::of(options)?;
+    let (names, imported) = watch::channel(None);
+    let images = registries.images.clone().with_imported(imported);
+    if options.container_runtime_endpoint.is_none() {
+        if let Err(error) = hosts::install(&registries) {
+            tracing::error!("the registries' mirrors and TLS settings are not in effect: {error:#}");
+        }
+        supervisor.spawn("containerd", containerd::run);
+    }
+
+    let data_dir = DataDir::at(&options.data.data_dir);
+    let importer = Importer {
+        directory: options.parts.images_dir.clone().unwrap_or_else(|| data_dir.images()),
+        state_file: data_dir.imported_images(),
+        socket: options.runtime_endpoint().trim_start_matches("unix://").to_owned(),
+        names,
+    };
+    supervisor.spawn("images", move |stop| {
+        let run = importer.clone().run();
+        async move { stop.run_until_cancelled(run).await.unwrap_or(Ok(())).map_err(|error| format!("{error:#}")) }
+    });
+    Ok(images)
+}

@@ -1,0 +1,39 @@
+//! The report of `rudder status` and `rudder doctor` as text or JSON, and their exit code.
+
+use std::io::{self, Write as _};
+
+use clap::{Args, ValueEnum};
+use diagnostics::findings::Severity;
+use serde::Serialize;
+
+use crate::process::Exit;
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Format {
+    Text,
+    Json,
+}
+
+#[derive(Clone, Debug, Args)]
+#[group(skip)]
+pub struct Output {
+    /// The output format.
+    #[arg(long, short, value_name = "FORMAT", default_value = "text")]
+    output: Format,
+}
+
+impl Output {
+    /// Prints the report. Unless its `result` is ok, this returns the exit code as an error.
+    pub fn finish<R: Serialize>(&self, report: &R, text: fn(&R) -> String, result: Severity) -> anyhow::Result<()> {
+        let text = match self.output {
+            Format::Text => text(report),
+            Format::Json => serde_json::to_string_pretty(report)? + "\n",
+        };
+        match (io::stdout().write_all(text.as_bytes()), result) {
+            (Err(error), _) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
+            (_, Severity::Skipped | Severity::Ok) => Ok(()),
+            (_, Severity::Warning) => Err(Exit(3).into()),
+            (_, Severity::Error) => Err(Exit(4).into()),
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! `rudder reset`: removes the pods, the network and the cluster's data, and nothing that Rudder did not create.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::ensure;
+use clap::{Arg, Args};
+use cluster_config::{
+    data_dir::{
+        DataDir,
+        removal::{entries, name, remove_data, remove_if_empty},
+    },
+    options::ClusterOptions,
+    parts, preflight,
+};
+use control_plane::membership;
+use host::systemd;
+use node_agent::removal::{CNI_FILE, remove_node};
+use terminal::confirm;
+use tokio_util::sync::CancellationToken;
+
+/// The volumes of the default storage class, whatever `--data-dir` is.
+const VOLUMES: &str = "/var/lib/rudder/volumes";
+
+#[derive(Debug, Clone, Args)]
+#[group(skip)]
+pub struct ResetOptions {
+    /// Does not ask for confirmation.
+    #[arg(long, short)]
+    pub yes: bool,
+
+    /// Also deletes the data of claims in /var/lib/rudder/volumes.
+    #[arg(long)]
+    pub volumes: bool,
+
+    /// Also deletes the backups in the data directory.
+    #[arg(long)]
+    pub backups: bool,
+
+    #[command(flatten)]
+    pub cluster: ClusterOptions,
+}
+
+pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Result<()> {
+    let node = &options.cluster.node;
+    let data_dir = DataDir::at(&node.data.data_dir);
+    let shown = data_dir.path().display();
+    let is_rudders = data_dir.is_rudders();
+    #[cfg(feature = "embedded-store")]
+    let backups = backup::on_disk::kept_in(&data_dir);
+    #[cfg(not(feature = "embedded-store"))]
+    let backups = Vec::<PathBuf>::new();
+    if !is_rudders {
+        let mut kept = vec![VOLUMES.into(), data_dir.lock_file(), data_dir.images()];
+        if data_dir.external_store_marker().exists() {
+            kept.extend([data_dir.external_store_marker(), data_dir.pki()]);
+        }
+        let is_unused = entries(data_dir.path())?
+            .iter()
+            .all(|entry| kept.contains(entry) || backups.iter().any(|path| path.starts_with(entry)));
+        ensure!(is_unused, "--data-dir {shown} is not a data directory of Rudder; nothing was removed");
+    }
+    // Without a trace of Rudder the pods on this machine belong to another installation.
+    let has_node = is_rudders || Path::new(CNI_FILE).exists();
+    let volumes = volumes()?;
+    if !has_node && (volumes.is_empty() || !options.volumes) && (backups.is_empty() || !options.backups) {
+        println!("nothing to remove: {shown} holds no cluster");
+        return Ok(());
+    }
+    let _lock = is_rudders.then(|| data_dir.lock()).transpose()?;
+    let kubelet = parts::kubelet_options(node, Vec::new())?;
+    if has_node {
+        // The first release takes no lock, and a cluster may run with another data directory.
+        preflight::port_is_free("the kubelet's port", kubelet.port)?;
+    }
+    if !options.yes {
+        let fate = if options.volumes { "are deleted too" } else { "are kept (--volumes deletes them)" };
+        let of_backups = if options.backups { "are deleted too" } else { "are kept (--backups deletes them)" };
+        let consequences = format!(
+            "This ends all pods of this machine and deletes the cluster's keys and embedded store in {shown}.\n\
+             The volumes in {VOLUMES} {fate}. Any backups in {shown} {of_backups}."
+        );
+        confirm::ask(&consequences, stop).await?;
+    }
+
+    if is_rudders {
+        membership::commands::leave_for_reset(&data_dir).await?;
+    }
+    if has_node {
+        systemd::uninstall().await?;
+        remove_node(node, &kubelet).await?;
+    }
+    if options.volumes {
+        volumes.iter().try_for_each(|volume| kubelet::remove_tree(volume))?;
+    } else if !volumes.is_empty() {
+        println!("kept the data of {} claims in {VOLUMES}; `rudder reset --volumes` deletes it", volumes.len());
+    }
+    remove_if_empty(Path::new(VOLUMES));
+    #[cfg(feature = "embedded-store")]
+    backup::on_disk::reset(&data_dir, options.backups)?;
+    if is_rudders {
+        remove_data(&data_dir)?;
+        println!("removed the cluster's data in {shown}");
+    }
+    remove_if_empty(data_dir.path());
+    Ok(())
+}
+
+/// The directories that the default storage class has created.
+fn volumes() -> anyhow::Result<Vec<PathBuf>> {
+    Ok(entries(Path::new(VOLUMES))?.into_iter().filter(|path| name(path).starts_with("pvc-")).collect())
+}
+
+/// `reset` accepts the command line of the cluster, but only what has an effect is in its help and is read from the
+/// configuration file.
+pub fn hide_unused(argument: Arg) -> Arg {
+    let used =
+        ["yes", "volumes", "backups", "data_dir", "container_runtime_endpoint", "kubelet_arg", "kubelet_config", "log"];
+    let is_used = used.contains(&argument.get_id().as_str());
+    argument.hide(!is_used)
+}

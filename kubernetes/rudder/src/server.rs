@@ -1,0 +1,282 @@
+//! `rudder` without a subcommand: a whole cluster in one process, and the order in which it starts and stops.
+//!
+//! ```text
+//! containerd ─────────────────────────────────┐
+//! store ─> API server ─> controllers, scheduler, network, kubelet ─> node Ready
+//!   <─────────────  stopped in the opposite order  <──────────────────┘
+//! ```
+//!
+//! A component that fails is restarted while the others keep running. If the store fails, as on a full disk, the whole
+//! process restarts ([`Restart`]).
+
+use std::{
+    io::{self, Write as _},
+    net::SocketAddr,
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::ensure;
+use api_client::{Client, Patch};
+use api_types::core;
+use cluster_config::{data_dir::DataDir, options::ClusterOptions, preflight};
+use control_plane::{
+    api_server,
+    checks::{check_new_cluster, joining_node},
+    components, key_reloader,
+    loopback::Loopback,
+    membership::{self, ROLE_LABEL, Removed, local::LocalMember, protocol::Admission},
+    monitoring,
+    setup::Setup,
+    start::{Prepared, prepare},
+    store::Store,
+    transient, virtual_ip,
+};
+use credentials::{certificates::Keys, key_files};
+use host::{files, supervisor::Supervisor, systemd};
+use node_agent::{balancer::announcement::AddressAnnouncer, node::readiness::Startup, wireguard};
+use serde_json::json;
+use tokio::{sync::watch, time::timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    process::{RESTARTED_VARIABLE, Restart},
+    version,
+};
+
+/// The backoff before a restart that follows a failure.
+const RESTART_BACKOFF: Duration = Duration::from_secs(5);
+
+/// Runs until `stop`, or until the store or the API server fails.
+pub async fn run(options: ClusterOptions, stop: CancellationToken) -> anyhow::Result<()> {
+    let Err(error) = start_and_serve(&options, &stop).await else { return Ok(()) };
+    if error.is::<Removed>() {
+        if systemd::is_main_process() {
+            systemd::disable().await?;
+        }
+        return Err(error);
+    }
+    match error.downcast_ref::<Restart>() {
+        Some(Restart::Failure) => {}
+        // The API server cannot be started twice in one process.
+        None if transient::is_from_store(&error) => tracing::warn!("{error:#}"),
+        None if std::env::var_os(RESTARTED_VARIABLE).is_some() => tracing::error!("{error:#}"),
+        Some(Restart::NewAddress(_)) | None => return Err(error),
+    }
+    let has_waited = timeout(RESTART_BACKOFF, stop.cancelled()).await.is_err();
+    if has_waited { Err(Restart::Failure.into()) } else { Ok(()) }
+}
+
+async fn start_and_serve(options: &ClusterOptions, stop: &CancellationToken) -> anyhow::Result<()> {
+    preflight::programs(&options.node)?;
+    preflight::tls_names(&options.tls_san)?;
+    let data_dir = DataDir::at(&options.node.data.data_dir);
+    ensure!(
+        !data_dir.is_worker(),
+        "this machine is a worker of another cluster: `rudder join` runs it, `rudder reset` takes it out"
+    );
+    data_dir.check_is_free()?;
+    let _lock = data_dir.lock()?;
+    preflight::port_is_free("--port", options.port)?;
+    check_new_cluster(options, &data_dir).await?;
+    data_dir.secure()?;
+    #[cfg(feature = "embedded-store")]
+    backup::keeper::prepare(&backup_settings(options))?;
+    key_files::recover(&data_dir.pki())?;
+
+    let local = LocalMember::open(&data_dir, &options.node, &options.store, options.port)?;
+    let result = run_member(options, &data_dir, &local, stop).await;
+    if let Some(removed) = result.as_ref().err().and_then(anyhow::Error::downcast_ref) {
+        local.record_removal(removed)?;
+    }
+    result
+}
+
+async fn run_member(
+    options: &ClusterOptions,
+    data_dir: &DataDir,
+    local: &LocalMember,
+    stop: &CancellationToken,
+) -> anyhow::Result<()> {
+    let mut admission = None;
+    if let Some(ranges) = local.state().ranges.filter(|_| local.state().is_joining()) {
+        let node = joining_node(options, data_dir, &ranges.parse()?)?;
+        // What can be refused is refused before the cluster counts on this server.
+        api_server::config(options, &node, &Keys::open(&data_dir.pki())?)?;
+        let Some(enrolled) = stop.run_until_cancelled(local.enroll(&node)).await else { return Ok(()) };
+        admission = enrolled?;
+    }
+    let mut store = match start_store(options, data_dir, admission, stop).await {
+        Ok(store) => store,
+        Err(error) => {
+            local.withdraw().await;
+            return Err(error);
+        }
+    };
+    #[cfg(feature = "embedded-store")]
+    let backups = backup::keeper::Keeper::start(backup_settings(options));
+    let first_backup = async {
+        #[cfg(feature = "embedded-store")]
+        backups.first_save().await;
+    };
+    let result = serve(options, data_dir, local, &mut store, first_backup, stop).await;
+    if !result.as_ref().is_err_and(transient::is_from_store) {
+        local.withdraw().await;
+    }
+    if !result.as_ref().is_err_and(|error| matches!(error.downcast_ref(), Some(Restart::Failure))) {
+        store.stop().await;
+    }
+    #[cfg(feature = "embedded-store")]
+    backups.stop().await;
+    result
+}
+
+#[cfg(feature = "embedded-store")]
+fn backup_settings(options: &ClusterOptions) -> backup::keeper::Settings {
+    backup::keeper::Settings {
+        backup: options.backup.clone(),
+        data_dir: DataDir::at(&options.node.data.data_dir),
+        node_name: options.node.node_name.clone(),
+        has_embedded_store: options.store.is_embedded(),
+    }
+}
+
+#[cfg(feature = "embedded-store")]
+async fn start_store(
+    options: &ClusterOptions,
+    data_dir: &DataDir,
+    admission: Option<Admission>,
+    stop: &CancellationToken,
+) -> anyhow::Result<Store> {
+    if !options.store.is_embedded() {
+        return Ok(Store::external());
+    }
+    let arguments =
+        [backup::keeper::store_arguments(&backup_settings(options)), cluster_config::parts::store_arguments(options)?];
+    Store::start(data_dir, admission, arguments.concat(), stop).await
+}
+
+#[cfg(not(feature = "embedded-store"))]
+async fn start_store(
+    options: &ClusterOptions,
+    _: &DataDir,
+    _: Option<Admission>,
+    _: &CancellationToken,
+) -> anyhow::Result<Store> {
+    ensure!(!options.store.is_embedded(), "this program was built without a store: give one with --etcd-servers");
+    Ok(Store::external())
+}
+
+async fn serve(
+    options: &ClusterOptions,
+    data_dir: &DataDir,
+    local: &LocalMember,
+    store: &mut Store,
+    first_backup: impl Future<Output = ()>,
+    stop: &CancellationToken,
+) -> anyhow::Result<()> {
+    let startup = Startup::now();
+    let prepared = async {
+        local.check_external_store().await?;
+        transient::wait_for_store(|| prepare(options, data_dir, local)).await
+    };
+    let Prepared { node, current, installer, config, has_own_encryption } = tokio::select! {
+        prepared = prepared => prepared?,
+        () = stop.cancelled() => return Ok(()),
+        failure = store.failed() => return Err(after_store_exit(failure)),
+        removed = local.monitor() => return Err(removed.into()),
+    };
+    let server = store.start_api_server(config).await?;
+    let (components, credentials) = watch::channel(Arc::new(current));
+    let loopback = Loopback::new(server.service(), credentials.clone())?;
+    let client = loopback.client("system:apiserver", &["system:masters"])?;
+    let endpoint = membership::endpoint::service(local.clone(), node.clone(), client.clone(), &version::RUDDER);
+    server.serve_prefix(membership::protocol::PREFIX, endpoint);
+    node.built_ins.settle(&client, |stored| options.disabled(stored)).await?;
+    wireguard::settle(options.parts.wireguard.wireguard, &client, data_dir).await?;
+    local.confirm()?;
+    let admin_conf = data_dir.admin_conf();
+
+    let mut supervisor = Supervisor::default();
+    virtual_ip::start(&mut supervisor, &node, local.state().connect(data_dir)?, &client);
+    let setup = Setup {
+        client: client.clone(),
+        node: node.clone(),
+        port: options.port,
+        credentials: credentials.clone(),
+        admin_conf,
+    };
+    setup.clone().start(&mut supervisor).await;
+    files::remove(&data_dir.replacement_marker())?;
+    components::start(
+        &mut supervisor,
+        options,
+        &node,
+        &loopback,
+        &credentials,
+        &client,
+        (server.servers(), server.metrics_pages(), local.store()),
+    )?;
+    monitoring::certificates::start(&mut supervisor, data_dir);
+    if options.store.is_embedded() {
+        monitoring::store::serve(&mut supervisor, server.metrics_pages(), data_dir);
+    }
+    AddressAnnouncer::new(&client, credentials.clone(), SocketAddr::new(node.address, options.port))
+        .start(&mut supervisor);
+    key_reloader::acknowledge_for_node(&mut supervisor, credentials, client.clone(), &node);
+    let reloader =
+        key_reloader::Reloader { options, data_dir, store: local.store(), server: &server, setup, components };
+    let admin_conf = data_dir.admin_conf();
+    let result = tokio::select! {
+        () = stop.cancelled() => {
+            tracing::info!("stopping; containers keep running");
+            Ok(())
+        }
+        failure = store.failed() => Err(after_store_exit(failure)),
+        removed = local.monitor() => Err(removed.into()),
+        Err(removed) = local.check_first_start(node.address) => Err(removed.into()),
+        address = node.address_changed() => Err(Restart::NewAddress(address).into()),
+        never = installer.run(has_own_encryption, async |current| reloader.apply(current).await) => match never {},
+        never = announce(client, &node.name, &startup, first_backup, &admin_conf) => match never {},
+    };
+    server.drain().await;
+    supervisor.stop().await;
+    server.stop().await;
+    result
+}
+
+/// A store that has failed is restarted with the process. One whose member was removed is not.
+fn after_store_exit(cause: anyhow::Error) -> anyhow::Error {
+    if cause.is::<Removed>() {
+        return cause;
+    }
+    tracing::error!("{cause:#}");
+    Restart::Failure.into()
+}
+
+/// Waits until the node is Ready and backups have begun, labels the node if it is new, and prints how to use the cluster.
+async fn announce(
+    client: Client,
+    name: &str,
+    startup: &Startup,
+    first_backup: impl Future<Output = ()>,
+    kubeconfig: &Path,
+) -> std::convert::Infallible {
+    let node = startup.ready(&client, name).await;
+    if node.metadata.creation_timestamp >= Some(startup.began) {
+        let role = Patch::Merge(json!({"metadata": {"labels": {ROLE_LABEL: ""}}}));
+        if let Err(error) = client.api::<core::Node>().patch("", name, &role).await {
+            tracing::warn!(node = name, %error, "the node could not be labelled with its role");
+        }
+    }
+    first_backup.await;
+    systemd::notify_started("The cluster is ready");
+    let kubeconfig = kubeconfig.display();
+    // A closed standard output must not stop the cluster.
+    let _ = writeln!(
+        io::stdout(),
+        "\nThe cluster is ready. In another terminal:\n\n  export KUBECONFIG={kubeconfig}\n  kubectl get nodes\n"
+    );
+    std::future::pending().await
+}
