@@ -16,11 +16,13 @@
 //! | [`store`] | the embedded store, or an external one |
 //! | [`membership`] | how a server is added, listed and taken out |
 //! | [`transient`] | the errors that a start or a join waits out |
+//! | [`halt`] | why a server stops by itself |
 
 pub mod api_server;
 pub mod checks;
 pub mod components;
 mod election;
+pub mod halt;
 pub mod join;
 pub mod key_reloader;
 pub mod loopback;

@@ -17,6 +17,7 @@ use terminal::confirm;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    halt::Halt,
     membership::{
         self, peer, protocol,
         servers::Roster,
@@ -121,7 +122,7 @@ async fn save_snapshot(data_dir: &DataDir, directory: &Path, path: &Path) -> any
     let mut arguments = embedded::base_arguments(data_dir);
     arguments.push(format!("--data-dir={}", directory.display()));
     arguments.extend(["--initial-cluster-state=existing", "--force-new-cluster"].map(str::to_owned));
-    let store = Store::embedded(arguments, &CancellationToken::new()).await?;
+    let store = Store::embedded(arguments, &CancellationToken::new()).await.map_err(Halt::into_error)?;
     let client = State::default().connect(data_dir)?.with_request_timeout(std::time::Duration::from_secs(600));
     // A linearizable read returns once the whole log is applied.
     Roster::read(&client).await.context("store")?;

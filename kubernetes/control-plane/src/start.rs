@@ -7,7 +7,7 @@ use host::files;
 use node_agent::node::Node;
 
 use crate::{
-    checks::checked_node, key_reloader, membership::local::LocalMember, rotation::installer::KeyInstaller,
+    checks::checked_node, halt::Halt, key_reloader, membership::local::LocalMember, rotation::installer::KeyInstaller,
     stored_cluster, virtual_ip,
 };
 
@@ -21,9 +21,25 @@ pub struct Prepared {
 }
 
 /// Checks the flags against the stored cluster, and opens its keys. It is safe to repeat.
-pub async fn prepare(options: &ClusterOptions, data_dir: &DataDir, local: &LocalMember) -> anyhow::Result<Prepared> {
+pub async fn prepare(options: &ClusterOptions, data_dir: &DataDir, local: &LocalMember) -> Result<Prepared, Halt> {
     local.wait_for_store().await?;
     local.check_generation().await?;
+    let (node, installer) = settle(options, data_dir, local).await?;
+    local.register(&node, &options.tls_san).await?;
+    installer.register().await?;
+    let current = KeyGeneration::open(&data_dir.pki())?;
+    let mut config = key_reloader::api_config(options, &node, &current)?;
+    let has_own_encryption = config.encryption.is_some();
+    encryption::configure(&mut config, local.store(), &data_dir.pki()).await?;
+    Ok(Prepared { node, current, installer, config, has_own_encryption })
+}
+
+/// Checks this server against the stored cluster, and records what the flags change in it.
+async fn settle(
+    options: &ClusterOptions,
+    data_dir: &DataDir,
+    local: &LocalMember,
+) -> anyhow::Result<(Node, KeyInstaller)> {
     let store = local.store();
     let setting = if options.store.is_embedded() { "store" } else { "--etcd-servers" };
     let name = data_dir.node_name(options.node.node_name.as_deref())?;
@@ -56,11 +72,5 @@ pub async fn prepare(options: &ClusterOptions, data_dir: &DataDir, local: &Local
     if is_replaced {
         stored_cluster::revoke_enrollment(store).await?;
     }
-    local.register(&node, &options.tls_san).await?;
-    installer.register().await?;
-    let current = KeyGeneration::open(&data_dir.pki())?;
-    let mut config = key_reloader::api_config(options, &node, &current)?;
-    let has_own_encryption = config.encryption.is_some();
-    encryption::configure(&mut config, store, &data_dir.pki()).await?;
-    Ok(Prepared { node, current, installer, config, has_own_encryption })
+    Ok((node, installer))
 }

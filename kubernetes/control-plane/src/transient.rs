@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use client::EtcdError;
 use tokio::time::{Instant, sleep};
+
+use crate::halt::Halt;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a join waits for the other servers at each step.
@@ -14,26 +15,9 @@ const JOIN_PATIENCE: Duration = Duration::from_secs(60);
 #[error("{0}")]
 pub struct Unavailable(pub String);
 
-/// Whether the cause is a store that cannot answer at the moment, be it asked directly or through the API server.
-pub fn is_from_store(error: &anyhow::Error) -> bool {
-    error.chain().any(|cause| match (cause.downcast_ref(), cause.downcast_ref()) {
-        (Some(apiserver::Status { code, message, .. }), _)
-        | (_, Some(api_client::Error::Status { code, message, .. })) => {
-            // The API server passes the store's errors on as their text.
-            matches!(code, 429 | 503 | 504)
-                || EtcdError::from_message(message).is_some_and(|error| is_passing(&client::Error::Etcd(error)))
-        }
-        _ => cause.downcast_ref().is_some_and(is_passing),
-    })
-}
-
-fn is_passing(error: &client::Error) -> bool {
-    error.is_transient() || matches!(error, client::Error::Etcd(EtcdError::NotLeader | EtcdError::LearnerNotReady))
-}
-
 /// Repeats a step of the start for as long as the store cannot answer.
-pub async fn wait_for_store<T, F: Future<Output = anyhow::Result<T>>>(step: impl Fn() -> F) -> anyhow::Result<T> {
-    retry(is_from_store, step).await
+pub async fn wait_for_store<T, F: Future<Output = Result<T, Halt>>>(step: impl Fn() -> F) -> Result<T, Halt> {
+    retry(|halt| if let Halt::StoreUnavailable(error) = halt { Some(format!("{error:#}")) } else { None }, step).await
 }
 
 /// Repeats a request of a join while the other server is [`Unavailable`], for a limited time.
@@ -41,18 +25,20 @@ pub(crate) async fn wait_for_server<T, F: Future<Output = anyhow::Result<T>>>(
     request: impl Fn() -> F,
 ) -> anyhow::Result<T> {
     let deadline = Instant::now() + JOIN_PATIENCE;
-    retry(|error| error.is::<Unavailable>() && Instant::now() < deadline, request).await
+    let is_transient = |error: &anyhow::Error| error.is::<Unavailable>() && Instant::now() < deadline;
+    retry(|error| is_transient(error).then(|| format!("{error:#}")), request).await
 }
 
-async fn retry<T, F: Future<Output = anyhow::Result<T>>>(
-    is_transient: impl Fn(&anyhow::Error) -> bool,
+/// `describe_transient` returns the message of an error that is worth another attempt.
+async fn retry<T, E, F: Future<Output = Result<T, E>>>(
+    describe_transient: impl Fn(&E) -> Option<String>,
     step: impl Fn() -> F,
-) -> anyhow::Result<T> {
+) -> Result<T, E> {
     let mut last_logged = String::new();
     loop {
         let message = match step().await {
-            Err(error) if is_transient(&error) => format!("{error:#}"),
-            result => return result,
+            Ok(done) => return Ok(done),
+            Err(error) => describe_transient(&error).ok_or(error)?,
         };
         if message != last_logged {
             tracing::warn!("{message}; trying again");
@@ -67,6 +53,7 @@ mod tests {
     use std::cell::{Cell, RefCell};
 
     use anyhow::anyhow;
+    use client::EtcdError;
 
     use super::*;
 
@@ -79,8 +66,9 @@ mod tests {
             anyhow!(apiserver::Error::Bootstrap(apiserver::Status::new(500, "", "etcdserver: no leader"))),
             anyhow!(api_client::Error::from_status(504, serde_json::json!({}))).context("--disable"),
         ]);
-        let step = || async { Err::<(), _>(errors.borrow_mut().pop().unwrap()) };
-        assert!(wait_for_store(step).await.unwrap_err().to_string().ends_with("a webhook has failed"));
+        let step = || async { Err::<(), _>(Halt::from(errors.borrow_mut().pop().unwrap())) };
+        let halt = wait_for_store(step).await.unwrap_err();
+        assert!(matches!(halt, Halt::Failed(error) if error.to_string().ends_with("a webhook has failed")));
     }
 
     #[tokio::test(start_paused = true)]
@@ -90,7 +78,7 @@ mod tests {
             attempts.set(attempts.get() + 1);
             Err::<(), _>(anyhow!(Unavailable("no majority".into())))
         };
-        assert!(wait_for_store(|| wait_for_server(request)).await.is_err());
+        assert!(wait_for_store(|| async { wait_for_server(request).await.map_err(Halt::from) }).await.is_err());
         assert!(attempts.get() > 100);
     }
 }

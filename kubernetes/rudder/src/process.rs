@@ -20,17 +20,33 @@ use crate::{memory, stalls};
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// This variable is set in a restarted process, which retries after an error that would end a first start.
-pub const RESTARTED_VARIABLE: &str = "RUDDER_BEGAN_ANEW";
+const RESTARTED_VARIABLE: &str = "RUDDER_BEGAN_ANEW";
 
-/// Ends a command that has printed its result with this exit code, and without a further message.
-#[derive(Debug, thiserror::Error)]
-#[error("exit code {0}")]
-pub struct Exit(pub i32);
+/// How the process goes on after a command that has not failed.
+pub enum Ending {
+    Exit(i32),
+    /// The process prints this message, and replaces itself with a new one.
+    Restart(String),
+}
+
+impl Ending {
+    pub const SUCCESS: Self = Self::Exit(libc::EXIT_SUCCESS);
+}
+
+impl From<()> for Ending {
+    fn from((): ()) -> Self {
+        Self::SUCCESS
+    }
+}
+
+pub fn was_restarted() -> bool {
+    std::env::var_os(RESTARTED_VARIABLE).is_some()
+}
 
 /// Runs `command` with a token that SIGINT and SIGTERM cancel, then exits. `log` is the value of `--log`.
-pub fn run<F>(log: &str, command: impl FnOnce(CancellationToken) -> F) -> ExitCode
+pub fn run<T: Into<Ending>, F>(log: &str, command: impl FnOnce(CancellationToken) -> F) -> ExitCode
 where
-    F: Future<Output = anyhow::Result<()>>,
+    F: Future<Output = anyhow::Result<T>>,
 {
     match parse_log(log) {
         Ok(filter) => tracing_subscriber::fmt()
@@ -58,19 +74,15 @@ where
         command(stop).await
     });
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
-    match result {
-        Ok(()) => exit(libc::EXIT_SUCCESS),
-        Err(error) => {
-            if let Some(Exit(code)) = error.downcast_ref() {
-                exit(*code);
-            }
-            eprintln!("rudder: {}", config_file::describe(&error));
-            if error.is::<Restart>() {
-                eprintln!("rudder: {}", exec_self());
-            }
-            exit(libc::EXIT_FAILURE)
+    match result.map(Into::into) {
+        Ok(Ending::Exit(code)) => exit(code),
+        Ok(Ending::Restart(message)) => {
+            eprintln!("rudder: {message}");
+            eprintln!("rudder: {}", exec_self());
         }
+        Err(error) => eprintln!("rudder: {}", config_file::describe(&error)),
     }
+    exit(libc::EXIT_FAILURE)
 }
 
 /// Replaces this process with a new one that has the same arguments. It returns only on failure.
@@ -125,17 +137,6 @@ fn exit(code: i32) -> ! {
     let _ = io::stdout().flush();
     // SAFETY: `_exit` may be called at any time.
     unsafe { libc::_exit(code) }
-}
-
-/// Why the process replaces itself with a new one.
-#[derive(Debug, thiserror::Error)]
-pub enum Restart {
-    /// Threads of the failed store may still be running.
-    #[error("restarting; containers keep running")]
-    Failure,
-    /// Certificates, endpoints and `admin.conf` all contain the address.
-    #[error("this machine's address is now {0}: restarting; containers keep running")]
-    NewAddress(std::net::IpAddr),
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A component that fails is restarted while the others keep running. If the store fails, as on a full disk, the whole
-//! process restarts ([`Restart`]).
+//! process restarts.
 
 use std::{
     io::{self, Write as _},
@@ -17,16 +17,18 @@ use std::{
     time::Duration,
 };
 
-use anyhow::ensure;
+use anyhow::anyhow;
 use api_client::{Client, Patch};
 use api_types::core;
 use cluster_config::{data_dir::DataDir, options::ClusterOptions, preflight};
 use control_plane::{
     api_server,
     checks::{check_new_cluster, joining_node},
-    components, key_reloader,
+    components,
+    halt::Halt,
+    key_reloader,
     loopback::Loopback,
-    membership::{self, ROLE_LABEL, Removed, local::LocalMember, protocol::Admission},
+    membership::{self, ROLE_LABEL, local::LocalMember, protocol::Admission},
     monitoring,
     setup::Setup,
     start::{Prepared, prepare},
@@ -41,41 +43,43 @@ use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    process::{RESTARTED_VARIABLE, Restart},
+    process::{self, Ending},
     version,
 };
 
 /// The backoff before a restart that follows a failure.
 const RESTART_BACKOFF: Duration = Duration::from_secs(5);
+const RESTARTING: &str = "restarting; containers keep running";
 
 /// Runs until `stop`, or until the store or the API server fails.
-pub async fn run(options: ClusterOptions, stop: CancellationToken) -> anyhow::Result<()> {
-    let Err(error) = start_and_serve(&options, &stop).await else { return Ok(()) };
-    if error.is::<Removed>() {
-        if systemd::is_main_process() {
-            systemd::disable().await?;
+pub async fn run(options: ClusterOptions, stop: CancellationToken) -> anyhow::Result<Ending> {
+    let Err(halt) = start_and_serve(&options, &stop).await else { return Ok(Ending::SUCCESS) };
+    match halt {
+        Halt::Removed(_) => {
+            if systemd::is_main_process() {
+                systemd::disable().await?;
+            }
+            return Err(halt.into_error());
         }
-        return Err(error);
-    }
-    match error.downcast_ref::<Restart>() {
-        Some(Restart::Failure) => {}
+        Halt::NewAddress(_) => return Ok(Ending::Restart(format!("{}: {RESTARTING}", halt.into_error()))),
+        Halt::StoreFailed => {}
         // The API server cannot be started twice in one process.
-        None if transient::is_from_store(&error) => tracing::warn!("{error:#}"),
-        None if std::env::var_os(RESTARTED_VARIABLE).is_some() => tracing::error!("{error:#}"),
-        Some(Restart::NewAddress(_)) | None => return Err(error),
+        Halt::StoreUnavailable(error) => tracing::warn!("{error:#}"),
+        Halt::Failed(error) if process::was_restarted() => tracing::error!("{error:#}"),
+        Halt::Failed(error) => return Err(error),
     }
     let has_waited = timeout(RESTART_BACKOFF, stop.cancelled()).await.is_err();
-    if has_waited { Err(Restart::Failure.into()) } else { Ok(()) }
+    Ok(if has_waited { Ending::Restart(RESTARTING.into()) } else { Ending::SUCCESS })
 }
 
-async fn start_and_serve(options: &ClusterOptions, stop: &CancellationToken) -> anyhow::Result<()> {
+async fn start_and_serve(options: &ClusterOptions, stop: &CancellationToken) -> Result<(), Halt> {
     preflight::programs(&options.node)?;
     preflight::tls_names(&options.tls_san)?;
     let data_dir = DataDir::at(&options.node.data.data_dir);
-    ensure!(
-        !data_dir.is_worker(),
-        "this machine is a worker of another cluster: `rudder join` runs it, `rudder reset` takes it out"
-    );
+    if data_dir.is_worker() {
+        let cure = "`rudder join` runs it, `rudder reset` takes it out";
+        return Err(anyhow!("this machine is a worker of another cluster: {cure}").into());
+    }
     data_dir.check_is_free()?;
     let _lock = data_dir.lock()?;
     preflight::port_is_free("--port", options.port)?;
@@ -87,7 +91,7 @@ async fn start_and_serve(options: &ClusterOptions, stop: &CancellationToken) -> 
 
     let local = LocalMember::open(&data_dir, &options.node, &options.store, options.port)?;
     let result = run_member(options, &data_dir, &local, stop).await;
-    if let Some(removed) = result.as_ref().err().and_then(anyhow::Error::downcast_ref) {
+    if let Err(Halt::Removed(removed)) = &result {
         local.record_removal(removed)?;
     }
     result
@@ -98,7 +102,7 @@ async fn run_member(
     data_dir: &DataDir,
     local: &LocalMember,
     stop: &CancellationToken,
-) -> anyhow::Result<()> {
+) -> Result<(), Halt> {
     let mut admission = None;
     if let Some(ranges) = local.state().ranges.filter(|_| local.state().is_joining()) {
         let node = joining_node(options, data_dir, &ranges.parse()?)?;
@@ -121,10 +125,10 @@ async fn run_member(
         backups.first_save().await;
     };
     let result = serve(options, data_dir, local, &mut store, first_backup, stop).await;
-    if !result.as_ref().is_err_and(transient::is_from_store) {
+    if !matches!(result, Err(Halt::StoreUnavailable(_))) {
         local.withdraw().await;
     }
-    if !result.as_ref().is_err_and(|error| matches!(error.downcast_ref(), Some(Restart::Failure))) {
+    if !matches!(result, Err(Halt::StoreFailed)) {
         store.stop().await;
     }
     #[cfg(feature = "embedded-store")]
@@ -148,7 +152,7 @@ async fn start_store(
     data_dir: &DataDir,
     admission: Option<Admission>,
     stop: &CancellationToken,
-) -> anyhow::Result<Store> {
+) -> Result<Store, Halt> {
     if !options.store.is_embedded() {
         return Ok(Store::external());
     }
@@ -163,8 +167,10 @@ async fn start_store(
     _: &DataDir,
     _: Option<Admission>,
     _: &CancellationToken,
-) -> anyhow::Result<Store> {
-    ensure!(!options.store.is_embedded(), "this program was built without a store: give one with --etcd-servers");
+) -> Result<Store, Halt> {
+    if options.store.is_embedded() {
+        return Err(anyhow!("this program was built without a store: give one with --etcd-servers").into());
+    }
     Ok(Store::external())
 }
 
@@ -175,7 +181,7 @@ async fn serve(
     store: &mut Store,
     first_backup: impl Future<Output = ()>,
     stop: &CancellationToken,
-) -> anyhow::Result<()> {
+) -> Result<(), Halt> {
     let startup = Startup::now();
     let prepared = async {
         local.check_external_store().await?;
@@ -236,7 +242,7 @@ async fn serve(
         failure = store.failed() => Err(after_store_exit(failure)),
         removed = local.monitor() => Err(removed.into()),
         Err(removed) = local.check_first_start(node.address) => Err(removed.into()),
-        address = node.address_changed() => Err(Restart::NewAddress(address).into()),
+        address = node.address_changed() => Err(Halt::NewAddress(address)),
         never = installer.run(has_own_encryption, async |current| reloader.apply(current).await) => match never {},
         never = announce(client, &node.name, &startup, first_backup, &admin_conf) => match never {},
     };
@@ -247,12 +253,12 @@ async fn serve(
 }
 
 /// A store that has failed is restarted with the process. One whose member was removed is not.
-fn after_store_exit(cause: anyhow::Error) -> anyhow::Error {
-    if cause.is::<Removed>() {
+fn after_store_exit(cause: Halt) -> Halt {
+    if matches!(cause, Halt::Removed(_)) {
         return cause;
     }
-    tracing::error!("{cause:#}");
-    Restart::Failure.into()
+    tracing::error!("{:#}", cause.into_error());
+    Halt::StoreFailed
 }
 
 /// Waits until the node is Ready and backups have begun, labels the node if it is new, and prints how to use the cluster.

@@ -13,11 +13,12 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Removed, changes, connect,
+    changes, connect,
     protocol::{self, Removal},
     servers::{Roster, Server},
     state::{Stage, State},
 };
+use crate::halt::Removed;
 
 /// How long a running server may take to notice its removal and stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);

@@ -32,7 +32,7 @@ use super::{
     servers::Server,
     token,
 };
-use crate::transient;
+use crate::halt::{Halt, is_from_store};
 
 const BODY_BYTES_MAX: usize = 16 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -65,9 +65,7 @@ impl Endpoint {
         let (code, text) = match self.is_allowed(operation, credential).await {
             Ok(true) => match self.handle(operation, content).await {
                 Ok(answer) => (StatusCode::OK, answer.to_string()),
-                Err(error) if transient::is_from_store(&error) => {
-                    (StatusCode::SERVICE_UNAVAILABLE, format!("{error:#}"))
-                }
+                Err(error) if is_from_store(&error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error:#}")),
                 Err(error) => {
                     tracing::warn!(operation, "refused the request of another server: {error:#}");
                     (StatusCode::CONFLICT, format!("{error:#}"))
@@ -125,7 +123,7 @@ impl Endpoint {
                 self.local.grow(self.node.address).await?;
                 let admission = changes::admit(store, &candidate, data_dir).await?;
                 tracing::info!(server = candidate.name, address = %candidate.api, "a server is joining");
-                self.local.refresh().await?;
+                self.local.refresh().await.map_err(Halt::into_error)?;
                 json!(admission)
             }
             "majority" => json!(changes::roster(store).await.map(drop)?),
@@ -200,7 +198,7 @@ impl Endpoint {
         if let Some(server) = entries.iter().find(is_meant) {
             changes::remove(self.local.store(), server).await?;
         }
-        self.local.refresh().await
+        self.local.refresh().await.map_err(Halt::into_error)
     }
 }
 

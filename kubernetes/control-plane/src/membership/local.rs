@@ -24,12 +24,13 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Removed, changes, lost_disk,
+    changes, lost_disk,
     peer::{self, Port},
     protocol::{self, Move, Remote},
     servers::{self, Roster, Server},
     state::{ExternalStore, Stage, State},
 };
+use crate::halt::{Halt, Removed};
 
 /// How often the other servers are asked whether the cluster has gone on without this one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -58,8 +59,11 @@ struct Shared {
 
 impl LocalMember {
     /// Checks that this machine may run as a server, and prepares the store's certificates and its peer port.
-    pub fn open(data_dir: &DataDir, node: &NodeOptions, store: &StoreOptions, api_port: u16) -> anyhow::Result<Self> {
+    pub fn open(data_dir: &DataDir, node: &NodeOptions, store: &StoreOptions, api_port: u16) -> Result<Self, Halt> {
         let saved = State::read(data_dir)?.unwrap_or_default();
+        if let Stage::Removed { reason } = saved.stage {
+            return Err(Removed(reason).into());
+        }
         let external = ExternalStore::of(store);
         check_may_start(&saved, external.is_some(), data_dir)?;
         let peer_port = store.peer_port.or(saved.peer.map(|peer| peer.port()));
@@ -193,10 +197,16 @@ impl LocalMember {
     }
 
     /// Checks this server against the others, and writes its record.
-    pub async fn register(&self, node: &Node, tls_san: &[String]) -> anyhow::Result<()> {
-        let (store, state, port) = (self.store(), self.state(), self.0.api_port);
-        let roster = Roster::read(store).await.context("store")?;
+    pub async fn register(&self, node: &Node, tls_san: &[String]) -> Result<(), Halt> {
+        let roster = Roster::read(self.store()).await.context("store")?;
         self.check_is_member(&roster)?;
+        self.write_record(&roster, node, tls_san).await?;
+        self.0.is_registered.store(true, Ordering::Relaxed);
+        self.refresh().await
+    }
+
+    async fn write_record(&self, roster: &Roster, node: &Node, tls_san: &[String]) -> anyhow::Result<()> {
+        let (store, state, port) = (self.store(), self.state(), self.0.api_port);
         let url = peer::url(SocketAddr::new(node.address, port));
         let member = state.member.filter(|_| state.external.is_none());
         // The server that approves certificates may not know these addresses itself.
@@ -225,9 +235,7 @@ impl LocalMember {
         }
         self.data_dir().save_node_name(&own.name)?;
         peer::authority(self.data_dir())?;
-        self.update(|state| state.ranges = Some(node.ranges.to_string()))?;
-        self.0.is_registered.store(true, Ordering::Relaxed);
-        self.refresh().await
+        self.update(|state| state.ranges = Some(node.ranges.to_string()))
     }
 
     /// The embedded store ends by itself when its member is removed. With an external one the record says so.
@@ -237,14 +245,15 @@ impl LocalMember {
     }
 
     /// Saves the list of the other servers.
-    pub async fn refresh(&self) -> anyhow::Result<()> {
+    pub async fn refresh(&self) -> Result<(), Halt> {
         let roster = Roster::read_local(self.store()).await?;
         self.check_is_member(&roster)?;
         let others = roster.servers().filter(|server| server.name != self.0.name).map(|server| server.url.clone());
         self.update(|state| {
             state.others = others.collect();
             state.has_had_others |= !state.others.is_empty();
-        })
+        })?;
+        Ok(())
     }
 
     /// Opens the peer port of a cluster that had one server so far.
@@ -295,10 +304,10 @@ impl LocalMember {
             }
             // A learner's copy is incomplete, and the member's record may still have a former name.
             let is_registered = self.0.is_registered.load(Ordering::Relaxed);
-            match if is_registered { self.refresh().await } else { Ok(()) }.map_err(anyhow::Error::downcast) {
+            match if is_registered { self.refresh().await } else { Ok(()) } {
                 Ok(()) => {}
-                Err(Ok(removed)) => return removed,
-                Err(Err(error)) => tracing::debug!("the list of servers is not current: {error:#}"),
+                Err(Halt::Removed(removed)) => return removed,
+                Err(other) => tracing::debug!("the list of servers is not current: {:#}", other.into_error()),
             }
         }
     }
@@ -319,10 +328,9 @@ pub(crate) fn check_port(given: u16, others: u16) -> anyhow::Result<()> {
 fn check_may_start(state: &State, is_external: bool, data_dir: &DataDir) -> anyhow::Result<()> {
     const JOIN: &str = "run the command that `rudder token --control-plane` prints on another server";
     match &state.stage {
-        Stage::Removed { reason } => return Err(Removed(reason.clone()).into()),
         Stage::Copying => bail!("the join of this server was interrupted: {JOIN}"),
         Stage::Recovering => bail!("`rudder member recover` was interrupted: run it again"),
-        Stage::Joining { .. } | Stage::Member => {}
+        Stage::Joining { .. } | Stage::Member | Stage::Removed { .. } => {}
     }
     if state.others.is_empty() {
         return Ok(());

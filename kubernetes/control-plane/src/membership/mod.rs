@@ -41,20 +41,6 @@ use self::state::State;
 /// The label that `kubectl get nodes` shows as the node's role. A kubelet may not set it on its own Node.
 pub const ROLE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 
-/// This machine is no longer a server of its cluster. The text says why.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "{0}. Its containers still run: `rudder reset` removes them, or the command that `rudder token --control-plane` \
-     prints on another server adds this one again"
-)]
-pub struct Removed(pub String);
-
-impl Removed {
-    pub fn from_cluster() -> Self {
-        Self("this server was removed from the cluster".into())
-    }
-}
-
 /// A client of this server's store, for commands that run beside the server.
 pub fn connect(data_dir: &DataDir) -> anyhow::Result<client::Client> {
     privileges::root()?;

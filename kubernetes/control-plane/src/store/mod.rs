@@ -11,7 +11,10 @@ use cluster_config::{data_dir::DataDir, options::StoreOptions};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::membership::{Removed, state::ExternalStore};
+use crate::{
+    halt::{Halt, Removed},
+    membership::state::ExternalStore,
+};
 
 /// How long the store may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,7 +46,7 @@ impl Store {
         admission: Option<crate::membership::protocol::Admission>,
         arguments: Vec<String>,
         cancelled: &CancellationToken,
-    ) -> anyhow::Result<Self> {
+    ) -> Result<Self, Halt> {
         if let Some(admission) = admission {
             embedded::adopt(data_dir, &admission)?;
         }
@@ -51,7 +54,7 @@ impl Store {
     }
 
     #[cfg(feature = "embedded-store")]
-    pub async fn embedded(arguments: Vec<String>, cancelled: &CancellationToken) -> anyhow::Result<Self> {
+    pub async fn embedded(arguments: Vec<String>, cancelled: &CancellationToken) -> Result<Self, Halt> {
         let (ready, is_ready) = tokio::sync::oneshot::channel();
         let stop = CancellationToken::new();
         let token = stop.clone();
@@ -88,14 +91,14 @@ impl Store {
     }
 
     /// Waits until the store exits, and returns the cause: a failure, or its member's removal.
-    pub async fn failed(&mut self) -> anyhow::Error {
+    pub async fn failed(&mut self) -> Halt {
         let Some(task) = &mut self.task else { return std::future::pending().await };
         let result = task.await;
         self.task = None;
         match result {
             Ok(Ok(())) => Removed::from_cluster().into(),
-            Ok(Err(error)) => error.context("store"),
-            Err(panic) => anyhow::anyhow!("store: {panic}"),
+            Ok(Err(error)) => error.context("store").into(),
+            Err(panic) => anyhow::anyhow!("store: {panic}").into(),
         }
     }
 

@@ -4,10 +4,13 @@ use std::{fs, net::SocketAddr, os::unix::fs::MetadataExt as _, path::PathBuf};
 
 use api_client::{Client, ClientConfig};
 use cluster_config::data_dir::DataDir;
-use control_plane::membership::{
-    Removed, peer,
-    protocol::SERVER_NAME,
-    state::{Stage, State},
+use control_plane::{
+    halt::Removed,
+    membership::{
+        peer,
+        protocol::SERVER_NAME,
+        state::{Stage, State},
+    },
 };
 use credentials::certificates;
 use host::files;

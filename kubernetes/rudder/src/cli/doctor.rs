@@ -5,6 +5,7 @@ use cluster_config::options::JoinOptions;
 use diagnostics::doctor::{examine, render};
 
 use super::output::Output;
+use crate::process::Ending;
 
 #[derive(Debug, Clone, Args)]
 #[group(skip)]
@@ -28,7 +29,7 @@ pub fn adapt_join_flag(flag: Arg) -> Arg {
     }
 }
 
-pub async fn run(options: Options) -> anyhow::Result<()> {
+pub async fn run(options: Options) -> anyhow::Result<Ending> {
     let report = examine(options.join).await?;
     options.output.finish(&report, render, report.result)
 }

@@ -19,7 +19,7 @@ use node_agent::{join::membership::Membership, node::Node};
 use terminal::{confirm, progress::Step};
 use tokio_util::sync::CancellationToken;
 
-use crate::{server, worker};
+use crate::{process::Ending, server, worker};
 
 /// Takes the token off the command line, which every local user can read, by starting the process again with the token
 /// in its environment. Then it takes the token out of the environment that child processes inherit.
@@ -54,7 +54,7 @@ fn without_token(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString>
 }
 
 /// Joins the cluster. Then it runs the node until `stop`, or hands it over to systemd.
-pub async fn run(options: JoinOptions, stop: CancellationToken) -> anyhow::Result<()> {
+pub async fn run(options: JoinOptions, stop: CancellationToken) -> anyhow::Result<Ending> {
     preflight::programs(&options.cluster.node)?;
     if options.control_plane {
         return join_as_server(options, stop).await;
@@ -62,7 +62,9 @@ pub async fn run(options: JoinOptions, stop: CancellationToken) -> anyhow::Resul
     check_is_for_worker(&options)?;
     let data_dir = DataDir::at(&options.cluster.node.data.data_dir);
     ensure!(!data_dir.is_server(), "this machine has a cluster of its own: `rudder reset` removes it");
-    let Some(planned) = stop.run_until_cancelled(Membership::plan(&options, &data_dir)).await else { return Ok(()) };
+    let Some(planned) = stop.run_until_cancelled(Membership::plan(&options, &data_dir)).await else {
+        return Ok(Ending::SUCCESS);
+    };
     let membership = planned?;
     preflight::host_networks(&membership.ranges, false)?;
     let node = Node::new(membership.name.clone(), membership.ranges.clone(), &options.cluster.node)?;
@@ -83,15 +85,15 @@ pub async fn run(options: JoinOptions, stop: CancellationToken) -> anyhow::Resul
     files::remove(&data_dir.join_conf())?;
     if established.transpose()?.is_none() {
         ensure!(!as_service, "interrupted before the node had its certificate; rudder.service is stopped");
-        return Ok(());
+        return Ok(Ending::SUCCESS);
     }
     if as_service {
         drop(lock);
         install_service(&data_dir).await?;
         println!("{} has joined the cluster at {}, and runs as rudder.service.", node.name, membership.server);
-        return Ok(());
+        return Ok(Ending::SUCCESS);
     }
-    worker::run(node, &membership, &options.cluster.node, &stop).await
+    worker::run(node, &membership, &options.cluster.node, &stop).await.map(Ending::from)
 }
 
 fn is_for_service(options: &JoinOptions) -> bool {
@@ -127,12 +129,12 @@ fn check_is_for_worker(options: &JoinOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn join_as_server(options: JoinOptions, stop: CancellationToken) -> anyhow::Result<()> {
+async fn join_as_server(options: JoinOptions, stop: CancellationToken) -> anyhow::Result<Ending> {
     let data_dir = DataDir::at(&options.cluster.node.data.data_dir);
     let as_service = is_for_service(&options);
     let Some(prepared) = stop.run_until_cancelled(prepare(&options, &data_dir, as_service)).await else {
         ensure!(!as_service, "interrupted; the command can be repeated");
-        return Ok(());
+        return Ok(Ending::SUCCESS);
     };
     prepared?;
     if !as_service {
@@ -145,7 +147,7 @@ async fn join_as_server(options: JoinOptions, stop: CancellationToken) -> anyhow
     }
     installed?;
     println!("{} is a server of the cluster, and runs as rudder.service.", data_dir.node_name(None)?);
-    Ok(())
+    Ok(Ending::SUCCESS)
 }
 
 #[cfg(test)]

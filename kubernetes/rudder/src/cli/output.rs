@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 use diagnostics::findings::Severity;
 use serde::Serialize;
 
-use crate::process::Exit;
+use crate::process::Ending;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Format {
@@ -23,17 +23,17 @@ pub struct Output {
 }
 
 impl Output {
-    /// Prints the report. Unless its `result` is ok, this returns the exit code as an error.
-    pub fn finish<R: Serialize>(&self, report: &R, text: fn(&R) -> String, result: Severity) -> anyhow::Result<()> {
+    /// Prints the report, and returns the exit code for its `result`.
+    pub fn finish<R: Serialize>(&self, report: &R, text: fn(&R) -> String, result: Severity) -> anyhow::Result<Ending> {
         let text = match self.output {
             Format::Text => text(report),
             Format::Json => serde_json::to_string_pretty(report)? + "\n",
         };
         match (io::stdout().write_all(text.as_bytes()), result) {
             (Err(error), _) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
-            (_, Severity::Skipped | Severity::Ok) => Ok(()),
-            (_, Severity::Warning) => Err(Exit(3).into()),
-            (_, Severity::Error) => Err(Exit(4).into()),
+            (_, Severity::Skipped | Severity::Ok) => Ok(Ending::SUCCESS),
+            (_, Severity::Warning) => Ok(Ending::Exit(3)),
+            (_, Severity::Error) => Ok(Ending::Exit(4)),
         }
     }
 }

@@ -10,7 +10,7 @@ use cluster_config::{
 use diagnostics::status;
 
 use super::output::Output;
-use crate::version;
+use crate::{process::Ending, version};
 
 #[derive(Debug, Clone, Args)]
 #[group(skip)]
@@ -39,7 +39,7 @@ fn parse_timeout(text: &str) -> Result<Duration, &'static str> {
     flags::duration(text).filter(|timeout| range.contains(timeout)).ok_or("between 1ms and 1h, as in 10s")
 }
 
-pub async fn run(options: Options) -> anyhow::Result<()> {
+pub async fn run(options: Options) -> anyhow::Result<Ending> {
     let Options { data, output, timeout, backup_dir, backup_s3_interval } = options;
     let options = status::Options { timeout, backup_dir, backup_s3_interval };
     let report = status::read(&DataDir::at(&data.data_dir), &options, &version::WITH_KUBERNETES).await?;
