@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, DirBuilder, File},
-    os::{fd::AsRawFd as _, unix::fs::DirBuilderExt as _},
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
@@ -54,6 +54,5 @@ pub fn remove_abandoned(parent: &Path) {
 }
 
 fn lock(path: &Path) -> Option<File> {
-    // SAFETY: the descriptor is open.
-    File::open(path).ok().filter(|dir| unsafe { libc::flock(dir.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0)
+    File::open(path).ok().filter(|dir| dir.try_lock().is_ok())
 }

@@ -22,13 +22,12 @@ mod worker;
 use std::process::ExitCode;
 
 use components::Component;
-use host::limits;
 use node_agent::node;
 
 use crate::{cli::why, process::run};
 
 fn main() -> ExitCode {
-    limits::raise_open_files();
+    host::process::raise_open_files();
     memory::share_malloc_arena();
     let arguments: Vec<String> = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect();
     if let [program, arguments @ ..] = &arguments[..]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use host::limits::use_huge_pages;
+use host::process::use_huge_pages;
 
 const COLLECT_INTERVAL: Duration = Duration::from_secs(2);
 

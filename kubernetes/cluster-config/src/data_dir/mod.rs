@@ -4,12 +4,9 @@ pub mod listing;
 pub mod removal;
 
 use std::{
-    fs::{self, DirBuilder, File},
+    fs::{self, DirBuilder, File, TryLockError},
     io,
-    os::{
-        fd::AsRawFd as _,
-        unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
-    },
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -219,17 +216,13 @@ impl DataDir {
         let mut open = File::options();
         open.write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW);
         let file = open.open(self.lock_file()).with_context(context)?;
-        // SAFETY: the descriptor is open.
-        if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
-            return Ok(Lock { _file: file });
+        match file.try_lock() {
+            Ok(()) => Ok(Lock { _file: file }),
+            Err(TryLockError::WouldBlock) => {
+                anyhow::bail!("{} is in use by a running rudder: stop it first", context())
+            }
+            Err(TryLockError::Error(error)) => Err(error).with_context(context),
         }
-        let error = io::Error::last_os_error();
-        anyhow::ensure!(
-            error.kind() != io::ErrorKind::WouldBlock,
-            "{} is in use by a running rudder: stop it first",
-            context()
-        );
-        Err(error).with_context(context)
     }
 
     /// Refuses a directory in which Rudder would replace another program's `admin.conf`.

@@ -1,6 +1,6 @@
 //! Cgroups, kernel modules and sysctls.
 
-use std::{collections::BTreeSet, ffi::CString, fs, os::unix::ffi::OsStrExt as _, path::Path};
+use std::{collections::BTreeSet, fs, path::Path};
 
 use cluster_config::built_ins::BuiltIn;
 
@@ -13,8 +13,7 @@ const MODULES: [&str; 8] = ["overlay", "veth", "bridge", "nf_tables", "nf_conntr
 
 /// False for root only on a file system that is mounted read-only.
 pub fn is_writable(path: &Path) -> bool {
-    // SAFETY: the pointer is to a C string that outlives the call.
-    CString::new(path.as_os_str().as_bytes()).is_ok_and(|path| unsafe { libc::access(path.as_ptr(), libc::W_OK) } == 0)
+    rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok()
 }
 
 pub fn check_cgroups(setup: &Setup) -> anyhow::Result<Outcome> {

@@ -2,7 +2,6 @@
 
 use std::{
     net::{IpAddr, SocketAddr},
-    os::fd::AsRawFd as _,
     time::{Duration, SystemTime},
 };
 
@@ -123,20 +122,10 @@ async fn skew(url: &str, padding: usize) -> anyhow::Result<i64> {
 
 /// From the connection's segment size, which the peer's MTU, the route's and routers that clamp it all limit.
 fn path_mtu(stream: &TcpStream) -> Option<u32> {
-    let (mut segment, mut length) = (0_u32, size_of::<u32>() as libc::socklen_t);
-    // SAFETY: the descriptor is open, and `length` is the size of `segment`.
-    let result = unsafe {
-        libc::getsockopt(
-            stream.as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_MAXSEG,
-            (&raw mut segment).cast(),
-            &mut length,
-        )
-    };
+    let segment = socket2::SockRef::from(stream).tcp_mss().ok()?;
     let ip_header = if stream.peer_addr().ok()?.is_ipv4() { 20 } else { 40 };
     // TCP's header, with the timestamp option.
-    (result == 0).then_some(segment + ip_header + 32)
+    Some(segment + ip_header + 32)
 }
 
 pub fn check(setup: &Setup) -> anyhow::Result<Outcome> {

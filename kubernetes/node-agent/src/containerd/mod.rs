@@ -14,7 +14,7 @@ use std::{
 };
 
 use cluster_config::options::CONTAINERD_SOCKET;
-use host::{limits, systemd};
+use host::systemd;
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
     net::{UnixDatagram, UnixStream},
@@ -82,7 +82,7 @@ fn start() -> io::Result<(Child, UnixDatagram)> {
     // SAFETY: the closure makes one system call, which is safe between fork and exec.
     unsafe {
         containerd.pre_exec(|| {
-            limits::use_huge_pages(true);
+            host::process::use_huge_pages(true);
             Ok(())
         });
     }
@@ -109,10 +109,7 @@ async fn log(stderr: ChildStderr) -> String {
 }
 
 async fn terminate(mut child: Child) -> io::Result<()> {
-    if let Some(id) = child.id().and_then(|id| i32::try_from(id).ok()) {
-        // SAFETY: the child has not been waited for, so its PID cannot have been reused.
-        unsafe { libc::kill(id, libc::SIGTERM) };
-    }
+    host::process::terminate(&child);
     if timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
         tracing::warn!("containerd did not stop in time; killing it");
         child.kill().await?;

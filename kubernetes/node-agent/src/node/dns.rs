@@ -4,7 +4,7 @@
 use std::{
     io,
     net::IpAddr,
-    os::fd::{AsFd as _, AsRawFd as _, OwnedFd},
+    os::fd::{AsFd as _, OwnedFd},
     path::Path,
     process::{ExitCode, Stdio},
 };
@@ -85,14 +85,12 @@ pub unsafe fn main(arguments: &[String], background: impl Future<Output = ()> + 
         eprintln!("{}", io::Error::last_os_error());
         return ExitCode::FAILURE;
     }
-    // SAFETY: the name is a C string, standard error is open, and nothing in this process owns a further descriptor.
-    unsafe {
-        // What `rudder` has inherited, such as the lock of a `flock` around it, must be released when `rudder` ends.
-        libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0);
-        libc::prctl(libc::PR_SET_NAME, c"rudder-dns".as_ptr());
-        // Log lines are dropped while `rudder` does not read them.
-        libc::fcntl(io::stderr().as_raw_fd(), libc::F_SETFL, libc::O_NONBLOCK);
-    }
+    // What `rudder` has inherited, such as the lock of a `flock` around it, must be released when `rudder` ends.
+    // SAFETY: nothing in this process owns a further descriptor.
+    unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) };
+    host::process::set_name(c"rudder-dns");
+    // Log lines are dropped while `rudder` does not read them.
+    let _ = rustix::fs::fcntl_setfl(io::stderr(), rustix::fs::OFlags::NONBLOCK);
     let log = tracing_subscriber::fmt().without_time().with_target(false).with_ansi(false);
     log.log_internal_errors(false).with_writer(io::stderr).init();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

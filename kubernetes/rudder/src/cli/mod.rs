@@ -155,9 +155,7 @@ pub fn run() -> ExitCode {
         eprintln!("rudder: {error}");
         return ExitCode::FAILURE;
     }
-    // Whatever the caller's umask is, nothing that Rudder creates may be writable for other users.
-    // SAFETY: umask cannot fail.
-    unsafe { libc::umask(libc::umask(0o022) | 0o022) };
+    host::process::restrict_umask();
     // SAFETY: the process has one thread so far.
     unsafe {
         if let Some(Command::Join(options) | Command::Doctor(doctor::Options { join: options, .. })) = &line.command {

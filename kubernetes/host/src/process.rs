@@ -1,4 +1,8 @@
-//! The kernel settings of this process, which its children inherit.
+//! The kernel settings of this process, which its children inherit, and signals to them.
+
+use std::ffi::CStr;
+
+use tokio::process::Child;
 
 /// Turns transparent huge pages on or off. They make Rudder little faster and leave half of its memory unused.
 pub fn use_huge_pages(enabled: bool) {
@@ -17,5 +21,25 @@ pub fn raise_open_files() {
             limit.rlim_cur = limit.rlim_max;
             libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit);
         }
+    }
+}
+
+/// Keeps other users from writing to what this process creates, whatever the caller's umask is.
+pub fn restrict_umask() {
+    // SAFETY: umask cannot fail.
+    unsafe { libc::umask(libc::umask(0o022) | 0o022) };
+}
+
+/// Sets the name that `ps` shows. It must be called on the main thread.
+pub fn set_name(name: &CStr) {
+    // SAFETY: the name is a C string.
+    unsafe { libc::prctl(libc::PR_SET_NAME, name.as_ptr()) };
+}
+
+/// Sends SIGTERM to a child, unless it has been waited for.
+pub fn terminate(child: &Child) {
+    if let Some(id) = child.id().and_then(|id| i32::try_from(id).ok()) {
+        // SAFETY: the child has not been waited for, so its PID cannot have been reused.
+        unsafe { libc::kill(id, libc::SIGTERM) };
     }
 }
