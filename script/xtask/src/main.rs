@@ -6,6 +6,8 @@ mod lint;
 mod notices;
 mod planted;
 mod release;
+#[cfg(test)]
+mod module_cycles;
 mod test;
 
 use std::env;
