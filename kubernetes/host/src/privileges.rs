@@ -3,8 +3,7 @@
 use anyhow::ensure;
 
 pub fn root() -> anyhow::Result<()> {
-    // SAFETY: geteuid cannot fail.
-    ensure!(unsafe { libc::geteuid() } == 0, "this command needs root: run it with sudo");
+    ensure!(rustix::process::geteuid().is_root(), "this command needs root: run it with sudo");
     Ok(())
 }
 

@@ -2,44 +2,41 @@
 
 use std::ffi::CStr;
 
+use rustix::{
+    fs::Mode,
+    process::{self, Pid, Resource, Rlimit, Signal},
+    thread,
+};
 use tokio::process::Child;
 
 /// Turns transparent huge pages on or off. They make Rudder little faster and leave half of its memory unused.
 pub fn use_huge_pages(enabled: bool) {
-    let unused: libc::c_ulong = 0;
-    // SAFETY: the call changes how the kernel backs memory, not its content. If it fails, nothing changes.
-    unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, libc::c_ulong::from(!enabled), unused, unused, unused) };
+    // If it fails, nothing changes.
+    let _ = thread::disable_transparent_huge_pages(!enabled);
 }
 
 /// Raises the soft limit on open files, usually 1024, to the hard limit. Each connection needs a descriptor. Go's
 /// runtime does the same, so setups that were made for upstream's programs do not raise it.
 pub fn raise_open_files() {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: both calls get a valid pointer. If one fails, the limit stays.
-    unsafe {
-        if libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) == 0 {
-            limit.rlim_cur = limit.rlim_max;
-            libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit);
-        }
-    }
+    let maximum = process::getrlimit(Resource::Nofile).maximum;
+    // If it fails, the limit stays.
+    let _ = process::setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
 }
 
 /// Keeps other users from writing to what this process creates, whatever the caller's umask is.
 pub fn restrict_umask() {
-    // SAFETY: umask cannot fail.
-    unsafe { libc::umask(libc::umask(0o022) | 0o022) };
+    let others = Mode::WGRP | Mode::WOTH;
+    process::umask(process::umask(others) | others);
 }
 
 /// Sets the name that `ps` shows. It must be called on the main thread.
 pub fn set_name(name: &CStr) {
-    // SAFETY: the name is a C string.
-    unsafe { libc::prctl(libc::PR_SET_NAME, name.as_ptr()) };
+    let _ = thread::set_name(name);
 }
 
 /// Sends SIGTERM to a child, unless it has been waited for.
 pub fn terminate(child: &Child) {
-    if let Some(id) = child.id().and_then(|id| i32::try_from(id).ok()) {
-        // SAFETY: the child has not been waited for, so its PID cannot have been reused.
-        unsafe { libc::kill(id, libc::SIGTERM) };
+    if let Some(id) = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
+        let _ = process::kill_process(id, Signal::TERM);
     }
 }
