@@ -320,7 +320,9 @@ pub async fn read_list<T>(
 /// would fill their connection's window, and so stall the requests that they wait for.
 pub fn buffer(bytes: usize) -> Result<Reservation, Status> {
     let Some(budget) = current() else { return Ok(Reservation::default()) };
-    let permit = budget.flow().bodies.try_take(bytes as u32).ok_or_else(too_many_requests)?;
+    let (flow, bytes) = (budget.flow(), bytes as u32);
+    let permit = flow.bodies.try_take(bytes).or_else(|| flow.spare_bodies.try_take(bytes));
+    let permit = permit.ok_or_else(too_many_requests)?;
     Ok(Reservation { permit: Some(permit), _counted: None })
 }
 

@@ -16,6 +16,8 @@ use crate::api::User;
 /// How long all requests of a flow count as costly after one of them was unexpectedly slow.
 const SLOW_FOR: Duration = Duration::from_secs(10);
 const BODY_BYTES_PER_FLOW: usize = 64 << 20;
+/// The largest body twice, because the audit log reads it too.
+const SPARE_BODY_BYTES_PER_FLOW: usize = 6 << 20;
 
 /// Identifies the requests that share one part of the pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -31,6 +33,7 @@ pub struct Pool {
     memory: Arc<Semaphore>,
     overdrafts: Arc<Semaphore>,
     bodies: Arc<Semaphore>,
+    spare_bodies: Arc<Semaphore>,
 }
 
 pub(super) struct Flow {
@@ -42,6 +45,8 @@ pub(super) struct Flow {
     pub overdrafts: Share,
     /// A permit for each byte of the request bodies that have been read.
     pub bodies: Share,
+    /// Used when `bodies` is empty. The parts are small, so that a few flows with stalled uploads cannot take them all.
+    pub spare_bodies: Share,
     /// The turns to read a list whose size is not known yet.
     pub lists: Semaphore,
     slow_until: Mutex<Option<Instant>>,
@@ -97,6 +102,7 @@ impl Pool {
             memory: Arc::new(Semaphore::new(3 * footprint::MAX)),
             overdrafts: Arc::new(Semaphore::new(3)),
             bodies: Arc::new(Semaphore::new(3 * BODY_BYTES_PER_FLOW)),
+            spare_bodies: Arc::new(Semaphore::new(16 * SPARE_BODY_BYTES_PER_FLOW)),
         }
     }
 
@@ -132,6 +138,7 @@ impl Pool {
             memory: Share::new(footprint::MAX, &self.memory),
             overdrafts: Share::new(1, &self.overdrafts),
             bodies: Share::new(BODY_BYTES_PER_FLOW, &self.bodies),
+            spare_bodies: Share::new(SPARE_BODY_BYTES_PER_FLOW, &self.spare_bodies),
             lists: Semaphore::new(self.threads_per_flow),
             slow_until: Mutex::default(),
         });

@@ -133,6 +133,17 @@ async fn bodies_beyond_the_share_of_a_flow_are_rejected_until_a_request_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_stalled_uploads_of_many_flows_leave_room_for_the_body_of_another() {
+    let pool = pool();
+    let stalled: Vec<Arc<Budget>> = (0..15).map(|user| budget(&pool, &user.to_string())).collect();
+    for budget in &stalled {
+        let upload = async { while buffer(1 << 20).map(Reservation::keep).is_ok() {} };
+        budget.run(upload.boxed(), || {}).await.unwrap();
+    }
+    spawn(&pool, "alice", async { buffer(3 << 20).map(drop) }).await.unwrap().unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_large_list_delays_the_next_until_its_request_ends() {
     let pool = pool();
     let list = || read_list("secrets", async { Ok(()) }, |()| 1 << 30).boxed();
