@@ -6,7 +6,7 @@
 //! | before | call |
 //! |---|---|
 //! | computing | [`offload`], [`offload_for`] |
-//! | decoding an object that is kept across an await | [`reserve`], [`reserve_for`] |
+//! | decoding an object that is kept across an await | [`reserve`], [`reserve_for`], [`reserve_for_body`] |
 //! | reading a list from the store | [`read_list`] |
 //! | buffering a request body | [`buffer`] |
 //! | waiting under a timeout that fails open, or for a lock that all flows share | [`in_own_task`] |
@@ -26,7 +26,7 @@ use std::{
     hash::Hash,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     task::{Context, Poll, Wake, Waker},
     time::Duration,
@@ -86,6 +86,8 @@ pub struct Budget {
     /// Each reservation of memory holds a clone.
     reservations: Arc<()>,
     kept: Mutex<Vec<Reservation>>,
+    /// The footprint that is reserved for the decoded body.
+    body_footprint: AtomicUsize,
 }
 
 /// Memory that is reserved until this is dropped.
@@ -118,6 +120,7 @@ impl Budget {
             cpu_time: Mutex::default(),
             reservations: Arc::default(),
             kept: Mutex::default(),
+            body_footprint: AtomicUsize::new(0),
         })
     }
 
@@ -296,6 +299,13 @@ pub async fn reserve_for(json: &[u8]) -> Reservation {
     }
     offload_for(json.len()).await;
     reserve(footprint::of_json(json)).await
+}
+
+/// Like [`reserve`], until the request ends. The audit log and the handler both decode the body, and share this.
+pub async fn reserve_for_body(footprint: usize) {
+    if current().is_some_and(|budget| budget.body_footprint.fetch_max(footprint, Ordering::Relaxed) < footprint) {
+        reserve(footprint).await.keep();
+    }
 }
 
 /// Reads the start of a list, and reserves its `bytes` until the request ends. They are known only afterwards, so a

@@ -108,7 +108,7 @@ impl Pool {
 
     /// The flow of a request. The service accounts of a namespace are one flow, because their owner can create any
     /// number of them. The cluster's own components have one for each namespace that they work on. Anonymous
-    /// requests are one flow: the audit log reads their bodies before authorization, whatever namespace they name.
+    /// requests are one flow, whatever namespace they name.
     pub fn flow_of(&self, user: &User, namespace: &str) -> FlowId {
         let account = user.name.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':'));
         self.id(match account {

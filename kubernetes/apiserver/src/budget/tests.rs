@@ -119,6 +119,16 @@ async fn requests_that_need_memory_twice_stay_within_the_limit_and_all_end() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_body_that_is_decoded_twice_leaves_room_for_the_stored_object() {
+    let update = spawn(&pool(), "alice", async {
+        reserve_for_body(footprint::MAX).await;
+        reserve_for_body(footprint::MAX).await;
+        drop(reserve(footprint::MAX).await);
+    });
+    tokio::time::timeout(Duration::from_secs(60), update).await.unwrap().unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn bodies_beyond_the_share_of_a_flow_are_rejected_until_a_request_ends() {
     let pool = pool();
     let read = async |budget: &Arc<Budget>| {

@@ -30,9 +30,39 @@ use crate::{
 pub struct AuditContext {
     annotations: Mutex<BTreeMap<String, String>>,
     impersonated: Mutex<Option<Impersonated>>,
+    /// `None` unless the event includes the request's body.
+    request_object: Option<RequestObject>,
+}
+
+#[derive(Debug)]
+struct RequestObject {
+    omits_managed_fields: bool,
+    decoded: Mutex<Option<Value>>,
 }
 
 impl AuditContext {
+    /// Decodes the body of an authorized request, if the event includes it, and returns it for the handler. One that
+    /// takes too much memory is rejected.
+    pub async fn record_body(
+        &self,
+        body: Body,
+        headers: &HeaderMap,
+        budget: &Arc<Budget>,
+        on_offload: impl FnOnce(),
+    ) -> Result<Body, Status> {
+        let Some(object) = &self.request_object else { return Ok(body) };
+        let (headers, omits_managed_fields) = (headers.clone(), object.omits_managed_fields);
+        let reading = Box::pin(async move {
+            let bytes = body::read(body).await?;
+            decode::reserve_for_any(&bytes, &headers).await?;
+            let decoded = (!bytes.is_empty()).then(|| decode_body(&headers, &bytes, omits_managed_fields));
+            Ok::<_, Status>((bytes, decoded))
+        });
+        let (bytes, decoded) = budget.run(reading, on_offload).await??;
+        *object.decoded.lock() = decoded;
+        Ok(body::full(bytes))
+    }
+
     pub fn impersonated(&self, other: &Impersonated) {
         *self.impersonated.lock() = Some(other.clone());
     }
@@ -49,6 +79,9 @@ impl AuditContext {
     }
 
     fn add_to_event(&self, event: &mut Value, level: Level) {
+        if let Some(object) = self.request_object.as_ref().and_then(|object| object.decoded.lock().take()) {
+            event["requestObject"] = object;
+        }
         if let Some(Impersonated { user, constraint }) = &*self.impersonated.lock() {
             event["impersonatedUser"] = user_info(user);
             if let Some(mode) = constraint {
@@ -127,29 +160,13 @@ async fn buffer_response(response: Response<Body>, accepted: &Negotiated) -> (Re
     }
 }
 
-/// Reads a request body, and decodes it for the event. One that takes too much memory is rejected.
-async fn read_request(
-    budget: Arc<Budget>,
-    body: Body,
-    headers: HeaderMap,
-    omits_managed_fields: bool,
-) -> Result<(Bytes, Value), Status> {
-    let reading = Box::pin(async move {
-        let bytes = body::read(body).await?;
-        decode::reserve_for_any(&bytes, &headers).await?;
-        let object = if bytes.is_empty() { Value::Null } else { decode_body(&headers, &bytes, omits_managed_fields) };
-        Ok((bytes, object))
-    });
-    budget.run(reading, || {}).await?
-}
-
 /// Serves a request and records the events that the audit policy requires.
 pub async fn with_audit(
     server: &Arc<Server>,
     id: &HeaderValue,
     accepted: &Negotiated,
     mut known: AuthenticatedRequest,
-    mut body: Body,
+    body: Body,
 ) -> Response<Body> {
     let (parts, target, _, user) = &known;
     let audit_context = AuditContext::default();
@@ -169,20 +186,8 @@ pub async fn with_audit(
     let long_running = is_long_running(target);
     let flow = server.pool.flow_of(user, &target.info.namespace);
     if decision.level >= Level::Request && !long_running {
-        match read_request(Budget::new(&server.pool, flow), body, parts.headers.clone(), decision.omits_managed_fields)
-            .await
-        {
-            Ok((bytes, object)) => {
-                if !bytes.is_empty() {
-                    event["requestObject"] = object;
-                }
-                body = body::full(bytes);
-            }
-            Err(rejection) => {
-                event["responseStatus"] = status(rejection.code, &rejection.to_object());
-                return refusal(&rejection, accepted);
-            }
-        }
+        audit_context.request_object =
+            Some(RequestObject { omits_managed_fields: decision.omits_managed_fields, decoded: Mutex::default() });
     }
     if decision.level == Level::RequestResponse {
         // The event includes the response body, so it must not be compressed.

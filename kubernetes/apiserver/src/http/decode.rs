@@ -40,7 +40,7 @@ async fn reserve(body: &[u8], encoding: Encoding, of: Option<&Type>) -> Result<(
         let limit = footprint::MAX >> 20;
         return Err(budget::too_large(&format!("its objects and values would take more than {limit} MiB of memory")));
     }
-    budget::reserve(bytes).await.keep();
+    budget::reserve_for_body(bytes).await;
     Ok(())
 }
 

@@ -209,18 +209,20 @@ pub async fn serve(
     let mut early_seat = if is_listing { None } else { seat.take() };
     let handling = async {
         let info = &context.target.info;
-        let remote = if info.is_resource { server.registry.remote(&info.group, &info.version) } else { None };
-        if let Some(remote) = remote {
-            let loopback = LoopbackClient(server.registry.clone());
-            return Box::pin(aggregation::serve(&loopback, &context, &remote, body)).await;
-        }
-        let answer = if info.is_resource {
+        let answer = async {
+            if !info.is_resource {
+                let answer: BoxFuture<'_, _> = Box::pin(root::serve(server, &context, body));
+                return answer.await;
+            }
+            budget.admit()?;
+            let body = audit_context.record_body(body, &context.parts.headers, &budget, || early_seat = None).await?;
+            if let Some(remote) = server.registry.remote(&info.group, &info.version) {
+                let loopback = LoopbackClient(server.registry.clone());
+                return Ok(Box::pin(aggregation::serve(&loopback, &context, &remote, body)).await);
+            }
             serve_resource(server, &context, body, &budget, || early_seat = None).await
-        } else {
-            let answer: BoxFuture<'_, _> = Box::pin(root::serve(server, &context, body));
-            answer.await
         };
-        let mut response = answer.unwrap_or_else(|status| {
+        let mut response = answer.await.unwrap_or_else(|status| {
             refusal(&status, &context.accepted(EndpointRestrictions::PLAIN).unwrap_or_else(|_| Negotiated::json()))
         });
         for warning in warnings::headers(&context.notes.warnings.lock()) {
@@ -286,7 +288,6 @@ async fn serve_resource(
     budget: &Arc<Budget>,
     on_offload: impl FnOnce(),
 ) -> Result<Response<Body>, Status> {
-    budget.admit()?;
     let (server, context) = (server.clone(), context.clone());
     let work = Fence::inherited(async move { resources::serve(&server, &context, body).await });
     budget.run(work, on_offload).await?

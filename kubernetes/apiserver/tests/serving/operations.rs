@@ -103,6 +103,20 @@ async fn the_audit_log_shows_protobuf_as_objects_one_event_a_line() {
 }
 
 #[tokio::test]
+async fn the_audit_log_reads_a_body_only_after_authorization_and_within_the_timeout() {
+    let directory = tempfile::tempdir().unwrap();
+    let (policy, log) = (json!({"rules": [{"level": "Request"}]}), Some(directory.path().join("audit.log")));
+    let server = Server::start(|config| config.audit = Some(Audit { policy, log, ..Audit::default() })).await;
+    for (group, code) in [("nobody", 403), ("system:masters", 504)] {
+        let request = Request::post(format!("{MAPS}?timeout=10ms"));
+        let request = request.header("impersonate-user", "tenant").header("impersonate-group", group);
+        let stalled = api_client::Body::new(http_body_util::StreamBody::new(futures::stream::pending()));
+        let response = tokio::time::timeout(Duration::from_secs(60), server.send(request.body(stalled).unwrap()));
+        assert_eq!(response.await.unwrap().status(), code);
+    }
+}
+
+#[tokio::test]
 async fn a_no_op_write_migrates_an_object_to_the_new_storage_version() {
     let server = Server::start(|_| {}).await;
     let versions = |stored: &str| {
