@@ -72,9 +72,9 @@ tokio::task_local! {
 /// What one request uses of the [`Pool`]. Dropping it releases all of that.
 pub struct Budget {
     pool: Arc<Pool>,
-    flow_id: FlowId,
-    /// Set when the request first needs the pool.
-    flow: OnceLock<Arc<Flow>>,
+    flow: Membership,
+    /// Takes the place of `flow` for threads and for the number of requests, if this one reads or renews a Lease.
+    lease_queue: Option<Membership>,
     wants_offload: AtomicBool,
     is_offloaded: AtomicBool,
     /// Whether the request has timed out or its client is gone.
@@ -88,6 +88,22 @@ pub struct Budget {
     kept: Mutex<Vec<Reservation>>,
     /// The footprint that is reserved for the decoded body.
     body_footprint: AtomicUsize,
+}
+
+struct Membership {
+    id: FlowId,
+    /// Set when the request first needs the pool.
+    joined: OnceLock<Arc<Flow>>,
+}
+
+impl Membership {
+    fn new(id: FlowId) -> Membership {
+        Membership { id, joined: OnceLock::new() }
+    }
+
+    fn join(&self, pool: &Pool) -> &Flow {
+        self.joined.get_or_init(|| pool.flow(self.id))
+    }
 }
 
 /// Memory that is reserved until this is dropped.
@@ -109,10 +125,20 @@ impl Reservation {
 
 impl Budget {
     pub fn new(pool: &Arc<Pool>, flow_id: FlowId) -> Arc<Budget> {
+        Budget::with_queue(pool, flow_id, None)
+    }
+
+    /// The budget for reading or renewing a Lease. It does not queue behind the flow's other requests, because a busy
+    /// controller would lose its leadership.
+    pub fn for_lease(pool: &Arc<Pool>, flow_id: FlowId) -> Arc<Budget> {
+        Budget::with_queue(pool, flow_id, Some(pool.id((flow_id, "lease queue"))))
+    }
+
+    fn with_queue(pool: &Arc<Pool>, flow_id: FlowId, lease_queue: Option<FlowId>) -> Arc<Budget> {
         Arc::new(Budget {
             pool: pool.clone(),
-            flow_id,
-            flow: OnceLock::new(),
+            flow: Membership::new(flow_id),
+            lease_queue: lease_queue.map(Membership::new),
             wants_offload: AtomicBool::new(false),
             is_offloaded: AtomicBool::new(false),
             is_abandoned: AtomicBool::new(false),
@@ -126,11 +152,15 @@ impl Budget {
 
     /// Rejects a new request if its flow has too many costly ones in progress.
     pub fn admit(&self) -> Result<(), Status> {
-        if self.pool.requests(self.flow_id) < REQUESTS_PER_FLOW_MAX { Ok(()) } else { Err(too_many_requests()) }
+        if self.pool.requests(self.queue().id) < REQUESTS_PER_FLOW_MAX { Ok(()) } else { Err(too_many_requests()) }
     }
 
     fn flow(&self) -> &Flow {
-        self.flow.get_or_init(|| self.pool.flow(self.flow_id))
+        self.flow.join(&self.pool)
+    }
+
+    fn queue(&self) -> &Membership {
+        self.lease_queue.as_ref().unwrap_or(&self.flow)
     }
 
     /// Runs `work` within this budget, and calls `on_offload` when it leaves the shared threads. Task-local values of
@@ -155,13 +185,13 @@ impl Budget {
 
     /// Polls `work` on this thread. The result is `None` if it must be offloaded instead.
     fn poll_shared<T>(self: &Arc<Self>, work: &mut BoxFuture<'static, T>, cx: &mut Context<'_>) -> Poll<Option<T>> {
-        if self.wants_offload.load(Ordering::Relaxed) || self.pool.is_slow(self.flow_id) {
+        if self.wants_offload.load(Ordering::Relaxed) || self.pool.is_slow(self.queue().id) {
             return Poll::Ready(None);
         }
         let stopwatch = Stopwatch::start();
         let poll = CURRENT.sync_scope(self.clone(), || work.as_mut().poll(cx));
         if stopwatch.exceeds(SHARED_POLL_MAX) {
-            self.flow().mark_slow();
+            self.queue().join(&self.pool).mark_slow();
         }
         poll.map(Some)
     }
@@ -171,7 +201,7 @@ impl Budget {
         self.is_offloaded.store(true, Ordering::Relaxed);
         let woken = Arc::new(Woken(Notify::new()));
         loop {
-            let thread = self.flow().threads.take(1).await;
+            let thread = self.queue().join(&self.pool).threads.take(1).await;
             let (budget, waker) = (self.clone(), Waker::from(woken.clone()));
             let polled = tokio::task::spawn_blocking(move || {
                 let _thread = thread;
@@ -316,7 +346,7 @@ pub async fn read_list<T>(
     bytes: impl FnOnce(&T) -> usize,
 ) -> Result<T, Status> {
     let Some(budget) = current() else { return read.await };
-    let of_resource = budget.pool.flow(budget.pool.id((budget.flow_id, resource)));
+    let of_resource = budget.pool.flow(budget.pool.id((budget.flow.id, resource)));
     let _turn = of_resource.lists.acquire().await;
     let list = read.await?;
     let bytes = bytes(&list);

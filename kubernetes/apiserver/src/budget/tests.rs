@@ -57,6 +57,10 @@ async fn a_tenant_with_many_accounts_blocks_neither_the_runtime_nor_other_flows(
     budget(&pool, "alice").admit().unwrap();
     assert!(!is_offloaded(&pool, "alice").await);
     spawn(&pool, "alice", offload()).await.unwrap().unwrap();
+    let team = User { name: "system:serviceaccount:team:leader".to_owned(), ..User::default() };
+    let lease = Budget::for_lease(&pool, pool.flow_of(&team, "a"));
+    lease.admit().unwrap();
+    lease.run(offload().boxed(), || {}).await.unwrap();
     drop(releases);
     assert!(join_all(requests).await.into_iter().all(|others| others.unwrap() == Ok(0)));
 }

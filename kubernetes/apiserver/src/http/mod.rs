@@ -203,7 +203,7 @@ pub async fn serve(
     let notes = RequestState::until(deadline.map(Instant::into_std));
     let context = Arc::new(RequestContext { parts, target, query, user, notes });
     let is_listing = matches!(context.target.info.verb, Verb::List | Verb::Watch);
-    let mut budget = Budget::new(&server.pool, flow);
+    let mut budget = if renews_lease(&context.target) { Budget::for_lease } else { Budget::new }(&server.pool, flow);
     let seat_uids = seat.as_mut().map(|seat| [take(&mut seat.schema_uid), take(&mut seat.level_uid)]);
     // A request that is queued for the pool would keep other flows from their seats. A list needs its seat for longer.
     let mut early_seat = if is_listing { None } else { seat.take() };
@@ -297,6 +297,13 @@ async fn serve_resource(
 fn starts_with_objects(target: &ParsedPath, query: &Query) -> bool {
     let is_from_any = || matches!(query.text("resourceVersion"), "" | "0");
     target.info.verb == Verb::Watch && query.flag("sendInitialEvents").unwrap_or_else(is_from_any)
+}
+
+/// Whether this is one of the requests of leader election.
+fn renews_lease(target: &ParsedPath) -> bool {
+    let info = &target.info;
+    matches!(info.verb, Verb::Get | Verb::Create | Verb::Update)
+        && (info.group.as_str(), info.resource.as_str()) == ("coordination.k8s.io", "leases")
 }
 
 fn resumes_volume_watch(target: &ParsedPath, query: &Query) -> bool {

@@ -1,11 +1,14 @@
 //! Oversized requests and large numbers of watches.
 
+use bytes::Bytes;
+use futures::{StreamExt, future::join_all, stream};
 use http::Method;
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
 use schema::ObjectExt;
 use serde_json::json;
 
-use crate::{MAPS, PODS, PROTOBUF, Server, first_event, named};
+use crate::{MAPS, PODS, PROTOBUF, Server, first_event, named, soon};
 
 #[tokio::test]
 async fn oversized_patches_are_rejected_and_change_nothing() {
@@ -84,4 +87,27 @@ async fn large_objects_pass_through_every_verb_and_their_errors_stay_small() {
     let yaml = schema::codec::decode_untyped(&yaml, schema::Encoding::Yaml, schema::Strictness::Strict).unwrap().object;
     assert!(yaml["kind"] == "ConfigMapList" && yaml["items"] == server.get(MAPS).await.1["items"]);
     assert_eq!(server.ask(Method::DELETE, MAPS, "", "").await.1.items("/items").len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_flow_with_too_many_costly_requests_still_renews_its_lease() {
+    const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
+    let server = Server::start(|_| {}).await;
+    let uploads = (0..300).map(|_| {
+        let start = stream::iter([Ok(Frame::data(Bytes::from(vec![b' '; 40_000])))]);
+        let stalled = api_client::Body::new(StreamBody::new(start.chain(stream::pending())));
+        server.send(http::Request::post(MAPS).body(stalled).unwrap())
+    });
+    let election = async {
+        soon(async || server.get(MAPS).await.0 == 429).await;
+        server.create(LEASES, &named("a")).await;
+        let (path, kind) = (format!("{LEASES}/a"), "application/json");
+        let mut lease = server.get(&path).await.1;
+        lease["spec"] = json!({"holderIdentity": "a"});
+        assert_eq!(server.ask(Method::PUT, &path, kind, &lease.to_string()).await.0, 200);
+    };
+    tokio::select! {
+        _ = join_all(uploads) => panic!("the uploads have ended"),
+        () = election => {}
+    }
 }
