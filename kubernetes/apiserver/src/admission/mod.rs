@@ -81,7 +81,7 @@ macro_rules! run_plugin {
 pub struct Admission {
     enabled: Plugins,
     toleration_seconds: [i64; 2],
-    cluster: Cluster,
+    cluster: Arc<Cluster>,
     authorizer: Arc<Authorizer>,
     deleted: namespace_lifecycle::Deleted,
     quotas: Quotas,
@@ -113,7 +113,7 @@ impl Admission {
             toleration_seconds: config.toleration_seconds,
             policies: Engine::new(&*view),
             webhooks: Webhooks::new(&*view),
-            cluster: Cluster::new(view, authorizer.clone(), settings),
+            cluster: Arc::new(Cluster::new(view, authorizer.clone(), settings)),
             authorizer,
             deleted: namespace_lifecycle::Deleted::default(),
             quotas: Quotas::default(),

@@ -21,7 +21,11 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 pub use self::limited::Limited;
 use super::cluster::Cluster;
-use crate::api::{Attributes, Status};
+use crate::{
+    api::{Attributes, Status},
+    budget,
+    storage::Fence,
+};
 
 /// The quota usage of a request.
 #[derive(Debug, Clone)]
@@ -87,7 +91,7 @@ fn charge(attributes: &Attributes) -> Option<Charge> {
 }
 
 impl Quotas {
-    pub async fn charge(&self, cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
+    pub async fn charge(&self, cluster: &Arc<Cluster>, attributes: &Attributes) -> Result<(), Status> {
         let namespace = &attributes.namespace;
         if namespace.is_empty() || is_ignored(attributes) {
             return Ok(());
@@ -111,14 +115,28 @@ impl Quotas {
             Box::pin(devices::add_extended_resources(cluster, &attributes.object, &mut charge.new.amounts)).await?;
         }
         let queue = self.queues.lock().entry(namespace.clone()).or_default().clone();
+        // All flows that write to the namespace share the queue's lock.
+        let (cluster, namespace) = (cluster.clone(), namespace.clone());
+        let charging = Fence::inherited(async move { queue.charge(&cluster, &namespace, charge).await });
+        let result = budget::in_own_task(charging).await;
+        result.map_err(|rejection| match rejection {
+            Rejection::Forbidden(why) => attributes.forbidden(&why),
+            Rejection::Failed(status) => status,
+        })
+    }
+}
+
+impl Queue {
+    /// Charges this request and all that wait, unless an earlier request has done so.
+    async fn charge(&self, cluster: &Cluster, namespace: &str, charge: Charge) -> ChargeResult {
         let enqueue = || {
             let (sender, result) = oneshot::channel();
-            queue.waiting.lock().push((charge.clone(), sender));
+            self.waiting.lock().push((charge.clone(), sender));
             result
         };
         let mut result = enqueue();
-        let mut written = queue.written.lock().await;
-        let result = loop {
+        let mut written = self.written.lock().await;
+        loop {
             match result.try_recv() {
                 Ok(result) => break result,
                 Err(TryRecvError::Empty) => {}
@@ -126,17 +144,13 @@ impl Quotas {
                 Err(TryRecvError::Closed) => result = enqueue(),
             }
             let (charges, senders): (Vec<Charge>, Vec<oneshot::Sender<ChargeResult>>) =
-                std::mem::take(&mut *queue.waiting.lock()).into_iter().unzip();
+                std::mem::take(&mut *self.waiting.lock()).into_iter().unzip();
             let results = charge_all(cluster, namespace, &mut written, &charges).await;
             for (sender, result) in senders.into_iter().zip(results) {
                 // The request may have been cancelled: ignore a closed channel.
                 let _ = sender.send(result);
             }
-        };
-        result.map_err(|rejection| match rejection {
-            Rejection::Forbidden(why) => attributes.forbidden(&why),
-            Rejection::Failed(status) => status,
-        })
+        }
     }
 }
 

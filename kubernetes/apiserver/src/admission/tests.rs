@@ -3,7 +3,7 @@ use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{api::User, testing::FakeView};
+use crate::{api::User, budget, testing::FakeView};
 
 struct Fixture {
     memory: Arc<FakeView>,
@@ -164,6 +164,21 @@ async fn concurrent_creates_cannot_exceed_a_quota() {
         fixture.create("pods", pod(json!({}))).await.unwrap_err(),
         r#"pods "web" is forbidden: failed quota: q: must specify requests.cpu for: c"#
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_request_that_waits_for_a_thread_does_not_hold_up_the_quota() {
+    let fixture = Arc::new(Fixture::new(&[("resourcequotas", quota(json!({"pods": "9"}), json!({"pods": "0"})))]));
+    fixture.create("pods", pod(json!({}))).await.unwrap();
+    let pool = Arc::new(budget::Pool::new(2, budget::CPU_TIME_MAX));
+    let (budget, own) = (budget::Budget::new(&pool, pool.flow_of(&User::default(), "")), fixture.clone());
+    let creating = budget.run(Box::pin(async move { own.create("pods", pod(json!({}))).await }), || {});
+    let mut waiting = Box::pin(futures::future::maybe_done(creating));
+    let _ = futures::poll!(&mut waiting);
+    let other = tokio::time::timeout(std::time::Duration::from_secs(60), fixture.create("pods", pod(json!({}))));
+    other.await.unwrap().unwrap();
+    waiting.await;
+    assert_eq!(fixture.memory.get("", "resourcequotas", "a", "q").await.unwrap()["status"]["used"]["pods"], "3");
 }
 
 #[tokio::test]

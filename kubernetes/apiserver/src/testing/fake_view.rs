@@ -151,6 +151,8 @@ impl View for FakeView {
         object: Object,
     ) -> BoxFuture<'a, Result<Arc<Object>, Status>> {
         async move {
+            // A write to the store does not complete within one poll either.
+            tokio::task::yield_now().await;
             let key = (kind(group, resource), object.namespace().to_owned(), object.name().to_owned());
             let existing = self.state.lock().objects.get(&key).cloned();
             let existing = existing.ok_or_else(|| Status::not_found(group, resource, object.name()))?;
