@@ -232,8 +232,8 @@ impl<'a> Request<'a> {
         let default_timeout = self.server.registry.config.limits.watch.mul_f64(rand::rng().random_range(1.0..2.0));
         let timeout = seconds.map_or(default_timeout, |seconds| Duration::from_secs(seconds.min(u32::MAX.into())));
         let framing = if encoder.accepted.media == Media::Protobuf { Framing::Lengths } else { Framing::Lines };
-        let (terms, request) = ((start, options.bookmarks, timeout), &self.context.parts.extensions);
-        let mut response = watch::response(registry, encoder, selection, prefix, terms, self.resource, request);
+        let terms = (start, options.bookmarks, timeout);
+        let mut response = watch::response(self.server, encoder, selection, prefix, terms, self.resource, self.context);
         response.extensions_mut().insert(framing);
         Ok(response)
     }

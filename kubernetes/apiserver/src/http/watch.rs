@@ -11,11 +11,8 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use futures::{
-    FutureExt, StreamExt,
-    stream::{BoxStream, try_unfold},
-};
-use http::{Extensions, Response};
+use futures::{FutureExt, future::BoxFuture};
+use http::Response;
 use http_body_util::BodyExt;
 use hyper::body::Frame;
 use rand::Rng;
@@ -23,14 +20,16 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
+    RequestContext,
     body::{self, Body, BoxError},
     encode::Encoder,
+    state::Server,
 };
 use crate::{
     api::{PeerAddress, Status},
+    budget::{self, Budget, FlowId, Pool},
     catalog::Resource,
     registry::{
-        Registry,
         selection::{SelectionPredicate, WatchFilter},
         watch::{End, Event, Kind, WatchReader, end_of},
     },
@@ -76,20 +75,45 @@ pub struct InitialEvents {
     pub sent: CancellationToken,
 }
 
-/// The pages of initial objects, each with whether it is the last.
-type InitialPages = BoxStream<'static, Result<(Vec<Stored>, bool), Status>>;
+/// Encoded events, each with the revision that a client has reached with it.
+type Frames = Vec<(i64, Bytes)>;
 
-/// Dropping the stream cancels `sent`.
-fn initial_pages(first: Vec<Stored>, cursor: Box<Cursor>, sent: DropGuard) -> InitialPages {
-    let pages = try_unfold((Some(first), cursor, sent), |(first, mut cursor, sent)| async move {
-        let page = match first {
-            Some(first) => first,
-            None => cursor.next().await?,
-        };
-        Ok(Some(((page, cursor.is_over()), (None, cursor, sent))))
-    });
-    pages.boxed()
+/// The objects that a watch has still to send as `Added` events.
+struct Initial {
+    first: Option<Vec<Stored>>,
+    cursor: Box<Cursor>,
+    encoder: Encoder,
+    filter: WatchFilter,
+    ends_with_bookmark: bool,
+    _sent: DropGuard,
 }
+
+impl Initial {
+    /// Encodes the next page, and returns what remains.
+    async fn next(mut self) -> Result<(Frames, Option<Initial>), Status> {
+        let page = match self.first.take() {
+            Some(first) => first,
+            None => self.cursor.next().await?,
+        };
+        budget::offload_for(page.iter().map(|item| self.encoder.cost(&item.value)).sum()).await;
+        let (revision, is_last) = (self.cursor.revision(), self.cursor.is_over());
+        let items = page.iter().filter(|item| self.filter.matches_stored(item));
+        let frames = items.map(|item| self.encoder.frame(Kind::Added, &item.value, item.revision));
+        let bookmark = (is_last && self.ends_with_bookmark).then(|| self.encoder.bookmark(revision, true));
+        let frames = frames.chain(bookmark).flatten().map(|frame| (revision, frame)).collect();
+        Ok((frames, (!is_last).then_some(self)))
+    }
+}
+
+/// What a watch seldom reads.
+struct Terms {
+    deadline: Instant,
+    pool: Arc<Pool>,
+    flow: FlowId,
+}
+
+/// The frames that are being encoded within a budget, and what remains of the initial objects after them.
+type Encoding = BoxFuture<'static, Result<(Frames, Option<Initial>), Status>>;
 
 /// The state of a watch. There can be hundreds of thousands, so it is polled without a future, and what only
 /// some of them need is boxed.
@@ -100,9 +124,10 @@ struct Stream {
     follower: WatchReader,
     /// `None` if the client wants no bookmarks.
     bookmarks: Option<BookmarkPhase>,
-    initial: Option<InitialPages>,
+    /// Nothing else is sent until this is done.
+    encoding: Option<Encoding>,
     ready: VecDeque<Bytes>,
-    deadline: Instant,
+    terms: Box<Terms>,
     /// Fires for the next bookmark, or at the deadline.
     timer: Pin<Box<Sleep>>,
     sent_revision: i64,
@@ -112,23 +137,21 @@ struct Stream {
 /// Builds the response to a watch that ends after `within`. That of a remote client also ends when the server is cut
 /// off.
 pub fn response(
-    registry: &Arc<Registry>,
+    server: &Server,
     encoder: Encoder,
     selection: SelectionPredicate,
     prefix: String,
     (start, bookmarks, within): (Start, bool, Duration),
     resource: &Resource,
-    request: &Extensions,
+    context: &RequestContext,
 ) -> Response<Body> {
+    let (registry, request) = (&server.registry, &context.parts.extensions);
     let mut response = body::response(200, &encoder.accepted.content_type(true), Bytes::new());
-    let (revision, initial) = match start {
-        Start::Everything(first, cursor) => {
-            let sent = CancellationToken::new();
-            response.extensions_mut().insert(InitialEvents { sent: sent.clone() });
-            (cursor.revision(), Some(initial_pages(first, cursor, sent.drop_guard())))
-        }
-        Start::After(revision) => (revision, None),
+    let revision = match &start {
+        Start::Everything(_, cursor) => cursor.revision(),
+        Start::After(revision) => *revision,
     };
+    let flow = server.pool.flow_of(&context.user, &context.target.info.namespace);
     let deadline = Instant::now() + within;
     let mut state = Stream {
         end: end_of(registry, resource, request.get::<PeerAddress>().is_some()),
@@ -136,13 +159,26 @@ pub fn response(
         follower: registry.follow(resource, selection.topic(resource, &prefix), revision),
         filter: selection.into_filter(resource, prefix),
         bookmarks: bookmarks.then(|| request.get().copied().unwrap_or_else(BookmarkPhase::random)),
-        initial,
+        encoding: None,
         ready: VecDeque::new(),
-        deadline,
+        terms: Box::new(Terms { deadline, pool: server.pool.clone(), flow }),
         timer: Box::pin(sleep_until(deadline)),
         sent_revision: revision,
         is_over: false,
     };
+    if let Start::Everything(first, cursor) = start {
+        let sent = CancellationToken::new();
+        response.extensions_mut().insert(InitialEvents { sent: sent.clone() });
+        let initial = Initial {
+            first: Some(first),
+            cursor,
+            encoder: state.encoder.clone(),
+            filter: state.filter.clone(),
+            ends_with_bookmark: bookmarks,
+            _sent: sent.drop_guard(),
+        };
+        state.encode(initial.next().boxed());
+    }
     state.schedule_bookmark();
     response.map(|_| state.boxed_unsync())
 }
@@ -167,9 +203,16 @@ impl hyper::body::Body for Stream {
 impl Stream {
     /// Waits for the next initial page, bookmark or events, and queues their frames, or for the end.
     fn poll_advance(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if let Some(initial) = &mut self.initial {
-            match ready!(initial.poll_next_unpin(cx)).expect("the pages are dropped after the last or an error") {
-                Ok((page, is_last)) => self.enqueue_initial(page, is_last),
+        if let Some(encoding) = &mut self.encoding {
+            let encoded = ready!(encoding.poll_unpin(cx));
+            self.encoding = None;
+            match encoded {
+                Ok((frames, rest)) => {
+                    self.enqueue_frames(frames);
+                    if let Some(rest) = rest {
+                        self.encode(rest.next().boxed());
+                    }
+                }
                 Err(status) => self.fail(&status),
             }
             return Poll::Ready(());
@@ -181,7 +224,7 @@ impl Stream {
             self.on_timer();
         } else {
             match ready!(self.follower.poll_next(cx)) {
-                Ok(events) => self.enqueue(&events),
+                Ok(events) => self.enqueue(events),
                 Err(status) => self.fail(&status),
             }
         }
@@ -191,7 +234,7 @@ impl Stream {
     /// A watch also ends with a bookmark. In a busy cluster the one before may already have left the hub's buffer, and
     /// each client that resumes from it would read the store's history.
     fn on_timer(&mut self) {
-        self.is_over = self.timer.deadline() >= self.deadline;
+        self.is_over = self.timer.deadline() >= self.terms.deadline;
         self.schedule_bookmark();
         let revision = self.follower.revision();
         if self.bookmarks.is_some() && revision > self.sent_revision {
@@ -214,27 +257,33 @@ impl Stream {
         Some(chunk.freeze())
     }
 
-    fn enqueue_initial(&mut self, page: Vec<Stored>, is_last: bool) {
-        for item in page {
-            if self.filter.matches_stored(&item) {
-                self.ready.extend(self.encoder.frame(Kind::Added, &item.value, item.revision));
-            }
-        }
-        if is_last {
-            self.initial = None;
-            if self.bookmarks.is_some() {
-                self.ready.extend(self.encoder.bookmark(self.sent_revision, true));
-            }
+    /// Each step has a new budget, so that a long watch neither runs out of CPU time nor stays on the pool.
+    fn encode(&mut self, work: Encoding) {
+        let budget = Budget::new(&self.terms.pool, self.terms.flow);
+        self.encoding = Some(Box::pin(async move { budget.run(work, || {}).await? }));
+    }
+
+    fn enqueue_frames(&mut self, frames: Frames) {
+        for (revision, frame) in frames {
+            self.sent_revision = revision;
+            self.ready.push_back(frame);
         }
     }
 
-    fn enqueue(&mut self, events: &[Arc<Event>]) {
-        for event in events {
-            if let Some(bytes) = self.filter.event_kind(event).and_then(|kind| self.encoder.event(event, kind)) {
-                self.sent_revision = event.revision;
-                self.ready.push_back(bytes);
-            }
+    /// A batch is encoded on the pool if it has a large object that must be converted. Small ones stay on this thread,
+    /// however many they are, because all watchers share their frames.
+    fn enqueue(&mut self, events: Vec<Arc<Event>>) {
+        let events = events.into_iter().filter_map(|event| Some((self.filter.event_kind(&event)?, event)));
+        let events: Vec<(Kind, Arc<Event>)> = events.collect();
+        let is_costly = |value: &Bytes| value.len() > budget::SHARED_BYTES_MAX && self.encoder.cost(value) > 0;
+        if !events.iter().any(|(kind, event)| event.value(*kind).is_some_and(is_costly)) {
+            return self.enqueue_frames(frames(&self.encoder, &events));
         }
+        let encoder = self.encoder.clone();
+        self.encode(Box::pin(async move {
+            budget::offload().await;
+            Ok((frames(&encoder, &events), None))
+        }));
     }
 
     fn fail(&mut self, status: &Status) {
@@ -246,15 +295,19 @@ impl Stream {
             _ => status.clone(),
         };
         self.ready.push_back(self.encoder.status("ERROR", &status.to_object()));
-        (self.initial, self.is_over) = (None, true);
+        self.is_over = true;
     }
 
     fn schedule_bookmark(&mut self) {
         let Some(phase) = self.bookmarks else { return };
         let now = Instant::now();
-        let last = self.deadline.checked_sub(LAST_BOOKMARK_MARGIN).filter(|last| *last > now);
-        self.timer.as_mut().reset(phase.next(now).min(last.unwrap_or(self.deadline)));
+        let last = self.terms.deadline.checked_sub(LAST_BOOKMARK_MARGIN).filter(|last| *last > now);
+        self.timer.as_mut().reset(phase.next(now).min(last.unwrap_or(self.terms.deadline)));
     }
+}
+
+fn frames(encoder: &Encoder, events: &[(Kind, Arc<Event>)]) -> Frames {
+    events.iter().filter_map(|(kind, event)| Some((event.revision, encoder.event(event, *kind)?))).collect()
 }
 
 #[cfg(test)]

@@ -129,6 +129,7 @@ impl SelectionPredicate {
 }
 
 /// What a watch keeps of its selection. Most watches are those of kubelets for one object, which need only its key.
+#[derive(Clone)]
 pub enum WatchFilter {
     Key(Box<str>),
     Below(Box<str>, Box<SelectionPredicate>),

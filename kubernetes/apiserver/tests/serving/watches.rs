@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use api_client::Body;
+use apiserver::storage::value;
 use http::{Method, Response};
 use http_body_util::BodyExt;
 use schema::ObjectExt;
@@ -105,6 +106,42 @@ async fn a_watch_that_times_out_ends_with_a_bookmark_if_it_allows_them() {
     assert!(bookmark["object"].resource_version().parse::<i64>().unwrap() >= other);
     assert!(with.frame().await.is_none());
     assert!(server.open(&idle, ("accept", "*/*")).await.frame().await.is_none());
+}
+
+fn thread_cpu_time() -> Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the pointer is valid for the call.
+    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn large_objects_are_converted_on_the_pool_and_keep_their_order() {
+    let mut urls = Vec::new();
+    let server = Server::start(|config| urls.clone_from(&config.store)).await;
+    let store = client::Client::connect(urls).unwrap();
+    let put = async |number: usize| {
+        let keys = if number.is_multiple_of(2) { 60_000 } else { 1 };
+        let value = value::encode(&json!({
+            "kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": number.to_string(), "namespace": "default"},
+            "data": (0..keys).map(|key| (key.to_string(), "")).collect::<Value>(),
+        }));
+        store.put(client::Put::new(format!("/registry/configmaps/default/{number}"), value.clone())).await.unwrap();
+        value
+    };
+    let (large, _, _) = (put(0).await, put(1).await, put(2).await);
+    let form = ("accept", "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io");
+    let mut watch = server.open(&format!("{MAPS}?watch=1"), form).await;
+    for number in 3..8 {
+        put(number).await;
+    }
+    let began = thread_cpu_time();
+    let seen = events(&mut watch, 8).await;
+    let watched = thread_cpu_time();
+    value::decode(&large, 1).unwrap();
+    let (watching, decoding) = (watched - began, thread_cpu_time() - watched);
+    assert_eq!(seen.iter().map(|event| event["object"].name()).collect::<String>(), "01234567");
+    assert!(watching < decoding, "the watch took {watching:?} on this thread, and one object takes {decoding:?}");
 }
 
 #[tokio::test]

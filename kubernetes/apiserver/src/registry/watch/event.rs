@@ -45,8 +45,11 @@ pub struct Event {
     /// The fields of the new and the old value that selectors have read, shared among watchers.
     selected: Mutex<Vec<(Arc<Projection>, [Option<Object>; 2])>>,
     /// The encoded frames by format and event type, shared among watchers.
-    encoded: Mutex<Vec<(u64, Kind, Bytes)>>,
+    encoded: Mutex<Vec<(u64, Kind, SharedFrame)>>,
 }
+
+/// Only the watchers of one format wait while it is encoded, which may happen on a thread of the pool.
+type SharedFrame = Arc<OnceLock<Option<Bytes>>>;
 
 impl From<mvccpb::Event> for Event {
     fn from(event: mvccpb::Event) -> Event {
@@ -99,16 +102,15 @@ impl Event {
 
     /// Returns the frame for the format ID `form`. `encode` runs only if it is not cached yet.
     pub fn encoded(&self, form: u64, kind: Kind, encode: impl FnOnce() -> Option<Bytes>) -> Option<Bytes> {
-        let found = |all: &[(u64, Kind, Bytes)]| {
-            all.iter().find(|(known, of, _)| *known == form && *of == kind).map(|(_, _, bytes)| bytes.clone())
+        let frame = {
+            let mut encoded = self.encoded.lock();
+            let at = encoded.iter().position(|(known, of, _)| (*known, *of) == (form, kind)).unwrap_or_else(|| {
+                encoded.push((form, kind, SharedFrame::default()));
+                encoded.len() - 1
+            });
+            encoded[at].2.clone()
         };
-        let mut encoded = self.encoded.lock();
-        if let Some(bytes) = found(&encoded) {
-            return Some(bytes);
-        }
-        let bytes = encode()?;
-        encoded.push((form, kind, bytes.clone()));
-        Some(bytes)
+        frame.get_or_init(encode).clone()
     }
 
     /// Drops the cached frames and fields, unless they are locked. A late watcher computes them again.
