@@ -78,6 +78,12 @@ impl EmbeddedKv {
         counted(self.range.clone(), request.encoded_len(), service.range(self.request(request))).await
     }
 
+    /// `KV.Range`, but one with a limit ends early, with `more`, soon after its values have reached `bytes`.
+    pub async fn page(&self, request: RangeRequest, bytes: usize) -> Result<Response<RangeResponse>, Status> {
+        let service = self.service.upgrade().ok_or(EtcdError::Stopped)?;
+        counted(self.range.clone(), request.encoded_len(), service.page(self.request(request), bytes)).await
+    }
+
     /// `KV.Txn`.
     pub async fn txn(&self, request: TxnRequest) -> Result<Response<TxnResponse>, Status> {
         let service = self.service.upgrade().ok_or(EtcdError::Stopped)?;

@@ -93,6 +93,17 @@ impl KvService {
         Ok((read, answers))
     }
 
+    /// Range, by [`Store::page`].
+    pub(crate) async fn page(
+        &self,
+        request: Request<RangeRequest>,
+        bytes: usize,
+    ) -> Result<Response<RangeResponse>, Status> {
+        let (mut response, answers) = self.range_by(request, move |store, request| store.page(request, bytes)).await?;
+        self.ctx.stamp(&mut response.header);
+        Ok(answers::counted(response, answers.as_ref()))
+    }
+
     /// Range, whose answer is put together as it stands on the wire where that can be: a message with its prefix.
     pub async fn range_encoded(self: Arc<Self>, request: Request<RangeRequest>) -> Result<Response<Bytes>, Status> {
         if !storage::is_plain(request.get_ref()) {

@@ -26,10 +26,13 @@ use crate::{
     index::{Entry, Index},
     keys,
     record::Kind,
+    stream::after,
 };
 
 /// How far a cursor steps before it seeks instead.
 const STEPS_MAX: usize = 8;
+/// How many keys [`Snapshot::page`] reads before it looks at their size.
+const PAGE_STEP_KEYS: usize = 16;
 
 /// One state of the store, as a reader or a running transaction sees it.
 pub(crate) struct Snapshot<'a> {
@@ -121,6 +124,34 @@ impl Snapshot<'_> {
             kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
         }
         Ok(RangeResponse { header, kvs, more, count: count as i64 })
+    }
+
+    /// [`Snapshot::range`], but one with a limit that [`is_plain`] ends early once its values have `bytes`.
+    pub fn page(&self, request: &RangeRequest, bytes: usize) -> Result<RangeResponse, Failed> {
+        let limit = usize::try_from(request.limit).unwrap_or(0);
+        if limit == 0 || request.range_end.is_empty() || !is_plain(request) {
+            return self.range(request);
+        }
+        let revision = self.revision_of(request.revision)?;
+        let from = |start: Bytes| KeyRange::new(start, request.range_end.clone());
+        let (mut kvs, mut read) = (Vec::<KeyValue>::new(), 0);
+        let count = loop {
+            let start = kvs.last().map_or_else(|| request.key.clone(), |last| after(&last.key));
+            let wanted = PAGE_STEP_KEYS.min(limit - kvs.len());
+            let mut found = self.first(&from(start), revision, wanted)?;
+            self.fetch(&mut found)?;
+            let is_all = found.len() < wanted;
+            read += found.iter().map(|found| found.kv.value.len()).sum::<usize>();
+            kvs.extend(found.into_iter().map(|found| found.kv));
+            if is_all {
+                break kvs.len();
+            }
+            if kvs.len() == limit || read >= bytes {
+                break self.count(&from(request.key.clone()), revision)?;
+            }
+        };
+        let header = Some(ResponseHeader { revision: self.revision, ..Default::default() });
+        Ok(RangeResponse { header, more: count > kvs.len(), count: count as i64, kvs })
     }
 
     /// [`Snapshot::range`] of a request that [`is_plain`], encoded behind the header, which `begin` writes for the
@@ -216,21 +247,25 @@ impl Snapshot<'_> {
 
     /// Up to `limit` keys of the range, and the number of all.
     fn find(&self, range: &KeyRange, revision: i64, limit: Option<usize>) -> Result<(Vec<Found>, usize), Failed> {
+        let found = self.first(range, revision, limit.unwrap_or(usize::MAX))?;
+        let all_read = limit.is_none_or(|limit| found.len() < limit);
+        let count = if all_read { found.len() } else { self.count(range, revision)? };
+        Ok((found, count))
+    }
+
+    /// Up to `limit` keys of the range.
+    fn first(&self, range: &KeyRange, revision: i64, limit: usize) -> Result<Vec<Found>, Failed> {
         if revision == self.revision {
-            let entries = self.index.range(range).take(limit.unwrap_or(usize::MAX));
-            let found = entries.map(|(key, entry)| Found::from_index(key, entry)).collect();
-            return Ok((found, self.index.count(range)));
+            return Ok(self.index.range(range).take(limit).map(|(key, entry)| Found::from_index(key, entry)).collect());
         }
         let mut found = Vec::new();
-        self.scan(range, revision, limit.unwrap_or(usize::MAX), |key, version, at, value| {
+        self.scan(range, revision, limit, |key, version, at, value| {
             let kv = self.db.decode_version(at, value, key)?;
             let is_there = kv.is_some();
             found.extend(kv.map(|kv| Found { kv, at: version, has_value: true }));
             Ok(is_there)
         })?;
-        let all_read = limit.is_none_or(|limit| found.len() < limit);
-        let count = if all_read { found.len() } else { self.count(range, revision)? };
-        Ok((found, count))
+        Ok(found)
     }
 
     /// The number of keys in the range at a revision: those of now, less what was created since, plus what was deleted.

@@ -221,7 +221,17 @@ impl Store {
         result
     }
 
-    /// The same for a request that [`is_plain`](crate::is_plain): an encoded `RangeResponse` behind what `begin` has
+    /// Like [`Store::range`], but a request with a limit that [`is_plain`](crate::is_plain) may get fewer keys and `more`:
+    /// the answer ends at most 16 keys after its values have reached `bytes`.
+    pub fn page(&self, request: &RangeRequest, bytes: usize) -> Result<RangeResponse, ReadError> {
+        let began = Instant::now();
+        self.inner.counters.add_range();
+        let result = self.read(|snapshot| snapshot.page(request, bytes));
+        self.inner.options.observer.took(Work::Range { is_done: result.is_ok() }, began.elapsed());
+        result
+    }
+
+    /// [`Store::range`] for a request that [`is_plain`](crate::is_plain): an encoded `RangeResponse` behind what `begin` has
     /// written for the revision, which is to be its header.
     pub fn range_encoded(
         &self,

@@ -75,7 +75,7 @@ impl RangeCursor {
 }
 
 /// The key that follows `key` directly.
-fn after(key: &[u8]) -> Bytes {
+pub(crate) fn after(key: &[u8]) -> Bytes {
     let mut next = BytesMut::with_capacity(key.len() + 1);
     next.put_slice(key);
     next.put_u8(0);

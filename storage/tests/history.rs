@@ -5,7 +5,7 @@ mod common;
 use common::Bench;
 use proto::{
     command::command::Op,
-    etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest},
+    etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest},
 };
 
 fn put(key: &'static str, value: &'static str) -> Op {
@@ -81,4 +81,24 @@ fn the_usage_tells_live_data_from_history() {
     assert_eq!(bench.store.usage().unwrap().live, 0);
     bench.store.install_checkpoint(&dir.path().join("checkpoint")).unwrap();
     assert_eq!(bench.store.usage(), Some(read));
+}
+
+#[test]
+fn a_page_ends_early_at_its_size_now_and_in_the_past() {
+    let mut bench = Bench::new();
+    let put = |number: usize| {
+        Op::Put(PutRequest { key: format!("k{number:03}").into(), value: vec![7; 100].into(), ..Default::default() })
+    };
+    bench.apply_all((0..96).map(put));
+    bench.apply_all([delete("k016"), put(200), put(201)]);
+    for (revision, count) in [(0, 97), (97, 96)] {
+        for (limit, bytes, keys) in [(500, 0, 16), (500, 3000, 32), (20, 3000, 20), (96, 9600, 96), (500, 9999, count)]
+        {
+            let request =
+                RangeRequest { key: "k".into(), range_end: "l".into(), limit, revision, ..Default::default() };
+            let page = bench.store.page(&request, bytes).unwrap();
+            assert_eq!((page.kvs.len() as i64, page.count), (keys, count));
+            assert_eq!(page, bench.range(&RangeRequest { limit: keys, ..request }).unwrap());
+        }
+    }
 }

@@ -46,9 +46,10 @@ impl Bench {
         Bench { applier: store.applier(), store, told, log: Vec::new(), dir }
     }
 
-    /// A range, which must be the same when it is encoded by the store.
+    /// A range, which must be the same as a page, and when it is encoded by the store.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, ReadError> {
         let answer = self.store.range(request);
+        assert_eq!(self.store.page(request, usize::MAX).ok().as_ref(), answer.as_ref().ok(), "{request:?}");
         if storage::is_plain(request) {
             let begin = |revision, out: &mut Vec<u8>| {
                 let header = Some(ResponseHeader { revision, ..Default::default() });

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{At, PAGE, Packed, Packer, Page, Storage, Stored, next_key};
+use super::{At, PAGE, Packed, Packer, Page, Storage, Stored, after, next_key};
 use crate::api::Status;
 
-/// The store limits pages by key count, so after the first page the count adapts to the size of the values.
+/// etcd limits pages only by key count, so after the first page the count adapts to the size of the values.
 const FIRST_KEYS: usize = 500;
 const PAGE_BYTES: usize = 2 << 20;
 /// Half of etcd's default `--max-txn-ops`.
@@ -123,10 +123,8 @@ impl Cursor {
         // The last pages extend to the end of the prefix, so that the store determines where the list ends.
         let known = self.remaining.filter(|remaining| *remaining > keys as i64);
         let end = known.and_then(|_| storage.landmarks.lock().ahead(prefix, &start));
-        let mut page = match &end {
-            Some(end) => storage.list_before(end.clone(), prefix, &start, keys, self.at).await?,
-            None => storage.list(prefix, &start, keys, self.at).await?,
-        };
+        let before = end.clone().unwrap_or_else(|| after(prefix).into());
+        let mut page = storage.page(before, prefix, &start, keys, self.at).await?;
         if let Some(last) = page.items.last() {
             self.start = next_key(&last.key);
         }

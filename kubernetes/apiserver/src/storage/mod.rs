@@ -223,31 +223,29 @@ impl Storage {
 
     /// Lists the keys under `prefix` in order, from `start` (empty: the first). A `limit` of 0 means no limit.
     pub async fn list(&self, prefix: &str, start: &[u8], limit: usize, at: At) -> Result<Page, Status> {
-        self.list_before(after(prefix).into(), prefix, start, limit, at).await
+        let end = Bytes::from(after(prefix));
+        let left = |read: usize| if limit == 0 { usize::MAX } else { limit - read };
+        let mut all = self.page(end.clone(), prefix, start, left(0), at).await?;
+        while let Some(last) = all.items.last().filter(|_| all.remaining > 0 && left(all.items.len()) > 0) {
+            let (start, at) = (next_key(&last.key), At::Exactly(all.revision));
+            let page = self.page(end.clone(), prefix, &start, left(all.items.len()), at).await?;
+            all.items.extend(page.items);
+            all.remaining = page.remaining;
+        }
+        Ok(all)
     }
 
-    /// Like [`list`](Self::list), but stops before `end`.
-    async fn list_before(&self, end: Bytes, prefix: &str, start: &[u8], limit: usize, at: At) -> Result<Page, Status> {
-        let mut start = if start.is_empty() { Bytes::from(prefix.to_owned()) } else { Bytes::copy_from_slice(start) };
-        let mut page = Page { items: Vec::new(), revision: 0, remaining: 0 };
-        loop {
-            let left = if limit == 0 { i64::MAX } else { (limit - page.items.len()) as i64 };
-            let at = if page.revision == 0 { at } else { At::Exactly(page.revision) };
-            let get = Get::new(Keys::range(start, end.clone())).limit(left.min(PAGE));
-            let response = self.range("list", prefix, get, at).await?;
-            if page.revision == 0 {
-                page.revision = match at {
-                    At::Exactly(exact) => exact,
-                    At::Newest | At::Any => revision(response.header),
-                };
-            }
-            page.remaining = response.count - response.kvs.len() as i64;
-            page.items.extend(self.decode_all(response.kvs).await?);
-            match page.items.last() {
-                Some(last) if response.more && (limit == 0 || page.items.len() < limit) => start = next_key(&last.key),
-                _ => return Ok(page),
-            }
-        }
+    /// Reads up to `keys` keys before `end` with one request. The embedded store returns fewer if their values are large.
+    async fn page(&self, end: Bytes, prefix: &str, start: &[u8], keys: usize, at: At) -> Result<Page, Status> {
+        let start = if start.is_empty() { Bytes::from(prefix.to_owned()) } else { Bytes::copy_from_slice(start) };
+        let get = Get::new(Keys::range(start, end)).limit(keys.min(PAGE as usize) as i64);
+        let response = self.range("list", prefix, get, at).await?;
+        let revision = match at {
+            At::Exactly(exact) => exact,
+            At::Newest | At::Any => revision(response.header),
+        };
+        let remaining = response.count - response.kvs.len() as i64;
+        Ok(Page { items: self.decode_all(response.kvs).await?, revision, remaining })
     }
 
     /// Gets several keys at one revision.

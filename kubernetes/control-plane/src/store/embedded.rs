@@ -69,7 +69,9 @@ impl fmt::Debug for Direct {
 
 impl LocalKv for Direct {
     fn range(&self, request: pb::RangeRequest) -> LocalCall<'_, pb::RangeResponse> {
-        Box::pin(self.0.range(request))
+        // The API server chooses a page's number of keys before it knows their size, and follows `more`.
+        const PAGE_BYTES: usize = 8 << 20;
+        Box::pin(self.0.page(request, PAGE_BYTES))
     }
 
     fn txn(&self, request: pb::TxnRequest) -> LocalCall<'_, pb::TxnResponse> {
