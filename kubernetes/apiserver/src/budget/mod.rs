@@ -170,7 +170,7 @@ impl Budget {
         mut work: BoxFuture<'static, T>,
         on_offload: impl FnOnce(),
     ) -> Result<T, Status> {
-        if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
+        if is_single_threaded() {
             return Ok(work.await);
         }
         if let Some(output) = poll_fn(|cx| self.poll_shared(&mut work, cx)).await {
@@ -181,6 +181,15 @@ impl Budget {
         let output = Box::pin(self.run_offloaded(work)).await;
         std::mem::forget(abandon);
         output
+    }
+
+    /// Like [`run`](Self::run), for a part of a response body. A body is not polled while its client does not read, and
+    /// would keep the thread that it has waited for.
+    pub async fn run_for_body<T: Send + 'static>(self: Arc<Self>, work: BoxFuture<'static, T>) -> Result<T, Status> {
+        if is_single_threaded() {
+            return Ok(work.await);
+        }
+        spawn(Box::pin(async move { self.run(work, || {}).await })).await
     }
 
     /// Polls `work` on this thread. The result is `None` if it must be offloaded instead.
@@ -267,6 +276,10 @@ impl Wake for Woken {
     }
 }
 
+fn is_single_threaded() -> bool {
+    Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread
+}
+
 fn current() -> Option<Arc<Budget>> {
     CURRENT.try_with(Arc::clone).ok()
 }
@@ -294,9 +307,10 @@ pub async fn offload_for(bytes: usize) {
 /// Runs `work`, which must compute little, on the shared threads. A flow decides how long its offloaded requests wait
 /// for a thread, and that time must neither count towards a timeout nor be spent with a lock that other flows need.
 pub async fn in_own_task<T: Send + 'static>(work: BoxFuture<'static, T>) -> T {
-    if current().is_none() {
-        return work.await;
-    }
+    if current().is_none() { work.await } else { spawn(work).await }
+}
+
+async fn spawn<T: Send + 'static>(work: BoxFuture<'static, T>) -> T {
     let error = match AbortOnDropHandle::new(tokio::spawn(work)).await {
         Ok(output) => return output,
         Err(error) => error,

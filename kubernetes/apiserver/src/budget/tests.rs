@@ -66,6 +66,19 @@ async fn a_tenant_with_many_accounts_blocks_neither_the_runtime_nor_other_flows(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_body_that_is_no_longer_polled_keeps_no_thread() {
+    let pool = pool();
+    let thread = budget(&pool, "alice").flow().threads.take(1).await;
+    let mut unread = budget(&pool, "alice").run_for_body(offload().boxed()).boxed();
+    // The first poll only asks for the offload.
+    assert!(futures::poll!(&mut unread).is_pending() && futures::poll!(&mut unread).is_pending());
+    drop(thread);
+    let other = spawn(&pool, "alice", offload());
+    tokio::time::timeout(Duration::from_secs(60), other).await.unwrap().unwrap().unwrap();
+    unread.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_slow_request_offloads_the_next_ones_of_its_flow() {
     let pool = pool();
     let slow = async {

@@ -69,7 +69,7 @@ pub async fn read(mut body: Body) -> Result<Bytes, Status> {
 pub fn within(budget: Arc<Budget>, body: Body) -> Body {
     let frames = stream::try_unfold((budget, body), |(budget, mut body)| async move {
         let next = async move { (body.frame().await, body) };
-        let (frame, body) = budget.run(Box::pin(next), || {}).await?;
+        let (frame, body) = budget.clone().run_for_body(Box::pin(next)).await?;
         Ok::<_, BoxError>(frame.transpose()?.map(|frame| (frame, (budget, body))))
     });
     StreamBody::new(frames).boxed_unsync()

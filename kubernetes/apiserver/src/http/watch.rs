@@ -260,7 +260,7 @@ impl Stream {
     /// Each step has a new budget, so that a long watch neither runs out of CPU time nor stays on the pool.
     fn encode(&mut self, work: Encoding) {
         let budget = Budget::new(&self.terms.pool, self.terms.flow);
-        self.encoding = Some(Box::pin(async move { budget.run(work, || {}).await? }));
+        self.encoding = Some(Box::pin(async move { budget.run_for_body(work).await? }));
     }
 
     fn enqueue_frames(&mut self, frames: Frames) {
