@@ -90,7 +90,7 @@ async fn register_all(loopback: &LoopbackClient) -> Result<(), Status> {
         } else if object.label(AUTOMANAGED_LABEL) == Some("true") {
             let catalog = loopback.0.catalog();
             if let Some(resource) = catalog.preferred(GROUP, PLURAL) {
-                loopback.delete(resource, "", object.name()).await?;
+                loopback.delete(resource, object).await?;
             }
         }
     }

@@ -68,7 +68,7 @@ pub async fn delete_expired(loopback: &LoopbackClient) -> Result<(), Status> {
         let seconds = lease.int("/spec/leaseDurationSeconds").unwrap_or(0);
         let end = time::parse(lease.text("/spec/renewTime")).map(|renewed| renewed.unix_timestamp() + seconds);
         if lease.label(LABEL) == Some("kube-apiserver") && end.is_none_or(|end| end < time::now().unix_timestamp()) {
-            loopback.delete(resource, lease.namespace(), lease.name()).await?;
+            loopback.delete(resource, &lease).await?;
         }
     }
     Ok(())

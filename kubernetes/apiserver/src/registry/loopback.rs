@@ -95,12 +95,13 @@ impl LoopbackClient {
         }
     }
 
-    /// Deletes an object. A missing object is ignored.
-    pub async fn delete(&self, resource: &Arc<Resource>, namespace: &str, name: &str) -> Result<(), Status> {
+    /// Deletes an object, unless it is gone or another one has taken its name.
+    pub async fn delete(&self, resource: &Arc<Resource>, object: &Object) -> Result<(), Status> {
         let (options, notes) = (options(MANAGER), RequestState::default());
-        let call = self.call(resource, "", (namespace, name), &options, &notes);
-        match registry::delete(&call, &registry::DeleteOptions::default()).await {
-            Err(status) if !status.is_not_found() => Err(status),
+        let call = self.call(resource, "", (object.namespace(), object.name()), &options, &notes);
+        let uid = Some(object.uid().to_owned()).filter(|uid| !uid.is_empty());
+        match registry::delete(&call, &registry::DeleteOptions { uid, ..Default::default() }).await {
+            Err(status) if !status.is_not_found() && !status.is_conflict() => Err(status),
             _ => Ok(()),
         }
     }

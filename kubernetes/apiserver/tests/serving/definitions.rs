@@ -234,3 +234,33 @@ async fn a_crd_whose_status_names_an_unknown_stored_version_can_be_deleted() {
     assert_eq!(server.ask(Method::DELETE, DEFINITION, "", "").await.0, 200);
     soon(async || server.get(DEFINITION).await.0 == 404).await;
 }
+
+#[tokio::test]
+async fn a_crd_that_was_removed_by_force_and_created_again_keeps_its_new_objects() {
+    let server = Server::start(|_| {}).await;
+    let define = async |group: &str| {
+        let mut wanted = definition(&[version("v1", json!({}))]);
+        (wanted["metadata"]["name"], wanted["spec"]["group"]) = (format!("things.{group}").into(), group.into());
+        server.create(DEFINITIONS, &wanted).await;
+    };
+    let create = async |group: &str, metadata: Value| {
+        let object = json!({"apiVersion": format!("{group}/v1"), "kind": "Thing", "metadata": metadata});
+        soon(async || server.post(&format!("/apis/{group}/v1/things"), &object).await.0 == 201).await;
+    };
+    let get_stuck = async |group: &str| {
+        define(group).await;
+        create(group, json!({"name": "stuck", "finalizers": ["a.example/stays"]})).await;
+        server.ask(Method::DELETE, &format!("{DEFINITIONS}/things.{group}"), "", "").await;
+        soon(async || server.get(&format!("/apis/{group}/v1/things/stuck")).await.1.is_deleted()).await;
+    };
+    let no_finalizers = json!({"metadata": {"finalizers": []}});
+    get_stuck("a.example").await;
+    assert_eq!(server.merge(DEFINITION, &no_finalizers).await.0, 200);
+    define("a.example").await;
+    create("a.example", json!({"name": "new"})).await;
+    // The cleanup of another CRD takes one poll interval, in which that of the first CRD has its turn too.
+    get_stuck("b.example").await;
+    server.merge("/apis/b.example/v1/things/stuck", &no_finalizers).await;
+    soon(async || server.get(&format!("{DEFINITIONS}/things.b.example")).await.0 == 404).await;
+    assert_eq!(server.get(&format!("{THINGS}/new")).await.0, 200);
+}

@@ -188,22 +188,30 @@ async fn try_finalize(
     definition: &Object,
     resource: Option<&Arc<Resource>>,
 ) -> Result<bool, Status> {
+    let items = match resource {
+        Some(resource) => loopback.0.storage_for(resource).list(&resource.prefix(""), &[], 0, At::Newest).await?.items,
+        None => Vec::new(),
+    };
+    // A user or another server may have removed the finalizer, and the CRD may have been created again. It is read after
+    // the list, so that none of the listed objects belongs to a successor.
+    let newest = match loopback.get(GROUP, PLURAL, "", definition.name()).await {
+        Err(status) if status.is_not_found() => return Ok(true),
+        newest => newest?,
+    };
+    if newest.uid() != definition.uid() || !newest.items("/metadata/finalizers").iter().any(|it| it == FINALIZER) {
+        return Ok(true);
+    }
     if let Some(resource) = resource {
-        let page = loopback.0.storage_for(resource).list(&resource.prefix(""), &[], 0, At::Newest).await?;
-        for item in &page.items {
+        for item in &items {
             let (object, _) = resource.salvage(item)?;
             if !object.is_deleted() {
-                loopback.delete(resource, object.namespace(), object.name()).await?;
+                loopback.delete(resource, &object).await?;
             }
         }
         if loopback.0.storage.count(&resource.prefix("")).await? > 0 {
             return Ok(false);
         }
     }
-    let newest = match loopback.get(GROUP, PLURAL, "", definition.name()).await {
-        Err(status) if status.is_not_found() => return Ok(true),
-        newest => newest?,
-    };
     let mut last = Object::clone(&newest);
     let finalizers = newest.items("/metadata/finalizers").iter().filter(|finalizer| *finalizer != FINALIZER);
     last["metadata"]["finalizers"] = finalizers.cloned().collect::<Vec<_>>().into();

@@ -37,7 +37,8 @@ pub fn delete_endpoints<'a>(registry: &'a Arc<Registry>, service: &'a Object) ->
     Box::pin(async move {
         let Some(endpoints) = registry.catalog().preferred("", "endpoints").cloned() else { return };
         let (namespace, name) = (service.namespace(), service.name());
-        if let Err(status) = LoopbackClient(registry.clone()).delete(&endpoints, namespace, name).await {
+        let named = serde_json::json!({"metadata": {"namespace": namespace, "name": name}});
+        if let Err(status) = LoopbackClient(registry.clone()).delete(&endpoints, &named).await {
             tracing::warn!(namespace, name, ?status, "the Endpoints of a deleted Service were not deleted");
         }
     })
