@@ -82,6 +82,15 @@ async fn apply_keeps_and_merges_free_form_values() {
 }
 
 #[tokio::test]
+async fn apply_keeps_an_object_that_a_manager_of_another_version_owns() {
+    let properties = json!({"spec": {"type": "object", "properties": {"n": {"type": "integer"}}}});
+    let server = serving(&[version("v1", properties.clone()), version("v2", properties)]).await;
+    server.create("/apis/a.example/v2/things", &thing("v2", json!({"spec": {}}))).await;
+    assert_eq!(apply(&server, "one", json!({"spec": {"n": 1}})).await.0, 200);
+    assert_eq!(apply(&server, "one", json!({})).await.1["spec"], json!({}));
+}
+
+#[tokio::test]
 async fn whole_floats_that_an_earlier_release_stored_are_served_as_integers() {
     let mut urls = Vec::new();
     let server = Server::start(|config| urls.clone_from(&config.store)).await;

@@ -72,8 +72,8 @@ fn prune_in(
 
 /// Returns the fields of a manager in another API version that have the same path in this one.
 fn same_fields(topology: Topology<'_>, object: &Object, fields: &Set, everything: &Set) -> Set {
-    let there = with_named_fields(topology, &set::intersection(&fields_of(topology, object), fields));
-    set::intersection(everything, &there)
+    let present = with_named_fields(topology, &fields_of(topology, object));
+    set::intersection(everything, &set::intersection(&present, &with_named_fields(topology, fields)))
 }
 
 /// Also marks each declared field that has children as a member (upstream's `EnsureNamedFieldsAreMembers`).
