@@ -98,11 +98,14 @@ impl CustomRules {
     /// Returns `None` if the schema has no rules.
     pub fn new(rules: &Rules) -> Option<CustomRules> {
         let inner = |rules: &Option<Box<Rules>>| rules.as_deref().and_then(CustomRules::new).map(Box::new);
+        // Upstream never evaluates the rules in the fields of a value without a type.
+        let has_type = !rules.types.is_empty() || !rules.keeps_unknown;
         let compiled = CustomRules {
             own: rules.expressions.iter().map(Compiled::new).collect(),
             properties: rules
                 .properties
                 .iter()
+                .filter(|_| has_type)
                 .filter_map(|(name, rules)| Some((name.clone(), CustomRules::new(rules)?)))
                 .collect(),
             additional: inner(&rules.additional),
@@ -119,9 +122,17 @@ impl CustomRules {
 
     /// Validates `new`. `schema` must be the schema that these rules were compiled from.
     pub fn validate(&self, schema: &Rules, new: &Value, old: Option<&Value>) -> ValidationResult {
-        let budget = Budget::default();
-        let mut validator =
-            Validator { budget: &budget, result: ValidationResult::default(), fault_bytes: 0, warning_bytes: 0 };
+        self.validate_within(schema, new, old, &Budget::default())
+    }
+
+    pub(crate) fn validate_within(
+        &self,
+        schema: &Rules,
+        new: &Value,
+        old: Option<&Value>,
+        budget: &Budget,
+    ) -> ValidationResult {
+        let mut validator = Validator { budget, result: ValidationResult::default(), fault_bytes: 0, warning_bytes: 0 };
         // The reason for an early stop is already recorded as an error.
         let _ = validator.value(self, schema, "", new, old, false);
         validator.result
@@ -356,6 +367,15 @@ mod tests {
             validate(&schema(), &json!({"spec": {"replicas": 1}}), None),
             ["spec: Invalid value: \"object\": no such key: max evaluating rule: self.replicas <= self.max"]
         );
+    }
+
+    #[test]
+    fn the_fields_of_a_value_without_a_type_have_no_rules() {
+        let field = json!({"type": "string", "x-kubernetes-validations": [{"rule": "false"}]});
+        let mut schema = json!({"x-kubernetes-preserve-unknown-fields": true, "properties": {"a": field}});
+        assert!(CustomRules::new(&Rules::new(&schema)).is_none());
+        schema["type"] = "object".into();
+        assert_eq!(validate(&schema, &json!({"a": ""}), None).len(), 1);
     }
 
     #[test]

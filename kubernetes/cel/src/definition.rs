@@ -3,6 +3,7 @@
 
 use schema::validate::{Cause, Rule, Rules, go_json, quote};
 
+use crate::budget::Budget;
 use crate::error::{CompileError, ERRORS_MAX};
 use crate::program::Program;
 use crate::types::Type;
@@ -34,6 +35,9 @@ pub fn validate_rules(schema: &Rules, place: &str) -> Vec<Cause> {
     let mut found = Findings::default();
     visit(schema, place, Context { is_root: true, uncorrelatable: None, count: Some(1) }, &mut found);
     let Findings { mut errors, mut costs } = found;
+    if errors.is_empty() {
+        errors = validate_defaults(schema, place, &Default::default());
+    }
     let total = costs.iter().fold(0, |total, (cost, _)| cost.saturating_add(total));
     if total > SCHEMA_COST_MAX {
         costs.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
@@ -144,9 +148,6 @@ fn visit(schema: &Rules, place: &str, context: Context<'_>, found: &mut Findings
             }),
         }
     }
-    if found.errors.is_empty() {
-        found.errors = validate_default(schema, place);
-    }
     own
 }
 
@@ -158,11 +159,23 @@ fn declares_type_and_name(schema: &Rules) -> bool {
         && schema.properties.get("metadata").is_some_and(|it| has(it, ["name", "generateName"]))
 }
 
-/// Validates a default value against the rules of its field.
-fn validate_default(schema: &Rules, place: &str) -> Vec<Cause> {
+/// Returns the errors of the first default that violates the rules of its field. Like upstream, it skips a map's values.
+fn validate_defaults(schema: &Rules, place: &str, budgets: &[Budget; 2]) -> Vec<Cause> {
+    let items = schema.items.iter().map(|items| (format!("{place}.items"), &**items));
+    let properties = schema.properties.iter().map(|(name, field)| (format!("{place}.properties[{name}]"), field));
+    let below = items.chain(properties).map(|(place, schema)| validate_defaults(schema, &place, budgets));
+    let mut all = std::iter::once(validate_default(schema, place, budgets)).chain(below);
+    all.find(|errors| !errors.is_empty()).unwrap_or_default()
+}
+
+/// Validates a default as a new value and as an unchanged one, each with its own budget.
+fn validate_default(schema: &Rules, place: &str, [as_new, as_unchanged]: &[Budget; 2]) -> Vec<Cause> {
     let Some(default) = &schema.default else { return Vec::new() };
-    let mut errors =
-        CustomRules::new(schema).map(|rules| rules.validate(schema, default, None).faults).unwrap_or_default();
+    let Some(rules) = CustomRules::new(schema) else { return Vec::new() };
+    let mut errors = rules.validate_within(schema, default, None, as_new).faults;
+    if errors.is_empty() {
+        errors = rules.validate_within(schema, default, Some(default), as_unchanged).faults;
+    }
     for error in &mut errors {
         error.field = match error.field.as_str() {
             "<nil>" => format!("{place}.default"),
@@ -229,6 +242,31 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn defaults_must_satisfy_the_rules_except_in_the_values_of_a_map() {
+        let one = |rule: &str| json!({"type": "integer", "default": 1, "x-kubernetes-validations": [{"rule": rule}]});
+        let errors = |field: serde_json::Value| -> Vec<String> {
+            let schema = Rules::new(&json!({"type": "object", "properties": {"a": field}}));
+            validate_rules(&schema, "root").into_iter().map(|error| error.field).collect()
+        };
+        assert_eq!(errors(one("self > 1")), ["root.properties[a].default"]);
+        assert_eq!(errors(one("self > oldSelf")), ["root.properties[a].default"]);
+        assert_eq!(errors(json!({"type": "array", "items": one("self > 1")})), ["root.properties[a].items.default"]);
+        assert_eq!(errors(one("self == oldSelf")), [""; 0]);
+        assert_eq!(errors(json!({"type": "object", "additionalProperties": one("self > 1")})), [""; 0]);
+    }
+
+    #[test]
+    fn all_defaults_share_a_budget() {
+        let rules = [json!({"rule": "self.size() > 0"})];
+        let field = json!({"type": "string", "default": "a", "x-kubernetes-validations": rules});
+        let fields: serde_json::Map<_, _> = (0..10).map(|at| (at.to_string(), field.clone())).collect();
+        let schema = Rules::new(&json!({"type": "object", "properties": fields}));
+        let errors = |cost: u64| validate_defaults(&schema, "root", &[cost; 2].map(Budget::new));
+        assert!(errors(100).is_empty());
+        assert!(errors(10)[0].message.contains("out of cost budget"));
+    }
 
     #[test]
     fn rules_are_type_checked_against_their_schema() {
