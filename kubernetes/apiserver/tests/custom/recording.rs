@@ -19,12 +19,14 @@ use schema::ObjectExt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::known::Mismatch;
+use super::known::{Mismatch, traced_reason};
 
 /// Stands for the object's latest resource version in a request body.
 pub const CURRENT_VERSION: &str = "CURRENT";
 /// The status code that is recorded for a request without a response.
 pub const NO_RESPONSE: u16 = 599;
+/// A longer error message is cut.
+pub const MESSAGE_CHARS_MAX: usize = 600;
 pub const APPLY: &str = "application/apply-patch+yaml";
 
 /// One CRD and the requests for its objects.
@@ -84,7 +86,10 @@ impl<'a, S: AsyncFn(Request<Body>) -> Response<Body>> Session<'a, S> {
         let mut body: Value =
             serde_json::from_slice(&bytes).unwrap_or_else(|_| json!({"message": String::from_utf8_lossy(&bytes)}));
         if code >= 300 {
-            return Answer { code, body: body.text("/message").chars().take(600).collect::<String>().into() };
+            return Answer {
+                code,
+                body: body.text("/message").chars().take(MESSAGE_CHARS_MAX).collect::<String>().into(),
+            };
         }
         if step.object.is_empty() {
             if step.method != "DELETE" {
@@ -205,7 +210,7 @@ impl Summary {
                 diverged.insert(&step.object);
             }
             let mismatch = Mismatch { step, before, recorded, found: &found, differences: &all };
-            if let Some(reason) = mismatch.known_reason() {
+            if let Some(reason) = mismatch.known_reason().or_else(|| traced_reason(case.seed, at)) {
                 *self.known.entry(reason).or_default() += 1;
                 continue;
             }
