@@ -1,8 +1,8 @@
 //! Runs file system calls, which may never return, off the async runtime.
 //!
 //! A call cannot be cancelled, and tokio's blocking pool is finite, is shared with the rest of the process, and delays
-//! its exit. So each call gets a thread of its own, and the calls for one path take turns: a path that hangs costs one
-//! thread, however often it is tried. The callers that wait for their turn can be cancelled.
+//! its exit. So each call gets a thread of its own, and the calls for one path take turns: a path that hangs holds one
+//! call, however often it is tried. The callers that wait for their turn can be cancelled.
 
 use std::{
     collections::BTreeMap,
@@ -35,13 +35,24 @@ impl<L: Default> Locks<L> {
     }
 }
 
-/// A call that blocks.
-pub trait Work<T, E>: FnOnce() -> Result<T, E> + Send + 'static {}
+/// A call that blocks. It is called once, [`without_descriptors`]: it must not use or return a descriptor of the process,
+/// wake an async task, or use `/proc/self/fd`. It is no `FnOnce`, so that what it captures, such as the last reference
+/// to a connection, is dropped on a thread that has the descriptors.
+pub trait Work<T, E>: FnMut() -> Result<T, E> + Send + 'static {}
 
-impl<T, E, F: FnOnce() -> Result<T, E> + Send + 'static> Work<T, E> for F {}
+impl<T, E, F: FnMut() -> Result<T, E> + Send + 'static> Work<T, E> for F {}
 
 /// Runs `work` after the earlier calls for `path`. Once it has begun, it continues when the future is dropped.
-pub async fn on_path<T, E>(path: &Path, work: impl Work<T, E>) -> Result<T, E>
+pub async fn on_path<T, E>(path: &Path, mut work: impl Work<T, E>) -> Result<T, E>
+where
+    T: Send + 'static,
+    E: From<io::Error> + Send + 'static,
+{
+    with_descriptors(path, move || without_descriptors(&mut work)).await
+}
+
+/// Like [`on_path`], for work that needs the process's descriptors. It is not for volumes.
+pub async fn with_descriptors<T, E>(path: &Path, work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, E>
 where
     T: Send + 'static,
     E: From<io::Error> + Send + 'static,
@@ -49,26 +60,26 @@ where
     in_turn(CALLS.of(path), work).await
 }
 
-/// Like [`on_path`], in a queue of its own: counting the files of a large volume must not delay its containers. The
-/// work runs [`without_descriptors`].
-pub async fn measure<T: Send + 'static>(path: &Path, work: impl Work<T, io::Error>) -> io::Result<T> {
-    in_turn(MEASUREMENTS.of(path), move || without_descriptors(work)).await
+/// Like [`on_path`], in a queue of its own: counting the files of a large volume must not delay its containers.
+pub async fn measure<T: Send + 'static>(path: &Path, mut work: impl Work<T, io::Error>) -> io::Result<T> {
+    in_turn(MEASUREMENTS.of(path), move || without_descriptors(&mut work)).await
 }
 
-/// Runs `work` on a thread that shares no file descriptors with the process, and waits for it.
+/// Runs `work` on a thread that shares no file descriptors with the process but the standard three, and waits for it.
 ///
 /// Not even SIGKILL ends a thread whose request a FUSE server has read and not answered. If that thread shared the
 /// descriptors, the process's ports and locks would stay taken, and it could not be started again.
-///
-/// `work` must not capture or return a descriptor, wake an async task, or use `/proc/self/fd`.
-pub fn without_descriptors<T: Send + 'static>(work: impl Work<T, io::Error>) -> io::Result<T> {
-    let thread = std::thread::Builder::new().name("kubelet-disk".into()).spawn(move || {
+fn without_descriptors<T: Send, E: From<io::Error> + Send>(work: &mut impl Work<T, E>) -> Result<T, E> {
+    let detached = || {
         // SAFETY: this closes only copies in a new table of this thread, which uses none of them. Before Linux 5.9 it
         // fails, and the table stays shared.
         unsafe { libc::syscall(libc::SYS_close_range, libc::STDERR_FILENO + 1, u32::MAX, libc::CLOSE_RANGE_UNSHARE) };
         work()
-    })?;
-    thread.join().map_err(|_| io::Error::other("a file system call has panicked"))?
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("kubelet-disk".into()).spawn_scoped(scope, detached)?;
+        thread.join().map_err(|_| io::Error::other("a file system call has panicked"))?
+    })
 }
 
 /// Whether a call of [`on_path`] is running.
@@ -76,7 +87,10 @@ pub fn is_busy(path: &Path) -> bool {
     CALLS.of(path).try_lock().is_err()
 }
 
-async fn in_turn<T, E>(lock: Arc<tokio::sync::Mutex<()>>, work: impl Work<T, E>) -> Result<T, E>
+async fn in_turn<T, E>(
+    lock: Arc<tokio::sync::Mutex<()>>,
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, E>
 where
     T: Send + 'static,
     E: From<io::Error> + Send + 'static,
@@ -102,7 +116,7 @@ where
 
 fn start<T, E>(
     turn: OwnedMutexGuard<()>,
-    work: impl Work<T, E>,
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
     sender: oneshot::Sender<Result<T, E>>,
 ) -> io::Result<()>
 where
@@ -165,12 +179,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_measurement_holds_no_port_of_the_process() {
+    async fn a_call_holds_no_port_of_the_process() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let link = format!("/proc/thread-self/fd/{}", listener.as_raw_fd());
         let holds_port = move || io::Result::Ok(Path::new(&link).is_symlink());
         assert!(!measure(Path::new("/port"), holds_port.clone()).await.unwrap());
-        assert!(holds_port().unwrap());
+        assert!(!on_path(Path::new("/port"), holds_port.clone()).await.unwrap());
+        assert!(with_descriptors(Path::new("/port"), holds_port).await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_only_a_call_refers_to_is_closed() {
+        let (captured, mut peer) = tokio::net::UnixStream::pair().unwrap();
+        on_path(Path::new("/connection"), move || io::Result::Ok(captured.as_raw_fd())).await.unwrap();
+        assert_eq!(tokio::io::AsyncReadExt::read(&mut peer, &mut [0]).await.unwrap(), 0);
     }
 
     #[test]

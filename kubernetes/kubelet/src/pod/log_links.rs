@@ -12,7 +12,7 @@ use crate::{blocking, options::Options};
 pub async fn create(options: &Options, pod: &Pod, container: &str, id: &str, log: PathBuf) {
     let directory = options.container_logs_dir.clone();
     let name = format!("{}_{}_{container}-{id}.log", pod.name(), pod.namespace());
-    let link = move || fs::create_dir_all(&directory).and_then(|()| symlink(log, directory.join(name)));
+    let link = move || fs::create_dir_all(&directory).and_then(|()| symlink(&log, directory.join(&name)));
     if let Err(error) = blocking::on_path(&options.container_logs_dir, link).await {
         debug!(%error, container, "cannot link the container's log");
     }
@@ -23,7 +23,7 @@ pub async fn remove_with_log(options: &Options, id: &str, log: PathBuf) {
     let (directory, suffix) = (options.container_logs_dir.clone(), format!("-{id}.log"));
     let remove = move || {
         crate::log::remove(&log);
-        for link in fs::read_dir(directory)?.flatten() {
+        for link in fs::read_dir(&directory)?.flatten() {
             if link.file_name().to_string_lossy().ends_with(&suffix) {
                 fs::remove_file(link.path())?;
             }

@@ -174,10 +174,10 @@ impl StatsProvider {
         }
         let read = move || {
             let mut found = OnDisk::default();
-            found.logs.extend(logs.into_iter().map(|(id, directory)| (id, disk_usage(&directory))));
-            for (pod, directory) in volumes {
-                let entries = directories::entries(&directory).flat_map(|plugin| directories::entries(&plugin.path()));
-                found.volumes.extend(entries.filter_map(|entry| PlainVolume::at(&pod, &entry.path())));
+            found.logs.extend(logs.iter().map(|(id, directory)| (id.clone(), disk_usage(directory))));
+            for (pod, directory) in &volumes {
+                let entries = directories::entries(directory).flat_map(|plugin| directories::entries(&plugin.path()));
+                found.volumes.extend(entries.filter_map(|entry| PlainVolume::at(pod, &entry.path())));
             }
             Ok(found)
         };

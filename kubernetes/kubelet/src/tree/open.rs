@@ -77,8 +77,9 @@ fn leads_out() -> io::Error {
 }
 
 /// A path that names exactly the file of this descriptor, for system calls that take no `O_PATH` descriptor.
+/// It is valid on the calling thread, which may have descriptors of its own.
 pub fn proc_path(file: impl AsFd) -> PathBuf {
-    format!("/proc/self/fd/{}", file.as_fd().as_raw_fd()).into()
+    format!("/proc/thread-self/fd/{}", file.as_fd().as_raw_fd()).into()
 }
 
 /// The first `limit` bytes of the regular file at `path` below `directory`. An error names only `path`, so that it can

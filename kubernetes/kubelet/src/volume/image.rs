@@ -50,8 +50,8 @@ fn snapshot_key(uid: &str, name: &str) -> String {
 /// The volume, if the kubelet has already mounted it for another container or an earlier run.
 pub async fn existing(options: &Options, uid: &str, name: &str) -> Result<Option<Mounted>, Error> {
     let path = volume_directory(options, uid, PLUGIN, name)?;
-    let find = move || Ok(mounter::is_mounted(&path)?.then(|| Mounted { path, read_only: true, ..Mounted::default() }));
-    for_pod(uid, name, find).await
+    let mounted = Mounted { path: path.clone(), read_only: true, ..Mounted::default() };
+    Ok(for_pod(uid, name, move || mounter::is_mounted(&path)).await?.then_some(mounted))
 }
 
 /// Mounts an image that has been pulled as the volume `name` of a pod.
@@ -71,11 +71,12 @@ pub async fn mount(
     let directory = path.clone();
     for_pod(uid, name, move || directories::create(&directory, directories::PRIVATE)).await?;
     let mounts = runtime.view_image(&snapshot_key(uid, name), &image.id).await?;
+    let mounted = Mounted { path: path.clone(), read_only: true, ..Mounted::default() };
     let mount = move || match mounts.as_slice() {
-        [snapshot] => mount_snapshot(snapshot, &path).map(|()| Mounted { path, read_only: true, ..Mounted::default() }),
+        [snapshot] => mount_snapshot(snapshot, &path),
         _ => Err(Error::Unsupported("image volumes with a snapshotter that needs several mounts".into())),
     };
-    for_pod(uid, name, mount).await
+    for_pod(uid, name, mount).await.map(|()| mounted)
 }
 
 fn mount_snapshot(snapshot: &snapshots::Mount, target: &Path) -> Result<(), Error> {

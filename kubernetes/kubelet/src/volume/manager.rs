@@ -75,19 +75,18 @@ impl Drop for Owner {
 #[allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
 pub async fn reach(path: &Path) -> io::Result<()> {
     let own = path.to_owned();
-    let access = move || fs::metadata(&own).map(drop).map_err(at(&own));
-    blocking::on_path(path, move || blocking::without_descriptors(access)).await
+    blocking::on_path(path, move || fs::metadata(&own).map(drop).map_err(at(&own))).await
 }
 
 /// Runs `work`, which changes what the pod has on the node, after the pod's earlier calls for the same `subject`.
-pub async fn for_pod<T, E>(uid: &str, subject: &str, work: impl Work<T, E>) -> Result<T, E>
+pub async fn for_pod<T, E>(uid: &str, subject: &str, mut work: impl Work<T, E>) -> Result<T, E>
 where
     T: Send + 'static,
     E: From<io::Error> + Send + 'static,
 {
     let changing = CHANGES.of(uid).read_owned().await;
     let work = move || {
-        let _changing = changing;
+        let _changing = &changing;
         work()
     };
     blocking::on_path(&Path::new(uid).join(subject), work).await

@@ -76,20 +76,20 @@ pub async fn mount(
         }
     };
     let (root, relative) = (volume.path.clone(), PathBuf::from(path));
-    let open = move || {
-        let source = open_or_create(&root, &relative)?;
-        io::Result::Ok((FileType::from_raw_mode(rustix::fs::fstat(&source)?.st_mode), source))
-    };
-    let (kind, source) =
-        blocking::on_path(&volume.path.join(path), open).await.map_err(failed("create subPath directory"))?;
+    let open = move || open_or_create(&root, &relative);
+    // If the volume hangs, it does so in this first call, for which the pod's teardown does not wait.
+    let first = open.clone();
+    let created = blocking::on_path(&volume.path.join(path), move || first().map(drop)).await;
+    created.map_err(failed("create subPath directory"))?;
     let (point, to_host) = (target.clone(), propagates_to_host(pod));
     #[allow(clippy::disallowed_methods, reason = "runs on a thread of the volume manager")]
     let bind = move || {
+        let source = open()?;
         // The container's last run may have found a file where there is now a directory.
         mounter::unmount_below(&point)?;
         remove_tree(&point)?;
         directories::create(&parent, directories::PRIVATE)?;
-        if kind == FileType::Directory {
+        if FileType::from_raw_mode(rustix::fs::fstat(&source)?.st_mode) == FileType::Directory {
             directories::create(&point, directories::PRIVATE)?;
         } else {
             File::create_new(&point)?;

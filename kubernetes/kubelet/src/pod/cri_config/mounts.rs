@@ -107,7 +107,7 @@ async fn managed_file(
     #[allow(clippy::disallowed_methods, reason = "runs on a thread of the volume manager")]
     let write = move || {
         file.parent().map_or(Ok(()), fs::create_dir_all)?;
-        fs::write(&file, contents)?;
+        fs::write(&file, &contents)?;
         fs::set_permissions(&file, Permissions::from_mode(mode))
     };
     manager::for_pod(pod.uid(), "", write).await.map_err(|source| Error::File { path, source })?;

@@ -34,7 +34,7 @@ pub async fn watch(path: PathBuf, node: String, pods: watch::Sender<Option<Vec<A
         let (manifests, own, node) = (manifests.clone(), path.clone(), node.clone());
         // The watch starts before the read, so that no change is missed. The manifests may be on a share that hangs.
         let read = move || Ok((inotify_events(&own), manifests.lock().read(&own, &node, Instant::now())));
-        let (events, found) = match crate::blocking::on_path(&path, read).await {
+        let (events, found) = match crate::blocking::with_descriptors(&path, read).await {
             Ok(results) => results,
             Err(error) => (Err(io::ErrorKind::Interrupted.into()), Err(error)),
         };

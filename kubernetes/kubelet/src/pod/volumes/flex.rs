@@ -27,7 +27,7 @@ pub async fn set_up(
     persistent: Option<Persistent>,
     first_use: bool,
 ) -> Outcome {
-    let secret = match &source.secret {
+    let mut secret = match &source.secret {
         Some((namespace, name)) => host.objects.get::<Secret>(namespace, name).await,
         None => Ok(None),
     };
@@ -37,7 +37,7 @@ pub async fn set_up(
         let content = &Content { sources: &sources, tokens: &tokens, context: &context, user: None, has_group: false };
         let (options, persistent) = (&host.options, persistent.as_ref());
         let request = Request { options, pod: &pod, volume: &volume, persistent, content, first_use };
-        Ok(flex::mount(&request, &source, secret)?)
+        Ok(flex::mount(&request, &source, std::mem::replace(&mut secret, Ok(None)))?)
     };
     for_pod(&uid, "~flex", mount).await
 }

@@ -18,9 +18,12 @@ use crate::{
 
 pub async fn set_up(host: Arc<Host>, pod: Arc<Pod>, volume: Volume, first_use: bool) -> Outcome {
     let (own_host, own_pod, own) = (host.clone(), pod.clone(), volume.clone());
-    let add_user = move || own_host.disks.add_user(&own_host.options, own_pod.uid(), &own, first_use);
     let (uid, name) = (pod.uid().to_owned(), volume.name.clone());
-    if let Some(mounted) = for_pod(&uid, &name, add_user).await? {
+    if for_pod(&uid, &name, move || own.add_user(&own_host.options, own_pod.uid())).await? {
+        host.disks.in_use_changed.notify_one();
+    }
+    let (own_host, own_pod, own) = (host.clone(), pod.clone(), volume.clone());
+    if let Some(mounted) = for_pod(&uid, &name, move || own.find(&own_host.options, own_pod.uid(), first_use)).await? {
         return Ok(mounted);
     }
     host.disks.wait_for_attachment(&host.client, &host.options.node_name, &volume).await?;

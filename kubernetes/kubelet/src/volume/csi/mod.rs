@@ -115,17 +115,14 @@ impl Csi {
     async fn records<T: Send + 'static>(
         &self,
         location: &Location,
-        work: impl FnOnce(&Location) -> io::Result<T> + Send + 'static,
+        work: impl Fn(&Location) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let own = location.clone();
         on_path(&location.staging_path(), move || work(&own)).await
     }
 
     /// Reads the records of many volumes below the kubelet's directory, off the runtime.
-    async fn scan<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
-    ) -> io::Result<T> {
+    async fn scan<T: Send + 'static>(&self, read: impl Fn(&Path) -> io::Result<T> + Send + 'static) -> io::Result<T> {
         let root = self.root.clone();
         on_path(&self.root, move || read(&root)).await
     }

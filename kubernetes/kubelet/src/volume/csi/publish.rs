@@ -170,7 +170,7 @@ impl Csi {
         is_first: bool,
         result: Result<(), Error>,
         location: &Location,
-        remove: impl FnOnce(&Location) -> io::Result<()> + Send + 'static,
+        remove: impl Fn(&Location) -> io::Result<()> + Send + 'static,
     ) -> Result<(), Error> {
         if is_first && result.as_ref().is_err_and(|error| error.final_code().is_some()) {
             let _ = self.records(location, remove).await;

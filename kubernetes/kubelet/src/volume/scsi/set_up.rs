@@ -9,7 +9,7 @@ use std::{
 
 use api_types::{ApiObject, core::Pod};
 
-use super::{Credentials, Disks, Error, Volume, device, records::Address};
+use super::{Credentials, Error, Volume, device, records::Address};
 use crate::{
     Options,
     paths::pod_directory,
@@ -23,29 +23,23 @@ use crate::{
     },
 };
 
-impl Disks {
-    /// Records that the pod uses the disk. Returns the volume if the pod has it already.
-    pub fn add_user(
-        &self,
-        options: &Options,
-        uid: &str,
-        volume: &Volume,
-        first_use: bool,
-    ) -> Result<Option<Mounted>, Error> {
-        let path = volume.path(options, uid)?;
-        if volume.disk.add_user(&self.root, uid)? {
-            self.in_use_changed.notify_one();
-        }
-        let is_set_up = if volume.block {
-            volume.keep_link(&path)?
-        } else {
-            mounter::is_mounted(&path)? && (!first_use || volume.done_marker(options, uid).exists())
-        };
-        Ok(is_set_up.then(|| volume.mounted(path)))
-    }
-}
-
 impl Volume {
+    /// Records that the pod uses the disk. Returns false if that was known.
+    pub fn add_user(&self, options: &Options, uid: &str) -> io::Result<bool> {
+        self.disk.add_user(&options.root_dir, uid)
+    }
+
+    /// The volume, if the pod has it already.
+    pub fn find(&self, options: &Options, uid: &str, first_use: bool) -> Result<Option<Mounted>, Error> {
+        let path = self.path(options, uid)?;
+        let is_set_up = if self.block {
+            self.keep_link(&path)?
+        } else {
+            mounter::is_mounted(&path)? && (!first_use || self.done_marker(options, uid).exists())
+        };
+        Ok(is_set_up.then(|| self.mounted(path)))
+    }
+
     /// Connects to the disk, which must be attached to the node.
     pub fn set_up(
         &self,
