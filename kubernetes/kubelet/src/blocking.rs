@@ -12,11 +12,14 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit, oneshot};
 
 /// They are static because the threads outlive a kubelet that is restarted within the process.
-static CALLS: Locks<tokio::sync::Mutex<()>> = Locks::new();
-static MEASUREMENTS: Locks<tokio::sync::Mutex<()>> = Locks::new();
+///
+/// A call has two threads with four memory mappings each, and the process aborts when it has 65,530 mappings. The limits
+/// keep it below that, and are as high as that allows: once hung calls have reached one, all others wait.
+static CALLS: Queue = Queue::new(4096);
+static MEASUREMENTS: Queue = Queue::new(1024);
 
 /// A lock for each path, which exists while someone refers to it.
 pub struct Locks<L>(Mutex<BTreeMap<PathBuf, Weak<L>>>);
@@ -57,12 +60,12 @@ where
     T: Send + 'static,
     E: From<io::Error> + Send + 'static,
 {
-    in_turn(CALLS.of(path), work).await
+    CALLS.run(path, work).await
 }
 
 /// Like [`on_path`], in a queue of its own: counting the files of a large volume must not delay its containers.
 pub async fn measure<T: Send + 'static>(path: &Path, mut work: impl Work<T, io::Error>) -> io::Result<T> {
-    in_turn(MEASUREMENTS.of(path), move || without_descriptors(&mut work)).await
+    MEASUREMENTS.run(path, move || without_descriptors(&mut work)).await
 }
 
 /// Runs `work` on a thread that shares no file descriptors with the process but the standard three, and waits for it.
@@ -84,38 +87,47 @@ fn without_descriptors<T: Send, E: From<io::Error> + Send>(work: &mut impl Work<
 
 /// Whether a call of [`on_path`] is running.
 pub fn is_busy(path: &Path) -> bool {
-    CALLS.of(path).try_lock().is_err()
+    CALLS.turns.of(path).try_lock().is_err()
 }
 
-async fn in_turn<T, E>(
-    lock: Arc<tokio::sync::Mutex<()>>,
-    work: impl FnOnce() -> Result<T, E> + Send + 'static,
-) -> Result<T, E>
-where
-    T: Send + 'static,
-    E: From<io::Error> + Send + 'static,
-{
-    let (mut sender, result) = oneshot::channel();
-    if let Ok(turn) = lock.clone().try_lock_owned() {
-        start(turn, work, sender)?;
-    } else {
-        // A task of its own waits, because a caller that is not being polled would get the turn and never pass it on.
-        tokio::spawn(async move {
-            let turn = tokio::select! {
-                biased;
-                () = sender.closed() => return,
-                turn = lock.lock_owned() => turn,
-            };
-            if let Err(error) = start(turn, work, sender) {
-                tracing::warn!(%error, "cannot start a thread for a file system call");
-            }
-        });
+/// Calls that take turns by path, and of which a limited number run at a time.
+struct Queue {
+    turns: Locks<tokio::sync::Mutex<()>>,
+    slots: Semaphore,
+}
+
+impl Queue {
+    const fn new(slots: usize) -> Self {
+        Self { turns: Locks::new(), slots: Semaphore::const_new(slots) }
     }
-    result.await.map_err(|_| io::Error::other("a file system call has panicked or got no thread"))?
+
+    async fn run<T, E>(&'static self, path: &Path, work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, E>
+    where
+        T: Send + 'static,
+        E: From<io::Error> + Send + 'static,
+    {
+        let (lock, (mut sender, result)) = (self.turns.of(path), oneshot::channel());
+        if let Some(turn) = lock.clone().try_lock_owned().ok().zip(self.slots.try_acquire().ok()) {
+            start(turn, work, sender)?;
+        } else {
+            // A task of its own waits, because a caller that is not being polled would get the turn and never pass it on.
+            tokio::spawn(async move {
+                let turn = tokio::select! {
+                    biased;
+                    () = sender.closed() => return,
+                    (turn, Ok(slot)) = async { (lock.lock_owned().await, self.slots.acquire().await) } => (turn, slot),
+                };
+                if let Err(error) = start(turn, work, sender) {
+                    tracing::warn!(%error, "cannot start a thread for a file system call");
+                }
+            });
+        }
+        result.await.map_err(|_| io::Error::other("a file system call has panicked or got no thread"))?
+    }
 }
 
 fn start<T, E>(
-    turn: OwnedMutexGuard<()>,
+    turn: (OwnedMutexGuard<()>, SemaphorePermit<'static>),
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
     sender: oneshot::Sender<Result<T, E>>,
 ) -> io::Result<()>
@@ -165,6 +177,27 @@ mod tests {
         resume.send(()).unwrap();
         assert_eq!(on_path(share, count).await.unwrap(), 2);
         assert!(!is_busy(share));
+    }
+
+    #[tokio::test]
+    async fn many_paths_that_hang_take_a_limited_number_of_threads() {
+        static QUEUE: Queue = Queue::new(2);
+        let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
+        let hang = |number: usize| {
+            let (started, (resume, stalled)) = (started.clone(), mpsc::channel::<()>());
+            let work = move || started.send((number, resume)).map(|()| stalled.recv()).map_err(io::Error::other);
+            Box::pin(async move { QUEUE.run(Path::new(&number.to_string()), work).await })
+        };
+        for number in 0..100 {
+            assert!(hang(number).now_or_never().is_none());
+        }
+        let mut last = hang(100);
+        assert!((&mut last).now_or_never().is_none());
+        let hung = [starts.recv().await.unwrap(), starts.recv().await.unwrap()];
+        assert_eq!(hung[0].0 + hung[1].0, 1);
+        drop(hung);
+        assert_eq!(starts.recv().await.unwrap().0, 100);
+        last.await.unwrap().unwrap_err();
     }
 
     #[tokio::test]

@@ -181,7 +181,8 @@ impl StatsProvider {
             }
             Ok(found)
         };
-        blocking::measure(&options.root_dir, read).await
+        // Eviction waits for this, so it must not queue behind the measurements of volumes that hang.
+        blocking::on_path(&options.root_dir.join("pods"), read).await
     }
 
     async fn add_volumes(&self, snapshot: &mut Snapshot, plain: Vec<PlainVolume>) {

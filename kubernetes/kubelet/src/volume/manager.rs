@@ -3,11 +3,16 @@
 //!
 //! | access | through | if it hangs |
 //! |---|---|---|
-//! | the first one to a path that may be remote | [`reach`] | all pods with that path wait for one thread, and can be deleted |
+//! | the first one to a path that may be remote | [`reach`], [`reach_from_top`] | all pods with that path wait for one call, and can be deleted |
 //! | one that creates, mounts or removes something for a pod | [`for_pod`] | the pod's teardown waits for it |
 //! | a measurement | [`blocking::measure`] | the statistics keep the last value |
 
-use std::{collections::HashMap, fs, io, path::Path, time::Duration};
+use std::{
+    collections::HashMap,
+    fs, io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use api_client::{EventRecorder, Kind};
 use api_types::{Str, core::Pod};
@@ -78,6 +83,16 @@ pub async fn reach(path: &Path) -> io::Result<()> {
     blocking::on_path(path, move || fs::metadata(&own).map(drop).map_err(at(&own))).await
 }
 
+/// Like [`reach`], one directory after the other. So all paths in a share that hangs wait for one call, at its top.
+pub async fn reach_from_top(path: &Path) -> io::Result<()> {
+    let mut reached = PathBuf::new();
+    for part in path {
+        reached.push(part);
+        reach(&reached).await?;
+    }
+    Ok(())
+}
+
 /// Runs `work`, which changes what the pod has on the node, after the pod's earlier calls for the same `subject`.
 pub async fn for_pod<T, E>(uid: &str, subject: &str, mut work: impl Work<T, E>) -> Result<T, E>
 where
@@ -132,6 +147,19 @@ mod tests {
         assert!((&mut settled).now_or_never().is_none());
         resume.send(()).unwrap();
         settled.await;
+    }
+
+    #[tokio::test]
+    async fn the_paths_in_a_share_that_hangs_wait_at_its_top() {
+        let share = tempfile::tempdir().unwrap();
+        let (resume, stalled) = mpsc::channel::<()>();
+        let hang = blocking::on_path(share.path(), move || stalled.recv().map_err(io::Error::other));
+        assert!(hang.now_or_never().is_none());
+        let inner = share.path().join("missing/inner");
+        let mut reached = pin!(reach_from_top(&inner));
+        assert!(tokio::time::timeout(Duration::from_millis(200), &mut reached).await.is_err());
+        resume.send(()).unwrap();
+        assert_eq!(reached.await.unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 
     #[tokio::test]

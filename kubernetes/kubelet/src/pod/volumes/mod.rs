@@ -346,7 +346,7 @@ impl PodVolumes {
         let operation = async move {
             if let Some(path) = on_node {
                 // The plugin decides what a path that cannot be accessed means.
-                let _ = manager::reach(&path).await;
+                let _ = manager::reach_from_top(&path).await;
             }
             Ok(for_pod(&uid, &directory, mount).await?)
         };
