@@ -55,8 +55,8 @@ fn calls(text: &str) -> usize {
 
 fn in_use(api: &Api) -> Vec<String> {
     let names = api.get("nodes", "machine").unwrap()["status"]["volumesInUse"].as_array().cloned().unwrap_or_default();
-    let disks = names.iter().filter_map(|name| name.as_str()?.strip_prefix("kubernetes.io/iscsi/192.0.2.1:"));
-    disks.map(str::to_owned).collect()
+    let disks = names.iter().filter_map(|name| name.as_str()?.strip_prefix("kubernetes.io/iscsi/")?.split_once(':'));
+    disks.map(|(_portal, disk)| disk.to_owned()).collect()
 }
 
 async fn until_in_use(api: &Api, disks: &[String]) {
@@ -105,17 +105,27 @@ pub async fn disks_are_connected_shared_and_released(api: &Api, kubelet: &mut Ku
     read_only["readOnly"] = true.into();
     let script = "cat /disk/file; touch /disk/a 2>&1 | grep -c Read-only";
     let reader = Pod::new(api, "iscsi-reader", script, inline(read_only)).create();
-    let volume = claim(api, "iscsi-raw", json!({}), json!({"iscsi": source(SHARED, 2), "volumeMode": "Block"}));
-    let mut block = Pod::new(api, "iscsi-block", "stat -c '%F %T' /dev/raw", Vec::new())
-        .container("volumeDevices", json!([{"name": "iscsi-raw", "devicePath": "/dev/raw"}]));
-    block.object["spec"]["volumes"].as_array_mut().unwrap().push(volume);
-    let block = block.create();
+    sh("echo 192.0.2.1 san.test >/run/iscsi/hosts; mount --bind /run/iscsi/hosts /etc/hosts");
+    let mut by_name = source(SHARED, 2);
+    by_name["targetPortal"] = "san.test".into();
+    let volume = claim(api, "iscsi-raw", json!({}), json!({"iscsi": by_name, "volumeMode": "Block"}));
+    let with_device = |name: &str| {
+        let mut pod = Pod::new(api, name, "stat -c '%F %T' /dev/raw", Vec::new())
+            .container("volumeDevices", json!([{"name": "iscsi-raw", "devicePath": "/dev/raw"}]));
+        pod.object["spec"]["volumes"].as_array_mut().unwrap().push(volume.clone());
+        pod.create()
+    };
+    let block = with_device("iscsi-block");
     assert_eq!(reader.output().await, "kept\n1");
     assert_eq!(block.output().await, sh(&format!("stat -c '%F %T' /dev/{}", raw.name)));
 
     kubelet.stop().await;
+    // A portal whose name gets another address keeps its session, and is logged out of in the end.
+    sh("echo 192.0.2.9 san.test >/run/iscsi/hosts");
     *kubelet = Kubelet::start(api);
-    tokio::join!(writer.delete(), foreign.delete());
+    let second = with_device("iscsi-second");
+    assert_eq!(second.output().await, block.output().await);
+    tokio::join!(writer.delete(), foreign.delete(), second.delete());
     until_in_use(api, &[format!("{SHARED}:1"), format!("{SHARED}:2")]).await;
     assert!(!files.is_removed() && !swap.is_removed());
     assert_eq!(sh(&format!("PATH=$PATH:/usr/sbin; blkid -p -o value -s TYPE /dev/{}", swap.name)), "swap");
@@ -130,5 +140,5 @@ pub async fn disks_are_connected_shared_and_released(api: &Api, kubelet: &mut Ku
     until_in_use(api, &[]).await;
     assert_eq!([calls("--login"), calls("--logout")], [2, 1]);
     assert_eq!(sh("cat /sys/class/iscsi_session/*/targetname; ls /run/iscsi/ifaces"), FOREIGN);
-    sh("umount -l /sys/class /sys/block");
+    sh("umount -l /sys/class /sys/block /etc/hosts");
 }

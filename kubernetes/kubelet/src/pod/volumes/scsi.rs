@@ -31,5 +31,6 @@ pub async fn set_up(host: Arc<Host>, pod: Arc<Pod>, volume: Volume, first_use: b
         Some(chap) => Credentials::new(chap, &host.client.api::<Secret>().get(&chap.namespace, &chap.secret).await?)?,
         None => Credentials::default(),
     };
-    Ok(for_pod(&uid, &name, move || volume.set_up(&host.options, &pod, &credentials, first_use)).await?)
+    let resolved = volume.resolve().await;
+    Ok(for_pod(&uid, &name, move || volume.set_up(&host.options, &pod, &credentials, &resolved, first_use)).await?)
 }

@@ -4,8 +4,9 @@
 #![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
 
 use std::{
+    collections::BTreeMap,
     fs, io,
-    net::SocketAddr,
+    net::{SocketAddr, ToSocketAddrs},
     path::{Path, PathBuf},
 };
 
@@ -18,19 +19,25 @@ use super::{
     iscsiadm::{self, Credentials},
     records::digest,
 };
-use crate::{tree::at, volume::directories::names};
+use crate::{blocking, tree::at, volume::directories::names};
 
 const SESSIONS: &str = "/sys/class/iscsi_session";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Lun {
     pub portals: Vec<SocketAddr>,
+    /// The portals that are given as `NAME:PORT`. In a record, each has the address of its last login.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub hosts: BTreeMap<String, Option<SocketAddr>>,
     pub target: String,
     pub number: i32,
     /// The iface record whose settings are used.
     pub interface: String,
     pub initiator: Option<String>,
 }
+
+/// What the portals' names have resolved to, or why they have not.
+pub type Resolved = BTreeMap<String, Result<SocketAddr, String>>;
 
 struct Session {
     id: String,
@@ -46,15 +53,42 @@ impl Lun {
         format!("rudder-{}", digest(&format!("{} {} {initiator}", self.target, self.interface)))
     }
 
+    pub async fn resolve(&self) -> Resolved {
+        let mut resolved = Resolved::new();
+        for name in self.hosts.keys() {
+            let own = name.clone();
+            let look_up = move || own.to_socket_addrs()?.next().ok_or_else(|| io::Error::other("it has no address"));
+            // The C library's resolver may keep a socket from one call to the next.
+            let address = blocking::with_descriptors(Path::new(name), look_up).await;
+            resolved.insert(name.clone(), address.map_err(|error| error.to_string()));
+        }
+        resolved
+    }
+
+    /// Gives the names their current addresses. One that has a session keeps its own, by which the session is found.
+    pub fn update_addresses(&mut self, resolved: &Resolved) -> io::Result<()> {
+        let in_use: Vec<SocketAddr> = self.sessions()?.iter().filter_map(|session| session.portal).collect();
+        for (name, address) in &mut self.hosts {
+            *address = address.filter(|address| in_use.contains(address)).or_else(|| resolved.get(name)?.clone().ok());
+        }
+        Ok(())
+    }
+
+    fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.portals.iter().chain(self.hosts.values().flatten()).copied()
+    }
+
     /// Logs in at every portal that responds. Returns the device for pods to use.
-    pub fn connect(&self, credentials: &Credentials) -> Result<String, Error> {
-        let mut failures = Vec::new();
-        for portal in &self.portals {
-            if let Err(error) = self.connect_at(*portal, credentials) {
+    pub fn connect(&self, credentials: &Credentials, resolved: &Resolved) -> Result<String, Error> {
+        let unresolved = self.hosts.keys().filter(|name| self.hosts[*name].is_none());
+        let failure = |name: &String| Some(format!("portal {name}: {}", resolved.get(name)?.as_ref().err()?));
+        let mut failures: Vec<String> = unresolved.filter_map(failure).collect();
+        for portal in self.addresses() {
+            if let Err(error) = self.connect_at(portal, credentials) {
                 failures.push(format!("portal {portal}: {error}"));
             }
         }
-        if failures.len() == self.portals.len() {
+        if failures.len() == self.portals.len() + self.hosts.len() {
             return Err(Error::NoPath(failures.join("; ")));
         }
         if !failures.is_empty() {
@@ -106,7 +140,7 @@ impl Lun {
         let interface = self.own_interface();
         let used: Vec<_> = used.iter().filter(|other| other.own_interface() == interface).collect();
         for session in self.own_sessions()? {
-            let is_wanted = used.iter().any(|other| other.portals.iter().any(|portal| session.portal == Some(*portal)));
+            let is_wanted = used.iter().any(|other| other.addresses().any(|portal| session.portal == Some(portal)));
             if !is_wanted && session.disks(None)?.iter().all(|disk| removed.contains(disk)) {
                 iscsiadm::log_out(&session.id)?;
             }
@@ -125,7 +159,7 @@ impl Lun {
     /// Another initiator may see another disk under the same LUN, so its sessions do not count.
     fn sessions(&self) -> io::Result<Vec<Session>> {
         let (interface, mut sessions) = (self.own_interface(), sessions_of(&self.target)?);
-        let position = |session: &Session| self.portals.iter().position(|portal| session.portal == Some(*portal));
+        let position = |session: &Session| self.addresses().position(|portal| session.portal == Some(portal));
         let is_same_initiator = |session: &Session| match &self.initiator {
             _ if session.interface == interface => true,
             Some(initiator) => attribute(&session.directory, "initiatorname") == *initiator,

@@ -45,7 +45,8 @@ impl Disk {
         match &self.address {
             Address::Fc(_) => digest(&self.name),
             Address::Iscsi(lun) => {
-                let portals: Vec<String> = lun.portals.iter().map(ToString::to_string).collect();
+                let portals = lun.portals.iter().map(ToString::to_string);
+                let portals: Vec<String> = portals.chain(lun.hosts.keys().cloned()).collect();
                 digest(&format!("{} {} {}", self.name, lun.own_interface(), portals.join(" ")))
             }
         }
@@ -71,6 +72,20 @@ impl Disk {
         root.join(RECORDS).join(format!("{}.json", self.id()))
     }
 
+    /// The disk with the addresses that its record has for the portals' names.
+    pub fn with_addresses(&self, root: &Path) -> io::Result<Self> {
+        let has_names = matches!(&self.address, Address::Iscsi(lun) if !lun.hosts.is_empty());
+        let recorded = if has_names { read(&self.record(root))? } else { None };
+        Ok(recorded.unwrap_or_else(|| self.clone()))
+    }
+
+    /// The caller holds the [lock](Self::lock).
+    pub fn write_record(&self, root: &Path) -> io::Result<()> {
+        let record = self.record(root);
+        directories::create(&root.join(RECORDS), directories::PRIVATE)?;
+        host::atomic::replace(&record, serde_json::to_vec(self)?, 0o600).map_err(at(&record))
+    }
+
     /// A directory with an entry for each of the pod's volumes on this disk that is completely set up.
     pub fn marker(&self, root: &Path, uid: &str) -> PathBuf {
         root.join("pods").join(uid).join(in_use::MARKERS).join(format!("scsi~{}", self.id()))
@@ -86,8 +101,7 @@ impl Disk {
         let lock = self.lock();
         let _held = lock.lock();
         directories::create(&marker, directories::PRIVATE)?;
-        directories::create(&root.join(RECORDS), directories::PRIVATE)?;
-        host::atomic::replace(&record, serde_json::to_vec(self)?, 0o600).map_err(at(&record))?;
+        self.with_addresses(root)?.write_record(root)?;
         Ok(true)
     }
 
@@ -113,13 +127,17 @@ impl Disk {
 pub fn all(root: &Path) -> io::Result<Vec<Disk>> {
     let (directory, mut disks) = (root.join(RECORDS), Vec::new());
     for path in names(&directory)?.iter().filter(|name| name.ends_with(".json")).map(|name| directory.join(name)) {
-        match fs::read(&path) {
-            // It has just been released.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            read => disks.push(serde_json::from_slice(&read.map_err(at(&path))?).map_err(at(&path))?),
-        }
+        disks.extend(read(&path)?);
     }
     Ok(disks)
+}
+
+/// `None` if the disk has been released.
+fn read(record: &Path) -> io::Result<Option<Disk>> {
+    match fs::read(record) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => serde_json::from_slice(&read.map_err(at(record))?).map(Some).map_err(at(record)),
+    }
 }
 
 /// The disks that pods use, and those that none uses.

@@ -74,6 +74,8 @@ fn release(root: &Path, disk: &Disk) -> Result<(), Error> {
     if used.iter().any(|other| other.id() == disk.id()) {
         return Ok(());
     }
+    // A pod may have come and gone since the record was read.
+    let disk = disk.with_addresses(root)?;
     let mut paths = disk.paths()?;
     // Another volume may reach the same devices by another name, and then releases them itself.
     for other in &used {

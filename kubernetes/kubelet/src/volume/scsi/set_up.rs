@@ -9,7 +9,7 @@ use std::{
 
 use api_types::{ApiObject, core::Pod};
 
-use super::{Credentials, Error, Volume, device, records::Address};
+use super::{Credentials, Error, Volume, device, iscsi::Resolved, records::Address};
 use crate::{
     Options,
     paths::pod_directory,
@@ -33,11 +33,19 @@ impl Volume {
     pub fn find(&self, options: &Options, uid: &str, first_use: bool) -> Result<Option<Mounted>, Error> {
         let path = self.path(options, uid)?;
         let is_set_up = if self.block {
-            self.keep_link(&path)?
+            self.keep_link(&options.root_dir, &path)?
         } else {
             mounter::is_mounted(&path)? && (!first_use || self.done_marker(options, uid).exists())
         };
         Ok(is_set_up.then(|| self.mounted(path)))
+    }
+
+    /// Looks up the names of the disk's portals.
+    pub async fn resolve(&self) -> Resolved {
+        match &self.disk.address {
+            Address::Iscsi(lun) => lun.resolve().await,
+            Address::Fc(_) => Resolved::new(),
+        }
     }
 
     /// Connects to the disk, which must be attached to the node.
@@ -46,13 +54,21 @@ impl Volume {
         options: &Options,
         pod: &Pod,
         credentials: &Credentials,
+        resolved: &Resolved,
         first_use: bool,
     ) -> Result<Mounted, Error> {
         let path = self.path(options, pod.uid())?;
         let lock = self.disk.lock();
         let held = lock.lock();
-        let name = match &self.disk.address {
-            Address::Iscsi(lun) => lun.connect(credentials)?,
+        let mut disk = self.disk.with_addresses(&options.root_dir)?;
+        if let Address::Iscsi(lun) = &mut disk.address
+            && !lun.hosts.is_empty()
+        {
+            lun.update_addresses(resolved)?;
+            disk.write_record(&options.root_dir)?;
+        }
+        let name = match &disk.address {
+            Address::Iscsi(lun) => lun.connect(credentials, resolved)?,
             Address::Fc(lun) => lun.connect()?,
         };
         if self.block {
@@ -114,8 +130,8 @@ impl Volume {
     }
 
     /// Whether the link leads to the disk. If not, it is removed: after a reboot its device may be another disk.
-    fn keep_link(&self, link: &Path) -> io::Result<bool> {
-        let (paths, linked) = (self.disk.paths()?, fs::canonicalize(link).ok());
+    fn keep_link(&self, root: &Path, link: &Path) -> io::Result<bool> {
+        let (paths, linked) = (self.disk.with_addresses(root)?.paths()?, fs::canonicalize(link).ok());
         let devices = device::multipath(&paths).map_or(paths, |map| vec![map]);
         let is_current = devices.iter().any(|name| Some(device::node(name)) == linked);
         if !is_current {

@@ -1,6 +1,9 @@
 //! A pod's iscsi or fc volume. The API's validation lets through text that would be an option or a path for iscsiadm.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+};
 
 use api_types::{
     ApiObject, Str,
@@ -18,6 +21,8 @@ pub const FC_PREFIX: &str = "kubernetes.io/fc/";
 const ISCSI_PORT: u16 = 3260;
 /// The longest iSCSI name, from RFC 7143.
 const MAX_NAME_LENGTH: usize = 223;
+/// The longest DNS name, with its final dot.
+const MAX_HOST_LENGTH: usize = 254;
 /// The types that a pod may name. Others, such as `proc` and `devtmpfs`, ignore the disk and would give it the node's files.
 const INLINE_FS_TYPES: [&str; 9] = ["", "ext2", "ext3", "ext4", "xfs", "btrfs", "vfat", "gfs2", "ocfs2"];
 
@@ -104,15 +109,17 @@ fn iscsi_lun<'a>(
     interface: &str,
     initiator: Option<&str>,
 ) -> Result<iscsi::Lun, Error> {
-    let mut addresses = Vec::new();
+    let (mut addresses, mut hosts) = (Vec::new(), BTreeMap::new());
     for portal in portals {
-        let address = parse_portal(portal).ok_or_else(|| invalid(portal, "an IP address with an optional port"))?;
-        if !addresses.contains(&address) {
-            addresses.push(address);
+        match parse_portal(portal) {
+            Some(address) if addresses.contains(&address) => {}
+            Some(address) => addresses.push(address),
+            None => drop(hosts.insert(parse_host(portal)?, None)),
         }
     }
     Ok(iscsi::Lun {
         portals: addresses,
+        hosts,
         target: checked(target, "a valid iSCSI name")?,
         number,
         interface: checked(if interface.is_empty() { "default" } else { interface }, "a valid iSCSI interface")?,
@@ -123,6 +130,18 @@ fn iscsi_lun<'a>(
 fn parse_portal(portal: &str) -> Option<SocketAddr> {
     let host = portal.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(portal);
     portal.parse().ok().or_else(|| Some(SocketAddr::new(host.parse::<IpAddr>().ok()?, ISCSI_PORT)))
+}
+
+/// Returns `NAME:PORT`. iscsiadm gets only the address that it resolves to.
+fn parse_host(portal: &str) -> Result<String, Error> {
+    let (name, port) = portal.split_once(':').map_or((portal, Ok(ISCSI_PORT)), |(name, port)| (name, port.parse()));
+    let is_name = name.len() <= MAX_HOST_LENGTH
+        && name.starts_with(|letter: char| letter.is_ascii_alphanumeric())
+        && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-._".contains(letter));
+    match port {
+        Ok(port) if is_name => Ok(format!("{name}:{port}")),
+        _ => Err(invalid(portal, "an IP address or a host name with an optional port")),
+    }
 }
 
 /// iscsiadm uses these names as file names, and writes them into its records.
@@ -181,6 +200,16 @@ mod tests {
         assert_eq!(fc(json!({"wwids": ["36"]})), "kubernetes.io/fc/[36]");
     }
 
+    /// The id names a disk's record and its users' markers, which outlast an upgrade.
+    #[test]
+    fn a_record_of_the_first_release_keeps_its_id() {
+        let name = "kubernetes.io/iscsi/192.0.2.1:iqn.a:3";
+        let lun = json!({"portals": ["192.0.2.1:3260"], "target": "iqn.a", "number": 3, "interface": "default", "initiator": null});
+        let record = json!({"name": name, "address": {"iscsi": lun}});
+        let disk: Disk = serde_json::from_value(record.clone()).unwrap();
+        assert_eq!((disk.id(), json!(disk)), ("f39051d9a8e34f2d2bc4be92".into(), record));
+    }
+
     #[test]
     fn a_pod_cannot_mount_a_file_system_of_the_node() {
         assert!(iscsi_with("fsType", json!("xfs")).is_ok());
@@ -197,6 +226,8 @@ mod tests {
         {
             assert_eq!(parse_portal(portal).unwrap().to_string(), address);
         }
+        assert_eq!(["san.example", "san:1"].map(|portal| parse_host(portal).unwrap()), ["san.example:3260", "san:1"]);
+        assert!(["", ":1", "san:", "san:65536", "[san]:1"].iter().all(|portal| parse_host(portal).is_err()));
     }
 
     #[test]
