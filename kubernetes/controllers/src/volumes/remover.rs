@@ -36,9 +36,13 @@ const DEFAULT_IMAGE: &str = "registry.k8s.io/pause:3.10.1";
 
 /// `rm --one-file-system` would enter a bind mount of the same file system, so the mount table decides. The container's
 /// mounts are private: none can appear after the check. `rm` itself follows no symbolic link.
-const SCRIPT: &str = r#"while read -r _ _ _ _ mount _; do
+///
+/// The second argument is the error for a missing directory, or empty if that is none.
+const SCRIPT: &str = r#"[ -z "$2" ] || [ -e "$1" ] || [ -L "$1" ] || { echo "$2" >&2; exit 1; }
+while read -r _ _ _ _ mount _; do
   case $mount in "$1" | "$1"/*) echo "${mount#/volumes/} is a mount point, nothing was removed" >&2; exit 1 ;; esac
 done </proc/self/mountinfo && exec /bin/rm -rf -- "$1""#;
+const MISSING: &str = "the directory is missing: mount the disk that has it, or delete the volume if the data is gone";
 
 /// The name of the volume that this pod removes, if it is a remover.
 pub fn volume_of(pod: &Pod) -> Option<&str> {
@@ -137,11 +141,13 @@ pub fn pod(volume: &PersistentVolume, root: &str, node: &Node) -> Pod {
         ..SecurityContext::default()
     };
     let directory = format!("/volumes/{}", volume.name());
+    // The data of a missing directory may be on a disk that is not mounted, and only the volume records where it is.
+    let if_missing = if local_path::awaits_directory(volume) || volume.is_deleted() { "" } else { MISSING };
     let container = Container {
         name: "remove".into(),
         image: image(node).into(),
         image_pull_policy: PullPolicy::IfNotPresent,
-        command: ["/bin/sh", "-c", SCRIPT, "remove", &directory].map(Str::from).into(),
+        command: ["/bin/sh", "-c", SCRIPT, "remove", &directory, if_missing].map(Str::from).into(),
         termination_message_policy: TerminationMessagePolicy::FallbackToLogsOnError,
         security_context: Some(as_root.into()),
         volume_mounts: mounts.into(),
@@ -215,6 +221,27 @@ mod tests {
             let (is_gone, error) = remove(mount_point);
             assert!(!is_gone && error.contains("is a mount point"), "{mount_point}: {error}");
         }
+    }
+
+    #[test]
+    fn a_missing_directory_holds_a_volume_that_had_one_until_it_is_deleted() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = root.path().join("pvc-1");
+        let run = |state: &str, deleted: Option<&str>| {
+            let annotations =
+                json!({"pv.kubernetes.io/provisioned-by": local_path::PROVISIONER, "rudder.io/directory": state});
+            let metadata = json!({"name": "pvc-1", "annotations": annotations, "deletionTimestamp": deleted});
+            let volume = PersistentVolume::from_json(&json!({"metadata": metadata})).unwrap();
+            let pod = pod(&volume, "/data", &Node::default());
+            let mut command: Vec<&str> = pod.spec.containers[0].command.iter().map(Str::as_str).collect();
+            assert_eq!(std::mem::replace(&mut command[4], directory.to_str().unwrap()), "/volumes/pvc-1");
+            let output = Command::new(command[0]).args(&command[1..]).output().unwrap();
+            (output.status.success(), String::from_utf8(output.stderr).unwrap())
+        };
+        assert_eq!(run("created", None), (false, format!("{MISSING}\n")));
+        assert!(run("pending", None).0 && run("created", Some("2026-01-01T00:00:00Z")).0);
+        fs::create_dir(&directory).unwrap();
+        assert!(run("created", None).0 && !directory.exists());
     }
 
     #[test]
