@@ -94,7 +94,7 @@ pub fn resolve(
 }
 
 /// Whether a container mounts the volume, and whether one has it as a raw device.
-pub fn uses(pod: &Pod, volume: &Volume) -> (bool, bool) {
+fn uses(pod: &Pod, volume: &Volume) -> (bool, bool) {
     let containers = || spec::containers(pod).map(|(_, container)| container);
     let mounted = containers().flat_map(|one| &one.volume_mounts).any(|mount| mount.name == volume.name);
     (mounted, containers().flat_map(|one| &one.volume_devices).any(|device| device.name == volume.name))

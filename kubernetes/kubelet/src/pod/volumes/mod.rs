@@ -9,7 +9,13 @@ mod operations;
 mod scsi;
 mod tokens;
 
-use std::{collections::HashMap, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    io,
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use api_client::Kind;
 use api_types::{
@@ -398,16 +404,17 @@ impl PodVolumes {
     }
 }
 
-/// The volumes to set up. An image volume is mounted when a container needs it: see [`with_image_volumes`].
+/// The volumes to set up: as upstream, those that a container uses. An image volume is mounted when a container needs it:
+/// see [`with_image_volumes`].
 fn wanted(pod: &Pod) -> impl Iterator<Item = &Volume> {
-    pod.spec.volumes.iter().filter(|volume| volume.image.is_none() && !is_unused(pod, volume))
-}
-
-/// As upstream, a volume that no container uses is not mounted.
-fn is_unused(pod: &Pod, volume: &Volume) -> bool {
-    let variables = spec::containers(pod).flat_map(|(_, container)| &container.env);
-    let mut env_files = variables.filter_map(|variable| variable.value_from.as_ref()?.file_key_ref.as_ref());
-    claim::uses(pod, volume) == (false, false) && env_files.all(|file| file.volume_name != volume.name)
+    let mut used: HashSet<&Str> = HashSet::new();
+    for (_, container) in spec::containers(pod) {
+        let env_files = container.env.iter().filter_map(|variable| variable.value_from.as_ref()?.file_key_ref.as_ref());
+        used.extend(container.volume_mounts.iter().map(|mount| &mount.name));
+        used.extend(container.volume_devices.iter().map(|device| &device.name));
+        used.extend(env_files.map(|file| &file.volume_name));
+    }
+    pod.spec.volumes.iter().filter(move |volume| volume.image.is_none() && used.contains(&volume.name))
 }
 
 fn matches_node(volume: &PersistentVolume, node: &Node) -> bool {
@@ -484,4 +491,24 @@ fn common_user(pod: &Pod) -> Option<u32> {
     let mut users = containers.map(|one| one.security_context.as_ref().and_then(|own| own.run_as_user).or(of_pod));
     let first = users.next()??;
     users.all(|user| user == Some(first)).then(|| u32::try_from(first).ok())?
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_volumes_that_a_container_uses_are_wanted() {
+        let volumes = ["mount", "unused", "device", "file"].map(|name| json!({"name": name}));
+        let env = json!([{"name": "A", "valueFrom": {"fileKeyRef": {"volumeName": "file"}}}]);
+        let pod = spec::fixture(json!({"spec": {
+            "volumes": volumes,
+            "initContainers": [{"volumeDevices": [{"name": "device"}]}],
+            "containers": [{"env": env}],
+            "ephemeralContainers": [{"volumeMounts": [{"name": "mount"}]}],
+        }}));
+        assert_eq!(wanted(&pod).map(|volume| volume.name.as_str()).collect::<Vec<_>>(), ["mount", "device", "file"]);
+    }
 }

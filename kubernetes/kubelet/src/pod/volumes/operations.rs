@@ -1,7 +1,10 @@
 //! The set-ups of one pod's volumes that are in progress. The worker waits for one only for a while, so that it stays
 //! free to stop the pod, and picks up the result in a later attempt.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    sync::Arc,
+};
 
 use api_types::Str;
 use tokio::{
@@ -22,7 +25,10 @@ pub type Outcome = Result<Mounted, SetUpError>;
 pub struct Operations {
     tasks: JoinSet<Outcome>,
     /// The volume of each task, and until when the worker waits for it.
-    running: HashMap<Id, (Str, Instant)>,
+    running: HashMap<Id, (Instant, Str)>,
+    /// The values of `running` in order, and their volumes. A pod may have thousands.
+    deadlines: BTreeSet<(Instant, Str)>,
+    volumes: HashSet<Str>,
     finished: HashMap<Str, Outcome>,
     slots: Arc<Semaphore>,
 }
@@ -30,14 +36,21 @@ pub struct Operations {
 impl Default for Operations {
     fn default() -> Self {
         let slots = Arc::new(Semaphore::new(PARALLEL));
-        Self { tasks: JoinSet::new(), running: HashMap::new(), finished: HashMap::new(), slots }
+        Self {
+            tasks: JoinSet::new(),
+            running: HashMap::new(),
+            deadlines: BTreeSet::new(),
+            volumes: HashSet::new(),
+            finished: HashMap::new(),
+            slots,
+        }
     }
 }
 
 impl Operations {
     /// Does nothing if the volume has an operation whose result has not been taken.
     pub fn start(&mut self, volume: &Str, operation: impl Future<Output = Outcome> + Send + 'static) {
-        if self.finished.contains_key(volume) || self.running.values().any(|(name, _)| name == volume) {
+        if self.finished.contains_key(volume) || !self.volumes.insert(volume.clone()) {
             return;
         }
         let slots = self.slots.clone();
@@ -45,12 +58,14 @@ impl Operations {
             let _slot = slots.acquire().await;
             operation.await
         });
-        self.running.insert(task.id(), (volume.clone(), Instant::now() + PATIENCE));
+        let entry = (Instant::now() + PATIENCE, volume.clone());
+        self.deadlines.insert(entry.clone());
+        self.running.insert(task.id(), entry);
     }
 
     /// Waits until every operation has finished or is overdue.
     pub async fn wait(&mut self) {
-        while let Some(deadline) = self.running.values().map(|(_, deadline)| *deadline).max()
+        while let Some(deadline) = self.deadlines.last().map(|(deadline, _)| *deadline)
             && tokio::time::timeout_at(deadline, self.next()).await.is_ok()
         {}
     }
@@ -62,7 +77,11 @@ impl Operations {
             Some(Err(error)) => (error.id(), Err(error.into())),
             None => std::future::pending().await,
         };
-        self.finished.extend(self.running.remove(&id).map(|(volume, _)| (volume, outcome)));
+        if let Some(entry) = self.running.remove(&id) {
+            self.deadlines.remove(&entry);
+            self.volumes.remove(&entry.1);
+            self.finished.insert(entry.1, outcome);
+        }
     }
 
     /// `None` while the volume's operation is running.
@@ -73,7 +92,30 @@ impl Operations {
     /// No call begins after this. Those that have begun continue on their threads.
     pub async fn cancel(&mut self) {
         self.running.clear();
+        self.deadlines.clear();
+        self.volumes.clear();
         self.finished.clear();
         self.tasks.shutdown().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_operation_that_hangs_is_awaited_once_and_not_started_again() {
+        let (mut operations, start) = (Operations::default(), Instant::now());
+        let (hung, quick) = (Str::from("hung"), Str::from("quick"));
+        operations.start(&hung, pending());
+        for _ in 0..2 {
+            operations.start(&hung, ready(Ok(Mounted::default())));
+            operations.start(&quick, ready(Ok(Mounted::default())));
+            operations.wait().await;
+            assert!(operations.take(&hung).is_none() && operations.take(&quick).is_some());
+            assert!((PATIENCE..PATIENCE * 2).contains(&start.elapsed()));
+        }
     }
 }
