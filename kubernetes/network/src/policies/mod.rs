@@ -12,6 +12,7 @@
 //! `rudder why`.
 
 mod applied;
+mod blocks;
 mod cluster;
 mod gate;
 mod plan;

@@ -13,14 +13,14 @@ use api_types::{
     meta::ObjectMeta,
     networking::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort, PolicyType},
 };
-use ipnet::IpNet;
 
 use super::{
+    blocks::Blocks,
     cluster::DNS_NAMESPACE,
     ports::{self, NamedPorts},
     selector::PodSelector,
 };
-use crate::kernel::{Family, nft};
+use crate::kernel::Family;
 
 /// What a rule of nftables and its set cost, in ports.
 const RULE_COST: usize = 10;
@@ -109,13 +109,7 @@ pub struct Context<'a> {
 pub fn cost(policy: &NetworkPolicy) -> usize {
     let of_rule = |rule: Rule<'_>| {
         let blocks = || rule.peers.iter().filter_map(|peer| peer.ip_block.as_deref());
-        // Each bit by which an exception is narrower than its block leaves one range.
-        let ranges = blocks().map(|block| {
-            let length = |range: Option<IpNet>| usize::from(range.map_or(0, |range| range.prefix_len()));
-            let bits =
-                block.except.iter().map(|except| length(except.net()).saturating_sub(length(block.cidr.net())).max(1));
-            1 + bits.sum::<usize>()
-        });
+        let ranges = blocks().map(|block| 1 + block.except.len());
         let selectors = rule.peers.len() - blocks().count();
         // The ports are repeated for each selector, and once for all blocks.
         let peers = selectors + usize::from(selectors == 0 || selectors < rule.peers.len());
@@ -140,7 +134,7 @@ impl PolicyRules {
             for rule in direction.rules(policy) {
                 let selectors: Vec<PodSelector> =
                     rule.peers.iter().filter_map(|peer| PodSelector::of_peer(policy, peer)).collect();
-                let ranges = ip_blocks(rule.peers, context.family);
+                let ranges = Blocks::new(rule.peers, context.family);
                 if direction == Direction::Egress {
                     rules.extend(dns_rules(&rule, &selectors, &ranges, context));
                 }
@@ -155,7 +149,7 @@ impl PolicyRules {
         &mut self,
         rule: &Rule<'_>,
         mut selectors: Vec<PodSelector>,
-        ranges: &[IpNet],
+        ranges: &Blocks,
         direction: Direction,
         family: Family,
     ) -> Vec<String> {
@@ -184,7 +178,7 @@ impl PolicyRules {
         }
         let sets = selectors.into_iter().map(|selector| self.add_set(selector, false, NamedPorts::new()));
         let mut peers: Vec<String> = sets.map(|set| format!("{ip} {side} @{set} ")).collect();
-        peers.extend((!ranges.is_empty()).then(|| format!("{ip} {side} {{ {} }} ", nft::list(ranges))));
+        peers.extend((!ranges.is_empty()).then(|| format!("{ip} {side} {{ {ranges} }} ")));
         peers.extend(rule.peers.is_empty().then(String::new));
         for peer in peers {
             rules.extend(ports.iter().map(|port| format!("{peer}{port}accept")));
@@ -216,12 +210,12 @@ pub fn dns_server_pod() -> Pod {
 
 /// Returns what an egress rule allows of the built-in DNS server, which stands in for CoreDNS's pods. Only the DNS port
 /// is allowed, because the address also leads to every other program on the node.
-fn dns_rules(rule: &Rule<'_>, selectors: &[PodSelector], ranges: &[IpNet], context: &Context<'_>) -> Vec<String> {
+fn dns_rules(rule: &Rule<'_>, selectors: &[PodSelector], ranges: &Blocks, context: &Context<'_>) -> Vec<String> {
     let (pod, ip) = (dns_server_pod(), context.family.name());
     let is_selected = rule.peers.is_empty() || selectors.iter().any(|it| it.matches(&pod, context.dns_namespace));
     let mut rules = Vec::new();
     for address in context.dns_servers.iter().filter(|address| Family::of(**address) == context.family) {
-        if !is_selected && !ranges.iter().any(|range| range.contains(address)) {
+        if !is_selected && !ranges.contains(*address) {
             continue;
         }
         for (protocol, l4proto, name) in DNS_PORTS {
@@ -234,34 +228,6 @@ fn dns_rules(rule: &Rule<'_>, selectors: &[PodSelector], ranges: &[IpNet], conte
         }
     }
     rules
-}
-
-/// The peers' IP blocks without their exceptions, merged so that none overlap.
-pub(super) fn ip_blocks(peers: &[NetworkPolicyPeer], family: Family) -> Vec<IpNet> {
-    let mut ranges = Vec::new();
-    for block in peers.iter().filter_map(|peer| peer.ip_block.as_deref()) {
-        if let Some(range) = block.cidr.net().filter(|range| Family::of(range.addr()) == family) {
-            let except: Vec<IpNet> = block.except.iter().filter_map(|range| range.net()).collect();
-            subtract(range.trunc(), &except, &mut ranges);
-        }
-    }
-    IpNet::aggregate(&ranges)
-}
-
-/// Appends the parts of `range` that are outside `except` to `remainder`.
-fn subtract(range: IpNet, except: &[IpNet], remainder: &mut Vec<IpNet>) {
-    if except.iter().any(|except| except.contains(&range)) {
-        return;
-    }
-    let except: Vec<IpNet> = except.iter().copied().filter(|except| range.contains(except)).collect();
-    if except.is_empty() {
-        remainder.push(range);
-        return;
-    }
-    // The range is not a single address, since it contains a smaller range.
-    for half in range.subnets(range.prefix_len() + 1).into_iter().flatten() {
-        subtract(half, &except, remainder);
-    }
 }
 
 fn chain_name(policy: &NetworkPolicy, direction: Direction) -> String {

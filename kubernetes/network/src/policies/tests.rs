@@ -15,7 +15,6 @@ use api_types::{
     meta::LabelSelector,
     networking::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort, PolicyType},
 };
-use ipnet::IpNet;
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::{Value as Json, json};
 
@@ -108,7 +107,11 @@ impl Kernel {
                 (has(set, Key::Port(packet.to, packet.protocol, packet.port)), 9)
             }
             ["ip", side, "{", ..] => {
-                (words[3..end].iter().any(|it| it.parse::<IpNet>().unwrap().contains(&address(side))), end + 1)
+                let mut ranges = words[3..end].iter().map(|range| range.split_once('-').unwrap_or((range, range)));
+                let contains = |(first, last): (&str, &str)| {
+                    (first.parse::<IpAddr>().unwrap()..=last.parse().unwrap()).contains(&address(side))
+                };
+                (ranges.any(contains), end + 1)
             }
             ["ip", side, set, ..] => (has(set, Key::Address(address(side))), 3),
             [protocol, "dport", "{", ..] => {

@@ -8,8 +8,9 @@ use api_types::{
 };
 
 use super::{
+    blocks::Blocks,
     ports,
-    rules::{Direction, Rule, ip_blocks},
+    rules::{Direction, Rule},
     selector::PodSelector,
 };
 use crate::{kernel::Family, objects::transport_protocol};
@@ -72,8 +73,7 @@ impl Packet<'_> {
         let mut selectors = rule.peers.iter().filter_map(|peer| PodSelector::of_peer(policy, peer));
         let is_selected = rule.peers.is_empty()
             || other.pod.is_some_and(|pod| selectors.any(|selector| selector.matches(pod, other.namespace)));
-        let blocks = ip_blocks(rule.peers, Family::of(other.address));
-        let is_in_block = blocks.iter().any(|range| range.contains(&other.address));
+        let is_in_block = Blocks::new(rule.peers, Family::of(other.address)).contains(other.address);
 
         let has_number = ports::allows(rule.ports, &self.protocol, self.port, "");
         let mut named = self.to.pod.into_iter().flat_map(|pod| ports::resolve(&ports::named(rule.ports), pod));

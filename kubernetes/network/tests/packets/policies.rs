@@ -57,6 +57,21 @@ fn policies_allow_only_the_traffic_that_they_select() {
 }
 
 #[test]
+fn a_long_block_list_blocks_only_its_addresses() {
+    let world = World::new();
+    world.pods();
+    world.policies();
+    let v4 = (0..10_000).map(|number| format!("198.18.{}.{}/32", number / 100, number % 100 * 2));
+    let v4: Vec<String> = v4.chain(["10.1.0.2/32".to_owned()]).collect();
+    let v6: Vec<String> = (0..10_000).map(|number| format!("2001:db8:{number}::1/128")).collect();
+    let to = json!([{"ipBlock": {"cidr": "0.0.0.0/0", "except": v4}}, {"ipBlock": {"cidr": "::/0", "except": v6}}]);
+    world.policy("out", json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": [{"to": to}]}));
+    expect(&world.second, "10.1.0.2:8080", "nothing");
+    expect(&world.first, "10.1.0.3:8080", "second 10.1.0.2");
+    expect(&world.second, "[fd00:1::2]:8080", "first fd00:1::3");
+}
+
+#[test]
 fn a_policy_holds_when_the_gate_opens_even_if_the_api_shows_another_pod_at_the_address() {
     let world = World::new();
     world.pods();
