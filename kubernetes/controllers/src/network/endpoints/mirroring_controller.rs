@@ -1,11 +1,11 @@
 //! Mirrors the user-written Endpoints of Services without a selector into EndpointSlices
 //! (`endpointslicemirroring/reconciler.go`).
 
-use std::{net::IpAddr, sync::Arc};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use api_client::Key;
 use api_types::{
-    ApiObject, List,
+    ApiObject, List, Str,
     core::{self, EndpointAddress, Endpoints, Protocol, Service},
     discovery::{AddressType, Endpoint, EndpointConditions, EndpointPort, EndpointSlice},
 };
@@ -13,7 +13,7 @@ use time::OffsetDateTime;
 
 use super::{
     LEADER_ANNOTATION, TRIGGER_TIME_ANNOTATION,
-    slice::{SliceManager, address_type, has_same_ports},
+    slice::{PortSet, SliceManager, address_type, has_same_ports, port_set},
 };
 use crate::runner::{Controller, Event, Plan, Planned, Step, View, Watch, Write};
 
@@ -22,6 +22,9 @@ const SKIP_MIRROR_LABEL: &str = "endpointslice.kubernetes.io/skip-mirror";
 const ADDRESSES_PER_SUBSET_MAX: usize = 1000;
 /// These annotations describe the Endpoints object itself, and are not copied to its slices.
 const UNMIRRORED_ANNOTATIONS: [&str; 2] = [TRIGGER_TIME_ANNOTATION, "kubectl.kubernetes.io/last-applied-configuration"];
+
+/// Slices by their address type and ports.
+type Slices = BTreeMap<(Str, PortSet), EndpointSlice>;
 
 pub struct EndpointSliceMirroringController;
 
@@ -38,21 +41,23 @@ impl Controller for EndpointSliceMirroringController {
 
         let mut plan = Plan::none();
         let mut desired = desired_slices(&endpoints, &mut plan.events);
-        let (mut unused, mut writes) = (Vec::new(), Vec::new());
+        let (mut unused, mut writes) = (BTreeMap::<Str, Vec<_>>::new(), Vec::new());
         for slice in existing {
-            match position(&desired, &slice.address_type, &slice.ports) {
-                Some(index) => writes.extend(update(&slice, desired.remove(index))),
-                None => unused.push(slice),
+            let key = slice_key(&slice.address_type, &slice.ports);
+            match desired.remove(&key) {
+                Some(wanted) => writes.extend(update(&slice, wanted)),
+                None => unused.entry(key.0).or_default().push(slice),
             }
         }
-        for slice in desired {
+        for ((address_type, _), slice) in desired {
             // Updating an unused slice saves a write. Its address type is immutable.
-            match unused.iter().position(|old| old.address_type == slice.address_type) {
-                Some(index) => writes.extend(update(&unused.swap_remove(index), slice)),
+            match unused.get_mut(&address_type).and_then(Vec::pop) {
+                Some(old) => writes.extend(update(&old, slice)),
                 None if endpoints.is_deleted() => {}
                 None => writes.push(Write::create(slice)),
             }
         }
+        let unused: Vec<_> = unused.into_values().flatten().collect();
         plan.steps.extend([Step::Parallel(writes), delete_all(&unused)]);
         Ok(plan)
     }
@@ -66,13 +71,13 @@ fn should_mirror(endpoints: &Endpoints) -> bool {
     endpoints.label(SKIP_MIRROR_LABEL) != Some("true") && endpoints.annotation(LEADER_ANNOTATION).is_none()
 }
 
-fn position(slices: &[EndpointSlice], address_type: &AddressType, ports: &[EndpointPort]) -> Option<usize> {
-    slices.iter().position(|slice| slice.address_type == *address_type && has_same_ports(&slice.ports, ports))
+fn slice_key(address_type: &AddressType, ports: &[EndpointPort]) -> (Str, PortSet) {
+    (address_type.as_str().into(), port_set(ports))
 }
 
 /// One slice for each address type and set of ports. Addresses that are left out are reported in `events`.
-fn desired_slices(endpoints: &Endpoints, events: &mut Vec<Event>) -> Vec<EndpointSlice> {
-    let mut slices = Vec::new();
+fn desired_slices(endpoints: &Endpoints, events: &mut Vec<Event>) -> Slices {
+    let (mut slices, template) = (Slices::new(), template(endpoints));
     let (mut invalid, mut skipped) = (0, 0);
     for subset in &endpoints.subsets {
         let ready = subset.addresses.iter().map(|address| (address, true));
@@ -89,11 +94,12 @@ fn desired_slices(endpoints: &Endpoints, events: &mut Vec<Event>) -> Vec<Endpoin
             if of_type.peek().is_none() {
                 continue;
             }
-            let index = position(&slices, &wanted, &ports).unwrap_or_else(|| {
-                slices.push(new_slice(endpoints, wanted.clone(), ports.clone()));
-                slices.len() - 1
+            let slice = slices.entry(slice_key(&wanted, &ports)).or_insert_with(|| EndpointSlice {
+                address_type: wanted.clone(),
+                ports: ports.clone(),
+                ..template.clone()
             });
-            slices[index].endpoints.extend(of_type.map(|(ip, address, ready)| to_endpoint(*ip, address, *ready)));
+            slice.endpoints.extend(of_type.map(|(ip, address, ready)| to_endpoint(*ip, address, *ready)));
         }
     }
     if invalid > 0 {
@@ -131,8 +137,9 @@ fn endpoint_port(port: &core::EndpointPort) -> EndpointPort {
     }
 }
 
-fn new_slice(endpoints: &Endpoints, address_type: AddressType, ports: List<EndpointPort>) -> EndpointSlice {
-    let mut slice = MANAGER.new_slice(endpoints, endpoints.labels().clone(), address_type, ports);
+/// All slices share its labels and annotations, which may be large.
+fn template(endpoints: &Endpoints) -> EndpointSlice {
+    let mut slice = MANAGER.new_slice(endpoints, endpoints.labels().clone(), AddressType::IPv4, List::new());
     slice.metadata.annotations = endpoints.metadata.annotations.clone();
     slice.metadata.annotations.retain(|key, _| !UNMIRRORED_ANNOTATIONS.contains(&key.as_str()));
     slice
@@ -149,4 +156,28 @@ fn update(current: &EndpointSlice, desired: EndpointSlice) -> Option<Write> {
         next.ports = desired.ports;
     }
     (next != *current).then(|| Write::update(next))
+}
+
+#[cfg(test)]
+mod tests {
+    use api_types::Json;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn subsets_with_the_same_ports_share_a_slice_and_all_slices_their_labels() {
+        let subset = |number: usize| {
+            let mut ports = [json!({"name": "a", "port": 1 + number / 2}), json!({"name": "b", "port": 1})];
+            ports.rotate_left(number % 2);
+            json!({"addresses": [{"ip": format!("10.0.0.{}", number % 2)}], "ports": ports})
+        };
+        let subsets: Vec<Value> = (0..10_000).map(subset).collect();
+        let endpoints = json!({"metadata": {"name": "a", "labels": {"a": "b"}}, "subsets": subsets});
+        let slices = desired_slices(&Endpoints::from_json(&endpoints).unwrap(), &mut Vec::new());
+        assert_eq!(slices.len(), 5000);
+        assert!(slices.values().all(|slice| slice.endpoints.len() == 2));
+        let labels = slices.values().map(|slice| slice.labels().get("a").map(std::ptr::from_ref));
+        assert_eq!(labels.collect::<std::collections::HashSet<_>>().len(), 1);
+    }
 }

@@ -74,17 +74,21 @@ pub fn address_type(address: IpAddr) -> AddressType {
     if address.is_ipv4() { AddressType::IPv4 } else { AddressType::IPv6 }
 }
 
+/// A list of ports without its order.
+pub type PortSet = Vec<(Str, Option<i32>, Str, Str)>;
+
+pub fn port_set(ports: &[EndpointPort]) -> PortSet {
+    let fields = ports.iter().map(|port| {
+        let (name, app_protocol) = (port.name.clone(), port.app_protocol.clone());
+        let protocol = port.protocol.as_ref().map_or("", |protocol| protocol.as_str());
+        (name.unwrap_or_default(), port.port, protocol.into(), app_protocol.unwrap_or_default())
+    });
+    let mut fields: PortSet = fields.collect();
+    fields.sort_unstable();
+    fields
+}
+
 /// Whether both lists have the same ports, in any order.
 pub fn has_same_ports(one: &[EndpointPort], other: &[EndpointPort]) -> bool {
-    fn sorted(ports: &[EndpointPort]) -> Vec<(&str, Option<i32>, &str, &str)> {
-        let fields = ports.iter().map(|port| {
-            let (name, app_protocol) = (port.name.as_deref(), port.app_protocol.as_deref());
-            let protocol = port.protocol.as_ref().map_or("", |protocol| protocol.as_str());
-            (name.unwrap_or_default(), port.port, protocol, app_protocol.unwrap_or_default())
-        });
-        let mut fields: Vec<_> = fields.collect();
-        fields.sort_unstable();
-        fields
-    }
-    one == other || sorted(one) == sorted(other)
+    one == other || port_set(one) == port_set(other)
 }
