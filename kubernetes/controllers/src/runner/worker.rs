@@ -162,8 +162,17 @@ impl Worker {
     }
 
     async fn sync(&self, key: &Key, stop: &CancellationToken) {
-        let work = self.progress.begin(format!("the sync of {key}"));
         // A stop lets started writes finish, but does not wait for informers or live reads.
+        match stop.run_until_cancelled(self.expectations.wait(key, &self.reader)).await {
+            None => return,
+            Some(Ok(Waited::Satisfied)) => {}
+            Some(Ok(Waited::TimedOut)) => {
+                warn!(controller = self.name, %key, "expectations expired: the informers do not show the last writes");
+            }
+            Some(Err(error)) => return self.requeue(key, None, Err(SyncError::Expectations(error))),
+        }
+        // The wait above is not a stall: it ends by itself, and an informer that fails is reported as such.
+        let work = self.progress.begin(format!("the sync of {key}"));
         let Some(planned) = stop.run_until_cancelled(self.plan(key, &work)).await else { return };
         let (requeue_after, result) = match planned {
             Ok((plan, cost)) => (plan.requeue_after, self.execute(key, plan, cost, &work).await),
@@ -174,9 +183,6 @@ impl Worker {
 
     /// Returns the plan with its cost in read objects.
     async fn plan(&self, key: &Key, work: &Work<'_>) -> Result<(Plan, usize), SyncError> {
-        if let Waited::TimedOut = self.expectations.wait(key, &self.reader).await.map_err(SyncError::Expectations)? {
-            warn!(controller = self.name, %key, "expectations expired: the informers do not show the last writes");
-        }
         let state = self.states.lock().get(key).cloned();
         let mut view = View::new(self.informers.clone(), state);
         for _ in 0..READ_ROUNDS_MAX {
@@ -241,5 +247,44 @@ impl Worker {
         if let Some(delay) = requeue_after {
             self.queue.add_after(key.clone(), delay.max(REQUEUE_AFTER_FAILURE_MIN));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api_client::{
+        Body, BoxError, Service,
+        progress::{STALL_TIMEOUT, stalls},
+    };
+    use api_types::core::Pod;
+
+    use super::*;
+    use crate::runner::{Planned, expectations::Expectation};
+
+    struct Idle;
+
+    impl Controller for Idle {
+        fn watches(&self) -> Vec<Watch> {
+            Vec::new()
+        }
+
+        fn plan(&self, _: &Key, _: &View, _: OffsetDateTime) -> Planned {
+            Ok(Plan::none())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_for_expectations_is_not_a_stall() {
+        let silent = tower::service_fn(|_| std::future::pending::<Result<http::Response<Body>, BoxError>>());
+        let (client, name) = (Client::over(Service::new(silent)), "idle");
+        let instance =
+            Instance { controller: Box::new(Idle), name, queue_name: name, event_source: name, client: client.clone() };
+        let worker = Worker::new(instance, &[], &client, OffsetDateTime::now_utc);
+        let (key, stop) = (Key::new("default", "a"), CancellationToken::new());
+        worker.expectations.expect(&key, &client.informer::<Pod>().erase(), Expectation::Revision(1));
+        let mut sync = std::pin::pin!(worker.sync(&key, &stop));
+        assert!(tokio::time::timeout(STALL_TIMEOUT * 2, &mut sync).await.is_err());
+        assert!(stalls().iter().all(|stall| stall.component != name));
+        sync.await;
     }
 }
