@@ -1,4 +1,4 @@
-# Prometheus rules for Rudder's backups, certificates and quorum. monitoring.md says what to do about each alert.
+# Prometheus rules for Rudder's backups, certificates, store and quorum. monitoring.md says what to do about each alert.
 groups:
   - name: rudder
     rules:
@@ -26,6 +26,18 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.file }} on {{ $labels.instance }} expires within 7 days, or has expired."
+      - alert: RudderStoreNearlyFull
+        expr: etcd_mvcc_db_total_size_in_use_in_bytes{job="kube-etcd"} / (etcd_server_quota_backend_bytes{job="kube-etcd"} > 0) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster's objects take {{ $value | humanizePercentage }} of the store's quota on {{ $labels.instance }}."
+      - alert: RudderStoreFull
+        expr: etcd_mvcc_db_total_size_in_use_in_bytes{job="kube-etcd"} >= (etcd_server_quota_backend_bytes{job="kube-etcd"} > 0)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The store of {{ $labels.instance }} is full: new objects, such as pods, are refused."
       # A server that is down leaves the Service "kubernetes", and so has no `up` series. The others still know it.
       - record: job:rudder_store_members:count
         expr: max by (job) (count by (job, instance) (etcd_network_known_peers{job="kube-etcd"}))

@@ -117,3 +117,24 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations: {summary: "No server that can be scraped has a leader: the API does not work. Running pods go on."}
+  - name: a store fills; history and a store without a quota are quiet
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_quota_backend_bytes{job="kube-etcd",instance="a"}', values: '1000x60'}
+      - {series: 'etcd_mvcc_db_total_size_in_bytes{job="kube-etcd",instance="a"}', values: '2000x60'}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="kube-etcd",instance="a"}', values: '790x10 850x10 1000x10'}
+      - {series: 'etcd_server_quota_backend_bytes{job="kube-etcd",instance="b"}', values: '-1x60'}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="kube-etcd",instance="b"}', values: '5000x60'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: RudderStoreNearlyFull, exp_alerts: []}
+      - eval_time: 20m
+        alertname: RudderStoreNearlyFull
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kube-etcd, instance: a}
+            exp_annotations: {summary: "The cluster's objects take 85% of the store's quota on a."}
+      - {eval_time: 20m, alertname: RudderStoreFull, exp_alerts: []}
+      - eval_time: 25m
+        alertname: RudderStoreFull
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kube-etcd, instance: a}
+            exp_annotations: {summary: "The store of a is full: new objects, such as pods, are refused."}
