@@ -1,17 +1,20 @@
-//! Guards the embedded store's space: the quota on live data ([`reserve`]), and the rate of writes ([`throttle`]).
+//! Guards the embedded store's space: the quota on live data ([`reserve`]), the memory that the objects take in this
+//! process ([`memory`]), and the rate of writes ([`throttle`]).
 //!
-//! Both are decided here and not in the store, which does not know who writes, or why. Nothing of it is replicated: a
+//! All are decided here and not in the store, which does not know who writes, or why. Nothing of it is replicated: a
 //! write that is let through is an ordinary transaction for every member.
 
+mod memory;
+mod process;
 mod reserve;
 mod throttle;
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use self::{reserve::Reserve, throttle::Throttle};
+use self::{memory::Shortage, process::Memory, reserve::Reserve, throttle::Throttle};
 use super::WriteContext;
 use crate::{
     api::{Status, User},
@@ -27,6 +30,7 @@ pub trait StoreSpace: Send + Sync {
 pub struct Guard {
     store: Arc<dyn StoreSpace>,
     reserve: Mutex<Reserve>,
+    memory: Mutex<Shortage>,
     throttle: Mutex<Throttle>,
 }
 
@@ -60,6 +64,9 @@ impl Writer {
 enum Target {
     Lease,
     Node,
+    Event,
+    /// A bootstrap token, or the CertificateSigningRequest of one.
+    Join,
     /// A status, a binding, or another subresource.
     Subresource,
     Other,
@@ -81,11 +88,21 @@ impl Write<'_> {
     fn is_vital(&self) -> bool {
         matches!((&self.writer, self.target), (Writer::Server, _) | (Writer::Component, Target::Lease | Target::Node))
     }
+
+    fn growth(&self) -> u64 {
+        self.bytes.saturating_sub(self.old_bytes.unwrap_or(0))
+    }
+
+    /// Whether repeating it cannot fill the store: it adds nothing, or is a component's status, which is small.
+    fn is_bounded(&self) -> bool {
+        self.growth() == 0 || self.writer == Writer::Component && self.target == Target::Subresource
+    }
 }
 
 impl Guard {
     pub fn new(store: Arc<dyn StoreSpace>) -> Guard {
-        Guard { store, reserve: Mutex::default(), throttle: Mutex::default() }
+        let memory = Mutex::new(Shortage::new(Box::new(|| Memory::read(Path::new("/")))));
+        Guard { store, reserve: Mutex::default(), memory, throttle: Mutex::default() }
     }
 
     async fn admit(&self, write: Write<'_>) -> Result<(), Status> {
@@ -94,6 +111,7 @@ impl Guard {
         };
         self.reserve.lock().admit(&write, live, quota)?;
         let delay = self.throttle.lock().admit(&write, quota, Instant::now())?;
+        self.memory.lock().admit(&write, Instant::now())?;
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
@@ -108,17 +126,37 @@ impl WriteContext<'_> {
         let target = match (&*self.resource.group, &*self.resource.plural, self.subresource) {
             ("coordination.k8s.io", "leases", _) => Target::Lease,
             ("", "nodes", _) => Target::Node,
+            ("" | "events.k8s.io", "events", _) => Target::Event,
+            ("", "secrets", _) if self.namespace == "kube-system" && self.name.starts_with("bootstrap-token-") => {
+                Target::Join
+            }
+            ("certificates.k8s.io", "certificatesigningrequests", "")
+                if self.user.name.starts_with("system:bootstrap:") =>
+            {
+                Target::Join
+            }
             (_, _, "") => Target::Other,
             _ => Target::Subresource,
         };
         let write = Write {
             writer: Writer::of(self.user),
             target,
-            namespace: if self.resource.namespaced { self.namespace } else { "" },
+            namespace: self.charged_namespace(),
             old_bytes: old_bytes.map(|bytes| bytes as u64),
             bytes: bytes as u64,
         };
         guard.admit(write).await
+    }
+
+    /// Records that an object of `bytes` was removed from the store.
+    pub(super) fn release_size(&self, bytes: usize) {
+        if let Some(guard) = self.registry.space.get() {
+            guard.memory.lock().release(self.charged_namespace(), bytes as u64);
+        }
+    }
+
+    fn charged_namespace(&self) -> &str {
+        if self.resource.namespaced { self.namespace } else { "" }
     }
 }
 

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | an update that does not grow the object | taken |
 //! | a component's update of a subresource, such as a pod's final status | taken: each object has a bounded status |
-//! | another small growth, a new Lease, a component's new cluster-scoped object | taken from the namespace's reserve |
+//! | another small growth, a new Lease, what a node needs to join, a component's new cluster-scoped object | taken from the namespace's reserve |
 //! | anything else | refused |
 //!
 //! Deletes, an object's first `deletionTimestamp` and [vital](Write::is_vital) writes are not checked at all.
@@ -30,29 +30,35 @@ pub struct Reserve {
 impl Reserve {
     pub(super) fn admit(&mut self, write: &Write<'_>, live: u64, quota: u64) -> Result<(), Status> {
         if live < quota {
-            if self.taken > 0 {
-                *self = Reserve::default();
-            }
+            self.renew();
             return Ok(());
         }
-        let growth = write.bytes.saturating_sub(write.old_bytes.unwrap_or(0));
-        let is_component = write.writer == Writer::Component;
-        if growth == 0 || is_component && write.target == Target::Subresource {
-            return Ok(());
+        if write.is_bounded() || self.take(write, quota) { Ok(()) } else { Err(full(live, quota)) }
+    }
+
+    pub(super) fn renew(&mut self) {
+        if self.taken > 0 {
+            *self = Reserve::default();
         }
+    }
+
+    /// Returns false if the reserve is not for this write, or is used up.
+    pub(super) fn take(&mut self, write: &Write<'_>, quota: u64) -> bool {
+        let growth = write.growth();
         // A node renews its certificate with a new CertificateSigningRequest.
-        let may_create = write.target == Target::Lease || is_component && write.namespace.is_empty();
+        let may_create = matches!(write.target, Target::Lease | Target::Join)
+            || write.writer == Writer::Component && write.namespace.is_empty();
         let taken = self.by_namespace.get(write.namespace).unwrap_or(&0) + growth;
         if write.old_bytes.is_none() && !may_create
             || growth > GROWTH_BYTES_MAX
             || taken > quota / NAMESPACE_DIVISOR
             || self.taken + growth > quota / WHOLE_DIVISOR
         {
-            return Err(full(live, quota));
+            return false;
         }
         self.taken += growth;
         self.by_namespace.insert(write.namespace.to_owned(), taken);
-        Ok(())
+        true
     }
 }
 

@@ -20,7 +20,22 @@ impl StoreSpace for AtomicU64 {
 
 fn guard(live: u64) -> (Guard, Arc<AtomicU64>) {
     let live = Arc::new(AtomicU64::new(live));
-    (Guard::new(live.clone()), live)
+    (Guard { memory: Mutex::new(Shortage::new(Box::new(|| None))), ..Guard::new(live.clone()) }, live)
+}
+
+/// A guard whose process uses this many percent of 1000 MiB.
+fn guard_with_memory(percent: u64) -> (Guard, Arc<AtomicU64>) {
+    let percent = Arc::new(AtomicU64::new(percent));
+    let shared = percent.clone();
+    let measure = move || Some(Memory { used: shared.load(Relaxed) * (10 << 20), limit: 1000 << 20 });
+    (Guard { memory: Mutex::new(Shortage::new(Box::new(measure))), ..guard(0).0 }, percent)
+}
+
+/// How many of these pods of 4 KiB are taken, a second later.
+async fn pods_taken(guard: &Guard, namespace: &str, count: usize) -> usize {
+    tokio::time::advance(Duration::from_secs(1)).await;
+    let pod = write(CONTROLLER, Target::Other, namespace, None, 4096);
+    join_all((0..count).map(|_| guard.admit(pod.clone()))).await.iter().flatten().count()
 }
 
 fn write<'a>(user: &str, target: Target, namespace: &'a str, old_bytes: Option<u64>, bytes: u64) -> Write<'a> {
@@ -98,6 +113,8 @@ async fn a_full_store_takes_what_deletion_and_the_nodes_need() {
         write("system:node:a", Target::Other, "", None, 2000),
         write("system:apiserver", Target::Other, "kube-system", None, 30_000),
         write("alice", Target::Lease, "shop", None, 500),
+        write("alice", Target::Join, "kube-system", None, 900),
+        write("system:bootstrap:abcdef", Target::Join, "", None, 2000),
         write("alice", Target::Other, "shop", Some(3000), 3200),
     ] {
         assert!(passes_at_once(&guard, write.clone()).await, "{write:?}");
@@ -118,4 +135,46 @@ async fn many_namespaces_share_one_reserve() {
         taken += u64::from(guard.admit(write("alice", Target::Lease, &namespace, None, 16 << 10)).await.is_ok());
     }
     assert_eq!(taken * (16 << 10), QUOTA / 8);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_components_keep_up_with_fifty_large_pods_a_second_in_one_namespace() {
+    let (guard, _) = guard(0);
+    for _ in 0..600 {
+        guard.admit(rewrite(CONTROLLER, "batch", 50 * 8 * 8192)).await.unwrap();
+        tokio::time::advance(Duration::from_secs(1)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_memory_stops_the_namespace_that_grows_and_no_other() {
+    let (guard, percent) = guard_with_memory(59);
+    assert_eq!(pods_taken(&guard, "tenant", 2000).await, 2000);
+    percent.store(60, Relaxed);
+    assert_eq!(pods_taken(&guard, "tenant", 2000).await, 1000);
+    for _ in 0..3 {
+        assert_eq!((pods_taken(&guard, "tenant", 1).await, pods_taken(&guard, "shop", 900).await), (0, 900));
+        tokio::time::advance(Duration::from_secs(600)).await;
+    }
+    guard.memory.lock().release("tenant", 10 * 4096);
+    assert_eq!(pods_taken(&guard, "tenant", 2000).await, 10);
+    percent.store(59, Relaxed);
+    assert_eq!(pods_taken(&guard, "tenant", 2000).await, 2000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_memory_takes_only_what_a_cure_and_the_nodes_need() {
+    let (guard, _) = guard_with_memory(80);
+    let status = guard.admit(write("alice", Target::Other, "shop", None, 300)).await.unwrap_err();
+    assert!(status.code == 403 && status.message.contains("it uses 800 of 1000 MiB"), "{status}");
+    for write in [
+        write(TENANT, Target::Subresource, "tenant", Some(3000), 3300),
+        write(TENANT, Target::Other, "tenant", Some(LARGE), LARGE),
+        write(CONTROLLER, Target::Event, "tenant", None, 900),
+        write("system:node:a", Target::Subresource, "tenant", Some(3000), 30_000),
+        write("system:node:a", Target::Node, "", None, 30_000),
+        write("system:node:a", Target::Other, "", None, 2000),
+    ] {
+        assert!(passes_at_once(&guard, write.clone()).await, "{write:?}");
+    }
 }

@@ -15,6 +15,9 @@ const BURST_DIVISOR: u64 = 8;
 const BURST_BYTES_MIN: u64 = 64 << 20;
 const RATE_DIVISOR: u64 = 2048;
 const RATE_BYTES_MIN: u64 = 1 << 20;
+/// The components write all pods of a namespace, about eight times each. With this factor they get at least what etcd
+/// takes from a whole cluster, whose quota must hold ten minutes of history.
+const COMPONENT_RATE_FACTOR: u64 = 4;
 /// How many times its size a write needs in the bucket.
 const HEADROOM: u64 = 8;
 /// A write that would wait longer is refused, because it holds a seat and its object meanwhile.
@@ -36,6 +39,7 @@ impl Throttle {
             self.swept_at = Some(now);
         }
         let (burst, rate) = ((quota / BURST_DIVISOR).max(BURST_BYTES_MIN), (quota / RATE_DIVISOR).max(RATE_BYTES_MIN));
+        let rate = if write.writer == Writer::Component { rate * COMPONENT_RATE_FACTOR } else { rate };
         let refill = |bytes: u64| Duration::from_secs_f64(bytes as f64 / rate as f64);
         let full_at = self.full_at.entry((write.writer.clone(), write.namespace.to_owned())).or_insert(now);
         let missing = full_at.saturating_duration_since(now);

@@ -169,11 +169,15 @@ pub async fn remove(
         let outcome = Box::pin(freed.write(Some(stored), None)).await;
         freed.finish().await;
         if matches!(outcome, Ok(Outcome::Done(_))) {
+            call.release_size(stored.value.len());
             service::delete_endpoints(call.registry, object).await;
         }
         return outcome;
     }
     let outcome = storage.remove(stored).await?;
+    if matches!(outcome, Outcome::Done(_)) {
+        call.release_size(stored.value.len());
+    }
     if call.resource.is("networking.k8s.io", "ipaddresses") {
         Box::pin(service::repair::address_deleted(call.registry, object)).await;
     }

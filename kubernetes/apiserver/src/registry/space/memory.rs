@@ -1,0 +1,100 @@
+//! Stops the growth of objects before they exhaust the server's memory.
+//!
+//! The quota cannot: the controllers cache decoded objects, whose size in memory does not follow from the stored one. So
+//! the process is measured.
+//!
+//! | memory in use | |
+//! |---|---|
+//! | below 60 % | no limit |
+//! | from 60 % | each namespace may grow by an allowance. The one that causes the shortage is soon through it |
+//! | from 80 % | no allowance |
+//!
+//! Without an allowance, a namespace gets what a full store takes ([`super::reserve`]).
+
+use std::{collections::HashMap, time::Duration};
+
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::{Target, Write, process::Memory, reserve::Reserve};
+use crate::api::Status;
+
+const SHORT_PERCENT: u64 = 60;
+const FULL_PERCENT: u64 = 80;
+/// A namespace's allowance, and what stands for the quota in the reserve, as fractions of the memory.
+const ALLOWANCE_DIVISOR: u64 = 256;
+const RESERVE_DIVISOR: u64 = 8;
+/// Deletions through other servers are not seen here, so allowances that were not used up are renewed.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(600);
+const MEASUREMENT_INTERVAL: Duration = Duration::from_millis(100);
+
+pub struct Shortage {
+    measure: Box<dyn Fn() -> Option<Memory> + Send>,
+    measured: Option<(Instant, Option<Memory>)>,
+    /// The bytes by which each namespace has grown since memory became short.
+    grown: HashMap<String, u64>,
+    renewed_at: Instant,
+    reserve: Reserve,
+}
+
+impl Shortage {
+    /// Nothing is refused while `measure` returns `None`.
+    pub(super) fn new(measure: Box<dyn Fn() -> Option<Memory> + Send>) -> Shortage {
+        Shortage {
+            measure,
+            measured: None,
+            grown: HashMap::new(),
+            renewed_at: Instant::now(),
+            reserve: Reserve::default(),
+        }
+    }
+
+    pub(super) fn admit(&mut self, write: &Write<'_>, now: Instant) -> Result<(), Status> {
+        let Some(memory) = self.memory(now).filter(|memory| memory.percent() >= SHORT_PERCENT) else {
+            self.grown.clear();
+            self.reserve.renew();
+            return Ok(());
+        };
+        // No component caches Events.
+        if write.is_bounded() || write.target == Target::Event {
+            return Ok(());
+        }
+        let allowance = memory.limit / ALLOWANCE_DIVISOR;
+        if now >= self.renewed_at + RENEWAL_INTERVAL {
+            self.grown.retain(|_, grown| *grown >= allowance);
+            self.renewed_at = now;
+        }
+        let grown = self.grown.entry(write.namespace.to_owned()).or_default();
+        if memory.percent() < FULL_PERCENT && *grown < allowance {
+            *grown += write.growth();
+            if *grown >= allowance {
+                warn!(namespace = write.namespace, "the server is short of memory, and refuses further objects there");
+            }
+            return Ok(());
+        }
+        if self.reserve.take(write, memory.limit / RESERVE_DIVISOR) { Ok(()) } else { Err(refusal(memory)) }
+    }
+
+    /// Gives a deleted object's bytes back to its namespace's allowance.
+    pub(super) fn release(&mut self, namespace: &str, bytes: u64) {
+        if let Some(grown) = self.grown.get_mut(namespace) {
+            *grown = grown.saturating_sub(bytes);
+        }
+    }
+
+    fn memory(&mut self, now: Instant) -> Option<Memory> {
+        self.measured.take_if(|(at, _)| now >= *at + MEASUREMENT_INTERVAL);
+        self.measured.get_or_insert_with(|| (now, (self.measure)())).1
+    }
+}
+
+/// The code is that of a ResourceQuota. After a 5xx a controller would list its objects to see what was stored.
+fn refusal(memory: Memory) -> Status {
+    let message = format!(
+        "the server is short of memory: it uses {} of {} MiB, and takes no further objects here. Delete objects, or give \
+         the server more memory",
+        memory.used >> 20,
+        memory.limit >> 20
+    );
+    Status::new(403, "Forbidden", message)
+}
