@@ -10,8 +10,9 @@ use std::{
 use anyhow::{Context as _, bail};
 use launch::Process;
 use serde_json::json;
+use test_machine::ADDRESS;
 
-use super::{authority::Authority, client::PORT, sandbox::ADDRESS};
+use super::{authority::Authority, client::PORT};
 use crate::node;
 
 /// A /24 for each node, and one for Rudder's own.

@@ -6,7 +6,7 @@
 //! | [`kubelet`], [`workload`] | a simulated node; the objects that fill the cluster |
 //! | [`ledger`], [`slo`] | what became of pods and nodes; latencies and their objectives |
 //! | [`reflector`], [`client`], [`message`] | an API client that behaves like client-go |
-//! | [`control_plane`], [`authority`], [`sandbox`] | the servers, their keys, and the namespaces that they run in |
+//! | [`control_plane`], [`authority`], [`sandbox`] | the servers, their keys, and the test machine that they run in |
 //!
 //! The whole load runs on one thread, and decodes only the fields that it needs.
 
@@ -125,8 +125,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     let needs_pods = options.scenarios.iter().any(|scenario| *scenario != Scenario::Watches);
     ensure!(size.pods > 0 || !needs_pods, "--scenarios: churn and restart need pods");
     if let Some(work) = &options.inside {
-        sandbox::enter(work)?;
-        return compare(options, size, work);
+        return sandbox::enter(work, || compare(options, size, work));
     }
     fs::create_dir_all(&options.dir).with_context(|| format!("--dir {}", options.dir.display()))?;
     let parent = fs::canonicalize(&options.dir)?;

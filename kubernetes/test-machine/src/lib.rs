@@ -53,6 +53,14 @@ fn start() -> io::Result<ExitStatus> {
     let enter = cgroups.enter()?;
     // SAFETY: between fork and exec, the closure only writes to files that are already open.
     unsafe { command.pre_exec(enter) };
+    // PID 1 ignores the terminal's signals, so the machine would outlive an interrupted test.
+    // SAFETY: prctl is async-signal-safe, and this option takes no pointer.
+    unsafe {
+        command.pre_exec(|| {
+            libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
+            Ok(())
+        })
+    };
     command.status()
 }
 
