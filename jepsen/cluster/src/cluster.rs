@@ -12,15 +12,17 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use api_client::{Client, ClientConfig};
+use api_client::Client;
 use futures::future::try_join_all;
 use http::Method;
 use jepsen::{
     clock::{self, Clock},
     network::{faults::Mesh, interface, switch::Switch},
 };
-use parking_lot::Mutex;
-use test_machine::lan::{Host, Lan, Process, SHARED};
+use testkit::{
+    Machine,
+    lan::{Lan, SHARED},
+};
 use tokio::{
     task::block_in_place,
     time::{Instant, sleep, timeout},
@@ -34,10 +36,8 @@ pub const WORKER: usize = SERVERS;
 /// Small, so that addresses are used again all the time.
 pub const SERVICE_RANGE: &str = "10.96.0.0/28";
 pub const USER_AGENT: &str = "rudder-jepsen";
-pub const ADMIN_CONF: &str = "/var/lib/rudder/admin.conf";
 pub const STORE: &str = "/var/lib/rudder/store";
 const START_LIMIT: Duration = Duration::from_secs(300);
-const READY: [&str; 2] = ["The cluster is ready", "is a node of the cluster"];
 
 /// What only some faults need of the servers' machines.
 #[derive(Clone, Copy)]
@@ -47,17 +47,16 @@ pub struct Needs {
 }
 
 pub struct Cluster {
-    pub hosts: Vec<Host>,
+    pub hosts: Vec<Machine>,
     pub switch: Switch,
     /// The servers' wall clocks, if a fault needs them.
     pub clocks: Vec<Clock>,
     has_disks: bool,
-    services: Mutex<Vec<Option<Process>>>,
 }
 
 impl Cluster {
     pub async fn start(lan: &Lan, binary: &Path, needs: Needs, seed: u64) -> Result<Arc<Self>> {
-        let hosts = lan.hosts(SERVERS + 1);
+        let hosts: Vec<_> = lan.hosts(SERVERS + 1).into_iter().map(|host| Machine::new(host, binary)).collect();
         let mut clocks = Vec::new();
         if needs.clocks {
             clock::check(binary)?;
@@ -65,11 +64,9 @@ impl Cluster {
                 clocks.push(Clock::new(format!("{SHARED}/clock-{}", host.name()).into(), false)?);
             }
         }
-        let services = Mutex::new(vec![None; hosts.len()]);
-        let cluster = Self { hosts, switch: Switch::start(seed)?, clocks, has_disks: needs.disks, services };
+        let cluster = Self { hosts, switch: Switch::start(seed)?, clocks, has_disks: needs.disks };
         fs::write(format!("{SHARED}/audit-policy.json"), leaders::audit_policy().to_string())?;
-        for (machine, host) in cluster.hosts.iter().enumerate() {
-            host.install("rudder", binary);
+        for machine in 0..=WORKER {
             cluster.after_boot(machine)?;
         }
         cluster.spawn(0);
@@ -141,34 +138,28 @@ impl Cluster {
 
     /// Starts `rudder` on a machine that is part of the cluster.
     pub fn spawn(&self, machine: usize) {
-        let join = if machine == WORKER { format!("join {}", self.url(0)) } else { String::new() };
-        self.launch(machine, &format!("rudder {join}"));
+        let join = if machine == WORKER { format!("join {}", self.hosts[0].url()) } else { String::new() };
+        self.launch(machine, &join);
     }
 
     /// Starts `rudder join` with a token from `server`.
     pub fn join(&self, machine: usize, server: usize, flags: &str) {
         let role = if machine == WORKER { "" } else { "--control-plane" };
-        let printed = block_in_place(|| self.hosts[server].must(&format!("rudder token {role}")));
-        let command = printed.lines().find(|line| line.starts_with("rudder join")).expect("it prints a command");
-        self.launch(machine, &format!("{command} {flags}"));
+        let arguments = block_in_place(|| self.hosts[server].join_arguments(role));
+        self.launch(machine, &format!("{arguments} {flags}"));
     }
 
-    fn launch(&self, machine: usize, command: &str) {
+    fn launch(&self, machine: usize, arguments: &str) {
         let variables = self.clocks.get(machine).map(|clock| clock.environment().expect("the library was checked"));
         let variables: Vec<String> =
             variables.iter().flatten().map(|(name, value)| format!("{name}={}", value.display())).collect();
-        let script = format!("exec env {} {command} {}", variables.join(" "), self.flags(machine));
-        let process = block_in_place(|| self.hosts[machine].background("rudder", &script));
-        self.services.lock()[machine] = Some(process);
-    }
-
-    pub fn service(&self, machine: usize) -> Process {
-        self.services.lock()[machine].clone().expect("rudder was started")
+        let arguments = format!("{arguments} {}", self.flags(machine));
+        block_in_place(|| self.hosts[machine].spawn_with(&variables.join(" "), &arguments));
     }
 
     /// Signals `rudder` and waits until it has exited.
     pub async fn end(&self, machine: usize, signal: i32) -> Result<()> {
-        let service = self.service(machine);
+        let service = self.hosts[machine].process();
         service.signal(signal);
         let status = patiently(START_LIMIT, async || service.status().context("rudder does not exit")).await?;
         ensure!(signal == libc::SIGKILL || status.success(), "{} stopped with {status}", self.name(machine));
@@ -177,13 +168,12 @@ impl Cluster {
 
     /// Waits until `rudder` has started and, on a server, its API server is ready. An exit is an error.
     pub async fn ready(&self, machine: usize) -> Result<()> {
-        let service = self.service(machine);
+        let service = self.hosts[machine].process();
         let is_ready = async || {
             if let Some(status) = service.status() {
                 return Ok(Some(status));
             }
-            let log = service.log();
-            ensure!(READY.iter().any(|line| log.contains(line)), "it has not said that it is ready");
+            ensure!(self.hosts[machine].says_ready(), "it has not said that it is ready");
             if machine != WORKER {
                 self.client(machine)?.request_bytes(Method::GET, "/readyz", None).await?;
             }
@@ -216,15 +206,9 @@ impl Cluster {
         })
     }
 
-    fn url(&self, server: usize) -> String {
-        format!("https://{}:6443", self.hosts[server].address())
-    }
-
     /// An administrator's client. It stays valid when the server is replaced.
     pub fn client(&self, server: usize) -> Result<Client> {
-        let mut config = ClientConfig::from_kubeconfig(&self.hosts[server].path(ADMIN_CONF))?;
-        config.server = self.url(server);
-        Ok(config.connect()?.with_user_agent(USER_AGENT))
+        Ok(self.hosts[server].try_client()?.with_user_agent(USER_AGENT))
     }
 
     /// The server whose member leads the store.

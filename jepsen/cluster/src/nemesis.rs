@@ -109,19 +109,19 @@ impl Fault {
     pub async fn run(self, cluster: &Cluster, witness: &Witness, hold: Duration, random: &mut StdRng) -> Result<Round> {
         let (victim, roles) = self.choose(cluster, witness, random).await?;
         let before = cluster.switch.traffic();
-        let logged = cluster.service(victim).log().len();
+        let logged = cluster.hosts[victim].process().log().len();
         let begin = Instant::now();
         let mut description = self.strike(cluster, victim, random).await?;
         while self == Self::SlowCpu && begin.elapsed() < hold {
             for (signal, milliseconds) in [(libc::SIGSTOP, 90), (libc::SIGCONT, 10)] {
-                cluster.service(victim).signal(signal);
+                cluster.hosts[victim].process().signal(signal);
                 sleep(Duration::from_millis(milliseconds)).await;
             }
         }
         sleep_until(begin + hold).await;
         let end = Instant::now();
         if self == Self::DiskFull {
-            let log = cluster.service(victim).log();
+            let log = cluster.hosts[victim].process().log();
             ensure!(log.get(logged..).is_some_and(|log| log.contains("No space left")), "{self} had no effect");
         }
         if let Self::Network(kind) = self {
@@ -155,7 +155,7 @@ impl Fault {
     async fn strike(self, cluster: &Cluster, victim: usize, random: &mut StdRng) -> Result<String> {
         match self {
             Self::Kill => cluster.end(victim, libc::SIGKILL).await?,
-            Self::Pause => cluster.service(victim).signal(libc::SIGSTOP),
+            Self::Pause => cluster.hosts[victim].process().signal(libc::SIGSTOP),
             Self::PowerOff | Self::ReplaceServer => cluster.power_off(victim),
             Self::RollingRestart => {
                 for machine in 0..=WORKER {
@@ -166,7 +166,7 @@ impl Fault {
                 return Ok("all".to_owned());
             }
             Self::RestartAll => {
-                (0..=WORKER).for_each(|machine| cluster.service(machine).signal(libc::SIGKILL));
+                (0..=WORKER).for_each(|machine| cluster.hosts[machine].process().signal(libc::SIGKILL));
                 return Ok("all".to_owned());
             }
             Self::PowerCut => {
@@ -195,7 +195,7 @@ impl Fault {
     fn heal(self, cluster: &Cluster, victim: usize) -> Result<()> {
         match self {
             Self::Kill => cluster.spawn(victim),
-            Self::Pause => cluster.service(victim).signal(libc::SIGCONT),
+            Self::Pause => cluster.hosts[victim].process().signal(libc::SIGCONT),
             Self::PowerOff => {
                 cluster.power_on(victim, false)?;
                 cluster.spawn(victim);

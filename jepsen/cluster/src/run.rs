@@ -18,7 +18,7 @@ use jepsen::{
 };
 use parking_lot::Mutex;
 use rand::{SeedableRng as _, rngs::StdRng};
-use test_machine::lan::{Lan, print_logs};
+use testkit::lan::{Lan, print_logs};
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -92,13 +92,11 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     let binary = arguments.binary.canonicalize().with_context(|| arguments.binary.display().to_string())?;
     let directory = std::path::absolute(arguments.store.as_deref().unwrap_or(Path::new("/run/lan")))?;
     ensure!(arguments.store.is_none() || !directory.exists(), "{} exists already", directory.display());
-    let status = test_machine::status_of(|| {
+    let status = testkit::status_of(|| {
         let seed = arguments.seed.unwrap_or_else(|| rand::random::<u32>().into());
         println!("seed {seed}");
         let lan = Lan::new(&directory);
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("the runtime starts");
-        let outcome = runtime.block_on(test(arguments, &lan, &binary, &directory, seed));
-        runtime.shutdown_background();
+        let outcome = testkit::block_on(test(arguments, &lan, &binary, &directory, seed));
         let Err(error) = outcome else { return 0 };
         if arguments.store.is_none() && arguments.plant.is_empty() {
             print_logs(&lan.logs());

@@ -170,6 +170,11 @@ fn print_log(outcome: &Outcome, logs: &Path) {
 fn summarize(outcomes: &[Outcome], logs: &Path) -> Result<()> {
     let mut failures = 0;
     for outcome in outcomes {
+        // `testkit::skip` writes these lines.
+        let log = fs::read(log_path(logs, &outcome.name)).unwrap_or_default();
+        for check in String::from_utf8_lossy(&log).lines().filter_map(|line| Some(line.split_once("SKIPPED ")?.1)) {
+            println!("SKIPPED in {}: {check}", outcome.name);
+        }
         if let Err(error) = &outcome.result {
             failures += 1;
             eprintln!("FAILED {}: {error:#}; see {}", outcome.name, log_path(logs, &outcome.name).display());

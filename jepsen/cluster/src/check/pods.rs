@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use jepsen::check::verdict::Verdict;
-use test_machine::lan::{Container, Host};
+use testkit::{Machine, lan::Container};
 
 use crate::workload::rollouts::STATEFUL_SET;
 
@@ -17,8 +17,8 @@ pub struct Census {
 }
 
 impl Census {
-    pub fn take(&mut self, hosts: &[Host]) {
-        let of = |host: &Host| {
+    pub fn take(&mut self, hosts: &[Machine]) {
+        let of = |host: &Machine| {
             let name = host.name().to_owned();
             host.containers().into_iter().map(move |container| (container, name.clone()))
         };

@@ -10,13 +10,13 @@ use api_client::{
 use client::{Delete, Get, Put};
 use schema::ObjectExt as _;
 use serde_json::json;
-use test_machine::lan::SHARED;
+use testkit::{ADMIN_CONF, lan::SHARED};
 use tokio::time::sleep;
 
 use super::Bug;
 use crate::{
     check::leaders::{CONTROLLERS, SCHEDULER},
-    cluster::{self, ADMIN_CONF, Cluster, SERVERS, STORE, patiently},
+    cluster::{self, Cluster, SERVERS, STORE, patiently},
     nemesis::lease_holder,
     witness::Witness,
     workload::{
@@ -152,7 +152,7 @@ async fn stall_after_partition(cluster: Arc<Cluster>) {
     while cluster.switch.traffic().cut == 0 {
         sleep(Duration::from_millis(50)).await;
     }
-    (0..SERVERS).for_each(|server| cluster.service(server).signal(libc::SIGSTOP));
+    (0..SERVERS).for_each(|server| cluster.hosts[server].process().signal(libc::SIGSTOP));
     sleep(Duration::from_secs(6)).await;
-    (0..SERVERS).for_each(|server| cluster.service(server).signal(libc::SIGCONT));
+    (0..SERVERS).for_each(|server| cluster.hosts[server].process().signal(libc::SIGCONT));
 }

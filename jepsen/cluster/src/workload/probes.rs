@@ -9,7 +9,7 @@ use api_client::{
 };
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
-use test_machine::image;
+use testkit::image;
 use tokio::time::Instant;
 
 use super::{Load, NAMESPACE, within};

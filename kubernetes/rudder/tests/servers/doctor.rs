@@ -2,8 +2,7 @@
 
 use schema::ObjectExt as _;
 use serde_json::Value;
-
-use crate::harness::{Lab, Machine, until};
+use testkit::{Lab, Machine, until};
 
 pub const WARNING: i32 = 3;
 pub const ERROR: i32 = 4;

@@ -10,12 +10,8 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::Method;
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
+use testkit::{Lab, Machine, eventually, until, workloads};
 use tokio::time::timeout;
-
-use crate::{
-    harness::{Lab, Machine, until, within},
-    workloads,
-};
 
 const MANAGER: &str = "kube-controller-manager";
 const ALL_LEASES: [&str; 3] = [MANAGER, "kube-scheduler", "rudder-controllers"];
@@ -64,7 +60,7 @@ pub async fn the_control_plane_survives_the_loss_of_its_leader(lab: Lab) {
 /// The server that runs the controllers, and the others.
 async fn split<'a>(servers: &[&'a Machine]) -> (&'a Machine, Vec<&'a Machine>) {
     let client = servers[0].client();
-    let leader = within("a server leads", async || {
+    let leader = eventually("a server leads", async || {
         let holder = holder(&client, MANAGER).await?;
         servers.iter().copied().find(|server| server.name() == holder)
     });

@@ -8,11 +8,7 @@ use api_client::{
 };
 use schema::{Object, ObjectExt as _};
 use serde_json::{Value, json};
-
-use crate::{
-    harness::{Lab, Machine, until, within},
-    workloads,
-};
+use testkit::{Lab, Machine, eventually, until, workloads};
 
 /// Serves the client's address at `/cgi-bin/client`.
 const WEB: &str = r#"mkdir -p /www/cgi-bin; cd /www
@@ -90,7 +86,7 @@ pub async fn pods_and_services_have_both_families(lab: Lab) {
         until("a pod reaches the other node's health check", async || server.exec("visitor", &health).0).await;
     }
     let kubelet = "/api/v1/nodes/m2/proxy/pods";
-    within("the API server reaches the kubelet", async || client.ask(http::Method::GET, kubelet, None).await.ok())
+    eventually("the API server reaches the kubelet", async || client.ask(http::Method::GET, kubelet, None).await.ok())
         .await;
 
     let policy = json!({"metadata": {"namespace": "default", "name": "closed"}, "spec": {"podSelector": {}}});
@@ -157,5 +153,5 @@ pub async fn servers_and_a_worker_need_no_ipv4(lab: Lab) {
     let api = "timeout 3 nc $KUBERNETES_SERVICE_HOST 443 -e true";
     until("a pod reaches the API", async || worker.exec("web", api).0).await;
     let metrics = "/apis/metrics.k8s.io/v1beta1/nodes/m3";
-    within("the worker has metrics", async || client.ask(http::Method::GET, metrics, None).await.ok()).await;
+    eventually("the worker has metrics", async || client.ask(http::Method::GET, metrics, None).await.ok()).await;
 }

@@ -19,16 +19,14 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rustls::{ClientConfig, RootCertStore, pki_types::CertificateDer};
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
+use testkit::{Lab, Machine, until, workloads};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
     task::JoinHandle,
 };
 
-use crate::{
-    harness::{Lab, Machine, PROGRAM, until},
-    workloads,
-};
+use crate::PROGRAM;
 
 const HOST: &str = "web.test";
 const DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";

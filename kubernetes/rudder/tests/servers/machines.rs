@@ -3,8 +3,7 @@
 use std::{fs, time::Duration};
 
 use schema::ObjectExt as _;
-
-use crate::harness::{Lab, Machine, SHARED, until};
+use testkit::{Lab, Machine, lan::SHARED, until};
 
 pub async fn a_worker_returns_after_each_fault(lab: Lab) {
     let [server, worker] = lab.machines();

@@ -1,57 +1,86 @@
-//! Clusters of several machines. Each scenario runs on fresh machines; arguments select scenarios by parts of their names.
+//! `rudder` as a program on test machines. Each case gets fresh ones; arguments select cases by parts of their names.
 
-#[allow(dead_code, reason = "each scenario uses a part")]
-mod harness;
-#[allow(dead_code, reason = "the cluster test uses the rest")]
-#[path = "../cluster/workloads.rs"]
-mod workloads;
+#![cfg_attr(not(feature = "embedded-store"), allow(dead_code, reason = "most cases need the store"))]
 
+#[cfg(feature = "embedded-store")]
 mod backups;
+mod cluster;
 mod config;
+#[cfg(feature = "embedded-store")]
 mod console;
 mod credentials;
 mod doctor;
 mod failover;
 mod families;
 mod ingress;
+mod lifecycle;
 mod machines;
+mod manager;
 mod membership;
 mod monitoring;
+mod settings;
 mod status;
 mod traffic;
 mod upgrade;
 mod why;
 
-fn main() -> std::process::ExitCode {
-    harness::main(&scenarios! {
-        backups::one_server_has_history_undelete_and_restore,
-        backups::a_lost_cluster_returns_from_s3_and_its_worker_follows,
-        config::disable::built_ins_are_turned_off_and_on,
-        config::file::files_describe_a_server_and_a_worker,
-        config::manifests::manifests_are_kept_applied,
-        config::registries::mirrors_get_only_their_own_credentials,
-        console::the_console_shows_a_cluster_within_the_users_permissions,
-        credentials::encryption::secrets_are_encrypted_and_their_keys_are_never_replaced_silently,
-        credentials::external_store::keys_of_an_external_store_reach_only_its_servers_and_outlive_a_reset,
-        credentials::rotation::keys_are_rotated_without_a_failed_request,
-        doctor::each_planted_fault_is_found_before_the_start,
-        failover::the_control_plane_survives_the_loss_of_its_leader,
-        families::pods_and_services_have_both_families,
-        families::servers_and_a_worker_need_no_ipv4,
-        ingress::an_ingress_is_served_through_updates_and_restarts,
-        ingress::the_class_is_not_the_default_beside_another_controller,
-        machines::a_worker_returns_after_each_fault,
-        status::status_and_doctor_follow_a_cluster_through_its_faults,
-        status::status_shows_failing_backups_and_a_full_store,
-        monitoring::every_component_has_its_metrics,
-        traffic::addresses::pool_addresses_move_and_dns_settings_reach_workers,
-        traffic::addresses::the_pool_skips_the_virtual_ip_and_survives_its_leader,
-        traffic::pods_do_not_notice_that_rudder_is_away,
-        traffic::workers_pods_and_the_virtual_ip_leave_a_lost_server,
-        membership::servers_join_leave_and_are_replaced,
-        membership::a_lost_majority_is_recovered,
-        membership::servers_share_an_external_store,
-        upgrade::a_cluster_is_upgraded_and_grows_with_its_pods_running,
-        why::each_fault_is_explained,
-    })
+use std::process::{Command, ExitCode};
+
+use testkit::{Rudder, cases, etcd};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_rudder");
+
+/// The longest cases come first, so that the run does not end with one of them alone.
+fn main() -> ExitCode {
+    let mut all = Vec::new();
+    #[cfg(feature = "embedded-store")]
+    {
+        all.extend(cases![async lifecycle::an_installation_goes_from_start_to_reset]);
+        all.extend(testkit::scenarios![PROGRAM;
+            credentials::rotation::keys_are_rotated_without_a_failed_request,
+            membership::servers_join_leave_and_are_replaced,
+            failover::the_control_plane_survives_the_loss_of_its_leader,
+            status::status_and_doctor_follow_a_cluster_through_its_faults,
+            traffic::workers_pods_and_the_virtual_ip_leave_a_lost_server,
+            traffic::addresses::pool_addresses_move_and_dns_settings_reach_workers,
+            traffic::addresses::the_pool_skips_the_virtual_ip_and_survives_its_leader,
+            traffic::pods_do_not_notice_that_rudder_is_away,
+            backups::one_server_has_history_undelete_and_restore,
+            backups::a_lost_cluster_returns_from_s3_and_its_worker_follows,
+            membership::a_lost_majority_is_recovered,
+            membership::servers_share_an_external_store,
+            upgrade::a_cluster_is_upgraded_and_grows_with_its_pods_running,
+            why::each_fault_is_explained,
+            ingress::an_ingress_is_served_through_updates_and_restarts,
+            console::the_console_shows_a_cluster_within_the_users_permissions,
+            config::disable::built_ins_are_turned_off_and_on,
+            config::file::files_describe_a_server_and_a_worker,
+            config::manifests::manifests_are_kept_applied,
+            config::registries::mirrors_get_only_their_own_credentials,
+            credentials::encryption::secrets_are_encrypted_and_their_keys_are_never_replaced_silently,
+            credentials::external_store::keys_of_an_external_store_reach_only_its_servers_and_outlive_a_reset,
+            families::pods_and_services_have_both_families,
+            families::servers_and_a_worker_need_no_ipv4,
+            machines::a_worker_returns_after_each_fault,
+            status::status_shows_failing_backups_and_a_full_store,
+            monitoring::every_component_has_its_metrics,
+            doctor::each_planted_fault_is_found_before_the_start,
+            ingress::the_class_is_not_the_default_beside_another_controller,
+        ]);
+    }
+    all.extend(cases![async
+        cluster::a_deployment_serves_through_an_update_and_a_kill,
+        manager::the_controller_manager_runs_with_kubeadms_flags,
+        settings::the_api_server_treats_its_peers_as_upstream_does,
+    ]);
+    testkit::runner::main(&all)
+}
+
+/// Starts `rudder` with its defaults on the case's own machine. A build without a store needs [`etcd::start`] first.
+fn start_rudder() -> Rudder {
+    let mut command = Command::new(PROGRAM);
+    if !cfg!(feature = "embedded-store") {
+        command.args(["--etcd-servers", etcd::URL]);
+    }
+    Rudder::start(&mut command)
 }

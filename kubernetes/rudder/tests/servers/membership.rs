@@ -3,8 +3,7 @@
 use api_client::resource::CONFIG_MAPS;
 use schema::ObjectExt as _;
 use serde_json::json;
-
-use crate::harness::{Lab, Machine, until, within};
+use testkit::{Lab, Machine, eventually, until};
 
 const PEER_PORT_IS_OPEN: &str = "grep -q ':094C [0:]* 0A' /proc/net/tcp";
 
@@ -12,7 +11,7 @@ const PEER_PORT_IS_OPEN: &str = "grep -q ':094C [0:]* 0A' /proc/net/tcp";
 async fn write(server: &Machine, name: &str) -> u64 {
     let client = server.client();
     let object = json!({"metadata": {"name": name, "namespace": "default"}});
-    within(&format!("{name} is written on {}", server.name()), async || {
+    eventually(&format!("{name} is written on {}", server.name()), async || {
         let _ = client.create(&CONFIG_MAPS, &object).await;
         client.get(&CONFIG_MAPS, "default", name).await.ok()?.text("/metadata/resourceVersion").parse().ok()
     })

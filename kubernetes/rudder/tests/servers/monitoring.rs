@@ -4,8 +4,7 @@ use api_client::{Client, ClientConfig, Token, resource::PODS};
 use http::Method;
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
-
-use crate::harness::{Lab, Machine, pod, until};
+use testkit::{Lab, Machine, until, workloads::pod};
 
 const VALUES: &str = include_str!("../../packaging/monitoring/kube-prometheus-stack.yaml");
 const RULES: &str = include_str!("../../packaging/monitoring/alerts.yaml");

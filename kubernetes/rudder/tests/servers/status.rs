@@ -6,15 +6,13 @@ use api_client::{
 };
 use schema::ObjectExt as _;
 use serde_json::{Value, json};
+use testkit::{Lab, Machine, eventually, until, workloads::pod};
 
-use crate::{
-    doctor::{ERROR, SHIFTED, WARNING, add_name_server, finds, is_healthy, run},
-    harness::{Lab, Machine, pod, until, within},
-};
+use crate::doctor::{ERROR, SHIFTED, WARNING, add_name_server, finds, is_healthy, run};
 
 /// Waits until `rudder status` exits with this code and shows these texts. Each screen is in the machine's logs.
 pub async fn status_until(machine: &Machine, code: i32, texts: &[&str]) -> String {
-    within(&format!("the status of {} has {texts:?} and exit code {code}", machine.name()), async || {
+    eventually(&format!("the status of {} has {texts:?} and exit code {code}", machine.name()), async || {
         let process = machine.background("status", "exec rudder status");
         let (exited, screen) = (process.wait().code(), process.log());
         (exited == Some(code) && texts.iter().all(|text| screen.contains(text))).then_some(screen)
@@ -66,7 +64,7 @@ pub async fn status_shows_failing_backups_and_a_full_store(lab: Lab) {
     let client = server.client();
     let name = |name: &str| json!({"metadata": {"name": name, "namespace": "tenant"}});
     client.create(&NAMESPACES, &json!({"metadata": {"name": "tenant"}})).await.unwrap();
-    within("the namespace has its account", async || client.get(&SERVICE_ACCOUNTS, "tenant", "default").await.ok())
+    eventually("the namespace has its account", async || client.get(&SERVICE_ACCOUNTS, "tenant", "default").await.ok())
         .await;
     let mut running = pod("running", "sleep 1000");
     running["metadata"]["namespace"] = "tenant".into();
@@ -115,7 +113,7 @@ pub async fn status_shows_failing_backups_and_a_full_store(lab: Lab) {
 /// Creates large objects until one is refused, and returns the error.
 async fn fill(client: &Client, namespace: &str) -> String {
     let large = json!({"metadata": {"generateName": "a", "namespace": namespace}, "data": {"a": "a".repeat(900_000)}});
-    within("the store is full", async || client.create(&CONFIG_MAPS, &large).await.err()).await.to_string()
+    eventually("the store is full", async || client.create(&CONFIG_MAPS, &large).await.err()).await.to_string()
 }
 
 fn before_the_join(server: &Machine, worker: &Machine) {

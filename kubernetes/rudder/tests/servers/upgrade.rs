@@ -10,9 +10,10 @@ use api_types::{
 };
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
+use testkit::{Lab, Machine, until};
 
 use crate::{
-    harness::{Lab, Machine, PROGRAM, until},
+    PROGRAM,
     traffic::load::{self, Load},
 };
 

@@ -2,8 +2,7 @@
 
 use futures::StreamExt as _;
 use prost::Message;
-
-use crate::grpc;
+use testkit::peers::grpc;
 
 pub const SOCKET: &str = "/run/kms.sock";
 const KEY_ID: &str = "first";

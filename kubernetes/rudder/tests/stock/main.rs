@@ -2,27 +2,17 @@
 //!
 //! `PINTLE_TEST_STOCK` is the directory of upstream's programs. The first argument selects the scenario.
 
-#[path = "../cluster/program.rs"]
-mod cluster;
 mod data;
-#[path = "../common/grpc.rs"]
-mod grpc;
-#[path = "../common/https.rs"]
-mod https;
-#[path = "../common/jwt.rs"]
-mod jwt;
 mod kms;
 mod node;
 mod parts;
 mod programs;
 mod specs;
-#[path = "../cluster/store.rs"]
-mod store;
 mod tokens;
-#[path = "../common/until.rs"]
-mod until;
-#[path = "../cluster/workloads.rs"]
-mod workloads;
+
+use std::{env, process::ExitCode};
+
+use testkit::etcd;
 
 const USAGE: &str = "\
 data                  our API server on upstream's data, and upstream's on ours
@@ -32,25 +22,45 @@ parts [FLAGS…]        upstream's controllers and scheduler on our API server: 
 conformance [FLAGS…]  specs on a whole cluster of ours
 FLAGS are those of ginkgo, such as --focus='ResourceQuota'.";
 
-fn main() {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let (scenario, flags) = arguments.split_first().map_or(("", [].as_slice()), |(scenario, flags)| (scenario, flags));
-    if !["data", "tokens", "node", "parts", "conformance"].contains(&scenario) {
+fn main() -> ExitCode {
+    if env::args().len() == 1 {
         eprintln!("{USAGE}");
-        std::process::exit(2);
+        return ExitCode::from(2);
     }
-    test_machine::run(|| {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("the runtime starts");
-        runtime.block_on(async {
-            let _store = store::start();
-            match scenario {
-                "data" => data::run().await,
-                "tokens" => tokens::run().await,
-                "node" => node::run().await,
-                "parts" => parts::run(flags).await,
-                _ => specs::run_on_rudder(flags),
-            }
-        });
-    });
-    println!("{scenario}: ok");
+    let cases = testkit::cases![async data, tokens, node, parts, conformance];
+    testkit::runner::main_with(env::args().take(first_flag()).skip(1), &cases)
+}
+
+/// The index of the first argument for ginkgo. Those up to the scenario's name are the runner's.
+fn first_flag() -> usize {
+    env::args().skip(1).take_while(|word| word.starts_with('-')).count() + 2
+}
+
+fn flags() -> Vec<String> {
+    env::args().skip(first_flag()).collect()
+}
+
+async fn data() {
+    let _store = etcd::start();
+    data::run().await;
+}
+
+async fn tokens() {
+    let _store = etcd::start();
+    tokens::run().await;
+}
+
+async fn node() {
+    let _store = etcd::start();
+    node::run().await;
+}
+
+async fn parts() {
+    let _store = etcd::start();
+    parts::run(&flags()).await;
+}
+
+async fn conformance() {
+    let _store = etcd::start();
+    specs::run_on_rudder(&flags());
 }

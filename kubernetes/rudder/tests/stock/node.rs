@@ -8,12 +8,12 @@ use api_client::{
 };
 use schema::ObjectExt as _;
 use serde_json::json;
-use test_machine::image;
-
-use crate::{
-    programs::{self, ADMIN, Program, RUDDER, upstream},
+use testkit::{
+    image,
     workloads::{deployment, gone, job, logs, service, until},
 };
+
+use crate::programs::{self, ADMIN, Program, RUDDER, upstream};
 
 pub async fn run() {
     programs::prepare();

@@ -13,7 +13,7 @@ use http::Request;
 use schema::ObjectExt as _;
 use serde_json::Value;
 
-pub use crate::until::until;
+pub use testkit::until;
 
 const DIRECTORY: &str = "/etc/kubernetes";
 pub const ADMIN: &str = "/etc/kubernetes/super-admin.conf";

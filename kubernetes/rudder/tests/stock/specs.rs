@@ -4,12 +4,9 @@ use std::{fs, path::Path, process::Command};
 
 use schema::ObjectExt as _;
 use serde_json::Value;
-use test_machine::image;
+use testkit::{ADMIN_CONF, Rudder, etcd, image};
 
-use crate::{
-    cluster::{self, Rudder},
-    programs::{results, upstream},
-};
+use crate::programs::{RUDDER, results, upstream};
 
 const FOCUS: &str = r"\[sig-(api-machinery|auth)\].*\[Conformance\]";
 /// The programs that become images: the file, its path in the image, and the image names.
@@ -27,14 +24,18 @@ const OTHER_IMAGES: [&str; 4] = [
 
 /// Runs the specs on a whole Rudder cluster.
 pub fn run_on_rudder(flags: &[String]) {
-    let rudder = Rudder::start();
+    let rudder = Rudder::start(Command::new(RUDDER).args(if cfg!(feature = "embedded-store") {
+        &[][..]
+    } else {
+        &["--etcd-servers", etcd::URL]
+    }));
     image::import(&OTHER_IMAGES).expect("containerd runs");
     for (program, destination, names) in PROGRAMS {
         let path =
             if program == "etcd" { std::env::var_os("PINTLE_TEST_ETCD").unwrap().into() } else { upstream(program) };
         image::import_program(&path, destination, names).expect("containerd runs");
     }
-    run(cluster::ADMIN, flags, &[]);
+    run(ADMIN_CONF, flags, &[]);
     rudder.stop();
 }
 

@@ -6,19 +6,16 @@ use api_client::Client;
 use http::{Method, Response};
 use schema::ObjectExt as _;
 use serde_json::{Value, json};
+use testkit::peers::{https, jwt::Key};
 
-use crate::{
-    https,
-    jwt::Key,
-    programs::{self, Program, RUDDER, upstream},
-};
+use crate::programs::{self, Program, RUDDER, upstream};
 
 const ISSUER: &str = "https://127.0.0.1:9443";
 const FILE: &str = "/run/authentication.json";
 
 pub async fn run() {
     programs::prepare();
-    let key = Key::new();
+    let key = Key::generate();
     let (address, document) = (ISSUER.trim_start_matches("https://"), key.document(ISSUER).to_string());
     let authority = https::start(address, &["127.0.0.1"], move |_| Response::new(document.clone())).await;
     let tokens = tokens(&key);
@@ -97,7 +94,7 @@ fn tokens(key: &Key) -> Vec<(String, String)> {
     for header in [json!({"alg": "ES256"}), json!({"alg": "ES256", "kid": "2"}), json!({"alg": "none", "kid": "1"})] {
         all.push((header.to_string(), key.token(&header, &usual)));
     }
-    all.push(("another key".to_owned(), Key::new().token(&header, &usual)));
+    all.push(("another key".to_owned(), Key::generate().token(&header, &usual)));
     all
 }
 

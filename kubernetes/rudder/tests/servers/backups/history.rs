@@ -3,12 +3,12 @@
 use api_client::{Client, DeleteOptions, Patch, Resource, resource::*};
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
+use testkit::{
+    Machine, eventually, until,
+    workloads::{deployment, pod, service},
+};
 
 use super::{backed_up, config_map, revision};
-use crate::{
-    harness::{Machine, pod, until, within},
-    workloads::{deployment, service},
-};
 
 /// From here on only the backups have the past.
 pub async fn compact(server: &Machine, client: &Client) {
@@ -84,7 +84,7 @@ pub async fn a_namespace_returns(server: &Machine) {
     // The default service account and the custom resource take a moment to be there.
     let create = async |resource: &Resource, mut object: Object| {
         object["metadata"]["namespace"] = "shop".into();
-        within(&format!("{} is created", object.name()), async || client.create(resource, &object).await.ok()).await
+        eventually(&format!("{} is created", object.name()), async || client.create(resource, &object).await.ok()).await
     };
     let widget =
         create(&widgets, json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "first"}}))
@@ -116,7 +116,7 @@ pub async fn a_namespace_returns(server: &Machine) {
         ["kept", "lost"].map(|name| json!({"name": name, "mountPath": format!("/{name}")})).into();
     create(&PODS, writer).await;
     let read_file = async || {
-        within("the writer has its file", async || {
+        eventually("the writer has its file", async || {
             server.containers().iter().find(|container| container.pod == "writer")?;
             Some(server.exec("writer", "cat /kept/file")).filter(|(is_ok, text)| *is_ok && !text.is_empty())
         })

@@ -8,9 +8,9 @@ mod s3_mock;
 use api_client::{Client, resource::CONFIG_MAPS};
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
+use testkit::{Lab, Machine, until};
 
 pub use self::{history::compact, restore::a_lost_cluster_returns_from_s3_and_its_worker_follows};
-use crate::harness::{Lab, Machine, until};
 
 /// One server with no flags.
 pub async fn one_server_has_history_undelete_and_restore(lab: Lab) {

@@ -9,10 +9,10 @@ use offline::backup::manifest::{BaseManifest, read_json, write_json};
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
+use testkit::{Lab, Machine, lan::SHARED, until};
 use tokio::net::TcpListener;
 
 use super::{backed_up, config_map, revision, s3_mock};
-use crate::harness::{Lab, Machine, SHARED, until};
 
 const SECRET_KEY: &str = "a-secret-key";
 

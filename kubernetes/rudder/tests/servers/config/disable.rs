@@ -6,12 +6,9 @@ use api_client::{
 };
 use schema::ObjectExt as _;
 use serde_json::json;
+use testkit::{Lab, Machine, until, workloads};
 
 use super::{CONFIG, get, object_with};
-use crate::{
-    harness::{Lab, Machine, until},
-    workloads,
-};
 
 const OBJECTS: [&str; 4] = [
     "/api/v1/namespaces/kube-system/services/kube-dns",

@@ -4,10 +4,14 @@ use api_client::{ClientConfig, Token, resource::PODS};
 use http::{Method, Response};
 use schema::ObjectExt as _;
 use serde_json::json;
-use test_machine::image;
+use testkit::{
+    Lab, Machine, eventually, image,
+    peers::{https, jwt},
+    until,
+    workloads::pod,
+};
 
-use super::{CONFIG, get, https, jwt, object_with};
-use crate::harness::{Lab, Machine, pod, until, within};
+use super::{CONFIG, get, object_with};
 
 const ISSUER: &str = "https://10.88.0.254:5443";
 
@@ -42,7 +46,7 @@ kubelet-config: {imageMinimumGCAge: 1ns}
 pub async fn files_describe_a_server_and_a_worker(lab: Lab) {
     let [server, worker] = lab.machines();
     server.write(CONFIG, SERVER);
-    let key = jwt::Key::new();
+    let key = jwt::Key::generate();
     let discovery = key.document(ISSUER).to_string();
     let issuer = https::start("10.88.0.254:5443", &["10.88.0.254"], move |_| Response::new(discovery.clone())).await;
     server.write("/etc/rudder/issuer.crt", issuer);
@@ -82,10 +86,10 @@ pub async fn files_describe_a_server_and_a_worker(lab: Lab) {
         config.connect().unwrap().ask(Method::GET, "/api/v1/nodes", None).await.unwrap_err()
     };
     let known = async || Some(user("kubernetes").await).filter(|error| error.code() == Some(403));
-    let forbidden = within("the issuer's token is accepted", known).await;
+    let forbidden = eventually("the issuer's token is accepted", known).await;
     assert!(forbidden.to_string().contains("oidc:someone"), "{forbidden}");
     assert_eq!(user("another").await.code(), Some(401));
-    let mut external = crate::workloads::service("external");
+    let mut external = testkit::workloads::service("external");
     external["spec"]["externalIPs"] = json!(["10.88.0.200"]);
     let refused = client.create(&api_client::resource::SERVICES, &external).await.unwrap_err();
     assert_eq!(refused.code(), Some(403), "{refused}");

@@ -6,9 +6,9 @@ use api_client::{
 };
 use schema::ObjectExt as _;
 use serde_json::json;
+use testkit::{Lab, until};
 
 use super::{CONFIG, get, object_with};
-use crate::harness::{Lab, until};
 
 const WIDGET: &str = "{apiVersion: example.org/v1, kind: Widget, metadata: {name: one, namespace: shop}, size: 1}";
 

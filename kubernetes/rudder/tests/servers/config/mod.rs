@@ -2,18 +2,13 @@
 
 pub mod disable;
 pub mod file;
-#[path = "../../common/https.rs"]
-mod https;
-#[path = "../../common/jwt.rs"]
-mod jwt;
 pub mod manifests;
 pub mod registries;
 
 use api_client::Client;
 use http::Method;
 use schema::Object;
-
-use crate::harness::within;
+use testkit::eventually;
 
 const CONFIG: &str = "/etc/rudder/config.yaml";
 
@@ -26,5 +21,5 @@ async fn get(client: &Client, path: &str) -> Option<Object> {
 
 /// Waits until the object at `path` exists and satisfies `condition`.
 async fn object_with(client: &Client, path: &str, condition: impl Fn(&Object) -> bool) -> Object {
-    within(path, async || get(client, path).await.filter(&condition)).await
+    eventually(path, async || get(client, path).await.filter(&condition)).await
 }

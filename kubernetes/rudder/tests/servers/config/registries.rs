@@ -14,10 +14,9 @@ use parking_lot::Mutex;
 use schema::ObjectExt as _;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
-use test_machine::{image, lan::TEST_ADDRESS};
+use testkit::{Lab, Machine, image, lan::TEST_ADDRESS, until, workloads::pod};
 
 use super::{CONFIG, object_with};
-use crate::harness::{Lab, Machine, pod, until};
 
 const CONTAINERD: &str = "/etc/containerd/config.toml";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";

@@ -7,12 +7,13 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use testkit::{Machine, lan::SHARED};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
 };
 
-use crate::harness::{Machine, PROGRAM, SHARED};
+use crate::PROGRAM;
 
 pub struct Console {
     pub process: Child,

@@ -14,16 +14,14 @@ use std::{env, fs, path::Path, time::Instant};
 use api_client::{Client, DeleteOptions, Patch, Selection, resource::*};
 use schema::ObjectExt as _;
 use serde_json::json;
+use testkit::{Lab, Machine, eventually, until};
 
 use self::{
     browser::Page,
     command::Console,
     shop::{MARKUP, PASSWORD},
 };
-use crate::{
-    backups::compact,
-    harness::{Lab, Machine, until, within},
-};
+use crate::backups::compact;
 
 const ROWS: &str = "document.querySelectorAll('tbody tr').length";
 const SECRET: &str = "kind=Secret&namespace=shop&name=login";
@@ -89,7 +87,7 @@ async fn only_the_link_gives_access(server: &Machine, console: &Console) {
     assert!(status == 200 && index.contains("content-security-policy: default-src 'self'"), "{index}");
 
     let mut brief = Console::start(Console::command(server, None).args(["--ttl", "1s"]));
-    assert!(within("the console exits", async || brief.process.try_wait().unwrap()).await.success());
+    assert!(eventually("the console exits", async || brief.process.try_wait().unwrap()).await.success());
     let refused = Console::command(server, Some("wrong")).output().unwrap();
     assert!(!refused.status.success() && refused.stdout.is_empty(), "{refused:?}");
 }
@@ -98,7 +96,7 @@ async fn only_the_link_gives_access(server: &Machine, console: &Console) {
 async fn problems_are_explained(page: &mut Page, console: &Console, client: &Client) -> String {
     page.wait_for_text("Deployment/reports").await;
     assert_eq!(page.evaluate("location.hash").await, "#/cluster", "the token leaves the address bar");
-    let pod = within("the pod has crashed", async || {
+    let pod = eventually("the pod has crashed", async || {
         let pods = client.list(&PODS, &Selection::all().labels("app=checkout")).await.unwrap().items;
         pods.into_iter().find(|pod| pod.int("/status/containerStatuses/0/restartCount") > Some(0))
     })

@@ -4,11 +4,7 @@ use api_client::{Client, Resource, resource::*};
 use futures::{StreamExt as _, stream};
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
-
-use crate::{
-    harness::pod,
-    workloads::{deployment, service},
-};
+use testkit::workloads::{deployment, pod, service};
 
 /// It would run if the page took it for HTML.
 pub const MARKUP: &str = "<img src=x onerror=alert(1)>";

@@ -1,9 +1,9 @@
 //! Secrets at rest, on one server.
 
 use client::{Delete, Get, Put};
+use testkit::{Lab, Machine, until};
 
 use super::{assert_readable, create_secret, key_of, store};
-use crate::harness::{Lab, Machine, until};
 
 const KEYS: &str = "/var/lib/rudder/pki/encryption.json";
 

@@ -1,7 +1,8 @@
 //! Rotation and reset with `--etcd-servers`.
 
+use testkit::{Lab, until};
+
 use super::{assert_readable, create_secret};
-use crate::harness::{Lab, until};
 
 const KEYS: &str = "cd /var/lib/rudder/pki; cat ca.key encryption.json | sha256sum";
 

@@ -8,8 +8,7 @@ use api_client::{Client, resource::SECRETS};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use client::Get;
 use serde_json::json;
-
-use crate::harness::Machine;
+use testkit::Machine;
 
 const PASSWORD: &str = "correct horse";
 

@@ -15,11 +15,11 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::Method;
 use schema::ObjectExt as _;
 use serde_json::json;
+use testkit::{Lab, Machine, eventually, until};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::{assert_readable, create_secret, key_of, store};
-use crate::harness::{Lab, Machine, until, within};
 
 pub async fn keys_are_rotated_without_a_failed_request(lab: Lab) {
     let [a, b, c] = lab.servers("").await;
@@ -118,7 +118,7 @@ async fn service_account_key(server: &Machine, pods: &[Pod; 2]) {
         let secret = server.client().get(&SECRETS, "default", "legacy").await.ok()?;
         String::from_utf8(BASE64_STANDARD.decode(secret["data"]["token"].as_str()?).ok()?).ok()
     };
-    let old_tokens = [within("the Secret has a token", &legacy_token).await, pods[0].token(), pods[1].token()];
+    let old_tokens = [eventually("the Secret has a token", &legacy_token).await, pods[0].token(), pods[1].token()];
     assert!(server.must("rudder rotate service-account-key --grace 3s").contains("default/legacy gets a new token"));
     for token in old_tokens {
         assert_eq!(pods[0].request(server, token).await.unwrap_err().code(), Some(401));

@@ -8,11 +8,7 @@ use api_client::{
 };
 use schema::ObjectExt as _;
 use serde_json::{Value, json};
-
-use crate::{
-    harness::{Lab, Machine, until, within},
-    workloads,
-};
+use testkit::{Lab, Machine, eventually, until, workloads};
 
 async fn configure(client: &Client, name: &str, data: Value) {
     let map = json!({"metadata": {"namespace": "kube-system", "name": name}, "data": data});
@@ -32,7 +28,7 @@ async fn create_balancer(client: &Client, name: &str, requested: &str) {
 }
 
 async fn pool_address(client: &Client, name: &str) -> String {
-    within(&format!("{name} has an address from the pool"), async || {
+    eventually(&format!("{name} has an address from the pool"), async || {
         let service = client.get(&SERVICES, "default", name).await.ok()?;
         let is_from_pool = service.is_condition_true(network::balancer::POOL_CONDITION);
         is_from_pool.then(|| service.text("/status/loadBalancer/ingress/0/ip").to_owned())

@@ -4,8 +4,7 @@ use api_client::{Client, Resource};
 use api_types::{core::Service, networking::NetworkPolicy};
 use schema::ObjectExt as _;
 use serde_json::json;
-
-use crate::harness::{Machine, pod, until, within};
+use testkit::{Machine, eventually, until, workloads::pod};
 
 const NODE_PORT: u16 = 30080;
 const SERVICE_PORT: u16 = 8080;
@@ -82,7 +81,7 @@ impl Load {
             log.lines().filter(|line| line.ends_with(" ok")).count()
         };
         let before = rounds();
-        within(&format!("{} goes on {when}", self.pod), async || (rounds() >= before + 5).then_some(())).await;
+        eventually(&format!("{} goes on {when}", self.pod), async || (rounds() >= before + 5).then_some(())).await;
     }
 
     /// Runs a script in the pod.

@@ -9,9 +9,9 @@ use api_client::{Client, Resource};
 use api_types::{core::Service, discovery::EndpointSlice};
 use schema::ObjectExt as _;
 use serde_json::json;
+use testkit::{Lab, Machine, eventually, until};
 
 use self::load::Load;
-use crate::harness::{Lab, Machine, until, within};
 
 const VIRTUAL_IP: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 100);
 
@@ -173,7 +173,7 @@ fn has_virtual_ip(server: &Machine) -> bool {
 }
 
 async fn holder(servers: &[Machine]) -> &Machine {
-    within("a server holds the virtual IP", async || {
+    eventually("a server holds the virtual IP", async || {
         let holders: Vec<&Machine> = servers.iter().filter(|server| has_virtual_ip(server)).collect();
         // The address may have moved between two looks, but then the first of them no longer has it.
         assert!(holders.len() < 2 || !has_virtual_ip(holders[0]), "two servers hold the virtual IP");
@@ -184,7 +184,7 @@ async fn holder(servers: &[Machine]) -> &Machine {
 
 /// The server that the worker's requests go to.
 async fn server_of<'a>(worker: &Machine, servers: &'a [Machine]) -> &'a Machine {
-    within("the worker is connected to one server", async || {
+    eventually("the worker is connected to one server", async || {
         let connections = worker.must("ss -Htn state established dport = :6443");
         let mut used = servers.iter().filter(|server| connections.contains(&format!("{}:6443", server.address())));
         used.next().filter(|_| used.next().is_none())

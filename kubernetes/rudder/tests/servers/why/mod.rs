@@ -13,8 +13,9 @@ use api_client::{
 };
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
+use testkit::{Lab, Machine, until};
 
-use crate::harness::{Lab, Machine, PROGRAM, until};
+use crate::PROGRAM;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 const ADMIN_CONF: &str = "/var/lib/rudder/admin.conf";

@@ -5,9 +5,7 @@ use std::borrow::Cow;
 use api_client::{Client, Resource, resource};
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
-use test_machine::image;
-
-use crate::harness::until;
+use testkit::{image, until};
 
 const WIDGETS: Resource = Resource {
     group: Cow::Borrowed("example.test"),

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 pub struct Key(pub EcdsaKeyPair);
 
 impl Key {
-    pub fn new() -> Key {
+    pub fn generate() -> Key {
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(&ES256, &SystemRandom::new()).expect("the system has randomness");
         Key(EcdsaKeyPair::from_pkcs8(&ES256, pkcs8.as_ref(), &SystemRandom::new()).expect("the key is valid"))
     }

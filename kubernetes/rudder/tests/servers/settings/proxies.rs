@@ -5,12 +5,13 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures::{SinkExt as _, StreamExt as _, channel::mpsc, stream::BoxStream};
 use parking_lot::Mutex;
 use prost::Message;
+use testkit::peers::grpc;
 use tokio::{
     io::{self, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader},
     net::{TcpListener, TcpStream, UnixListener},
 };
 
-use crate::{backend, grpc};
+use super::backend;
 
 /// The path is relative, because upstream sends it as a host name.
 pub const GRPC: &str = "konnectivity.sock";

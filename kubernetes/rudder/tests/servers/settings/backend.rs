@@ -8,8 +8,7 @@ use hyper::body::Bytes;
 use parking_lot::Mutex;
 use schema::ObjectExt as _;
 use serde_json::{Value, json};
-
-use crate::{https, jwt::Key};
+use testkit::peers::{https, jwt::Key};
 
 pub const ADDRESS: &str = "127.0.0.1:9443";
 pub const ISSUER: &str = "https://issuer.example";
@@ -46,7 +45,7 @@ fn respond(request: &Request<Bytes>, issuer: &Key, image_reviews: &Mutex<Vec<Val
     let response = match request.uri().path() {
         "/.well-known/openid-configuration" | "/keys" => issuer.document(ISSUER),
         "/groups" if has_access => return (200, token(issuer, json!({"groups": ["far"]}))),
-        "/groups/forged" => return (200, token(&Key::new(), json!({"groups": ["far"]}))),
+        "/groups/forged" => return (200, token(&Key::generate(), json!({"groups": ["far"]}))),
         "/groups/expired" => return (200, token(issuer, json!({"groups": ["far"], "exp": 1}))),
         "/groups/for-others" => return (200, token(issuer, json!({"groups": ["far"], "aud": "other"}))),
         "/groups/none" => return (200, token(issuer, json!({}))),

@@ -1,34 +1,24 @@
 //! A whole cluster on a test machine: a Deployment serves HTTP, also after the cluster is killed and restarted.
 
-mod program;
-#[cfg(not(feature = "embedded-store"))]
-mod store;
-mod workloads;
-
 use std::fs;
 
 use api_client::{
     Client, DeleteOptions, Selection,
     resource::{DEPLOYMENTS, JOBS, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, SERVICES},
 };
-use program::Rudder;
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
-use test_machine::image;
-use workloads::{deployment, gone, job, logs, service, until};
+use testkit::{
+    image,
+    workloads::{deployment, gone, job, logs, service, until},
+};
 
-fn main() {
-    test_machine::run(|| {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("the runtime starts");
-        runtime.block_on(scenarios());
-    });
-    println!("a whole cluster: ok");
-}
+use crate::start_rudder;
 
-async fn scenarios() {
+pub async fn a_deployment_serves_through_an_update_and_a_kill() {
     #[cfg(not(feature = "embedded-store"))]
-    let _store = store::start();
-    let mut rudder = Rudder::start();
+    let _store = testkit::etcd::start();
+    let mut rudder = start_rudder();
     image::import(&[image::NAME]).expect("containerd runs");
     let client = rudder.client();
     assert_eq!(client.list(&NODES, &Selection::all()).await.unwrap().items.len(), 1);
@@ -60,7 +50,7 @@ async fn scenarios() {
     // With another command, the kubelet would restart the container.
     damage("pods/default/web-", r#""command":["busybox""#, r#""command":[5"#).await;
     rudder.kill();
-    rudder = Rudder::start();
+    rudder = start_rudder();
     let client = rudder.client();
     client.create(&JOBS, &job("again", "wget -qO- http://web.default.svc.cluster.local")).await.unwrap();
     until(&client, &JOBS, "again", |job| job.is_condition_true("Complete")).await;
@@ -103,7 +93,7 @@ async fn damage(prefix: &str, from: &str, to: &str) {
     #[cfg(feature = "embedded-store")]
     let url = "unix:///var/lib/rudder/store.sock";
     #[cfg(not(feature = "embedded-store"))]
-    let url = store::URL;
+    let url = testkit::etcd::URL;
     let store = client::Client::connect([url]).unwrap();
     let found = store.get(client::Get::prefix(format!("/registry/{prefix}"))).await.unwrap().kvs;
     assert!(!found.is_empty(), "{prefix}");

@@ -7,13 +7,10 @@ use api_client::{
     resource::{ENDPOINTS, LEASES, NODES, SERVICES},
 };
 use schema::ObjectExt as _;
+use testkit::{ADMIN_CONF, Rudder, etcd, until};
 
-use crate::{
-    commands::{must, refused},
-    program::{ADMIN, PROGRAM, Rudder},
-    store,
-    until::until,
-};
+use super::commands::{must, refused};
+use crate::PROGRAM;
 
 pub fn impossible_flags_are_refused() {
     refused("--node-ip 10.88.0.77", "--node-ip 10.88.0.77 is not an address of this machine");
@@ -29,7 +26,7 @@ pub fn systemd_is_notified() -> Rudder {
     let systemd = UnixDatagram::bind("/run/notify").unwrap();
     let mut command = Command::new(PROGRAM);
     command.args(["--service-cidr", "10.90.0.0/16"]).env("NOTIFY_SOCKET", "/run/notify");
-    let rudder = Rudder::start_with(command);
+    let rudder = Rudder::start(&mut command);
     systemd.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
     let mut message = [0; 256];
     let length = systemd.recv(&mut message).unwrap();
@@ -72,8 +69,8 @@ pub async fn the_ranges_are_remembered(client: &Client) {
 pub async fn a_new_address_is_followed() -> String {
     const NEW: &str = "10.88.0.20";
     must(&format!("ip address flush dev eth0; ip address add {NEW}/24 dev eth0; ip route replace default dev eth0"));
-    until("admin.conf has the new address", async || fs::read_to_string(ADMIN).unwrap().contains(NEW)).await;
-    let client = Client::from_kubeconfig(ADMIN.as_ref()).unwrap();
+    until("admin.conf has the new address", async || fs::read_to_string(ADMIN_CONF).unwrap().contains(NEW)).await;
+    let client = Client::from_kubeconfig(ADMIN_CONF.as_ref()).unwrap();
     until("the node and the Service kubernetes have the new address", async || {
         let node = client.get(&NODES, "", "machine").await.unwrap_or_default();
         let api = client.get(&ENDPOINTS, "default", "kubernetes").await.unwrap_or_default();
@@ -85,9 +82,9 @@ pub async fn a_new_address_is_followed() -> String {
 }
 
 pub fn another_authority_on_the_same_store_is_refused() {
-    let _etcd = store::start();
+    let _etcd = etcd::start();
     let mut command = Command::new(PROGRAM);
-    command.args(["--etcd-servers", store::URL]);
-    Rudder::start_with(command).stop();
-    refused(&format!("--data-dir /run/other --etcd-servers {}", store::URL), "another certificate authority");
+    command.args(["--etcd-servers", etcd::URL]);
+    Rudder::start(&mut command).stop();
+    refused(&format!("--data-dir /run/other --etcd-servers {}", etcd::URL), "another certificate authority");
 }

@@ -8,8 +8,9 @@ use http::{Method, Request, Response};
 use http_body_util::BodyExt as _;
 use launch::Process;
 use serde_json::{Value, json};
+use testkit::{etcd, until};
 
-use crate::{backend, proxies, signer, store, until::until};
+use super::{backend, proxies, signer};
 
 pub const AUDIT_LOG: &str = "/run/audit.log";
 
@@ -69,7 +70,7 @@ impl Server {
         let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
         let (certificate, key) = (file("own.crt", own.cert.pem()), file("own.key", own.signing_key.serialize_pem()));
         let flags = [
-            ("advertise-address", test_machine::ADDRESS),
+            ("advertise-address", testkit::ADDRESS),
             ("audit-log-path", AUDIT_LOG),
             ("audit-log-truncate-enabled", "true"),
             ("audit-log-truncate-max-event-size", "8000"),
@@ -79,7 +80,7 @@ impl Server {
             ("disable-http2-serving", "true"),
             ("enable-admission-plugins", "ImagePolicyWebhook"),
             ("enable-aggregator-routing", "true"),
-            ("etcd-servers", store::URL),
+            ("etcd-servers", etcd::URL),
             ("kubernetes-service-node-port", "30443"),
             ("permit-port-sharing", "true"),
             ("service-account-issuer", "https://cluster.example"),

@@ -3,12 +3,12 @@
 use api_client::resource::{JOBS, PERSISTENT_VOLUME_CLAIMS};
 use schema::ObjectExt as _;
 use serde_json::json;
-
-use crate::{
-    commands::{must, refused, run},
-    program::Rudder,
+use testkit::{
+    Rudder,
     workloads::{job, until},
 };
+
+use super::commands::{must, refused, run};
 
 pub async fn only_rudders_files_are_removed(rudder: Rudder) {
     let client = rudder.client();

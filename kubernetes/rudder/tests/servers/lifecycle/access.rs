@@ -7,13 +7,13 @@ use api_client::{
 use http::Method;
 use schema::ObjectExt as _;
 use serde_json::json;
+use testkit::{Rudder, until};
 
-use crate::{
+use super::{
     commands::{must, run},
-    program::Rudder,
-    until::until,
     worker::Worker,
 };
+use crate::start_rudder;
 
 async fn is_allowed(client: &Client, user: &str, groups: &[&str], verb: &str, resource: &str) -> bool {
     let review = json!({
@@ -78,11 +78,11 @@ pub async fn new_keys_revoke_old_credentials(rudder: Rudder, worker: &mut Worker
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
     let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
     let account = rudder.client().ask(Method::POST, path, Some(&request)).await.unwrap();
-    let old = api_client::Kubeconfig::read(crate::program::ADMIN.as_ref()).unwrap();
+    let old = api_client::Kubeconfig::read(testkit::ADMIN_CONF.as_ref()).unwrap();
     worker.stop().await;
     rudder.stop();
     must("$RUDDER replace-authority");
-    let rudder = Rudder::start();
+    let rudder = start_rudder();
     let client = rudder.client();
 
     let mut trust = old.trust.clone();

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use crate::program::PROGRAM;
+use crate::PROGRAM;
 
 /// Runs a shell script in which `$RUDDER` is the program. Returns whether it succeeded, and what it printed.
 pub fn run(script: &str) -> (bool, String) {

@@ -8,8 +8,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use ring::signature::KeyPair as _;
 use serde_json::json;
-
-use crate::{grpc, jwt::Key};
+use testkit::peers::{grpc, jwt::Key};
 
 pub const SOCKET: &str = "/run/signer.sock";
 /// The ID of a key that is excluded from OIDC discovery.
@@ -62,7 +61,7 @@ struct PublicKey {
 }
 
 pub fn start() -> Keys {
-    let keys: Keys = Arc::new(Mutex::new(vec![(HIDDEN, Key::new()), ("first", Key::new())]));
+    let keys: Keys = Arc::new(Mutex::new(vec![(HIDDEN, Key::generate()), ("first", Key::generate())]));
     let own = keys.clone();
     grpc::start(SOCKET, move |method, requests| {
         let (method, keys) = (method.to_owned(), own.clone());

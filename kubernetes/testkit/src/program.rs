@@ -1,31 +1,23 @@
-//! Starts `rudder` and waits until its node is Ready.
+//! Starts `rudder` on the case's own machine, and waits until its node is Ready.
 
 use std::{
     io::{self, BufRead as _, BufReader},
     path::Path,
     process::{Child, Command, Stdio},
     sync::mpsc,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use api_client::Client;
 
-pub const PROGRAM: &str = env!("CARGO_BIN_EXE_rudder");
-pub const ADMIN: &str = "/var/lib/rudder/admin.conf";
-const TIMEOUT: Duration = Duration::from_secs(120);
+use crate::wait::TIMEOUT;
+
+pub const ADMIN_CONF: &str = "/var/lib/rudder/admin.conf";
 
 pub struct Rudder(Child);
 
 impl Rudder {
-    pub fn start() -> Self {
-        #[cfg_attr(feature = "embedded-store", allow(unused_mut))]
-        let mut command = Command::new(PROGRAM);
-        #[cfg(not(feature = "embedded-store"))]
-        command.args(["--etcd-servers", crate::store::URL]);
-        Self::start_with(command)
-    }
-
-    pub fn start_with(mut command: Command) -> Self {
+    pub fn start(command: &mut Command) -> Self {
         let began = Instant::now();
         let mut child = command.stdout(Stdio::piped()).spawn().expect("it was built");
         let output = child.stdout.take().expect("it is piped");
@@ -38,12 +30,10 @@ impl Rudder {
         Self(child)
     }
 
-    #[allow(dead_code, reason = "the conformance specs have their own clients")]
     pub fn client(&self) -> Client {
-        Client::from_kubeconfig(Path::new(ADMIN)).expect("it was written")
+        Client::from_kubeconfig(Path::new(ADMIN_CONF)).expect("it was written")
     }
 
-    #[allow(dead_code, reason = "the conformance test only stops it")]
     pub fn kill(mut self) {
         self.0.kill().expect("it runs");
         self.0.wait().expect("it has ended");

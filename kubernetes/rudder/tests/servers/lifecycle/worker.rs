@@ -8,14 +8,15 @@ use api_client::{
 };
 use http::Method;
 use schema::ObjectExt as _;
-use test_machine::{image, second::Machine};
-
-use crate::{
-    commands::must,
-    program::PROGRAM,
-    until::until,
+use testkit::{
+    image,
+    second::Machine,
+    until,
     workloads::{self, deployment, job, logs, service},
 };
+
+use super::commands::must;
+use crate::PROGRAM;
 
 const LOG: &str = "/run/rudder.log";
 

@@ -3,31 +3,14 @@
 mod access;
 mod command_line;
 mod commands;
-#[path = "../cluster/program.rs"]
-mod program;
 mod reset;
 mod start;
-#[path = "../cluster/store.rs"]
-mod store;
-#[path = "../common/until.rs"]
-mod until;
 mod worker;
-#[allow(dead_code, reason = "the cluster test uses the rest")]
-#[path = "../cluster/workloads.rs"]
-mod workloads;
 
-use program::Rudder;
-use worker::Worker;
+use self::worker::Worker;
+use crate::start_rudder;
 
-fn main() {
-    test_machine::run(|| {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("the runtime starts");
-        runtime.block_on(scenarios());
-    });
-    println!("the lifecycle of an installation: ok");
-}
-
-async fn scenarios() {
+pub async fn an_installation_goes_from_start_to_reset() {
     let mut worker = Worker::new();
     start::impossible_flags_are_refused();
     let rudder = start::systemd_is_notified();
@@ -47,7 +30,7 @@ async fn scenarios() {
     rudder.stop();
 
     start::other_ranges_are_refused();
-    let rudder = Rudder::start();
+    let rudder = start_rudder();
     start::the_ranges_are_remembered(&rudder.client()).await;
     access::an_old_worker_lists_pods_until_it_is_upgraded(&rudder.client(), &mut worker).await;
     let server = start::a_new_address_is_followed().await;

@@ -9,15 +9,14 @@ use base64::{
 use http::{Method, Request};
 use schema::ObjectExt as _;
 use serde_json::{Map, Value, json};
+use testkit::{peers::jwt::Key, until};
 use tokio::net::TcpSocket;
 
-use crate::{
+use super::{
     backend::{self, ISSUER, THINGS},
-    jwt::Key,
     proxies::CLOSED_PORT,
     server::{AUDIT_LOG, Server},
     signer,
-    until::until,
 };
 
 const DEFAULT: &str = "/api/v1/namespaces/default";
@@ -74,7 +73,7 @@ pub async fn external_signer(server: &Server, keys: &signer::Keys) -> Value {
         });
         let user = if code == 201 { user(server, token).await } else { response["message"].clone() };
         seen.insert(signing.to_owned(), json!([code, seconds, user]));
-        keys.lock().push((next, Key::new()));
+        keys.lock().push((next, Key::generate()));
     }
     let published = async || {
         let keys = server.get("/openid/v1/jwks").await.1;

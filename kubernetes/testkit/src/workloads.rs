@@ -1,7 +1,5 @@
 //! Workloads for the test clusters, and functions that wait for them.
 
-use std::time::Duration;
-
 use api_client::{
     Client, Selection, WatchEvent,
     resource::{PODS, Resource},
@@ -12,7 +10,18 @@ use schema::{Object, ObjectExt as _};
 use serde_json::json;
 use test_machine::image;
 
-const TIMEOUT: Duration = Duration::from_secs(120);
+use crate::wait::TIMEOUT;
+
+/// A busybox pod with the label `app=NAME` that runs a shell script.
+pub fn pod(name: &str, script: &str) -> Object {
+    json!({
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "default", "labels": {"app": name}},
+        "spec": {
+            "terminationGracePeriodSeconds": 1,
+            "containers": [{"name": "main", "image": image::NAME, "command": ["sh", "-c", script]}],
+        },
+    })
+}
 
 pub fn deployment(name: &str, page: &str) -> Object {
     let script = format!("mkdir -p /www; echo {page} >/www/index.html; exec httpd -f -p 80 -h /www");

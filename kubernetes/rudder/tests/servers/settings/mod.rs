@@ -4,51 +4,37 @@
 //! With `UPDATE=1` the test records the kube-apiserver in the directory `PINTLE_TEST_STOCK`.
 
 mod backend;
-#[path = "../common/grpc.rs"]
-mod grpc;
-#[path = "../common/https.rs"]
-mod https;
-#[path = "../common/jwt.rs"]
-mod jwt;
 mod observations;
 mod proxies;
 mod server;
 mod signer;
-#[path = "../cluster/store.rs"]
-mod store;
-#[path = "../common/until.rs"]
-mod until;
 
 use std::{env, fs, path::Path};
 
 use serde_json::{Value, json};
+use testkit::{etcd, peers::jwt::Key};
 
-use crate::{jwt::Key, server::Server};
+use self::server::Server;
 
-fn main() {
-    test_machine::run(|| {
-        let upstream = env::var_os("UPDATE").and(env::var_os("PINTLE_TEST_STOCK"));
-        let program =
-            upstream.as_ref().map_or(env!("CARGO_BIN_EXE_rudder").into(), |it| Path::new(it).join("kube-apiserver"));
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("the runtime starts");
-        let found = runtime.block_on(observe(&program));
-        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/settings/recorded.json");
-        if upstream.is_some() {
-            return fs::write(file, format!("{found:#}\n")).expect("the checkout can be written");
-        }
-        let recorded: Value = serde_json::from_slice(&fs::read(file).expect("the path exists")).expect("JSON");
-        let all = recorded.as_object().expect("an object").iter().filter(|(name, recorded)| found[name] != **recorded);
-        let failures: Vec<String> =
-            all.map(|(name, recorded)| format!("{name}:\n{}\ninstead of\n{recorded}", found[name])).collect();
-        assert!(failures.is_empty(), "{}", failures.join("\n\n"));
-    });
-    println!("settings: ok");
+pub async fn the_api_server_treats_its_peers_as_upstream_does() {
+    let upstream = env::var_os("UPDATE").and(env::var_os("PINTLE_TEST_STOCK"));
+    let program = upstream.as_ref().map_or(crate::PROGRAM.into(), |it| Path::new(it).join("kube-apiserver"));
+    let found = observe(&program).await;
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/servers/settings/recorded.json");
+    if upstream.is_some() {
+        return fs::write(file, format!("{found:#}\n")).expect("the checkout can be written");
+    }
+    let recorded: Value = serde_json::from_slice(&fs::read(file).expect("the path exists")).expect("JSON");
+    let all = recorded.as_object().expect("an object").iter().filter(|(name, recorded)| found[name] != **recorded);
+    let failures: Vec<String> =
+        all.map(|(name, recorded)| format!("{name}:\n{}\ninstead of\n{recorded}", found[name])).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
 async fn observe(program: &Path) -> Value {
     env::set_current_dir("/run").expect("the path exists");
-    let _store = store::start();
-    let (issuer, signer) = (Key::new().into(), signer::start());
+    let _store = etcd::start();
+    let (issuer, signer) = (Key::generate().into(), signer::start());
     let backend = backend::start(&issuer).await;
     let dialed = proxies::start().await;
     let server = Server::start(program, &backend.authority, &[]).await;

@@ -4,12 +4,10 @@ use api_client::{Client, resource::NODES};
 use http::Method;
 use schema::ObjectExt as _;
 use serde_json::json;
+use testkit::until;
 use time::{Duration, OffsetDateTime};
 
-use crate::{
-    commands::{must, refused, run},
-    until::until,
-};
+use super::commands::{must, refused, run};
 
 /// Runs the program through a descriptor, because other users may not enter the build directory.
 fn as_nobody(arguments: &str) -> (bool, String) {

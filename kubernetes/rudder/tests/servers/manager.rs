@@ -1,10 +1,5 @@
 //! `rudder controller-manager` with kubeadm's flags and user, against `rudder apiserver` with RBAC.
 
-#[path = "../cluster/store.rs"]
-mod store;
-#[path = "../common/until.rs"]
-mod until;
-
 use std::{env, fs, process::Command, time::Duration};
 
 use api_client::{
@@ -17,8 +12,7 @@ use launch::Process;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use schema::ObjectExt as _;
 use serde_json::{Value, json};
-
-use crate::until::until;
+use testkit::{etcd, until};
 
 const SERVER: &str = "https://127.0.0.1:6443";
 const KUBEADM: &str = "--allocate-node-cidrs=true --authentication-kubeconfig=manager.conf \
@@ -29,33 +23,28 @@ const KUBEADM: &str = "--allocate-node-cidrs=true --authentication-kubeconfig=ma
     --service-account-private-key-file=sa.key --service-cluster-ip-range=10.96.0.0/24 \
     --use-service-account-credentials=true";
 
-fn main() {
-    test_machine::run(|| {
-        env::set_current_dir("/run").expect("the path exists");
-        write_credentials();
-        tokio::runtime::Runtime::new().expect("the runtime starts").block_on(async {
-            bad_flags_are_refused_by_name().await;
-            let (_store, _server, admin) = start_api_server().await;
-            let mut manager = manager(
-                "--node-cidr-mask-size=26 --node-monitor-grace-period=1s --node-startup-grace-period=1s \
-                 --terminated-pod-gc-threshold=1 --leader-elect-lease-duration=90s \
-                 --leader-elect-renew-deadline=60s --leader-elect-resource-lock=leases \
-                 --node-eviction-rate=0.10 --horizontal-pod-autoscaler-downscale-stabilization=300s \
-                 --concurrent_rc_syncs=9 --feature-gates=RotateKubeletServerCertificate=true",
-            );
-            tokio::select! {
-                () = controllers_work(&admin) => {}
-                () = manager.ended() => panic!("{}", manager.log_tail()),
-            }
-            manager.wait_for_log("--concurrent-rc-syncs has no effect");
-            let lease = async || admin.get(&LEASES, "kube-system", "kube-controller-manager").await.expect("a lease");
-            assert_eq!(lease().await["spec"]["leaseDurationSeconds"], 90);
-            manager.signal(libc::SIGTERM).expect("it runs");
-            assert!(manager.wait().expect("the child exits").success(), "{}", manager.log_tail());
-            assert_eq!(lease().await.text("/spec/holderIdentity"), "");
-        });
-    });
-    println!("manager: ok");
+pub async fn the_controller_manager_runs_with_kubeadms_flags() {
+    env::set_current_dir("/run").expect("the path exists");
+    write_credentials();
+    bad_flags_are_refused_by_name().await;
+    let (_store, _server, admin) = start_api_server().await;
+    let mut manager = manager(
+        "--node-cidr-mask-size=26 --node-monitor-grace-period=1s --node-startup-grace-period=1s \
+         --terminated-pod-gc-threshold=1 --leader-elect-lease-duration=90s \
+         --leader-elect-renew-deadline=60s --leader-elect-resource-lock=leases \
+         --node-eviction-rate=0.10 --horizontal-pod-autoscaler-downscale-stabilization=300s \
+         --concurrent_rc_syncs=9 --feature-gates=RotateKubeletServerCertificate=true",
+    );
+    tokio::select! {
+        () = controllers_work(&admin) => {}
+        () = manager.ended() => panic!("{}", manager.log_tail()),
+    }
+    manager.wait_for_log("--concurrent-rc-syncs has no effect");
+    let lease = async || admin.get(&LEASES, "kube-system", "kube-controller-manager").await.expect("a lease");
+    assert_eq!(lease().await["spec"]["leaseDurationSeconds"], 90);
+    manager.signal(libc::SIGTERM).expect("it runs");
+    assert!(manager.wait().expect("the child exits").success(), "{}", manager.log_tail());
+    assert_eq!(lease().await.text("/spec/holderIdentity"), "");
 }
 
 async fn bad_flags_are_refused_by_name() {
@@ -142,7 +131,7 @@ async fn controllers_work(admin: &Client) {
 }
 
 fn rudder(arguments: &str) -> Process {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rudder"));
+    let mut command = Command::new(crate::PROGRAM);
     command.args(arguments.split(' '));
     Process::spawn(command, None).expect("the path exists")
 }
@@ -152,14 +141,14 @@ fn manager(more: &str) -> Process {
 }
 
 async fn start_api_server() -> (Process, Process, Client) {
-    let store = store::start();
+    let store = etcd::start();
     let server = rudder(&format!(
         "apiserver --etcd-servers={} --advertise-address={} --authorization-mode=Node,RBAC --client-ca-file=ca.crt \
          --tls-cert-file=server.crt --tls-private-key-file=server.key --token-auth-file=tokens.csv \
          --service-cluster-ip-range=10.96.0.0/24 --service-account-issuer=https://cluster.example \
          --service-account-key-file=sa.key --service-account-signing-key-file=sa.key",
-        store::URL,
-        test_machine::ADDRESS,
+        etcd::URL,
+        testkit::ADDRESS,
     ));
     let trust = Trust { authorities: fs::read("ca.crt").ok(), identity: None };
     let admin = Client::connect(SERVER, &trust, Some(Token::Fixed("admin".into()))).expect("an address");

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use schema::{Object, ObjectExt as _};
 use test_machine::lan::{Host, Process};
 
-use super::{pod, until, within};
+use crate::{ADMIN_CONF, eventually, until, workloads::pod};
 
 const READY: [&str; 2] = ["The cluster is ready", "is a node of the cluster"];
 
@@ -28,7 +28,7 @@ impl Deref for Machine {
 }
 
 impl Machine {
-    pub(super) fn new(host: Host, program: &Path) -> Self {
+    pub fn new(host: Host, program: &Path) -> Self {
         host.install("rudder", program);
         Self { host: Arc::new(host), service: Arc::default() }
     }
@@ -45,17 +45,26 @@ impl Machine {
     /// Starts `rudder ARGUMENTS`, which are shell text.
     pub fn spawn(&self, arguments: &str) {
         assert!(!self.is_running(), "rudder runs on {}", self.name());
-        let process = self.background("rudder", &format!("exec rudder {arguments}"));
+        self.spawn_with("", arguments);
+    }
+
+    /// Like [`Self::spawn`], with `NAME=VALUE` words for the environment. The last run may still be exiting.
+    pub fn spawn_with(&self, variables: &str, arguments: &str) {
+        let process = self.background("rudder", &format!("exec env {variables} rudder {arguments}"));
         *self.service.lock() = Some((process, arguments.to_owned()));
     }
 
     pub async fn ready(&self) {
         until(&format!("rudder is ready on {}", self.name()), async || {
             assert!(self.is_running(), "rudder has exited on {}", self.name());
-            let log = self.log();
-            READY.iter().any(|line| log.contains(line))
+            self.says_ready()
         })
         .await;
+    }
+
+    pub fn says_ready(&self) -> bool {
+        let log = self.log();
+        READY.iter().any(|line| log.contains(line))
     }
 
     pub async fn start(&self, arguments: &str) {
@@ -127,7 +136,7 @@ impl Machine {
     }
 
     pub async fn exited(&self) -> ExitStatus {
-        within(&format!("rudder exits on {}", self.name()), async || self.process().status()).await
+        eventually(&format!("rudder exits on {}", self.name()), async || self.process().status()).await
     }
 
     pub fn is_running(&self) -> bool {
@@ -144,24 +153,29 @@ impl Machine {
         self.process().log()
     }
 
-    fn process(&self) -> Process {
+    /// The current or last run of `rudder`.
+    pub fn process(&self) -> Process {
         self.service.lock().as_ref().expect("rudder was started").0.clone()
     }
 
     /// An administrator's client of this machine's API server.
     pub fn client(&self) -> Client {
-        let config = ClientConfig::from_kubeconfig(&self.path("/var/lib/rudder/admin.conf"));
-        let mut config = config.unwrap_or_else(|error| panic!("admin.conf of {}: {error}", self.name()));
+        self.try_client().unwrap_or_else(|error| panic!("admin.conf of {}: {error}", self.name()))
+    }
+
+    /// Fails while the machine has no `admin.conf`.
+    pub fn try_client(&self) -> Result<Client, api_client::Error> {
+        let mut config = ClientConfig::from_kubeconfig(&self.path(ADMIN_CONF))?;
         config.server = self.url();
-        config.connect().expect("admin.conf is valid")
+        config.connect()
     }
 
     /// Runs [`pod`] on this node, and returns it when it is Ready.
     pub async fn run_pod(&self, client: &Client, name: &str, script: &str) -> Object {
         let mut pod = pod(name, script);
         pod["spec"]["nodeName"] = self.name().into();
-        client.create(&PODS, &pod).await.unwrap();
-        within(&format!("the pod {name} is Ready"), async || {
+        client.create(&PODS, &pod).await.expect("the pod is accepted");
+        eventually(&format!("the pod {name} is Ready"), async || {
             client.get(&PODS, "default", name).await.ok().filter(|pod| pod.is_condition_true("Ready"))
         })
         .await
