@@ -21,7 +21,7 @@
 //! | `kubelet` | the simulated nodes |
 //! | `link` | the way from a client to the API server; `requests` lets a scene count and refuse what takes it |
 //! | `world` | the state that all of these share; `objects` has the stored objects |
-//! | `store` | etcd's API in memory |
+//! | `store` | the faults of the store, which is that of `testkit-api` |
 //! | `host` | randomness and clocks |
 
 mod campaign;

@@ -58,7 +58,7 @@ impl Store {
         found.filter(|kv| kv.version > 0).collect()
     }
 
-    fn current(&self, key: &Bytes) -> Option<&KeyValue> {
+    pub(crate) fn current(&self, key: &Bytes) -> Option<&KeyValue> {
         self.versions.get(key)?.last().filter(|kv| kv.version > 0)
     }
 
@@ -100,12 +100,12 @@ impl Store {
                     let keys: Vec<Bytes> = found.iter().map(|kv| kv.key.clone()).collect();
                     let deleted = keys.len() as i64;
                     for key in keys {
-                        self.append(KeyValue { key, mod_revision: revision, ..KeyValue::default() });
+                        self.delete(key, revision);
                     }
                     let response = DeleteRangeResponse { header: self.header(), deleted, prev_kvs: Vec::new() };
                     Response::ResponseDeleteRange(response)
                 }
-                Request::RequestTxn(_) => panic!("the simulated store has no nested transactions"),
+                Request::RequestTxn(_) => panic!("the store in memory has no nested transactions"),
             };
             responses.push(ResponseOp { response: Some(response) });
         }
@@ -130,10 +130,14 @@ impl Store {
         }
     }
 
-    fn put(&mut self, PutRequest { key, value, lease, .. }: PutRequest, revision: i64) {
+    pub(crate) fn put(&mut self, PutRequest { key, value, lease, .. }: PutRequest, revision: i64) {
         let (create_revision, version) =
             self.current(&key).map_or((revision, 0), |kv| (kv.create_revision, kv.version));
         self.append(KeyValue { key, value, lease, create_revision, mod_revision: revision, version: version + 1 });
+    }
+
+    pub(crate) fn delete(&mut self, key: Bytes, revision: i64) {
+        self.append(KeyValue { key, mod_revision: revision, ..KeyValue::default() });
     }
 
     fn append(&mut self, kv: KeyValue) {

@@ -11,13 +11,13 @@ use client::{
 use h2::{RecvStream, SendStream, server::SendResponse};
 use http::{HeaderMap, HeaderValue, Request, Response};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use prost::Message;
-use tokio::{io::DuplexStream, task::JoinSet, time::sleep};
+use tokio::{io::DuplexStream, sync::watch, task::JoinSet, time::sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
 use super::{Store, changed};
-use crate::{host, world::World};
 
 const BUFFER_BYTES: usize = 1 << 20;
 /// The length of the prefix of a gRPC message: a flag and the message's length.
@@ -25,30 +25,51 @@ const PREFIX_BYTES: usize = 5;
 /// The watch id of a progress notification for all watchers of a stream.
 const ALL_WATCHERS: i64 = -1;
 
+/// Holds a store, and may disturb the calls to it.
+pub trait Backend: Clone + Send + Sync + 'static {
+    fn store(&self) -> &Mutex<Store>;
+
+    /// Changes after each [`Self::write`].
+    fn revisions(&self) -> watch::Receiver<i64>;
+
+    fn write<T>(&self, write: impl FnOnce(&mut Store) -> T) -> T;
+
+    /// Gets the token that breaks a new connection.
+    fn connected(&self, _disconnect: CancellationToken) {}
+
+    fn request_delay(&self) -> Option<Duration> {
+        None
+    }
+
+    fn watch_delay(&self) -> Option<Duration> {
+        None
+    }
+}
+
 /// The channel of one API server process. After `crashed`, it never connects again.
-pub fn channel(world: &'static World, crashed: CancellationToken) -> Channel {
+pub fn channel(backend: impl Backend, crashed: CancellationToken) -> Channel {
     let connector = tower::service_fn(move |_| {
-        let crashed = crashed.clone();
+        let (backend, crashed) = (backend.clone(), crashed.clone());
         async move {
             if crashed.is_cancelled() {
                 std::future::pending::<()>().await;
             }
             let (client, server) = tokio::io::duplex(BUFFER_BYTES);
             let disconnected = crashed.child_token();
-            world.disturbances.lock().store_connections.push(disconnected.clone());
-            tokio::spawn(disconnected.run_until_cancelled_owned(serve(world, server)));
+            backend.connected(disconnected.clone());
+            tokio::spawn(disconnected.run_until_cancelled_owned(serve(backend, server)));
             Ok::<_, std::io::Error>(TokioIo::new(client))
         }
     });
     Endpoint::from_static("http://store").connect_with_connector_lazy(connector)
 }
 
-async fn serve(world: &'static World, stream: DuplexStream) -> Result<(), h2::Error> {
+async fn serve(backend: impl Backend, stream: DuplexStream) -> Result<(), h2::Error> {
     let mut connection = h2::server::handshake(stream).await?;
     let mut calls = JoinSet::new();
     while let Some((request, respond)) = connection.accept().await.transpose()? {
         while calls.try_join_next().is_some() {}
-        calls.spawn(call(world, request, respond));
+        calls.spawn(call(backend.clone(), request, respond));
     }
     Ok(())
 }
@@ -85,21 +106,20 @@ impl Call {
     }
 }
 
-async fn call(world: &'static World, request: Request<RecvStream>, mut respond: SendResponse<Bytes>) -> Option<()> {
+async fn call(backend: impl Backend, request: Request<RecvStream>, mut respond: SendResponse<Bytes>) -> Option<()> {
     let (parts, requests) = request.into_parts();
     let head = Response::builder().header("content-type", "application/grpc").body(()).ok()?;
     let mut call = Call { requests, received: BytesMut::new(), responses: respond.send_response(head, false).ok()? };
     let method = parts.uri.path().trim_start_matches("/etcdserverpb.");
     if method == "Watch/Watch" {
-        return watch(world, call).await;
+        return watch(backend, call).await;
     }
     let request = call.receive().await?;
-    // The delay lets the steps of concurrent API requests interleave.
-    if rand::random_bool(0.3) {
-        sleep(Duration::from_millis(1)).await;
+    if let Some(delay) = backend.request_delay() {
+        sleep(delay).await;
     }
     let mut trailers = HeaderMap::new();
-    match unary(world, method, request) {
+    match unary(backend, method, request) {
         Ok(response) => {
             call.send(&response)?;
             trailers.insert("grpc-status", HeaderValue::from(0));
@@ -113,13 +133,13 @@ fn decode<M: Message + Default>(request: Bytes) -> M {
     M::decode(request).expect("the client sends valid messages")
 }
 
-fn unary(world: &'static World, method: &str, request: Bytes) -> Result<Vec<u8>, EtcdError> {
-    let header = world.store.lock().header();
+fn unary(backend: impl Backend, method: &str, request: Bytes) -> Result<Vec<u8>, EtcdError> {
+    let header = backend.store().lock().header();
     Ok(match method {
-        "KV/Range" => world.store.lock().range(&decode(request))?.encode_to_vec(),
-        "KV/Txn" => world.commit(|store| store.txn(decode(request)))?.encode_to_vec(),
+        "KV/Range" => backend.store().lock().range(&decode(request))?.encode_to_vec(),
+        "KV/Txn" => backend.write(|store| store.txn(decode(request)))?.encode_to_vec(),
         "KV/Compact" => {
-            let (revision, mut store) = (decode::<pb::CompactionRequest>(request).revision, world.store.lock());
+            let (revision, mut store) = (decode::<pb::CompactionRequest>(request).revision, backend.store().lock());
             if revision <= store.compacted {
                 return Err(EtcdError::Compacted);
             }
@@ -133,7 +153,7 @@ fn unary(world: &'static World, method: &str, request: Bytes) -> Result<Vec<u8>,
         "Maintenance/Status" => {
             pb::StatusResponse { header, version: "3.6.0".into(), leader: 1, ..Default::default() }.encode_to_vec()
         }
-        _ => panic!("the simulated store does not serve {method}"),
+        _ => panic!("the store in memory does not serve {method}"),
     })
 }
 
@@ -156,21 +176,20 @@ fn response(watch_id: i64, store: &Store) -> pb::WatchResponse {
     pb::WatchResponse { header: store.header(), watch_id, ..Default::default() }
 }
 
-async fn watch(world: &'static World, mut call: Call) -> Option<()> {
+async fn watch(backend: impl Backend, mut call: Call) -> Option<()> {
     let mut watchers = Vec::<pb::WatchCreateRequest>::new();
-    let mut revisions = world.revision.subscribe();
+    let mut revisions = backend.revisions();
     // All watchers have the log up to here.
-    let mut sent = world.store.lock().log.len();
+    let mut sent = backend.store().lock().log.len();
     loop {
         let request = tokio::select! {
             request = call.receive() => decode::<pb::WatchRequest>(request?).request_union,
             _ = revisions.changed() => None,
         };
-        let stalled_until = world.disturbances.lock().store_watches_stalled_until;
-        if let Some(left) = stalled_until.checked_sub(host::elapsed()) {
+        if let Some(left) = backend.watch_delay() {
             sleep(left).await;
         }
-        let store = world.store.lock();
+        let store = backend.store().lock();
         let new = store.log.get(sent..)?;
         let mut responses: Vec<_> = watchers.iter().filter_map(|watcher| events_for(watcher, new, &store)).collect();
         sent = store.log.len();
