@@ -6,12 +6,12 @@ const RESOURCE_CLAIMS: &str = "resourceclaims";
 
 /// Nodes with two CPUs, and one device each of the class `gpu`.
 async fn with_devices(nodes: &[&str], device: Value) -> Api {
-    let api = cluster(nodes, "d");
-    api.put("deviceclasses", "gpu", json!({"spec": {"extendedResourceName": "x.io/gpu"}}));
+    let api = cluster(nodes, "d").await;
+    api.merge("deviceclasses", "gpu", json!({"spec": {"extendedResourceName": "x.io/gpu"}}));
     for node in nodes {
         let pool = json!({"name": node, "generation": 1, "resourceSliceCount": 1});
         let spec = json!({"driver": "x.io", "nodeName": node, "pool": pool, "devices": [device]});
-        api.put("resourceslices", node, json!({"spec": spec}));
+        api.merge("resourceslices", node, json!({"spec": spec}));
     }
     start(&api, Options::default());
     settle().await;
@@ -20,7 +20,7 @@ async fn with_devices(nodes: &[&str], device: Value) -> Api {
 
 fn add_claim(api: &Api, name: &str) {
     let request = json!({"name": "r", "exactly": {"deviceClassName": "gpu", "count": 1}});
-    api.put(RESOURCE_CLAIMS, name, json!({"spec": {"devices": {"requests": [request]}}}));
+    api.merge(RESOURCE_CLAIMS, name, json!({"spec": {"devices": {"requests": [request]}}}));
 }
 
 fn using(claim: &str) -> Value {
@@ -28,7 +28,7 @@ fn using(claim: &str) -> Value {
 }
 
 fn pool_of(api: &Api, claim: &str) -> String {
-    api.get(RESOURCE_CLAIMS, claim).text("/status/allocation/devices/results/0/pool").to_owned()
+    get(api, RESOURCE_CLAIMS, claim).text("/status/allocation/devices/results/0/pool").to_owned()
 }
 
 fn bound(api: &Api, pods: &[&str]) -> usize {
@@ -36,7 +36,7 @@ fn bound(api: &Api, pods: &[&str]) -> usize {
 }
 
 fn add_gang(api: &Api, name: &str, min_count: usize) {
-    api.put("podgroups", name, json!({"spec": {"schedulingPolicy": {"gang": {"minCount": min_count}}}}));
+    api.merge("podgroups", name, json!({"spec": {"schedulingPolicy": {"gang": {"minCount": min_count}}}}));
 }
 
 fn member(group: &str, cpu: &str) -> Value {
@@ -49,15 +49,16 @@ fn slow_device() -> Value {
 }
 
 fn report(api: &Api, claim: &str, condition: &str) {
-    let conditions = json!([{"type": condition, "status": "True"}]);
+    let since = "2026-01-01T00:00:00Z";
+    let conditions = json!([{"type": condition, "status": "True", "reason": "Test", "lastTransitionTime": since}]);
     let device = json!({"driver": "x.io", "pool": pool_of(api, claim), "device": "g", "conditions": conditions});
-    api.put(RESOURCE_CLAIMS, claim, json!({"status": {"devices": [device]}}));
+    api.merge(RESOURCE_CLAIMS, claim, json!({"status": {"devices": [device]}}));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_device_is_not_given_twice_while_the_informer_lags() {
     let api = with_devices(&["a"], json!({"name": "g"})).await;
-    api.put("pods", "first", using("one"));
+    api.merge("pods", "first", using("one"));
     settle().await;
     assert_pending(&api, "first", "resourceclaim \"one\" not found");
     api.delete("pods", "first");
@@ -67,13 +68,13 @@ async fn a_device_is_not_given_twice_while_the_informer_lags() {
 
     api.freeze(RESOURCE_CLAIMS);
     for (pod, claim) in [("p", "one"), ("q", "two"), ("sharing", "one")] {
-        api.put("pods", pod, using(claim));
+        api.merge("pods", pod, using(claim));
     }
     settle().await;
     assert_pending(&api, "q", "cannot allocate all claims");
     api.freeze("");
     settle().await;
-    let claim = api.get(RESOURCE_CLAIMS, "one");
+    let claim = get(&api, RESOURCE_CLAIMS, "one");
     assert_eq!((claim.items("/status/reservedFor").len(), claim.items("/metadata/finalizers").len()), (2, 1));
     assert_eq!([node_of(&api, "p"), node_of(&api, "sharing"), node_of(&api, "q")], ["a", "a", ""]);
 
@@ -85,15 +86,15 @@ async fn a_device_is_not_given_twice_while_the_informer_lags() {
 #[tokio::test(start_paused = true)]
 async fn pods_are_scheduled_while_claims_cannot_be_listed() {
     for code in [403, 404] {
-        let api = cluster(&["a"], "d");
+        let api = cluster(&["a"], "d").await;
         api.refuse(Some((RESOURCE_CLAIMS, code)));
-        api.put("deviceclasses", "gpu", json!({"spec": {"extendedResourceName": "x.io/gpu"}}));
+        api.merge("deviceclasses", "gpu", json!({"spec": {"extendedResourceName": "x.io/gpu"}}));
         let pool = json!({"name": "a", "generation": 1, "resourceSliceCount": 1});
         let spec = json!({"driver": "x.io", "nodeName": "a", "pool": pool, "devices": [{"name": "g"}]});
-        api.put("resourceslices", "a", json!({"spec": spec}));
+        api.merge("resourceslices", "a", json!({"spec": spec}));
         let container = json!({"name": "c", "resources": {"requests": {"x.io/gpu": "1"}}});
-        api.put("pods", "gpu", json!({"spec": {"containers": [container]}}));
-        api.put("pods", "plain", json!({"spec": {"containers": [{"name": "c"}]}}));
+        api.merge("pods", "gpu", json!({"spec": {"containers": [container]}}));
+        api.merge("pods", "plain", json!({"spec": {"containers": [{"name": "c"}]}}));
         start(&api, Options::default());
         settle().await;
         assert_eq!(node_of(&api, "plain"), "a");
@@ -113,10 +114,10 @@ async fn a_claim_that_was_left_on_the_wrong_node_is_allocated_anew() {
     let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["a"]}]});
     let allocation = json!({"devices": {"results": [result]}, "nodeSelector": {"nodeSelectorTerms": [term]}});
     let metadata = json!({"finalizers": ["resource.kubernetes.io/delete-protection"]});
-    api.put(RESOURCE_CLAIMS, "one", json!({"metadata": metadata, "status": {"allocation": allocation}}));
+    api.merge(RESOURCE_CLAIMS, "one", json!({"metadata": metadata, "status": {"allocation": allocation}}));
     let mut pod = using("one");
     pod["spec"]["nodeSelector"] = json!({HOST: "b"});
-    api.put("pods", "p", pod);
+    api.merge("pods", "p", pod);
     settle().await;
     assert_eq!([node_of(&api, "p"), pool_of(&api, "one")], ["b", "b"]);
 }
@@ -125,18 +126,18 @@ async fn a_claim_that_was_left_on_the_wrong_node_is_allocated_anew() {
 async fn an_extended_resource_gets_a_claim_where_no_device_plugin_provides_it() {
     let api = with_devices(&["a"], json!({"name": "g"})).await;
     let pod = json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"x.io/gpu": "1"}}}]}});
-    api.put("pods", "p", pod.clone());
-    api.put("pods", "q", pod);
+    api.merge("pods", "p", pod.clone());
+    api.merge("pods", "q", pod);
     settle().await;
-    let status = api.get("pods", "p")["status"]["extendedResourceClaimStatus"].clone();
+    let status = get(&api, "pods", "p")["status"]["extendedResourceClaimStatus"].clone();
     assert_eq!(status["requestMappings"][0]["requestName"], "container-0-request-0");
     assert_eq!([node_of(&api, "p"), pool_of(&api, status.text("/resourceClaimName"))], ["a", "a"]);
     assert_pending(&api, "q", "cannot allocate all claims");
 
-    api.put("nodes", "plugin", json!({"status": {"allocatable": {"pods": "9", "x.io/gpu": "1"}}}));
+    api.merge("nodes", "plugin", json!({"status": {"allocatable": {"pods": "9", "x.io/gpu": "1"}}}));
     settle().await;
     assert_eq!(node_of(&api, "q"), "plugin");
-    assert!(api.get("pods", "q")["status"]["extendedResourceClaimStatus"].is_null());
+    assert!(get(&api, "pods", "q")["status"]["extendedResourceClaimStatus"].is_null());
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,7 +148,7 @@ async fn a_gang_is_bound_when_all_its_devices_are_ready() {
         add_claim(&api, name);
         let mut pod = using(name);
         pod["spec"]["schedulingGroup"] = json!({"podGroupName": "g"});
-        api.put("pods", name, pod);
+        api.merge("pods", name, pod);
     }
     settle().await;
     report(&api, "p", "Attached");
@@ -160,9 +161,6 @@ async fn a_gang_is_bound_when_all_its_devices_are_ready() {
     assert_pending(&api, "q", "device binding failed");
     assert_pending(&api, "p", "other pods of the gang");
     assert_eq!([pool_of(&api, "p"), pool_of(&api, "q")], ["", ""]);
-    for name in ["p", "q"] {
-        api.put(RESOURCE_CLAIMS, name, json!({"status": {"devices": []}}));
-    }
     settle().await;
     report(&api, "p", "Attached");
     report(&api, "q", "Attached");
@@ -174,26 +172,26 @@ async fn a_gang_is_bound_when_all_its_devices_are_ready() {
 async fn of_two_gangs_that_do_not_fit_together_one_runs_whole() {
     let api = running(&["a", "b"], "d").await;
     let (first, second) = (["x0", "x1", "x2"], ["y0", "y1", "y2"]);
-    api.put("pods", "x0", member("x", "1"));
+    api.merge("pods", "x0", member("x", "1"));
     settle().await;
     assert_pending(&api, "x0", "waiting for pod group \"x\"");
     add_gang(&api, "x", 3);
     add_gang(&api, "y", 3);
     for (pod, group) in [("y0", "y"), ("x1", "x"), ("y1", "y")] {
-        api.put("pods", pod, member(group, "1"));
+        api.merge("pods", pod, member(group, "1"));
     }
     settle().await;
     assert_pending(&api, "x0", "waiting for minCount pods");
-    api.put("pods", "x2", member("x", "1"));
-    api.put("pods", "y2", member("y", "1"));
+    api.merge("pods", "x2", member("x", "1"));
+    api.merge("pods", "y2", member("y", "1"));
     settle().await;
     assert_eq!([bound(&api, &first), bound(&api, &second)], [3, 0]);
     assert_pending(&api, "y0", "Insufficient cpu");
-    let scheduled = |group: &str| api.get("podgroups", group).text("/status/conditions/0/status").to_owned();
+    let scheduled = |group: &str| get(&api, "podgroups", group).text("/status/conditions/0/status").to_owned();
     assert_eq!([scheduled("x"), scheduled("y")], ["True", "False"]);
 
     // The waiting gang holds nothing.
-    api.put("pods", "single", json!({"spec": {"containers": [{"resources": {"requests": {"cpu": "1"}}}]}}));
+    api.merge("pods", "single", json!({"spec": {"containers": [{"resources": {"requests": {"cpu": "1"}}}]}}));
     settle().await;
     assert_eq!(bound(&api, &["single"]), 1);
     first.iter().for_each(|pod| api.delete("pods", pod));
@@ -206,15 +204,15 @@ async fn a_gang_preempts_only_if_all_of_it_then_fits() {
     let api = running(&["a", "b"], "d").await;
     for node in ["a", "b"] {
         let containers = json!([{"resources": {"requests": {"cpu": "2"}}}]);
-        api.put("pods", node, json!({"spec": {"nodeName": node, "containers": containers}}));
+        api.merge("pods", node, json!({"spec": {"nodeName": node, "containers": containers}}));
     }
     let add_members = |group: &str, pods: &[&str]| {
         add_gang(&api, group, pods.len());
         let mut pod = member(group, "2");
         pod["spec"]["priority"] = 10.into();
-        pods.iter().for_each(|name| drop(api.put("pods", name, pod.clone())));
+        pods.iter().for_each(|name| api.merge("pods", name, pod.clone()));
     };
-    let victims = || ["a", "b"].map(|pod| api.get("pods", pod).is_deleted());
+    let victims = || ["a", "b"].map(|pod| get(&api, "pods", pod).is_deleted());
     add_members("large", &["l0", "l1", "l2"]);
     settle().await;
     assert_eq!(victims(), [false, false]);

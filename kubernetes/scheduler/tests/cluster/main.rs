@@ -1,14 +1,14 @@
-//! The whole scheduler against an API server in memory, on a paused clock.
+//! The whole scheduler against the real API server, on a paused clock.
 
-mod api;
 mod devices;
 
 use std::time::Duration;
 
-use api::Api;
+use http::Method;
 use scheduler::{Error, Options};
 use schema::ObjectExt;
 use serde_json::{Value, json};
+use testkit_api::Api;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -21,58 +21,68 @@ fn start(api: &Api, options: Options) -> JoinHandle<Result<(), Error>> {
     tokio::spawn(scheduler::run(api.client(), options, CancellationToken::new()))
 }
 
+#[track_caller]
+fn get(api: &Api, plural: &str, name: &str) -> Value {
+    api.get(plural, name).expect(name)
+}
+
 /// Longer than any backoff, and much shorter than the five minutes after which every waiting pod is tried again.
 async fn settle() {
     tokio::time::sleep(Duration::from_secs(30)).await;
 }
 
 /// Nodes with two CPUs, and the unbound claim `data` of a class with this provisioner.
-fn cluster(nodes: &[&str], provisioner: &str) -> Api {
-    let api = Api::default();
+async fn cluster(nodes: &[&str], provisioner: &str) -> Api {
+    let api = Api::on_this_runtime().await;
     for name in nodes {
         let status = json!({"allocatable": {"cpu": "2", "pods": "110"}});
-        api.put("nodes", name, json!({"metadata": {"labels": {HOST: name}}, "status": status}));
+        api.merge("nodes", name, json!({"metadata": {"labels": {HOST: name}}, "status": status}));
     }
-    api.put("storageclasses", "c", json!({"provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"}));
-    api.put(CLAIMS, "data", json!({"spec": {"storageClassName": "c"}}));
+    api.merge("storageclasses", "c", json!({"provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"}));
+    let resources = json!({"requests": {"storage": "1Gi"}});
+    let spec = json!({"storageClassName": "c", "accessModes": ["ReadWriteOnce"], "resources": resources});
+    api.merge(CLAIMS, "data", json!({"spec": spec}));
     api
 }
 
 async fn running(nodes: &[&str], provisioner: &str) -> Api {
-    let api = cluster(nodes, provisioner);
+    let api = cluster(nodes, provisioner).await;
     start(&api, Options::default());
     settle().await;
     api
 }
 
 fn add_user(api: &Api, name: &str) {
-    api.put("pods", name, json!({"spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]}}));
+    api.merge("pods", name, json!({"spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]}}));
 }
 
 fn add_volume(api: &Api, name: &str, node: &str, claim: Value) {
     let term = json!({"matchExpressions": [{"key": HOST, "operator": "In", "values": [node]}]});
     let affinity = json!({"required": {"nodeSelectorTerms": [term]}});
-    let spec = json!({"storageClassName": "c", "claimRef": claim, "nodeAffinity": affinity});
+    let spec = json!({
+        "storageClassName": "c", "claimRef": claim, "nodeAffinity": affinity, "local": {"path": "/disk"},
+        "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"},
+    });
     let phase = if claim.is_null() { "Available" } else { "Released" };
-    api.put(VOLUMES, name, json!({"spec": spec, "status": {"phase": phase}}));
+    api.merge(VOLUMES, name, json!({"spec": spec, "status": {"phase": phase}}));
 }
 
 fn bind_claim(api: &Api, volume: &str) {
     let metadata = json!({"annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
-    api.put(CLAIMS, "data", json!({"metadata": metadata, "spec": {"volumeName": volume}}));
+    api.merge(CLAIMS, "data", json!({"metadata": metadata, "spec": {"volumeName": volume}}));
 }
 
 fn selected(api: &Api) -> String {
-    api.get(CLAIMS, "data").annotation(SELECTED_NODE).expect("a selected node").to_owned()
+    get(api, CLAIMS, "data").annotation(SELECTED_NODE).expect("a selected node").to_owned()
 }
 
 fn node_of(api: &Api, pod: &str) -> String {
-    api.get("pods", pod).text("/spec/nodeName").to_owned()
+    get(api, "pods", pod).text("/spec/nodeName").to_owned()
 }
 
 #[track_caller]
 fn assert_pending(api: &Api, pod: &str, reason: &str) {
-    let pod = api.get("pods", pod);
+    let pod = get(api, "pods", pod);
     assert!(pod["spec"]["nodeName"].is_null() && pod.text("/status/conditions/0/message").contains(reason), "{pod}");
 }
 
@@ -83,7 +93,7 @@ async fn a_released_volume_does_not_go_to_a_new_claim_of_the_same_name() {
     settle().await;
     add_user(&api, "p");
     settle().await;
-    assert_eq!(api.get(VOLUMES, "old")["spec"]["claimRef"]["uid"], "earlier");
+    assert_eq!(get(&api, VOLUMES, "old")["spec"]["claimRef"]["uid"], "earlier");
     assert_eq!(selected(&api), "a");
 }
 
@@ -100,7 +110,7 @@ async fn pods_that_share_a_new_claim_go_to_one_node() {
     api.freeze("");
     settle().await;
     assert_eq!(pods.map(|pod| node_of(&api, pod)), [node.as_str(); 6]);
-    assert!(pods.iter().all(|pod| api.get("pods", pod)["status"].is_null()), "each was bound at the first attempt");
+    assert_eq!(api.requests(Method::PATCH, "/status"), [], "each was bound at the first attempt");
 }
 
 #[tokio::test(start_paused = true)]
@@ -113,7 +123,7 @@ async fn pods_that_share_a_claim_reserve_one_static_volume() {
     pods.iter().for_each(|pod| add_user(&api, pod));
     settle().await;
     let reserved: Vec<_> =
-        ["a", "b"].into_iter().filter(|name| api.get(VOLUMES, name)["spec"]["claimRef"].is_object()).collect();
+        ["a", "b"].into_iter().filter(|name| get(&api, VOLUMES, name)["spec"]["claimRef"].is_object()).collect();
     assert_eq!(reserved.len(), 1);
     bind_claim(&api, reserved[0]);
     settle().await;
@@ -124,7 +134,7 @@ async fn pods_that_share_a_claim_reserve_one_static_volume() {
 async fn a_selected_node_is_not_overwritten_from_a_stale_cache() {
     let api = running(&["a"], "example.com/disk").await;
     api.freeze(CLAIMS);
-    api.put(CLAIMS, "data", json!({"metadata": {"annotations": {SELECTED_NODE: "b"}}}));
+    api.merge(CLAIMS, "data", json!({"metadata": {"annotations": {SELECTED_NODE: "b"}}}));
     add_user(&api, "p");
     settle().await;
     assert_eq!(selected(&api), "b");
@@ -146,12 +156,12 @@ async fn a_pod_follows_a_volume_that_was_made_on_another_node() {
 #[tokio::test(start_paused = true)]
 async fn attachments_count_against_a_nodes_limit_until_they_are_gone() {
     let api = running(&["a"], "d").await;
-    api.put("csinodes", "a", json!({"spec": {"drivers": [{"name": "d", "allocatable": {"count": 1}}]}}));
+    api.merge("csinodes", "a", json!({"spec": {"drivers": [{"name": "d", "allocatable": {"count": 1}}]}}));
     for name in ["old", "new"] {
-        api.put(VOLUMES, name, json!({"spec": {"csi": {"driver": "d", "volumeHandle": name}}}));
+        api.merge(VOLUMES, name, json!({"spec": {"csi": {"driver": "d", "volumeHandle": name}}}));
     }
     let spec = json!({"attacher": "d", "nodeName": "a", "source": {"persistentVolumeName": "old"}});
-    api.put("volumeattachments", "old", json!({"spec": spec}));
+    api.merge("volumeattachments", "old", json!({"spec": spec}));
     bind_claim(&api, "new");
     settle().await;
     add_user(&api, "p");
@@ -166,9 +176,9 @@ async fn attachments_count_against_a_nodes_limit_until_they_are_gone() {
 async fn a_volumes_beta_zone_label_matches_a_nodes_current_one() {
     let api = running(&["a", "b"], "d").await;
     for name in ["a", "b"] {
-        api.put("nodes", name, json!({"metadata": {"labels": {"topology.kubernetes.io/zone": name}}}));
+        api.merge("nodes", name, json!({"metadata": {"labels": {"topology.kubernetes.io/zone": name}}}));
     }
-    api.put(VOLUMES, "v", json!({"metadata": {"labels": {"failure-domain.beta.kubernetes.io/zone": "b"}}}));
+    api.merge(VOLUMES, "v", json!({"metadata": {"labels": {"failure-domain.beta.kubernetes.io/zone": "b"}}}));
     bind_claim(&api, "v");
     settle().await;
     add_user(&api, "p");
@@ -178,12 +188,12 @@ async fn a_volumes_beta_zone_label_matches_a_nodes_current_one() {
 
 /// Asserts that, next to the pods in `others`, a pod with `spec` is pending with `reason` until `change` runs.
 async fn waits_until(others: &[(&str, Value)], spec: Value, reason: &str, change: impl FnOnce(&Api)) {
-    let api = cluster(&["a", "b"], "d");
-    api.put("nodes", "b", json!({"spec": {"unschedulable": true}}));
+    let api = cluster(&["a", "b"], "d").await;
+    api.merge("nodes", "b", json!({"spec": {"unschedulable": true}}));
     for (name, pod) in others {
-        api.put("pods", name, pod.clone());
+        api.merge("pods", name, pod.clone());
     }
-    api.put("pods", "p", json!({"metadata": {"labels": {"app": "web"}}, "spec": spec}));
+    api.merge("pods", "p", json!({"metadata": {"labels": {"app": "web"}}, "spec": spec}));
     start(&api, Options::default());
     settle().await;
     assert_pending(&api, "p", reason);
@@ -196,12 +206,12 @@ async fn waits_until(others: &[(&str, Value)], spec: Value, reason: &str, change
 async fn a_waiting_pod_is_tried_again_when_the_obstacle_goes() {
     let web = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"nodeName": "a", "containers": cpu("2")}});
     let others = [("other", web)];
-    let shrink = |api: &Api| drop(api.put("pods", "other", json!({"spec": {"containers": cpu("1")}})));
+    let shrink = |api: &Api| api.merge("pods", "other", json!({"spec": {"containers": cpu("1")}}));
     waits_until(&others, json!({"containers": cpu("1")}), "Insufficient cpu", shrink).await;
 
     let mut term = json!({"topologyKey": HOST, "labelSelector": {"matchLabels": {"app": "web"}}});
     let apart = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
-    let relabel = |api: &Api| drop(api.put("pods", "other", json!({"metadata": {"labels": {"app": "db"}}})));
+    let relabel = |api: &Api| api.merge("pods", "other", json!({"metadata": {"labels": {"app": "db"}}}));
     waits_until(&others, apart, "anti-affinity", relabel).await;
 
     term["maxSkew"] = 1.into();
@@ -214,7 +224,7 @@ async fn a_waiting_pod_is_tried_again_when_the_obstacle_goes() {
 async fn a_terminal_pod_releases_its_resources() {
     let containers = json!([{"resources": {"requests": {"cpu": "2"}}}]);
     let others = [("other", json!({"spec": {"nodeName": "a", "containers": containers}}))];
-    let finish = |api: &Api| drop(api.put("pods", "other", json!({"status": {"phase": "Succeeded"}})));
+    let finish = |api: &Api| api.merge("pods", "other", json!({"status": {"phase": "Succeeded"}}));
     waits_until(&others, json!({"containers": containers}), "Insufficient cpu", finish).await;
 }
 
@@ -222,13 +232,13 @@ async fn a_terminal_pod_releases_its_resources() {
 async fn a_preemptor_is_nominated_and_then_replaces_its_victim() {
     let api = running(&["a"], "d").await;
     let containers = json!([{"resources": {"requests": {"cpu": "2"}}}]);
-    api.put("pods", "victim", json!({"spec": {"nodeName": "a", "containers": containers}}));
-    api.put("pods", "p", json!({"spec": {"priority": 9, "containers": containers}}));
+    api.merge("pods", "victim", json!({"spec": {"nodeName": "a", "containers": containers}}));
+    api.merge("pods", "p", json!({"spec": {"priority": 9, "containers": containers}}));
     settle().await;
-    let victim = api.get("pods", "victim");
+    let victim = get(&api, "pods", "victim");
     assert!(victim.is_deleted());
     assert_eq!(victim.text("/status/conditions/0/reason"), "PreemptionByScheduler");
-    assert_eq!(api.get("pods", "p")["status"]["nominatedNodeName"], "a");
+    assert_eq!(get(&api, "pods", "p")["status"]["nominatedNodeName"], "a");
     assert_pending(&api, "p", "Insufficient cpu");
     api.delete("pods", "victim");
     settle().await;
@@ -242,9 +252,9 @@ fn cpu(amount: &str) -> Value {
 #[tokio::test(start_paused = true)]
 async fn two_preemptors_share_a_node_before_their_bindings_are_reported() {
     let api = running(&["a"], "d").await;
-    api.put("pods", "victim", json!({"spec": {"nodeName": "a", "containers": cpu("2")}}));
+    api.merge("pods", "victim", json!({"spec": {"nodeName": "a", "containers": cpu("2")}}));
     for name in ["p", "q"] {
-        api.put("pods", name, json!({"spec": {"priority": 9, "containers": cpu("1")}}));
+        api.merge("pods", name, json!({"spec": {"priority": 9, "containers": cpu("1")}}));
     }
     settle().await;
     api.delete("pods", "victim");
@@ -257,14 +267,14 @@ async fn two_preemptors_share_a_node_before_their_bindings_are_reported() {
 async fn a_pod_that_loses_its_nomination_preempts_elsewhere() {
     let api = running(&["a", "b"], "d").await;
     for (node, priority) in [("a", 1), ("b", 2)] {
-        api.put("pods", node, json!({"spec": {"nodeName": node, "priority": priority, "containers": cpu("2")}}));
+        api.merge("pods", node, json!({"spec": {"nodeName": node, "priority": priority, "containers": cpu("2")}}));
     }
     for (name, priority) in [("low", 5), ("high", 9)] {
-        api.put("pods", name, json!({"spec": {"priority": priority, "containers": cpu("2")}}));
+        api.merge("pods", name, json!({"spec": {"priority": priority, "containers": cpu("2")}}));
         settle().await;
-        assert_eq!(api.get("pods", name)["status"]["nominatedNodeName"], "a");
+        assert_eq!(get(&api, "pods", name)["status"]["nominatedNodeName"], "a");
     }
-    ["a", "b"].iter().filter(|name| api.get("pods", name).is_deleted()).for_each(|name| api.delete("pods", name));
+    ["a", "b"].iter().filter(|name| get(&api, "pods", name).is_deleted()).for_each(|name| api.delete("pods", name));
     settle().await;
     assert_eq!([node_of(&api, "high"), node_of(&api, "low")], ["a", "b"]);
 }
@@ -283,18 +293,18 @@ async fn a_disk_has_one_writer_on_a_node() {
 async fn a_pod_waits_for_a_node_that_declares_its_features() {
     let spec = json!({"containers": [{"restartPolicyRules": [{"action": "RestartAllContainers"}]}]});
     let status = json!({"status": {"declaredFeatures": ["RestartAllContainersOnContainerExits"]}});
-    waits_until(&[], spec, "required features", |api| drop(api.put("nodes", "a", status))).await;
+    waits_until(&[], spec, "required features", |api| api.merge("nodes", "a", status)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn nothing_is_bound_after_the_lease_is_lost_until_the_next_run() {
-    let api = cluster(&["a"], "example.com/disk");
+    let api = cluster(&["a"], "example.com/disk").await;
     let options = Options { identity: Some("one".into()), ..Options::default() };
     let first = start(&api, options.clone());
     add_user(&api, "p");
     settle().await;
     assert_eq!(selected(&api), "a");
-    api.put("leases", "kube-scheduler", json!({"spec": {"holderIdentity": "another"}}));
+    api.merge("leases", "kube-system/kube-scheduler", json!({"spec": {"holderIdentity": "another"}}));
     let end = tokio::time::timeout(Duration::from_secs(15), first).await.expect("it stops").unwrap();
     assert!(matches!(end, Err(Error::LeaseLost)));
 
@@ -311,7 +321,7 @@ async fn nothing_is_bound_after_the_lease_is_lost_until_the_next_run() {
 async fn many_pods_are_scheduled_in_one_turn_of_a_busy_runtime() {
     let api = running(&["a", "b", "c"], "none").await;
     let pods: Vec<String> = (0..300).map(|number| format!("pod-{number}")).collect();
-    pods.iter().for_each(|pod| drop(api.put("pods", pod, json!({"spec": {}}))));
+    pods.iter().for_each(|pod| api.merge("pods", pod, json!({"spec": {}})));
     let other_task = tokio::spawn(async move {
         let mut turns = 0;
         while turns < 100 && pods.iter().any(|pod| node_of(&api, pod).is_empty()) {
