@@ -3,7 +3,6 @@ use std::{
     net::{TcpListener, TcpStream},
 };
 
-use api_client::resource;
 use serde_json::json;
 
 use crate::world::{World, eventually};
@@ -20,11 +19,11 @@ fn a_connection_to_an_api_server_that_has_left_is_reset() {
             "metadata": {"namespace": "default", "name": "kubernetes", "labels": labels},
             "ports": [{"name": "", "port": 6443, "protocol": "TCP"}], "endpoints": endpoints,
         });
-        world.api.put(&resource::ENDPOINT_SLICES, slice);
+        world.api.put("endpointslices", slice);
     };
     let spec = json!({"clusterIPs": ["10.96.0.1"], "ports": [{"port": 443}]});
     let service = json!({"metadata": {"namespace": "default", "name": "kubernetes"}, "spec": spec});
-    world.api.put(&resource::SERVICES, service);
+    world.api.put("services", service);
     world.outside.sh("ip route add 10.1.0.0/24 via 192.168.7.1");
     servers(&["192.168.7.9"]);
     world.spawn_component(|client, stop| async move {

@@ -1,4 +1,3 @@
-use api_client::resource;
 use schema::ObjectExt;
 use serde_json::json;
 
@@ -10,7 +9,7 @@ fn a_load_balancer_that_cannot_have_its_port_gets_a_warning() {
     for (name, port) in [("a", 80), ("b", 80), ("c", 8472)] {
         let meta = json!({"namespace": "default", "name": name, "uid": name});
         let spec = json!({"type": "LoadBalancer", "ports": [{"port": port}]});
-        world.api.put(&resource::SERVICES, json!({"metadata": meta, "spec": spec}));
+        world.api.put("services", json!({"metadata": meta, "spec": spec}));
     }
     world.spawn_component(|client, stop| async {
         network::balancer::run(client, Default::default(), stop).await;
@@ -21,7 +20,7 @@ fn a_load_balancer_that_cannot_have_its_port_gets_a_warning() {
         "Warning c: port 8472/TCP of the nodes is reserved for the nodes themselves",
     ];
     eventually(|| {
-        let events = world.api.list("/api/v1/namespaces/default/events");
+        let events = world.api.list("events");
         let text = |it: &schema::Object| {
             format!("{} {}: {}", it.text("/type"), it.text("/involvedObject/name"), it.text("/message"))
         };

@@ -1,6 +1,5 @@
 use std::{net::UdpSocket, thread, time::Duration};
 
-use api_client::resource;
 use hickory_proto::{
     op::{Edns, Message, Query, ResponseCode},
     rr::{Name, RecordType},
@@ -62,9 +61,9 @@ fn headless(world: &World, slices: u8) {
         endpoints.push(json!({"addresses": [format!("10.2.{slice}.100")]}));
         let slice =
             json!({"metadata": meta(&format!("many-{slice}")), "endpoints": endpoints, "ports": [{"port": 80}]});
-        world.api.put(&resource::ENDPOINT_SLICES, slice);
+        world.api.put("endpointslices", slice);
     }
-    world.api.put(&resource::SERVICES, json!({"metadata": meta("many"), "spec": {"clusterIP": "None"}}));
+    world.api.put("services", json!({"metadata": meta("many"), "spec": {"clusterIP": "None"}}));
 }
 
 /// Starts a resolver that returns the same address for every name.
@@ -137,8 +136,8 @@ fn pods_resolve_services_and_external_names() {
     let endpoints: Vec<Value> = (1..=200).map(|n| json!({"addresses": [format!("10.1.7.{n}")]})).collect();
     let meta =
         |name: &str| json!({"namespace": "default", "name": name, "labels": {"kubernetes.io/service-name": "many"}});
-    world.api.put(&resource::SERVICES, json!({"metadata": meta("many"), "spec": {"clusterIP": "None"}}));
-    world.api.put(&resource::ENDPOINT_SLICES, json!({"metadata": meta("many-1"), "endpoints": endpoints}));
+    world.api.put("services", json!({"metadata": meta("many"), "spec": {"clusterIP": "None"}}));
+    world.api.put("endpointslices", json!({"metadata": meta("many-1"), "endpoints": endpoints}));
     let start = std::time::Instant::now();
     while look_up(&world.first, "many").len() != 200 {
         assert!(start.elapsed().as_secs() < 10, "{:?}", look_up(&world.first, "many"));
@@ -217,7 +216,7 @@ fn stub_domains_hosts_and_upstreams_change_while_the_server_runs() {
         |name, expected: &str| eventually(|| ask(name).and_then(|got| (got == expected).then_some(()).ok_or(got)));
     let configure = |data: Value| {
         let metadata = json!({"namespace": "kube-system", "name": "rudder-dns"});
-        world.api.put(&resource::CONFIG_MAPS, json!({"metadata": metadata, "data": data}));
+        world.api.put("configmaps", json!({"metadata": metadata, "data": data}));
     };
     world.service(json!({"type": "ExternalName", "externalName": "nas.corp.example"}), &[]);
     expect("a.corp.example.", "203.0.113.7");
@@ -240,7 +239,7 @@ fn stub_domains_hosts_and_upstreams_change_while_the_server_runs() {
 
     configure(json!({"upstreams": "192.168.7.9:55"}));
     expect("nas.corp.example.", "203.0.113.55");
-    world.api.delete(&resource::CONFIG_MAPS, "kube-system", "rudder-dns");
+    world.api.delete("configmaps", "kube-system/rudder-dns");
     expect("nas.corp.example.", "203.0.113.7");
 }
 

@@ -3,7 +3,6 @@
 //! They need root: `cargo test -p network --features packets --test packets`.
 
 mod advertisements;
-mod api;
 mod api_connections;
 mod balancer;
 mod dns;

@@ -1,4 +1,3 @@
-use api_client::resource;
 use network::policies::{self, Gate, PodSource};
 use serde_json::json;
 
@@ -98,14 +97,14 @@ fn the_mtu_and_the_range_follow_the_node() {
 
     let status = json!({"addresses": [{"type": "InternalIP", "address": "192.168.8.1"}]});
     let far = json!({"metadata": {"name": "far"}, "spec": {"podCIDRs": ["10.1.1.0/24"]}, "status": status});
-    world.api.put(&resource::NODES, far);
+    world.api.put("nodes", far);
     has_mtu(1350);
     world.node.eventually("ip link show flannel.1 | grep 'mtu 1350'");
-    world.api.delete(&resource::NODES, "", "far");
+    world.api.delete("nodes", "far");
     has_mtu(1400);
     world.node.eventually("! ip link show flannel.1");
 
-    world.api.change_node("node", json!({"spec": {"podCIDRs": ["10.1.5.0/24"]}}));
+    world.api.merge("nodes", "node", json!({"spec": {"podCIDR": "10.1.5.0/24", "podCIDRs": ["10.1.5.0/24"]}}));
     world.node.eventually(&format!("grep 10.1.5.0/24 {}", conflist(&world)));
     world.node.eventually("nft list table ip rudder-pods | grep 10.1.5.0/24");
     world.node.eventually("ip address show cni0 | grep 10.1.5.1/24; ! ip address show cni0 | grep 10.1.0.1");
@@ -122,7 +121,7 @@ fn install_foreign(world: &World) -> String {
 fn add_node(world: &World, name: &str, address: &str, range: &str) {
     let status = json!({"addresses": [{"type": "InternalIP", "address": address}]});
     let node = json!({"metadata": {"name": name}, "spec": {"podCIDRs": [range]}, "status": status});
-    world.api.put(&resource::NODES, node);
+    world.api.put("nodes", node);
 }
 
 #[test]
@@ -154,7 +153,7 @@ fn beside_another_network_only_our_own_tunnel_is_guarded() {
     world.node.sh("nft list table ip rudder-tunnel | grep 'saddr != .*192.168.8.1.* drop'");
 
     // The device stays without a peer.
-    world.api.delete(&resource::NODES, "", "far");
+    world.api.delete("nodes", "far");
     world.node.eventually("nft list table ip rudder-tunnel | grep 'dport 8472' | grep -v 192.168.8.1 | grep -v cni0");
 
     world.node.sh("ip link delete flannel.1; ip link add flannel.1 type vxlan id 1 dstport 8472 dev eth0");
@@ -181,10 +180,7 @@ fn remove_all_removes_what_is_ours_and_nothing_else() {
     world.policy("closed", json!({"podSelector": {}}));
     for (name, address, range) in [("near", "192.168.7.2", "10.1.1.0/24"), ("far", "192.168.8.1", "10.1.2.0/24")] {
         let status = json!({"addresses": [{"type": "InternalIP", "address": address}]});
-        world.api.put(
-            &resource::NODES,
-            json!({"metadata": {"name": name}, "spec": {"podCIDRs": [range]}, "status": status}),
-        );
+        world.api.put("nodes", json!({"metadata": {"name": name}, "spec": {"podCIDRs": [range]}, "status": status}));
     }
     world.spawn_component(move |client, _| async move {
         let never = tokio_util::sync::CancellationToken::new;

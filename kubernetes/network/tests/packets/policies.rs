@@ -1,6 +1,5 @@
 use std::{net::UdpSocket, time::Duration};
 
-use api_client::resource;
 use api_types::{Json, core::Pod, networking::NetworkPolicy};
 use network::policies::{self, PodSource};
 use schema::ObjectExt;
@@ -48,11 +47,11 @@ fn policies_allow_only_the_traffic_that_they_select() {
     let block = json!({"ipBlock": {"cidr": "10.1.0.0/24", "except": ["10.1.0.2/32"]}});
     world.policy("out", json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": [{"to": [block]}]}));
     expect(&world.second, "10.1.0.2:8080", "nothing");
-    world.api.delete(&resource::NETWORK_POLICIES, "default", "out");
+    world.api.delete("networkpolicies", "out");
     expect(&world.second, "10.1.0.2:8080", "first 10.1.0.3");
-    world.api.delete(&resource::NETWORK_POLICIES, "default", "some");
+    world.api.delete("networkpolicies", "some");
     expect(&world.second, "10.1.0.2:8080", "nothing");
-    world.api.delete(&resource::NETWORK_POLICIES, "default", "none");
+    world.api.delete("networkpolicies", "none");
     expect(&world.second, "10.1.0.2:8080", "first 10.1.0.3");
 }
 
@@ -125,7 +124,7 @@ fn a_policy_holds_when_the_gate_opens_even_if_its_updates_were_merged() {
             world.policy("closed", deny_all(&format!("other-{number}")));
         }
         world.policy("closed", deny_all("new"));
-        let stored = world.api.list(&resource::NETWORK_POLICIES.path("", ""));
+        let stored = world.api.list("networkpolicies");
         send_revision.send(stored[0].resource_version().to_owned()).unwrap();
         opened.recv_timeout(Duration::from_secs(60)).expect("the gate opens");
         assert_eq!(request(&world.first, "10.1.0.3:8080"), "nothing", "{source:?}");
@@ -152,7 +151,7 @@ fn addresses_of_no_known_pod_are_dropped() {
     assert_eq!(request(&world.first, &link_local), "nothing");
 
     // The pod is deleted by force while its containers still run.
-    world.api.delete(&resource::PODS, "default", "first");
+    world.api.delete("pods", "first");
     world.node.eventually("! nft list map ip rudder-policies egress | grep 10.1.0.2");
     assert_eq!(request(&world.first, "10.1.0.3:8080"), "nothing");
     assert_eq!(request(&world.first, "10.1.0.1:8080"), "nothing");
@@ -165,7 +164,7 @@ fn an_ipv4_cluster_filters_ipv6_only_on_its_own_bridge() {
     const SYSCTL: &str = "/proc/sys/net/bridge/bridge-nf-call-ip6tables";
     let world = World::new();
     world.pods();
-    world.api.change_node("node", json!({"spec": {"podCIDRs": ["10.1.0.0/24"]}}));
+    world.api.merge("nodes", "node", json!({"spec": {"podCIDRs": ["10.1.0.0/24"]}}));
     world.node.sh(&format!("echo 0 >{SYSCTL}; ip link delete cni0"));
     world.policy("closed", deny_all("new"));
     world.network();
@@ -243,14 +242,14 @@ fn peers_follow_the_labels_of_pods_and_namespaces_and_a_block_may_be_everything(
     let mut second = pod("second", &["10.1.0.3", "fd00:1::3"]);
     for (label, is_allowed) in [("yes", true), ("no", false)] {
         second["metadata"]["labels"]["friend"] = label.into();
-        world.api.put(&resource::PODS, second.clone());
+        world.api.put("pods", second.clone());
         expect_both(is_allowed);
     }
     for (label, is_allowed) in [("yes", true), ("no", false)] {
-        world.api.put(&resource::NAMESPACES, json!({"metadata": {"name": "default", "labels": {"friend": label}}}));
+        world.api.put("namespaces", json!({"metadata": {"name": "default", "labels": {"friend": label}}}));
         expect_both(is_allowed);
     }
     allow(json!([{"ipBlock": {"cidr": "0.0.0.0/0"}}, {"ipBlock": {"cidr": "::/0"}}]));
-    world.node.eventually("nft list table ip rudder-policies | grep 'saddr.*0.0.0.0/0'");
+    world.node.eventually("nft list table ip rudder-policies | grep -E 'saddr.* 0.0.0.0(/0|-255.255.255.255)'");
     expect_both(true);
 }

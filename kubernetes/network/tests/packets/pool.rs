@@ -1,12 +1,11 @@
 //! Pool addresses among three nodes on one switch.
 
-use api_client::resource;
 use schema::ObjectExt as _;
 use serde_json::json;
+use testkit_api::Api;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
-    api::Api,
     host::Host,
     world::{eventually, expect, serve, start},
 };
@@ -62,12 +61,12 @@ impl Lan {
 }
 
 fn cluster() -> Api {
-    let api = Api::new();
+    let api = Api::start();
     for (number, name) in (1..).zip(NAMES) {
         let addresses = [format!("192.168.7.{number}"), format!("fd00:7::{number}")];
         let addresses = addresses.map(|address| json!({"type": "InternalIP", "address": address}));
         let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
-        api.put(&resource::NODES, json!({"metadata": {"name": name}, "status": status}));
+        api.put("nodes", json!({"metadata": {"name": name}, "status": status}));
     }
     service(&api, "Cluster", &ADDRESSES);
     api
@@ -81,12 +80,12 @@ fn service(api: &Api, policy: &str, addresses: &[&str]) {
         "spec": {"type": "LoadBalancer", "externalTrafficPolicy": policy},
         "status": {"loadBalancer": {"ingress": ingress}, "conditions": conditions},
     });
-    api.put(&resource::SERVICES, service);
+    api.put("services", service);
 }
 
 fn only_endpoint_on(api: &Api, node: usize) {
     let metadata = json!({"namespace": "default", "name": "web", "labels": {"kubernetes.io/service-name": "web"}});
-    api.put(&resource::ENDPOINT_SLICES, json!({"metadata": metadata, "endpoints": [{"nodeName": NAMES[node]}]}));
+    api.put("endpointslices", json!({"metadata": metadata, "endpoints": [{"nodeName": NAMES[node]}]}));
     service(api, "Local", &ADDRESSES);
 }
 
@@ -115,7 +114,7 @@ fn an_address_follows_its_endpoint_leaves_a_lost_node_and_has_one_holder_after_a
         node.eventually("! ip address | grep 'metric 179'");
     }
     eventually(|| {
-        let events = api.list("/api/v1/namespaces/default/events");
+        let events = api.list("events");
         let is_it =
             |event: &schema::Object| event.text("/message").ends_with("203.0.113.1 is in no subnet of this machine");
         events.iter().any(is_it).then_some(()).ok_or(format!("{events:?}"))
@@ -127,7 +126,7 @@ fn a_node_that_has_lost_the_api_server_loses_its_addresses_when_it_is_not_ready(
     let (lan, stale, current) = (Lan::new(), cluster(), cluster());
     let _cut_off = lan.announce(0, &stale);
     lan.settled(&[0], &[]);
-    current.change_node("n1", json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}));
+    current.merge("nodes", "n1", json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}));
     let _other = lan.announce(1, &current);
     lan.settled(&[1], &[]);
 }

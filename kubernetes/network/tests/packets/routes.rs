@@ -1,9 +1,8 @@
-use api_client::resource;
 use serde_json::json;
+use testkit_api::Api;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    api::Api,
     host::Host,
     world::{datagram, expect, node_options, serve, start},
 };
@@ -11,7 +10,7 @@ use crate::{
 /// Two nodes on one link, and a third one behind a router. Each has a pod's address on its loopback interface.
 #[test]
 fn pods_of_other_nodes_are_reached_on_the_link_and_through_a_router() {
-    let (api, stop) = (Api::new(), CancellationToken::new());
+    let (api, stop) = (Api::start(), CancellationToken::new());
     let router = Host::new();
     router.sh("echo 1 >/proc/sys/net/ipv4/ip_forward; ip link add link1 type bridge; ip link set link1 up
          ip addr add 10.0.1.254/24 dev link1");
@@ -30,7 +29,7 @@ fn pods_of_other_nodes_are_reached_on_the_link_and_through_a_router() {
             format!("ip link set {name} master link1")
         });
         api.put(
-            &resource::NODES,
+            "nodes",
             json!({
                 "metadata": {"name": name},
                 "spec": {"podCIDRs": [format!("10.1.{number}.0/24")]},
@@ -53,7 +52,7 @@ fn pods_of_other_nodes_are_reached_on_the_link_and_through_a_router() {
 /// Two nodes on a switch that passes only the nodes' own addresses, as clouds do. Only one of them forces VXLAN.
 #[test]
 fn a_forced_tunnel_is_used_by_both_ends_and_is_restored() {
-    let (api, stop) = (Api::new(), CancellationToken::new());
+    let (api, stop) = (Api::start(), CancellationToken::new());
     let switch = Host::new();
     switch.sh("ip link add switch type bridge; ip link set switch up
          nft 'add table bridge cloud; add chain bridge cloud check { type filter hook forward priority 0; }
@@ -72,7 +71,7 @@ fn a_forced_tunnel_is_used_by_both_ends_and_is_restored() {
              ip addr add 10.1.{number}.5/32 dev lo; ip addr add fd00:1:0:{number}::5/128 dev lo"
         ));
         let spec = json!({"podCIDRs": [format!("10.1.{number}.0/24"), format!("fd00:1:0:{number}::/64")]});
-        api.put(&resource::NODES, json!({"metadata": {"name": name}, "spec": spec, "status": addresses(number)}));
+        api.put("nodes", json!({"metadata": {"name": name}, "spec": spec, "status": addresses(number)}));
         serve(&node, name);
         let options = network::NodeNetwork { force_vxlan: number == 1, ..node_options(name, files.path()) };
         start(&node, &api, stop.clone(), move |client, stop| network::run_node_network(client, options, stop));
@@ -101,7 +100,7 @@ fn a_forced_tunnel_is_used_by_both_ends_and_is_restored() {
 
     first.sh("ip addr flush dev eth0 scope global; ip addr add 10.0.1.7/24 dev eth0
          ip addr add fd00:7::7/64 dev eth0 nodad");
-    api.change_node("first", json!({"status": addresses(7)}));
+    api.merge("nodes", "first", json!({"status": addresses(7)}));
     connected();
 
     // A host that is not a node sends packets into the tunnel.
@@ -121,7 +120,7 @@ fn a_forced_tunnel_is_used_by_both_ends_and_is_restored() {
     ));
     send("as a stranger");
     stranger.eventually("busybox ping -c 1 -W 1 10.0.1.7");
-    api.put(&resource::NODES, json!({"metadata": {"name": "third"}, "status": addresses(9)}));
+    api.put("nodes", json!({"metadata": {"name": "third"}, "status": addresses(9)}));
     socket.set_read_timeout(Some(std::time::Duration::from_millis(200))).unwrap();
     let received = crate::world::eventually(|| {
         send("as a node");

@@ -1,6 +1,5 @@
 use std::{collections::BTreeSet, net::UdpSocket, time::Duration};
 
-use api_client::resource;
 use serde_json::json;
 
 use crate::world::{World, expect, request, serve};
@@ -39,7 +38,7 @@ fn services_are_reached_from_pods_the_node_and_outside() {
 
     world.endpoints(&["10.1.0.2"]);
     expect(&world.second, "10.96.0.1:80", "first 10.1.0.3");
-    world.api.delete(&resource::SERVICES, "default", "web");
+    world.api.delete("services", "web");
     expect(&world.second, "10.96.0.1:80", "nothing");
 }
 
@@ -52,9 +51,9 @@ fn a_service_loses_the_endpoints_of_a_slice_that_moves_away_or_is_headless() {
         world.service(json!({"clusterIPs": ["10.96.0.1"], "ports": [{"port": 80}]}), &["10.1.0.2"]);
         expect(&world.second, "10.96.0.1:80", "first 10.1.0.3");
 
-        let mut slice = world.api.list(&resource::ENDPOINT_SLICES.path("", "")).remove(0);
+        let mut slice = world.api.list("endpointslices").remove(0);
         slice["metadata"]["labels"][label] = value.into();
-        world.api.put(&resource::ENDPOINT_SLICES, slice);
+        world.api.put("endpointslices", slice);
         expect(&world.second, "10.96.0.1:80", "refused");
     }
 }
@@ -77,7 +76,7 @@ fn the_external_policy_local_keeps_source_addresses_and_does_not_apply_to_pods()
         "ports": [{"name": "", "port": 8080}],
         "endpoints": [{"addresses": ["10.1.0.2"], "nodeName": "another"}],
     });
-    world.api.put(&resource::ENDPOINT_SLICES, elsewhere);
+    world.api.put("endpointslices", elsewhere);
     expect(&world.outside, "192.168.7.1:30080", "nothing");
     assert_eq!(request(&world.second, "192.168.7.1:30080"), "first 10.1.0.3");
 }
@@ -98,9 +97,9 @@ fn a_load_balancer_accepts_only_its_source_ranges() {
         })
     };
     world.endpoints(&["10.1.0.2"]);
-    world.api.put(&resource::SERVICES, service("192.168.7.0/24"));
+    world.api.put("services", service("192.168.7.0/24"));
     expect(&world.outside, "10.96.9.9:80", "first 10.1.0.1");
-    world.api.put(&resource::SERVICES, service("192.168.8.0/24"));
+    world.api.put("services", service("192.168.8.0/24"));
     expect(&world.outside, "10.96.9.9:80", "nothing");
     assert_eq!(request(&world.second, "10.96.9.9:80"), "first 10.1.0.1");
 }
@@ -229,7 +228,7 @@ fn a_new_process_takes_over_the_tables_without_breaking_or_refusing_a_connection
         "metadata": {"namespace": "default", "name": "web-9000", "labels": {"kubernetes.io/service-name": "web"}},
         "ports": [{"name": "long", "port": 9000}], "endpoints": [{"addresses": ["10.1.0.2"]}],
     });
-    world.api.put(&resource::ENDPOINT_SLICES, slice);
+    world.api.put("endpointslices", slice);
     let ports = json!([{"port": 80}, {"name": "long", "port": 90}]);
     world.service(json!({"clusterIPs": ["10.96.0.1"], "ports": ports}), &["10.1.0.2"]);
     let from = json!([{"podSelector": {"matchLabels": {"app": "second"}}}]);
@@ -244,8 +243,8 @@ fn a_new_process_takes_over_the_tables_without_breaking_or_refusing_a_connection
     std::mem::take(&mut world.stop).cancel();
     // The new process has rewritten each table once this pod and this Service are in it.
     let late = json!({"metadata": {"namespace": "default", "name": "late"}, "spec": {"clusterIPs": ["10.96.0.77"], "ports": [{"port": 80}]}});
-    world.api.put(&resource::SERVICES, late);
-    world.api.put(&resource::PODS, crate::world::pod("late", &["10.1.0.77"]));
+    world.api.put("services", late);
+    world.api.put("pods", crate::world::pod("late", &["10.1.0.77"]));
     world.proxy();
     world.policies();
     crate::world::eventually(|| {

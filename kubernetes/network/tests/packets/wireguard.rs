@@ -6,14 +6,13 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use api_client::resource;
 use network::WireGuardKey;
 use serde_json::json;
 use socket2::{Domain, Socket, Type};
+use testkit_api::Api;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    api::Api,
     host::Host,
     world::{datagram, eventually, expect, node_options, request, serve, start},
 };
@@ -53,10 +52,7 @@ impl Node {
         // The nodes prefer different families for the tunnel.
         addresses.rotate_left(usize::from(number - 1));
         let spec = json!({"podCIDRs": [format!("10.1.{number}.0/24"), format!("fd00:1:0:{number}::/64")]});
-        api.put(
-            &resource::NODES,
-            json!({"metadata": {"name": name}, "spec": spec, "status": {"addresses": addresses}}),
-        );
+        api.put("nodes", json!({"metadata": {"name": name}, "spec": spec, "status": {"addresses": addresses}}));
         Self { name, host, pod, files: tempfile::tempdir().unwrap(), api: api.clone(), running: None }
     }
 
@@ -139,7 +135,7 @@ fn connected(first: &Node, second: &Node) {
 #[test]
 fn with_wireguard_no_pod_traffic_is_sent_or_accepted_in_plain_text() {
     let _ = tracing_subscriber::fmt().with_test_writer().try_init();
-    let (api, switch) = (Api::new(), Host::new());
+    let (api, switch) = (Api::start(), Host::new());
     switch.sh("ip link add switch type bridge; ip link set switch up");
     let wire = Capture::start(&switch);
     let (mut first, mut second) = (Node::new(&api, &switch, "first", 1), Node::new(&api, &switch, "second", 2));
@@ -164,7 +160,10 @@ fn with_wireguard_no_pod_traffic_is_sent_or_accepted_in_plain_text() {
 
     match first.host.run(network::check_wireguard) {
         Ok(()) => through_the_tunnel(&api, &wire, &mut first, &mut second),
-        Err(error) => assert!(error.to_string().starts_with("this kernel has no WireGuard"), "{error}"),
+        Err(error) => {
+            assert!(error.to_string().starts_with("this kernel has no WireGuard"), "{error}");
+            testkit::skip("the WireGuard tunnel", error);
+        }
     }
 
     // The rules hold without the routes, and while nothing runs that would restore them.
@@ -177,7 +176,7 @@ fn with_wireguard_no_pod_traffic_is_sent_or_accepted_in_plain_text() {
     first.host.eventually("! ip link show rudder-wg && ! nft list table ip rudder-tunnel");
     connected(&first, &second);
     first.pod.eventually("ip link show eth0 | grep 'mtu 1500'");
-    eventually(|| match json!(api.list("/api/v1/nodes")).to_string() {
+    eventually(|| match json!(api.list("nodes")).to_string() {
         nodes if nodes.contains("wireguard") => Err(nodes),
         _ => Ok(()),
     });
@@ -203,7 +202,7 @@ fn through_the_tunnel(api: &Api, wire: &Capture, first: &mut Node, second: &mut 
     expect(&first.host, "10.1.2.2:8080", "second 10.1.1.0");
     expect(&first.host, "[fd00:1:0:2::2]:8080", "second fd00:1:0:1::");
     assert!(!wire.shows(first, "through the tunnel"));
-    assert!(!json!(api.list("/api/v1/nodes")).to_string().contains(&key.to_base64()));
+    assert!(!json!(api.list("nodes")).to_string().contains(&key.to_base64()));
 
     // A datagram of several full packets arrives, and so does one from the node's own address.
     let inbox = second.pod.run(|| UdpSocket::bind("[::]:9000").unwrap());
@@ -230,9 +229,9 @@ fn through_the_tunnel(api: &Api, wire: &Capture, first: &mut Node, second: &mut 
     connected(first, second);
 
     // A node that has left the cluster is no peer any more.
-    let nodes = api.list("/api/v1/nodes");
+    let nodes = api.list("nodes");
     second.stop();
-    api.delete(&resource::NODES, "", "second");
+    api.delete("nodes", "second");
     eventually(|| (request(&second.pod, "10.1.1.2:8080") == "nothing").then_some(()).ok_or("it is a peer".into()));
-    api.put(&resource::NODES, nodes.into_iter().find(|node| node["metadata"]["name"] == "second").unwrap());
+    api.put("nodes", nodes.into_iter().find(|node| node["metadata"]["name"] == "second").unwrap());
 }

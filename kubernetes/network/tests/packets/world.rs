@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use api_client::{Client, resource};
+use api_client::Client;
 use network::{
     NodeNetwork,
     dns::Resolvers,
@@ -21,9 +21,10 @@ use network::{
     services::Options,
 };
 use serde_json::{Value, json};
+use testkit_api::Api;
 use tokio_util::sync::CancellationToken;
 
-use crate::{api::Api, host::Host};
+use crate::host::Host;
 
 pub struct World {
     pub api: Api,
@@ -62,17 +63,10 @@ impl World {
              ip route add 10.96.0.0/16 dev eth0; ip route add fd00:96::/64 dev eth0");
         outside.sh("ip addr add 192.168.7.9/24 dev eth0; ip addr add fd00:7::9/64 dev eth0 nodad
              ip route add 10.96.0.0/16 via 192.168.7.1");
-        let api = Api::new();
+        let api = Api::start();
         let addresses = ["192.168.7.1", "fd00:7::1"].map(|address| json!({"type": "InternalIP", "address": address}));
         let spec = json!({"podCIDRs": ["10.1.0.0/24", "fd00:1::/64"]});
-        api.put(
-            &resource::NODES,
-            json!({"metadata": {"name": "node"}, "spec": spec, "status": {"addresses": addresses}}),
-        );
-        for name in ["default", "kube-system"] {
-            let labels = json!({"kubernetes.io/metadata.name": name});
-            api.put(&resource::NAMESPACES, json!({"metadata": {"name": name, "labels": labels}}));
-        }
+        api.put("nodes", json!({"metadata": {"name": "node"}, "spec": spec, "status": {"addresses": addresses}}));
         let (gate, files, stop) = (Gate::default(), tempfile::tempdir().unwrap(), CancellationToken::new());
         Self { api, node, first, second, outside, gate, files, stop }
     }
@@ -89,13 +83,13 @@ impl World {
         serve(&self.second, "second");
         let mut first = pod("first", &["10.1.0.2", "fd00:1::2"]);
         first["spec"]["containers"][0]["ports"][0]["hostPort"] = 81.into();
-        self.api.put(&resource::PODS, first);
-        self.api.put(&resource::PODS, pod("second", &["10.1.0.3", "fd00:1::3"]));
+        self.api.put("pods", first);
+        self.api.put("pods", pod("second", &["10.1.0.3", "fd00:1::3"]));
     }
 
     pub fn policy(&self, name: &str, spec: Value) {
         let policy = json!({"metadata": {"namespace": "default", "name": name}, "spec": spec});
-        self.api.put(&resource::NETWORK_POLICIES, policy);
+        self.api.put("networkpolicies", policy);
     }
 
     /// Runs the proxy on the node.
@@ -131,7 +125,7 @@ impl World {
     /// Creates the Service `web` with this `spec`, and with these addresses as its endpoints on port 8080.
     pub fn service(&self, spec: Value, pods: &[&str]) {
         let meta = json!({"namespace": "default", "name": "web"});
-        self.api.put(&resource::SERVICES, json!({"metadata": meta, "spec": spec}));
+        self.api.put("services", json!({"metadata": meta, "spec": spec}));
         self.endpoints(pods);
     }
 
@@ -140,7 +134,7 @@ impl World {
             let pods = pods.iter().filter(|pod| pod.contains(':') == v6);
             let endpoints: Vec<Value> = pods.map(|pod| json!({"addresses": [pod], "nodeName": "node"})).collect();
             self.api.put(
-                &resource::ENDPOINT_SLICES,
+                "endpointslices",
                 json!({
                     "metadata": {
                         "namespace": "default", "name": format!("web-{family}"),
