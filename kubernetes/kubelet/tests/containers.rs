@@ -1,14 +1,16 @@
-//! A kubelet with a real containerd: first with a static pod and no API server, then with the cases in [`pods`].
+//! A kubelet with a real containerd. Here is a static pod without an API server; the modules have the other cases.
 
 #![allow(clippy::disallowed_methods, reason = "tests may block")]
 
+mod node;
 mod pods;
+mod volumes;
 
 use std::{
     fs,
     net::TcpListener,
     path::Path,
-    process::{Command, Stdio},
+    process::{Command, ExitCode, Stdio},
     time::Duration,
 };
 
@@ -18,7 +20,7 @@ use http_body_util::BodyExt;
 use kubelet::Options;
 use rcgen::{CertificateParams, KeyPair, SanType};
 use schema::{Object, ObjectExt};
-use test_machine::image;
+use testkit::image;
 use tokio_util::sync::CancellationToken;
 use tower::util::BoxCloneSyncService;
 
@@ -100,22 +102,35 @@ fn ready(pods: &[Object]) -> bool {
     pods.len() == 1 && pods[0].condition("Ready").is_some_and(|condition| condition["status"] == "True")
 }
 
-fn main() {
-    test_machine::run(|| {
-        pods::configure_network();
-        pods::shutdown::mock_logind();
-        let mut containerd = Command::new("containerd").stderr(Stdio::null()).spawn().expect("it is installed");
-        image::import(&[image::NAME, image::SANDBOX]).expect("containerd runs");
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
-        runtime.block_on(a_static_pod_lives_and_ends_with_its_manifest());
-        runtime.block_on(pods::run());
-        containerd.kill().expect("it runs");
-        containerd.wait().expect("it ends");
-    });
-    println!("containers: ok");
+fn main() -> ExitCode {
+    let cases: Vec<testkit::runner::Case> = testkit::cases![
+        volumes::volumes_are_set_up_and_torn_down,
+        pods_from_an_api_server_run,
+        node::the_kubelet_serves_as_a_node,
+        a_static_pod_lives_and_ends_with_its_manifest,
+    ];
+    testkit::runner::main(&cases)
 }
 
-async fn a_static_pod_lives_and_ends_with_its_manifest() {
+fn with_containerd(case: impl Future<Output = ()>) {
+    pods::configure_network();
+    let mut containerd = Command::new("containerd").stderr(Stdio::null()).spawn().expect("it is installed");
+    image::import(&[image::NAME, image::SANDBOX]).expect("containerd runs");
+    testkit::block_on(case);
+    containerd.kill().expect("it runs");
+    containerd.wait().expect("it ends");
+}
+
+fn pods_from_an_api_server_run() {
+    pods::shutdown::mock_logind();
+    with_containerd(pods::run());
+}
+
+fn a_static_pod_lives_and_ends_with_its_manifest() {
+    with_containerd(static_pod());
+}
+
+async fn static_pod() {
     let root = Path::new("/run/node");
     let mut node = Node::start(root);
     let manifest = root.join("manifests/web.yaml");

@@ -31,7 +31,7 @@ const GPUS: [(&str, Option<i64>); 2] = [("g0", None), ("g1", None)];
 
 /// Starts kubelets of its own, with an API server that has none of the other cases' pods.
 pub async fn run(mut options: Options) {
-    let api = &Api::default();
+    let api = &Api::start();
     // A machine with one CPU, or without the cpuset controller, cannot have the static managers.
     let cpuset = ["/sys/fs/cgroup/cpuset.cpus.effective", "/sys/fs/cgroup/cpuset/cpuset.effective_cpus"];
     let can_pin = cpuset.iter().any(|file| fs::read_to_string(file).is_ok_and(|list| list.contains([',', '-'])));
@@ -40,6 +40,8 @@ pub async fn run(mut options: Options) {
         options.document["cpuManagerPolicy"] = "static".into();
         options.document["memoryManagerPolicy"] = "Static".into();
         options.document["reservedMemory"] = "0:memory=100Mi".into();
+    } else {
+        testkit::skip("CPU pinning", "it needs the cpuset controller and two CPUs");
     }
     let start = || {
         let stop = CancellationToken::new();
@@ -67,10 +69,10 @@ pub async fn run(mut options: Options) {
     running.await.unwrap().unwrap();
 
     // The containers ignore the stop signal, so the orphans hold their devices when the successor is admitted.
-    ["gpu", "successor"].into_iter().for_each(|name| api.force_delete(name));
+    ["gpu", "successor"].into_iter().for_each(|name| api.delete("pods", name));
     create_with(api, "heir", json!({GPU: "2"}));
     let (running, stop) = start();
-    until("the pod waits for the plugin", || api.get("events", "heir.AdmissionPostponed").is_some()).await;
+    until("the pod waits for the plugin", || api.has_event("heir", "AdmissionPostponed")).await;
     let _plugin = FakePlugin::start(Path::new(PLUGINS), GPU, &GPUS).await;
     assert_eq!(outcome(api, "heir").await, "Running");
     stop.cancel();
@@ -81,6 +83,7 @@ pub async fn run(mut options: Options) {
 fn pretend_huge_pages() -> bool {
     let pool = Path::new(HUGE_PAGES).join("hugepages-2048kB");
     if !pool.exists() {
+        testkit::skip("huge pages", "the kernel has no pages of 2 MiB");
         return false;
     }
     assert!(Command::new("mount").args(["-t", "tmpfs", "tmpfs", HUGE_PAGES]).status().unwrap().success());
@@ -151,7 +154,7 @@ async fn a_pod_that_waits_for_its_plugin_is_preempted(api: &Api) {
     let requests = json!({"memory": (machine_memory() / 100 * 55).to_string()});
     let resources = json!({"requests": requests, "limits": {GPU: "1"}});
     create(api, "waiting", json!({"containers": [{"name": "c", "resources": resources}]}));
-    until("the pod waits for the plugin", || api.get("events", "waiting.AdmissionPostponed").is_some()).await;
+    until("the pod waits for the plugin", || api.has_event("waiting", "AdmissionPostponed")).await;
     let containers = json!([{"name": "c", "resources": {"requests": requests}}]);
     create(api, "urgent", json!({"containers": containers, "priority": 2_000_000_000}));
     assert_eq!([outcome(api, "waiting").await, outcome(api, "urgent").await], ["Preempting", "Running"]);
@@ -184,8 +187,8 @@ async fn a_running_pod_keeps_its_device(api: &Api) -> FakePlugin {
 
 /// The scheduler reuses a pod's resources as soon as its object is gone, while its containers are still stopping.
 async fn a_pod_gets_what_force_deleted_pods_had(api: &Api) {
-    api.force_delete("urgent");
-    api.force_delete("second-gpu");
+    api.delete("pods", "urgent");
+    api.delete("pods", "second-gpu");
     create_with(api, "successor", json!({GPU: "1", "memory": (machine_memory() / 100 * 55).to_string()}));
     assert_eq!(outcome(api, "successor").await, "Running");
 }

@@ -1,6 +1,5 @@
 //! Pods from an API server, on a kubelet with a real containerd and pod network.
 
-mod api;
 mod devices;
 mod registry;
 mod resources;
@@ -13,9 +12,8 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use kubelet::Options;
 use schema::{Object, ObjectExt};
 use serde_json::json;
+use testkit_api::Api;
 use tokio_util::sync::CancellationToken;
-
-use api::Api;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 const ROOT: &str = "/run/pods";
@@ -30,7 +28,7 @@ pub fn configure_network() {
 }
 
 pub async fn run() {
-    let (api, root, stop) = (Api::default(), Path::new(ROOT), CancellationToken::new());
+    let (api, root, stop) = (Api::start(), Path::new(ROOT), CancellationToken::new());
     let (arrive, arrivals) = tokio::sync::mpsc::unbounded_channel();
     let gate = kubelet::NetworkGate::new(move |pod, addresses| {
         let (open, opened) = tokio::sync::oneshot::channel();
@@ -43,7 +41,7 @@ pub async fn run() {
         document: with_credential_provider(root).document,
         network_gate: Some(gate),
         node_name: "test".into(),
-        node_ips: vec![test_machine::ADDRESS.parse().unwrap()],
+        node_ips: vec![testkit::ADDRESS.parse().unwrap()],
         root_dir: root.join("kubelet"),
         pod_logs_dir: root.join("logs"),
         container_logs_dir: root.join("containers"),
@@ -120,9 +118,8 @@ fn create(api: &Api, name: &str, mut spec: Object) {
             default(container, "command", json!(["sleep", "1000"]));
         }
     }
-    let mut pod = json!({"metadata": {"namespace": "default", "uid": uid(name)}, "spec": spec});
-    schema::defaults::apply(&mut pod, &schema::builtin("core/v1.Pod").unwrap(), schema::time::now());
-    api.change("pods", name, |new| *new = pod);
+    default(&mut spec, "nodeName", "test".into());
+    api.put("pods", json!({"metadata": {"name": name, "uid": uid(name)}, "spec": spec}));
 }
 
 async fn until(what: &str, holds: impl Fn() -> bool) {
@@ -265,7 +262,7 @@ async fn an_eviction_shortens_a_running_grace_period(api: &Api) {
     api.change("pods", "overdue", |pod| pod["spec"]["activeDeadlineSeconds"] = 1.into());
     let failed = pod(api, "overdue", |pod| pod["status"]["phase"] == "Failed").await;
     assert_eq!(failed.text("/status/reason"), "DeadlineExceeded");
-    until("the eviction is recorded", || api.get("events", "overdue.Evicted").is_some()).await;
+    until("the eviction is recorded", || api.has_event("overdue", "Evicted")).await;
 }
 
 async fn readiness_is_reported_during_a_hook(api: &Api) {

@@ -30,13 +30,13 @@ pub fn mock_logind() {
 
 /// The kubelet's checkpoint has the resource from the cases with devices, and its plugin is gone.
 pub async fn running_and_waiting_pods_are_ended(options: Options) {
-    let (api, stop) = (&Api::default(), CancellationToken::new());
+    let (api, stop) = (&Api::start(), CancellationToken::new());
     let options = Options { shutdown_grace: (Duration::from_secs(60), Duration::ZERO), ..options };
     let running = tokio::spawn(kubelet::run(api.client(), options, stop.clone()));
     create(api, "interrupted", json!({}));
     create(api, "too-late", json!({"containers": [{"name": "c", "resources": {"limits": {GPU: "1"}}}]}));
     assert_eq!(outcome(api, "interrupted").await, "Running");
-    until("the pod waits for the plugin", || api.get("events", "too-late.AdmissionPostponed").is_some()).await;
+    until("the pod waits for the plugin", || api.has_event("too-late", "AdmissionPostponed")).await;
 
     fs::write(Path::new(DIRECTORY).join("shutdown"), "").unwrap();
     assert_eq!(outcome(api, "too-late").await, "NodeShutdown");

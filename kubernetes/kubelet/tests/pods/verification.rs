@@ -9,7 +9,7 @@ use super::{Api, create, outcome, registry};
 
 /// Uses the registry, the secret `login`, the node's credentials and the images of `a_private_image_needs_credentials`.
 pub async fn only_allowlisted_images_are_open(login: Object, mut options: Options) {
-    let (api, stop, server) = (&Api::default(), CancellationToken::new(), registry::ADDRESS);
+    let (api, stop, server) = (&Api::start(), CancellationToken::new(), registry::ADDRESS);
     api.change("secrets", "login", |secret| *secret = login);
     options.document["imagePullCredentialsVerificationPolicy"] = "NeverVerifyAllowlistedImages".into();
     options.document["preloadedImagesVerificationAllowlist"] = json!(["busybox"]);
@@ -26,7 +26,7 @@ pub async fn only_allowlisted_images_are_open(login: Object, mut options: Option
     tokio::join!(
         async {
             assert!(starts("listed", "busybox:test", "Never", &[]).await);
-            assert!(!starts("unlisted", test_machine::image::NAME, "Never", &[]).await);
+            assert!(!starts("unlisted", testkit::image::NAME, "Never", &[]).await);
         },
         // Both images are on the node without a record. A pull decides who may use them.
         async {

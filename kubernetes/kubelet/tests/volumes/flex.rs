@@ -5,7 +5,7 @@ use std::fs;
 use schema::{Object, ObjectExt};
 use serde_json::json;
 
-use crate::{Api, Kubelet, Pod, ROOT, claim, exists, mounts, sh, until};
+use crate::volumes::{Api, Kubelet, Pod, ROOT, claim, exists, mounts, sh, until};
 
 pub const PLUGINS: &str = "/run/flex";
 const DATA: &str = "/run/data/flex";

@@ -6,7 +6,7 @@ use schema::Object;
 use serde_json::json;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{Api, Kubelet, Pod, claim, exists, sh, until};
+use crate::volumes::{Api, Kubelet, Pod, claim, exists, sh, until};
 
 /// The directory of the stand-in, which comes first in the `PATH`.
 pub const BIN: &str = "/run/iscsi/bin";
@@ -63,7 +63,7 @@ async fn until_in_use(api: &Api, disks: &[String]) {
     until(|| format!("{disks:?} instead of {:?}", in_use(api)), || (in_use(api) == disks).then_some(())).await;
 }
 
-/// Attaches whatever the node reports. This server has no conflicts, so the kubelet may overwrite the list.
+/// Attaches whatever the node reports.
 async fn attach_all(api: Api) {
     loop {
         api.change("nodes", "machine", |node| {

@@ -4,9 +4,9 @@ use std::{fs, time::Instant};
 
 use schema::{Object, ObjectExt};
 use serde_json::json;
-use test_machine::image;
+use testkit::image;
 
-use crate::{Api, Kubelet, Pod, claim, exists, mode, mounts, sh, share::Share, until};
+use crate::volumes::{Api, Kubelet, Pod, claim, exists, mode, mounts, sh, share::Share, until};
 
 /// A claim as the default storage class provisions it.
 fn local_path(api: &Api, name: &str, path: &str) -> Object {
@@ -341,12 +341,13 @@ pub async fn a_pod_outlasts_a_config_map_and_the_api_server(api: &Api) {
     assert_eq!(mounts(&format!("{volumes}secret/secret")).len(), 1);
 
     api.set_down(true);
-    let (since, requests) = (Instant::now(), api.token_requests());
+    let token_requests = || api.requests(http::Method::POST, "/token").len();
+    let (since, requests) = (Instant::now(), token_requests());
     fs::remove_file("/run/out/lasting").unwrap();
     assert_eq!(pod.output().await, "2\n1");
     // The worker tries to renew the token, but not in a tight loop.
-    until(|| "attempts to renew".into(), || (api.token_requests() >= requests + 2).then_some(())).await;
-    assert!(api.token_requests() - requests <= 5 + 2 * usize::try_from(since.elapsed().as_secs()).unwrap());
+    until(|| "attempts to renew".into(), || (token_requests() >= requests + 2).then_some(())).await;
+    assert!(token_requests() - requests <= 5 + 2 * usize::try_from(since.elapsed().as_secs()).unwrap());
     api.set_down(false);
 
     until(|| "the watch to return".into(), || (api.open_watches("secrets") == 1).then_some(())).await;

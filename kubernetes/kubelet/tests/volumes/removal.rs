@@ -5,7 +5,7 @@ use std::{fs::File, io::ErrorKind, path::Path, process::Child, time::Duration};
 use kubelet::Options;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Api, ROOT, exists, mode, mounts, options, sh, start_containerd, until};
+use crate::volumes::{Api, ROOT, exists, mode, mounts, options, sh, start_containerd, until};
 
 const OLD_POD: &str = "11111111-2222-3333-4444-555555555555";
 const BUSY_POD: &str = "11111111-2222-3333-4444-666666666666";
@@ -55,7 +55,7 @@ pub async fn a_private_directory_is_made_shared() {
     let root = Path::new("/run/private/kubelet");
     // The second start must change nothing.
     for _ in 0..2 {
-        let (api, stop) = (Api::default(), CancellationToken::new());
+        let (api, stop) = (Api::start(), CancellationToken::new());
         let options = Options { root_dir: root.into(), cert_dir: root.join("pki"), ..options() };
         let running = tokio::spawn(kubelet::run(api.client(), options, stop.clone()));
         let is_done = || api.get("nodes", "machine").is_some() && !root.join("pods").join(OLD_POD).exists();

@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use rustix::mount::{MountFlags, UnmountFlags};
 
-use crate::sh;
+use crate::volumes::sh;
 
 const LOOKUP: u32 = 1;
 const GETATTR: u32 = 3;

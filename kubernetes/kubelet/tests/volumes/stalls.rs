@@ -6,7 +6,7 @@ use kubelet::Options;
 use schema::{Object, ObjectExt};
 use serde_json::json;
 
-use crate::{
+use crate::volumes::{
     Api, Kubelet, Pod, claim,
     csi::driver::{Driver, Fault},
     exists, iscsi, options, sh,

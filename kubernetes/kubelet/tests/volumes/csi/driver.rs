@@ -7,7 +7,7 @@ use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::{Code, Request, Response, Status, transport::Server};
 
-use crate::{ROOT, sh};
+use crate::volumes::{ROOT, sh};
 use api::{node_service_capability::rpc::Type, volume_capability::AccessType, *};
 
 #[allow(clippy::all, dead_code, reason = "generated")]

@@ -6,7 +6,7 @@ use schema::{Object, ObjectExt};
 use serde_json::json;
 use tonic::Code;
 
-use crate::{Api, Kubelet, Pod, ROOT, claim, exists, mounts, sh, until};
+use crate::volumes::{Api, Kubelet, Pod, ROOT, claim, exists, mounts, sh, until};
 use driver::{Driver, Fault};
 
 fn start_driver(api: &Api, name: &'static str, spec: Object) -> Driver {
@@ -70,18 +70,9 @@ pub async fn a_volume_is_attached_staged_shared_and_released(api: &Api) {
     let status = json!({"attached": true, "attachmentMetadata": {"lun": "5"}});
     api.put("volumeattachments", json!({"metadata": {"name": attachment}, "status": status}));
     let second = Pod::new(api, "csi-2", "until cat /csi-disk/file 2>/dev/null; do sleep 1; done", vec![volume]);
-    // This server has no conflicts, so the kubelet may overwrite the list.
-    let list_until_started = async |pod: &Pod| {
-        let started = || {
-            api.change("nodes", "machine", |node| node["status"]["volumesAttached"] = json!([{"name": name}]));
-            exists(&format!("{}/etc-hosts", pod.directory())).then_some(())
-        };
-        until(|| pod.describe("the start"), started).await;
-    };
-    list_until_started(&first).await;
+    api.merge("nodes", "machine", json!({"status": {"volumesAttached": [{"name": name}]}}));
     assert_eq!(first.output().await, "3000");
     let second = second.create();
-    list_until_started(&second).await;
     assert_eq!(second.output().await, "kept");
 
     let staging = format!("/run/kubelet/plugins/kubernetes.io/csi/disks/{}/globalmount", sha256("h1"));

@@ -1,6 +1,4 @@
-//! The kubelet as a node: with a real containerd, and a mock API server that knows only Nodes and certificate requests.
-
-#![allow(clippy::disallowed_methods, reason = "tests may block")]
+//! The kubelet as a node: with a real containerd, and static pods.
 
 mod checkpoint;
 mod pages;
@@ -10,44 +8,39 @@ use std::{
     net::{IpAddr, TcpStream},
     path::Path,
     process::{Child, Command, Stdio},
-    sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use api_client::{Body, BoxError, Client, Trust, body};
+use api_client::{Body, Client, Trust, body};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use flags::Flags;
-use http::{Method, Request, Response};
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use kubelet::{Error, Options};
-use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, CertificateSigningRequestParams, CertifiedIssuer, IsCa, KeyPair};
 use schema::{Object, ObjectExt};
-use test_machine::image;
-use tokio_util::sync::CancellationToken;
-use tower::util::BoxCloneSyncService;
+use serde_json::json;
+use testkit::{eventually, image, until};
+use testkit_api::Api;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const ENDPOINT: &str = "unix:///run/containerd/containerd.sock";
 const CONFIG: &str = "/etc/containerd/config.toml";
 const MANIFESTS: &str = "/etc/kubernetes/manifests";
 
-fn main() {
-    test_machine::run(|| {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
-        runtime.block_on(async {
-            settings_come_from_the_runtime().await;
-            add_cni_template();
-            let mut containerd = Containerd::start();
-            kubelet::runtime_settings(ENDPOINT).await.unwrap();
-            image::import(&[image::NAME, image::SANDBOX]).expect("containerd runs");
-            a_followed_log_is_whole_and_survives_a_restart_of_the_runtime(&mut containerd).await;
-            the_server_keeps_to_its_settings().await;
-            the_pages_and_checkpoints_are_served().await;
-            the_node_follows_its_address_and_stays_deleted().await;
-        });
+pub fn the_kubelet_serves_as_a_node() {
+    testkit::block_on(async {
+        settings_come_from_the_runtime().await;
+        add_cni_template();
+        let mut containerd = Containerd::start();
+        kubelet::runtime_settings(ENDPOINT).await.unwrap();
+        image::import(&[image::NAME, image::SANDBOX]).expect("containerd runs");
+        a_followed_log_is_whole_and_survives_a_restart_of_the_runtime(&mut containerd).await;
+        the_server_keeps_to_its_settings().await;
+        the_pages_and_checkpoints_are_served().await;
+        the_node_follows_its_address_and_stays_deleted().await;
     });
-    println!("a node: ok");
 }
 
 struct Containerd(Child);
@@ -69,76 +62,24 @@ impl Drop for Containerd {
     }
 }
 
-async fn eventually<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
+/// Approves and signs the kubelet's certificate requests.
+async fn sign(api: Api, authority: CertifiedIssuer<'static, KeyPair>) {
     loop {
-        if let Some(found) = poll().await {
-            return found;
+        for csr in api.list("certificatesigningrequests").iter().filter(|csr| csr.condition("Approved").is_none()) {
+            let request = String::from_utf8(BASE64_STANDARD.decode(csr.text("/spec/request")).unwrap()).unwrap();
+            let signed = CertificateSigningRequestParams::from_pem(&request).unwrap().signed_by(&authority).unwrap();
+            let conditions = json!([{"type": "Approved", "status": "True"}]);
+            let status = json!({"conditions": conditions, "certificate": BASE64_STANDARD.encode(signed.pem())});
+            api.merge("certificatesigningrequests", csr.name(), json!({"status": status}));
         }
-        assert!(begun.elapsed() < TIMEOUT, "never happened: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
-struct Api {
-    authority: CertifiedIssuer<'static, KeyPair>,
-    node: Mutex<Option<Object>>,
-    /// The number of GET requests for the Node that got a 404.
-    misses: Mutex<usize>,
-}
-
-impl Api {
-    fn handle(&self, method: &Method, path: &str, mut sent: Object) -> Option<Object> {
-        let mut node = self.node.lock();
-        match (method.as_str(), path) {
-            ("GET", "/api/v1/nodes/test") => {
-                *self.misses.lock() += usize::from(node.is_none());
-                node.clone()
-            }
-            ("POST", "/api/v1/nodes") => Some(node.insert(sent).clone()),
-            ("PUT", "/api/v1/nodes/test" | "/api/v1/nodes/test/status") => {
-                *node.as_mut()? = sent;
-                node.clone()
-            }
-            ("POST", "/apis/certificates.k8s.io/v1/certificatesigningrequests") => {
-                let request = String::from_utf8(BASE64_STANDARD.decode(sent.text("/spec/request")).unwrap()).unwrap();
-                let signed = CertificateSigningRequestParams::from_pem(&request).unwrap().signed_by(&self.authority);
-                sent["status"]["certificate"] = BASE64_STANDARD.encode(signed.unwrap().pem()).into();
-                Some(sent)
-            }
-            ("GET", "/apis/certificates.k8s.io/v1/certificatesigningrequests") => Some(Object::Null),
-            _ => None,
-        }
-    }
-
-    fn client(self: &Arc<Self>) -> Client {
-        let api = self.clone();
-        Client::over(BoxCloneSyncService::new(tower::service_fn(move |request: Request<Body>| {
-            let api = api.clone();
-            async move {
-                let (parts, sent) = request.into_parts();
-                let sent = serde_json::from_slice(&sent.collect().await?.to_bytes()).unwrap_or_default();
-                let object = api.handle(&parts.method, parts.uri.path(), sent);
-                let response = Response::builder().status(if object.is_some() { 200 } else { 404 });
-                let missing = || r#"{"kind": "Status", "reason": "NotFound", "code": 404}"#.to_owned();
-                Ok::<_, BoxError>(response.body(body(object.map_or_else(missing, |object| object.to_string())))?)
-            }
-        })))
-    }
-
-    /// Waits for two more 404s for the Node, so that the kubelet has acted on the first.
-    async fn stays_without_node(&self) {
-        let before = *self.misses.lock();
-        eventually("two reads of the Node", async || {
-            assert!(self.node.lock().is_none(), "the Node was created");
-            (*self.misses.lock() >= before + 2).then_some(())
-        })
-        .await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
 struct Kubelet {
-    api: Arc<Api>,
+    api: Api,
+    authority: String,
+    _signer: AbortOnDropHandle<()>,
     stop: CancellationToken,
     running: tokio::task::JoinHandle<Result<(), Error>>,
 }
@@ -156,14 +97,31 @@ impl Kubelet {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        let (api, stop) =
-            (Arc::new(Api { authority, node: Mutex::default(), misses: Mutex::default() }), CancellationToken::new());
-        Self { running: tokio::spawn(kubelet::run(api.client(), options, stop.clone())), api, stop }
+        let (api, stop) = (Api::start(), CancellationToken::new());
+        Self {
+            authority: authority.pem(),
+            _signer: AbortOnDropHandle::new(tokio::spawn(sign(api.clone(), authority))),
+            running: tokio::spawn(kubelet::run(api.client(), options, stop.clone())),
+            api,
+            stop,
+        }
+    }
+
+    /// Waits for two more 404s for the Node, so that the kubelet has acted on the first.
+    async fn stays_without_node(&self) {
+        let reads = || self.api.requests(Method::GET, "/nodes/test");
+        let misses = || reads().iter().filter(|code| **code == Some(StatusCode::NOT_FOUND)).count();
+        let before = misses();
+        until("two reads of the Node", async || {
+            assert_eq!(self.api.get("nodes", "test"), None, "the Node was created");
+            misses() >= before + 2
+        })
+        .await;
     }
 
     /// Verifies that the serving certificate is for the address.
     async fn get(&self, address: &str, method: Method, path: &str) -> Option<Response<Body>> {
-        let trust = Trust { authorities: Some(self.api.authority.pem().into_bytes()), identity: None };
+        let trust = Trust { authorities: Some(self.authority.clone().into_bytes()), identity: None };
         let client = Client::connect(&format!("https://{address}:10250"), &trust, None).unwrap();
         client
             .send(Request::builder().method(method).uri(path).header("accept", "*/*").body(body("")).unwrap())
@@ -172,12 +130,12 @@ impl Kubelet {
     }
 
     async fn document(&self, path: &str) -> Option<Object> {
-        let response = self.get(test_machine::ADDRESS, Method::GET, path).await?;
+        let response = self.get(testkit::ADDRESS, Method::GET, path).await?;
         serde_json::from_slice(&response.into_body().collect().await.ok()?.to_bytes()).ok()
     }
 
     async fn text(&self, method: Method, path: &str) -> (u16, String) {
-        let response = self.get(test_machine::ADDRESS, method, path).await.unwrap();
+        let response = self.get(testkit::ADDRESS, method, path).await.unwrap();
         (response.status().as_u16(), String::from_utf8(response.collect().await.unwrap().to_bytes().into()).unwrap())
     }
 
@@ -217,8 +175,8 @@ async fn settings_come_from_the_runtime() {
 
 /// containerd writes its CNI configuration from the template when it is told the node's pod ranges.
 fn add_cni_template() {
-    let plugin = serde_json::json!({"type": "loopback", "ranges": "{{range .PodCIDRRanges}}{{.}} {{end}}"});
-    let template = serde_json::json!({"cniVersion": "0.4.0", "name": "test", "plugins": [plugin]});
+    let plugin = json!({"type": "loopback", "ranges": "{{range .PodCIDRRanges}}{{.}} {{end}}"});
+    let template = json!({"cniVersion": "0.4.0", "name": "test", "plugins": [plugin]});
     fs::write("/etc/cni/template", template.to_string()).unwrap();
     let config = fs::read_to_string(CONFIG).unwrap();
     fs::write(CONFIG, config.replace("conf_dir =", "conf_template = \"/etc/cni/template\"\nconf_dir =")).unwrap();
@@ -232,7 +190,7 @@ async fn a_followed_log_is_whole_and_survives_a_restart_of_the_runtime(container
     let script = "until [ -e /s/go ]; do sleep 0.1; done; n=0; \
                   until [ -e /s/quiet ]; do seq $((n + 1)) $((n + 2000)); n=$((n + 2000)); sleep 0.02; done; echo end; \
                   until [ -e /s/exit ]; do sleep 0.1; done; touch /s/exited";
-    let pod = serde_json::json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": "talker"}, "spec": {
+    let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": "talker"}, "spec": {
         "hostNetwork": true,
         "restartPolicy": "Never",
         "volumes": [{"name": "s", "hostPath": {"path": signals}}],
@@ -251,12 +209,12 @@ async fn a_followed_log_is_whole_and_survives_a_restart_of_the_runtime(container
         (Method::GET, "/flagz", 404),
         (Method::POST, "/checkpoint/default/talker-test/c", 404),
     ] {
-        assert_eq!(kubelet.get(test_machine::ADDRESS, method, path).await.unwrap().status(), code, "{path}");
+        assert_eq!(kubelet.get(testkit::ADDRESS, method, path).await.unwrap().status(), code, "{path}");
     }
 
     // Like a slow client, the test reads nothing during the rotations.
     let path = "/containerLogs/default/talker-test/c?follow=true";
-    let mut log = kubelet.get(test_machine::ADDRESS, Method::GET, path).await.unwrap().into_body();
+    let mut log = kubelet.get(testkit::ADDRESS, Method::GET, path).await.unwrap().into_body();
     fs::write(signals.join("go"), "").unwrap();
     let directory = fs::read_dir("/var/log/pods").unwrap().next().unwrap().unwrap().path().join("c");
     eventually("three rotations", async || (fs::read_dir(&directory).ok()?.count() >= 4).then_some(())).await;
@@ -275,7 +233,7 @@ async fn a_followed_log_is_whole_and_survives_a_restart_of_the_runtime(container
     eventually("the exit", async || signals.join("exited").exists().then_some(())).await;
     *containerd = Containerd::start();
     kubelet.container_state("terminated").await;
-    let metrics = kubelet.get(test_machine::ADDRESS, Method::GET, "/metrics").await.unwrap().collect().await.unwrap();
+    let metrics = kubelet.get(testkit::ADDRESS, Method::GET, "/metrics").await.unwrap().collect().await.unwrap();
     let counted = "terminated_containers_total{container_type=\"container\",exit_code=\"0\",reason=\"Completed\"} 1\n";
     assert!(String::from_utf8_lossy(&metrics.to_bytes()).contains(counted));
     fs::remove_file(manifest).unwrap();
@@ -285,9 +243,8 @@ async fn a_followed_log_is_whole_and_survives_a_restart_of_the_runtime(container
 
 async fn the_server_keeps_to_its_settings() {
     let kubelet = Kubelet::start("--enable-debugging-handlers=false --register-node=false --oom-score-adj=17");
-    kubelet.api.stays_without_node().await;
-    *kubelet.api.node.lock() =
-        Some(serde_json::json!({"metadata": {"name": "test"}, "spec": {"podCIDRs": ["10.244.7.0/24", "fd00:7::/64"]}}));
+    kubelet.stays_without_node().await;
+    kubelet.api.merge("nodes", "test", json!({"spec": {"podCIDRs": ["10.244.7.0/24", "fd00:7::/64"]}}));
     let has_ranges = |text: &String| text.contains("10.244.7.0/24 fd00:7::/64");
     let generated = "/etc/cni/net.d/10-containerd-net.conflist";
     eventually("the pod ranges in the runtime", async || fs::read_to_string(generated).ok().filter(has_ranges)).await;
@@ -302,7 +259,7 @@ async fn the_server_keeps_to_its_settings() {
         (Method::GET, "/flagz", 404),
         (Method::GET, "/statusz", 404),
     ] {
-        assert_eq!(kubelet.get(test_machine::ADDRESS, method, path).await.unwrap().status(), code, "{path}");
+        assert_eq!(kubelet.get(testkit::ADDRESS, method, path).await.unwrap().status(), code, "{path}");
     }
     assert_eq!(fs::read_to_string("/proc/self/oom_score_adj").unwrap(), "17\n");
     if std::net::TcpListener::bind("[::1]:0").is_ok() {
@@ -314,7 +271,7 @@ async fn the_server_keeps_to_its_settings() {
 async fn the_pages_and_checkpoints_are_served() {
     let proxy = checkpoint::Proxy::start();
     let kubelet = Kubelet::start(&format!("--container-runtime-endpoint=unix://{}", checkpoint::PROXY));
-    let pod = serde_json::json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": "idle"}, "spec": {
+    let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": "idle"}, "spec": {
         "hostNetwork": true,
         "terminationGracePeriodSeconds": 1,
         "containers": [{"name": "c", "image": "busybox:test", "command": ["sleep", "1000"]}],
@@ -333,17 +290,17 @@ async fn the_node_follows_its_address_and_stays_deleted() {
     let kubelet = Kubelet::start("");
     let is_at = async |address: &str| {
         eventually("a certificate for the address", async || kubelet.get(address, Method::GET, "/healthz").await).await;
-        let node = kubelet.api.node.lock().clone().unwrap();
+        let node = kubelet.api.get("nodes", "test").unwrap();
         assert_eq!(node.text("/status/addresses/0/address").parse::<IpAddr>(), address.parse());
     };
-    is_at(test_machine::ADDRESS).await;
-    let response = kubelet.get(test_machine::ADDRESS, Method::DELETE, "/exec/a/b/c?output=1").await;
+    is_at(testkit::ADDRESS).await;
+    let response = kubelet.get(testkit::ADDRESS, Method::DELETE, "/exec/a/b/c?output=1").await;
     assert_eq!(response.unwrap().status(), 405);
     let change = "ip addr flush dev eth0 && ip addr add 10.88.0.20/24 dev eth0 && ip route replace default dev eth0";
     assert!(Command::new("sh").args(["-c", change]).status().unwrap().success());
     is_at("10.88.0.20").await;
 
-    *kubelet.api.node.lock() = None;
-    kubelet.api.stays_without_node().await;
+    kubelet.api.delete("nodes", "test");
+    kubelet.stays_without_node().await;
     kubelet.stop().await;
 }

@@ -1,11 +1,8 @@
-//! Volumes with a real containerd and real mounts, and an API server in memory.
+//! Volumes with a real containerd and real mounts.
 //!
 //! The machine has what makes volumes hard: a kubelet directory that is a symbolic link, shared mounts as under
 //! systemd, a strict umask, and what an earlier release has left.
 
-#![allow(clippy::disallowed_methods, reason = "tests may block")]
-
-mod api;
 mod csi;
 mod flex;
 mod iscsi;
@@ -25,27 +22,22 @@ use futures::{FutureExt, future::LocalBoxFuture};
 use kubelet::Options;
 use schema::{Object, ObjectExt};
 use serde_json::json;
-use test_machine::image;
+use testkit::image;
+use testkit_api::Api;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-
-use api::Api;
 
 /// The limit of every wait. It is generous because the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The target of the link that is the kubelet's directory.
 const ROOT: &str = "/run/disk/kubelet";
 
-fn main() {
-    test_machine::run(|| {
-        let path = format!("{}:{}", iscsi::BIN, std::env::var("PATH").unwrap_or_default());
-        // SAFETY: the process has no other thread yet.
-        unsafe { std::env::set_var("PATH", path) };
-        tracing_subscriber::fmt().with_env_filter("kubelet=warn").with_writer(std::io::stderr).init();
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
-        runtime.block_on(run());
-    });
-    println!("volumes: ok");
+pub fn volumes_are_set_up_and_torn_down() {
+    let path = format!("{}:{}", iscsi::BIN, std::env::var("PATH").unwrap_or_default());
+    // SAFETY: the process has no other thread yet.
+    unsafe { std::env::set_var("PATH", path) };
+    tracing_subscriber::fmt().with_env_filter("kubelet=warn").with_writer(std::io::stderr).init();
+    testkit::block_on(run());
 }
 
 async fn run() {
@@ -58,7 +50,9 @@ async fn run() {
     // SAFETY: the call cannot fail and touches no memory.
     unsafe { libc::umask(0o077) };
 
-    let api = Api::default();
+    let api = Api::start();
+    api.merge("serviceaccounts", "default", json!({}));
+    api.shorten_tokens(Duration::from_secs(4));
     let mut kubelet = Kubelet::start(&api);
     // It may take a minute, so it runs beside the other cases.
     let retried = tokio::spawn(removal::a_failed_clean_up_is_retried(busy));
@@ -130,7 +124,7 @@ fn options() -> Options {
     defaults.document["volumePluginDir"] = flex::PLUGINS.into();
     Options {
         node_name: "machine".into(),
-        node_ips: vec![test_machine::ADDRESS.parse().unwrap()],
+        node_ips: vec![testkit::ADDRESS.parse().unwrap()],
         root_dir: "/run/kubelet".into(),
         cert_dir: "/run/kubelet/pki".into(),
         port: 0,
@@ -216,6 +210,7 @@ impl Pod {
             "metadata": {"namespace": "default", "name": name, "uid": format!("{:032x}", rand::random::<u128>())},
             "spec": {
                 "nodeName": "machine",
+                "serviceAccountName": "default",
                 "hostNetwork": true,
                 "restartPolicy": "Always",
                 "terminationGracePeriodSeconds": 1,
@@ -294,7 +289,8 @@ fn claim(api: &Api, name: &str, annotations: Object, mut spec: Object) -> Object
     spec["claimRef"] = json!({"namespace": "default", "name": name, "uid": name});
     api.put("persistentvolumes", json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec}));
     let metadata = json!({"namespace": "default", "name": name, "uid": name});
-    let claim = json!({"metadata": metadata, "spec": {"volumeName": name}, "status": {"phase": "Bound"}});
-    api.put("persistentvolumeclaims", claim);
+    let resources = json!({"requests": {"storage": "1Ki"}});
+    let spec = json!({"volumeName": name, "accessModes": ["ReadWriteOnce"], "resources": resources});
+    api.put("persistentvolumeclaims", json!({"metadata": metadata, "spec": spec, "status": {"phase": "Bound"}}));
     json!({"name": name, "persistentVolumeClaim": {"claimName": name}})
 }
