@@ -18,6 +18,7 @@ mod machines;
 mod manager;
 mod membership;
 mod monitoring;
+mod releases;
 mod settings;
 mod status;
 mod traffic;
@@ -50,6 +51,7 @@ fn main() -> ExitCode {
             membership::a_lost_majority_is_recovered,
             membership::servers_share_an_external_store,
             upgrade::a_cluster_is_upgraded_and_grows_with_its_pods_running,
+            releases::data_and_backups_of_earlier_releases_open,
             why::each_fault_is_explained,
             ingress::an_ingress_is_served_through_updates_and_restarts,
             console::the_console_shows_a_cluster_within_the_users_permissions,

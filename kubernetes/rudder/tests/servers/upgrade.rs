@@ -18,16 +18,21 @@ use crate::{
 };
 
 /// Names the `rudder` of the release to start from.
-const PREVIOUS_VARIABLE: &str = "RUDDER_TEST_PREVIOUS";
+pub const PREVIOUS_VARIABLE: &str = "RUDDER_TEST_PREVIOUS";
+/// Names the `rudder` to upgrade to.
+const NEXT_VARIABLE: &str = "RUDDER_TEST_NEXT";
 
 pub async fn a_cluster_is_upgraded_and_grows_with_its_pods_running(lab: Lab) {
     let [first, worker, second, third] = lab.machines();
+    let program = |variable: &str| env::var_os(variable).map_or_else(|| PathBuf::from(PROGRAM), PathBuf::from);
+    let (previous, next) = (program(PREVIOUS_VARIABLE), program(NEXT_VARIABLE));
+    second.set_program(&next);
+    third.set_program(&next);
     // A new cluster of this build shows what an upgraded one must have.
     second.start("").await;
     let expected = built_in_objects(&second.client()).await;
     second.wipe();
 
-    let previous = env::var_os(PREVIOUS_VARIABLE).map_or_else(|| PathBuf::from(PROGRAM), PathBuf::from);
     first.set_program(&previous);
     worker.set_program(&previous);
     first.start("").await;
@@ -47,7 +52,7 @@ pub async fn a_cluster_is_upgraded_and_grows_with_its_pods_running(lab: Lab) {
     };
 
     for machine in [&first, &worker] {
-        machine.set_program(PROGRAM);
+        machine.set_program(&next);
         machine.restart().await;
         nothing_was_disturbed(&format!("after the upgrade of {}", machine.name())).await;
     }

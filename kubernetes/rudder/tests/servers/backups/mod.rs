@@ -31,7 +31,7 @@ fn revision(object: &Object) -> i64 {
 
 /// Makes a write, waits until `count` of the series that `rudder backup list FLAGS` shows cover it, and returns its
 /// revision.
-async fn backed_up(machine: &Machine, client: &Client, flags: &str, count: usize) -> i64 {
+pub async fn backed_up(machine: &Machine, client: &Client, flags: &str, count: usize) -> i64 {
     let name = format!("mark-{}", rand::random::<u32>());
     let written = revision(&client.create(&CONFIG_MAPS, &config_map(&name, "")).await.unwrap());
     until("the backups cover the newest write", async || {
