@@ -30,9 +30,9 @@ pub fn compare(last_release: &LastRelease) -> Result<()> {
     let (promised, removed): (Vec<&str>, Vec<&str>) = promised(&old, &new).partition(|name| new.contains_key(*name));
     let mut broken: Vec<String> = removed.iter().map(|name| format!("{name} (removed)")).collect();
 
-    let old_json = document(&old_source, &last_release.target(), &promised)?;
+    let old_json = document(&old_source, &last_release.target())?;
     // The dependencies are checked there already, by script/test.
-    let new_json = document(&new_source, &target_directory()?.join("lint"), &promised)?;
+    let new_json = document(&new_source, &target_directory()?.join("lint"))?;
     for name in promised {
         println!("---- {name}");
         let old = old_json.join(&old[name].crate_name).with_extension("json");
@@ -82,11 +82,12 @@ fn promised<'a>(old: &'a Libraries, new: &'a Libraries) -> impl Iterator<Item = 
     old.keys().map(String::as_str).filter(move |name| !is_internal(name))
 }
 
-/// Returns the directory with the JSON of these packages.
-fn document(source: &Path, target: &Path, packages: &[&str]) -> Result<PathBuf> {
+/// Returns the directory with the JSON of all libraries.
+fn document(source: &Path, target: &Path) -> Result<PathBuf> {
     let mut doc = Command::new(source.join("script/build"));
-    doc.args(["doc", "--release", "--config", "script/test.toml", "--locked", "--no-deps", "--lib"]);
-    doc.args(packages.iter().flat_map(|name| ["-p", name]));
+    doc.args(["doc", "--release", "--config", "script/test.toml", "--locked", "--no-deps"]);
+    // The examples turn on the features that dependencies have in the tests, so that clippy's results can be used.
+    doc.args(["--workspace", "--lib", "--examples"]);
     doc.env("RUSTDOC", env::current_dir()?.join("script/rustdoc-json")).env("CARGO_TARGET_DIR", target);
     command::run(&mut doc)?;
     Ok(target.join("doc"))

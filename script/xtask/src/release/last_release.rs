@@ -10,29 +10,29 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::command;
 
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../last-release");
+const FILE: &str = "script/last-release";
 
 pub struct LastRelease {
     commit: String,
     directory: PathBuf,
 }
 
-fn commit() -> Result<String> {
-    let commit = fs::read_to_string(FILE).context("cannot read script/last-release")?.trim().to_owned();
+fn commit(root: &Path) -> Result<String> {
+    let commit = fs::read_to_string(root.join(FILE)).with_context(|| format!("cannot read {FILE}"))?.trim().to_owned();
     let is_commit = commit.len() == 40 && commit.bytes().all(|byte| byte.is_ascii_hexdigit());
-    ensure!(is_commit, "script/last-release must hold a whole commit id, and holds {commit:?}");
+    ensure!(is_commit, "{FILE} must hold a whole commit id, and holds {commit:?}");
     Ok(commit)
 }
 
 /// The commit as the programs abbreviate it.
 pub fn name() -> Result<String> {
-    Ok(commit()?[..8].to_owned())
+    Ok(commit(Path::new("."))?[..8].to_owned())
 }
 
 impl LastRelease {
     /// Its source and builds will be kept in a directory below `parent`.
     pub fn find(parent: &Path) -> Result<Self> {
-        let commit = commit()?;
+        let commit = commit(Path::new("."))?;
         let mut exists = Command::new("git");
         exists.args(["cat-file", "-e", &commit]).stderr(Stdio::null());
         command::run(&mut exists)
@@ -74,8 +74,9 @@ mod tests {
 
     #[test]
     fn the_last_release_has_recorded_its_data() {
-        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../kubernetes/rudder/tests/servers/releases");
-        let archive = directory.join(format!("{}.tar.gz", name().unwrap()));
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let name = &commit(&root).unwrap()[..8];
+        let archive = root.join(format!("kubernetes/rudder/tests/servers/releases/{name}.tar.gz"));
         assert!(archive.is_file(), "{} is missing: run `script/release record`", archive.display());
     }
 }
