@@ -3,11 +3,11 @@
 
 mod command;
 mod lint;
+#[cfg(test)]
+mod module_cycles;
 mod notices;
 mod planted;
 mod release;
-#[cfg(test)]
-mod module_cycles;
 mod test;
 
 use std::env;
