@@ -18,6 +18,7 @@ mod machines;
 mod manager;
 mod membership;
 mod monitoring;
+#[cfg(feature = "embedded-store")]
 mod releases;
 mod settings;
 mod status;

@@ -10,8 +10,7 @@ use api_client::resource::{CONFIG_MAPS, PODS};
 use http::Method;
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
-
-use crate::harness::{Lab, Machine, pod, until};
+use testkit::{Lab, Machine, until, workloads::pod};
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/servers/releases");
 /// Names the archive to write first. `script/release record` sets it.

@@ -10,13 +10,10 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::Method;
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
+use testkit::{Machine, eventually, lan::SHARED, workloads::pod};
 
 use super::{NODE, OBJECTS, PASSWORD, VOLUME_DATA, WIDGETS, pod_with_volumes, wait_for_pod};
-use crate::{
-    backups::backed_up,
-    harness::{Machine, SHARED, pod, within},
-    upgrade::PREVIOUS_VARIABLE,
-};
+use crate::{backups::backed_up, upgrade::PREVIOUS_VARIABLE};
 
 /// The release runs nine years in the past. So its certificates are due for renewal and its backups are old on whatever
 /// day the archive is opened, while its serving certificate of ten years is still valid for this test.
@@ -79,7 +76,7 @@ async fn fill(server: &Machine, client: &Client) -> Vec<String> {
     let mut paths = Vec::new();
     for (collection, object) in objects() {
         // A custom resource is served a moment after its definition is created.
-        within(&format!("{collection} is served"), async || {
+        eventually(&format!("{collection} is served"), async || {
             let created = client.ask(Method::POST, &collection, Some(&object)).await;
             (!created.as_ref().is_err_and(api_client::Error::is_not_found)).then_some(created)
         })
