@@ -53,6 +53,9 @@ const RESTARTING: &str = "restarting; containers keep running";
 
 /// Runs until `stop`, or until the store or the API server fails.
 pub async fn run(options: ClusterOptions, stop: CancellationToken) -> anyhow::Result<Ending> {
+    if let Err(error) = host::process::raise_priority() {
+        tracing::info!(%error, "the server runs at normal CPU priority");
+    }
     let Err(halt) = start_and_serve(&options, &stop).await else { return Ok(Ending::SUCCESS) };
     match halt {
         Halt::Removed(_) => {

@@ -79,10 +79,11 @@ fn start() -> io::Result<(Child, UnixDatagram)> {
     let ready = StdDatagram::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
     ready.set_nonblocking(true)?;
     let mut containerd = Command::new("containerd");
-    // SAFETY: the closure makes one system call, which is safe between fork and exec.
+    // SAFETY: the closure makes only system calls, which are safe between fork and exec.
     unsafe {
         containerd.pre_exec(|| {
             host::process::use_huge_pages(true);
+            host::process::restore_priority();
             Ok(())
         });
     }

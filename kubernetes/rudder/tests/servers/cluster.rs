@@ -1,6 +1,6 @@
 //! A whole cluster on a test machine: a Deployment serves HTTP, also after the cluster is killed and restarted.
 
-use std::fs;
+use std::{collections::BTreeSet, fs};
 
 use api_client::{
     Client, DeleteOptions, Selection,
@@ -30,6 +30,13 @@ pub async fn a_deployment_serves_through_an_update_and_a_kill() {
     client.create(&JOBS, &job("ask", "wget -qO- http://web.default.svc.cluster.local")).await.unwrap();
     until(&client, &JOBS, "ask", |job| job.is_condition_true("Complete")).await;
     assert_eq!(logs(&client, "job-name=ask").await, "one\n");
+
+    // Only the server has a raised CPU priority, unless this test was started with a nice value.
+    let own = nice_values("self")[0];
+    assert_eq!(nice_values_of("rudder"), [if own == 0 { -10 } else { own }].into());
+    for program in ["containerd", "rudder-dns", "busybox"] {
+        assert_eq!(nice_values_of(program), [own].into(), "{program}");
+    }
 
     // A rolling update replaces the pods.
     client.update(&DEPLOYMENTS, &with_page(&client, "web", "two").await).await.unwrap();
@@ -79,6 +86,21 @@ pub async fn a_deployment_serves_through_an_update_and_a_kill() {
     gone(&client, &PERSISTENT_VOLUMES, &Selection::all()).await;
     assert_eq!(fs::read_dir("/var/lib/rudder/volumes").unwrap().count(), 0);
     rudder.stop();
+}
+
+/// The nice values of the threads of all processes with this name.
+fn nice_values_of(program: &str) -> BTreeSet<i32> {
+    let processes = fs::read_dir("/proc").unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let is_named =
+        |pid: &String| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == program);
+    processes.filter(is_named).flat_map(|pid| nice_values(&pid)).collect()
+}
+
+fn nice_values(pid: &str) -> Vec<i32> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let stats = threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
+    // The 19th field, and the 17th after the name.
+    stats.map(|stat| stat.rsplit(')').next().unwrap().split_whitespace().nth(16).unwrap().parse().unwrap()).collect()
 }
 
 async fn with_page(client: &Client, name: &str, page: &str) -> Object {
