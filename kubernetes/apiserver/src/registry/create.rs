@@ -98,11 +98,12 @@ async fn store(
             found => found,
         }
     } else {
-        call.admit_size(None, value.len()).await?;
-        match call
+        let charged = call.admit_size(None, value.len()).await?;
+        let written = call
             .store_within_size_limit(value, |value| allocation.create(&storage, &key, value, call.ttl_seconds()))
-            .await?
-        {
+            .await;
+        call.refund_size(charged, &written);
+        match written? {
             (Outcome::Done(revision), value) => {
                 return Ok(Some(Written { item: Item { value, revision }, created: true }));
             }

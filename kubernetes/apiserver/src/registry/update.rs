@@ -220,10 +220,12 @@ async fn store(
     let is_terminating = new.is_deleted();
     // Free the objects while they are in the CPU cache, so that the next request can reuse the memory.
     drop((owned, new));
-    call.admit_size(Some(stored.value.len()), value.len()).await?;
-    let (outcome, value) = call
+    let charged = call.admit_size(Some(stored.value.len()), value.len()).await?;
+    let written = call
         .store_within_size_limit(value, |value| allocation.replace(&storage, stored, value, call.ttl_seconds()))
-        .await?;
+        .await;
+    call.refund_size(charged, &written);
+    let (outcome, value) = written?;
     match outcome {
         Outcome::Done(revision) => {
             // The next update of a terminating object may delete it. That returns no new revision, so it would look

@@ -49,15 +49,20 @@ impl Shortage {
         }
     }
 
-    pub(super) fn admit(&mut self, write: &Write<'_>, now: Instant) -> Result<(), Status> {
+    /// Returns the bytes that it has charged to the namespace's allowance.
+    pub(super) fn admit(&mut self, write: &Write<'_>, now: Instant) -> Result<u64, Status> {
         let Some(memory) = self.memory(now).filter(|memory| memory.percent() >= SHORT_PERCENT) else {
             self.grown.clear();
             self.reserve.renew();
-            return Ok(());
+            return Ok(0);
         };
         // No component caches Events.
-        if write.is_bounded() || write.target == Target::Event {
-            return Ok(());
+        if write.is_status() || write.target == Target::Event {
+            return Ok(0);
+        }
+        if write.growth() == 0 {
+            self.release(write.namespace, write.old_bytes.unwrap_or(0).saturating_sub(write.bytes));
+            return Ok(0);
         }
         let allowance = memory.limit / ALLOWANCE_DIVISOR;
         if now >= self.renewed_at + RENEWAL_INTERVAL {
@@ -70,12 +75,12 @@ impl Shortage {
             if *grown >= allowance {
                 warn!(namespace = write.namespace, "the server is short of memory, and refuses further objects there");
             }
-            return Ok(());
+            return Ok(write.growth());
         }
-        if self.reserve.take(write, memory.limit / RESERVE_DIVISOR) { Ok(()) } else { Err(refusal(memory)) }
+        if self.reserve.take(write, memory.limit / RESERVE_DIVISOR) { Ok(0) } else { Err(refusal(memory)) }
     }
 
-    /// Gives a deleted object's bytes back to its namespace's allowance.
+    /// Gives bytes back to a namespace's allowance.
     pub(super) fn release(&mut self, namespace: &str, bytes: u64) {
         if let Some(grown) = self.grown.get_mut(namespace) {
             *grown = grown.saturating_sub(bytes);

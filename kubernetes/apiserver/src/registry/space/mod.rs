@@ -11,6 +11,7 @@ mod throttle;
 
 use std::{path::Path, sync::Arc};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -19,6 +20,7 @@ use super::WriteContext;
 use crate::{
     api::{Status, User},
     authorization::node::node_name,
+    storage::Outcome,
 };
 
 /// A store that leaves it to the API server to enforce its quota.
@@ -95,7 +97,11 @@ impl Write<'_> {
 
     /// Whether repeating it cannot fill the store: it adds nothing, or is a component's status, which is small.
     fn is_bounded(&self) -> bool {
-        self.growth() == 0 || self.writer == Writer::Component && self.target == Target::Subresource
+        self.growth() == 0 || self.is_status()
+    }
+
+    fn is_status(&self) -> bool {
+        self.writer == Writer::Component && self.target == Target::Subresource
     }
 }
 
@@ -105,24 +111,25 @@ impl Guard {
         Guard { store, reserve: Mutex::default(), memory, throttle: Mutex::default() }
     }
 
-    async fn admit(&self, write: Write<'_>) -> Result<(), Status> {
+    async fn admit(&self, write: Write<'_>) -> Result<u64, Status> {
         let Some((live, quota)) = self.store.live_and_quota_bytes().filter(|_| !write.is_vital()) else {
-            return Ok(());
+            return Ok(0);
         };
         self.reserve.lock().admit(&write, live, quota)?;
         let delay = self.throttle.lock().admit(&write, quota, Instant::now())?;
-        self.memory.lock().admit(&write, Instant::now())?;
+        let charged = self.memory.lock().admit(&write, Instant::now())?;
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
-        Ok(())
+        Ok(charged)
     }
 }
 
 impl WriteContext<'_> {
-    /// Delays or refuses the write of `bytes` over an object of `old_bytes`, if the store's space requires it.
-    pub(super) async fn admit_size(&self, old_bytes: Option<usize>, bytes: usize) -> Result<(), Status> {
-        let Some(guard) = self.registry.space.get() else { return Ok(()) };
+    /// Delays or refuses the write of `bytes` over an object of `old_bytes`, if the store's space requires it. Returns
+    /// what it has charged, for [`refund_size`](Self::refund_size).
+    pub(super) async fn admit_size(&self, old_bytes: Option<usize>, bytes: usize) -> Result<u64, Status> {
+        let Some(guard) = self.registry.space.get() else { return Ok(0) };
         let target = match (&*self.resource.group, &*self.resource.plural, self.subresource) {
             ("coordination.k8s.io", "leases", _) => Target::Lease,
             ("", "nodes", _) => Target::Node,
@@ -148,10 +155,24 @@ impl WriteContext<'_> {
         guard.admit(write).await
     }
 
+    /// Gives back what was `charged` for a write that has failed, such as the create of an object that exists.
+    pub(super) fn refund_size(&self, charged: u64, written: &Result<(Outcome, Bytes), Status>) {
+        if !matches!(written, Ok((Outcome::Done(_), _))) {
+            self.release(charged);
+        }
+    }
+
     /// Records that an object of `bytes` was removed from the store.
     pub(super) fn release_size(&self, bytes: usize) {
+        // An Event was never charged.
+        if !self.resource.is("", "events") && !self.resource.is("events.k8s.io", "events") {
+            self.release(bytes as u64);
+        }
+    }
+
+    fn release(&self, bytes: u64) {
         if let Some(guard) = self.registry.space.get() {
-            guard.memory.lock().release(self.charged_namespace(), bytes as u64);
+            guard.memory.lock().release(self.charged_namespace(), bytes);
         }
     }
 

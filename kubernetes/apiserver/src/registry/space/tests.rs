@@ -163,6 +163,19 @@ async fn short_memory_stops_the_namespace_that_grows_and_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_object_that_grows_and_shrinks_does_not_use_up_the_allowance() {
+    let (guard, _) = guard_with_memory(60);
+    for _ in 0..20 {
+        assert_eq!(guard.admit(write("alice", Target::Other, "shop", Some(0), LARGE)).await.unwrap(), LARGE);
+        assert_eq!(guard.admit(write("alice", Target::Other, "shop", Some(LARGE), 0)).await.unwrap(), 0);
+    }
+    assert_eq!(pods_taken(&guard, "shop", 2000).await, 1000);
+    // The growth of a status is not charged, so its shrinking frees nothing.
+    guard.admit(write(CONTROLLER, Target::Subresource, "shop", Some(LARGE), 0)).await.unwrap();
+    assert_eq!(pods_taken(&guard, "shop", 1).await, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn full_memory_takes_only_what_a_cure_and_the_nodes_need() {
     let (guard, _) = guard_with_memory(80);
     let status = guard.admit(write("alice", Target::Other, "shop", None, 300)).await.unwrap_err();
