@@ -73,6 +73,23 @@ pub trait View: Send + Sync + 'static {
         namespace: &'a str,
     ) -> BoxFuture<'a, Result<Vec<Arc<Object>>, Status>>;
 
+    /// Like [`list`](Self::list), but hands the objects to `visit` one by one. A tenant can fill a namespace with more
+    /// than fits into memory at once.
+    fn scan<'a>(
+        &'a self,
+        group: &'a str,
+        resource: &'a str,
+        namespace: &'a str,
+        visit: &'a mut (dyn FnMut(Arc<Object>) + Send),
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            for object in self.list(group, resource, namespace).await? {
+                visit(object);
+            }
+            Ok(())
+        })
+    }
+
     /// Lists and then watches a resource until the stream is dropped.
     fn watch(&self, group: &str, resource: &str) -> BoxStream<'static, Change>;
 

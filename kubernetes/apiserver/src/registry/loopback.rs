@@ -9,10 +9,11 @@ use super::{Item, Registry, RequestState, WriteContext, options::WriteOptions, u
 use crate::{
     api::{Status, User},
     bootstrap::flow_control,
+    budget,
     catalog::{Resource, custom::Custom},
     loopback::{Change, Served, View},
     registry,
-    storage::{At, Projection, Stored},
+    storage::{At, Cursor, Projection, Stored},
 };
 
 /// The user of the server's own writes.
@@ -157,6 +158,29 @@ impl View for LoopbackClient {
                 Self::object(&resource, &stored.clone().into()).map_err(|status| at_key(status, &stored.key))
             };
             page.items.iter().map(object).collect()
+        })
+    }
+
+    fn scan<'a>(
+        &'a self,
+        group: &'a str,
+        resource: &'a str,
+        namespace: &'a str,
+        visit: &'a mut (dyn FnMut(Arc<Object>) + Send),
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move {
+            let resource = self.resource(group, resource)?;
+            let mut cursor = Cursor::below(self.0.storage_for(&resource), resource.prefix(namespace), At::Newest);
+            while !cursor.is_over() {
+                let page = cursor.next().await?;
+                let bytes: usize = page.iter().map(|stored| stored.value.len()).sum();
+                budget::offload_for(bytes).await;
+                for stored in page {
+                    let key = stored.key.clone();
+                    visit(Self::object(&resource, &stored.into()).map_err(|status| at_key(status, &key))?);
+                }
+            }
+            Ok(())
         })
     }
 

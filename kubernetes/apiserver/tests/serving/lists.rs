@@ -254,3 +254,30 @@ async fn a_cached_list_matches_the_store() {
     let watch = server.open("/api/v1/pods?watch=1", ("accept", "*/*")).await;
     assert_eq!(first_event(watch).await["object"].name(), all.remove(0));
 }
+
+#[tokio::test]
+async fn an_eviction_finds_its_budget_on_a_later_page() {
+    let mut urls = Vec::new();
+    let server = Server::start(|config| urls.clone_from(&config.store)).await;
+    let store = Client::connect(urls).unwrap();
+    for first in (0..COUNT).step_by(25) {
+        let puts = (first..first + 25).map(|number| {
+            let name = format!("b{number:03}");
+            let object = json!({
+                "kind": "PodDisruptionBudget", "apiVersion": "policy/v1",
+                "metadata": {"name": name, "namespace": "default"},
+                "spec": {"minAvailable": 1, "selector": {"matchLabels": {"app": name}}},
+            });
+            let key = format!("/registry/poddisruptionbudgets/default/{name}");
+            Op::put(Put::new(key, apiserver::storage::value::encode(&object)))
+        });
+        store.txn(puts.fold(Txn::new(), Txn::then)).await.unwrap();
+    }
+    let mut guarded = pod("a");
+    guarded["metadata"]["labels"] = json!({"app": "b599"});
+    server.create(PODS, &guarded).await;
+    assert_eq!(server.merge(&format!("{PODS}/a/status"), &json!({"status": {"phase": "Running"}})).await.0, 200);
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "a"}});
+    let (code, status) = server.post(&format!("{PODS}/a/eviction"), &eviction).await;
+    assert!(code == 429 && status.text("/details/causes/0/message").contains("b599"), "{status}");
+}

@@ -182,39 +182,63 @@ async fn check_namespace(settings: &Settings, cluster: &Cluster, attributes: &mu
     }
     let name = attributes.object.name().to_owned();
     budget::offload().await;
-    let warnings = match cluster.view.list("", "pods", &name).await {
-        Ok(mut pods) => {
-            pods.retain(|pod| settings.exemptions.reason(&name, "", pod.text("/spec/runtimeClassName")).is_none());
-            warnings(&name, enforce, &pods)
+    let mut pods = ExistingPods::default();
+    let mut check = |pod: Arc<Object>| {
+        if settings.exemptions.reason(&name, "", pod.text("/spec/runtimeClassName")).is_none() {
+            pods.check(enforce, &pod);
         }
+    };
+    let scanned = cluster.view.scan("", "pods", &name, &mut check).await;
+    let warnings = match scanned {
+        Ok(()) => warnings(&name, enforce, pods),
         Err(_) => vec!["failed to list pods while checking new PodSecurity enforce level".to_owned()],
     };
     attributes.warnings.extend(warnings);
     Ok(())
 }
 
-fn warnings(namespace: &str, enforce: Mode, pods: &[Arc<Object>]) -> Vec<String> {
-    let mut owners: HashSet<String> = HashSet::new();
-    // Pods of one controller are alike, so one pod of each controller is checked first.
-    let is_first =
-        |pod: &&Arc<Object>| pod.controller().is_none_or(|owner| owners.insert(owner.text("/uid").to_owned()));
-    let (first, others): (Vec<_>, Vec<_>) = pods.iter().partition(is_first);
-    let mut found: BTreeMap<String, (&str, usize)> = BTreeMap::new();
-    for pod in first.into_iter().chain(others).take(CHECKED_MAX) {
+/// The names of a namespace's pods, each with the reasons of its violations.
+#[derive(Default)]
+struct ExistingPods {
+    /// Pods of one controller are alike, so one pod of each controller is reported first.
+    first: Vec<(String, String)>,
+    others: Vec<(String, String)>,
+    owners: HashSet<String>,
+    total: usize,
+}
+
+impl ExistingPods {
+    fn check(&mut self, enforce: Mode, pod: &Object) {
+        self.total += 1;
+        if self.first.len() == CHECKED_MAX {
+            return;
+        }
+        let is_first = pod.controller().is_none_or(|owner| self.owners.insert(owner.text("/uid").to_owned()));
+        let checked = if is_first { &mut self.first } else { &mut self.others };
+        if checked.len() == CHECKED_MAX {
+            return;
+        }
         let reasons: Vec<String> = match typed::fields(pod, FIELDS) {
             Ok(pod) => violations(enforce, &Pod(pod)).into_iter().map(|violation| violation.reason).collect(),
             Err(_) => vec!["cannot be decoded".to_owned()],
         };
+        checked.push((pod.name().to_owned(), reasons.join(", ")));
+    }
+}
+
+fn warnings(namespace: &str, enforce: Mode, pods: ExistingPods) -> Vec<String> {
+    let ExistingPods { first, others, total, .. } = pods;
+    let mut found: BTreeMap<&str, (&str, usize)> = BTreeMap::new();
+    for (pod, reasons) in first.iter().chain(&others).take(CHECKED_MAX) {
         if reasons.is_empty() {
             continue;
         }
-        let (name, count) = found.entry(reasons.join(", ")).or_insert((pod.name(), 0));
-        *name = (*name).min(pod.name());
+        let (name, count) = found.entry(reasons.as_str()).or_insert((pod.as_str(), 0));
+        *name = (*name).min(pod.as_str());
         *count += 1;
     }
     let mut warnings: Vec<String> = Vec::new();
-    if pods.len() > CHECKED_MAX {
-        let total = pods.len();
+    if total > CHECKED_MAX {
         warnings.push(format!(
             "new PodSecurity enforce level only checked against the first {CHECKED_MAX} of {total} existing pods"
         ));
@@ -269,6 +293,23 @@ mod tests {
                 {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]}}}],
         }});
         assert_eq!(violation_messages("restricted", &careful), [""; 0]);
+    }
+
+    #[test]
+    fn a_pod_of_each_controller_is_checked_however_many_the_others_have() {
+        let namespace = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}});
+        let (enforce, mut pods) = (Policy::of(&namespace, Policy::default()).0.enforce, ExistingPods::default());
+        let pod = |name: &str, is_privileged: bool| {
+            let metadata = json!({"name": name, "ownerReferences": [{"uid": name, "controller": true}]});
+            json!({"metadata": metadata, "spec": {"hostPID": is_privileged, "containers": [{"name": "a"}]}})
+        };
+        for _ in 0..CHECKED_MAX + 9 {
+            pods.check(enforce, &pod("a", false));
+        }
+        pods.check(enforce, &pod("b", true));
+        let lines = warnings("team", enforce, pods);
+        assert!(lines[0].ends_with("the first 3000 of 3010 existing pods"), "{lines:?}");
+        assert_eq!(lines[2..], ["b: host namespaces"]);
     }
 
     #[test]

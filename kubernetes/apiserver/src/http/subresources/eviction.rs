@@ -1,5 +1,7 @@
 //! The `pods/eviction` subresource: deletes a pod if its PodDisruptionBudget allows it.
 
+use std::sync::Arc;
+
 use http::Response;
 use schema::{LabelSelector, Object, ObjectExt, time};
 use serde_json::{Value, json};
@@ -52,8 +54,13 @@ async fn evict(call: &WriteContext<'_>, delete_options: &DeleteOptions) -> Resul
     let mut options = delete_options.clone();
     let is_counted = pod.text("/status/phase") == "Running" && !pod.is_deleted();
     if is_counted {
-        let budgets = view.list("policy", "poddisruptionbudgets", call.namespace).await?;
-        let budgets: Vec<_> = budgets.into_iter().filter(|budget| matches(budget, &pod)).collect();
+        let mut budgets: Vec<Arc<Object>> = Vec::new();
+        let mut keep = |budget: Arc<Object>| {
+            if budgets.len() < 2 && matches(&budget, &pod) {
+                budgets.push(budget);
+            }
+        };
+        view.scan("policy", "poddisruptionbudgets", call.namespace, &mut keep).await?;
         if let Some(budget) = budgets.first() {
             if budgets.len() > 1 {
                 let why =
