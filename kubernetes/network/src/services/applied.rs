@@ -27,7 +27,8 @@ const PREPARED_CAPACITY: usize = 1024;
 #[derive(Default)]
 pub struct AppliedServices {
     services: BTreeMap<Key, Vec<ServicePort>>,
-    /// The Service that owns each frontend. If two claim the same address and port, the first one keeps it.
+    /// The Service that owns each frontend. If two claim the same address and port, the first one keeps it,
+    /// unless it is the cluster IP of the second.
     owners: HashMap<Frontend, Key>,
     /// The Services that were denied a frontend because another one owns it.
     waiting: BTreeSet<Key>,
@@ -54,7 +55,11 @@ pub struct Update {
 
 impl AppliedServices {
     /// Records the new ports of each changed Service. A deleted Service has none.
-    pub fn change(&mut self, changes: BTreeMap<Key, Vec<ServicePort>>) -> Update {
+    pub fn change(&mut self, mut changes: BTreeMap<Key, Vec<ServicePort>>) -> Update {
+        for key in self.claim_cluster_ips(&changes) {
+            // It gives the frontend up in the same transaction.
+            changes.entry(key).or_insert_with_key(|key| self.services.get(key).cloned().unwrap_or_default());
+        }
         let mut update = Update::default();
         let (mut removed, mut new) = (Elements::new(), Elements::new());
         let (mut rewritten, mut unused) = (sticky::Chains::new(), std::mem::take(&mut self.retired));
@@ -87,7 +92,26 @@ impl AppliedServices {
         Update { transaction: Transaction { commands, removed, added }, ..update }
     }
 
-    /// Records a Service for a full sync, which takes its elements from [`Self::rules`] and [`Self::elements`].
+    /// Gives these Services their cluster frontends, which a Service of any namespace may name as an external IP.
+    /// Returns the Services that lose one.
+    pub fn claim_cluster_ips(&mut self, changes: &BTreeMap<Key, Vec<ServicePort>>) -> BTreeSet<Key> {
+        let mut displaced = BTreeSet::new();
+        for (key, ports) in changes {
+            for port in ports {
+                let owner = self.owners.entry(port.cluster).or_insert_with(|| key.clone());
+                let owned = changes.get(&*owner).or_else(|| self.services.get(&*owner));
+                // The ports are grouped by cluster IP, of which a Service has at most two.
+                let mut ends = owned.into_iter().flat_map(|ports| ports.first().into_iter().chain(ports.last()));
+                if !ends.any(|end| end.cluster.address == port.cluster.address) {
+                    displaced.insert(std::mem::replace(owner, key.clone()));
+                }
+            }
+        }
+        displaced
+    }
+
+    /// Records a Service for a full sync, which takes its elements from [`Self::rules`] and [`Self::elements`]. It
+    /// follows [`Self::claim_cluster_ips`] for all Services.
     pub fn load(&mut self, key: Key, ports: Vec<ServicePort>, update: &mut Update) {
         let ports = self.claim_frontends(&key, &[], ports, update);
         for element in shared_elements(&ports) {
@@ -163,7 +187,9 @@ impl AppliedServices {
         update: &mut Update,
     ) -> Vec<ServicePort> {
         for frontend in old.iter().flat_map(ServicePort::frontends) {
-            self.owners.remove(frontend);
+            if self.owners.get(frontend) == Some(key) {
+                self.owners.remove(frontend);
+            }
         }
         self.waiting.remove(key);
         let mut has_conflict = false;
@@ -336,6 +362,40 @@ add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 
         );
         assert_eq!(left.requeue, [Key::new("x", "second")]);
         assert!(change(&mut applied, "second", shared("10.96.0.2")).transaction.text(TABLE).contains("5.5.5.5"));
+    }
+
+    #[test]
+    fn a_cluster_ip_wins_over_an_external_ip_in_any_order() {
+        let plan = |name: &str, cluster_ip: &str, external_ips: &[&str], endpoint: u8| {
+            let ports = json!([{"port": 80, "protocol": "TCP"}]);
+            let spec = json!({"clusterIPs": [cluster_ip], "externalIPs": external_ips, "ports": ports});
+            (Key::new("x", name), service(spec, &[endpoint]))
+        };
+        let loaded = |plans: BTreeMap<Key, Vec<ServicePort>>| {
+            let mut applied = AppliedServices::default();
+            applied.claim_cluster_ips(&plans);
+            for (key, ports) in plans {
+                applied.load(key, ports, &mut Update::default());
+            }
+            applied.elements().collect::<BTreeSet<Element>>()
+        };
+        for name in ["a", "z"] {
+            let (owner, other) = (plan("m", "10.96.0.1", &[], 11), plan(name, "10.96.0.2", &["10.96.0.1"], 12));
+            let expected = loaded([owner.clone(), plan(name, "10.96.0.2", &[], 12)].into());
+            assert_eq!(loaded([owner.clone(), other.clone()].into()), expected);
+            for steps in
+                [vec![vec![&other], vec![&owner]], vec![vec![&owner], vec![&other]], vec![vec![&owner, &other]]]
+            {
+                let (mut applied, mut kernel) = (AppliedServices::default(), BTreeSet::<Element>::new());
+                for step in steps {
+                    let transaction = applied.change(step.into_iter().cloned().collect()).transaction;
+                    assert!(transaction.removed.iter().all(|element| kernel.remove(element)));
+                    assert!(transaction.added.into_iter().all(|element| kernel.insert(element)));
+                }
+                assert_eq!(kernel, expected);
+                assert_eq!(change(&mut applied, "m", Vec::new()).requeue, [Key::new("x", name)]);
+            }
+        }
     }
 
     #[test]

@@ -224,8 +224,14 @@ impl Proxier {
         self.health_checks.clear();
         let mut update = Update::default();
         self.budget = Budget::default();
+        let mut plans = BTreeMap::new();
         for (key, objects) in self.read(self.all_services().into_iter().collect()).await {
             let ports = self.plan(&key, objects);
+            plans.insert(key, ports);
+            tokio::task::consume_budget().await;
+        }
+        self.applied.claim_cluster_ips(&plans);
+        for (key, ports) in plans {
             self.applied.load(key, ports, &mut update);
             tokio::task::consume_budget().await;
         }
