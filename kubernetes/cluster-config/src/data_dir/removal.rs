@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Context as _;
 use credentials::key_files::{self, ENCRYPTION_FILE};
-use host::files;
+use host::{atomic, files};
 
 use super::{DataDir, REPLACED_PKI};
 
@@ -18,7 +18,7 @@ pub fn remove_data(data_dir: &DataDir) -> anyhow::Result<()> {
     if keeps_keys {
         println!("kept {}, which decrypts the Secrets in the external store", keys.display());
     } else {
-        files::remove(&data_dir.external_store_marker())?;
+        remove(&data_dir.external_store_marker())?;
     }
     // The store's directory may be a disk of its own, or a link to one.
     for entry in entries(&data_dir.store())?
@@ -29,7 +29,7 @@ pub fn remove_data(data_dir: &DataDir) -> anyhow::Result<()> {
     }
     remove_if_empty(&data_dir.store());
     for file in data_dir.store_tls() {
-        files::remove(&file)?;
+        remove(&file)?;
         file.parent().into_iter().for_each(remove_if_empty);
     }
     // A `pki` that is a link points to an authority that the administrator supplied, so it is kept.
@@ -37,15 +37,23 @@ pub fn remove_data(data_dir: &DataDir) -> anyhow::Result<()> {
         |path: &&PathBuf| !path.is_symlink() && (**path == data_dir.pki() || name(path).starts_with(REPLACED_PKI));
     for pki in entries(data_dir.path())?.iter().filter(is_pki) {
         let is_ours = |file: &&PathBuf| {
+            // A crash can leave a key in `.NAME.new`.
             let name = name(file);
+            let name = name.strip_prefix('.').and_then(|name| name.strip_suffix(".new")).unwrap_or(name);
             key_files::is_key_file(name) && !(keeps_keys && **file == keys)
                 || name.starts_with("kubelet-") && name.ends_with(".pem")
         };
         entries(pki)?.iter().filter(is_ours).try_for_each(|file| files::remove(file))?;
         remove_if_empty(pki);
     }
-    data_dir.files().iter().try_for_each(|file| files::remove(file))?;
+    data_dir.files().iter().try_for_each(|file| remove(file))?;
     Ok(())
+}
+
+/// Removes a file, and the temporary one that a crash may have left with a key in it.
+fn remove(file: &Path) -> Result<(), files::Error> {
+    files::remove(&atomic::temporary_path(file))?;
+    files::remove(file)
 }
 
 /// A directory that still holds something, or is a mount point or a link, stays.
@@ -63,4 +71,35 @@ pub fn entries(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
 
 pub fn name(path: &Path) -> &str {
     path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn interrupted_writes_are_removed_and_other_files_stay() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = DataDir::at(directory.path());
+        let pki = data_dir.pki();
+        let mut ours = vec![data_dir.admin_conf(), data_dir.sealing_key()];
+        ours.extend(data_dir.store_tls());
+        ours.extend(["ca.key", "pending.json", ENCRYPTION_FILE, "kubelet-client-1.pem"].map(|name| pki.join(name)));
+        for file in &ours {
+            files::write(&atomic::temporary_path(file), "key", 0o600).unwrap();
+        }
+        let kept = [".mine.key.new", "ca.key.new", ENCRYPTION_FILE].map(|name| pki.join(name));
+        for file in kept.iter().chain([&data_dir.external_store_marker()]) {
+            fs::write(file, "").unwrap();
+        }
+
+        remove_data(&data_dir).unwrap();
+        let sorted = |directory: &Path| {
+            let mut found = entries(directory).unwrap();
+            found.sort();
+            found
+        };
+        assert_eq!(sorted(&pki), kept);
+        assert_eq!(sorted(data_dir.path()), [pki, data_dir.external_store_marker()]);
+    }
 }
