@@ -1,13 +1,10 @@
 //! The kubeconfig files that Rudder writes.
 
-use std::{
-    os::unix::fs::{MetadataExt as _, chown},
-    path::Path,
-};
+use std::{os::unix::fs::MetadataExt as _, path::Path};
 
 use apiserver::Identity;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use host::files;
+use host::{atomic, files};
 use schema::ObjectExt as _;
 use serde_json::{Value, json};
 use time::{Duration, OffsetDateTime};
@@ -21,19 +18,27 @@ pub const ADMIN_GROUP: &str = "kubeadm:cluster-admins";
 const ADMIN_LIFETIME: Duration = Duration::days(365);
 const KEY: &str = "/users/0/user/client-key-data";
 
-/// Writes `admin.conf`, unless the existing one is current.
+/// Writes `admin.conf`, unless the existing one is current. A renewed file keeps its owner. One for another authority
+/// does not, because a new authority is how access is revoked.
 pub fn ensure_admin(path: &Path, server: &str, authority: &Authority) -> Result<(), Error> {
-    if let Some(text) = files::read_if_exists(path)?
-        && is_current(&text, server, authority)
-    {
-        if let Err(error) = convert_key(path, &text) {
+    let old = files::read_if_exists(path)?.unwrap_or_default();
+    if is_current(&old, server, authority) {
+        if let Err(error) = convert_key(path, &old) {
             warn!(%error, path = %path.display(), "cannot rewrite the key in a form that Java clients read");
         }
         return Ok(());
     }
     let admin = Subject { user: ADMIN_USER, groups: &[ADMIN_GROUP], hosts: &[] };
     let admin = authority.issue_for(&admin, ADMIN_LIFETIME)?;
-    Ok(files::write(path, &with_certificate(server, authority.certificate(), "rudder", "admin", &admin), 0o600)?)
+    let new = with_certificate(server, authority.certificate(), "rudder", "admin", &admin);
+    if parse(&old).is_some_and(|config| has_authority(&config, authority)) {
+        let before = path.symlink_metadata();
+        match before.and_then(|before| atomic::replace_owned(path, &new, 0o600, before.uid(), before.gid())) {
+            Ok(()) => return Ok(()),
+            Err(error) => warn!(%error, path = %path.display(), "cannot keep the file's owner"),
+        }
+    }
+    Ok(files::write(path, &new, 0o600)?)
 }
 
 /// Earlier releases wrote the key as PKCS #8. All else in the file stays, as do its owner and mode.
@@ -41,8 +46,8 @@ fn convert_key(path: &Path, text: &str) -> anyhow::Result<()> {
     let config = parse(text).unwrap_or_default();
     let Some(key) = decoded(&config, KEY).and_then(|key| pki::with_sec1_key(&key)) else { return Ok(()) };
     let (path, before) = (path.canonicalize()?, path.metadata()?);
-    files::write(&path, &text.replace(config.text(KEY), &BASE64_STANDARD.encode(key)), 0o600)?;
-    chown(&path, Some(before.uid()), Some(before.gid()))?;
+    let text = text.replace(config.text(KEY), &BASE64_STANDARD.encode(key));
+    atomic::replace_owned(&path, text, 0o600, before.uid(), before.gid())?;
     Ok(std::fs::set_permissions(&path, before.permissions())?)
 }
 
@@ -111,13 +116,17 @@ fn decoded(config: &Value, pointer: &str) -> Option<String> {
     String::from_utf8(BASE64_STANDARD.decode(config.pointer(pointer)?.as_str()?).ok()?).ok()
 }
 
+fn has_authority(config: &Value, ours: &Authority) -> bool {
+    authority(config).as_deref() == Some(ours.certificate())
+}
+
 /// Returns whether the kubeconfig is for this cluster and [`ADMIN_GROUP`], with at least half of its lifetime left.
 fn is_current(text: &str, server: &str, ours: &Authority) -> bool {
     let Some(config) = parse(text) else { return false };
     let Some(certificate) = client_certificate(&config) else { return false };
     let left = certificates::validity(&certificate).map(|(_, until)| until - OffsetDateTime::now_utc());
     config.text("/clusters/0/cluster/server") == server
-        && authority(&config).as_deref() == Some(ours.certificate())
+        && has_authority(&config, ours)
         && certificates::subject(&certificate).is_some_and(|subject| subject.organizations() == [ADMIN_GROUP])
         && left.is_ok_and(|left| left > ADMIN_LIFETIME / 2)
 }
@@ -145,6 +154,25 @@ mod tests {
             assert_eq!(std::fs::read_to_string(&path).unwrap(), new);
             assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o640);
         }
+    }
+
+    #[test]
+    fn the_owner_stays_until_the_authority_changes() {
+        let directory = tempfile::tempdir().unwrap();
+        let [old, new] = ["old", "new"].map(|name| Authority::open(directory.path(), name, name).unwrap());
+        let path = directory.path().join("admin.conf");
+        let owner = || path.metadata().map(|file| (file.uid(), file.gid())).unwrap();
+        ensure_admin(&path, "https://10.0.0.1:6443", &old).unwrap();
+        let own = owner();
+        // Only root may give a file away.
+        let given = std::os::unix::fs::chown(&path, Some(4321), Some(8765)).map_or(own, |()| (4321, 8765));
+
+        let moved = "https://10.0.0.2:6443";
+        ensure_admin(&path, moved, &old).unwrap();
+        assert!(std::fs::read_to_string(&path).unwrap().contains(moved));
+        assert_eq!((owner(), path.metadata().unwrap().mode() & 0o777), (given, 0o600));
+        ensure_admin(&path, moved, &new).unwrap();
+        assert_eq!(owner(), own);
     }
 
     #[test]
