@@ -11,16 +11,13 @@ use api_types::{
     ApiObject as _,
     core::{Node, Pod, PodPhase},
 };
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use credentials::{
     certificates::Subject,
     generation::{Credentials, KeyGeneration},
 };
 use host::supervisor::restarting;
-use rcgen::{KeyPair, PublicKeyData as _};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
+use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 /// The key in `cluster-info`.
@@ -146,11 +143,30 @@ fn tokens(pod: &Pod, kubelet_root: &Path) -> Vec<String> {
 
 /// The `kid` of the tokens that a private key (PEM) signs.
 pub fn key_id(key: &str) -> anyhow::Result<String> {
-    let public = KeyPair::from_pem(key).context("the service account key")?.subject_public_key_info();
-    Ok(BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(public)))
+    Ok(jwt::Signer::from_pem(key.as_bytes()).context("the service account key")?.public.id)
 }
 
 pub fn token_key_id(token: &[u8]) -> Option<String> {
-    let header = BASE64_URL_SAFE_NO_PAD.decode(token.split(|byte| *byte == b'.').next()?).ok()?;
-    Some(serde_json::from_slice::<Value>(&header).ok()?["kid"].as_str()?.to_owned())
+    let token = jwt::Token::parse(str::from_utf8(token).ok()?.trim_end())?;
+    Some(token.key_id).filter(|id| !id.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use credentials::certificates::Keys;
+
+    use super::*;
+
+    #[test]
+    fn a_token_has_the_id_of_its_key() {
+        let pki = tempfile::tempdir().unwrap();
+        let key = Keys::open(pki.path()).unwrap().service_accounts;
+        let token = jwt::Signer::from_pem(key.as_bytes()).unwrap().sign(&json!({})).unwrap();
+        for token in [format!("{token}\n"), token] {
+            assert_eq!(token_key_id(token.as_bytes()), Some(key_id(&key).unwrap()));
+        }
+        // The header and the claims of this one are `{}`.
+        assert_eq!(token_key_id(b"e30.e30."), None);
+        assert_eq!(token_key_id(b""), None);
+    }
 }
