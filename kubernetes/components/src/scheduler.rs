@@ -28,3 +28,18 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
     health_server::start(&flags, flags.get(SECURE_PORT)?, client.clone(), stop.clone()).await?;
     Ok(scheduler::run(client, options, stop).await?)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_configuration_may_be_in_utf_16() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "\u{feff}apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n\
+                    leaderElection: {leaderElect: false}\n";
+        std::fs::write(file.path(), Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
+        let flags = Flags::parse(&declarations(), [format!("--config={}", file.path().display())]).unwrap();
+        assert!(!scheduler::Options::from_flags(&flags).unwrap().elects_leader);
+    }
+}

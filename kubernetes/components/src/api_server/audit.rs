@@ -9,8 +9,6 @@ use apiserver::{
 };
 use flags::{Flags, TypedFlag};
 
-use crate::serving::read_file;
-
 flags::declare! {
     pub const FLAGS = {
         /// The audit Policy. Without it, nothing is audited.
@@ -47,8 +45,9 @@ flags::declare! {
 }
 
 pub fn read(flags: &Flags) -> anyhow::Result<Option<Audit>> {
-    let Some(policy) = read_file(flags, POLICY_FILE)? else { return Ok(None) };
-    let policy = serde_saphyr::from_str(std::str::from_utf8(&policy)?).context(POLICY_FILE)?;
+    let Some(path) = flags.get(POLICY_FILE)? else { return Ok(None) };
+    let policy = host::text::read(&path).with_context(|| format!("{POLICY_FILE} {}", path.display()))?;
+    let policy = serde_saphyr::from_str(&policy).context(POLICY_FILE)?;
     let webhook = flags.get(WEBHOOK_CONFIG_FILE)?.map(|path| peer(&path));
     Ok(Some(Audit {
         policy,

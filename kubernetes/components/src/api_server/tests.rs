@@ -29,6 +29,15 @@ fn always_allow_turns_anonymous_requests_off() {
 }
 
 #[test]
+fn an_audit_policy_may_be_in_utf_16() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let text = "\u{feff}apiVersion: audit.k8s.io/v1\r\nkind: Policy\r\nrules:\r\n- level: None\r\n";
+    std::fs::write(file.path(), Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
+    let flag = format!("--audit-policy-file={}", file.path().display());
+    assert!(config_from(&[&flag, "--audit-log-path=-"]).unwrap().audit.is_some());
+}
+
+#[test]
 fn oidc_flags_become_a_jwt_issuer() {
     let config =
         config_from(&["--oidc-issuer-url=https://a", "--oidc-client-id=b", "--oidc-required-claim=c=d"]).unwrap();

@@ -120,7 +120,7 @@ impl Settings {
 
     fn add_file(&mut self, path: &Path, is_drop_in: bool) -> Result<(), BadOption> {
         let bad = |why: String| BadOption::File { path: path.into(), why };
-        let text = fs::read_to_string(path).map_err(|error| bad(error.to_string()))?;
+        let text = host::text::read(path).map_err(|error| bad(error.to_string()))?;
         let document: Object = serde_saphyr::from_str(&text).map_err(|error| bad(error.to_string()))?;
         if document["kind"] != KIND || document["apiVersion"] != API_VERSION {
             return Err(bad(format!("no {KIND} of {API_VERSION}")));
@@ -232,7 +232,8 @@ mod tests {
         let head = format!("kind: {KIND}\napiVersion: {API_VERSION}\n");
         let text = "maxPods: 7\nauthentication: {x509: {clientCAFile: /ca}}\nevictionHard: {memory.available: 1Gi}\n";
         fs::write(&base, format!("{head}{text}port: 1\n")).unwrap();
-        fs::write(&more, format!("{head}port: 2\nclusterDNS: [10.96.0.10]\n")).unwrap();
+        let drop_in = format!("\u{feff}{head}port: 2\nclusterDNS: [10.96.0.10]\n");
+        fs::write(&more, Vec::from_iter(drop_in.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
         let config = format!("--config={}", base.display());
         let directory = directory.path().display().to_string();
         let settings = read(&[&config, "--config-dir", &directory, "--max-pods=9", "--fail-swap-on"]).unwrap();

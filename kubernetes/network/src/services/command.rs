@@ -207,8 +207,9 @@ fn conntrack(document: &Object) -> Result<Conntrack, Error> {
 }
 
 fn read_config(path: &Path) -> Result<Object, Error> {
-    let text = fs::read_to_string(path).map_err(|source| Error::File { path: path.into(), source })?;
+    let bytes = fs::read(path).map_err(|source| Error::File { path: path.into(), source })?;
     let invalid_config = |cause| Error::from(Failure::ProxyConfiguration { path: path.into(), cause });
+    let text = host::text::decode(&bytes).ok_or_else(|| invalid_config(host::text::ReadError::Encoding.into()))?;
     let document: Object = serde_saphyr::from_str(&text).map_err(|error| invalid_config(error.into()))?;
     if document["kind"] != KIND || document["apiVersion"] != API_VERSION {
         return Err(invalid_config(format!("no {KIND} of {API_VERSION}").into()));
@@ -299,7 +300,8 @@ mod tests {
                     clusterCIDR: 10.244.0.0/16\n\
                     clientConnection:\n  kubeconfig: /var/lib/kube-proxy/kubeconfig.conf\nnodePortAddresses: null\n\
                     metricsBindAddress: \"\"\nmode: \"\"\nnftables:\n  minSyncPeriod: 1s\n";
-        fs::write(file.path(), text).unwrap();
+        let utf16 = Vec::from_iter(format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes));
+        fs::write(file.path(), utf16).unwrap();
         let command = command(&format!("--config={} --hostname-override=a", file.path().display())).unwrap();
         assert_eq!(command.kubeconfig, Some("/var/lib/kube-proxy/kubeconfig.conf".into()));
         assert_eq!(command.options.pause, Duration::from_secs(1));

@@ -66,7 +66,7 @@ impl Options {
                 path: path.display().to_string(),
                 reason: reason.to_string(),
             };
-            let text = std::fs::read_to_string(&path).map_err(|error| invalid(&error))?;
+            let text = host::text::read(&path).map_err(|error| invalid(&error))?;
             let config: Value = serde_saphyr::from_str(&text).map_err(|error| invalid(&error))?;
             options.apply_config(&config).map_err(|error| invalid(&error))?;
         }
