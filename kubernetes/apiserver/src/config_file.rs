@@ -45,6 +45,8 @@ pub fn read(path: &Path) -> Result<Vec<u8>, FileError> {
 
 /// Strictly decodes YAML or JSON of this kind, in one of these versions.
 pub fn parse<T: DeserializeOwned>(bytes: &[u8], kind: &str, versions: &[&str]) -> Result<T, FileError> {
+    let text = host::text::decode(bytes);
+    let bytes = text.as_deref().map_or(bytes, str::as_bytes);
     let decoded =
         decode_untyped(bytes, Encoding::Yaml, Strictness::Strict).map_err(|error| FileError::Syntax(error.into()))?;
     let mut object = decoded.object;
@@ -140,4 +142,17 @@ pub fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, 
         .ok_or_else(|| serde::de::Error::custom(format!("time: invalid duration {}", quote(&text))))?;
     // Negative durations become zero, which callers treat the same way.
     Ok(Some(Duration::from_nanos(nanos.max(0).unsigned_abs())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_may_be_in_utf_16() {
+        let text = "\u{feff}apiVersion: v1\r\nkind: Example\r\nname: a\r\n";
+        let bytes = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+        let parsed: serde_json::Value = parse(&bytes, "Example", &["v1"]).unwrap();
+        assert_eq!(parsed, serde_json::json!({"name": "a"}));
+    }
 }
