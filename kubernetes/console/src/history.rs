@@ -4,36 +4,16 @@
 //! N is what a list at N - 1 returns, so the history is read backwards, as the user. Older versions come from backups.
 
 use api_client::Resource;
-use futures::future::BoxFuture;
 use http::Method;
 use schema::{FieldSelector, Object, ObjectExt as _};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::{changes, error::Error, kinds, object::Query, server::Console};
+use crate::{archive::Version, changes, error::Error, kinds, object::Query, state::Console};
 
 const VERSIONS_MAX: usize = 50;
 /// Limits the response for large objects.
 const YAML_BYTES_MAX: usize = 16 << 20;
-
-pub struct Version {
-    pub revision: i64,
-    /// When it was written, in RFC 3339.
-    pub time: Option<String>,
-    pub object: Object,
-}
-
-/// A source of versions that the store has compacted.
-pub trait Archive: Send + Sync {
-    /// At most `limit` versions of the object, the newest first. `resource` is `PLURAL` or `PLURAL.GROUP`.
-    fn versions<'a>(
-        &'a self,
-        resource: &'a str,
-        namespace: &'a str,
-        name: &'a str,
-        limit: usize,
-    ) -> BoxFuture<'a, Result<Vec<Version>, String>>;
-}
 
 /// Why there is no older version.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]

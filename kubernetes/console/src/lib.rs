@@ -9,19 +9,23 @@
 //! | [`access`] | the token, and the checks of `Host` and `Origin` |
 //! | [`page`] | the files of `page/`, and those shared with Pintle's console |
 //! | [`overview`], [`list`], [`object`], [`history`] | the responses |
+//! | [`state`] | the settings, and what the responses share |
+//! | [`archive`] | the source of versions that the store has compacted |
 //! | [`kinds`] | the cluster's kinds, from discovery |
-//! | [`tables`], [`row`], [`health`] | one row for each object, kept current by a watch |
+//! | [`tables`], [`row`], [`health`], [`labels`] | one row for each object, kept current by a watch |
 //! | [`usage`] | five minutes of CPU and memory, sampled from `metrics.k8s.io` |
 //! | [`feeds`] | background tasks that run while the page asks for their data |
 //! | [`changes`] | an object as YAML, and what a version changed; `rudder history` uses it too |
 
 mod access;
+mod archive;
 pub mod changes;
 mod error;
 mod feeds;
 mod health;
 mod history;
 mod kinds;
+mod labels;
 mod list;
 mod object;
 mod overview;
@@ -29,8 +33,10 @@ mod page;
 mod response;
 mod row;
 mod server;
+mod state;
 mod tables;
 mod usage;
 
-pub use history::{Archive, Version};
-pub use server::{Server, Settings, StartError};
+pub use archive::{Archive, Version};
+pub use server::{Server, StartError};
+pub use state::Settings;

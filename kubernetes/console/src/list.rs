@@ -14,8 +14,9 @@ use serde_json::{Value, json};
 use crate::{
     error::Error,
     health::Health,
-    row::{self, Row},
-    server::Console,
+    labels,
+    row::Row,
+    state::Console,
     usage::{Filter, Source, Usage},
 };
 
@@ -70,7 +71,7 @@ pub async fn page(console: &Console, query: &Query) -> Result<Value, Error> {
     let search = query.search.to_lowercase();
     found.retain(|row| {
         (!query.unhealthy || row.health.is_unhealthy())
-            && row::matches(&selector, &row.labels)
+            && labels::matches(&selector, &row.labels)
             && (query.node.is_empty() || row.cell("Node") == query.node)
             && (query.about.is_empty() || is_about(row, &query.about))
             && search.split_whitespace().all(|word| contains(row, word))

@@ -11,7 +11,7 @@ use crate::{
     error::Error,
     kinds,
     row::{Reference, Row},
-    server::Console,
+    state::Console,
 };
 
 const LOG_LINES: &str = "1000";

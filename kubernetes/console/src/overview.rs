@@ -13,7 +13,7 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::{error::Error, list, row::Row, server::Console, usage::Usage};
+use crate::{error::Error, list, row::Row, state::Console, usage::Usage};
 
 const PROBLEMS_MAX: usize = 10;
 const UNREADY_LIST_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,10 +1,8 @@
 //! What the console keeps of an object: one row of a table.
 
-use std::collections::BTreeMap;
-
 use api_client::Resource;
 use schema::{
-    LabelSelector, Object, ObjectExt as _, Quantity,
+    LabelSelector, Object, ObjectExt as _,
     table::{Include, Table},
 };
 use serde::Serialize;
@@ -12,6 +10,7 @@ use serde::Serialize;
 use crate::{
     health::{self, Health},
     kinds,
+    labels::{self, Labels},
     usage::Usage,
 };
 
@@ -20,8 +19,6 @@ const OMITTED_COLUMNS: [&str; 8] =
     ["Name", "Status", "Age", "Created At", "Duration", "Last Schedule", "Last Seen", "First Seen"];
 /// The columns of `kubectl get -o wide` that are kept.
 const WIDE_COLUMNS: [&str; 6] = ["Node", "IP", "Images", "Internal-IP", "Count", "Source"];
-
-pub type Labels = BTreeMap<String, String>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Reference {
@@ -83,8 +80,8 @@ impl Row {
             status,
             cells,
             about: about.map(|about| Reference::parse(about, about.text("/namespace"))),
-            allocatable: allocatable.map(usage),
-            labels: labels(object),
+            allocatable: allocatable.map(Usage::of),
+            labels: labels::of(object),
             selector: selector(resource, object),
         }
     }
@@ -95,23 +92,9 @@ impl Row {
 
     /// Whether this workload or Service selects the pod.
     pub fn selects(&self, pod: &Row) -> bool {
-        self.id.namespace == pod.id.namespace && self.selector.as_ref().is_some_and(|it| matches(it, &pod.labels))
+        self.id.namespace == pod.id.namespace
+            && self.selector.as_ref().is_some_and(|it| labels::matches(it, &pod.labels))
     }
-}
-
-pub fn matches(selector: &LabelSelector, labels: &Labels) -> bool {
-    selector.matches_by(|key| labels.get(key).map(String::as_str))
-}
-
-pub fn labels(object: &Object) -> Labels {
-    let pairs = object.map("/metadata/labels").into_iter().flatten();
-    pairs.map(|(key, value)| (key.clone(), value.as_str().unwrap_or_default().to_owned())).collect()
-}
-
-/// Reads the quantities `cpu` and `memory` of a resource list.
-pub fn usage(resources: &Object) -> Usage {
-    let number = |pointer: &str| resources.text(pointer).parse::<Quantity>().map_or(0.0, |it| it.as_f64());
-    Usage { cpu: number("/cpu"), memory: number("/memory") }
 }
 
 fn cells(resource: &Resource, object: &Object) -> Vec<(&'static str, String)> {

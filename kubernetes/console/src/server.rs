@@ -4,7 +4,7 @@ use std::{
     io,
     net::{Ipv4Addr, SocketAddr},
     sync::Arc,
-    time::{Duration, UNIX_EPOCH},
+    time::UNIX_EPOCH,
 };
 
 use api_client::Client;
@@ -24,9 +24,10 @@ use tokio::net::TcpListener;
 use crate::{
     access::{self, Token},
     error::Error,
-    history::{self, Archive},
+    history,
     kinds::{self, Kinds},
     list, object, overview, page, response,
+    state::{Console, Settings},
     tables::Tables,
     usage::{Filter, Sampler, Source},
 };
@@ -42,35 +43,12 @@ const HEADERS: [(HeaderName, HeaderValue); 4] = [
     (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
 ];
 
-pub struct Settings {
-    /// A port of 127.0.0.1. With 0 the kernel chooses one.
-    pub port: u16,
-    /// How long the link works.
-    pub ttl: Duration,
-    /// Lets the page ask for the values of Secrets.
-    pub show_secrets: bool,
-    /// The namespace to begin with, for a user who may not list pods in all.
-    pub namespace: String,
-    pub archive: Option<Box<dyn Archive>>,
-}
-
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("{0}")]
     Api(api_client::Error),
     #[error("cannot listen on 127.0.0.1:{port}")]
     Listen { port: u16, source: io::Error },
-}
-
-/// The state that all requests share.
-pub struct Console {
-    pub client: Client,
-    pub settings: Settings,
-    pub kinds: Kinds,
-    pub tables: Tables,
-    pub sampler: Sampler,
-    token: Token,
-    user: String,
 }
 
 pub struct Server {

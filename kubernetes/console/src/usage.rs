@@ -7,14 +7,14 @@ use std::{
 };
 
 use api_client::{Client, Resource, Selection};
-use schema::{LabelSelector, Object, ObjectExt as _};
+use schema::{LabelSelector, Object, ObjectExt as _, Quantity};
 use serde::Serialize;
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
     error::Error,
     feeds::{Feeds, State},
-    row::{self, Labels},
+    labels::{self, Labels},
 };
 
 /// The interval over which a kubelet averages CPU usage.
@@ -27,6 +27,14 @@ const KEPT_MS: i64 = 300_000;
 pub struct Usage {
     pub cpu: f64,
     pub memory: f64,
+}
+
+impl Usage {
+    /// Reads the quantities `cpu` and `memory` of a resource list.
+    pub fn of(resources: &Object) -> Self {
+        let number = |pointer: &str| resources.text(pointer).parse::<Quantity>().map_or(0.0, |it| it.as_f64());
+        Self { cpu: number("/cpu"), memory: number("/memory") }
+    }
 }
 
 impl Sum for Usage {
@@ -76,9 +84,9 @@ impl Samples {
         self.newest = at;
         for item in items {
             let parts = item.items("/containers").iter().chain([item]);
-            let usage = parts.filter_map(|part| part.get("usage")).map(row::usage).sum();
+            let usage = parts.filter_map(|part| part.get("usage")).map(Usage::of).sum();
             let series = self.series.entry((item.namespace().to_owned(), item.name().to_owned())).or_default();
-            series.labels = row::labels(item);
+            series.labels = labels::of(item);
             series.points.push_back(Point { at, usage });
         }
         self.series.retain(|_, series| {
@@ -92,7 +100,9 @@ impl Samples {
         let range = self.series.range((namespace.to_owned(), name.to_owned())..).take_while(move |(key, _)| {
             (namespace.is_empty() || key.0 == namespace) && (name.is_empty() || key.1 == name)
         });
-        range.map(|(_, series)| series).filter(move |series| selector.is_none_or(|it| row::matches(it, &series.labels)))
+        range
+            .map(|(_, series)| series)
+            .filter(move |series| selector.is_none_or(|it| labels::matches(it, &series.labels)))
     }
 
     /// `None` if the newest sample has nothing that matches.
