@@ -7,7 +7,7 @@
 //! | module | job |
 //! |---|---|
 //! | `object` | selects the check for a kind; conditions and Warning events of all other kinds |
-//! | `deletion` | finalizers, and what keeps a namespace from going away |
+//! | `deletion`, `namespace` | finalizers, and what keeps a namespace from going away |
 //! | `traffic` | Services, Ingresses, and connections through NetworkPolicies |
 //! | `workloads` | Deployments, ReplicaSets, StatefulSets, DaemonSets, Jobs and CronJobs; pods that admission refuses |
 //! | `pod` | scheduling, references, images, crashes and probes; groups pods with the same problem |
@@ -26,6 +26,7 @@ mod deletion;
 mod events;
 mod explanation;
 mod kinds;
+mod namespace;
 mod node;
 mod object;
 mod pod;

@@ -12,7 +12,7 @@ use crate::{
     Error, Explanation, Finding, ObjectRef, Target, claim, deletion,
     events::{self, Events},
     explanation::{Diagnosis, through},
-    kinds, node, pod,
+    kinds, namespace, node, pod,
     question::is_name,
     reader::Reader,
     text,
@@ -67,7 +67,7 @@ async fn diagnose(
     let kind = (&*resource.group, &*resource.kind);
     if metadata.deletion_timestamp.is_some() {
         let findings = match kind {
-            ("", "Namespace") => deletion::namespace(reader, &decode(object)?).await,
+            ("", "Namespace") => namespace::findings(reader, &decode(object)?).await,
             ("", "Pod") => pod::findings(reader, &decode(object)?).await,
             _ => deletion::findings(reader, this, &metadata).await,
         };

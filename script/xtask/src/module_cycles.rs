@@ -9,9 +9,8 @@ use std::{
 };
 
 /// The modules that are on a cycle already. No other may join one; remove those that you free.
-const KNOWN: [(&str, &[&str]); 5] = [
+const KNOWN: [(&str, &[&str]); 4] = [
     ("api-client", &["client", "metrics"]),
-    ("explain", &["deletion", "pod"]),
     ("schema", &["codec", "custom", "resources", "selector", "types", "validate"]),
     ("simulation", &["control_plane", "faults", "invariants", "kubelet", "link", "scene", "store", "world"]),
     ("streams", &["exec", "forward", "spdy", "tunnel", "websocket"]),
