@@ -77,7 +77,7 @@ fn check_coverage(scenes: &[Scene]) -> Result<()> {
 
 fn account_of(controller: &str) -> Option<&'static str> {
     let (_, account) = controllers::known_controllers().find(|(name, _)| *name == controller)?;
-    Some(if account.is_empty() { crate::control_plane::MANAGER } else { account })
+    Some(if account.is_empty() { crate::actors::MANAGER } else { account })
 }
 
 fn plan<'a>(options: &Options, scenes: &'a [Scene], references: &'a [Report]) -> Vec<Run<'a>> {

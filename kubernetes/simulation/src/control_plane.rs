@@ -6,25 +6,16 @@ use api_client::{Key, LeaderLease, LeaseTimings, Term};
 use apiserver::{Config, Fence, Handle, Service};
 use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
-use schema::ObjectExt;
+use testkit_api::store;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    kubelet,
-    link::{self, USER},
-    objects::Objects,
-    store,
+    actors::{HOST_PREFIX, LEASE, MANAGER, SCHEDULER, USER, leader},
+    kubelet, link,
     world::{World, tell},
 };
 
-/// The start of the name of a host that runs controllers and scheduler.
-pub const HOST_PREFIX: &str = "server-";
-/// The actor for the informers, the leader election, and the controller that has no service account.
-pub const MANAGER: &str = "kube-controller-manager";
-pub const SCHEDULER: &str = "kube-scheduler";
-/// Controllers and scheduler share this Lease, since they share their informers.
-const LEASE: &str = "kube-controller-manager";
 const SERVICE_CIDR: &str = "10.96.0.0/24";
 
 pub struct ControlPlane {
@@ -84,11 +75,6 @@ impl ControlPlane {
         controllers.0 += 1;
         controllers.1.clone()
     }
-}
-
-/// The holder of the leader Lease.
-pub fn leader(objects: &Objects) -> &str {
-    objects.get("leases", "kube-system", LEASE).map_or("", |lease| lease.text("/spec/holderIdentity"))
 }
 
 /// The current term, if it is that of `host`.

@@ -12,7 +12,7 @@ use tokio::{sync::oneshot, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    control_plane, host,
+    actors, control_plane, host,
     kubelet::{self, State},
     world::{World, tell},
 };
@@ -221,7 +221,7 @@ async fn replace_leader(world: &'static World) {
     let old_process = world.control_plane.move_controllers();
     control_plane::start_controllers(world);
     let successor = world.control_plane.host();
-    world.until(|objects| control_plane::leader(objects) == successor).await;
+    world.until(|objects| actors::leader(objects) == successor).await;
     sleep(seconds(0..3)).await;
     released.cancel();
     sleep(seconds(1..3)).await;

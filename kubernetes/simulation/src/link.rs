@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use crate::{
+    actors::{Author, HOST_PREFIX, USER},
     control_plane,
     faults::{RequestFault, WatchEnd},
     host, kubelet,
@@ -25,9 +26,6 @@ use crate::{
     requests::Refusal,
     world::{World, tell},
 };
-
-/// The actor that plays the scene. No request fault strikes it.
-pub const USER: &str = "user";
 
 /// Who sends a request. The name is also its bearer token.
 #[derive(Clone, Default, PartialEq)]
@@ -57,14 +55,6 @@ impl Target {
         let part = |index: usize| rest.get(index).copied().unwrap_or_default().to_owned();
         Self { resource: part(0), namespace: namespace.to_owned(), name: part(1), subresource: part(2) }
     }
-}
-
-/// Who made a write. The name is `apiserver` if no request names the object, and `several` if the requests of several
-/// actors do.
-pub struct Author {
-    pub name: String,
-    pub host: String,
-    pub is_eviction: bool,
 }
 
 /// The writing requests that the API server is working on.
@@ -260,7 +250,7 @@ impl Link {
             return Ok(Response::from_parts(parts, self.watch(content, &target.resource, crashed)));
         }
         let content = crashed.run_until_cancelled(content.collect()).await.ok_or("connection reset")??.to_bytes();
-        if parts.status == StatusCode::FORBIDDEN && self.actor.host.starts_with(control_plane::HOST_PREFIX) {
+        if parts.status == StatusCode::FORBIDDEN && self.actor.host.starts_with(HOST_PREFIX) {
             let refusal: Object = serde_json::from_slice(&content)?;
             if refusal.text("/message").contains("\" cannot ") {
                 self.world.fail(format_args!("a component lacks a permission: {}", refusal.text("/message")));

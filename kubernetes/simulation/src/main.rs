@@ -15,17 +15,21 @@
 //! | `fork` | each run in a copy of the process |
 //! | `run` | one run; `outcome` describes its final state |
 //! | `scene` | the format of `scenes/*.yaml`, and the user who plays them |
+//! | `expectation` | what a scene expects of the stored objects; `pattern` selects and matches them |
 //! | `faults` | what goes wrong, and when |
 //! | `invariants` | what must hold after every write |
 //! | `control_plane` | starts and crashes the product's components |
 //! | `kubelet` | the simulated nodes |
 //! | `link` | the way from a client to the API server; `requests` lets a scene count and refuse what takes it |
 //! | `world` | the state that all of these share; `objects` has the stored objects |
+//! | `actors` | the names of those who send requests, and which host leads |
 //! | `store` | the faults of the store, which is that of `testkit-api` |
 //! | `host` | randomness and clocks |
 
+mod actors;
 mod campaign;
 mod control_plane;
+mod expectation;
 mod faults;
 mod fork;
 mod generated;
@@ -35,6 +39,7 @@ mod kubelet;
 mod link;
 mod objects;
 mod outcome;
+mod pattern;
 mod requests;
 mod run;
 mod scene;

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use testkit_api::store::server::Backend;
-pub use testkit_api::store::{Store, changed, server};
+use testkit_api::store::{Store, server::Backend};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

@@ -12,19 +12,20 @@ use bytes::Bytes;
 use client::mvccpb::Event;
 use parking_lot::Mutex;
 use schema::ObjectExt;
+use testkit_api::store::{Store, changed};
 use tokio::sync::watch;
 
 use crate::{
+    actors::USER,
     control_plane::ControlPlane,
+    expectation::Expectation,
     faults::{Disturbances, Schedule},
     host,
     invariants::{self, History},
     kubelet::Machine,
-    link::{InFlight, USER},
+    link::InFlight,
     objects::{Change, Objects},
     requests::Requests,
-    scene::Expectation,
-    store::{Store, changed},
 };
 
 /// Whether the run is printed line by line.

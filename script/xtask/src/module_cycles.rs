@@ -12,7 +12,9 @@ use std::{
 const KNOWN: [(&str, &[&str]); 4] = [
     ("api-client", &["client", "metrics"]),
     ("schema", &["codec", "custom", "resources", "selector", "types", "validate"]),
-    ("simulation", &["control_plane", "faults", "invariants", "kubelet", "link", "scene", "store", "world"]),
+    // These call each other in a circle: a write to the world starts the faults that are due, a fault restarts a
+    // component or a kubelet, and those write through the link. Only a callback in the world would hide that.
+    ("simulation", &["control_plane", "faults", "kubelet", "link", "world"]),
     ("streams", &["exec", "forward", "spdy", "tunnel", "websocket"]),
 ];
 

@@ -17,7 +17,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::compare::{difference, find_altered};
 use crate::{
-    link::{self, USER},
+    actors::USER,
+    link,
     world::{World, tell},
 };
 

@@ -5,7 +5,7 @@ use schema::{LabelSelector, Object, ObjectExt};
 
 use super::{History, deletes_healthy_pod};
 use crate::{
-    link::Author,
+    actors::Author,
     objects::{Change, Objects, is_active, is_healthy},
 };
 

@@ -7,9 +7,8 @@ use schema::{Object, ObjectExt, time};
 
 use super::History;
 use crate::{
-    control_plane::{MANAGER, SCHEDULER},
+    actors::{Author, MANAGER, SCHEDULER, USER},
     host,
-    link::{Author, USER},
     objects::{Change, Objects, is_terminal},
 };
 

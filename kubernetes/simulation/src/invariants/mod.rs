@@ -17,8 +17,8 @@ use anyhow::{Result, ensure};
 use schema::{Object, ObjectExt};
 
 use crate::{
-    control_plane, host,
-    link::Author,
+    actors::{self, Author},
+    host,
     objects::{Change, Objects, is_healthy},
 };
 
@@ -83,8 +83,8 @@ pub fn check(change: &Change, author: &Author, objects: &Objects, history: &mut 
         return Ok(());
     }
     history.record(change, author, objects);
-    if author.host.starts_with(control_plane::HOST_PREFIX) {
-        let leader = control_plane::leader(objects);
+    if author.host.starts_with(actors::HOST_PREFIX) {
+        let leader = actors::leader(objects);
         ensure!(author.host == leader, "the write comes from {}, but {leader} is the leader", author.host);
     }
     deletion::check(change, author, objects, history)?;

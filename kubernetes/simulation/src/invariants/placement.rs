@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use schema::{LabelSelector, Object, ObjectExt, Quantity};
 
 use crate::{
-    link::{Author, USER},
+    actors::{Author, USER},
     objects::{Change, Objects, is_terminal, volumes_of},
 };
 

@@ -7,8 +7,6 @@
 //! any string, `${selection#/json/pointer}` stands for a field of the first selected object, and `${name}` for a
 //! remembered value.
 
-mod expectation;
-mod pattern;
 mod play;
 
 use std::{collections::BTreeMap, fs, path::Path};
@@ -17,8 +15,8 @@ use anyhow::{Context, Result};
 use schema::{Encoding, Object, Strictness, codec};
 use serde::Deserialize;
 
-pub use self::{expectation::Expectation, play::play};
-use crate::{faults::Fault, kubelet, requests::Refusal};
+pub use self::play::play;
+use crate::{expectation::Expectation, faults::Fault, kubelet, requests::Refusal};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]

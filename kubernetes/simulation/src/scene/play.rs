@@ -14,14 +14,13 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    Expectation, Scene, Step,
-    expectation::Bounds,
-    pattern::{self, Selection},
-};
+use super::{Scene, Step};
 use crate::{
-    control_plane, faults, host, kubelet,
-    link::{self, USER},
+    actors::USER,
+    control_plane,
+    expectation::{Bounds, Expectation},
+    faults, host, kubelet, link,
+    pattern::{self, Selection},
     world::{World, tell},
 };
 

@@ -7,8 +7,10 @@ use schema::{Object, ObjectExt};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::pattern::{self, Selection};
-use crate::objects::Objects;
+use crate::{
+    objects::Objects,
+    pattern::{self, Selection},
+};
 
 /// The number of things that a step expects. Without any bound it is 1.
 #[derive(Clone, Copy)]
