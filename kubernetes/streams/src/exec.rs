@@ -19,7 +19,7 @@ use tracing::debug;
 
 use crate::{
     Body, BoxError, Streams,
-    forward::{send, spdy_request},
+    backend::{send, spdy_request},
     spdy::{Codec, Frame},
     websocket::{self, Socket},
 };

@@ -1,17 +1,13 @@
 //! Proxies one request over a dedicated connection.
 
-use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header, request::Parts};
-use http_body_util::{BodyExt, combinators::UnsyncBoxBody};
-use hyper::{body::Incoming, upgrade::OnUpgrade};
+use http::{HeaderValue, Request, Response, StatusCode, header};
+use http_body_util::BodyExt;
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::debug;
 
-use crate::{Streams, exec, relay::relay, tunnel, websocket};
-
-pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
-pub type Body = UnsyncBoxBody<Bytes, BoxError>;
+use crate::{Body, BoxError, Streams, backend::send, exec, relay::relay, tunnel, websocket};
 
 /// Hop-by-hop headers, which a proxy must not forward.
 const HOP_BY_HOP_HEADERS: [&str; 7] =
@@ -65,45 +61,7 @@ async fn join(client: OnUpgrade, server: OnUpgrade) -> Result<(), BoxError> {
     Ok(relay(TokioIo::new(client), TokioIo::new(server)).await?)
 }
 
-pub async fn send<C>(request: Request<Body>, connection: C) -> Result<Response<Incoming>, BoxError>
-where
-    C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
-    let (mut sender, driver) = hyper::client::conn::http1::handshake(TokioIo::new(connection)).await?;
-    tokio::spawn(async move {
-        if let Err(error) = driver.with_upgrades().await {
-            debug!(%error, "proxied connection ended");
-        }
-    });
-    Ok(sender.send_request(request).await?)
-}
-
 /// The client's pending upgrade, or `None` if this is not an upgrade request.
 fn upgrade_of(request: &mut Request<Body>) -> Option<OnUpgrade> {
     request.headers().contains_key(header::UPGRADE).then(|| hyper::upgrade::on(request))
-}
-
-/// Builds the SPDY upgrade request for the backend from the client's WebSocket request.
-pub fn spdy_request(parts: &Parts, protocols: &[String]) -> Result<Request<Body>, BoxError> {
-    let mut headers: HeaderMap = parts.headers.clone();
-    for name in [header::SEC_WEBSOCKET_KEY, header::SEC_WEBSOCKET_PROTOCOL, header::SEC_WEBSOCKET_VERSION] {
-        headers.remove(name);
-    }
-    headers.remove(header::SEC_WEBSOCKET_EXTENSIONS);
-    headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-    headers.insert(header::UPGRADE, HeaderValue::from_static("SPDY/3.1"));
-    headers.remove(PROTOCOL_VERSION);
-    for protocol in protocols {
-        headers.append(PROTOCOL_VERSION, HeaderValue::from_str(protocol)?);
-    }
-    let mut request = Request::post(parts.uri.clone()).body(empty())?;
-    *request.headers_mut() = headers;
-    Ok(request)
-}
-
-/// The header that negotiates the stream protocol on top of SPDY.
-pub const PROTOCOL_VERSION: &str = "x-stream-protocol-version";
-
-pub fn empty() -> Body {
-    http_body_util::Empty::new().map_err(|never| match never {}).boxed_unsync()
 }

@@ -3,6 +3,8 @@
 //! Clients upgrade to SPDY/3.1 (older kubectl) or WebSocket (newer kubectl), while kubelets and container runtimes
 //! speak SPDY. [`forward`] relays protocols that both sides support and translates the others.
 
+mod backend;
+mod body;
 mod exec;
 mod forward;
 mod messages;
@@ -11,7 +13,8 @@ mod spdy;
 mod tunnel;
 mod websocket;
 
-pub use forward::{Body, BoxError, forward};
+pub use body::{Body, BoxError};
+pub use forward::forward;
 pub use messages::{Framing, as_messages};
 pub use websocket::{is_requested as wants_websocket, protocols as websocket_protocols};
 

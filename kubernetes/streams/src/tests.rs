@@ -17,7 +17,9 @@ use tokio_util::codec::Framed;
 
 use crate::{
     Body, BoxError, Streams,
-    forward::{PROTOCOL_VERSION, empty, forward, send},
+    backend::{PROTOCOL_VERSION, send},
+    body::empty,
+    forward::forward,
     spdy::{Codec, Frame},
 };
 

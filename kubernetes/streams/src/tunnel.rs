@@ -12,7 +12,7 @@ use tracing::debug;
 
 use crate::{
     Body, BoxError,
-    forward::{PROTOCOL_VERSION, send, spdy_request},
+    backend::{PROTOCOL_VERSION, send, spdy_request},
     websocket,
 };
 

@@ -12,7 +12,7 @@ use tokio_tungstenite::{
     },
 };
 
-use crate::{Body, BoxError, forward::empty, relay::LINGER};
+use crate::{Body, BoxError, body::empty, relay::LINGER};
 
 pub type Socket = WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>;
 
