@@ -1,6 +1,7 @@
 //! The client and its requests. A client owns its shared informers, whose reflectors send their requests through it.
 
 pub(crate) mod informer;
+mod metrics;
 pub(crate) mod reflector;
 
 use std::{sync::Arc, time::Duration};
@@ -19,10 +20,10 @@ use crate::{
     Body, ClientConfig, Error, Resource, Service, Token, Trust, Watcher, body,
     connect::server_url,
     envelope,
-    metrics::Requests,
     transport::{parse, transport},
 };
 use informer::Registry;
+use metrics::Requests;
 
 /// The number of objects in one page of a list.
 const PAGE_SIZE: &str = "500";
@@ -142,7 +143,7 @@ pub struct Client {
     user_agent: HeaderValue,
     accept: HeaderValue,
     pub(crate) informers: Registry,
-    pub(crate) requests: Option<Arc<Requests>>,
+    requests: Option<Arc<Requests>>,
 }
 
 impl ClientConfig {

@@ -1,8 +1,7 @@
-//! What the metrics pages of all components share: the series of their requests and their process, and [`Pages`],
-//! through which one component's server serves the metrics of another.
+//! What the metrics pages of all components share: the series of their process, and [`Pages`], through which one
+//! component's server serves the metrics of another. Each client has the series of its own requests.
 
 mod pages;
-mod requests;
 
 use std::sync::LazyLock;
 
@@ -12,7 +11,6 @@ use prometheus::{
 };
 
 pub use self::pages::{Pages, Registration};
-pub(crate) use self::requests::Requests;
 
 /// Adds a newly declared metric to a registry, and returns it.
 ///

@@ -10,14 +10,14 @@ use prometheus::{
     Histogram, HistogramVec, IntCounter, IntCounterVec, core::Collector as _, histogram_opts, opts, proto::MetricFamily,
 };
 
-use crate::Client;
+use super::Client;
 
 const BUCKETS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
 /// The series of these methods and codes are kept at hand, so that a common request needs no label lookup.
 const METHODS: [Method; 5] = [Method::GET, Method::POST, Method::PUT, Method::PATCH, Method::DELETE];
 const CODES: [StatusCode; 4] = [StatusCode::OK, StatusCode::CREATED, StatusCode::NOT_FOUND, StatusCode::CONFLICT];
 
-pub(crate) struct Requests {
+pub(super) struct Requests {
     totals: IntCounterVec,
     durations: HistogramVec,
     common_totals: [[OnceLock<IntCounter>; CODES.len()]; METHODS.len()],
@@ -41,7 +41,7 @@ impl Requests {
     }
 
     /// `code` is `None` if there was no response.
-    pub(crate) fn record(&self, method: &Method, code: Option<StatusCode>, took: Duration) {
+    pub(super) fn record(&self, method: &Method, code: Option<StatusCode>, took: Duration) {
         let duration = || self.durations.with_label_values(&[method.as_str()]);
         let total =
             || self.totals.with_label_values(&[code.as_ref().map_or("<error>", StatusCode::as_str), method.as_str()]);
