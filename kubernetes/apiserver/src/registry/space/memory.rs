@@ -56,8 +56,8 @@ impl Shortage {
             self.reserve.renew();
             return Ok(0);
         };
-        // No component caches Events.
-        if write.is_status() || write.target == Target::Event {
+        // No component caches Events. `kube-system` has the pods that the cluster itself needs, also to delete volumes.
+        if write.is_status() || write.target == Target::Event || write.namespace == "kube-system" {
             return Ok(0);
         }
         if write.growth() == 0 {

@@ -153,8 +153,8 @@ async fn short_memory_stops_the_namespace_that_grows_and_no_other() {
     percent.store(60, Relaxed);
     assert_eq!(pods_taken(&guard, "tenant", 2000).await, 1000);
     for _ in 0..3 {
-        assert_eq!((pods_taken(&guard, "tenant", 1).await, pods_taken(&guard, "shop", 900).await), (0, 900));
         tokio::time::advance(Duration::from_secs(600)).await;
+        assert_eq!((pods_taken(&guard, "tenant", 1).await, pods_taken(&guard, "shop", 900).await), (0, 900));
     }
     guard.memory.lock().release("tenant", 10 * 4096);
     assert_eq!(pods_taken(&guard, "tenant", 2000).await, 10);
@@ -184,6 +184,7 @@ async fn full_memory_takes_only_what_a_cure_and_the_nodes_need() {
         write(TENANT, Target::Subresource, "tenant", Some(3000), 3300),
         write(TENANT, Target::Other, "tenant", Some(LARGE), LARGE),
         write(CONTROLLER, Target::Event, "tenant", None, 900),
+        write(CONTROLLER, Target::Other, "kube-system", None, 4000),
         write("system:node:a", Target::Subresource, "tenant", Some(3000), 30_000),
         write("system:node:a", Target::Node, "", None, 30_000),
         write("system:node:a", Target::Other, "", None, 2000),
