@@ -33,12 +33,10 @@ fn main() -> ExitCode {
     if let [program, arguments @ ..] = &arguments[..]
         && program == node::dns::PROGRAM
     {
-        host::process::restore_priority();
         // SAFETY: the process has one thread so far.
         return unsafe { node::dns::main(arguments, memory::return_freed_memory()) };
     }
     if arguments == [ingress::process::PROGRAM] {
-        host::process::restore_priority();
         // SAFETY: the process has one thread so far.
         return unsafe { ingress::process::main(Box::pin(memory::return_freed_memory())) };
     }

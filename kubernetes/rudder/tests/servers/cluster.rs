@@ -31,11 +31,11 @@ pub async fn a_deployment_serves_through_an_update_and_a_kill() {
     until(&client, &JOBS, "ask", |job| job.is_condition_true("Complete")).await;
     assert_eq!(logs(&client, "job-name=ask").await, "one\n");
 
-    // Only the server has a raised CPU priority, unless this test was started with a nice value.
+    // The server runs before the runtime and the containers, unless this test was started with a nice value.
     let own = nice_values("self")[0];
-    assert_eq!(nice_values_of("rudder"), [if own == 0 { -10 } else { own }].into());
-    for program in ["containerd", "rudder-dns", "busybox"] {
-        assert_eq!(nice_values_of(program), [own].into(), "{program}");
+    let raised = if own == 0 { -10 } else { own };
+    for (program, nice) in [("rudder", raised), ("rudder-dns", raised), ("containerd", own), ("httpd", own)] {
+        assert_eq!(nice_values_of(program), [nice].into(), "{program}");
     }
 
     // A rolling update replaces the pods.
