@@ -25,6 +25,13 @@ pub async fn secrets_are_encrypted_and_their_keys_are_never_replaced_silently(la
     server.restart().await;
     assert_readable(&server.client(), "first").await;
 
+    // The server writes the marker again while it loads the new keys, which may end after it is ready.
+    until("the server has acknowledged its keys", async || {
+        let records = store(&server).get(Get::prefix("/rudder/keys/servers/")).await.unwrap().kvs;
+        let record: serde_json::Value = serde_json::from_slice(&records[0].value).unwrap();
+        record["generation"].is_u64()
+    })
+    .await;
     // This makes it a cluster of a release without encryption.
     for prefix in ["/registry/secrets/", "/rudder/encrypted"] {
         store(&server).delete(Delete::prefix(prefix)).await.unwrap();
