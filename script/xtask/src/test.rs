@@ -1,7 +1,7 @@
 //! `script/test`: builds the test programs, and runs them side by side.
 //!
-//! Most of them wait for timers, elections and containers, and some fail if they get no CPU in time. Those run a few at
-//! a time. The work that only computes runs beside them at the lowest priority, in the CPU time that they leave.
+//! Most of them wait for timers, elections and containers. Pintle's have timeouts of a second or less, and run one at a
+//! time; Rudder's follow, a few at a time. The work that only computes runs beside Pintle's at the lowest priority.
 
 use std::{
     env,
@@ -21,17 +21,17 @@ use serde_json::Value;
 
 use crate::command::{self, ROOT_FEATURES, target_directory, test_build};
 
-/// How many programs that mostly wait run at a time.
-const WAITING_PROGRAMS: usize = 3;
+/// Prefixes of the names of Rudder's programs, and how many of them run at a time.
+const RUDDER: [&str; 2] = ["kubernetes/", "jepsen/cluster:"];
+const RUDDER_PROGRAMS: usize = 3;
 /// How many programs that only compute run at a time.
 const COMPUTING_PROGRAMS: usize = 2;
 /// The programs that take longest start first, in this order, so that the run does not end with one of them alone.
-const LONGEST: [&str; 4] = ["kubernetes/rudder:servers", "jepsen:jepsen", "server:pintle", "jepsen/cluster:short"];
+const LONGEST: [&str; 3] =
+    ["kubernetes/rudder:servers", "kubernetes/kubelet:containers", "kubernetes/apiserver:answers"];
 /// Prefixes of the names of programs that compute, and depend on no clock.
 const COMPUTING: [&str; 4] =
     ["kubernetes/simulation:", "kubernetes/schema:", "kubernetes/cel:", "kubernetes/api-types:"];
-/// Prefixes of the names of programs that measure time, and therefore run before all others.
-const ALONE: [&str; 1] = ["benches:"];
 /// After this many seconds a program is ended, so that its output is shown.
 const TIMEOUT_SECONDS: &str = "2700";
 const ALERT_TESTS: [&str; 2] =
@@ -62,16 +62,15 @@ pub fn run(selection: &[String]) -> Result<()> {
     ensure!(!programs.is_empty(), "cargo has listed no test program");
 
     let matches = |job: &Job, prefixes: &[&str]| prefixes.iter().any(|prefix| job.name.starts_with(prefix));
-    let (alone, others): (Vec<Job>, Vec<Job>) = programs.into_iter().partition(|job| matches(job, &ALONE));
-    let (computing, mut waiting): (Vec<Job>, Vec<Job>) = others.into_iter().partition(|job| matches(job, &COMPUTING));
-    waiting.sort_by_key(|job| LONGEST.iter().position(|name| *name == job.name).unwrap_or(LONGEST.len()));
+    let (computing, waiting): (Vec<Job>, Vec<Job>) = programs.into_iter().partition(|job| matches(job, &COMPUTING));
+    let (mut rudder, pintle): (Vec<Job>, Vec<Job>) = waiting.into_iter().partition(|job| matches(job, &RUDDER));
+    rudder.sort_by_key(|job| LONGEST.iter().position(|name| *name == job.name).unwrap_or(LONGEST.len()));
     let computing = checks()?.into_iter().chain(computing).collect();
 
     let logs = target_directory()?.join("test-logs");
     fs::create_dir_all(&logs).with_context(|| format!("cannot create {}", logs.display()))?;
-    let mut outcomes = run_queues(vec![Queue::new(alone, 1, 0)], &logs);
-    let queues = vec![Queue::new(waiting, WAITING_PROGRAMS, 0), Queue::new(computing, COMPUTING_PROGRAMS, 19)];
-    outcomes.extend(run_queues(queues, &logs));
+    let mut outcomes = run_queues(vec![Queue::new(pintle, 1, 0), Queue::new(computing, COMPUTING_PROGRAMS, 19)], &logs);
+    outcomes.extend(run_queues(vec![Queue::new(rudder, RUDDER_PROGRAMS, 0)], &logs));
     summarize(&outcomes, &logs)
 }
 
