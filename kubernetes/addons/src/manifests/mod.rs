@@ -94,6 +94,7 @@ async fn run(mut applier: Applier, directory: PathBuf) -> anyhow::Result<()> {
         for entry in entries {
             entry.apply(&mut applier).await;
         }
+        // Poll, because failed manifests become due again with time, without a change of any file.
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

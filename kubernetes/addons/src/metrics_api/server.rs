@@ -57,6 +57,7 @@ pub async fn serve(listener: TcpListener, tls: watch::Receiver<TlsAcceptor>, cli
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
         let Ok((stream, _)) = accepted else {
+            // A delay: no event tells when a file descriptor is free again.
             tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };

@@ -119,6 +119,7 @@ impl Guard {
         let delay = self.throttle.lock().admit(&write, quota, Instant::now())?;
         let charged = self.memory.lock().admit(&write, Instant::now())?;
         if !delay.is_zero() {
+            // The delay is the throttle itself: it slows the client that writes much.
             tokio::time::sleep(delay).await;
         }
         Ok(charged)
