@@ -17,8 +17,8 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use crate::object::ObjectExt;
+use crate::structural::{Rules, Structural};
 use crate::types::{Field, Shape, Text, Type, TypeRef, builtin};
-use crate::validate::Rules;
 
 pub use defaulting::{default, fill_defaults};
 pub use metadata::{CoerceError, coerce_embedded_metadata, coerce_metadata};
@@ -30,14 +30,6 @@ pub(crate) use pruning::prune_value;
 
 /// The fields that every resource has in addition to those of its schema.
 pub(crate) const OBJECT_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
-
-/// The structural schema of one version of a CRD.
-#[derive(Debug)]
-pub(crate) struct Structural {
-    pub rules: Arc<Rules>,
-    /// Disables pruning at every depth: the CRD's `spec.preserveUnknownFields`, or a version without a schema.
-    pub keeps_all: bool,
-}
 
 /// Builds the type of one version of a custom resource from its entry in the CRD's `spec.versions`.
 pub fn type_of(version: &Value, group: &str, kind: &str, keeps_unknown: bool) -> TypeRef {

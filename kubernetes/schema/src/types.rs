@@ -10,7 +10,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::custom::Structural;
+use crate::structural::Structural;
 
 pub use table::{builtin, types};
 

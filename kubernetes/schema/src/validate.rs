@@ -47,15 +47,14 @@ use at::{At, Report};
 pub use crd::{api_approval_condition, non_structural_message, schema_field_path};
 #[allow(deprecated)]
 pub use crd::{approval_of, schema_place, violations_of_structure};
-#[allow(deprecated)]
-pub use custom::loose_duration;
-pub use custom::{
-    CustomType, OldItems, Rule, Rules, TextFormat, blocks_expressions, finalizer_warnings, parse_duration_format,
-};
+pub use custom::{CustomType, OldItems, blocks_expressions, finalizer_warnings};
 pub use ip::{parse as parse_ip, parse_cidr};
 
 pub use crate::cause::Cause;
 pub use crate::go_format::{go_json, go_text, quote};
+#[allow(deprecated)]
+pub use crate::structural::loose_duration;
+pub use crate::structural::{Format as TextFormat, Rule, Rules, parse_duration_format};
 use crate::{Object, ResourceInfo, Shape};
 
 /// An object that is about to be stored, after defaulting and with all server-generated metadata.

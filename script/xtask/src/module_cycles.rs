@@ -9,8 +9,7 @@ use std::{
 };
 
 /// The modules that are on a cycle already. No other may join one; remove those that you free.
-const KNOWN: [(&str, &[&str]); 2] = [
-    ("schema", &["codec", "custom", "resources", "selector", "types", "validate"]),
+const KNOWN: [(&str, &[&str]); 1] = [
     // These call each other in a circle: a write to the world starts the faults that are due, a fault restarts a
     // component or a kubelet, and those write through the link. Only a callback in the world would hide that.
     ("simulation", &["control_plane", "faults", "kubelet", "link", "world"]),

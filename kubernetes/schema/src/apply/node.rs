@@ -3,8 +3,8 @@
 use std::sync::LazyLock;
 
 use super::topology::Topology;
+use crate::structural::Rules;
 use crate::types::{Shape, builtin};
-use crate::validate::Rules;
 
 /// A node of a structural schema.
 #[derive(Clone, Copy, Debug)]

@@ -5,8 +5,8 @@ use serde_json::Value;
 use super::metadata::coerce_value;
 use super::numbers::normalize_numbers;
 use super::pruning::{drop_nulls_of_resource, prune_value};
+use crate::structural::Rules;
 use crate::types::Type;
-use crate::validate::Rules;
 
 /// Defaulting stops after it has added about this much JSON. A default for each item of a long list could otherwise
 /// fill the memory. The result is too large to be stored either way.

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use super::pruning::REPORT_BYTES_MAX;
 use crate::codec::{DecodeError, Encoding, Strictness, decode};
 use crate::go_format::go_json;
+use crate::structural::Rules;
 use crate::types::{Type, builtin};
-use crate::validate::Rules;
 
 /// Why an embedded resource is invalid.
 #[derive(Debug, PartialEq, thiserror::Error)]

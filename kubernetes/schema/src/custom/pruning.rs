@@ -5,8 +5,8 @@ use std::fmt::Write;
 use serde_json::Value;
 
 use super::OBJECT_FIELDS;
+use crate::structural::Rules;
 use crate::types::Type;
-use crate::validate::Rules;
 
 /// Further unknown fields are pruned without being reported. Each path repeats the keys above it, so the report could
 /// otherwise be far larger than the object.

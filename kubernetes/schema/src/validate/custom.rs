@@ -4,8 +4,6 @@ mod check;
 mod correlation;
 mod invariants;
 mod numbers;
-mod rules;
-mod strfmt;
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -14,13 +12,10 @@ use serde_json::Value;
 
 use super::at::{At, Report};
 use super::{Cause, formats, meta, quote};
+use crate::structural::Rules;
 use crate::{Object, Type};
 use check::SchemaError;
 pub use correlation::OldItems;
-pub use rules::{Rule, Rules};
-#[allow(deprecated)]
-pub use strfmt::loose_duration;
-pub use strfmt::{Format as TextFormat, parse_duration_format};
 
 /// The validator for one version of a CRD. It is compiled once and used for many objects.
 #[derive(Debug)]

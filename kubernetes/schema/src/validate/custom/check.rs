@@ -7,8 +7,8 @@ use serde_json::{Map, Number, Value};
 
 use super::ROOT_PATH;
 use super::numbers::{self, Violation};
-use super::rules::Rules;
 use crate::interrupt;
+use crate::structural::Rules;
 use crate::validate::{Cause, go_json, quote};
 
 /// The budget of one validation. A step is about the work of checking one scalar. A schema multiplies the work for an

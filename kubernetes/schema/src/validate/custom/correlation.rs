@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
-use super::rules::Rules;
+use crate::structural::Rules;
 
 /// The items of a stored list, indexed by their `x-kubernetes-list-map-keys`.
 #[derive(Debug)]

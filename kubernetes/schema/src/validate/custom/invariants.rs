@@ -4,9 +4,9 @@ use std::collections::HashMap;
 
 use serde_json::{Map, Value, json};
 
-use super::rules::Rules;
 use crate::ObjectExt;
 use crate::custom::coerce_metadata;
+use crate::structural::Rules;
 use crate::validate::at::{At, Report};
 use crate::validate::{formats, go_json, meta};
 

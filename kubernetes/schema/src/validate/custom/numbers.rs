@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 
 use serde_json::Number;
 
-use super::rules::{Bound, Rules};
+use crate::structural::{Bound, Rules};
 
 /// A violated constraint.
 pub enum Violation {

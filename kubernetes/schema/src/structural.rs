@@ -1,11 +1,24 @@
 //! The structural schema: the compiled form of a CRD's OpenAPI schema.
 
+mod strfmt;
+
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use regex::Regex;
 use serde_json::Value;
 
-use super::strfmt::Format;
+#[allow(deprecated)]
+pub use strfmt::loose_duration;
+pub use strfmt::{Format, parse_duration_format};
+
+/// The structural schema of one version of a CRD.
+#[derive(Debug)]
+pub(crate) struct Structural {
+    pub rules: Arc<Rules>,
+    /// Disables pruning at every depth: the CRD's `spec.preserveUnknownFields`, or a version without a schema.
+    pub keeps_all: bool,
+}
 
 /// The constraints that a schema puts on one value.
 #[derive(Debug, Default)]

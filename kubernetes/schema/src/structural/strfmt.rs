@@ -7,8 +7,7 @@ use base64::Engine;
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use regex::Regex;
 
-use crate::url;
-use crate::validate::{formats, ip};
+use crate::{formats, ip, url};
 
 /// Like Go's decoder, this one accepts non-zero trailing bits.
 const BASE64: GeneralPurpose =
