@@ -14,7 +14,6 @@
 //! Sources: etcd, `server/auth/store.go` (AuthInfoFromCtx, AuthInfoFromTLS), `server/etcdserver/v3_server.go`.
 
 mod caller;
-mod ecdsa_p521;
 mod jwt;
 mod passwords;
 mod service;

@@ -1,4 +1,7 @@
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use tempfile::TempDir;
 
@@ -111,6 +114,20 @@ fn a_private_key_alone_is_enough_and_openssl_s_older_form_is_taken() {
         let jwt = jwt(&[("sign-method", method), ("priv-key", private.to_str().unwrap())]).unwrap();
         assert!(whole(method).info(&jwt.issue("u", 1).unwrap()).is_some(), "{method}");
         assert!(jwt.info(&whole(method).issue("u", 1).unwrap()).is_some(), "{method}");
+    }
+}
+
+#[test]
+fn short_rsa_keys_keys_without_a_public_point_and_certificates_are_taken() {
+    for (method, private, public) in [
+        ("RS256", "rsa1024.pkcs1.pem", "rsa1024.pkcs1.pub.pem"),
+        ("PS256", "rsa1024.pkcs1.pem", "rsa1024.pkcs1.pub.pem"),
+        ("ES256", "p256.no-point.pem", "p256.cert.pem"),
+    ] {
+        let [private, public] = [private, public].map(key);
+        let signing = jwt(&[("sign-method", method), ("priv-key", private.to_str().unwrap())]).unwrap();
+        let verifying = jwt(&[("sign-method", method), ("pub-key", public.to_str().unwrap())]).unwrap();
+        assert!(verifying.info(&signing.issue("u", 1).unwrap()).is_some(), "{method}");
     }
 }
 
