@@ -10,7 +10,7 @@ use api_client::Key;
 use super::{
     element::{Elements, Set, Value, elements, for_each_element, shared_elements, to_element},
     endpoint::keep_indexes,
-    port::{Frontend, ServicePort},
+    port::{Claim, Frontend, ServicePort},
     stale::Endpoints,
     sticky,
     table::{Chain, SMALLEST_CAPACITY, TableSettings, base_table},
@@ -27,9 +27,8 @@ const PREPARED_CAPACITY: usize = 1024;
 #[derive(Default)]
 pub struct AppliedServices {
     services: BTreeMap<Key, Vec<ServicePort>>,
-    /// The Service that owns each frontend. If two claim the same address and port, the first one keeps it,
-    /// unless it is the cluster IP of the second.
-    owners: HashMap<Frontend, Key>,
+    /// The Service that owns each frontend: the first of those with the strongest claim.
+    owners: HashMap<Frontend, (Key, Claim)>,
     /// The Services that were denied a frontend because another one owns it.
     waiting: BTreeSet<Key>,
     /// The number of ports that need each shared element.
@@ -56,17 +55,19 @@ pub struct Update {
 impl AppliedServices {
     /// Records the new ports of each changed Service. A deleted Service has none.
     pub fn change(&mut self, mut changes: BTreeMap<Key, Vec<ServicePort>>) -> Update {
-        for key in self.claim_cluster_ips(&changes) {
+        let mut update = Update::default();
+        if self.withdraw_claims(&changes) {
+            update.requeue.extend(std::mem::take(&mut self.waiting));
+        }
+        for key in self.claim_frontends(&changes) {
             // It gives the frontend up in the same transaction.
             changes.entry(key).or_insert_with_key(|key| self.services.get(key).cloned().unwrap_or_default());
         }
-        let mut update = Update::default();
         let (mut removed, mut new) = (Elements::new(), Elements::new());
         let (mut rewritten, mut unused) = (sticky::Chains::new(), std::mem::take(&mut self.retired));
-        let (leaving, others): (Vec<_>, Vec<_>) = changes.into_iter().partition(|(_, ports)| ports.is_empty());
-        for (key, ports) in leaving.into_iter().chain(others) {
+        for (key, ports) in changes {
             let old = self.services.remove(&key).unwrap_or_default();
-            let ports = self.claim_frontends(&key, &old, ports, &mut update);
+            let ports = self.keep_owned(&key, &old, ports, &mut update);
             let (before, after) = (elements(&old), elements(&ports));
             removed.extend(before.iter().filter(|(element, value)| after.get(element) != Some(value)));
             new.extend(after.iter().filter(|(element, value)| before.get(element) != Some(value)));
@@ -92,18 +93,38 @@ impl AppliedServices {
         Update { transaction: Transaction { commands, removed, added }, ..update }
     }
 
-    /// Gives these Services their cluster frontends, which a Service of any namespace may name as an external IP.
-    /// Returns the Services that lose one.
-    pub fn claim_cluster_ips(&mut self, changes: &BTreeMap<Key, Vec<ServicePort>>) -> BTreeSet<Key> {
+    /// Frees the frontends that these Services no longer claim, and updates their claims to the others. Returns whether
+    /// a claim has ended or become weaker.
+    fn withdraw_claims(&mut self, changes: &BTreeMap<Key, Vec<ServicePort>>) -> bool {
+        let mut is_withdrawn = false;
+        for (key, ports) in changes {
+            let Some(old) = self.services.get(key) else { continue };
+            let mut claims = HashMap::new();
+            for (frontend, claim) in ports.iter().flat_map(ServicePort::claims) {
+                let strongest = claims.entry(frontend).or_insert(claim);
+                *strongest = claim.max(*strongest);
+            }
+            for frontend in old.iter().flat_map(ServicePort::frontends) {
+                let after = claims.get(frontend).copied();
+                let before = match after {
+                    Some(claim) => self.owners.insert(*frontend, (key.clone(), claim)),
+                    None => self.owners.remove(frontend),
+                };
+                is_withdrawn |= before.map(|(_, claim)| claim) > after;
+            }
+        }
+        is_withdrawn
+    }
+
+    /// Gives these Services each frontend that is free or whose owner has a weaker claim. Returns the Services that lose
+    /// one.
+    pub fn claim_frontends(&mut self, changes: &BTreeMap<Key, Vec<ServicePort>>) -> BTreeSet<Key> {
         let mut displaced = BTreeSet::new();
         for (key, ports) in changes {
-            for port in ports {
-                let owner = self.owners.entry(port.cluster).or_insert_with(|| key.clone());
-                let owned = changes.get(&*owner).or_else(|| self.services.get(&*owner));
-                // The ports are grouped by cluster IP, of which a Service has at most two.
-                let mut ends = owned.into_iter().flat_map(|ports| ports.first().into_iter().chain(ports.last()));
-                if !ends.any(|end| end.cluster.address == port.cluster.address) {
-                    displaced.insert(std::mem::replace(owner, key.clone()));
+            for (frontend, claim) in ports.iter().flat_map(ServicePort::claims) {
+                let owner = self.owners.entry(frontend).or_insert_with(|| (key.clone(), claim));
+                if owner.1 < claim {
+                    displaced.insert(std::mem::replace(owner, (key.clone(), claim)).0);
                 }
             }
         }
@@ -111,9 +132,9 @@ impl AppliedServices {
     }
 
     /// Records a Service for a full sync, which takes its elements from [`Self::rules`] and [`Self::elements`]. It
-    /// follows [`Self::claim_cluster_ips`] for all Services.
+    /// follows [`Self::claim_frontends`] for all Services.
     pub fn load(&mut self, key: Key, ports: Vec<ServicePort>, update: &mut Update) {
-        let ports = self.claim_frontends(&key, &[], ports, update);
+        let ports = self.keep_owned(&key, &[], ports, update);
         for element in shared_elements(&ports) {
             self.acquire(element);
         }
@@ -178,37 +199,28 @@ impl AppliedServices {
         }
     }
 
-    /// Claims the frontends that no other Service owns, and keeps each remaining endpoint at its index.
-    fn claim_frontends(
+    /// Leaves out the frontends that another Service owns, and keeps each remaining endpoint at its index.
+    fn keep_owned(
         &mut self,
         key: &Key,
         old: &[ServicePort],
         mut ports: Vec<ServicePort>,
         update: &mut Update,
     ) -> Vec<ServicePort> {
-        for frontend in old.iter().flat_map(ServicePort::frontends) {
-            if self.owners.get(frontend) == Some(key) {
-                self.owners.remove(frontend);
-            }
-        }
         self.waiting.remove(key);
         let mut has_conflict = false;
-        let mut take = |frontend: &Frontend| {
-            let owner = self.owners.entry(*frontend).or_insert_with(|| key.clone());
-            has_conflict |= owner != key;
-            owner == key
+        let mut owns = |frontend: &Frontend| {
+            let is_owner = self.owners.get(frontend).is_some_and(|(owner, _)| owner == key);
+            has_conflict |= !is_owner;
+            is_owner
         };
         ports.retain_mut(|port| {
-            port.external.retain(&mut take);
+            port.external.retain(&mut owns);
             port.firewalled.retain(|frontend| port.external.binary_search(frontend).is_ok());
-            take(&port.cluster)
+            owns(&port.cluster)
         });
         if has_conflict {
             self.waiting.insert(key.clone());
-        }
-        let is_released = |frontend: &Frontend| !self.owners.contains_key(frontend);
-        if !self.waiting.is_empty() && old.iter().flat_map(ServicePort::frontends).any(is_released) {
-            update.requeue.extend(std::mem::take(&mut self.waiting));
         }
         let old: HashMap<Frontend, &ServicePort> = old.iter().map(|old| (old.cluster, old)).collect();
         for port in &mut ports {
@@ -280,6 +292,7 @@ fn record_stale_entries(before: Option<&ServicePort>, port: &ServicePort, update
 
 #[cfg(test)]
 mod tests {
+    use rand::{Rng, SeedableRng, rngs::StdRng};
     use serde_json::{Value as Json, json};
 
     use super::{super::endpoint::NodeInfo, super::port::ports, super::table::TABLE, *};
@@ -305,6 +318,15 @@ mod tests {
 
     fn change(applied: &mut AppliedServices, name: &str, ports: Vec<ServicePort>) -> Update {
         applied.change(BTreeMap::from([(Key::new("x", name), ports)]))
+    }
+
+    fn full_sync(plans: BTreeMap<Key, Vec<ServicePort>>) -> AppliedServices {
+        let mut applied = AppliedServices::default();
+        applied.claim_frontends(&plans);
+        for (key, ports) in plans {
+            applied.load(key, ports, &mut Update::default());
+        }
+        applied
     }
 
     #[test]
@@ -371,18 +393,11 @@ add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 
             let spec = json!({"clusterIPs": [cluster_ip], "externalIPs": external_ips, "ports": ports});
             (Key::new("x", name), service(spec, &[endpoint]))
         };
-        let loaded = |plans: BTreeMap<Key, Vec<ServicePort>>| {
-            let mut applied = AppliedServices::default();
-            applied.claim_cluster_ips(&plans);
-            for (key, ports) in plans {
-                applied.load(key, ports, &mut Update::default());
-            }
-            applied.elements().collect::<BTreeSet<Element>>()
-        };
         for name in ["a", "z"] {
             let (owner, other) = (plan("m", "10.96.0.1", &[], 11), plan(name, "10.96.0.2", &["10.96.0.1"], 12));
-            let expected = loaded([owner.clone(), plan(name, "10.96.0.2", &[], 12)].into());
-            assert_eq!(loaded([owner.clone(), other.clone()].into()), expected);
+            let expected: BTreeSet<Element> =
+                full_sync([owner.clone(), plan(name, "10.96.0.2", &[], 12)].into()).elements().collect();
+            assert_eq!(full_sync([owner.clone(), other.clone()].into()).elements().collect::<BTreeSet<_>>(), expected);
             for steps in
                 [vec![vec![&other], vec![&owner]], vec![vec![&owner], vec![&other]], vec![vec![&owner, &other]]]
             {
@@ -399,11 +414,69 @@ add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 
     }
 
     #[test]
+    fn a_frontend_is_with_the_strongest_claim_after_any_changes() {
+        let contested = Frontend { address: node().node_port_addresses[0], protocol: Protocol::Tcp, port: 30080 };
+        // The Service's fields for each way to claim that frontend, and its strength.
+        let (named, balanced) = (json!([contested.address]), json!([{"ip": contested.address}]));
+        let ways = [
+            (json!([]), json!([]), 0, None),
+            (named.clone(), json!([]), 0, Some(Claim::ExternalIp)),
+            (json!([]), balanced.clone(), 0, Some(Claim::Assigned)),
+            (named, balanced, 0, Some(Claim::Assigned)),
+            (json!([]), json!([]), 30080, Some(Claim::Assigned)),
+        ];
+        let keys = ["a", "b", "c"].map(|name| Key::new("x", name));
+        let plan = |index: usize, way: usize| {
+            // Any other way stands for a deleted Service.
+            let Some((external_ips, ingress, node_port, _)) = ways.get(way) else { return Vec::new() };
+            let port = json!({"port": 30080, "nodePort": node_port, "protocol": "TCP"});
+            let spec =
+                json!({"clusterIPs": [format!("10.96.0.{index}")], "externalIPs": external_ips, "ports": [port]});
+            ports(&fixture(json!({"spec": spec, "status": {"loadBalancer": {"ingress": ingress}}})), &[], &node())
+        };
+        let owner = |applied: &AppliedServices| {
+            let has = |ports: &Vec<ServicePort>| ports.iter().any(|port| port.external.contains(&contested));
+            let mut owners = (0..keys.len()).filter(|index| applied.services.get(&keys[*index]).is_some_and(has));
+            let first = owners.next();
+            assert_eq!(owners.next(), None);
+            first
+        };
+        let (mut random, mut chosen) = (StdRng::seed_from_u64(1), [ways.len(); 3]);
+        let (mut applied, mut kernel) = (AppliedServices::default(), BTreeSet::<Element>::new());
+        for _ in 0..500 {
+            let (before, mut changed) = (owner(&applied), Vec::new());
+            for _ in 0..random.random_range(1..=3) {
+                let index = random.random_range(0..keys.len());
+                chosen[index] = random.random_range(0..=ways.len());
+                changed.push(keys[index].clone());
+            }
+            let plans = |wanted: &[Key]| -> BTreeMap<_, _> {
+                let all = keys.iter().enumerate().filter(|(_, key)| wanted.contains(key));
+                all.map(|(index, key)| (key.clone(), plan(index, chosen[index]))).collect()
+            };
+            for _ in 0..2 {
+                let Update { transaction, requeue, .. } = applied.change(plans(&changed));
+                assert!(transaction.removed.iter().all(|element| kernel.remove(element)));
+                assert!(transaction.added.into_iter().all(|element| kernel.insert(element)));
+                changed = requeue;
+            }
+            assert!(changed.is_empty());
+            assert_eq!(kernel, applied.elements().collect());
+            let claim = |index: usize| ways.get(chosen[index]).and_then(|way| way.3);
+            let strongest = (0..keys.len()).filter_map(claim).max();
+            assert_eq!(owner(&applied).map(claim), strongest.map(Some), "{chosen:?}");
+            assert_eq!(owner(&full_sync(plans(&keys))).map(claim), strongest.map(Some), "{chosen:?}");
+            if strongest.is_some() && before.and_then(claim) == strongest {
+                assert_eq!(owner(&applied), before, "an equal claim takes nothing");
+            }
+        }
+    }
+
+    #[test]
     fn a_change_of_endpoints_needs_no_nft_and_equals_a_full_sync() {
         let key = Key::new("x", "web");
         let loaded = |endpoints: &[u8]| {
-            let mut applied = AppliedServices::default();
-            applied.load(key.clone(), service(json!({}), endpoints), &mut Update::default());
+            let mut applied = full_sync([(key.clone(), service(json!({}), endpoints))].into());
             applied.rules(&[Family::V4], &TableSettings::default());
             applied
         };

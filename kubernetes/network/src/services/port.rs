@@ -47,12 +47,24 @@ impl fmt::Display for Frontend {
     }
 }
 
+/// Why a Service has a frontend, from the weakest reason to the strongest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Claim {
+    /// A Service of any namespace may name any address in `externalIPs`.
+    ExternalIp,
+    /// A node port or a load balancer IP.
+    Assigned,
+    ClusterIp,
+}
+
 /// One port of a Service in one address family.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServicePort {
     pub cluster: Frontend,
     /// Node ports, external IPs and load balancer IPs, in order.
     pub external: Vec<Frontend>,
+    /// The frontends that only `externalIPs` names, in order.
+    pub external_ips: Vec<Frontend>,
     /// The load balancer frontends that only `source_ranges` may use.
     pub firewalled: Vec<Frontend>,
     pub source_ranges: Vec<IpNet>,
@@ -75,6 +87,14 @@ pub struct ServicePort {
 impl ServicePort {
     pub fn frontends(&self) -> impl Iterator<Item = &Frontend> {
         std::iter::once(&self.cluster).chain(&self.external)
+    }
+
+    pub fn claims(&self) -> impl Iterator<Item = (Frontend, Claim)> {
+        let external = self.external.iter().map(|frontend| match self.external_ips.binary_search(frontend) {
+            Ok(_) => (*frontend, Claim::ExternalIp),
+            Err(_) => (*frontend, Claim::Assigned),
+        });
+        std::iter::once((self.cluster, Claim::ClusterIp)).chain(external)
     }
 }
 
@@ -136,12 +156,16 @@ fn service_port(
         let addresses = node.node_port_addresses.iter().filter(|address| of_family(address));
         external.extend(addresses.map(|address| Frontend { address: *address, protocol, port: node_port }));
     }
-    external.extend(spec.external_ips.iter().filter_map(|ip| ip.addr()).filter(of_family).map(frontend));
     let ingress = service.status.load_balancer.ingress.iter();
     let ingress = ingress.filter(|ingress| matches!(ingress.ip_mode, None | Some(LoadBalancerIPMode::VIP)));
     let load_balancer: Vec<Frontend> =
         ingress.filter_map(|ingress| ingress.ip.addr()).filter(of_family).map(frontend).collect();
     external.extend(&load_balancer);
+    external.sort_unstable();
+    let named = spec.external_ips.iter().filter_map(|ip| ip.addr()).filter(of_family).map(frontend);
+    let mut external_ips: Vec<Frontend> = named.filter(|named| external.binary_search(named).is_err()).collect();
+    external_ips.sort_unstable();
+    external.extend(&external_ips);
     external.sort_unstable();
     external.dedup();
 
@@ -181,6 +205,7 @@ fn service_port(
     Some(ServicePort {
         cluster: frontend(address),
         external,
+        external_ips,
         firewalled,
         source_ranges: IpNet::aggregate(&source_ranges),
         has_endpoints: endpoints.iter().any(|endpoint| endpoint.ready || endpoint.is_serving_and_terminating()),

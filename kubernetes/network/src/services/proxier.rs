@@ -230,7 +230,7 @@ impl Proxier {
             plans.insert(key, ports);
             tokio::task::consume_budget().await;
         }
-        self.applied.claim_cluster_ips(&plans);
+        self.applied.claim_frontends(&plans);
         for (key, ports) in plans {
             self.applied.load(key, ports, &mut update);
             tokio::task::consume_budget().await;
