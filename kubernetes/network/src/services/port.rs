@@ -96,6 +96,13 @@ impl ServicePort {
         });
         std::iter::once((self.cluster, Claim::ClusterIp)).chain(external)
     }
+
+    pub fn remove_external_ips_in(&mut self, ranges: &[IpNet]) {
+        self.external.retain(|frontend| {
+            self.external_ips.binary_search(frontend).is_err()
+                || !ranges.iter().any(|range| range.contains(&frontend.address))
+        });
+    }
 }
 
 fn is_proxied(service: &Service) -> bool {

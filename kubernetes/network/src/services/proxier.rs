@@ -324,6 +324,8 @@ impl Proxier {
         }
         let mut ports = service.map_or_else(Vec::new, |service| port::ports(&service, &slices, &self.node_info));
         ports.retain(|port| self.families.contains(&Family::of(port.cluster.address)));
+        // Some cluster IPs are not proxied, so nothing else keeps them from being taken. The DNS server has one.
+        ports.iter_mut().for_each(|port| port.remove_external_ips_in(&self.options.service_ranges));
         ports
     }
 

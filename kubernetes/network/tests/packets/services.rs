@@ -43,6 +43,20 @@ fn services_are_reached_from_pods_the_node_and_outside() {
 }
 
 #[test]
+fn an_external_ip_does_not_take_the_address_of_the_dns_server() {
+    let world = World::new();
+    world.node.sh("ip addr add 10.96.0.10/32 dev lo");
+    serve(&world.node, "node");
+    serve(&world.first, "first");
+    world.proxy();
+    let external = ["10.96.0.10", "192.168.7.1"];
+    let spec = json!({"clusterIPs": ["10.96.0.1"], "externalIPs": external, "ports": [{"port": 8080}]});
+    world.service(spec, &["10.1.0.2"]);
+    expect(&world.outside, "192.168.7.1:8080", "first 10.1.0.1");
+    assert_eq!(request(&world.second, "10.96.0.10:8080"), "node 10.1.0.3");
+}
+
+#[test]
 fn a_service_loses_the_endpoints_of_a_slice_that_moves_away_or_is_headless() {
     let world = World::new();
     serve(&world.first, "first");
