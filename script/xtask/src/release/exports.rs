@@ -52,10 +52,10 @@ pub fn compare(last_release: &LastRelease) -> Result<()> {
     Ok(())
 }
 
-pub fn packages_with_default_features() -> Result<Vec<String>> {
-    let has_default = |package: &&Value| package["features"]["default"].as_array().is_some_and(|list| !list.is_empty());
+pub fn packages_with_feature(feature: &str) -> Result<Vec<String>> {
     let packages = packages(Path::new("."))?;
-    Ok(packages.iter().filter(has_default).filter_map(|package| Some(package["name"].as_str()?.to_owned())).collect())
+    let with_feature = packages.iter().filter(|package| package["features"][feature].is_array());
+    Ok(with_feature.filter_map(|package| Some(package["name"].as_str()?.to_owned())).collect())
 }
 
 /// The workspace's packages, as `cargo metadata` describes them.

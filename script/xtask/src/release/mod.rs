@@ -23,6 +23,8 @@ use crate::command::{self, ROOT_FEATURES, target_directory, test_build};
 
 /// What `script/conformance` needs in the directory of `--programs`.
 const CONFORMANCE_PROGRAMS: [&str; 7] = ["e2e.test", "ginkgo", "kubectl", "agnhost", "nnp", "sample-apiserver", "etcd"];
+/// The only default feature in the workspace.
+const STORE_FEATURE: &str = "embedded-store";
 
 pub fn run(arguments: &[String]) -> Result<()> {
     if arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
@@ -98,7 +100,7 @@ impl Release {
                 setup(&["--release", "cargo-deny"])?;
                 command::run(Command::new("cargo").args(["deny", "--locked", "check"]))
             }
-            Step::Features => self.check_without_default_features(),
+            Step::Features => self.check_without_store(),
             Step::MinimumRust => self.check_with_minimum_rust(),
             Step::Exports => {
                 setup(&["--release", "cargo-semver-checks"])?;
@@ -126,21 +128,23 @@ impl Release {
         }
     }
 
-    /// One package at a time, because the features of packages that are checked together add up.
-    fn check_without_default_features(&self) -> Result<()> {
-        for package in exports::packages_with_default_features()? {
-            let mut check = Command::new("script/build");
-            check.args(["check", "--locked", "--no-default-features", "--all-targets", "-p", &package]);
-            command::run(check.env("CARGO_TARGET_DIR", self.directory.join("features")))?;
-        }
-        Ok(())
+    /// Only the packages that have the feature, because any other that needs the store would turn it on for all.
+    fn check_without_store(&self) -> Result<()> {
+        let packages = exports::packages_with_feature(STORE_FEATURE)?;
+        ensure!(!packages.is_empty(), "no package has the feature {STORE_FEATURE}");
+        let mut check = Command::new("script/build");
+        check.args(["check", "--locked", "--keep-going", "--all-targets", "--no-default-features"]);
+        // Rudder's test programs are left out without these.
+        check.args(["--features", "rudder/machines,rudder/stock"]);
+        check.args(packages.iter().flat_map(|package| ["-p", package]));
+        command::run(check.env("CARGO_TARGET_DIR", self.directory.join("features")))
     }
 
     fn check_with_minimum_rust(&self) -> Result<()> {
         setup(&["--release", "minimum-rust"])?;
         let mut check = Command::new("script/build");
         check.arg(concat!("+", env!("CARGO_PKG_RUST_VERSION")));
-        check.args(["check", "--locked", "--workspace", "--all-targets", "--features", ROOT_FEATURES]);
+        check.args(["check", "--locked", "--keep-going", "--workspace", "--all-targets", "--features", ROOT_FEATURES]);
         command::run(check.env("CARGO_TARGET_DIR", self.directory.join("minimum-rust")))
     }
 

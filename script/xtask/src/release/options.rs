@@ -20,7 +20,7 @@ pub enum Step {
 
 const STEPS: [(Step, &str, &str); 9] = [
     (Step::Dependencies, "dependencies", "cargo deny: advisories, licences and sources"),
-    (Step::Features, "features", "each crate compiles without its default features"),
+    (Step::Features, "features", "Rudder and its tests compile without the embedded store"),
     (Step::MinimumRust, "minimum-rust", "everything compiles with the Rust version that Cargo.toml declares"),
     (Step::Exports, "exports", "the crates still export what the last release did"),
     (Step::Package, "package", "builds the programs and packages, which the next three steps test"),
