@@ -29,6 +29,11 @@ pub fn name() -> Result<String> {
     Ok(commit(Path::new("."))?[..8].to_owned())
 }
 
+/// Whether `version` is what `rudder --version` prints in the release `name`. Until 0.2.0 it printed no commit.
+pub fn is_version_of(version: &str, name: &str) -> bool {
+    version.contains(&format!("+{name}")) || name == "d3538a11" && version.starts_with("rudder 0.1.0 ")
+}
+
 impl LastRelease {
     /// Its source and builds will be kept in a directory below `parent`.
     pub fn find(parent: &Path) -> Result<Self> {
@@ -71,6 +76,13 @@ impl LastRelease {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_program_of_another_commit_is_not_the_release() {
+        let (old, new) = ("rudder 0.1.0 (Kubernetes v1.36.2)", "rudder 0.2.0+12345678 (Kubernetes v1.36.2)");
+        assert!(is_version_of(old, "d3538a11") && is_version_of(new, "12345678"));
+        assert!(!is_version_of(new, "d3538a11") && !is_version_of(old, "12345678"));
+    }
 
     #[test]
     fn the_last_release_has_recorded_its_data() {

@@ -166,10 +166,15 @@ impl Release {
     }
 
     fn check_previous(&self) -> Result<()> {
-        match &self.options.previous {
-            Some(program) => ensure!(program.is_file(), "--previous: {} is not a file", program.display()),
-            None => drop(LastRelease::find(&self.directory)?),
-        }
+        let Some(program) = &self.options.previous else { return LastRelease::find(&self.directory).map(drop) };
+        let version = command::output(Command::new(program).arg("--version")).context("--previous")?;
+        let name = last_release::name()?;
+        ensure!(
+            last_release::is_version_of(&version, &name),
+            "--previous: {} is `{}`, and not the last release, {name}",
+            program.display(),
+            version.trim()
+        );
         Ok(())
     }
 
