@@ -14,11 +14,11 @@ use tokio::runtime::Runtime;
 
 use crate::{
     Options,
-    faults::Fault,
     fork::Child,
     host,
     run::{Cluster, Report, Variation},
     scene::Scene,
+    schedule::Fault,
     world::IS_TOLD,
 };
 

@@ -1,88 +1,21 @@
-//! Starts and crashes the product's components: the API server, and a process with the controllers and the scheduler.
+//! Starts the product's components: the API server, and a process with the controllers and the scheduler.
 
 use std::time::Duration;
 
 use api_client::{Key, LeaderLease, LeaseTimings, Term};
-use apiserver::{Config, Fence, Handle, Service};
-use parking_lot::Mutex;
-use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
+use apiserver::Config;
 use testkit_api::store;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    actors::{HOST_PREFIX, LEASE, MANAGER, SCHEDULER, USER, leader},
+    actors::{LEASE, MANAGER, SCHEDULER, USER},
     kubelet, link,
+    processes::ControlPlane,
     world::{World, tell},
 };
 
 const SERVICE_CIDR: &str = "10.96.0.0/24";
-
-pub struct ControlPlane {
-    api_server: Mutex<Option<(Handle, CancellationToken)>>,
-    /// The number of the host that runs the controllers, and the token that ends its process.
-    controllers: Mutex<(u32, CancellationToken)>,
-    /// Held by whoever stops and starts components, so that nothing runs twice by accident.
-    pub restarts: tokio::sync::Mutex<()>,
-    /// The controllers that are started.
-    pub enabled: Mutex<Vec<String>>,
-    /// The certificate and key that sign certificate requests. The key also signs tokens.
-    signer: (String, String),
-}
-
-impl Default for ControlPlane {
-    fn default() -> Self {
-        let key = KeyPair::generate().expect("a key can be generated");
-        let mut authority = CertificateParams::default();
-        authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let certificate = authority.self_signed(&key).expect("the parameters are valid");
-        Self {
-            api_server: Mutex::default(),
-            controllers: Mutex::new((1, CancellationToken::new())),
-            restarts: tokio::sync::Mutex::default(),
-            enabled: Mutex::new(controllers::known_controllers().map(|(name, _)| name.to_owned()).collect()),
-            signer: (certificate.pem(), key.serialize_pem()),
-        }
-    }
-}
-
-impl ControlPlane {
-    /// The running API server, and the token that its crash cancels.
-    pub fn api_server(&self) -> Option<(Service, CancellationToken)> {
-        self.api_server.lock().as_ref().map(|(handle, crashed)| (handle.service(), crashed.clone()))
-    }
-
-    pub fn crash_api_server(&self) {
-        if let Some((handle, crashed)) = self.api_server.lock().take() {
-            crashed.cancel();
-            // The server can reach nobody any more. This only ends its tasks.
-            tokio::spawn(handle.stop());
-        }
-    }
-
-    pub fn crash_controllers(&self) {
-        self.controllers.lock().1.cancel();
-    }
-
-    /// The name of the host that runs the controllers.
-    pub fn host(&self) -> String {
-        format!("{HOST_PREFIX}{}", self.controllers.lock().0)
-    }
-
-    /// Makes the next start of the controllers happen on a new host. Returns the token that ends the old process.
-    pub fn move_controllers(&self) -> CancellationToken {
-        let mut controllers = self.controllers.lock();
-        controllers.0 += 1;
-        controllers.1.clone()
-    }
-}
-
-/// The current term, if it is that of `host`.
-pub fn fence(world: &World, host: &str) -> Option<Fence> {
-    let objects = world.objects.lock();
-    let lease = objects.get("leases", "kube-system", LEASE).filter(|_| leader(&objects) == host)?;
-    Some(Fence::new(lease))
-}
 
 /// Each actor's token is its name. All have the permissions that they have in a real cluster.
 fn token_file() -> String {

@@ -1,163 +1,50 @@
-//! What goes wrong in a run. Each fault starts right after a write, and heals by itself.
+//! Injects the faults. Each heals by itself.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-    time::Duration,
-};
+use std::{ops::Range, time::Duration};
 
 use rand::seq::IndexedRandom;
-use serde::{Deserialize, Serialize};
-use tokio::{sync::oneshot, time::sleep};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
-    actors, control_plane, host,
-    kubelet::{self, State},
+    actors, control_plane,
+    disturbances::{RequestFault, WatchEnd},
+    host, kubelet,
+    machine::State,
+    schedule::{Fault, Pending},
     world::{World, tell},
 };
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "kebab-case")]
-pub enum Fault {
-    /// The process with controllers and scheduler dies before it sees the response to the write.
-    ControllersCrash,
-    /// The API server dies, and half of the time the controllers with it.
-    ApiServerCrash,
-    /// Requests are executed, but end in a timeout or a reset connection.
-    LostResponses,
-    /// Objects change just before a write to them arrives.
-    Conflicts,
-    /// Requests get 429.
-    TooManyRequests,
-    /// Requests get 500.
-    InternalErrors,
-    /// The watches of some resources deliver nothing for a while.
-    WatchesLag,
-    /// The watches of some resources lag, and then lose their connection.
-    WatchesBreak,
-    /// The watches of some resources lag, and then end with 410.
-    WatchesExpire,
-    /// The API server's watches of the store lag. Then it loses its connection, and the history is compacted.
-    StoreDisconnects,
-    /// The leader's requests are delayed until another process has taken over.
-    SecondLeader,
-    /// The store goes back to a backup. The control plane restarts, and the kubelets keep running.
-    StoreRestored,
-    /// A node is powered off or cut off, and returns.
-    NodeVanishes,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub enum RequestFault {
-    LostResponse,
-    Conflict,
-    TooManyRequests,
-    InternalError,
-}
-
-#[derive(Clone, Copy)]
-pub enum WatchEnd {
-    Break,
-    Expire,
-}
-
-/// What is wrong right now. The times are those of [`host::elapsed`].
-#[derive(Default)]
-pub struct Disturbances {
-    /// Each fault strikes a request with its probability, until its time.
-    request_faults: Vec<(RequestFault, f64, Duration)>,
-    /// By resource.
-    pub stalled_until: BTreeMap<String, Duration>,
-    /// The host and resource of each open watch.
-    watches: Vec<(String, String, oneshot::Sender<WatchEnd>)>,
-    /// The hosts whose requests wait for the token.
-    pub held: BTreeMap<String, CancellationToken>,
-    /// The hosts whose requests fail.
-    pub cut_off: BTreeSet<String>,
-    pub store_connections: Vec<CancellationToken>,
-    pub store_watches_stalled_until: Duration,
-}
-
-impl Disturbances {
-    /// Holds back the watch events of a resource. An earlier stall that lasts longer stays.
-    pub fn stall(&mut self, resource: &str, duration: Duration) {
-        let until = self.stalled_until.entry(resource.to_owned()).or_default();
-        *until = (*until).max(host::elapsed() + duration);
-    }
-
-    pub fn request_fault(&self) -> Option<RequestFault> {
-        let mut current = self.request_faults.iter().filter(|(.., until)| host::elapsed() < *until);
-        current.find(|(_, probability, _)| rand::random_bool(*probability)).map(|(fault, ..)| *fault)
-    }
-
-    pub fn register_watch(&mut self, host: &str, resource: &str) -> oneshot::Receiver<WatchEnd> {
-        let (sender, receiver) = oneshot::channel();
-        self.watches.push((host.to_owned(), resource.to_owned(), sender));
-        receiver
-    }
-
-    /// Ends the watches for whose host and resource `is_struck` holds.
-    pub fn end_watches(&mut self, end: WatchEnd, is_struck: impl Fn(&str, &str) -> bool) {
-        for (.., sender) in self.watches.extract_if(.., |(host, resource, _)| is_struck(host, resource)) {
-            // The watch may have ended already.
-            let _ = sender.send(end);
-        }
-    }
-}
-
-/// The faults of a run.
-#[derive(Default)]
-pub struct Schedule {
-    /// Each fault with the number of the write that starts it.
-    pub pending: Vec<(usize, Fault)>,
-    pub started: Vec<Fault>,
-    /// The resources that the scene writes. Watch faults choose among them.
-    pub resources: Vec<String>,
-    pub active: TaskTracker,
-}
-
-impl Schedule {
-    /// One to four of `faults`, spread over a scene that has `writes` writes.
-    pub fn random(faults: &[Fault], writes: usize) -> Vec<(usize, Fault)> {
-        let one = |_| Some((rand::random_range(1..=writes.max(1)), *faults.choose(&mut rand::rng())?));
-        (0..rand::random_range(1..=4)).filter_map(one).collect()
-    }
-
-    pub fn start_due(&mut self, world: &'static World, writes: usize) {
-        for (_, fault) in self.pending.extract_if(.., |(at, _)| *at <= writes) {
-            self.started.push(fault);
-            self.active.spawn(async move {
-                tell(format_args!("FAULT {fault:?}"));
-                fault.inject(world).await;
-                tell(format_args!("HEALED {fault:?}"));
-            });
-        }
-    }
-}
 
 fn seconds(range: Range<u64>) -> Duration {
     Duration::from_millis(rand::random_range(range.start * 1000..range.end * 1000))
 }
 
-impl Fault {
-    /// Returns when the fault has healed.
-    async fn inject(self, world: &'static World) {
-        match self {
-            Self::ControllersCrash => restart_controllers(world).await,
-            Self::ApiServerCrash => restart_api_server(world, false).await,
-            Self::StoreRestored => restart_api_server(world, true).await,
-            Self::LostResponses => disturb_requests(world, RequestFault::LostResponse).await,
-            Self::Conflicts => disturb_requests(world, RequestFault::Conflict).await,
-            Self::TooManyRequests => disturb_requests(world, RequestFault::TooManyRequests).await,
-            Self::InternalErrors => disturb_requests(world, RequestFault::InternalError).await,
-            Self::WatchesLag => disturb_watches(world, None).await,
-            Self::WatchesBreak => disturb_watches(world, Some(WatchEnd::Break)).await,
-            Self::WatchesExpire => disturb_watches(world, Some(WatchEnd::Expire)).await,
-            Self::StoreDisconnects => disconnect_store(world).await,
-            Self::SecondLeader => replace_leader(world).await,
-            Self::NodeVanishes => remove_node(world).await,
-        }
+/// Nothing happens until the schedule starts it.
+pub fn prepare(world: &'static World, write: usize, fault: Fault) -> Pending {
+    let course = Box::pin(async move {
+        tell(format_args!("FAULT {fault:?}"));
+        inject(world, fault).await;
+        tell(format_args!("HEALED {fault:?}"));
+    });
+    Pending { write, fault, course }
+}
+
+/// Returns when the fault has healed.
+async fn inject(world: &'static World, fault: Fault) {
+    match fault {
+        Fault::ControllersCrash => restart_controllers(world).await,
+        Fault::ApiServerCrash => restart_api_server(world, false).await,
+        Fault::StoreRestored => restart_api_server(world, true).await,
+        Fault::LostResponses => disturb_requests(world, RequestFault::LostResponse).await,
+        Fault::Conflicts => disturb_requests(world, RequestFault::Conflict).await,
+        Fault::TooManyRequests => disturb_requests(world, RequestFault::TooManyRequests).await,
+        Fault::InternalErrors => disturb_requests(world, RequestFault::InternalError).await,
+        Fault::WatchesLag => disturb_watches(world, None).await,
+        Fault::WatchesBreak => disturb_watches(world, Some(WatchEnd::Break)).await,
+        Fault::WatchesExpire => disturb_watches(world, Some(WatchEnd::Expire)).await,
+        Fault::StoreDisconnects => disconnect_store(world).await,
+        Fault::SecondLeader => replace_leader(world).await,
+        Fault::NodeVanishes => remove_node(world).await,
     }
 }
 

@@ -15,14 +15,14 @@ use api_client::{
     resource::{LEASES, NODES as NODE_RESOURCE, PODS},
 };
 use schema::{Object, ObjectExt, time};
-use serde::Deserialize;
 use serde_json::json;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    faults::WatchEnd,
+    disturbances::WatchEnd,
     host, link,
+    machine::{Machine, State},
     objects::{is_terminal, volumes_of},
     world::{World, tell},
 };
@@ -33,26 +33,6 @@ const LEASE_PERIOD: Duration = Duration::from_secs(15);
 const RETRY_PERIOD: Duration = Duration::from_secs(4);
 /// The exit code of containers that the kubelet has stopped.
 const KILLED: i64 = 137;
-
-#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq)]
-#[serde(rename_all = "kebab-case")]
-pub enum State {
-    Running,
-    /// The containers go on, but the kubelet cannot reach the API server.
-    CutOff,
-    #[default]
-    PoweredOff,
-}
-
-#[derive(Default)]
-pub struct Machine {
-    state: State,
-    /// The state that the scene has set. A fault returns the machine to it.
-    pub intended: State,
-    powered_off: CancellationToken,
-    /// The namespace and name of each pod whose containers run, by uid.
-    running: BTreeMap<String, (String, String)>,
-}
 
 pub fn set_state(world: &'static World, name: &str, state: State) {
     tell(format_args!("{name} is {state:?}"));
@@ -75,19 +55,6 @@ pub fn set_state(world: &'static World, name: &str, state: State) {
         disturbances.cut_off.insert(name.to_owned());
         disturbances.end_watches(WatchEnd::Break, |host, _| host == name);
     }
-}
-
-/// The response of the metrics API: every running pod uses 100 MiB.
-pub fn pod_metrics(world: &World, namespace: &str) -> Object {
-    let objects = world.objects.lock();
-    let pods = objects.all("pods").filter(|pod| pod.namespace() == namespace && pod["status"]["phase"] == "Running");
-    let items = pods.map(|pod| {
-        json!({
-            "metadata": {"name": pod.name(), "namespace": namespace}, "timestamp": now(), "window": "15s",
-            "containers": [{"name": pod.text("/spec/containers/0/name"), "usage": {"memory": "100Mi"}}],
-        })
-    });
-    json!({"kind": "PodMetricsList", "apiVersion": "metrics.k8s.io/v1beta1", "items": items.collect::<Vec<_>>()})
 }
 
 fn now() -> String {

@@ -1,7 +1,7 @@
 //! The way from a client to the API server. It delays requests and watch events, applies the current
-//! [`Disturbances`](crate::faults::Disturbances), and remembers who is writing what.
+//! [`Disturbances`](crate::disturbances::Disturbances), and remembers who is writing what.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use api_client::{Body, BoxError, Client, Service, Token, body};
 use apiserver::Fence;
@@ -11,105 +11,27 @@ use http::{Method, Request, Response, StatusCode, header::RETRY_AFTER};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use parking_lot::Mutex;
-use schema::{Object, ObjectExt};
+use schema::{Object, ObjectExt, time};
 use serde_json::json;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use crate::{
-    actors::{Author, HOST_PREFIX, USER},
-    control_plane,
-    faults::{RequestFault, WatchEnd},
-    host, kubelet,
-    objects::Change,
+    actors::{HOST_PREFIX, LEASE, USER, leader},
+    disturbances::{RequestFault, WatchEnd},
+    host,
+    in_flight::{Actor, Target},
     requests::Refusal,
     world::{World, tell},
 };
 
-/// Who sends a request. The name is also its bearer token.
-#[derive(Clone, Default, PartialEq)]
-pub struct Actor {
-    pub name: String,
-    /// The node or server that it runs on.
-    pub host: String,
-}
-
-/// What a request's path names.
-#[derive(Clone, Default)]
-struct Target {
-    resource: String,
-    namespace: String,
-    name: String,
-    subresource: String,
-}
-
-impl Target {
-    fn of(path: &str) -> Self {
-        let parts: Vec<&str> = path.split('/').skip(if path.starts_with("/api/") { 3 } else { 4 }).collect();
-        let (namespace, rest) = match &parts[..] {
-            ["namespaces", _, "status" | "finalize"] => ("", &parts[..]),
-            ["namespaces", namespace, rest @ ..] if !rest.is_empty() => (*namespace, rest),
-            all => ("", all),
-        };
-        let part = |index: usize| rest.get(index).copied().unwrap_or_default().to_owned();
-        Self { resource: part(0), namespace: namespace.to_owned(), name: part(1), subresource: part(2) }
-    }
-}
-
-/// The writing requests that the API server is working on.
-#[derive(Default)]
-pub struct InFlight {
-    requests: BTreeMap<u64, (Actor, Method, Target)>,
-    next_id: u64,
-}
-
-impl InFlight {
-    pub fn has(&self, name: &str) -> bool {
-        self.requests.values().any(|(actor, ..)| actor.name == name)
-    }
-
-    pub fn author(&self, change: &Change) -> Author {
-        let object = change.object();
-        let can_be_it = |(_, method, target): &&(Actor, Method, Target)| {
-            let is_delete = method == Method::DELETE || target.subresource == "eviction";
-            let is_meant = match change.old {
-                None => method == Method::POST && target.name.is_empty(),
-                Some(_) if change.begins_deletion() && !is_delete => false,
-                Some(_) => target.name == object.name(),
-            };
-            is_meant && target.resource == change.resource && target.namespace == object.namespace()
-        };
-        let candidates: Vec<_> = self.requests.values().filter(can_be_it).collect();
-        let named = |name: &str| Author { name: name.to_owned(), host: String::new(), is_eviction: false };
-        match &candidates[..] {
-            [] => named("apiserver"),
-            [(actor, _, target), others @ ..] if others.iter().all(|(other, ..)| other == actor) => Author {
-                name: actor.name.clone(),
-                host: actor.host.clone(),
-                is_eviction: target.subresource == "eviction",
-            },
-            _ => named("several"),
-        }
-    }
-}
-
-/// Keeps a request in [`InFlight`] until it is dropped.
+/// Keeps a request in [`InFlight`](crate::in_flight::InFlight) until it is dropped.
 struct Registration(&'static World, u64);
-
-impl Registration {
-    fn new(world: &'static World, request: (Actor, Method, Target)) -> Self {
-        let mut in_flight = world.in_flight.lock();
-        let id = in_flight.next_id;
-        in_flight.next_id += 1;
-        in_flight.requests.insert(id, request);
-        Self(world, id)
-    }
-}
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.0.in_flight.lock().requests.remove(&self.1);
+        self.0.in_flight.lock().remove(self.1);
     }
 }
 
@@ -125,7 +47,7 @@ struct Link {
 /// A client for the actor `name` in a process on `host`.
 pub fn client(world: &'static World, name: &str, host: &str, ended: &CancellationToken) -> Client {
     let actor = Actor { name: name.to_owned(), host: host.to_owned() };
-    let link = Link { world, actor, ended: ended.clone(), fence: Mutex::new(control_plane::fence(world, host)) };
+    let link = Link { world, actor, ended: ended.clone(), fence: Mutex::new(current_fence(world, host)) };
     let link = Arc::new(link);
     let service = tower::service_fn(move |request| {
         let link = link.clone();
@@ -138,6 +60,27 @@ pub fn client(world: &'static World, name: &str, host: &str, ended: &Cancellatio
         }
     });
     Client::over(Service::new(service)).with_token(Token::Fixed(name.to_owned())).with_user_agent(name)
+}
+
+/// The current term, if it is that of `host`.
+fn current_fence(world: &World, host: &str) -> Option<Fence> {
+    let objects = world.objects.lock();
+    let lease = objects.get("leases", "kube-system", LEASE).filter(|_| leader(&objects) == host)?;
+    Some(Fence::new(lease))
+}
+
+/// The response of the metrics API: every running pod uses 100 MiB.
+fn pod_metrics(world: &World, namespace: &str) -> Object {
+    let objects = world.objects.lock();
+    let pods = objects.all("pods").filter(|pod| pod.namespace() == namespace && pod["status"]["phase"] == "Running");
+    let now = time::format(time::now());
+    let items = pods.map(|pod| {
+        json!({
+            "metadata": {"name": pod.name(), "namespace": namespace}, "timestamp": now, "window": "15s",
+            "containers": [{"name": pod.text("/spec/containers/0/name"), "usage": {"memory": "100Mi"}}],
+        })
+    });
+    json!({"kind": "PodMetricsList", "apiVersion": "metrics.k8s.io/v1beta1", "items": items.collect::<Vec<_>>()})
 }
 
 async fn latency() {
@@ -188,7 +131,7 @@ impl Link {
         let is_write = request.method() != Method::GET;
         if is_write && target.resource != "leases" {
             let mut fence = self.fence.lock();
-            *fence = control_plane::fence(world, &self.actor.host).or(fence.take());
+            *fence = current_fence(world, &self.actor.host).or(fence.take());
             if let Some(fence) = &*fence {
                 request.extensions_mut().insert(fence.clone());
             }
@@ -237,12 +180,12 @@ impl Link {
     async fn forward(&self, request: Request<Body>, target: &Target) -> Result<Response<Body>, BoxError> {
         let (service, crashed) = self.world.control_plane.api_server().ok_or("connection refused")?;
         if request.uri().path().starts_with("/apis/metrics.k8s.io/") {
-            return respond(200, &kubelet::pod_metrics(self.world, &target.namespace));
+            return respond(200, &pod_metrics(self.world, &target.namespace));
         }
         let is_watch = request.uri().query().is_some_and(|query| query.contains("watch=true"));
         let is_write = request.method() != Method::GET;
         let sent = (self.actor.clone(), request.method().clone(), target.clone());
-        let _registration = is_write.then(|| Registration::new(self.world, sent));
+        let _registration = is_write.then(|| Registration(self.world, self.world.in_flight.lock().add(sent)));
         let response: BoxFuture<'static, _> = Box::pin(service.oneshot(request));
         let response = crashed.run_until_cancelled(response).await.ok_or("connection reset")??;
         let (parts, content) = response.into_parts();

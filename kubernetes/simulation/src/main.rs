@@ -16,11 +16,11 @@
 //! | `run` | one run; `outcome` describes its final state |
 //! | `scene` | the format of `scenes/*.yaml`, and the user who plays them |
 //! | `expectation` | what a scene expects of the stored objects; `pattern` selects and matches them |
-//! | `faults` | what goes wrong, and when |
+//! | `faults` | what goes wrong; `schedule` says when, and `disturbances` what is in effect |
 //! | `invariants` | what must hold after every write |
-//! | `control_plane` | starts and crashes the product's components |
-//! | `kubelet` | the simulated nodes |
-//! | `link` | the way from a client to the API server; `requests` lets a scene count and refuse what takes it |
+//! | `control_plane` | starts the product's components; `processes` holds and crashes them |
+//! | `kubelet` | the simulated nodes; `machine` has their state |
+//! | `link` | the way from a client to the API server; `requests` lets a scene count and refuse what takes it, and `in_flight` finds the author of a write |
 //! | `world` | the state that all of these share; `objects` has the stored objects |
 //! | `actors` | the names of those who send requests, and which host leads |
 //! | `store` | the faults of the store, which is that of `testkit-api` |
@@ -29,20 +29,25 @@
 mod actors;
 mod campaign;
 mod control_plane;
+mod disturbances;
 mod expectation;
 mod faults;
 mod fork;
 mod generated;
 mod host;
+mod in_flight;
 mod invariants;
 mod kubelet;
 mod link;
+mod machine;
 mod objects;
 mod outcome;
 mod pattern;
+mod processes;
 mod requests;
 mod run;
 mod scene;
+mod schedule;
 mod store;
 mod world;
 
@@ -74,7 +79,7 @@ struct Options {
     scene: Vec<String>,
     /// Only these faults.
     #[arg(long, value_delimiter = ',')]
-    fault: Vec<faults::Fault>,
+    fault: Vec<schedule::Fault>,
     /// Instead of seeds: crash the controllers after the write with this number, or after each write in turn.
     #[arg(long, value_name = "WRITE", conflicts_with_all = ["seed", "seeds", "fault"])]
     crash_after: Option<Option<usize>>,

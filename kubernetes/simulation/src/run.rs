@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    control_plane,
-    faults::{Fault, Schedule},
-    host, kubelet,
+    control_plane, faults, host, kubelet,
+    machine::State,
     objects::Objects,
     outcome,
     requests::Requests,
     scene::{self, Scene},
+    schedule::{Fault, Schedule},
     world::{Trace, World},
 };
 
@@ -82,9 +82,9 @@ impl Cluster {
             control_plane::start_api_server(world).await;
             control_plane::start_controllers(world);
             for name in kubelet::NODES {
-                kubelet::set_state(world, name, kubelet::State::Running);
+                kubelet::set_state(world, name, State::Running);
             }
-            world.machines.lock().values_mut().for_each(|machine| machine.intended = kubelet::State::Running);
+            world.machines.lock().values_mut().for_each(|machine| machine.intended = State::Running);
             quiet(world, QUIET).await;
         };
         if timeout(SETTLE_TIMEOUT, started).await.is_err() {
@@ -147,6 +147,7 @@ impl Cluster {
                 Vec::new()
             }
         };
+        let pending = pending.into_iter().map(|(write, fault)| faults::prepare(self.world, write, fault)).collect();
         let written = reference.iter().flat_map(|reference| &reference.writers).map(|(_, resource)| resource.clone());
         let resources = written.chain(["nodes".to_owned()]).collect::<BTreeSet<_>>().into_iter().collect();
         *self.world.schedule.lock() = Schedule { pending, resources, ..Schedule::default() };

@@ -17,15 +17,16 @@ use tokio::sync::watch;
 
 use crate::{
     actors::USER,
-    control_plane::ControlPlane,
+    disturbances::Disturbances,
     expectation::Expectation,
-    faults::{Disturbances, Schedule},
     host,
+    in_flight::InFlight,
     invariants::{self, History},
-    kubelet::Machine,
-    link::InFlight,
+    machine::Machine,
     objects::{Change, Objects},
+    processes::ControlPlane,
     requests::Requests,
+    schedule::Schedule,
 };
 
 /// Whether the run is printed line by line.
@@ -78,7 +79,7 @@ impl World {
     }
 
     /// Changes the store, checks the invariants, and starts the faults that are due.
-    pub fn commit<T>(&'static self, write: impl FnOnce(&mut Store) -> T) -> T {
+    pub fn commit<T>(&self, write: impl FnOnce(&mut Store) -> T) -> T {
         let mut store = self.store.lock();
         let before = store.log.len();
         let result = write(&mut store);
@@ -88,7 +89,7 @@ impl World {
         result
     }
 
-    fn observe(&'static self, event: &Event) {
+    fn observe(&self, event: &Event) {
         let kv = changed(event);
         self.revision.send_replace(kv.mod_revision);
         let (mut objects, mut trace) = (self.objects.lock(), self.trace.lock());
@@ -121,7 +122,7 @@ impl World {
             self.fail(format_args!("{} {what}: {violation}", author.name));
         }
         (trace.writes, trace.last_write) = (trace.writes + 1, host::elapsed());
-        self.schedule.lock().start_due(self, trace.writes);
+        self.schedule.lock().start_due(trace.writes);
     }
 
     /// Restores the store from a backup at a random revision.

@@ -8,13 +8,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The modules that are on a cycle already. No other may join one; remove those that you free.
-const KNOWN: [(&str, &[&str]); 1] = [
-    // These call each other in a circle: a write to the world starts the faults that are due, a fault restarts a
-    // component or a kubelet, and those write through the link. Only a callback in the world would hide that.
-    ("simulation", &["control_plane", "faults", "kubelet", "link", "world"]),
-];
-
 /// For each top-level module, those that it imports, each with a file that does.
 type Imports = BTreeMap<String, BTreeMap<String, PathBuf>>;
 
@@ -100,8 +93,8 @@ fn imports(src: &Path) -> Imports {
     imports
 }
 
-/// The imports that lie on a cycle, except those among the `known` modules.
-fn cyclic(imports: &Imports, known: &[&str]) -> Vec<String> {
+/// The imports that lie on a cycle.
+fn cyclic(imports: &Imports) -> Vec<String> {
     let reaches = |from: &String, to: &String| {
         let (mut seen, mut pending) = (BTreeSet::new(), vec![from]);
         while let Some(module) = pending.pop() {
@@ -110,8 +103,7 @@ fn cyclic(imports: &Imports, known: &[&str]) -> Vec<String> {
         seen.contains(to)
     };
     let all = imports.iter().flat_map(|(from, targets)| targets.iter().map(move |(to, file)| (from, to, file)));
-    let cyclic =
-        all.filter(|(from, to, _)| reaches(to, from) && ![from, to].iter().all(|name| known.contains(&name.as_str())));
+    let cyclic = all.filter(|(from, to, _)| reaches(to, from));
     cyclic.map(|(_, to, file)| format!("{} imports {to}", file.display())).collect()
 }
 
@@ -129,19 +121,18 @@ fn a_cycle_is_found_through_groups_relative_paths_and_reexports() {
     ] {
         fs::write(src.path().join(file), text).unwrap();
     }
-    let found = cyclic(&imports(src.path()), &[]).join(", ").replace(&format!("{}/", src.path().display()), "");
+    let found = cyclic(&imports(src.path())).join(", ").replace(&format!("{}/", src.path().display()), "");
     assert_eq!(found, "a.rs imports b, b/inner.rs imports c, c.rs imports a");
 }
 
 #[test]
-fn no_crate_of_rudder_has_a_new_cycle() {
+fn no_crate_of_rudder_has_a_cycle() {
     let crates = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../kubernetes")).unwrap();
     let (mut cycles, mut modules) = (Vec::new(), 0);
     for src in crates.filter_map(|entry| entry.unwrap().path().join("src").canonicalize().ok()) {
-        let known = KNOWN.iter().find(|(name, _)| src.ends_with(format!("{name}/src")));
         let imports = imports(&src);
         modules += imports.len();
-        cycles.extend(cyclic(&imports, known.map_or(&[][..], |(_, modules)| modules)));
+        cycles.extend(cyclic(&imports));
     }
     assert!(modules > 100, "the crates were not found");
     assert!(cycles.is_empty(), "{cycles:#?}");

@@ -16,7 +16,7 @@ use schema::{Encoding, Object, Strictness, codec};
 use serde::Deserialize;
 
 pub use self::play::play;
-use crate::{expectation::Expectation, faults::Fault, kubelet, requests::Refusal};
+use crate::{expectation::Expectation, machine, requests::Refusal, schedule::Fault};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
@@ -120,7 +120,7 @@ enum Step {
     },
     Node {
         name: String,
-        state: kubelet::State,
+        state: machine::State,
     },
     /// Delays the watches of a resource, for a race that random faults seldom produce.
     Stall {
