@@ -57,7 +57,7 @@ pub fn job(name: &str, script: &str) -> Object {
     })
 }
 
-/// Waits until the object satisfies `condition`.
+/// Waits until the object satisfies `condition`. It fails if the watch ends before that.
 pub async fn until(client: &Client, resource: &Resource, name: &str, condition: impl Fn(&Object) -> bool) {
     let selection = Selection::all().namespace("default").fields(format!("metadata.name={name}"));
     let mut last = Object::Null;
@@ -67,12 +67,13 @@ pub async fn until(client: &Client, resource: &Resource, name: &str, condition: 
             if let WatchEvent::Added(object) | WatchEvent::Modified(object) = change.unwrap() {
                 last = object;
                 if condition(&last) {
-                    return;
+                    return true;
                 }
             }
         }
+        false
     };
-    if tokio::time::timeout(TIMEOUT, seen).await.is_err() {
+    if tokio::time::timeout(TIMEOUT, seen).await != Ok(true) {
         let pods = client.list(&PODS, &Selection::all().namespace("default")).await.unwrap().items;
         panic!("{} {name} did not reach the expected state: {last:#}\nPods: {pods:#?}", resource.kind);
     }
@@ -84,7 +85,7 @@ pub async fn gone(client: &Client, resource: &Resource, selection: &Selection) {
         let mut changes = client.watch(resource, selection, "").await.unwrap();
         let mut left = client.list(resource, selection).await.unwrap().items.len();
         while left > 0 {
-            if let Some(Ok(WatchEvent::Deleted(_))) = changes.next().await {
+            if let WatchEvent::Deleted(_) = changes.next().await.expect("the watch goes on").unwrap() {
                 left = client.list(resource, selection).await.unwrap().items.len();
             }
         }
