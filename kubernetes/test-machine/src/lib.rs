@@ -36,13 +36,19 @@ pub fn run(test: impl FnOnce()) {
 
 /// Like [`run`], but `test` gives an exit code, and a failure is left to the caller.
 pub fn status_of(test: impl FnOnce() -> i32) -> ExitStatus {
-    if env::var_os(INSIDE_VARIABLE).is_some() {
+    if is_init() {
         boot().expect("failed to set up the test machine");
         process::exit(test());
     }
     // SAFETY: geteuid has no preconditions.
     assert_eq!(unsafe { libc::geteuid() }, 0, "a test machine requires root");
     start().expect("starting a test machine requires util-linux and cgroups")
+}
+
+/// Whether this process is PID 1 of a test machine. The variable alone may be inherited, or set for another purpose,
+/// and booting would then replace the real machine's mounts, name and resolver.
+fn is_init() -> bool {
+    process::id() == 1 && env::var_os(INSIDE_VARIABLE).is_some()
 }
 
 fn start() -> io::Result<ExitStatus> {

@@ -7,7 +7,7 @@ mod process;
 mod runtime;
 
 use std::{
-    env, fs,
+    fs,
     net::Ipv4Addr,
     path::{Path, PathBuf},
     process::Command,
@@ -15,7 +15,7 @@ use std::{
 };
 
 pub use self::{host::Host, process::Process, runtime::Container};
-use crate::{INSIDE_VARIABLE, image};
+use crate::{image, is_init};
 
 pub const TEST_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 254);
 /// A directory that the test and all machines share.
@@ -49,7 +49,7 @@ impl Lan {
     /// Must be called inside [`crate::run`], before any other process is started there. The machines' disks and logs
     /// are kept in `directory`.
     pub fn new(directory: &Path) -> Self {
-        assert!(env::var_os(INSIDE_VARIABLE).is_some(), "a LAN can only be made inside a test machine");
+        assert!(is_init(), "a LAN can only be made inside a test machine");
         let shared = directory.join("shared");
         for path in [&shared, &directory.join("logs"), Path::new(SHARED)] {
             fs::create_dir_all(path).expect("the directory is writable");
