@@ -142,6 +142,8 @@ fn run(name: &str, streams: bool) -> io::Result<bool> {
     let (mut output, writer) = io::pipe()?;
     let mut command = Command::new(env::current_exe()?);
     command.args(env::args_os().skip(1)).env(CASE_VARIABLE, name);
+    // script/test signals only the runner when its time is up.
+    launch::die_with_parent(&mut command);
     if !streams {
         command.stdout(writer.try_clone()?).stderr(writer.try_clone()?);
     }
