@@ -31,6 +31,10 @@ fn main() -> ExitCode {
     let done = match env::var_os(COUNTED_IN) {
         Some(dir) => workloads::run(Path::new(&dir)),
         None if !is_asked_for() => Ok(()),
+        None if has_flag("--list") => {
+            println!("{TEST}: test");
+            Ok(())
+        }
         None => check(),
     };
     if let Err(error) = done {
@@ -40,10 +44,24 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Cargo passes on which tests to run.
+/// Cargo passes on libtest's arguments, which say which tests to run.
 fn is_asked_for() -> bool {
-    let mut names = env::args().skip(1).filter(|argument| !argument.starts_with('-')).peekable();
-    names.peek().is_none() || names.any(|name| TEST.contains(&name))
+    let matches = |filter: &String| if has_flag("--exact") { filter == TEST } else { TEST.contains(filter) };
+    let (mut filters, mut skips) = (Vec::new(), Vec::new());
+    let mut arguments = env::args().skip(1);
+    while let Some(argument) = arguments.next() {
+        match argument.as_str() {
+            "--skip" => skips.extend(arguments.next()),
+            "--color" | "--format" | "--logfile" | "--test-threads" => drop(arguments.next()),
+            flag if flag.starts_with('-') => skips.extend(flag.strip_prefix("--skip=").map(str::to_owned)),
+            _ => filters.push(argument),
+        }
+    }
+    (filters.is_empty() || filters.iter().any(matches)) && !skips.iter().any(matches) && !has_flag("--ignored")
+}
+
+fn has_flag(flag: &str) -> bool {
+    env::args().any(|argument| argument == flag)
 }
 
 fn check() -> anyhow::Result<()> {
