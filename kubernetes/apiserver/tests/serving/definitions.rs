@@ -91,6 +91,17 @@ async fn apply_keeps_an_object_that_a_manager_of_another_version_owns() {
 }
 
 #[tokio::test]
+async fn apply_keeps_an_item_that_another_manager_applied_with_a_null_key() {
+    let keys = json!({"name": {"type": "integer"}, "zone": {"type": "string", "default": "a"}});
+    let list = json!({"type": "array", "items": {"type": "object", "required": ["name"], "properties": keys},
+        "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["zone", "name"]});
+    let server = serving(&[version("v1", json!({"spec": list}))]).await;
+    assert_eq!(apply(&server, "one", json!({"spec": [{"name": 4, "zone": null}]})).await.0, 201);
+    assert_eq!(apply(&server, "two", json!({"spec": [{"name": 1}]})).await.0, 200);
+    assert_eq!(apply(&server, "two", json!({})).await.1["spec"], json!([{"name": 4, "zone": "a"}]));
+}
+
+#[tokio::test]
 async fn whole_floats_that_an_earlier_release_stored_are_served_as_integers() {
     let mut urls = Vec::new();
     let server = Server::start(|config| urls.clone_from(&config.store)).await;

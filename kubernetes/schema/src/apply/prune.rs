@@ -56,18 +56,39 @@ fn prune_in(
     } else {
         set::union_with(&mut owned, &set::intersection(&everything, &with_named_fields(topology, applied)));
     }
+    let owned = with_named_fields(topology, &owned);
     let mut removed = everything.clone();
     set::subtract(&mut removed, &with_named_fields(topology, &fields_of(topology, &pruned)));
-    set::subtract(&mut removed, &with_named_fields(topology, &owned));
+    set::subtract(&mut removed, &owned);
     let mut pruned = merged.clone();
     remove(topology, &mut pruned, &removed);
     // Fields that the previous apply did not set are kept, even if they have no owner.
+    let dangling = dangling_items(&everything, &owned, &last_fields);
     let mut removed = everything;
+    set::subtract(&mut removed, &with_named_fields(topology, &dangling));
     set::subtract(&mut removed, &with_named_fields(topology, &fields_of(topology, &pruned)));
     let removed = set::intersection(&removed, &last_fields);
     let mut pruned = merged;
     remove(topology, &mut pruned, &removed);
     pruned
+}
+
+/// Returns the items that the previous apply did not set, in the lists that are still `owned`.
+///
+/// An item has no owner if a default or a webhook has changed its key. A list of only such items looks empty to the
+/// steps before, and an empty list is in no field set. Upstream 1.36 therefore removes it; earlier versions keep it.
+fn dangling_items(everything: &Set, owned: &Set, last: &Set) -> Set {
+    let (mut found, none) = (Set::new(), Set::new());
+    for (element, node) in everything.iter().filter(|(element, _)| *element != ".") {
+        if let Some(owned) = owned.get(element).filter(|owned| set::is_member(owned)) {
+            let [node, owned, last] =
+                [Some(node), Some(owned), last.get(element)].map(|it| it.and_then(Value::as_object).unwrap_or(&none));
+            set::attach(&mut found, || element.clone(), false, dangling_items(node, owned, last));
+        } else if !element.starts_with("f:") && !last.contains_key(element) {
+            set::attach(&mut found, || element.clone(), true, Set::new());
+        }
+    }
+    found
 }
 
 /// Returns the fields of a manager in another API version that have the same path in this one.

@@ -129,6 +129,20 @@ fn apply_conflicts_forces_and_prunes() {
 }
 
 #[test]
+fn pruning_keeps_an_item_whose_key_has_changed_since_its_manager_applied_it() {
+    let cluster = Cluster::new();
+    let with_container = |name: &str| deployment(json!({"template": {"spec": {"containers": [{"name": name}]}}}));
+    let mut live = cluster.apply("a", None, &with_container("sent"), false).unwrap();
+    // As a default or a mutating webhook does.
+    live["spec"] = with_container("stored")["spec"].take();
+    let live = cluster.apply("b", Some(&live), &with_container("other"), false).unwrap();
+    assert_eq!(live.items("/spec/template/spec/containers").len(), 2);
+    let nothing = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}});
+    let live = cluster.apply("b", Some(&live), &nothing, false).unwrap();
+    assert_eq!(live["spec"], with_container("stored")["spec"]);
+}
+
+#[test]
 fn several_conflicts_are_listed_by_owner() {
     let cluster = Cluster::new();
     let live = cluster.create("a", deployment(json!({"replicas": 1, "minReadySeconds": 5})));
