@@ -1,6 +1,6 @@
 //! The service resolver: finds the address of a Service for webhooks and aggregated API servers.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, sync::Arc};
 
 use rand::seq::IndexedRandom;
 use schema::ObjectExt;
@@ -63,8 +63,13 @@ async fn from_endpoint_slices(
     let access_error = |status| {
         ("EndpointsAccessError", format!("service/{name} in {namespace:?} cannot be checked due to: {status}"))
     };
-    let mut slices = view.list("discovery.k8s.io", "endpointslices", namespace).await.map_err(access_error)?;
-    slices.retain(|slice| slice.label("kubernetes.io/service-name") == Some(name));
+    let mut slices = Vec::new();
+    let mut keep_own = |slice: Arc<Value>| {
+        if slice.label("kubernetes.io/service-name") == Some(name) {
+            slices.push(slice);
+        }
+    };
+    view.scan("discovery.k8s.io", "endpointslices", namespace, &mut keep_own).await.map_err(access_error)?;
     if slices.is_empty() {
         return Err(("EndpointsNotFound", format!("cannot find endpointslices for service/{name} in {namespace:?}")));
     }
