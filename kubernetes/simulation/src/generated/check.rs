@@ -60,8 +60,9 @@ impl User {
     async fn send(&self, method: &str, path: &str, media_type: &str, content: Vec<u8>) -> Result<(u16, Bytes)> {
         let (head, content) = self.open(method, path, media_type, content).await?.into_parts();
         let content = content.collect().await.map_err(anyhow::Error::from_boxed)?.to_bytes();
-        // As upstream, server-side apply refuses a list with duplicate keys with 500.
-        let is_refusal = excerpt(&content).contains("failed to create typed patch object");
+        // As upstream, server-side apply answers 500 to duplicate list keys, and to a value that its type cannot hold.
+        let refusals = ["failed to create typed patch object", "unable to convert unstructured object"];
+        let is_refusal = refusals.iter().any(|text| excerpt(&content).contains(text));
         ensure!(
             !head.status.is_server_error() || is_refusal,
             "{method} {path}: {}: {}",
