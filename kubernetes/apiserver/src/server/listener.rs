@@ -23,10 +23,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::debug;
 
-use super::{Error, cut_off};
+use super::{Error, cut_off, drain};
 use crate::{
     api::{PeerAddress, PeerCertificates},
-    http::{AUDIT_ID, body::Body, incoming, state::Server, watch::BookmarkPhase},
+    http::{AUDIT_ID, body::Body, state::Server, watch::BookmarkPhase},
     transport::dial::Stream,
 };
 
@@ -110,7 +110,7 @@ async fn serve(stream: TcpStream, server: Arc<Server>) {
             request.extensions_mut().insert(phase);
         }
         // The task of an HTTP/2 stream would otherwise keep this future's size for the whole of a watch.
-        Box::pin(cut_off::answer(server, incoming(request), close.clone()))
+        Box::pin(cut_off::answer(server, drain::when_dropped(request), close.clone()))
     };
     tokio::select! {
         () = serve_http(stream, streams, closing, handle) => {}
@@ -234,7 +234,7 @@ async fn serve_http<F: Future<Output = Response<Body>> + Send + 'static>(
 #[cfg(test)]
 mod tests {
     use http_body_util::StreamBody;
-    use tokio::io::{AsyncWriteExt, DuplexStream};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
     use super::*;
 
@@ -252,6 +252,26 @@ mod tests {
             client.write_all(sent.as_bytes()).await.unwrap();
             tokio::time::timeout(HEADER_TIMEOUT + 2 * SHUTDOWN_GRACE, serving).await.expect(sent).unwrap();
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_can_send_its_whole_body_before_it_reads_a_refusal() {
+        const BYTES: usize = 1 << 20;
+        let (mut client, server) = tokio::io::duplex(1 << 16);
+        let refuse = |request| {
+            drop(drain::when_dropped(request));
+            async { crate::http::body::response(403, "text/plain", "") }
+        };
+        tokio::spawn(serve_http(server, 100, CancellationToken::new(), refuse));
+        let head = format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {BYTES}\r\n\r\n");
+        // The second body never ends, which must not keep the connection open.
+        for sent in [BYTES, BYTES / 2] {
+            client.write_all(head.as_bytes()).await.unwrap();
+            client.write_all(&vec![b' '; sent]).await.unwrap();
+        }
+        let mut responses = String::new();
+        tokio::time::timeout(HEADER_TIMEOUT / 2, client.read_to_string(&mut responses)).await.unwrap().unwrap();
+        assert_eq!(responses.matches("HTTP/1.1 403").count(), 2, "{responses}");
     }
 
     #[tokio::test(start_paused = true)]

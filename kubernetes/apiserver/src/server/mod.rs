@@ -1,6 +1,7 @@
 //! Server startup and shutdown.
 
 mod cut_off;
+mod drain;
 mod listener;
 mod tls;
 
