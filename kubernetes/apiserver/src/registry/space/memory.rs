@@ -7,9 +7,13 @@
 //! |---|---|
 //! | below 60 % | no limit |
 //! | from 60 % | each namespace may grow by an allowance. The one that causes the shortage is soon through it |
-//! | from 80 % | no allowance |
+//! | from 80 % | an allowance only for as much as was deleted |
+//! | from 90 % | no allowance |
 //!
 //! Without an allowance, a namespace gets what a full store takes ([`super::reserve`]).
+//!
+//! Deleting objects need not lower the measurement, and may raise it: the allocator keeps partly used pages for the next
+//! objects. So deletions are read from the store's live data, which also shows those through other servers.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -21,20 +25,37 @@ use crate::api::Status;
 
 const SHORT_PERCENT: u64 = 60;
 const FULL_PERCENT: u64 = 80;
+const EXHAUSTED_PERCENT: u64 = 90;
 /// A namespace's allowance, and what stands for the quota in the reserve, as fractions of the memory.
 const ALLOWANCE_DIVISOR: u64 = 256;
 const RESERVE_DIVISOR: u64 = 8;
-/// Deletions through other servers are not seen here, so allowances that were not used up are renewed.
+/// Allowances that were not used up are renewed, so that slow growth is never stopped.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(600);
 const MEASUREMENT_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct Shortage {
     measure: Box<dyn Fn() -> Option<Memory> + Send>,
     measured: Option<(Instant, Option<Memory>)>,
-    /// The bytes by which each namespace has grown since memory became short.
-    grown: HashMap<String, u64>,
+    grown: HashMap<String, Growth>,
+    /// The most live data that the store has had since memory became short.
+    live_max: u64,
     renewed_at: Instant,
     reserve: Reserve,
+}
+
+/// How a namespace has grown since memory became short.
+#[derive(Default)]
+struct Growth {
+    bytes: u64,
+    /// The store's live data at the last charge, less what has been given back since.
+    live: u64,
+}
+
+impl Growth {
+    fn release(&mut self, bytes: u64) {
+        self.bytes = self.bytes.saturating_sub(bytes);
+        self.live = self.live.saturating_sub(bytes);
+    }
 }
 
 impl Shortage {
@@ -44,18 +65,21 @@ impl Shortage {
             measure,
             measured: None,
             grown: HashMap::new(),
+            live_max: 0,
             renewed_at: Instant::now(),
             reserve: Reserve::default(),
         }
     }
 
     /// Returns the bytes that it has charged to the namespace's allowance.
-    pub(super) fn admit(&mut self, write: &Write<'_>, now: Instant) -> Result<u64, Status> {
+    pub(super) fn admit(&mut self, write: &Write<'_>, live: u64, now: Instant) -> Result<u64, Status> {
         let Some(memory) = self.memory(now).filter(|memory| memory.percent() >= SHORT_PERCENT) else {
             self.grown.clear();
+            self.live_max = 0;
             self.reserve.renew();
             return Ok(0);
         };
+        self.live_max = self.live_max.max(live);
         // No component caches Events. `kube-system` has the pods that the cluster itself needs, also to delete volumes.
         if write.is_status() || write.target == Target::Event || write.namespace == "kube-system" {
             return Ok(0);
@@ -66,13 +90,15 @@ impl Shortage {
         }
         let allowance = memory.limit / ALLOWANCE_DIVISOR;
         if now >= self.renewed_at + RENEWAL_INTERVAL {
-            self.grown.retain(|_, grown| *grown >= allowance);
+            self.grown.retain(|_, grown| grown.bytes >= allowance);
             self.renewed_at = now;
         }
         let grown = self.grown.entry(write.namespace.to_owned()).or_default();
-        if memory.percent() < FULL_PERCENT && *grown < allowance {
-            *grown += write.growth();
-            if *grown >= allowance {
+        grown.release(grown.live.saturating_sub(live));
+        let percent_max = if live < self.live_max { EXHAUSTED_PERCENT } else { FULL_PERCENT };
+        if memory.percent() < percent_max && grown.bytes < allowance {
+            *grown = Growth { bytes: grown.bytes + write.growth(), live };
+            if grown.bytes >= allowance {
                 warn!(namespace = write.namespace, "the server is short of memory, and refuses further objects there");
             }
             return Ok(write.growth());
@@ -83,7 +109,7 @@ impl Shortage {
     /// Gives bytes back to a namespace's allowance.
     pub(super) fn release(&mut self, namespace: &str, bytes: u64) {
         if let Some(grown) = self.grown.get_mut(namespace) {
-            *grown = grown.saturating_sub(bytes);
+            grown.release(bytes);
         }
     }
 
@@ -96,8 +122,8 @@ impl Shortage {
 /// The code is that of a ResourceQuota. After a 5xx a controller would list its objects to see what was stored.
 fn refusal(memory: Memory) -> Status {
     let message = format!(
-        "the server is short of memory: it uses {} of {} MiB, and takes no further objects here. Delete objects, or give \
-         the server more memory",
+        "the server is short of memory: it uses {} of {} MiB, and takes no further objects here. Delete objects, and restart \
+         the server if that does not help. Or give it more memory",
         memory.used >> 20,
         memory.limit >> 20
     );

@@ -117,7 +117,7 @@ impl Guard {
         };
         self.reserve.lock().admit(&write, live, quota)?;
         let delay = self.throttle.lock().admit(&write, quota, Instant::now())?;
-        let charged = self.memory.lock().admit(&write, Instant::now())?;
+        let charged = self.memory.lock().admit(&write, live, Instant::now())?;
         if !delay.is_zero() {
             // The delay is the throttle itself: it slows the client that writes much.
             tokio::time::sleep(delay).await;

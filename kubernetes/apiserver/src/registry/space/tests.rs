@@ -162,6 +162,45 @@ async fn short_memory_stops_the_namespace_that_grows_and_no_other() {
     assert_eq!(pods_taken(&guard, "tenant", 2000).await, 2000);
 }
 
+/// A guard with memory, its percentage, and the store's live data.
+fn guard_with_memory_and_store(percent: u64, live: u64) -> (Guard, Arc<AtomicU64>, Arc<AtomicU64>) {
+    let ((guard, percent), live) = (guard_with_memory(percent), Arc::new(AtomicU64::new(live)));
+    (Guard { store: live.clone(), ..guard }, percent, live)
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleting_objects_ends_the_refusals_although_the_memory_stays_resident() {
+    let (guard, percent, live) = guard_with_memory_and_store(60, 100 << 20);
+    assert_eq!(pods_taken(&guard, "tenant", 2000).await, 1000);
+    percent.store(83, Relaxed);
+    assert_eq!(pods_taken(&guard, "shop", 1).await, 0);
+    live.store(1 << 20, Relaxed);
+    assert_eq!((pods_taken(&guard, "tenant", 2000).await, pods_taken(&guard, "shop", 1).await), (1000, 1));
+    percent.store(90, Relaxed);
+    assert_eq!(pods_taken(&guard, "shop", 1).await, 0);
+    percent.store(83, Relaxed);
+    live.store(100 << 20, Relaxed);
+    assert_eq!(pods_taken(&guard, "shop", 1).await, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_counts_once_through_whichever_server_it_goes() {
+    let (guard, _, live) = guard_with_memory_and_store(60, 100 << 20);
+    assert_eq!(pods_taken(&guard, "tenant", 2000).await, 1000);
+    for is_through_this_server in [false, true] {
+        live.fetch_sub(10 * 4096, Relaxed);
+        if is_through_this_server {
+            guard.memory.lock().release("tenant", 10 * 4096);
+        }
+        assert_eq!(pods_taken(&guard, "tenant", 2000).await, 10);
+    }
+    // What others create and delete again makes no room.
+    let before = live.fetch_add(LARGE, Relaxed);
+    assert_eq!(pods_taken(&guard, "tenant", 1).await, 0);
+    live.store(before, Relaxed);
+    assert_eq!(pods_taken(&guard, "tenant", 1).await, 0);
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_object_that_grows_and_shrinks_does_not_use_up_the_allowance() {
     let (guard, _) = guard_with_memory(60);
