@@ -284,3 +284,22 @@ async fn a_crd_that_was_removed_by_force_and_created_again_keeps_its_new_objects
     soon(async || server.get(&format!("{DEFINITIONS}/things.b.example")).await.0 == 404).await;
     assert_eq!(server.get(&format!("{THINGS}/new")).await.0, 200);
 }
+
+#[tokio::test]
+async fn a_crd_cleanup_reaches_the_objects_behind_a_page_of_stuck_ones() {
+    let mut urls = Vec::new();
+    let server = Server::start(|config| urls.clone_from(&config.store)).await;
+    server.create(DEFINITIONS, &definition(&[version("v1", json!({}))])).await;
+    soon(async || server.get(THINGS).await.0 == 200).await;
+    let store = client::Client::connect(urls).unwrap();
+    let put_stuck = |number: usize| {
+        let metadata = json!({"name": format!("{number}"), "uid": "1", "finalizers": ["a.example/stays"],
+            "deletionTimestamp": "2026-01-01T00:00:00Z"});
+        let stored = format!(r#"{{"kind":"Thing","apiVersion":"a.example/v1","metadata":{metadata}}}"#);
+        store.put(client::Put::new(format!("/registry/a.example/things/{number}"), stored))
+    };
+    futures::future::try_join_all((0..500).map(put_stuck)).await.unwrap();
+    server.create(THINGS, &thing("v1", json!({}))).await;
+    assert_eq!(server.ask(Method::DELETE, DEFINITION, "", "").await.0, 200);
+    soon(async || server.get(&format!("{THINGS}/a")).await.0 == 404).await;
+}

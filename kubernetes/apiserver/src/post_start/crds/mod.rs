@@ -21,7 +21,7 @@ use crate::{
     },
     loopback::{Change, View},
     registry::{Registry, loopback::LoopbackClient, strategies::custom_resource_definition::FINALIZER},
-    storage::{At, detach_leases, is_leader_change},
+    storage::{At, Cursor, detach_leases, is_leader_change},
 };
 
 const GROUP: &str = "apiextensions.k8s.io";
@@ -188,12 +188,14 @@ async fn try_finalize(
     definition: &Object,
     resource: Option<&Arc<Resource>>,
 ) -> Result<bool, Status> {
-    let items = match resource {
-        Some(resource) => loopback.0.storage_for(resource).list(&resource.prefix(""), &[], 0, At::Newest).await?.items,
+    // All objects together may not fit into memory.
+    let mut cursor = resource.map(|it| Cursor::below(loopback.0.storage_for(it), it.prefix(""), At::Newest));
+    let mut page = match &mut cursor {
+        Some(cursor) => cursor.next().await?,
         None => Vec::new(),
     };
     // A user or another server may have removed the finalizer, and the CRD may have been created again. It is read after
-    // the list, so that none of the listed objects belongs to a successor.
+    // the first page, which fixes the list's revision, so that none of the listed objects belongs to a successor.
     let newest = match loopback.get(GROUP, PLURAL, "", definition.name()).await {
         Err(status) if status.is_not_found() => return Ok(true),
         newest => newest?,
@@ -201,12 +203,18 @@ async fn try_finalize(
     if newest.uid() != definition.uid() || !newest.items("/metadata/finalizers").iter().any(|it| it == FINALIZER) {
         return Ok(true);
     }
-    if let Some(resource) = resource {
-        for item in &items {
-            let (object, _) = resource.salvage(item)?;
-            if !object.is_deleted() {
-                loopback.delete(resource, &object).await?;
+    if let Some((resource, mut cursor)) = resource.zip(cursor) {
+        loop {
+            for item in page {
+                let (object, _) = resource.salvage(&item)?;
+                if !object.is_deleted() {
+                    loopback.delete(resource, &object).await?;
+                }
             }
+            if cursor.is_over() {
+                break;
+            }
+            page = cursor.next().await?;
         }
         if loopback.0.storage.count(&resource.prefix("")).await? > 0 {
             return Ok(false);
