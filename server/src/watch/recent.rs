@@ -64,6 +64,10 @@ impl SharedEvent {
         }
         // Two streams may come here at once: both read the same.
         let encoded = encode(&self.event, history.previous(&self.event)?);
+        // The limits count only the event's own size, and that of a delete is tiny whatever it has deleted.
+        if encoded.len() > 3 * self.size() {
+            return Ok(encoded);
+        }
         Ok(self.with_previous.get_or_init(|| encoded).clone())
     }
 }
@@ -198,9 +202,10 @@ impl Recent {
 #[cfg(test)]
 mod tests {
     use proto::{
-        Revision,
+        KeyRange, Revision,
         mvccpb::{KeyValue, event::EventType},
     };
+    use storage::ReadError;
 
     use super::*;
 
@@ -250,6 +255,37 @@ mod tests {
         let encoded: Vec<i64> = events.filter(|it| it.plain.get().is_some()).map(|it| it.revision()).collect();
         assert_eq!(encoded, [38, 39, 40]);
         assert_eq!(revisions(recent.since(20, 100)), Some(((20..=40).collect(), 40, true)));
+    }
+
+    /// A history in which each previous value has this many bytes.
+    struct PreviousBytes(usize);
+
+    impl History for PreviousBytes {
+        fn revision(&self) -> i64 {
+            2
+        }
+
+        fn compacted(&self) -> i64 {
+            -1
+        }
+
+        fn events(&self, _: &KeyRange, _: i64, to: i64, _: usize) -> Result<(Vec<Arc<Event>>, i64), ReadError> {
+            Ok((Vec::new(), to))
+        }
+
+        fn previous(&self, _: &Event) -> Result<Option<KeyValue>, StorageError> {
+            Ok(Some(KeyValue { value: vec![0; self.0].into(), ..Default::default() }))
+        }
+    }
+
+    #[test]
+    fn an_event_does_not_keep_a_previous_value_that_is_much_larger() {
+        for (value, is_kept) in [(100_000, true), (0, false)] {
+            let event = Event::clone(&change(2, 1, value).events[0]);
+            let event = SharedEvent::new(Arc::new(Event { prev: Some(Revision::new(1, 0)), ..event }));
+            assert!(event.encoded_with_previous(&PreviousBytes(100_000)).unwrap().len() > value + 100_000);
+            assert_eq!(event.with_previous.get().is_some(), is_kept);
+        }
     }
 
     #[test]
