@@ -12,8 +12,8 @@
 //!
 //! Without an allowance, a namespace gets what a full store takes ([`super::reserve`]).
 //!
-//! Deleting objects need not lower the measurement, and may raise it: the allocator keeps partly used pages for the next
-//! objects. So deletions are read from the store's live data, which also shows those through other servers.
+//! Deleting objects need not lower the measurement: the store's caches fill, and the allocator keeps partly used pages.
+//! So deletions are read from the store's live data, which also shows those through other servers.
 
 use std::{collections::HashMap, time::Duration};
 
