@@ -7,9 +7,9 @@ mod reconcile;
 
 use std::net::IpAddr;
 
-use api_client::{Client, Error};
+use api_client::{Client, Error, Selection};
 use api_types::{
-    Json as _,
+    ApiObject as _, Json as _,
     meta::ObjectMeta,
     rbac::{ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, Subject},
     storage::StorageClass,
@@ -32,6 +32,9 @@ pub const NETWORK_USER: &str = "rudder:network";
 pub const METRICS_USER: &str = "rudder:metrics";
 /// The group of join tokens, under kubeadm's name.
 pub const BOOTSTRAP_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
+/// The annotation of a default StorageClass, and its older form.
+const DEFAULT_CLASS: [&str; 2] =
+    ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 
 fn cluster_roles() -> [ClusterRole; 3] {
     let network = [
@@ -124,7 +127,13 @@ pub async fn reconcile_all(client: &Client) -> Result<(), Error> {
 }
 
 pub async fn reconcile_storage_class(client: Client) -> Result<(), Error> {
-    reconcile(&client, &StorageClass::from_json(&controllers::local_path_class())?).await
+    let mut class = StorageClass::from_json(&controllers::local_path_class())?;
+    // Of several default classes the newest wins, so this one would take new claims from the administrator's.
+    let is_default = |other: &StorageClass| DEFAULT_CLASS.iter().any(|key| other.annotation(key) == Some("true"));
+    if client.api::<StorageClass>().list(&Selection::all()).await?.iter().any(is_default) {
+        class.metadata.annotations.remove(DEFAULT_CLASS[0]);
+    }
+    reconcile(&client, &class).await
 }
 
 pub async fn reconcile_dns_service(client: Client, addresses: Vec<IpAddr>) -> Result<(), Error> {

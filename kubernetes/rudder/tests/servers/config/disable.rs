@@ -1,7 +1,7 @@
 //! `--disable` on a cluster in which every part has run.
 
 use api_client::{
-    Patch,
+    DeleteOptions, Patch,
     resource::{CONFIG_MAPS, SERVICES, STORAGE_CLASSES},
 };
 use schema::ObjectExt as _;
@@ -80,8 +80,14 @@ pub async fn built_ins_are_turned_off_and_on(lab: Lab) {
 
     let selector = Patch::Merge(json!({"spec": {"selector": {"k8s-app": "kube-dns"}}}));
     client.patch(&SERVICES, "kube-system", "kube-dns", &selector).await.unwrap();
+    // The built-in class returns beside the administrator's default, and does not take its place.
+    let default = "storageclass.kubernetes.io/is-default-class";
+    let own = json!({"metadata": {"name": "own", "annotations": {default: "true"}}, "provisioner": "example.test/own"});
+    client.create(&STORAGE_CLASSES, &own).await.unwrap();
+    client.delete(&STORAGE_CLASSES, "", "local-path", &DeleteOptions::default()).await.unwrap();
     server.write(CONFIG, "disable: [dns]\nchange-disabled: true\n");
     server.restart().await;
+    assert_eq!(object_with(&client, OBJECTS[3], |_| true).await.annotation(default), None);
     object_with(&client, OBJECTS[0], |dns| dns.label("service.kubernetes.io/service-proxy-name").is_none()).await;
     until("policies are back", async || traces(&worker) == [false, true, true, true]).await;
 }
