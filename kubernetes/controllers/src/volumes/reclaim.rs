@@ -93,11 +93,12 @@ fn delete_local_path(volume: &PersistentVolume, view: &View, now: OffsetDateTime
     match pod {
         Some(pod) if pod.status.phase == PodPhase::Failed && !pod.is_deleted() => {
             let path = local_path::host_path(volume);
-            let message = format!("could not remove {path} on node {name}: {}", remover::failure_message(&pod));
+            let message = format!("{} {path} on node {name}: {}", remover::FAILURE, remover::failure_message(&pod));
             let mut plan = report(volume, Phase::Failed, FAILED_DELETE, &message);
             match pod.metadata.creation_timestamp.and_then(|created| until(created.datetime() + RETRY_INTERVAL, now)) {
                 Some(left) => plan.requeue_after(left),
-                None => plan.write(Write::delete(&*pod)),
+                None if node.is_some_and(|node| has_turn(volume, &node, view)) => plan.write(Write::delete(&*pod)),
+                None => {}
             }
             Ok(plan)
         }
@@ -106,20 +107,24 @@ fn delete_local_path(volume: &PersistentVolume, view: &View, now: OffsetDateTime
     }
 }
 
+fn has_turn(volume: &PersistentVolume, node: &Node, view: &View) -> bool {
+    remover::queue_head(node, view).contains(&volume.metadata.name)
+}
+
 fn start_remover(volume: &PersistentVolume, node: &Node, view: &View) -> Planned {
     if local_path::is_down(node) {
         let message = format!("waiting for node {} to become ready", node.name());
         return Ok(report(volume, Phase::Released, FAILED_DELETE, &message));
     }
     // The message of a failed attempt stays until the next attempt ends.
-    if volume.status.phase != Phase::Failed {
+    if !remover::has_failed(volume) {
         let plan = report(volume, Phase::Released, "", "");
         if !plan.steps.is_empty() {
             return Ok(plan);
         }
-        if !remover::queue_head(node, view).contains(&volume.metadata.name) {
-            return Ok(Plan::none());
-        }
+    }
+    if !has_turn(volume, node, view) {
+        return Ok(Plan::none());
     }
     // The cache may not show yet that the policy was changed to Retain. A newer version is planned when it arrives.
     let live = view.get_live::<PersistentVolume>("", volume.name())?;

@@ -13,6 +13,7 @@ use api_types::{
     },
     meta::ObjectMeta,
 };
+use time::OffsetDateTime;
 
 use super::local_path;
 use crate::{
@@ -22,6 +23,8 @@ use crate::{
 
 const NAMESPACE: &str = "kube-system";
 const PREFIX: &str = "remove-";
+/// How the status message of a volume begins whose remover has failed.
+pub const FAILURE: &str = "could not remove";
 
 /// The most removers that are started on one node at a time.
 const MAX_PER_NODE: usize = 4;
@@ -56,30 +59,64 @@ pub fn find(volume: &str, view: &View) -> Option<Arc<Pod>> {
     view.get::<Pod>(NAMESPACE, &format!("{PREFIX}{volume}")).filter(|pod| volume_of(pod).is_some())
 }
 
-/// The volumes whose removers may exist now: first those that have one, then the others by name. Concurrent syncs agree
-/// on the order, which a count of the cached removers alone would not ensure.
+/// A volume's place in its node's queue, in ascending order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Turn {
+    Running,
+    /// The failed remover is deleted, which happens only at the head of the queue, so the volume keeps its place.
+    Retrying,
+    Waiting,
+    /// The creation time of the remover that failed. Volumes that always fail come last, and take turns.
+    Failed(Option<OffsetDateTime>),
+}
+
+fn turn(volume: &PersistentVolume, view: &View) -> Turn {
+    match find(volume.name(), view) {
+        Some(pod) if pod.status.phase == PodPhase::Failed => {
+            Turn::Failed(pod.metadata.creation_timestamp.map(|created| created.datetime()))
+        }
+        Some(_) => Turn::Running,
+        None if volume.status.phase == PersistentVolumePhase::Failed => Turn::Retrying,
+        None => Turn::Waiting,
+    }
+}
+
+/// The volumes whose removers may run now, by their [`Turn`] and then by name. Concurrent syncs agree on the order,
+/// which a count of the cached removers alone would not ensure.
 pub fn queue_head(node: &Node, view: &View) -> Vec<Str> {
-    let volumes = view.by_index(queued_by_node, node.name());
+    let mut volumes = view.by_index(queued_by_node, node.name());
     if volumes.is_empty() {
         return Vec::new();
     }
-    let mut names: Vec<Str> = volumes.iter().map(|volume| volume.metadata.name.clone()).collect();
-    names.sort_by_cached_key(|name| (find(name, view).is_none(), name.clone()));
+    volumes.sort_by_cached_key(|volume| (turn(volume, view), volume.metadata.name.clone()));
     // Other kubelets know no exemption from `maxPods`.
     let others = view.by_index(pods::by_node, node.name());
     let others = others.iter().filter(|pod| !pod.is_terminal() && volume_of(pod).is_none()).count();
     let slots = usize::try_from(node.status.allocatable.amount("pods").value()).unwrap_or(0);
-    names.truncate(slots.saturating_sub(others).clamp(1, MAX_PER_NODE));
-    names
+    volumes.truncate(slots.saturating_sub(others).clamp(1, MAX_PER_NODE));
+    volumes.iter().map(|volume| volume.metadata.name.clone()).collect()
 }
 
-/// Indexes the volumes that have a remover or wait only for their turn. One with an obstacle has a message.
-#[inline(never)]
-pub fn queued_by_node(volume: &PersistentVolume) -> Vec<Str> {
-    let is_queued = volume.status.phase == PersistentVolumePhase::Released
+/// Whether the volume is released and nothing is known to hinder its removal. One with an obstacle has a message.
+pub fn is_removable(volume: &PersistentVolume) -> bool {
+    volume.status.phase == PersistentVolumePhase::Released
         && volume.status.message.is_empty()
         && volume.has_finalizer(local_path::FINALIZER)
-        && local_path::deletes_data(volume);
+        && local_path::deletes_data(volume)
+}
+
+/// Whether the volume's status says that its last remover has failed.
+pub fn has_failed(volume: &PersistentVolume) -> bool {
+    volume.status.phase == PersistentVolumePhase::Failed
+        && volume.status.message.starts_with(FAILURE)
+        && volume.has_finalizer(local_path::FINALIZER)
+        && local_path::deletes_data(volume)
+}
+
+/// Indexes the volumes that have a remover or wait only for their turn.
+#[inline(never)]
+pub fn queued_by_node(volume: &PersistentVolume) -> Vec<Str> {
+    let is_queued = is_removable(volume) || has_failed(volume);
     if is_queued { vec![local_path::node_name(volume).into()] } else { Vec::new() }
 }
 

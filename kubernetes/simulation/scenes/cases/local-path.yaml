@@ -91,7 +91,8 @@ cases:
     controllers: *controllers
     steps:
     - patch: {of: nodes/node-1, with: {metadata: {annotations: {simulation/seconds: "20"}}}}
-    - repeat:
+    - &release-ten
+      repeat:
         times: 10
         steps:
         - create:
@@ -102,6 +103,18 @@ cases:
     - expect: &four {of: pods@kube-system, count: 4, has: {metadata: {annotations: {rudder.io/exempt-from-max-pods: "true"}}}}
     - keep: {seconds: 5, expect: *four}
     - expect: {of: persistentvolumes, count: 0, within: 200}
+
+  failed-removals-take-turns-too:
+    controllers: *controllers
+    steps:
+    - patch: {of: nodes/node-1, with: {metadata: {annotations: {simulation/seconds: "20", simulation/exit-code: "1"}}}}
+    - *release-ten
+    - expect: {of: persistentvolumes, count: 10, has: {status: {phase: Failed}}}
+    - patch: {of: nodes/node-1, with: {metadata: {annotations: {simulation/exit-code: null}}}}
+    - always: {of: pods@kube-system, where: {status: {phase: Running}}, at-most: 4}
+    # All retries are due at once.
+    - jump-days: 1
+    - gone: persistentvolumes
 
   retain-cancels-the-removal:
     controllers: *controllers
@@ -159,7 +172,7 @@ cases:
     steps:
     - *release-without-node
     - always: *no-remover
-    - patch: {of: persistentvolumes, subresource: status, with: {status: {phase: Failed}}}
+    - patch: {of: persistentvolumes, subresource: status, with: {status: {phase: Failed, message: could not remove it}}}
     - refuse: {requests: "persistent-volume-binder PUT */status"}
     - wait: 1
     - stall: {resource: persistentvolumes, seconds: 10}
