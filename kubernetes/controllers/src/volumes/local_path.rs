@@ -9,9 +9,9 @@ use std::{path::Path, sync::Arc};
 use api_types::{
     ApiObject, Json, Str,
     core::{
-        HostPathType, HostPathVolumeSource, Node, NodeConditionType, NodeSelector, NodeSelectorOperator,
-        NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume, PersistentVolumeClaim, PersistentVolumeMode,
-        PersistentVolumeReclaimPolicy, PersistentVolumeSpec, Pod, VolumeNodeAffinity,
+        HostPathType, HostPathVolumeSource, LocalVolumeSource, Node, NodeConditionType, NodeSelector,
+        NodeSelectorOperator, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume, PersistentVolumeClaim,
+        PersistentVolumeMode, PersistentVolumeReclaimPolicy, PersistentVolumeSpec, Pod, VolumeNodeAffinity,
     },
     meta::{ConditionStatus, ObjectMeta},
     storage::{StorageClass, VolumeBindingMode},
@@ -27,6 +27,8 @@ pub const FINALIZER: &str = "rudder.io/local-path-cleanup";
 const PATH_PARAMETER: &str = "path";
 const DEFAULT_ROOT: &str = "/var/lib/rudder/volumes";
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+/// The node annotation of a kubelet that creates the directory of a `local` volume. Others do so only for a hostPath.
+const CREATES_LOCAL_VOLUMES: &str = "rudder.io/creates-local-volumes";
 
 /// The annotation with the name of the node that has the directory.
 const NODE: &str = "rudder.io/node";
@@ -105,19 +107,23 @@ pub fn provision(
     if policy == PersistentVolumeReclaimPolicy::Delete {
         metadata.finalizers.push(FINALIZER.into());
     }
-    let source =
-        HostPathVolumeSource { path: path.into(), type_: Some(HostPathType::DirectoryOrCreate), ..Default::default() };
-    let spec = PersistentVolumeSpec {
+    let mut spec = PersistentVolumeSpec {
         access_modes: claim.spec.access_modes.clone(),
         capacity: [(matching::STORAGE, matching::requested(claim))].into(),
         claim_ref: Some(claim.object_reference().into()),
-        host_path: Some(source.into()),
         node_affinity: Some(affinity_to(node).into()),
         persistent_volume_reclaim_policy: policy,
         storage_class_name: class::of_claim(claim).into(),
         volume_mode: Some(PersistentVolumeMode::Filesystem),
         ..PersistentVolumeSpec::default()
     };
+    // Backup tools skip hostPath volumes, which do not appear in the pod's directory on the node.
+    if node.annotation(CREATES_LOCAL_VOLUMES) == Some("true") {
+        spec.local = Some(LocalVolumeSource { path: path.into(), ..Default::default() }.into());
+    } else {
+        let type_ = Some(HostPathType::DirectoryOrCreate);
+        spec.host_path = Some(HostPathVolumeSource { path: path.into(), type_, ..Default::default() }.into());
+    }
     Ok(PersistentVolume { metadata, spec, ..PersistentVolume::default() })
 }
 
@@ -161,7 +167,7 @@ fn is_valid_root(path: &str) -> bool {
 
 /// The parent of the volume's directory. `None` unless [`provision`] created the volume.
 pub fn root(volume: &PersistentVolume) -> Option<&str> {
-    let path = host_path(volume);
+    let path = path(volume);
     let (root, directory) = path.rsplit_once('/')?;
     let uid = volume.name().strip_prefix("pvc-")?;
     // A retained volume may have been bound to another claim since.
@@ -221,9 +227,10 @@ pub fn deletes_data(volume: &PersistentVolume) -> bool {
     volume.spec.persistent_volume_reclaim_policy == PersistentVolumeReclaimPolicy::Delete && root(volume).is_some()
 }
 
-/// Empty for a volume of another type.
-pub fn host_path(volume: &PersistentVolume) -> &str {
-    volume.spec.host_path.as_ref().map_or("", |source| &source.path)
+/// The path on the node of a `local` or hostPath volume. Empty for a volume of another type.
+pub fn path(volume: &PersistentVolume) -> &str {
+    let host_path = volume.spec.host_path.as_ref().map_or("", |source| &source.path);
+    volume.spec.local.as_ref().map_or(host_path, |source| &source.path)
 }
 
 pub fn node_name(volume: &PersistentVolume) -> &str {
@@ -237,9 +244,7 @@ pub fn is_down(node: &Node) -> bool {
 /// Indexes volumes by the names of the local-path directories in their path.
 #[inline(never)]
 pub fn by_directory(volume: &PersistentVolume) -> Vec<Str> {
-    let local = volume.spec.local.as_ref().map_or("", |source| &source.path);
-    let parts = host_path(volume).split('/').chain(local.split('/'));
-    parts.filter(|part| part.starts_with("pvc-")).map(Str::from).collect()
+    path(volume).split('/').filter(|part| part.starts_with("pvc-")).map(Str::from).collect()
 }
 
 /// Users create such a volume to rescue the data.

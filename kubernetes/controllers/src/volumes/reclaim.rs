@@ -92,7 +92,7 @@ fn delete_local_path(volume: &PersistentVolume, view: &View, now: OffsetDateTime
 
     match pod {
         Some(pod) if pod.status.phase == PodPhase::Failed && !pod.is_deleted() => {
-            let path = local_path::host_path(volume);
+            let path = local_path::path(volume);
             let message = format!("{} {path} on node {name}: {}", remover::FAILURE, remover::failure_message(&pod));
             let mut plan = report(volume, Phase::Failed, FAILED_DELETE, &message);
             match pod.metadata.creation_timestamp.and_then(|created| until(created.datetime() + RETRY_INTERVAL, now)) {

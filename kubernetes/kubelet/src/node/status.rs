@@ -33,6 +33,8 @@ pub const VERSION: &str = "v1.36.2";
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 const PROVIDED_IP: &str = "alpha.kubernetes.io/provided-node-ip";
 pub(super) const CONTROLLER_MANAGED_ATTACH: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
+/// Tells the local-path provisioner that this kubelet creates the directory of a `local` volume.
+pub(super) const CREATES_LOCAL_VOLUMES: &str = "rudder.io/creates-local-volumes";
 const MAX_NAMES_PER_IMAGE: usize = 5;
 /// The longest that a status update waits for the runtime. The update may be the one that reports that it hangs.
 pub(super) const RUNTIME_TIMEOUT: Duration = Duration::from_secs(5);
@@ -116,6 +118,7 @@ impl StatusSources {
         node.metadata.labels.extend(options.node_labels.iter().map(|(key, value)| (key.as_str(), value.as_str())));
         node.metadata.labels.extend(default_labels(options));
         node.metadata.annotations.insert(CONTROLLER_MANAGED_ATTACH, "true");
+        node.metadata.annotations.insert(CREATES_LOCAL_VOLUMES, "true");
         node.spec.provider_id = options.provider_id.as_str().into();
         node.spec.taints = options.node_taints.iter().map(Taint::from_json).collect::<Result<_, _>>()?;
         if options.external_cloud {

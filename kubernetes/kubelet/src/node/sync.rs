@@ -20,7 +20,7 @@ use super::{
     StatusSources, default_labels,
     pod_cidr::PodCidr,
     reference,
-    status::{CONTROLLER_MANAGED_ATTACH, RUNTIME_TIMEOUT, RuntimeInfo},
+    status::{CONTROLLER_MANAGED_ATTACH, CREATES_LOCAL_VOLUMES, RUNTIME_TIMEOUT, RuntimeInfo},
 };
 use crate::{
     time::Time,
@@ -153,6 +153,7 @@ async fn reconcile_metadata(
     let mut wanted = node.clone();
     wanted.metadata.labels.extend(default_labels(&sources.options));
     wanted.metadata.annotations.insert(CONTROLLER_MANAGED_ATTACH, "true");
+    wanted.metadata.annotations.insert(CREATES_LOCAL_VOLUMES, "true");
     sources.set_provided_ip(&mut wanted);
     if let Some(image) = runtime.sandbox_image.as_deref() {
         wanted.metadata.annotations.insert(SANDBOX_IMAGE, image);

@@ -10,7 +10,7 @@ use super::{
     Error, Mounted, Request,
     block::is_block_device,
     claim::Persistent,
-    directories, in_use, local_device, mounter,
+    directories, in_use, local_device, local_path, mounter,
     plugin::{VolumePlugin, propagates_to_host},
 };
 use crate::tree::at;
@@ -28,6 +28,13 @@ impl VolumePlugin for LocalVolumeSource {
             directories::create(&path, directories::PRIVATE)?;
         }
         if is_new || request.first_use {
+            let set_group = match request.persistent.filter(|persistent| persistent.local_path) {
+                Some(persistent) => {
+                    let is_created = local_path::ensure_directory(request, persistent, source)?;
+                    !persistent.never_written && local_path::needs_group(request, source, is_created)?
+                }
+                None => true,
+            };
             let (on_device, mut options) = (is_block_device(source)?, request.mount_options());
             if on_device {
                 // `mount` applies the options of the file system.
@@ -41,7 +48,7 @@ impl VolumePlugin for LocalVolumeSource {
                 mounter::bind(source, &path, propagates_to_host(request.pod))?;
             }
             let set_up = mounter::apply_bind_options(&path, &options, request.first_use)
-                .and_then(|()| in_use::register(request, &path, !mounter::is_read_only(&path)?));
+                .and_then(|()| in_use::register(request, &path, set_group && !mounter::is_read_only(&path)?));
             if set_up.is_err() && is_new {
                 // The next attempt must not mistake the mount for a finished one.
                 mounter::unmount_below(&path)?;

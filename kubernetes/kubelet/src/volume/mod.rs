@@ -6,6 +6,7 @@
 //! | `plugin` | the trait for volume types, and the choice of one |
 //! | `config_map`, `secret`, `downward_api`, `projected` | the types that project API data into files |
 //! | `empty_dir`, `host_path`, `local`, `nfs` | the types that are a directory or a mount |
+//! | `local_path` | creates the directories of the default class's volumes |
 //! | `csi` | volumes of CSI drivers |
 //! | `flex` | volumes of FlexVolume drivers |
 //! | `scsi` | iscsi and fc volumes |
@@ -36,6 +37,7 @@ pub mod image;
 mod in_use;
 mod local;
 mod local_device;
+mod local_path;
 pub mod manager;
 mod mounter;
 mod nested;
@@ -53,8 +55,8 @@ pub mod usage;
 
 pub use directories::pod_uids_on_disk;
 pub use error::Error;
-pub use host_path::restrict_default_parent;
 pub use local_device::grow as grow_local;
+pub use local_path::restrict_default_parent;
 pub use plugin::{Mounted, Request, Volumes, check_source, set_up};
 #[cfg(test)]
 pub use projected::payload as projected_payload;

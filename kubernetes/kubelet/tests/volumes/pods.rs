@@ -11,6 +11,12 @@ use crate::volumes::{Api, Kubelet, Pod, claim, exists, mode, mounts, sh, share::
 /// A claim as the default storage class provisions it.
 fn local_path(api: &Api, name: &str, path: &str) -> Object {
     let annotations = json!({"pv.kubernetes.io/provisioned-by": "rudder.io/local-path"});
+    claim(api, name, annotations, json!({"local": {"path": path}}))
+}
+
+/// A claim as the default storage class of an earlier release provisioned it.
+fn older_local_path(api: &Api, name: &str, path: &str) -> Object {
+    let annotations = json!({"pv.kubernetes.io/provisioned-by": "rudder.io/local-path"});
     claim(api, name, annotations, json!({"hostPath": {"path": path, "type": "DirectoryOrCreate"}}))
 }
 
@@ -102,7 +108,8 @@ pub async fn a_read_only_claim_cannot_be_written(api: &Api) {
 
 pub async fn a_lost_directory_is_not_created_again(api: &Api) {
     let volume = |name: &str, state: Option<&str>| {
-        let volume = local_path(api, name, &format!("/run/data/lost/volumes/{name}"));
+        let provision = if state.is_some() { local_path } else { older_local_path };
+        let volume = provision(api, name, &format!("/run/data/lost/volumes/{name}"));
         api.change("persistentvolumes", name, |volume| {
             volume["metadata"]["creationTimestamp"] = "2020-01-01T00:00:00Z".into();
             if let Some(state) = state {
@@ -120,6 +127,8 @@ pub async fn a_lost_directory_is_not_created_again(api: &Api) {
     let fresh = volume("pvc-fresh", Some("pending"));
     let first = start("lost-first", fresh.clone());
     first.output().await;
+    // Backup tools read a claim in the pod's directory.
+    assert_eq!(sh(&format!("cat {}/volumes/*/pvc-fresh/rows", first.directory())), "row");
 
     // The provisioner has not recorded the first directory yet, an older one kept no record, and the third is gone.
     sh("umount /run/data/lost");
@@ -146,14 +155,18 @@ pub async fn a_lost_directory_is_not_created_again(api: &Api) {
 pub async fn a_failed_fs_group_is_retried(api: &Api) {
     sh("cd /run/data; mkdir -p shared/pvc-1 shared/other; mount -t tmpfs tmpfs shared/pvc-1
         touch shared/pvc-1/file; mount -o remount,ro shared/pvc-1");
-    let volumes =
-        vec![local_path(api, "old", "/run/data/shared/pvc-1"), local_path(api, "new", "/run/data/made/pvc-2")];
+    let volumes = vec![
+        local_path(api, "old", "/run/data/shared/pvc-1"),
+        local_path(api, "new", "/run/data/made/pvc-2"),
+        older_local_path(api, "older", "/run/data/made/pvc-3"),
+    ];
     let context = json!({"fsGroup": 3000, "fsGroupChangePolicy": "OnRootMismatch"});
-    let pod =
-        Pod::new(api, "group", "stat -c '%a %g' /old/file /new", volumes).spec("securityContext", context).create();
+    let pod = Pod::new(api, "group", "stat -c '%a %g' /old/file /new /older", volumes)
+        .spec("securityContext", context)
+        .create();
     pod.is_held_up_by("applying fsGroup failed").await;
     sh("mount -o remount,rw /run/data/shared/pvc-1");
-    assert_eq!(pod.output().await, "664 3000\n2777 3000");
+    assert_eq!(pod.output().await, "664 3000\n2777 3000\n2777 3000");
     assert_eq!([mode("/run/data/made"), mode("/run/data/shared")], ["700 0", "755 0"]);
     pod.delete().await;
 }
@@ -172,7 +185,7 @@ pub async fn fs_group_spares_a_volume_in_use(api: &Api) {
     sh("cd /run/data; mkdir -p busy busy-paths/pvc-1");
     let volumes = vec![
         claim(api, "busy", json!({}), json!({"local": {"path": "/run/data/busy"}})),
-        local_path(api, "busy-path", "/run/data/busy-paths/pvc-1"),
+        older_local_path(api, "busy-path", "/run/data/busy-paths/pvc-1"),
     ];
     let start = |name: &str, group: u32, script: &str| {
         Pod::new(api, name, script, volumes.clone()).spec("securityContext", json!({"fsGroup": group})).create()

@@ -75,6 +75,18 @@ cases:
     - patch: {of: persistentvolumeclaims, with: {spec: {resources: {requests: {storage: 2Gi}}}}}
     - expect: {of: persistentvolumes, has: {spec: {capacity: {storage: 2Gi}}}}
 
+  kubelet-that-creates-the-directory-gets-a-local-volume:
+    controllers: *controllers
+    steps:
+    - patch: {of: nodes/node-1, with: {metadata: {annotations: {rudder.io/creates-local-volumes: "true"}}}}
+    - wait: 5
+    - *provision
+    - check:
+        of: persistentvolumes
+        has: {spec: {hostPath: null, local: {path: "/var/lib/rudder/volumes/${persistentvolumes#/metadata/name}"}}}
+    - delete: {of: persistentvolumeclaims}
+    - *is-removed
+
   failed-removal-is-retried-after-a-minute:
     controllers: *controllers
     steps:

@@ -221,7 +221,9 @@ impl PodVolumes {
             let metered = MeteredVolume { pod: pod.metadata.uid.clone(), name, claim, meter, measurement };
             self.metered.entry(volume.name.clone()).or_insert_with(|| host.metered_volumes.add(metered));
         }
+        // The controller expands a local-path volume.
         if let Some(persistent) = persistent.filter(|persistent| persistent.spec.local.is_some())
+            && !persistent.local_path
             && !self.local.contains_key(&persistent.name)
             && let Some(name) = claim::name(pod, volume)
         {

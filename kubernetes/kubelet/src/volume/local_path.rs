@@ -1,0 +1,70 @@
+//! The directories of the local-path provisioner's volumes, which the kubelet creates. They are mounted as `local`
+//! volumes, or as hostPaths if they were provisioned for an earlier release.
+
+#![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
+
+use std::{fs, io, os::unix::fs::PermissionsExt, path::Path};
+
+use tracing::warn;
+
+use super::{Error, Request, claim::Persistent, directories, in_use, mounter};
+use crate::{blocking, tree::at};
+
+/// Where the default storage class keeps its volumes.
+const DEFAULT_PARENT: &str = "/var/lib/rudder/volumes";
+const OWNER_ONLY: u32 = 0o700;
+
+/// Creates the volume's directory, unless it has existed before. Returns whether it is new.
+pub fn ensure_directory(request: &Request, persistent: &Persistent, path: &Path) -> Result<bool, Error> {
+    // Read first: the directory of a pod that starts at the same time exists before its marker does.
+    let has_existed = persistent.had_directory || in_use::has_user(request);
+    if has_existed && !path.try_exists().map_err(at(path))? {
+        return Err(Error::DirectoryLost(path.to_owned()));
+    }
+    if let Some(parent) = path.parent() {
+        parent.parent().map_or(Ok(false), |above| directories::create(above, directories::PUBLIC))?;
+        directories::create(parent, OWNER_ONLY)?;
+        restrict_parent(parent, request.first_use)?;
+    }
+    // The claim's pods need not run as root.
+    Ok(!has_existed && directories::create(path, 0o777)?)
+}
+
+/// Whether `fsGroup` is due for a writable claim. It is applied only once, not again after a reboot, so the pod waits
+/// for a disk that has become read-only.
+pub fn needs_group(request: &Request, path: &Path, is_new: bool) -> Result<bool, Error> {
+    let is_due = is_new || request.first_use;
+    if is_due && request.fs_group().is_some() && mounter::is_read_only(path)? {
+        return Err(Error::Ownership(at(path)(io::ErrorKind::ReadOnlyFilesystem)));
+    }
+    Ok(is_due)
+}
+
+/// Restricts the default class's directory, even if no pod uses a volume in it now.
+pub async fn restrict_default_parent() {
+    let parent = Path::new(DEFAULT_PARENT);
+    let restrict = || if parent.is_dir() { restrict_parent(parent, true) } else { Ok(()) };
+    if let Err(error) = blocking::on_path(parent, restrict).await {
+        warn!(%error, "cannot keep local users out of the default class's volumes");
+    }
+}
+
+/// Restricts a directory that holds nothing but volumes, and so belongs to the provisioner. Any other belongs to the
+/// administrator.
+fn restrict_parent(parent: &Path, warn_if_open: bool) -> io::Result<()> {
+    let is_default = parent == Path::new(DEFAULT_PARENT) && !parent.is_symlink();
+    let mode = fs::metadata(parent).map_err(at(parent))?.permissions().mode();
+    // The sticky bit marks a directory for everyone, such as /tmp, even while it is empty.
+    let is_dedicated = || {
+        mode & 0o1000 == 0
+            && directories::holds_only(parent, |entry| entry.file_name().to_string_lossy().starts_with("pvc-"))
+    };
+    if mode & 0o077 != 0 && (is_default || is_dedicated()) {
+        return directories::restrict(parent, OWNER_ONLY);
+    }
+    if warn_if_open && mode & 0o001 != 0 {
+        let directory = parent.display();
+        warn!(%directory, "local users can reach the volumes in this directory; it has other uses, so its mode stays");
+    }
+    Ok(())
+}
