@@ -51,7 +51,7 @@ pub use compat::{
     Action, Answer, Controller, Event, Outcome, Plan, Planned, Question, Step, Stop, Then, View, Watch, Write,
     by_controller,
 };
-pub use controller_manager::{Error, Options, account_client, known_controllers, run};
+pub use controller_manager::{Error, Options, account_client, known_controllers, run, run_with_volumes};
 pub use nodes::{CidrError, NodeOptions};
 pub use runner::{Counter, leads};
-pub use volumes::local_path_class;
+pub use volumes::{VolumeOptions, local_path_class};

@@ -127,6 +127,12 @@ pub struct ClusterOptions {
     /// A free address in the servers' subnet, at which one ready server answers. The cluster keeps it; `none` removes it.
     #[arg(long, env = "RUDDER_VIRTUAL_IP", value_name = "ADDRESS")]
     pub virtual_ip: Option<VirtualIp>,
+
+    /// How long the data of a deleted local-path claim is kept, unless its node lacks disk space. 0 removes it at once.
+    #[arg(long, env = "RUDDER_VOLUME_TRASH", default_value = "24h", value_parser = parse_duration)]
+    #[arg(value_name = "DURATION")]
+    pub volume_trash: Duration,
+
     #[command(flatten)]
     pub store: StoreOptions,
 

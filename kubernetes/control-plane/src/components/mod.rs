@@ -106,6 +106,8 @@ pub fn start(
         ..controllers::Options::new(manager, account)
     };
     let controllers = parts::tune_controllers(options, controllers)?;
+    let mut volumes = controllers::VolumeOptions::default();
+    volumes.trash_retention = options.volume_trash;
     let (keys, records) = (credentials.clone(), store.clone());
     managing.spawn(supervisor, "controllers", move |term, stop| {
         let (client, client_for) = (term.fence(&controllers.client), controllers.client_for.clone());
@@ -118,6 +120,7 @@ pub fn start(
             reserved::run_controllers(
                 store.clone(),
                 controllers::Options { root_ca, signer, service_account_key: Some(token_key), ..options.clone() },
+                volumes,
                 Arc::clone(&has_run),
                 stop,
             )

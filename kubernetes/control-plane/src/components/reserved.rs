@@ -54,6 +54,7 @@ impl Reserved {
 pub async fn run_controllers(
     store: client::Client,
     options: controllers::Options,
+    volumes: controllers::VolumeOptions,
     has_run: Arc<AtomicBool>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
@@ -63,7 +64,7 @@ pub async fn run_controllers(
             stop.run_until_cancelled(options.client.refresh_informers("")).await;
         }
         let (reserved, restart) = (reserved?, stop.child_token());
-        let mut running = controllers::run(reserved.add_to(&options), restart.clone());
+        let mut running = controllers::run_with_volumes(reserved.add_to(&options), volumes, restart.clone());
         let changed = async {
             // A slow store is no reason to restart the controllers.
             while let Err(error) = reserved.changed(&store).await {

@@ -2,7 +2,7 @@
 
 use api_types::{apps::ReplicaSet, core::ReplicationController};
 
-use super::Options;
+use super::Settings;
 use crate::{
     auth::{
         certificates::{Approver, RequestCleaner, ServingApprover, Signer},
@@ -21,8 +21,8 @@ use crate::{
     policy::{disruption::Disruption, policy_status::PolicyStatus, quota::ResourceQuotas},
     runner::Controller,
     volumes::{
-        AttachDetach, AttributesClassProtection, ClaimProtection, EphemeralVolumes, VolumeBinder, VolumeExpansion,
-        VolumeProtection,
+        AttachDetach, AttributesClassProtection, ClaimProtection, EphemeralVolumes, NodeTrash, VolumeBinder,
+        VolumeExpansion, VolumeProtection,
     },
     workloads::{
         autoscaler::Autoscaler, cron_job::CronJobs, daemon_set::DaemonSets, deployment::Deployments, job::Jobs,
@@ -31,7 +31,7 @@ use crate::{
     },
 };
 
-type Constructor = fn(&Options) -> Option<Box<dyn Controller>>;
+type Constructor = fn(&Settings) -> Option<Box<dyn Controller>>;
 
 pub struct Descriptor {
     /// The name in `--controllers`.
@@ -95,7 +95,11 @@ pub const ALL: &[Descriptor] = &[
             options.allocate_node_cidrs.then(|| NodeIpam::new(&options.cluster_cidrs, &options.nodes).ok()).flatten();
         Some(Box::new(ipam?))
     }),
-    enabled("persistentvolume-binder-controller", "persistent-volume-binder", |_| Some(Box::new(VolumeBinder))),
+    enabled("persistentvolume-binder-controller", "persistent-volume-binder", |options| {
+        Some(Box::new(VolumeBinder(options.volumes)))
+    }),
+    // Upstream has no such controller. This account may patch nodes.
+    enabled("node-trash-controller", "node-controller", |_| Some(Box::new(NodeTrash))),
     enabled("persistentvolume-attach-detach-controller", "attachdetach-controller", |_| {
         Some(Box::new(AttachDetach::default()))
     }),

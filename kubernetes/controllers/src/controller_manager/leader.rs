@@ -5,10 +5,10 @@ use std::sync::Arc;
 use api_client::{LeaderLease, LeaseLost, Term};
 use tokio_util::sync::CancellationToken;
 
-use super::{Error, Options, run_controllers};
+use super::{Error, Options, Settings, run_controllers};
 use crate::runner;
 
-pub async fn run(options: &Options, identity: &str, stop: CancellationToken) -> Result<(), Error> {
+pub async fn run(options: &Settings, identity: &str, stop: CancellationToken) -> Result<(), Error> {
     let (namespace, name) = (&options.lease.namespace, &options.lease.name);
     let lease = LeaderLease::new(options.client.clone(), namespace, name, identity).with_timings(options.lease_timings);
     let leads = runner::leads(name);
@@ -16,7 +16,8 @@ pub async fn run(options: &Options, identity: &str, stop: CancellationToken) -> 
         let (client, client_for) = (term.fence(&options.client), options.client_for.clone());
         let client_for = Arc::new(move |account: &str| term.fence(&client_for(account)));
         leads.set(1);
-        run_controllers(&Options { client, client_for, ..options.clone() }, stop.clone()).await;
+        let fenced = Options { client, client_for, ..options.options.clone() };
+        run_controllers(&Settings { options: fenced, volumes: options.volumes }, stop.clone()).await;
     };
     let result = lease.lead(identity, &stop, work).await;
     leads.set(0);

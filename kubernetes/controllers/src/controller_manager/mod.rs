@@ -9,9 +9,10 @@ mod options;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
-use crate::{auth::tokens::KeyError, nodes::CidrError, runner};
+use crate::{auth::tokens::KeyError, nodes::CidrError, runner, volumes::VolumeOptions};
 pub use accounts::account_client;
 pub use options::Options;
+use options::Settings;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -35,6 +36,16 @@ pub fn known_controllers() -> impl Iterator<Item = (&'static str, &'static str)>
 
 /// Runs the controllers until `stop`, then lets them finish their writes and releases the lease.
 pub fn run(options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
+    run_with_volumes(options, VolumeOptions::default(), stop)
+}
+
+/// Like [`run`], with other settings for volumes than the defaults.
+pub fn run_with_volumes(
+    options: Options,
+    volumes: VolumeOptions,
+    stop: CancellationToken,
+) -> BoxFuture<'static, Result<(), Error>> {
+    let options = Settings { options, volumes };
     Box::pin(async move {
         options.check()?;
         for name in options.controllers.iter().map(|name| names::canonical(name)).filter(|name| names::is_absent(name))
@@ -52,7 +63,7 @@ pub fn run(options: Options, stop: CancellationToken) -> BoxFuture<'static, Resu
 }
 
 /// Runs the enabled controllers until `stop`.
-async fn run_controllers(options: &Options, stop: CancellationToken) {
+async fn run_controllers(options: &Settings, stop: CancellationToken) {
     let mut instances = Vec::new();
     for descriptor in
         descriptors::ALL.iter().filter(|descriptor| options.is_enabled(descriptor.name, descriptor.by_default))

@@ -1,6 +1,6 @@
 //! The settings of the controller manager, and which controllers they enable.
 
-use std::sync::Arc;
+use std::{ops::Deref, sync::Arc};
 
 use api_client::{Client, Key, LeaseTimings};
 use time::OffsetDateTime;
@@ -9,6 +9,7 @@ use super::{Error, descriptors, names};
 use crate::{
     auth::{certificates::CertificateOptions, tokens::TokenSecrets},
     nodes::{NodeIpam, NodeOptions},
+    volumes::VolumeOptions,
 };
 
 /// The clients and settings of the controllers.
@@ -38,6 +39,20 @@ pub struct Options {
     /// The private key (PEM) that signs the tokens in service account token Secrets.
     pub service_account_key: Option<String>,
     pub clock: fn() -> OffsetDateTime,
+}
+
+/// [`Options`] with the settings that it cannot take as fields, because its users construct it field by field.
+pub(super) struct Settings {
+    pub options: Options,
+    pub volumes: VolumeOptions,
+}
+
+impl Deref for Settings {
+    type Target = Options;
+
+    fn deref(&self) -> &Options {
+        &self.options
+    }
 }
 
 impl Options {

@@ -9,7 +9,9 @@ use api_types::{
 };
 use time::OffsetDateTime;
 
-use super::{SELECTED_NODE, claim_names, claim_uid, class, local_path, remover, sync_claim, sync_volume};
+use super::{
+    SELECTED_NODE, VolumeOptions, claim_names, claim_uid, class, local_path, remover, sync_claim, sync_volume, trash,
+};
 use crate::runner::{Controller, Plan, Planned, View, Watch};
 
 /// The namespace of the keys that queue the unbound claims of the class in their name. No namespace has a slash.
@@ -19,7 +21,7 @@ const REMOVAL_KEYS: &str = "/removal";
 /// The class of all claims in [`unbound_claims_by_class`]. No class has this name.
 const ANY_CLASS: &str = "*";
 
-pub struct VolumeBinder;
+pub struct VolumeBinder(pub VolumeOptions);
 
 impl Controller for VolumeBinder {
     /// A key without a namespace is a volume, and one whose namespace has no slash is a claim.
@@ -50,7 +52,7 @@ impl Controller for VolumeBinder {
             let cancel = remover::find(&key.name, view).and_then(|pod| remover::cancel(&pod, view));
             return Ok(cancel.map_or_else(Plan::none, Plan::from));
         };
-        sync_volume::plan(&volume, view, now)
+        sync_volume::plan(&volume, self.0, view, now)
     }
 }
 
@@ -81,7 +83,8 @@ fn volume_changed(delta: &Delta<PersistentVolume>, _: &View) -> Vec<Key> {
 
 /// Local-path volumes are provisioned for a node and removed on it.
 fn node_changed(delta: &Delta<Node>, view: &View) -> Vec<Key> {
-    if delta.old.as_deref().map(local_path::is_down) == delta.new.as_deref().map(local_path::is_down) {
+    let state = |node: &Node| (local_path::is_down(node), trash::has_disk_pressure(node));
+    if delta.old.as_deref().map(state) == delta.new.as_deref().map(state) {
         return Vec::new();
     }
     let name = delta.object().name();

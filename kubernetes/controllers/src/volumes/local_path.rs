@@ -7,7 +7,7 @@
 use std::{path::Path, sync::Arc};
 
 use api_types::{
-    ApiObject, Json, Str,
+    ApiObject, BuiltIn, Json, Str,
     core::{
         HostPathType, HostPathVolumeSource, LocalVolumeSource, Node, NodeConditionType, NodeSelector,
         NodeSelectorOperator, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume, PersistentVolumeClaim,
@@ -38,6 +38,12 @@ const PROVISIONED_PATH: &str = "rudder.io/provisioned-path";
 const DIRECTORY: &str = "rudder.io/directory";
 const PENDING: &str = "pending";
 const CREATED: &str = "created";
+/// The annotation with the uid of the claim, if that was a pod's ephemeral volume.
+const EPHEMERAL_CLAIM: &str = "rudder.io/ephemeral-claim";
+/// The annotation with the time until which a released volume stays in the [trash](super::trash).
+pub const TRASHED_UNTIL: &str = "rudder.io/trashed-until";
+/// The annotation of a volume that the controller deletes, rather than a user, before its directory is removed.
+pub const AWAITS_REMOVAL: &str = "rudder.io/awaits-removal";
 
 #[derive(Debug, thiserror::Error)]
 pub enum ProvisionError {
@@ -104,6 +110,9 @@ pub fn provision(
         (PROVISIONED_PATH, &path),
         (DIRECTORY, PENDING),
     ]);
+    if claim.controller().is_some_and(|owner| owner.kind == Pod::KIND) {
+        metadata.annotations.insert(EPHEMERAL_CLAIM, claim.uid());
+    }
     if policy == PersistentVolumeReclaimPolicy::Delete {
         metadata.finalizers.push(FINALIZER.into());
     }
@@ -225,6 +234,26 @@ fn has_mounted(pod: &Pod, claim: &str, volume: &PersistentVolume) -> bool {
 /// Whether the directory is removed when the volume is released.
 pub fn deletes_data(volume: &PersistentVolume) -> bool {
     volume.spec.persistent_volume_reclaim_policy == PersistentVolumeReclaimPolicy::Delete && root(volume).is_some()
+}
+
+/// Whether the data belongs to an ephemeral volume, and so ends with its pod like that of an emptyDir.
+pub fn is_ephemeral(volume: &PersistentVolume) -> bool {
+    volume.annotation(EPHEMERAL_CLAIM) == Some(claim_uid(volume))
+}
+
+pub fn is_in_trash(volume: &PersistentVolume) -> bool {
+    volume.annotation(TRASHED_UNTIL).is_some() && !volume.is_deleted()
+}
+
+/// Whether a user has deleted the volume. It then goes even if its directory or its node is missing.
+pub fn is_given_up(volume: &PersistentVolume) -> bool {
+    volume.is_deleted() && volume.annotation(AWAITS_REMOVAL).is_none()
+}
+
+/// Tells the user how to make [`is_given_up`] true.
+pub fn how_to_give_up(volume: &PersistentVolume) -> String {
+    let remove_annotation = format!("run `kubectl annotate pv {} {AWAITS_REMOVAL}-`", volume.name());
+    if volume.is_deleted() { remove_annotation } else { "delete the volume".to_owned() }
 }
 
 /// The path on the node of a `local` or hostPath volume. Empty for a volume of another type.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | persistentvolume-binder | `binder.rs`, which calls `sync_claim.rs`, `sync_volume.rs` and `reclaim.rs` |
 //! | local-path provisioning and deletion, as part of the binder | `local_path.rs`, `remover.rs` |
+//! | the trash of local-path volumes | `trash.rs` |
 //! | attach-detach | `attach_detach.rs` and `multi_attach.rs`, with `scsi_disks.rs` for iscsi and fc |
 //! | expander | `expansion.rs` |
 //! | ephemeral volumes | `ephemeral.rs` |
@@ -24,6 +25,7 @@ mod remover;
 mod scsi_disks;
 mod sync_claim;
 mod sync_volume;
+mod trash;
 
 use std::sync::Arc;
 
@@ -39,6 +41,7 @@ pub use ephemeral::EphemeralVolumes;
 pub use expansion::VolumeExpansion;
 pub use local_path::storage_class as local_path_class;
 pub use protection::{AttributesClassProtection, ClaimProtection, VolumeProtection};
+pub use trash::{NodeTrash, VolumeOptions};
 
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";

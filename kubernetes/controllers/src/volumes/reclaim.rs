@@ -6,7 +6,7 @@ use api_types::{
 };
 use time::{Duration, OffsetDateTime};
 
-use super::{PROVISIONED_BY, finalizers, local_path, remover, with_phase};
+use super::{PROVISIONED_BY, VolumeOptions, finalizers, local_path, remover, trash, with_phase};
 use crate::{
     objects::status::until,
     runner::{Event, Plan, Planned, View, Write},
@@ -16,9 +16,17 @@ use crate::{
 const RETRY_INTERVAL: Duration = Duration::seconds(60);
 const FAILED_DELETE: &str = "VolumeFailedDelete";
 
-pub fn plan(volume: &PersistentVolume, view: &View, now: OffsetDateTime) -> Planned {
+pub fn plan(volume: &PersistentVolume, options: VolumeOptions, view: &View, now: OffsetDateTime) -> Planned {
     if local_path::deletes_data(volume) && volume.has_finalizer(local_path::FINALIZER) {
-        return delete_local_path(volume, view, now);
+        let countdown = trash::Countdown::of(volume, options.trash_retention, view, now);
+        let mut plan = match trash::keep(volume, countdown, options.trash_retention, view, now) {
+            Some(plan) => plan,
+            None => delete_local_path(volume, view, now)?,
+        };
+        if let Some(countdown) = countdown {
+            plan.set_state(countdown);
+        }
+        return Ok(plan);
     }
     if let Some(plan) = cancel_removal(volume, view) {
         return Ok(plan);
@@ -63,6 +71,7 @@ fn report(volume: &PersistentVolume, phase: Phase, reason: &'static str, message
 }
 
 /// The next step in deleting a released local-path volume: run the remover, delete the volume, remove its finalizer.
+/// One in the trash is deleted first, once nothing hinders the removal.
 fn delete_local_path(volume: &PersistentVolume, view: &View, now: OffsetDateTime) -> Planned {
     let remove_finalizer = || Ok(finalizers::remove(volume, local_path::FINALIZER).into());
     let pod = remover::find(volume.name(), view);
@@ -76,18 +85,26 @@ fn delete_local_path(volume: &PersistentVolume, view: &View, now: OffsetDateTime
 
     let name = local_path::node_name(volume);
     let node = view.get::<Node>("", name);
-    let obstacle = match (&node, local_path::other_volume_in_directory(volume, view)) {
+    let other = local_path::other_volume_in_directory(volume, view);
+    let obstacle = match (&node, &other) {
         (_, Some(other)) => Some(format!("volume {} uses the same directory; the data is kept", other.name())),
         // The node may register again with its data, so only the user can give the volume up.
-        (None, None) => Some(format!("waiting for node {name} to register again; delete the volume if it never will")),
+        (None, None) => {
+            let cure = local_path::how_to_give_up(volume);
+            Some(format!("waiting for node {name} to register again; {cure} if it never will"))
+        }
         (Some(_), None) => None,
     };
     if let Some(message) = obstacle {
         return match cancel_removal(volume, view) {
             Some(plan) => Ok(plan),
-            None if volume.is_deleted() => remove_finalizer(),
+            None if local_path::is_given_up(volume) || volume.is_deleted() && other.is_some() => remove_finalizer(),
             None => Ok(report(volume, Phase::Released, FAILED_DELETE, &message)),
         };
+    }
+
+    if local_path::is_in_trash(volume) && node.as_ref().is_some_and(|node| !local_path::is_down(node)) {
+        return Ok(trash::empty(volume).into());
     }
 
     match pod {

@@ -45,7 +45,7 @@ const SCRIPT: &str = r#"[ -z "$2" ] || [ -e "$1" ] || [ -L "$1" ] || { echo "$2"
 while read -r _ _ _ _ mount _; do
   case $mount in "$1" | "$1"/*) echo "${mount#/volumes/} is a mount point, nothing was removed" >&2; exit 1 ;; esac
 done </proc/self/mountinfo && exec /bin/rm -rf -- "$1""#;
-const MISSING: &str = "the directory is missing: mount the disk that has it, or delete the volume if the data is gone";
+const MISSING: &str = "the directory is missing: mount the disk that has it, or, if the data is gone,";
 
 /// The name of the volume that this pod removes, if it is a remover.
 pub fn volume_of(pod: &Pod) -> Option<&str> {
@@ -116,7 +116,7 @@ pub fn has_failed(volume: &PersistentVolume) -> bool {
 /// Indexes the volumes that have a remover or wait only for their turn.
 #[inline(never)]
 pub fn queued_by_node(volume: &PersistentVolume) -> Vec<Str> {
-    let is_queued = is_removable(volume) || has_failed(volume);
+    let is_queued = (is_removable(volume) || has_failed(volume)) && !local_path::is_in_trash(volume);
     if is_queued { vec![local_path::node_name(volume).into()] } else { Vec::new() }
 }
 
@@ -179,12 +179,15 @@ pub fn pod(volume: &PersistentVolume, root: &str, node: &Node) -> Pod {
     };
     let directory = format!("/volumes/{}", volume.name());
     // The data of a missing directory may be on a disk that is not mounted, and only the volume records where it is.
-    let if_missing = if local_path::awaits_directory(volume) || volume.is_deleted() { "" } else { MISSING };
+    let if_missing = match local_path::awaits_directory(volume) || local_path::is_given_up(volume) {
+        true => String::new(),
+        false => format!("{MISSING} {}", local_path::how_to_give_up(volume)),
+    };
     let container = Container {
         name: "remove".into(),
         image: image(node).into(),
         image_pull_policy: PullPolicy::IfNotPresent,
-        command: ["/bin/sh", "-c", SCRIPT, "remove", &directory, if_missing].map(Str::from).into(),
+        command: ["/bin/sh", "-c", SCRIPT, "remove", &directory, &if_missing].map(Str::from).into(),
         termination_message_policy: TerminationMessagePolicy::FallbackToLogsOnError,
         security_context: Some(as_root.into()),
         volume_mounts: mounts.into(),
@@ -275,10 +278,24 @@ mod tests {
             let output = Command::new(command[0]).args(&command[1..]).output().unwrap();
             (output.status.success(), String::from_utf8(output.stderr).unwrap())
         };
-        assert_eq!(run("created", None), (false, format!("{MISSING}\n")));
+        assert_eq!(run("created", None), (false, format!("{MISSING} delete the volume\n")));
         assert!(run("pending", None).0 && run("created", Some("2026-01-01T00:00:00Z")).0);
         fs::create_dir(&directory).unwrap();
         assert!(run("created", None).0 && !directory.exists());
+    }
+
+    #[test]
+    fn a_missing_directory_also_holds_a_volume_that_the_controller_deleted() {
+        let metadata = json!({
+            "name": "pvc-1", "deletionTimestamp": "2026-01-01T00:00:00Z",
+            "annotations": {local_path::AWAITS_REMOVAL: "true"},
+        });
+        let mut volume = PersistentVolume::from_json(&json!({"metadata": metadata})).unwrap();
+        let if_missing =
+            |volume: &PersistentVolume| pod(volume, "/data", &Node::default()).spec.containers[0].command[5].clone();
+        assert!(if_missing(&volume).ends_with("`kubectl annotate pv pvc-1 rudder.io/awaits-removal-`"));
+        volume.metadata.annotations.remove(local_path::AWAITS_REMOVAL);
+        assert!(if_missing(&volume).is_empty());
     }
 
     #[test]

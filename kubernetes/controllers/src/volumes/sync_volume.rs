@@ -7,11 +7,12 @@ use api_types::{
 use time::OffsetDateTime;
 
 use super::{
-    BOUND_BY_CONTROLLER, PROVISIONED_BY, finalizers, local_path, matching::has_same_mode, reclaim, with_phase,
+    BOUND_BY_CONTROLLER, PROVISIONED_BY, VolumeOptions, finalizers, local_path, matching::has_same_mode, reclaim,
+    trash, with_phase,
 };
 use crate::runner::{Event, Plan, Planned, View, Write};
 
-pub fn plan(volume: &PersistentVolume, view: &View, now: OffsetDateTime) -> Planned {
+pub fn plan(volume: &PersistentVolume, options: VolumeOptions, view: &View, now: OffsetDateTime) -> Planned {
     let reference = volume.spec.claim_ref.as_ref().filter(|reference| !reference.uid.is_empty());
     let has_finalizer = volume.has_finalizer(local_path::FINALIZER);
     // A deleted volume takes no new finalizer, and needs none if no claim can release it.
@@ -24,6 +25,9 @@ pub fn plan(volume: &PersistentVolume, view: &View, now: OffsetDateTime) -> Plan
         let mut plan = reclaim::cancel_removal(volume, view).unwrap_or_default();
         plan.write(finalizers::remove(volume, local_path::FINALIZER));
         return Ok(plan);
+    }
+    if let Some(write) = trash::forget(volume).filter(|_| !has_finalizer || reference.is_none()) {
+        return Ok(write.into());
     }
     let Some(reference) = reference else {
         let cancel = reclaim::cancel_removal(volume, view);
@@ -40,14 +44,17 @@ pub fn plan(volume: &PersistentVolume, view: &View, now: OffsetDateTime) -> Plan
         // Before data is deleted, the API server itself must confirm that the claim is gone.
         claim = view.get_live::<PersistentVolumeClaim>(namespace, name)?.filter(|claim| claim.uid() == reference.uid);
     }
-    let Some(claim) = claim else { return reclaim::plan(volume, view, now) };
+    let Some(claim) = claim else { return reclaim::plan(volume, options, view, now) };
     let is_bound_elsewhere = claim.spec.volume_name.non_empty().is_some_and(|bound| bound != volume.name());
     // This volume was provisioned for a claim that found another one first.
     if is_bound_elsewhere
         && volume.annotation(PROVISIONED_BY).is_some()
         && volume.spec.persistent_volume_reclaim_policy == PersistentVolumeReclaimPolicy::Delete
     {
-        return reclaim::plan(volume, view, now);
+        return reclaim::plan(volume, options, view, now);
+    }
+    if let Some(write) = trash::forget(volume) {
+        return Ok(write.into());
     }
     if let Some(plan) = reclaim::cancel_removal(volume, view) {
         return Ok(plan);

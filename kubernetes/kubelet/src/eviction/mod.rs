@@ -1,12 +1,14 @@
 //! The eviction manager, and the image garbage collection that it uses.
 //!
 //! Every ten seconds, and at once when memory is nearly exhausted, it observes the signals and compares them with the
-//! thresholds. Under pressure it first reclaims unused containers and images, and then evicts one pod.
+//! thresholds. Under pressure it first reclaims unused containers and images, waits for the trash of volumes to be
+//! emptied, and then evicts one pod.
 
 mod file_systems;
 mod image_gc;
 mod observe;
 mod plan;
+mod trash;
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -88,7 +90,12 @@ pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::
             // The runtime frees space in the background and measures containers every ten seconds. Figures from before
             // the disk filled up would select the wrong pod.
             stats.invalidate_volumes();
-            if measured < *disk_pressure_since.get_or_insert_with(Instant::now) + MONITORING_PERIOD {
+            let since = *disk_pressure_since.get_or_insert_with(Instant::now);
+            if measured < since + MONITORING_PERIOD {
+                continue;
+            }
+            if since.elapsed() < trash::WAIT_MAX && trash::has_volumes(&host).await {
+                info!(resource, "evictions wait for the trash of volumes to be emptied");
                 continue;
             }
             let (_, still_met) = state.next(thresholds, &observe(&host, &directories, &snapshot), Time::now());

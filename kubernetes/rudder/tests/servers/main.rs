@@ -24,6 +24,8 @@ mod settings;
 mod status;
 mod traffic;
 mod upgrade;
+#[cfg(feature = "embedded-store")]
+mod volumes;
 mod why;
 
 use std::process::{Command, ExitCode};
@@ -57,6 +59,7 @@ fn main() -> ExitCode {
             ingress::an_ingress_is_served_through_updates_and_restarts,
             console::the_console_shows_a_cluster_within_the_users_permissions,
             config::disable::built_ins_are_turned_off_and_on,
+            volumes::the_trash_is_emptied_before_a_pod_is_evicted,
             config::file::files_describe_a_server_and_a_worker,
             config::manifests::manifests_are_kept_applied,
             config::registries::mirrors_get_only_their_own_credentials,

@@ -38,6 +38,7 @@ const FLAG_GROUPS: &[(&str, &[&str])] = &[
             "controller-manager-",
             "scheduler-",
             "manifests-",
+            "volume-",
             "disable",
             "change-disabled",
         ],
