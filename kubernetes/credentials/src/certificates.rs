@@ -23,11 +23,9 @@ use rustls::pki_types::{
 };
 use sha2::{Digest as _, Sha256};
 use time::{Duration, OffsetDateTime};
-use x509_parser::{certificate::X509Certificate, error::X509Error};
+use x509_parser::{certificate::X509Certificate, error::X509Error, oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME};
 
-const LIFETIME: Duration = Duration::days(3650);
-/// Certificates are backdated, because the clocks of other machines may be behind.
-const BACKDATE: Duration = Duration::days(1);
+use crate::validity::{self, LIFETIME, Period};
 
 /// The API server as a client of kubelets.
 pub const KUBELET_CLIENT_USER: &str = "kube-apiserver-kubelet-client";
@@ -38,8 +36,10 @@ pub enum Error {
     File(#[from] files::Error),
     #[error("{}: {error}", path.display())]
     Invalid { path: PathBuf, error: BoxError },
-    #[error("{}: the certificate is valid from {from} on, but the clock says {now}: set the clock", path.display())]
-    ClockBehind { path: PathBuf, from: OffsetDateTime, now: OffsetDateTime },
+    #[error(
+        "the authority expired at {until}, and the clock says {now}: set the clock, or run `rudder replace-authority`"
+    )]
+    Expired { until: OffsetDateTime, now: OffsetDateTime },
     #[error("certificate for {name:?}: {error}")]
     Issue { name: String, error: BoxError },
     #[error("{} is missing: restore it, or run `rudder replace-authority`", path.display())]
@@ -85,6 +85,7 @@ impl Keys {
 
 pub struct Authority {
     issuer: pki::Issuer,
+    period: Period,
     key: String,
     /// The first certificate is this key's. During a rotation the other authority follows.
     certificate: String,
@@ -93,35 +94,44 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Reads `<name>.crt` and `<name>.key` in `directory`, or generates them. After half of its lifetime the authority
-    /// is renewed with the same key, so the certificates that it has signed stay valid.
+    /// Reads `<name>.crt` and `<name>.key` in `directory`, or generates them. After half of its lifetime an authority
+    /// that Rudder generated is renewed with the same key, so the certificates that it has signed stay valid.
     pub fn open(directory: &Path, name: &str, common_name: &str) -> Result<Self, Error> {
+        Self::open_at(directory, name, common_name, OffsetDateTime::now_utc())
+    }
+
+    pub(crate) fn open_at(directory: &Path, name: &str, common_name: &str, now: OffsetDateTime) -> Result<Self, Error> {
         let key_path = directory.join(format!("{name}.key"));
         let path = directory.join(format!("{name}.crt"));
         let cross = files::read_if_exists(&directory.join(format!("{name}-cross.crt")))?.unwrap_or_default();
-        let mut common_name = common_name.to_owned();
         let load = |certificate: String, key: String| {
+            let period = validity(&certificate).map_err(|error| invalid(&path, error))?;
             let issuer = pki::Issuer::new(&certificate, &key).map_err(|error| invalid(&path, error))?;
-            Ok(Self { issuer, key, certificate, cross: cross.clone() })
+            Ok(Self { issuer, period, key, certificate, cross: cross.clone() })
         };
-        let now = OffsetDateTime::now_utc();
-        if let Some(certificate) = files::read_if_exists(&path)? {
-            let key = files::read_if_exists(&key_path)?.ok_or_else(|| Error::KeyMissing { path: key_path.clone() })?;
-            let (from, until) = validity(&certificate).map_err(|error| invalid(&path, error))?;
-            if now < from {
-                return Err(Error::ClockBehind { path, from, now });
-            }
-            let found = load(certificate, key)?;
-            match generated_name(&found.certificate, &common_name) {
-                Some(name) if until - now <= LIFETIME / 2 => common_name = name,
-                _ => return Ok(found),
-            }
+        let generate = |common_name: &str, period: Period| {
+            let key = key_pair(&key_path)?;
+            let signed = authority_params(common_name, period).self_signed(&key);
+            let certificate = signed.map_err(|error| issue_error(common_name, error))?.pem();
+            files::write(&path, &certificate, 0o644)?;
+            load(certificate, key.serialize_pem())
+        };
+        let Some(certificate) = files::read_if_exists(&path)? else {
+            return generate(common_name, validity::of_new_authority(now));
+        };
+        let key = files::read_if_exists(&key_path)?.ok_or_else(|| Error::KeyMissing { path: key_path.clone() })?;
+        let found: Self = load(certificate, key)?;
+        if now < found.period.0 {
+            tracing::warn!(path = %path.display(), "the clock says {now}, which is before the authority's creation");
         }
-        let key = key_pair(&key_path)?;
-        let params = authority_params(&common_name);
-        let certificate = params.self_signed(&key).map_err(|error| issue_error(&common_name, error))?.pem();
-        files::write(&path, &certificate, 0o644)?;
-        load(certificate, key.serialize_pem())
+        let renewal = validity::of_renewed_authority(found.period, now);
+        let Some((period, name)) = renewal.zip(generated_name(&found.certificate, common_name)) else {
+            return Ok(found);
+        };
+        generate(&name, period).or_else(|error: Error| {
+            tracing::warn!(%error, "the authority cannot be renewed at this start");
+            Ok(found)
+        })
     }
 
     pub fn cross_certificates(&self) -> &str {
@@ -140,10 +150,22 @@ impl Authority {
 
     /// Issues a certificate that stays in memory, and so may last as long as the authority.
     pub fn issue(&self, subject: &Subject<'_>) -> Result<Identity, Error> {
-        self.issue_for(subject, LIFETIME)
+        self.issue_at(subject, None, OffsetDateTime::now_utc())
     }
 
     pub fn issue_for(&self, subject: &Subject<'_>, lifetime: Duration) -> Result<Identity, Error> {
+        self.issue_at(subject, Some(lifetime), OffsetDateTime::now_utc())
+    }
+
+    pub(crate) fn issue_at(
+        &self,
+        subject: &Subject<'_>,
+        lifetime: Option<Duration>,
+        now: OffsetDateTime,
+    ) -> Result<Identity, Error> {
+        if self.period.1 <= now {
+            return Err(Error::Expired { until: self.period.1, now });
+        }
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| issue_error(subject.user, error))?;
         let mut alt_names = pki::AltNames::default();
         for host in subject.hosts {
@@ -153,17 +175,38 @@ impl Authority {
             }
         }
         let purpose = if subject.hosts.is_empty() { "client auth" } else { "server auth" };
-        let now = OffsetDateTime::now_utc();
+        let (not_before, not_after) = validity::of_issued(self.period, lifetime, now);
         let certificate = self.issuer.issue(&pki::Template {
             subject: &pki::Subject::user(subject.user, subject.groups),
             alt_names: &alt_names,
             public_key: &key.subject_public_key_info(),
             usages: &["digital signature", "key encipherment", purpose],
-            not_before: now - BACKDATE,
-            not_after: now + lifetime,
+            not_before,
+            not_after,
         });
         let certificate = certificate.map_err(|error| issue_error(subject.user, error))?;
         Ok(Identity { certificates: (certificate + &self.cross).into_bytes(), key: key.serialize_pem().into_bytes() })
+    }
+
+    /// Whether a certificate (PEM) needs no renewal yet.
+    pub(crate) fn is_current(&self, certificate: &str, lifetime: Option<Duration>, now: OffsetDateTime) -> bool {
+        let new = validity::of_issued(self.period, lifetime, now);
+        validity(certificate).is_ok_and(|period| validity::is_current(period, new, now))
+    }
+
+    /// Writes a certificate and its key into one file, so that they are replaced together. A file that has a current
+    /// one for this subject stays, so a start on a full disk does not fail here.
+    pub fn ensure_identity(&self, path: &Path, subject: &Subject<'_>) -> Result<(), Error> {
+        let Identity { certificates, key } = self.issue(subject)?;
+        let new = String::from_utf8_lossy(&[certificates, key].concat()).into_owned();
+        // A file that cannot be read is replaced like one that is outdated.
+        let old = std::fs::read_to_string(path).unwrap_or_default();
+        let has_its_key = pki::Issuer::new(&old, &old).is_ok();
+        let is_same = has_its_key && names(&old) == names(&new) && pem_blocks(&old)[1..] == pem_blocks(&new)[1..];
+        if is_same && is_signed_by(&old, &self.certificate) && self.is_current(&old, None, OffsetDateTime::now_utc()) {
+            return Ok(());
+        }
+        Ok(files::write(path, &new, 0o600)?)
     }
 
     /// Issues the certificate that a loopback request carries in place of a TLS client certificate.
@@ -174,14 +217,13 @@ impl Authority {
     }
 }
 
-pub(crate) fn authority_params(common_name: &str) -> CertificateParams {
-    let now = OffsetDateTime::now_utc();
+pub(crate) fn authority_params(common_name: &str, period: Period) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages =
         vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment, KeyUsagePurpose::KeyCertSign];
-    (params.not_before, params.not_after) = (now - BACKDATE, now + LIFETIME);
+    (params.not_before, params.not_after) = period;
     params
 }
 
@@ -240,7 +282,20 @@ fn generated_name(pem: &str, common_name: &str) -> Option<String> {
     let der = der(pem).ok().filter(|_| pem_blocks(pem).len() == 1)?;
     let certificate = parse(&der).ok().filter(|certificate| certificate.subject() == certificate.issuer())?;
     let name = certificate.subject().to_string().strip_prefix("CN=")?.to_owned();
-    (name.split('@').next() == Some(common_name)).then_some(name)
+    // kubeadm's authorities have the same names. In Rudder's, the serial number is a hash of the public key.
+    let hash = Sha256::digest(&certificate.public_key().subject_public_key.data);
+    let period = certificate.validity();
+    let is_generated = certificate.raw_serial().ends_with(&hash[1..20])
+        && period.not_after.to_datetime() - period.not_before.to_datetime() >= LIFETIME;
+    (is_generated && name.split('@').next() == Some(common_name)).then_some(name)
+}
+
+/// The subject and the alternative names of a certificate (PEM), as they are encoded.
+fn names(pem: &str) -> Option<Vec<u8>> {
+    let der = der(pem).ok()?;
+    let certificate = parse(&der).ok()?;
+    let alt_names = certificate.get_extension_unique(&OID_X509_EXT_SUBJECT_ALT_NAME).ok()?;
+    Some([certificate.subject().as_raw(), alt_names.map_or(&[][..], |extension| extension.value)].concat())
 }
 
 /// Splits a text into its certificates (PEM).
@@ -255,9 +310,12 @@ pub fn pem(certificate: &CertificateDer<'_>) -> String {
 
 /// Whether two bundles (PEM) have an authority in common, as those of one cluster do during a rotation.
 pub fn share_a_key(one: &str, other: &str) -> bool {
-    let keys = |bundle| pem_blocks(bundle).iter().filter_map(|pem| pem_fingerprint(pem).ok()).collect::<Vec<_>>();
-    let others = keys(other);
-    keys(one).iter().any(|key| others.contains(key))
+    let others = fingerprints(other);
+    fingerprints(one).iter().any(|key| others.contains(key))
+}
+
+pub(crate) fn fingerprints(bundle: &str) -> Vec<String> {
+    pem_blocks(bundle).iter().filter_map(|pem| pem_fingerprint(pem).ok()).collect()
 }
 
 /// Whether the key of the first certificate in `issuer` has signed the first one in `certificate`.
@@ -306,5 +364,54 @@ mod tests {
         fs::write(directory.path().join("ca.key"), "no key").unwrap();
         let error = Authority::open(directory.path(), "ca", "kubernetes").err().unwrap().to_string();
         assert!(error.contains("ca.key"), "{error}");
+    }
+
+    #[test]
+    fn only_an_authority_that_rudder_generated_is_renewed() {
+        let now = OffsetDateTime::now_utc();
+        let day = Duration::days(1);
+        // The last two are what an earlier release has left, with a right clock and with one that was six years ahead.
+        for (serial, period, is_renewed) in [
+            (Some(7_u64), (now - day, now + day * 1095), false),
+            (Some(7), (now - day * 3000, now + day * 651), false),
+            (Some(7), (now + day, now + day * 3652), false),
+            (None, (now - day, now + day * 1095), false),
+            (None, (now - day * 3000, now + day * 651), true),
+            (None, (now + day * 2200, now + day * 5851), true),
+        ] {
+            let directory = tempfile::tempdir().unwrap();
+            let mut params = authority_params("kubernetes", period);
+            params.serial_number = serial.map(Into::into);
+            let before = params.self_signed(&key_pair(&directory.path().join("ca.key")).unwrap()).unwrap().pem();
+            fs::write(directory.path().join("ca.crt"), &before).unwrap();
+            let authority = Authority::open(directory.path(), "ca", "kubernetes").unwrap();
+            let after = fs::read_to_string(directory.path().join("ca.crt")).unwrap();
+            assert_eq!(after != before, is_renewed, "{serial:?} {period:?}");
+            assert!(after == authority.certificate() && share_a_key(&before, &after));
+            let (from, until) = validity(&after).unwrap();
+            assert!(!is_renewed || from < now && until > now + LIFETIME / 2);
+            let late = authority.issue_at(&Subject::default(), None, until + day).err().unwrap();
+            assert!(late.to_string().contains("set the clock"), "{late}");
+        }
+    }
+
+    #[test]
+    fn an_identity_is_written_only_when_it_would_differ() {
+        let directory = tempfile::tempdir().unwrap();
+        let [one, other] = ["one", "other"].map(|name| Authority::open(directory.path(), name, "store").unwrap());
+        let path = directory.path().join("server.pem");
+        let is_written = |authority: &Authority, host: &str| {
+            let before = fs::read_to_string(&path).ok();
+            authority.ensure_identity(&path, &Subject { user: "store", groups: &[], hosts: &[host.into()] }).unwrap();
+            fs::read_to_string(&path).ok() != before
+        };
+        assert!(is_written(&one, "localhost") && !is_written(&one, "localhost"));
+        assert!(is_written(&one, "10.0.0.1") && !is_written(&one, "10.0.0.1"));
+        assert!(is_written(&other, "10.0.0.1") && !is_written(&other, "10.0.0.1"));
+        let without_key = pem_blocks(&fs::read_to_string(&path).unwrap()).concat();
+        for damaged in [without_key.as_str(), ""] {
+            fs::write(&path, damaged).unwrap();
+            assert!(is_written(&other, "10.0.0.1"));
+        }
     }
 }

@@ -21,17 +21,33 @@ const KEY: &str = "/users/0/user/client-key-data";
 /// Writes `admin.conf`, unless the existing one is current. A renewed file keeps its owner. One for another authority
 /// does not, because a new authority is how access is revoked.
 pub fn ensure_admin(path: &Path, server: &str, authority: &Authority) -> Result<(), Error> {
+    ensure_admin_at(path, server, authority, OffsetDateTime::now_utc())
+}
+
+fn ensure_admin_at(path: &Path, server: &str, authority: &Authority, now: OffsetDateTime) -> Result<(), Error> {
     let old = files::read_if_exists(path)?.unwrap_or_default();
-    if is_current(&old, server, authority) {
+    let config = parse(&old).unwrap_or_default();
+    let trusted = self::authority(&config).unwrap_or_default();
+    // A renewed authority has another certificate, but the same key.
+    let has_same_keys = certificates::fingerprints(&trusted) == certificates::fingerprints(authority.certificate());
+    let certificate = client_certificate(&config).filter(|certificate| has_same_keys && is_admins(certificate));
+    let certificate = certificate.unwrap_or_default();
+    if config.text("/clusters/0/cluster/server") == server
+        && trusted == authority.certificate()
+        && authority.is_current(&certificate, Some(ADMIN_LIFETIME), now)
+    {
         if let Err(error) = convert_key(path, &old) {
             warn!(%error, path = %path.display(), "cannot rewrite the key in a form that Java clients read");
         }
         return Ok(());
     }
     let admin = Subject { user: ADMIN_USER, groups: &[ADMIN_GROUP], hosts: &[] };
-    let admin = authority.issue_for(&admin, ADMIN_LIFETIME)?;
+    // With a clock that is behind, the new certificate would end before the one that it replaces.
+    let lifetime =
+        certificates::validity(&certificate).map_or(ADMIN_LIFETIME, |(_, until)| ADMIN_LIFETIME.max(until - now));
+    let admin = authority.issue_at(&admin, Some(lifetime), now)?;
     let new = with_certificate(server, authority.certificate(), "rudder", "admin", &admin);
-    if parse(&old).is_some_and(|config| has_authority(&config, authority)) {
+    if has_same_keys {
         let before = path.symlink_metadata();
         match before.and_then(|before| atomic::replace_owned(path, &new, 0o600, before.uid(), before.gid())) {
             Ok(()) => return Ok(()),
@@ -116,19 +132,8 @@ fn decoded(config: &Value, pointer: &str) -> Option<String> {
     String::from_utf8(BASE64_STANDARD.decode(config.pointer(pointer)?.as_str()?).ok()?).ok()
 }
 
-fn has_authority(config: &Value, ours: &Authority) -> bool {
-    authority(config).as_deref() == Some(ours.certificate())
-}
-
-/// Returns whether the kubeconfig is for this cluster and [`ADMIN_GROUP`], with at least half of its lifetime left.
-fn is_current(text: &str, server: &str, ours: &Authority) -> bool {
-    let Some(config) = parse(text) else { return false };
-    let Some(certificate) = client_certificate(&config) else { return false };
-    let left = certificates::validity(&certificate).map(|(_, until)| until - OffsetDateTime::now_utc());
-    config.text("/clusters/0/cluster/server") == server
-        && has_authority(&config, ours)
-        && certificates::subject(&certificate).is_some_and(|subject| subject.organizations() == [ADMIN_GROUP])
-        && left.is_ok_and(|left| left > ADMIN_LIFETIME / 2)
+fn is_admins(certificate: &str) -> bool {
+    certificates::subject(certificate).is_some_and(|subject| subject.organizations() == [ADMIN_GROUP])
 }
 
 #[cfg(test)]
@@ -192,5 +197,30 @@ mod tests {
         std::fs::write(&path, &saved_by_kubectl).unwrap();
         ensure_admin(&path, server, &authority).unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), saved_by_kubectl);
+    }
+
+    #[test]
+    fn admin_conf_works_at_the_right_time_after_starts_with_any_clock() {
+        let truth = OffsetDateTime::now_utc();
+        let clocks = [-20_000, -400, 0, 365, 2200, 5000].map(|days| truth + Duration::days(days));
+        for (first, second) in clocks.into_iter().flat_map(|first| clocks.map(|second| (first, second))) {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("admin.conf");
+            let start = |now| {
+                let authority = Authority::open_at(directory.path(), "ca", "kubernetes", now).unwrap();
+                ensure_admin_at(&path, "https://10.0.0.1:6443", &authority, now).unwrap();
+                parse(&std::fs::read_to_string(&path).unwrap()).unwrap()
+            };
+            let works = |config: &Value, now| {
+                [authority(config), client_certificate(config)].into_iter().all(|certificate| {
+                    let (from, until) = certificates::validity(&certificate.unwrap()).unwrap();
+                    from <= now && now < until
+                })
+            };
+            assert!(works(&start(first), first) && works(&start(truth), truth), "{first}");
+            let wrong = start(second);
+            assert!(works(&wrong, second) && works(&wrong, truth), "{first}, then {second}");
+            assert_eq!(start(truth), wrong, "{first}, then {second}");
+        }
     }
 }

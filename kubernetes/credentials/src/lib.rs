@@ -10,6 +10,7 @@
 //! | [`key_files`] | the files that all servers share, replaced as one set |
 //! | [`kubeconfig`] | the kubeconfig files that Rudder writes |
 //! | [`certificates`] | the authorities, and the certificates that they issue |
+//! | `validity` | from when to when they are valid, whatever the clock says |
 
 pub mod certificates;
 pub mod encryption;
@@ -17,3 +18,4 @@ pub mod generation;
 pub mod key_files;
 pub mod kubeconfig;
 pub mod phases;
+mod validity;

@@ -11,11 +11,13 @@
 
 use anyhow::{Context as _, ensure};
 use rcgen::{Issuer, KeyPair};
+use time::OffsetDateTime;
 
 use crate::{
     certificates::{self, pem_blocks},
     encryption::Configuration,
     key_files::{AUTHORITIES, ENCRYPTION_FILE, KeyFiles, OTHER_TOKEN_KEY, Phase, TOKEN_KEY, Target},
+    validity,
 };
 
 /// How many earlier authorities a chain leads to. Verifiers limit a chain's length.
@@ -87,7 +89,8 @@ fn successor(old: &str, old_key: &str, common_name: &str, key: &KeyPair) -> anyh
     ensure!(constraints != Some(0), "this authority may not sign another: use `rudder replace-authority`");
     let old_key = KeyPair::from_pem(old_key).context("its key is not PKCS #8: convert it with `openssl pkey`")?;
     // Some verifiers select an issuer by its name alone.
-    let mut params = certificates::authority_params(&format!("{common_name}@{:08x}", rand::random::<u32>()));
+    let name = format!("{common_name}@{:08x}", rand::random::<u32>());
+    let mut params = certificates::authority_params(&name, validity::of_new_authority(OffsetDateTime::now_utc()));
     let root = params.self_signed(key)?.pem();
     params.use_authority_key_identifier_extension = true;
     Ok((root, params.signed_by(key, &Issuer::from_ca_cert_der(&der, old_key)?)?.pem()))
