@@ -53,7 +53,7 @@ async fn settle(
     if !data_dir.is_rudders() {
         data_dir.save_node_name(&name)?;
     }
-    if !options.store.is_embedded() {
+    if !options.store.is_embedded() && !data_dir.external_store_marker().exists() {
         files::write(&data_dir.external_store_marker(), "", 0o600)?;
     }
 

@@ -32,7 +32,7 @@ use control_plane::{
     monitoring,
     setup::Setup,
     start::{Prepared, prepare},
-    store::Store,
+    store::{Store, reserve},
     transient, virtual_ip,
 };
 use credentials::{certificates::Keys, key_files};
@@ -85,6 +85,7 @@ async fn start_and_serve(options: &ClusterOptions, stop: &CancellationToken) -> 
     }
     data_dir.check_is_free()?;
     let _lock = data_dir.lock()?;
+    reserve::release(&data_dir);
     preflight::port_is_free("--port", options.port)?;
     check_new_cluster(options, &data_dir).await?;
     data_dir.secure()?;
@@ -230,6 +231,7 @@ async fn serve(
     monitoring::certificates::start(&mut supervisor, data_dir);
     if options.store.is_embedded() {
         monitoring::store::serve(&mut supervisor, server.metrics_pages(), data_dir);
+        reserve::keep_filled(&mut supervisor, data_dir);
     }
     AddressAnnouncer::new(&client, credentials.clone(), SocketAddr::new(node.address, options.port))
         .start(&mut supervisor);

@@ -175,6 +175,11 @@ impl DataDir {
         self.0.join("used-external-store")
     }
 
+    /// Holds disk space for a start on a full disk.
+    pub fn disk_reserve(&self) -> PathBuf {
+        self.0.join("disk-reserve")
+    }
+
     pub fn lock_file(&self) -> PathBuf {
         self.0.join("rudder.lock")
     }
@@ -182,7 +187,7 @@ impl DataDir {
     /// The files that Rudder creates directly in the directory. Those that identify it as Rudder's come last.
     pub fn files(&self) -> Vec<PathBuf> {
         let mut files = vec![self.0.join("store.sock"), self.store_peer_socket(), self.server_state()];
-        files.extend([self.sealing_key(), self.wireguard_key()]);
+        files.extend([self.sealing_key(), self.wireguard_key(), self.disk_reserve()]);
         files.extend([self.disabled(), self.imported_images(), self.replacement_marker(), self.lock_file()]);
         files.extend([self.backup_series(), self.restore_marker()]);
         if self.node_conf().exists() || self.join_conf().exists() {

@@ -48,16 +48,16 @@ pub fn authority(data_dir: &DataDir) -> anyhow::Result<Authority> {
     Ok(Authority::open(&data_dir.pki(), AUTHORITY, "rudder-store")?)
 }
 
-/// Issues this member's certificates. The store reads the files again when they change.
+/// Issues this member's certificates, unless they are current. The store reads the files again when they change.
 pub(crate) fn write_identity(data_dir: &DataDir, authority: &Authority) -> anyhow::Result<()> {
     let peer = State::read(data_dir)?.and_then(|state| state.peer);
     let host = [peer.map_or_else(|| "localhost".to_owned(), |peer| peer.ip().to_string())];
     let [trusted, server, client] = data_dir.store_tls();
-    files::write(&trusted, authority.certificate(), 0o644)?;
+    if !std::fs::read_to_string(&trusted).is_ok_and(|found| found == authority.certificate()) {
+        files::write(&trusted, authority.certificate(), 0o644)?;
+    }
     for (path, hosts) in [(server, host.as_slice()), (client, &[])] {
-        // Certificate and key share a file, so that they are replaced together.
-        let identity = authority.issue(&Subject { user: "rudder-store", groups: &[], hosts })?;
-        files::write(&path, &String::from_utf8([identity.certificates, identity.key].concat())?, 0o600)?;
+        authority.ensure_identity(&path, &Subject { user: "rudder-store", groups: &[], hosts })?;
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 #[cfg(feature = "embedded-store")]
 pub(crate) mod embedded;
+pub mod reserve;
 
 use std::{sync::Arc, time::Duration};
 
