@@ -1,10 +1,11 @@
 //! `--disable`: the built-in parts that a cluster can do without. The list is in `cluster-info`.
 
-use std::{collections::BTreeSet, fmt};
+use std::{collections::BTreeSet, fmt, path::Path};
 
 use anyhow::ensure;
 use api_types::core::ConfigMap;
 use clap::{Args, ValueEnum};
+use host::files;
 
 /// The key in `cluster-info`. Without it nothing is disabled.
 pub const KEY: &str = "disabled";
@@ -68,6 +69,11 @@ impl Disabled {
     /// Names that only a newer release knows are skipped.
     pub fn parse(text: &str) -> Self {
         Self(text.split(',').filter_map(|name| BuiltIn::from_str(name.trim(), false).ok()).collect())
+    }
+
+    /// Reads a node's copy. A node whose cluster has never disabled anything has none.
+    pub fn read(file: &Path) -> Result<Option<Self>, files::Error> {
+        Ok(files::read_if_exists(file)?.as_deref().map(Self::parse))
     }
 
     pub fn contains(&self, part: BuiltIn) -> bool {

@@ -13,12 +13,21 @@ pub const NAME: &str = "cluster-info";
 /// The key that Rudder adds to kubeadm's.
 const RANGES: &str = "rudder";
 
-/// Creates or updates the ConfigMap, unless it is current.
-pub async fn publish(client: &Client, server: &str, authority: &str, ranges: &Ranges) -> anyhow::Result<()> {
-    let data =
+/// Creates or updates the ConfigMap, unless it is current. `settings` are further keys that a new one gets.
+pub async fn publish(
+    client: &Client,
+    server: &str,
+    authority: &str,
+    ranges: &Ranges,
+    settings: Vec<(&str, String)>,
+) -> anyhow::Result<()> {
+    let mut data =
         Map::<Str>::from([("kubeconfig", kubeconfig::anonymous(server, authority)), (RANGES, ranges.to_string())]);
     match client.api::<ConfigMap>().get(NAMESPACE, NAME).await {
         Err(error) if error.is_not_found() => {
+            for (key, value) in settings {
+                data.insert(key, value);
+            }
             let info = ConfigMap { metadata: ObjectMeta::named(NAMESPACE, NAME), data, ..ConfigMap::default() };
             client.api().create(&info).await?;
         }

@@ -1,18 +1,30 @@
 //! The cluster's own objects and `admin.conf`, brought up to date at each start.
 
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 use addons::objects::{self, old_nodes};
 use anyhow::Context as _;
-use api_client::Client;
-use cluster_config::cluster_info;
+use api_client::{Client, Informer, Selection};
+use api_types::core::ConfigMap;
+use cluster_config::{
+    built_ins::{self, Disabled},
+    cluster_info::{self, NAME, NAMESPACE},
+    data_dir::DataDir,
+};
 use credentials::{generation::Credentials, kubeconfig};
 use host::supervisor::Supervisor;
-use node_agent::node::Node;
+use node_agent::{
+    keys::{ANNOUNCEMENT, Announcement},
+    node::Node,
+    wireguard,
+};
+use time::OffsetDateTime;
 use tokio::time::timeout;
 
-/// How often `admin.conf` is checked for expiry.
-const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// `admin.conf` is checked for expiry whenever the clock has moved by this much, be it that it was set.
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+/// Timers do not notice that the clock is set.
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub struct Setup {
@@ -21,7 +33,7 @@ pub struct Setup {
     pub node: Node,
     pub port: u16,
     pub credentials: Credentials,
-    pub admin_conf: PathBuf,
+    pub data_dir: DataDir,
 }
 
 impl Setup {
@@ -35,15 +47,40 @@ impl Setup {
                 async move { stop.run_until_cancelled(setup.reconcile()).await.unwrap_or(Ok(())) }
             });
         }
+        let setup = self.clone();
+        supervisor.spawn("missing cluster-info", move |stop| {
+            let setup = setup.clone();
+            let restore = async move { setup.restore_cluster_info().await.map_err(|error| format!("{error:#}")) };
+            async move { stop.run_until_cancelled(restore).await.unwrap_or(Ok(())) }
+        });
         supervisor.spawn("admin.conf", move |stop| {
             let setup = self.clone();
             async move {
-                while timeout(RENEWAL_CHECK_INTERVAL, stop.cancelled()).await.is_err() {
-                    setup.write_admin_conf()?;
+                let mut checked: Option<OffsetDateTime> = None;
+                while timeout(CLOCK_POLL_INTERVAL, stop.cancelled()).await.is_err() {
+                    let now = OffsetDateTime::now_utc();
+                    if checked.is_none_or(|checked| (now - checked).unsigned_abs() >= RENEWAL_CHECK_INTERVAL) {
+                        setup.write_admin_conf()?;
+                        checked = Some(now);
+                    }
                 }
                 anyhow::Ok(())
             }
         });
+    }
+
+    /// Creates `cluster-info` again whenever it is deleted. Joins need it, and nodes follow its settings.
+    async fn restore_cluster_info(&self) -> anyhow::Result<()> {
+        let selection = Selection::all().namespace(NAMESPACE).fields(format!("metadata.name={NAME}"));
+        let informer = Informer::<ConfigMap>::start(self.client.clone(), selection);
+        let mut changes = informer.subscribe();
+        informer.synced().await;
+        loop {
+            if informer.get(NAMESPACE, NAME).is_none() {
+                self.publish_cluster_info().await?;
+            }
+            changes.recv().await;
+        }
     }
 
     fn server(&self) -> String {
@@ -52,15 +89,21 @@ impl Setup {
 
     pub fn write_admin_conf(&self) -> anyhow::Result<()> {
         let current = self.credentials.borrow().clone();
-        Ok(kubeconfig::ensure_admin(&self.admin_conf, &self.server(), &current.keys.authority)?)
+        Ok(kubeconfig::ensure_admin(&self.data_dir.admin_conf(), &self.server(), &current.keys.authority)?)
     }
 
     pub async fn publish_cluster_info(&self) -> anyhow::Result<()> {
         let current = self.credentials.borrow().clone();
+        // In a ConfigMap without these keys, nodes would find all parts enabled, and new nodes no encryption.
+        let disabled = self.node.built_ins.disabled().filter(|disabled| *disabled != Disabled::default());
+        let settings = [
+            (built_ins::KEY, disabled.map(|disabled| disabled.to_string())),
+            (wireguard::KEY, self.data_dir.wireguard_key().exists().then(|| true.to_string())),
+            (ANNOUNCEMENT, Announcement::of(&current)?.as_ref().map(serde_json::to_string).transpose()?),
+        ];
+        let settings = settings.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
         let authority = current.keys.authority.certificate();
-        cluster_info::publish(&self.client, &self.server(), authority, &self.node.ranges)
-            .await
-            .context(cluster_info::NAME)
+        cluster_info::publish(&self.client, &self.server(), authority, &self.node.ranges, settings).await.context(NAME)
     }
 
     /// A step that fails does not keep the others from being tried.

@@ -1,7 +1,7 @@
 //! The step between the start of the store and that of the API server.
 
 use anyhow::{Context as _, ensure};
-use cluster_config::{data_dir::DataDir, options::ClusterOptions};
+use cluster_config::{built_ins::Disabled, data_dir::DataDir, options::ClusterOptions};
 use credentials::{certificates, encryption, generation::KeyGeneration};
 use host::files;
 use node_agent::node::Node;
@@ -43,12 +43,15 @@ async fn settle(
     let store = local.store();
     let setting = if options.store.is_embedded() { "store" } else { "--etcd-servers" };
     let name = data_dir.node_name(options.node.node_name.as_deref())?;
-    let stored = stored_cluster::read(store, &name).await.context(setting)?;
+    let ranges = local.state().ranges.map(|ranges| ranges.parse()).transpose()?;
+    let remembered = stored_cluster::Remembered { ranges, disabled: Disabled::read(&data_dir.disabled())? };
+    let stored = stored_cluster::read(store, options, &name, remembered).await.context(setting)?;
     let mut node = checked_node(options, data_dir, &stored)?;
     ensure!(
-        stored.authority.is_some() || local.state().others.is_empty(),
+        stored.exists || local.state().others.is_empty(),
         "{setting} holds no cluster, but this server is one of several"
     );
+    stored.disabled.into_iter().for_each(|disabled| node.built_ins.set(disabled));
     node.virtual_ip = virtual_ip::resolve(options.virtual_ip, store, &node).await?;
     if !data_dir.is_rudders() {
         data_dir.save_node_name(&name)?;

@@ -1,4 +1,7 @@
 //! Direct access to the store, for what must be settled before the API server accepts a request.
+//!
+//! Anyone with the permission can delete these objects, and the administrator's encryption may make them unreadable
+//! until a pod runs. The server's own record of its last start then takes their place.
 
 use std::fmt;
 
@@ -9,7 +12,8 @@ use api_types::{
     networking::ServiceCIDR,
 };
 use client::{Client, Delete, Get};
-use cluster_config::{built_ins::Disabled, cluster_info, options::ClusterOptions, ranges::Ranges};
+use cluster_config::{built_ins::Disabled, cluster_info, options::ClusterOptions, parts, ranges::Ranges};
+use credentials::encryption::{self, Decryptor};
 use host::families::{Family, PerFamily};
 use ipnet::IpNet;
 use schema::{Encoding, Strictness};
@@ -19,6 +23,8 @@ use crate::membership::token;
 /// The settings of an existing cluster. All are missing for a new one.
 #[derive(Debug, Default)]
 pub struct StoredCluster {
+    /// Whether the store has any API object.
+    pub exists: bool,
     pub cluster_cidr: Option<PerFamily<IpNet>>,
     pub service_cidr: Option<PerFamily<IpNet>>,
     pub cluster_domain: Option<String>,
@@ -40,41 +46,94 @@ impl StoredCluster {
     }
 }
 
-pub async fn read(store: &Client, node: &str) -> anyhow::Result<StoredCluster> {
-    let key = format!("/registry/configmaps/{}/{}", cluster_info::NAMESPACE, cluster_info::NAME);
-    let info: ConfigMap = object(store, key).await?;
-    let ranges = cluster_info::ranges(&info).ok();
-    // The ServiceCIDR decides which addresses Services get, whatever `cluster-info` says.
-    let services: ServiceCIDR = object(store, "/registry/servicecidrs/kubernetes".into()).await?;
-    let node: Node = object(store, format!("/registry/minions/{node}")).await?;
+/// What this server has recorded of the cluster's settings at its last start.
+#[derive(Default)]
+pub struct Remembered {
+    pub ranges: Option<Ranges>,
+    pub disabled: Option<Disabled>,
+}
+
+pub async fn read(
+    store: &Client,
+    options: &ClusterOptions,
+    node: &str,
+    remembered: Remembered,
+) -> anyhow::Result<StoredCluster> {
+    if store.get(Get::prefix("/registry/").keys_only().limit(1)).await?.kvs.is_empty() {
+        return Ok(StoredCluster::default());
+    }
+    let objects = Objects { store, options, are_optional: remembered.ranges.is_some() };
+    let info = objects.get(format!("/registry/configmaps/{}/{}", cluster_info::NAMESPACE, cluster_info::NAME)).await?;
+    let services = objects.get("/registry/servicecidrs/kubernetes".into()).await?;
+    let node = objects.get(format!("/registry/minions/{node}")).await?;
+    Ok(combine(&info, &services, &node, remembered))
+}
+
+/// An object that is missing is empty.
+fn combine(info: &ConfigMap, services: &ServiceCIDR, node: &Node, remembered: Remembered) -> StoredCluster {
+    let (announced, last) = (cluster_info::ranges(info).ok(), remembered.ranges.as_ref());
     let node_cidr = node.spec.pod_cidr.net();
     // The first release wrote the flags of each start into `cluster-info`, wrong ones too.
     let is_in_use =
         |pods: &PerFamily<IpNet>| node_cidr.is_none_or(|part| pods.iter().any(|range| range.contains(&part)));
+    let last_pods = last.map(|ranges| ranges.cluster_cidr.clone());
+    let pods = announced.as_ref().map(|ranges| ranges.cluster_cidr.clone()).filter(is_in_use);
+    let ranges = announced.as_ref().or(last);
     // A range that was added to the ServiceCIDR by hand does not give pods a second family.
-    let families = ranges.as_ref().map_or(2, |ranges| ranges.cluster_cidr.len());
+    let families = ranges.map_or(2, |ranges| ranges.cluster_cidr.len());
+    // The ServiceCIDR decides which addresses Services get, whatever `cluster-info` says.
     let service_cidr = services.spec.cidrs.iter().take(families).filter_map(|cidr| cidr.net()).collect();
-    Ok(StoredCluster {
-        node_cidr,
-        cluster_cidr: ranges.as_ref().map(|ranges| ranges.cluster_cidr.clone()).filter(is_in_use),
-        service_cidr: PerFamily::new(service_cidr).ok(),
-        cluster_domain: ranges.map(|ranges| ranges.cluster_domain),
-        authority: cluster_info::authority(&info),
-        disabled: Some(Disabled::of(&info)).filter(|_| !info.data.is_empty()),
-    })
+    StoredCluster {
+        exists: true,
+        // A Node that was created again with a foreign range does not keep the server from starting.
+        node_cidr: node_cidr.filter(|_| last.is_none()),
+        cluster_cidr: pods.or(last_pods),
+        service_cidr: PerFamily::new(service_cidr).ok().or_else(|| Some(ranges?.service_cidr.clone())),
+        cluster_domain: ranges.map(|ranges| ranges.cluster_domain.clone()),
+        authority: cluster_info::authority(info),
+        disabled: if info.data.is_empty() { remembered.disabled } else { Some(Disabled::of(info)) },
+    }
 }
 
-/// Returns an empty object if the key does not exist.
-async fn object<K: BuiltIn>(store: &Client, key: String) -> anyhow::Result<K> {
-    let found = store.get(Get::key(key.clone())).await?;
-    let Some(stored) = found.kvs.first() else { return Ok(K::default()) };
+struct Objects<'a> {
+    store: &'a Client,
+    options: &'a ClusterOptions,
+    /// Whether the start can do without an object that is unreadable.
+    are_optional: bool,
+}
+
+impl Objects<'_> {
+    /// Returns an empty object if the key does not exist.
+    async fn get<K: BuiltIn>(&self, key: String) -> anyhow::Result<K> {
+        let found = self.store.get(Get::key(key.clone())).await?;
+        let Some(stored) = found.kvs.first() else { return Ok(K::default()) };
+        match self.decrypt(&key, &stored.value).await.and_then(|plain| decode(&plain)).context(key) {
+            Err(error) if self.are_optional => {
+                tracing::warn!("{error:#}; using the settings of the last start");
+                Ok(K::default())
+            }
+            object => object,
+        }
+    }
+
+    /// Rudder's own keys encrypt only Secrets, so an encrypted object needs the administrator's configuration.
+    async fn decrypt(&self, key: &str, value: &[u8]) -> anyhow::Result<Vec<u8>> {
+        if !value.starts_with(encryption::ENCRYPTED.as_bytes()) {
+            return Ok(value.to_vec());
+        }
+        let configured = parts::quietly(|| parts::api_server_config(self.options))?.encryption;
+        let (path, _) = configured.context("it is encrypted, but --apiserver-arg has no encryption-provider-config")?;
+        Decryptor::from_file(&path).await?.decrypt(key.as_bytes(), value).await
+    }
+}
+
+fn decode<K: BuiltIn>(value: &[u8]) -> anyhow::Result<K> {
     let group = if K::GROUP.is_empty() { "core" } else { K::GROUP };
     let type_name = format!("{group}/{}.{}", K::VERSION, K::KIND);
     let object_type = schema::builtin(&type_name).with_context(|| format!("{type_name} is not a built-in type"))?;
     // kube-apiserver writes protobuf.
-    let encoding = if stored.value.starts_with(b"k8s\0") { Encoding::Protobuf } else { Encoding::Json };
-    let decoded = schema::decode(&stored.value, &object_type, encoding, Strictness::Ignore).context(key.clone())?;
-    K::from_json(&decoded.object).context(key)
+    let encoding = if value.starts_with(b"k8s\0") { Encoding::Protobuf } else { Encoding::Json };
+    Ok(K::from_json(&schema::decode(value, &object_type, encoding, Strictness::Ignore)?.object)?)
 }
 
 /// Returns the stored ranges, or for a new cluster those of the flags and defaults. A flag that differs from the stored
@@ -128,6 +187,9 @@ pub async fn revoke_enrollment(store: &Client) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use api_types::Json as _;
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -169,5 +231,30 @@ mod tests {
             resolved("--cluster-cidr 10.1.0.0/16,fd01::/48", &stored),
             "--cluster-cidr 10.1.0.0/16,fd01::/48: this cluster was created with 10.1.0.0/16, which cannot be changed"
         );
+    }
+
+    #[test]
+    fn the_settings_outlive_any_deletion_of_objects() {
+        let ranges = Ranges {
+            cluster_cidr: "10.1.0.0/16".parse().unwrap(),
+            service_cidr: "10.2.0.0/16".parse().unwrap(),
+            cluster_domain: "own.test".into(),
+        };
+        let infos = [json!({}), json!({"data": {"rudder": ranges.to_string(), "disabled": "dns"}})];
+        let services = [json!({}), json!({"spec": {"cidrs": ["10.2.0.0/16"]}})];
+        let nodes =
+            [json!({}), json!({"spec": {"podCIDR": "10.1.3.0/24"}}), json!({"spec": {"podCIDR": "10.9.0.0/24"}})];
+        let options = ClusterOptions::parse("".split_whitespace()).unwrap();
+        for case in 0..12 {
+            let stored = combine(
+                &ConfigMap::from_json(&infos[case % 2]).unwrap(),
+                &ServiceCIDR::from_json(&services[case / 2 % 2]).unwrap(),
+                &Node::from_json(&nodes[case / 4]).unwrap(),
+                Remembered { ranges: Some(ranges.clone()), disabled: Some(Disabled::parse("dns")) },
+            );
+            assert_eq!(resolve_ranges(&options, &stored).unwrap(), ranges, "case {case}");
+            assert_eq!(options.disabled(stored.disabled.as_ref()).unwrap().to_string(), "dns", "case {case}");
+            assert!(resolved("--cluster-cidr 10.3.0.0/16", &stored).ends_with("cannot be changed"), "case {case}");
+        }
     }
 }

@@ -18,7 +18,8 @@ use crate::key_files::{ENCRYPTION_FILE, KeyFiles};
 const SECRETS: &str = "/registry/secrets/";
 /// Exists once Rudder encrypts, so that a lost file is noticed while there are no Secrets too.
 const MARKER: &str = "/rudder/encrypted";
-const ENCRYPTED: &str = "k8s:enc:";
+/// How any encrypted value starts.
+pub const ENCRYPTED: &str = "k8s:enc:";
 /// How a value starts that one of Rudder's keys has encrypted.
 pub const OWN_PREFIX: &str = "k8s:enc:secretbox:v1:rudder-";
 /// A Secret has at most about 1 MiB.

@@ -29,27 +29,35 @@ pub struct BuiltIns(watch::Sender<Option<Disabled>>);
 
 impl BuiltIns {
     /// Records a server's `--disable` in the cluster. It runs before `cluster-info` is first published. `resolve`
-    /// gets the cluster's list, if it has one, and returns the new one.
+    /// gets the cluster's list, if it has one, and returns the new one. Without a readable `cluster-info`, the list of
+    /// [`Self::set`] is the cluster's. It fails only if a change cannot be recorded.
     pub async fn settle(
         &self,
         client: &Client,
         resolve: impl FnOnce(Option<&Disabled>) -> anyhow::Result<Disabled>,
     ) -> anyhow::Result<()> {
         let stored = match client.api::<ConfigMap>().get(NAMESPACE, NAME).await {
-            Err(error) if error.is_not_found() => None,
-            info => Some(Disabled::of(&info?)),
+            Err(error) if error.is_not_found() => Ok(None),
+            info => info.map(|info| Some(Disabled::of(&info))),
         };
-        let disabled = resolve(stored.as_ref())?;
+        let known = stored.as_ref().ok().cloned().flatten().or_else(|| self.disabled());
+        let disabled = resolve(known.as_ref())?;
         let (api, text) = (client.api::<ConfigMap>(), disabled.to_string());
         let written = match stored {
-            _ if stored.clone().unwrap_or_default() == disabled => Ok(()),
-            Some(_) => api.patch(NAMESPACE, NAME, &Patch::Merge(json!({"data": {KEY: text}}))).await.map(drop),
-            None => {
+            Err(error) => Err(error),
+            Ok(stored) if stored.clone().unwrap_or_default() == disabled => Ok(()),
+            Ok(Some(_)) => api.patch(NAMESPACE, NAME, &Patch::Merge(json!({"data": {KEY: text}}))).await.map(drop),
+            Ok(None) => {
                 let (metadata, data) = (ObjectMeta::named(NAMESPACE, NAME), [(KEY, text)].into());
                 api.create(&ConfigMap { metadata, data, ..ConfigMap::default() }).await.map(drop)
             }
         };
-        written.context("--disable")?;
+        match written {
+            Err(error) if known.unwrap_or_default() == disabled => {
+                tracing::warn!(%error, "{NAME} is not available: the disabled parts are those of the last start");
+            }
+            written => written.context("--disable")?,
+        }
         self.set(disabled);
         Ok(())
     }
@@ -64,7 +72,7 @@ impl BuiltIns {
     }
 
     async fn track(self, client: Client, file: PathBuf, wireguard: Switch) -> Result<(), files::Error> {
-        let mut saved = Disabled::parse(&files::read_if_exists(&file)?.unwrap_or_default());
+        let mut saved = Disabled::read(&file)?.unwrap_or_default();
         let mut was_unencrypted = false;
         let selection = Selection::all().namespace(NAMESPACE).fields(format!("metadata.name={NAME}"));
         let informer = Informer::<ConfigMap>::start(client.clone(), selection);
@@ -112,7 +120,7 @@ impl BuiltIns {
         }
     }
 
-    fn set(&self, disabled: Disabled) {
+    pub fn set(&self, disabled: Disabled) {
         if self.0.send_replace(Some(disabled.clone())).unwrap_or_default() != disabled {
             tracing::info!("the cluster's disabled parts: {disabled}");
         }

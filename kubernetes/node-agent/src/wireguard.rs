@@ -19,10 +19,22 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// The key in `cluster-info`.
-const KEY: &str = "wireguard";
+pub const KEY: &str = "wireguard";
 
-/// Records the flag in the cluster. It runs before `cluster-info` is first published.
+/// Records the flag in the cluster. It runs before `cluster-info` is first published, and fails only if a change
+/// cannot be recorded.
 pub async fn settle(flag: Option<bool>, client: &Client, data_dir: &DataDir) -> anyhow::Result<()> {
+    let has_key = data_dir.wireguard_key().exists();
+    match record(flag, client, has_key).await {
+        Err(error) if flag.is_none_or(|is_on| is_on == has_key) => {
+            tracing::warn!(%error, "{NAME} is not available: --wireguard stays as at the last start");
+            Ok(())
+        }
+        recorded => recorded.context("--wireguard"),
+    }
+}
+
+async fn record(flag: Option<bool>, client: &Client, has_key: bool) -> Result<(), api_client::Error> {
     let api = || client.api::<ConfigMap>();
     let info = match api().get(NAMESPACE, NAME).await {
         Err(error) if error.is_not_found() => None,
@@ -30,7 +42,7 @@ pub async fn settle(flag: Option<bool>, client: &Client, data_dir: &DataDir) -> 
     };
     let stored = info.as_ref().and_then(setting);
     // The ConfigMap may have been deleted, or restored from a time before the setting was made.
-    let wanted = flag.or(stored).or(data_dir.wireguard_key().exists().then_some(true));
+    let wanted = flag.or(stored).or(has_key.then_some(true));
     let Some(text) = wanted.filter(|_| wanted != stored).map(|is_on| is_on.to_string()) else { return Ok(()) };
     let written = match info {
         Some(_) => api().patch(NAMESPACE, NAME, &Patch::Merge(json!({"data": {KEY: text}}))).await,
@@ -39,7 +51,7 @@ pub async fn settle(flag: Option<bool>, client: &Client, data_dir: &DataDir) -> 
             api().create(&ConfigMap { metadata, data, ..ConfigMap::default() }).await
         }
     };
-    written.map(drop).context("--wireguard")
+    written.map(drop)
 }
 
 pub fn setting(info: &ConfigMap) -> Option<bool> {

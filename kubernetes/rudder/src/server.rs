@@ -206,7 +206,6 @@ async fn serve(
     node.built_ins.settle(&client, |stored| options.disabled(stored)).await?;
     wireguard::settle(options.parts.wireguard.wireguard, &client, data_dir).await?;
     local.confirm()?;
-    let admin_conf = data_dir.admin_conf();
 
     let mut supervisor = Supervisor::default();
     virtual_ip::start(&mut supervisor, &node, local.state().connect(data_dir)?, &client);
@@ -215,7 +214,7 @@ async fn serve(
         node: node.clone(),
         port: options.port,
         credentials: credentials.clone(),
-        admin_conf,
+        data_dir: data_dir.clone(),
     };
     setup.clone().start(&mut supervisor).await;
     files::remove(&data_dir.replacement_marker())?;
