@@ -7,7 +7,8 @@ use ipnet::IpNet;
 use crate::families::{Family, HasFamily as _};
 
 /// Name prefixes of interfaces that container tools create. Other machines do not reach their addresses.
-const LOCAL_INTERFACES: [&str; 7] = ["docker", "br-", "virbr", "podman", "cni", "flannel", "veth"];
+const LOCAL_INTERFACES: [&str; 10] =
+    ["docker", "br-", "virbr", "lxcbr", "lxdbr", "incusbr", "podman", "cni", "flannel", "veth"];
 
 #[derive(Debug, thiserror::Error)]
 #[error("no network interface has an {0} address that other machines could reach: give one with --node-ip")]
@@ -44,8 +45,9 @@ pub fn find(family: Family, cluster: &[IpNet], virtual_ips: &[IpAddr]) -> Result
     interfaces.iter().map(if_addrs::Interface::ip).find(is_usable).ok_or(NoAddress(family))
 }
 
-/// Connecting a UDP socket only selects a route; it sends nothing. The targets are documentation addresses.
-fn default_source(family: Family) -> std::io::Result<IpAddr> {
+/// The source address of the family's default route.
+pub fn default_source(family: Family) -> std::io::Result<IpAddr> {
+    // Connecting a UDP socket only selects a route; it sends nothing. The targets are documentation addresses.
     let (any, target): (IpAddr, IpAddr) = match family {
         Family::V4 => (Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::new(192, 0, 2, 1).into()),
         Family::V6 => (Ipv6Addr::UNSPECIFIED.into(), Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1).into()),
