@@ -51,6 +51,9 @@ fn run_component(component: &Component, arguments: &[String]) -> ExitCode {
         println!("Kubernetes {}", apiserver::VERSION);
         return ExitCode::SUCCESS;
     }
+    if component.command == "kubelet" {
+        process::use_standard_umask();
+    }
     match component.parse(arguments) {
         Ok(flags) => run("info", |stop| component.run(flags, stop)),
         Err(flags::Error::Help) => {

@@ -43,6 +43,13 @@ pub fn was_restarted() -> bool {
     std::env::var_os(RESTARTED_VARIABLE).is_some()
 }
 
+/// Replaces the caller's umask, as upstream's kubelet does. A stricter one would reach containerd and the files of pods,
+/// which other users must read. Private files have modes of their own.
+pub fn use_standard_umask() {
+    // SAFETY: `umask` may be called at any time.
+    unsafe { libc::umask(0o022) };
+}
+
 /// Runs `command` with a token that SIGINT and SIGTERM cancel, then exits. `log` is the value of `--log`.
 pub fn run<T: Into<Ending>, F>(log: &str, command: impl FnOnce(CancellationToken) -> F) -> ExitCode
 where

@@ -53,6 +53,7 @@ const RESTARTING: &str = "restarting; containers keep running";
 
 /// Runs until `stop`, or until the store or the API server fails.
 pub async fn run(options: ClusterOptions, stop: CancellationToken) -> anyhow::Result<Ending> {
+    process::use_standard_umask();
     if let Err(error) = host::process::raise_priority() {
         tracing::info!(%error, "the server runs at normal CPU priority");
     }

@@ -23,6 +23,7 @@ pub async fn run(
     options: &NodeOptions,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
+    crate::process::use_standard_umask();
     let data_dir = DataDir::at(&options.data.data_dir);
     let mut keys = Worker::new(data_dir.clone());
     while !stop.is_cancelled() {
