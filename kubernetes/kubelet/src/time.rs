@@ -4,6 +4,11 @@ use std::{ops::Add, time::Duration};
 
 use ::time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
+/// A clock that goes back by less does no harm: the API server accepts tokens that are a minute ahead.
+const SET_BACK_MIN: Duration = Duration::from_secs(30);
+/// Timers do not notice that the clock is set.
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Nanoseconds since the Unix epoch. Zero means unset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Time(pub i64);
@@ -40,6 +45,18 @@ impl Time {
     /// Formats whole seconds, like `metav1.Time`.
     pub fn rfc3339(self) -> String {
         self.api().to_string()
+    }
+
+    /// Whether the clock has been set back since it showed this time.
+    pub fn is_ahead_of_clock(self) -> bool {
+        self.since(Self::now()) > SET_BACK_MIN
+    }
+
+    /// Returns once [`Self::is_ahead_of_clock`] holds.
+    pub async fn ahead_of_clock(self) {
+        while !self.is_ahead_of_clock() {
+            tokio::time::sleep(CLOCK_POLL_INTERVAL).await;
+        }
     }
 
     /// Returns zero if `earlier` is later.

@@ -69,6 +69,7 @@ pub struct Worker {
     created: Option<Time>,
     cgroup_removed: bool,
     stop_times: stop::StopTimes,
+    last_resync: Time,
     next_resync: Time,
     mount_backoff: Duration,
 }
@@ -85,6 +86,7 @@ impl Worker {
             created: None,
             cgroup_removed: false,
             stop_times: stop::StopTimes::new(),
+            last_resync: Time::now(),
             next_resync: Time::now(),
             mount_backoff: INITIAL_MOUNT_BACKOFF,
         }
@@ -264,6 +266,7 @@ impl Worker {
             Ok(()) = self.signals.termination.changed() => {}
             () = self.signals.wake.notified() => {}
             () = self.volumes.slow_set_up_finished(), if !mounted => self.state.pod_error = None,
+            () = self.last_resync.ahead_of_clock(), if mounted => {}
             () = tokio::time::sleep(delay), if until.is_some() || mounted => {}
         }
         // Downward API volumes may contain the labels and annotations.
@@ -271,7 +274,8 @@ impl Worker {
             let new = self.signals.desired.borrow();
             new.metadata.labels != pod.metadata.labels || new.metadata.annotations != pod.metadata.annotations
         };
-        if mounted && (resync <= Time::now() || changed || is_outdated(self)) {
+        let is_due = resync <= Time::now() || self.last_resync.is_ahead_of_clock();
+        if mounted && (is_due || changed || is_outdated(self)) {
             let pod = self.desired();
             self.mount(&pod).await;
         }
@@ -336,6 +340,7 @@ impl Worker {
     }
 
     async fn mount(&mut self, pod: &Pod) {
+        self.last_resync = Time::now();
         let period = rand::rng().random_range(RESYNC_SECONDS);
         match self.volumes.mount(&self.host, pod).await {
             Ok(()) => {

@@ -28,6 +28,8 @@ pub struct Tokens(HashMap<(Str, usize), Token>);
 
 struct Token {
     text: String,
+    /// When it was last requested. A token from before the clock was set back is not valid yet.
+    requested: Time,
     renew: Time,
     expires: Time,
 }
@@ -87,12 +89,13 @@ impl Tokens {
             let token = request(client, pod, projection).await?;
             return Ok(self.0.entry(key).or_insert(token).text.clone());
         };
-        if token.renew.min(token.expires) <= Time::now() {
+        if token.renew.min(token.expires) <= Time::now() || token.requested.is_ahead_of_clock() {
             let renewed = tokio::time::timeout(RENEWAL_TIMEOUT, request(client, pod, projection)).await;
             match renewed.unwrap_or_else(|late| Err(Error::Transport(late.into()))) {
                 Ok(renewed) => *token = renewed,
                 Err(error) => {
                     let (now, left) = (Time::now(), token.expires.since(Time::now()));
+                    token.requested = now;
                     if left.is_zero() {
                         token.renew = now + RETRY.1;
                         return Err(error);
@@ -134,7 +137,7 @@ async fn request(client: &Client, pod: &Pod, projection: &ServiceAccountTokenPro
     let granted = Time::from_api(issued.status.expiration_timestamp).since(now);
     let life = if granted.is_zero() { requested } else { granted.min(requested) };
     let renew = now + (life * 4 / 5).clamp(RETRY.0, MAX_AGE);
-    Ok(Token { text: issued.status.token.into(), renew, expires: now + life })
+    Ok(Token { text: issued.status.token.into(), requested: now, renew, expires: now + life })
 }
 
 #[cfg(test)]
@@ -179,5 +182,22 @@ mod tests {
         let before = Time::now();
         assert!(tokens.of_volume(&server(None), &pod, &volume).await.is_err());
         assert!(due_in(&tokens, before) >= 30);
+    }
+
+    #[tokio::test]
+    async fn a_token_is_renewed_when_the_clock_is_set_back() {
+        let pod = fixture(json!({"metadata": {"namespace": "n", "name": "p"}}));
+        let volume = fixture(json!({"name": "v", "projected": {"sources": [{"serviceAccountToken": {}}]}}));
+        let (up, down) = (server(Some("2200-01-01T00:00:00Z")), server(None));
+        for (seconds, server, expected, due_within) in
+            [(10, &up, "old", 3600), (300, &up, "jwt", 3600), (18_000, &up, "jwt", 3600), (18_000, &down, "old", 30)]
+        {
+            let requested = Time::now() + Duration::from_secs(seconds);
+            let (renew, expires) = (requested + Duration::from_secs(2880), requested + Duration::from_secs(3600));
+            let old = Token { text: "old".into(), requested, renew, expires };
+            let mut tokens = Tokens(HashMap::from([(("v".into(), 0), old)]));
+            assert_eq!(tokens.of_volume(server, &pod, &volume).await.unwrap()[&0], expected, "{seconds}");
+            assert!(tokens.renew_at().unwrap().since(Time::now()).as_secs() <= due_within, "{seconds}");
+        }
     }
 }
