@@ -1,10 +1,9 @@
 //! Reads the objects of a manifest file.
 
-use std::path::Path;
-
 use anyhow::{anyhow, bail, ensure};
 use cluster_config::yaml::{self, Node, Place};
 use schema::{Encoding, Object, ObjectExt as _, Strictness};
+use serde::de::IgnoredAny;
 
 pub const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 
@@ -15,6 +14,11 @@ pub struct Manifest {
 }
 
 impl Manifest {
+    /// The group, kind, namespace and name as they are written.
+    pub fn id(&self) -> [String; 4] {
+        [self.group(), self.kind(), self.object.namespace(), self.object.name()].map(str::to_owned)
+    }
+
     /// The API group, which is empty for the core group.
     pub fn group(&self) -> &str {
         self.object.text("/apiVersion").split_once('/').map_or("", |(group, _)| group)
@@ -25,13 +29,10 @@ impl Manifest {
     }
 }
 
-pub fn read(path: &Path) -> anyhow::Result<Vec<Manifest>> {
-    parse(&path.display().to_string(), &yaml::read_text(path)?)
-}
-
-fn parse(file: &str, text: &str) -> anyhow::Result<Vec<Manifest>> {
+/// Takes what kubectl takes. Of a key that is repeated, the last value counts.
+pub fn parse(file: &str, text: &str) -> anyhow::Result<Vec<Manifest>> {
     let mut manifests = Vec::new();
-    for (skipped, document) in documents(text) {
+    for (skipped, document) in json_documents(text).unwrap_or_else(|| documents(text)) {
         let has_content = |line: &str| !line.trim().is_empty() && !line.trim_start().starts_with('#');
         let Some(first) = document.lines().position(has_content) else { continue };
         // With the empty lines, the parsers' line numbers are the file's.
@@ -39,13 +40,39 @@ fn parse(file: &str, text: &str) -> anyhow::Result<Vec<Manifest>> {
         let place = Place { file: file.into(), line: skipped + first + 1 };
         // The API server's decoder gives the values kubectl's meaning. The tree only has the lines.
         let tree = yaml::parse(file, &document);
-        let object = match schema::codec::decode_untyped(document.as_bytes(), Encoding::Yaml, Strictness::Strict) {
-            Ok(decoded) => decoded.object,
+        if tree.as_ref().is_ok_and(Node::is_null) {
+            continue;
+        }
+        let decoded = match schema::codec::decode_untyped(document.as_bytes(), Encoding::Yaml, Strictness::Warn) {
+            Ok(decoded) => decoded,
             Err(error) => return Err(tree.err().unwrap_or_else(|| anyhow!("{place}: {error}"))),
         };
+        decoded.warnings.iter().for_each(|warning| tracing::warn!("{file}: {warning}; the last value counts"));
+        let object = decoded.object;
         add(Manifest { place, object }, tree.as_ref().ok(), &mut manifests)?;
     }
     Ok(manifests)
+}
+
+/// Splits a text that consists of JSON objects, like [`documents`].
+fn json_documents(text: &str) -> Option<Vec<(usize, String)>> {
+    if !text.trim_start().starts_with('{') {
+        return None;
+    }
+    let mut values = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
+    let (mut documents, mut start, mut skipped) = (Vec::new(), 0, 0);
+    while let Some(value) = values.next() {
+        if value.is_err() {
+            // A later object that is cut off gets its error from the decoder. Anything else may be YAML.
+            let is_cut_off = start > 0 && text[start..].trim_start().starts_with('{');
+            documents.push((skipped, text[start..].to_owned()));
+            return is_cut_off.then_some(documents);
+        }
+        let document = &text[start..values.byte_offset()];
+        documents.push((skipped, document.to_owned()));
+        (start, skipped) = (values.byte_offset(), skipped + document.matches('\n').count());
+    }
+    Some(documents)
 }
 
 /// Splits at `---`. Each document comes with the number of lines before it.
@@ -121,7 +148,6 @@ mod tests {
     fn errors_have_file_and_line() {
         for (second, expected) in [
             ("a: 1\n  b: 2\n", "m.yaml:4: "),
-            ("kind: a\nkind: b\n", "m.yaml:4: \"kind\" is already set in line 3"),
             ("apiVersion: v1\nkind: Pod\n", "m.yaml:3: the object has no metadata.name"),
             ("text\n", "m.yaml:3: "),
             ("{apiVersion: '../x?', kind: A, metadata: {name: a}}", "m.yaml:3: apiVersion is not"),
@@ -129,5 +155,21 @@ mod tests {
             let error = parse("m.yaml", &format!("{MAP}\n---\n{second}")).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn what_kubectl_takes_is_taken() {
+        let json = r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}}"#;
+        for (text, lines) in [
+            (format!("null\n---\n{MAP}\n---\n~\n"), vec![3]),
+            (format!("{json}\n\n{json}{json}\nnull\n"), vec![1, 3, 3]),
+            (format!("{json}\n---\n{json}\n"), vec![1, 3]),
+            ("apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: b\n  name: a\n".into(), vec![1]),
+        ] {
+            let manifests = parse("m.yaml", &text).unwrap();
+            assert_eq!(manifests.iter().map(|manifest| manifest.place.line).collect::<Vec<_>>(), lines, "{text}");
+            assert!(manifests.iter().all(|manifest| manifest.object.name() == "a"), "{text}");
+        }
+        assert!(parse("m.yaml", &format!("{json}\n{}", &json[..30])).is_err());
     }
 }

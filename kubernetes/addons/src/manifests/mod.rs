@@ -4,27 +4,37 @@
 
 mod apply;
 mod files;
+mod writers;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
 use api_client::Client;
-use cluster_config::yaml::Place;
+use cluster_config::yaml::{self, Place};
 use host::{
-    directory::{self, POLL_INTERVAL, Version},
+    directory::{self, Listing, POLL_INTERVAL, Version},
     supervisor::Supervisor,
 };
 use schema::ObjectExt as _;
 
+pub use self::apply::ListServers;
 use self::{
     apply::{Applied, Applier},
     files::{EXTENSIONS, Manifest},
 };
 
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
+
+/// One version of a file, and its objects.
+struct Loaded {
+    version: Version,
+    /// False if it cannot be read or parsed, which says nothing about the objects that it is meant to have.
+    is_valid: bool,
+    entries: Vec<Entry>,
+}
 
 /// One object of a file, and how its last apply went.
 struct Entry {
@@ -42,10 +52,10 @@ struct Entry {
 }
 
 /// `server` is this machine's node name.
-pub fn start(supervisor: &mut Supervisor, client: &Client, directory: &Path, server: &str) {
+pub fn start(supervisor: &mut Supervisor, client: &Client, directory: &Path, server: &str, servers: ListServers) {
     let (client, directory, server) = (client.clone(), directory.to_owned(), server.to_owned());
     supervisor.spawn("manifests", move |stop| {
-        let run = run(Applier::new(client.clone(), server.clone()), directory.clone());
+        let run = run(Applier::new(client.clone(), server.clone(), servers.clone()), directory.clone());
         async move { stop.run_until_cancelled(run).await.unwrap_or(Ok(())).map_err(|error| format!("{error:#}")) }
     });
 }
@@ -54,7 +64,7 @@ pub fn start(supervisor: &mut Supervisor, client: &Client, directory: &Path, ser
 pub fn check(directory: &Path) -> Vec<String> {
     match directory::list(directory, &EXTENSIONS) {
         Ok((listing, refused)) => {
-            let errors = listing.keys().filter_map(|path| files::read(path).err());
+            let errors = listing.keys().filter_map(|path| parse(path, yaml::read_text(path)).err());
             errors.map(|error| format!("{error:#}")).chain(refused).collect()
         }
         Err(error) => vec![format!("--manifests-dir {error:#}")],
@@ -62,26 +72,43 @@ pub fn check(directory: &Path) -> Vec<String> {
 }
 
 async fn run(mut applier: Applier, directory: PathBuf) -> anyhow::Result<()> {
-    let mut files: BTreeMap<PathBuf, (Version, Vec<Entry>)> = BTreeMap::new();
+    let mut files: BTreeMap<PathBuf, Loaded> = BTreeMap::new();
     let mut list = directory::poller(&directory, &EXTENSIONS);
     let mut previous = list()?;
+    let mut still_open = HashSet::new();
+    let mut release_at = None;
     loop {
         let listing = list()?;
         let count = files.len();
         files.retain(|path, _| listing.contains_key(path));
+        still_open.retain(|path| listing.contains_key(path));
         let mut has_changed = files.len() < count;
-        // A file that is still being written changes between two polls. Applying half of it would remove fields.
+        // A file that changes between two polls is still being written, maybe by appends or from another machine.
         for (path, version) in listing.iter().filter(|(path, version)| previous.get(*path) == Some(version)) {
-            if files.get(path).is_none_or(|(known, _)| known != version) {
-                files.insert(path.clone(), (*version, load(path, version)));
-                has_changed = true;
+            if files.get(path).is_some_and(|known| known.version == *version) {
+                continue;
             }
+            if let Some(text) = writers::unless_written(path, || yaml::read_text(path)) {
+                files.insert(path.clone(), load(parse(path, text), *version));
+                still_open.remove(path);
+                has_changed = true;
+            } else if still_open.insert(path.clone()) {
+                tracing::info!("{} is open for writing, and is applied when it is closed", path.display());
+            }
+        }
+        // Not at once, because a file that was renamed is loaded one poll after its old name is gone.
+        if has_changed {
+            release_at = Some(Instant::now() + POLL_INTERVAL);
+        } else if release_at.is_some_and(|due| due <= Instant::now()) && listing == previous {
+            let released = release(&mut applier, &files, &listing).await;
+            let released = released.inspect_err(|error| tracing::warn!("releasing a removed manifest: {error:#}"));
+            release_at = released.is_err().then(|| Instant::now() + BACKOFF_MAX);
         }
         previous = listing;
         if has_changed {
-            applier.retain(files.values().flat_map(|(_, entries)| entries).map(|entry| &entry.manifest));
+            applier.retain(files.values().flat_map(|file| &file.entries).map(|entry| &entry.manifest));
         }
-        let mut entries: Vec<&mut Entry> = files.values_mut().flat_map(|(_, entries)| entries).collect();
+        let mut entries: Vec<&mut Entry> = files.values_mut().flat_map(|file| &mut file.entries).collect();
         if has_changed {
             // New files may supply what failed objects have lacked.
             entries.iter_mut().for_each(|entry| entry.retry_at = Instant::now());
@@ -99,8 +126,19 @@ async fn run(mut applier: Applier, directory: PathBuf) -> anyhow::Result<()> {
     }
 }
 
-fn load(path: &Path, version: &Version) -> Vec<Entry> {
-    let manifests = files::read(path).inspect_err(|error| tracing::error!("{error:#}; the file is not applied"));
+/// Releases the objects that have been removed from the directory.
+async fn release(applier: &mut Applier, files: &BTreeMap<PathBuf, Loaded>, listing: &Listing) -> anyhow::Result<()> {
+    let wanted: HashSet<_> = files.values().flat_map(|file| &file.entries).map(|entry| entry.manifest.id()).collect();
+    let is_known = |path: &Path| files.get(path).map_or(!listing.contains_key(path), |file| file.is_valid);
+    applier.release(|id, file| !wanted.contains(id) && is_known(Path::new(file))).await
+}
+
+fn parse(path: &Path, text: anyhow::Result<String>) -> anyhow::Result<Vec<Manifest>> {
+    files::parse(&path.display().to_string(), &text?)
+}
+
+fn load(manifests: anyhow::Result<Vec<Manifest>>, version: Version) -> Loaded {
+    let manifests = manifests.inspect_err(|error| tracing::error!("{error:#}; the file is not applied"));
     let entry = |manifest| Entry {
         manifest,
         modified: version.modified,
@@ -111,7 +149,8 @@ fn load(path: &Path, version: &Version) -> Vec<Entry> {
         retry_at: Instant::now(),
         logged: String::new(),
     };
-    manifests.unwrap_or_default().into_iter().map(entry).collect()
+    let is_valid = manifests.is_ok();
+    Loaded { version, is_valid, entries: manifests.unwrap_or_default().into_iter().map(entry).collect() }
 }
 
 /// Two manifests for one object would undo each other for ever, so only the first counts.

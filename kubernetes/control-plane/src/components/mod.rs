@@ -26,6 +26,7 @@ use crate::{
     api_server,
     election::Candidate,
     loopback::{CONTROLLER_MANAGER, Loopback},
+    membership::servers,
     monitoring,
 };
 
@@ -48,6 +49,13 @@ fn identity(options: &ClusterOptions, node: &Node) -> String {
 fn signing_keys(current: &Arc<KeyGeneration>) -> (String, String, String) {
     let keys = &current.keys;
     (keys.authority.certificate().to_owned(), keys.authority.key().to_owned(), keys.service_accounts.clone())
+}
+
+fn server_names(store: client::Client) -> manifests::ListServers {
+    Arc::new(move || {
+        let store = store.clone();
+        Box::pin(async move { Ok(servers::list(&store).await?.into_iter().map(|server| server.name).collect()) })
+    })
 }
 
 /// Starts the control plane and the local node. `setup` is the client that may write the add-on objects.
@@ -163,7 +171,7 @@ pub fn start(
 
     let (address, keys) = (node.address, credentials.clone());
     built_in_objects::start(supervisor, node, setup)?;
-    manifests::start(supervisor, setup, &options.parts.manifests_dir, &node.name);
+    manifests::start(supervisor, setup, &options.parts.manifests_dir, &node.name, server_names(store.clone()));
     let (setup, reader, parts) = (setup.clone(), loopback.client(objects::METRICS_USER, &[])?, node.built_ins.clone());
     singletons.spawn(supervisor, "metrics", move |term, stop| {
         let (setup, remover, reader, keys) = (term.fence(&setup), term.fence(&setup), reader.clone(), keys.clone());

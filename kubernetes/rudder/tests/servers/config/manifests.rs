@@ -100,4 +100,16 @@ pub async fn manifests_are_kept_applied(lab: Lab) {
     assert!(!second.log().contains(token.split('.').nth(2).unwrap()));
     write("settings.yaml", &settings("{a: first}"));
     object_with(&client, &path, |map| map["data"]["a"] == "first").await;
+
+    // The older file counts again when the newer one is removed, or its server has left.
+    server.must("rm /etc/rudder/manifests/settings.yaml /etc/rudder/manifests/twice.yaml");
+    object_with(&client, &path, |map| map["data"]["a"] == "second").await;
+    write("settings.yaml", &settings("{a: older}"));
+    object_with(&client, &path, |map| map["data"]["a"] == "older").await;
+    second.write("/etc/rudder/manifests/settings.yaml", settings("{a: newer}"));
+    object_with(&client, &path, |map| map["data"]["a"] == "newer").await;
+    second.must("rudder leave --yes");
+    // A change of the object spares the wait for the periodic check.
+    client.patch(&CONFIG_MAPS, "default", "settings", &Patch::Merge(json!({"data": {"mine": "new"}}))).await.unwrap();
+    object_with(&client, &path, |map| map["data"]["a"] == "older").await;
 }
