@@ -3,7 +3,7 @@
 mod paths;
 mod pod;
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use super::at::{At, Report};
 use super::{crd, formats, ip};
@@ -332,6 +332,26 @@ fn service(warnings: &mut Warnings, service: At<'_>) {
     if spec.at("trafficDistribution").text() == "PreferClose" {
         warnings.push("spec.trafficDistribution: \"PreferClose\" is deprecated; use \"PreferSameZone\"");
     }
+    lost_ports(warnings, service);
+}
+
+/// A client-side apply merges ports by their number alone, so it can lose one of two that differ in their protocol.
+/// Upstream does so without a warning.
+fn lost_ports(warnings: &mut Warnings, service: At<'_>) {
+    let applied = service.at("metadata").at("annotations").key("kubectl.kubernetes.io/last-applied-configuration");
+    let Ok(applied) = serde_json::from_str::<serde_json::Value>(applied.text()) else { return };
+    let applied = applied["spec"]["ports"].as_array().into_iter().flatten();
+    let applied: BTreeSet<_> =
+        applied.filter_map(|port| Some((port["port"].as_i64()?, port["protocol"].as_str().unwrap_or("TCP")))).collect();
+    let ports = service.at("spec").at("ports");
+    let present: BTreeSet<_> = ports.items().map(|port| (port.at("port").int(), port.at("protocol").text())).collect();
+    for (number, protocol) in applied.difference(&present) {
+        let is_shared = applied.range((*number, "")..).take(2).filter(|(other, _)| other == number).count() == 2;
+        if is_shared {
+            let cure = "use `kubectl apply --server-side` for ports with the same number";
+            warnings.at(ports, &format!("{number}/{protocol} of the applied configuration is missing; {cure}"));
+        }
+    }
 }
 
 fn volume(warnings: &mut Warnings, volume: At<'_>) {
@@ -444,5 +464,18 @@ mod tests {
                 "spec.loadBalancerSourceRanges[0]: CIDR value \"10.0.0.1/8\" is ambiguous in this context (should be \"10.0.0.0/8\" or \"10.0.0.1/32\"?)",
             ]
         );
+    }
+
+    #[test]
+    fn a_port_that_an_apply_has_lost_gets_a_warning() {
+        let (tcp, udp) = (json!({"port": 53, "protocol": "TCP"}), json!({"port": 53, "protocol": "UDP"}));
+        let after = |applied: Value, ports: Value| {
+            let applied = json!({"spec": {"ports": applied}}).to_string();
+            let metadata = json!({"annotations": {"kubectl.kubernetes.io/last-applied-configuration": applied}});
+            warnings("", "services", &json!({"metadata": metadata, "spec": {"ports": ports}})).concat()
+        };
+        assert!(after(json!([{"port": 53}, udp]), json!([tcp])).starts_with("spec.ports: 53/UDP of the applied"));
+        assert_eq!(after(json!([{"port": 53}, udp]), json!([tcp, udp])), "");
+        assert_eq!(after(json!([udp, {"port": 80}]), json!([tcp])), "");
     }
 }
