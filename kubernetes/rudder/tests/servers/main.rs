@@ -21,6 +21,7 @@ mod monitoring;
 #[cfg(feature = "embedded-store")]
 mod releases;
 mod settings;
+mod starts;
 mod status;
 mod traffic;
 mod upgrade;
@@ -67,6 +68,7 @@ fn main() -> ExitCode {
             credentials::external_store::keys_of_an_external_store_reach_only_its_servers_and_outlive_a_reset,
             families::pods_and_services_have_both_families,
             families::servers_and_a_worker_need_no_ipv4,
+            starts::a_server_starts_without_cluster_info_free_space_or_a_right_clock,
             machines::a_worker_returns_after_each_fault,
             status::status_shows_failing_backups_and_a_full_store,
             monitoring::every_component_has_its_metrics,
