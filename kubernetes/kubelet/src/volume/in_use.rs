@@ -12,7 +12,7 @@ use api_types::ApiObject;
 use parking_lot::Mutex;
 
 use super::{Error, Request, directories};
-use crate::{blocking::Locks, paths::pod_directory};
+use crate::{Options, blocking::Locks, paths::pod_directory};
 
 /// The directory of the markers. It is outside `volumes`, where a marker would be measured as a volume.
 pub const MARKERS: &str = "volumes-in-use";
@@ -33,6 +33,18 @@ pub fn register(request: &Request, path: &Path, set_group: bool) -> Result<(), E
 /// Whether a pod on the node, this one included, has had the volume since its start.
 pub fn has_user(request: &Request) -> bool {
     marker(request, request.pod.uid()).exists() || has_other_user(request)
+}
+
+/// The uids of the pods that have a marker, a mount or a device for the PersistentVolume. It reads only names, since
+/// access to a mount may hang.
+pub fn users(options: &Options, volume: &str) -> Vec<String> {
+    let is_user = |uid: &String| {
+        let pod = pod_directory(options, uid);
+        let plugins = ["volumes", "volumeDevices"].into_iter().flat_map(|kind| directories::entries(&pod.join(kind)));
+        let mut parents = plugins.map(|plugin| plugin.path()).chain([pod.join(MARKERS)]);
+        parents.any(|parent| directories::entries(&parent).any(|entry| entry.file_name() == volume))
+    };
+    directories::pod_uids_on_disk(options).into_iter().filter(is_user).collect()
 }
 
 fn has_other_user(request: &Request) -> bool {

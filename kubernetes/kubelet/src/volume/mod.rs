@@ -34,7 +34,7 @@ pub mod files;
 pub mod flex;
 mod host_path;
 pub mod image;
-mod in_use;
+pub mod in_use;
 mod local;
 mod local_device;
 mod local_path;

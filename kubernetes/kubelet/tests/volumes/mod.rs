@@ -98,6 +98,7 @@ async fn run() {
     csi::a_restart_during_any_call_leaks_nothing(&api, &mut kubelet).await;
     iscsi::disks_are_connected_shared_and_released(&api, &mut kubelet).await;
     pods::a_pod_that_ran_before_a_reboot_keeps_its_volume(&api, &mut kubelet).await;
+    pods::a_pod_waits_for_an_orphan_on_its_volume(&api, &mut kubelet).await;
     pods::a_restart_changes_no_ownership(&api, &mut kubelet).await;
     kubelet.stop().await;
     removal::reset_removes_only_what_the_kubelet_made(&mut containerd).await;

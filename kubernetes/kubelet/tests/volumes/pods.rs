@@ -387,6 +387,28 @@ pub async fn a_pod_that_ran_before_a_reboot_keeps_its_volume(api: &Api, kubelet:
 }
 
 /// Leaves its pod running, for the reset.
+/// As after a restore of the cluster, which brings back the predecessor of a running pod.
+pub async fn a_pod_waits_for_an_orphan_on_its_volume(api: &Api, kubelet: &mut Kubelet) {
+    sh("mkdir /run/data/contested");
+    let spec = json!({"local": {"path": "/run/data/contested"}, "accessModes": ["ReadWriteOnce"]});
+    let volumes = vec![claim(api, "contested", json!({}), spec)];
+    // Its shell ignores SIGTERM, so it runs until its output is removed.
+    let orphan = Pod::new(api, "successor", "echo data >/contested/file", volumes.clone())
+        .spec("terminationGracePeriodSeconds", json!(600))
+        .create();
+    orphan.output().await;
+
+    kubelet.stop().await;
+    api.delete("pods", "successor");
+    let pod = Pod::new(api, "predecessor", "cat /contested/file", volumes).create();
+    *kubelet = Kubelet::start(api);
+    pod.is_held_up_by("still in use by the deleted pod successor").await;
+    sh("rm /run/out/successor");
+    assert_eq!(pod.output().await, "data");
+    pod.delete().await;
+    println!("pods::a_pod_waits_for_an_orphan_on_its_volume: ok");
+}
+
 pub async fn a_restart_changes_no_ownership(api: &Api, kubelet: &mut Kubelet) {
     sh("mkdir /run/data/kept");
     let volumes = vec![

@@ -30,7 +30,7 @@ use crate::{
         restart_all, source,
         state::{SyncError, VolumeState, WorkerState},
         status::{Monitor, StatusWriter, StepStart},
-        volumes::{MountError, PodVolumes},
+        volumes::{MountError, PodVolumes, SetUpError},
     },
     runtime::observed::Observed,
     spec,
@@ -43,6 +43,8 @@ const REMOVE_RETRY: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(1);
 const INITIAL_MOUNT_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_MOUNT_BACKOFF: Duration = Duration::from_secs(122);
+/// An orphan frees its volumes within its grace period, and a longer backoff would add to the outage.
+const ORPHAN_MOUNT_BACKOFF: Duration = Duration::from_secs(4);
 /// The jittered period, in seconds, in which the files in volumes are updated.
 const RESYNC_SECONDS: std::ops::Range<u64> = 60..90;
 
@@ -358,6 +360,10 @@ impl Worker {
                 }
                 if failures.is_empty() {
                     self.mount_backoff = INITIAL_MOUNT_BACKOFF;
+                }
+                if errors.iter().any(|one| matches!(one, MountError::SetUp { source: SetUpError::OrphanedUser(_), .. }))
+                {
+                    self.mount_backoff = self.mount_backoff.min(ORPHAN_MOUNT_BACKOFF);
                 }
                 let retry_at = Time::now() + self.mount_backoff;
                 self.mount_backoff = (self.mount_backoff * 2).min(MAX_MOUNT_BACKOFF);

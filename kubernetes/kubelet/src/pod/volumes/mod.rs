@@ -6,6 +6,7 @@ mod flex;
 mod local;
 mod metrics;
 mod operations;
+mod orphaned_users;
 mod scsi;
 mod tokens;
 
@@ -112,6 +113,8 @@ pub enum SetUpError {
     NodeAffinity { volume: Str, node: Str },
     #[error("volume uses the ReadWriteOncePod access mode and is already in use by another pod")]
     InUse,
+    #[error("volume is still in use by the deleted pod {0}, which has not stopped yet")]
+    OrphanedUser(String),
     #[error("an inline CSI volume and a PersistentVolume of the pod are both named {0}")]
     NameConflict(String),
 }
@@ -393,6 +396,9 @@ impl PodVolumes {
             if !matches_node(&bound, &node) {
                 return Err(SetUpError::NodeAffinity { volume: bound_name.clone(), node: node.metadata.name });
             }
+        }
+        if first_use {
+            orphaned_users::check(host, pod, &persistent).await?;
         }
         if persistent.is_read_write_once_pod() {
             match host.exclusive_volumes.acquire(bound_name, pod.uid()) {
