@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     kinds::Selection,
     past::{self, Past},
+    versions,
 };
 
 pub struct Backups {
@@ -30,7 +31,8 @@ impl Backups {
         let past = Past::open(&self.options, &self.stop).await?;
         let key = selection.resolve(&past).await?.key;
         let mut versions = Vec::new();
-        for past::Version { revision, time, value, .. } in past.versions(&key).await?.into_iter().rev().take(limit) {
+        for versions::Version { revision, time, value, .. } in past.versions(&key).await?.into_iter().rev().take(limit)
+        {
             let Some(value) = value else { continue };
             let object = past.decode(&key, &value).await?;
             versions.push(Version { revision, time: time.map(|time| time.to_string()), object });

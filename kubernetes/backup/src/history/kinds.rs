@@ -116,15 +116,24 @@ pub fn built_in(typed: &Object) -> Option<&'static ResourceInfo> {
     schema::resource_of_kind(group, version, typed.text("/kind"))
 }
 
-/// The resource of an object or an owner reference.
+/// The definition of a custom object, or of the owner in a reference.
+pub fn definition_of<'a>(typed: &Object, definitions: &'a [Object]) -> Option<&'a Object> {
+    let (group, kind) = (group_version(typed).0, typed.text("/kind"));
+    definitions.iter().find(|found| found.text("/spec/group") == group && found.text("/spec/names/kind") == kind)
+}
+
+/// The resource of an object or an owner reference. It has another version if theirs is no longer served.
 pub fn resource(typed: &Object, definitions: &[Object]) -> Option<Resource> {
     let ((group, version), kind) = (group_version(typed), typed.text("/kind"));
     let custom = || {
-        let is_its = |found: &&Object| found.text("/spec/group") == group && found.text("/spec/names/kind") == kind;
-        let found = definitions.iter().find(is_its)?;
-        Some((found.text("/spec/names/plural"), found.text("/spec/scope") == "Namespaced"))
+        let found = definition_of(typed, definitions)?;
+        let served = found.items("/spec/versions").iter().filter(|listed| listed.flag("/served"));
+        let best = served.max_by_key(|listed| (listed["name"] == version, listed.flag("/storage")));
+        let version = best.map_or(version, |listed| listed.text("/name"));
+        Some((version, found.text("/spec/names/plural"), found.text("/spec/scope") == "Namespaced"))
     };
-    let (plural, namespaced) = built_in(typed).map(|info| (info.plural, info.namespaced)).or_else(custom)?;
+    let (version, plural, namespaced) =
+        built_in(typed).map(|info| (version, info.plural, info.namespaced)).or_else(custom)?;
     let [group, version, plural, kind] = [group, version, plural, kind].map(|text| text.to_owned().into());
     Some(Resource { group, version, plural, kind, namespaced })
 }

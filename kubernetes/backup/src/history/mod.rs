@@ -6,12 +6,16 @@
 //! | [`archive`] | the same versions for `rudder console --backups` |
 //! | [`kinds`] | from `KIND/NAME` to a key of the store |
 //! | [`past`] | versions and former states, from the store and the backups |
+//! | [`versions`] | one list of a key's versions across series and restores |
+//! | [`volumes`] | the trash and the removers of volumes, also for `rudder restore` |
 
 pub mod archive;
-mod kinds;
+pub(crate) mod kinds;
 pub mod past;
 pub mod show;
 pub mod undelete;
+mod versions;
+pub(crate) mod volumes;
 
 use anyhow::Context as _;
 use schema::{Encoding, Object, ObjectExt as _, Strictness};
@@ -24,7 +28,7 @@ pub(crate) fn uid(stored: &[u8]) -> Option<String> {
 }
 
 /// Decodes a value of the store that is not encrypted. kube-apiserver writes protobuf.
-fn decode(stored: &[u8]) -> anyhow::Result<Object> {
+pub(crate) fn decode(stored: &[u8]) -> anyhow::Result<Object> {
     let Some(head) = schema::codec::protobuf_kind(stored) else {
         return schema::codec::parse_json(stored).filter(Object::is_object).context("the value is not an object");
     };

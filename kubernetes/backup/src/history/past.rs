@@ -1,6 +1,6 @@
 //! Reads the past. The store has the last few minutes, until it is compacted; the backups have the rest, and the times.
 
-use std::{collections::BTreeMap, ops::RangeInclusive, path::PathBuf, time::Duration};
+use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
@@ -10,14 +10,18 @@ use cluster_config::data_dir::DataDir;
 use control_plane::membership;
 use credentials::encryption::Decryptor;
 use offline::{
-    backup::{Time, catalog::Goal, history},
+    backup::{catalog::Goal, history},
     import::Progress,
 };
 use schema::Object;
 use tokio::{task::block_in_place, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{CLUSTER_KEY, kinds::DEFINITIONS};
+use super::{
+    CLUSTER_KEY,
+    kinds::DEFINITIONS,
+    versions::{self, Record, Version},
+};
 use crate::{
     collection::{Collection, Coverage, each_key},
     scratch::Scratch,
@@ -31,6 +35,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, Args)]
 #[group(skip)]
 pub struct Options {
+    /// The cluster's id or the beginning of it, if there are backups of several. [default: the running cluster]
+    #[arg(long, value_name = "ID")]
+    pub(super) cluster: Option<String>,
+
     /// The EncryptionConfiguration, if the API server has one of yours instead of Rudder's keys.
     #[arg(long, value_name = "FILE")]
     encryption_provider_config: Option<PathBuf>,
@@ -39,18 +47,8 @@ pub struct Options {
     pub source: SourceOptions,
 }
 
-pub struct Version {
-    pub revision: i64,
-    /// None unless the backups' log has the write.
-    pub time: Option<Time>,
-    /// As stored. None for a delete.
-    pub value: Option<Bytes>,
-    /// The last revision of the backups that have this version.
-    pub covered_until: i64,
-}
-
 pub struct Past {
-    /// None while the server is not running.
+    /// None while the server is not running, or if it runs another cluster than the chosen one.
     store: Option<Client>,
     backups: Collection,
     decryptor: Decryptor,
@@ -70,14 +68,17 @@ impl Past {
                 store,
             ))
         };
+        let wanted = options.cluster.as_deref().unwrap_or_default();
         let store = match connect.await {
-            Ok((cluster, store)) => {
+            Ok((cluster, store)) if cluster.starts_with(wanted) => {
                 backups.series.retain(|series| series.info.as_ref().is_some_and(|info| info.cluster == cluster));
                 Some(store)
             }
-            Err(error) => {
-                eprintln!("The store cannot be read ({error:#}), so only the backups are.");
-                backups.select_cluster("")?;
+            other => {
+                if let Err(error) = other {
+                    eprintln!("The store cannot be read ({error:#}), so only the backups are.");
+                }
+                backups.select_cluster(wanted)?;
                 None
             }
         };
@@ -89,6 +90,10 @@ impl Past {
             None => Decryptor::open(&data_dir.pki()).await?,
         };
         Ok(Self { store, backups, decryptor, data_dir, stop: stop.clone() })
+    }
+
+    pub fn has_store(&self) -> bool {
+        self.store.is_some()
     }
 
     /// Says how far back the past is known.
@@ -114,34 +119,53 @@ impl Past {
     }
 
     /// All known versions of a key, oldest first.
-    pub async fn versions(&self, key: &str) -> anyhow::Result<Vec<Version>> {
-        let mut versions = BTreeMap::<i64, Version>::new();
+    pub(super) async fn versions(&self, key: &str) -> anyhow::Result<Vec<Version>> {
+        let mut records = Vec::new();
         if let Some(store) = &self.store {
-            let recent = recent(store, key).await?.into_iter();
-            versions.extend(
-                recent.map(|(revision, value)| (revision, Version { revision, time: None, value, covered_until: 0 })),
-            );
+            records.push(recent(store, key).await?);
         }
-        let mut all: Vec<Coverage<'_>> = self.backups.coverage().collect();
-        all.sort_by_key(|covered| (covered.span.first.revision, -covered.span.last.revision));
+        // A copy that was restored for a drill has higher revisions than the running cluster, and is not its past.
+        let newest = records.first().map_or(i64::MAX, |running| *running.revisions.end());
+        let mut all: Vec<(i64, Coverage<'_>)> =
+            self.backups.coverage().map(|covered| (self.valid_until(&covered).min(newest), covered)).collect();
+        all.retain(|(last, covered)| covered.span.first.revision <= *last);
+        all.sort_by_key(|(last, covered)| (covered.span.first.revision, -last));
         let mut read = RangeInclusive::new(0, 0);
-        for Coverage { series, member, chain, span } in all {
+        for (last, Coverage { series, member, chain, span }) in all {
             // Servers that share a directory have the same revisions.
-            if read.contains(&span.last.revision) {
+            if read.contains(&last) {
                 continue;
             }
-            read = span.first.revision..=span.last.revision;
+            read = span.first.revision..=last;
             series.fetch(|path| path.starts_with(&member.dir)).await?;
             let found = self.in_scratch(|dir, progress| {
                 history::versions((member, chain, &span), key.as_bytes(), dir, progress)
                     .map_err(|error| anyhow!(series.explain(&error)))
             })?;
-            for history::Version { revision, time, value, .. } in found {
-                let version = versions.entry(revision).or_insert(Version { revision, time, value, covered_until: 0 });
-                (version.time, version.covered_until) = (version.time.or(time), span.last.revision);
-            }
+            let mut found = found.into_iter().filter(|version| version.revision <= last).peekable();
+            let initial = found.next_if(|version| version.time.is_none());
+            records.push(Record {
+                store: member.cluster,
+                revisions: read.clone(),
+                began: Some(span.first.time),
+                initial: initial.and_then(|version| Some((version.revision, version.value?))),
+                writes: found.map(|version| Version::written(version.revision, version.time, version.value)).collect(),
+            });
         }
-        Ok(versions.into_values().collect())
+        Ok(versions::merge(records))
+    }
+
+    /// The last revision of a span that the cluster has built on. A server that is rolled back to a disk image uses the
+    /// later ones again.
+    fn valid_until(&self, covered: &Coverage<'_>) -> i64 {
+        let (first, last) = (covered.span.first.revision, covered.span.last.revision);
+        let replaces = |other: &Coverage<'_>| {
+            (other.member.cluster, other.member.member) == (covered.member.cluster, covered.member.member)
+                && other.chain.manifest.began > covered.chain.manifest.began
+                && other.span.first.revision < last
+                && other.span.last.revision > first
+        };
+        self.backups.coverage().filter(replaces).map(|other| other.span.first.revision - 1).fold(last, i64::min)
     }
 
     /// The wanted keys with a prefix, and their values, as they were at a moment.
@@ -200,7 +224,7 @@ async fn read_range(
 }
 
 /// The versions that the store still has: the one at its last compaction, and those that a watch from there sends.
-async fn recent(store: &Client, key: &str) -> Result<Vec<(i64, Option<Bytes>)>, Error> {
+async fn recent(store: &Client, key: &str) -> Result<Record, Error> {
     let mut compacted = 0;
     loop {
         match since(store, key, compacted).await {
@@ -211,13 +235,13 @@ async fn recent(store: &Client, key: &str) -> Result<Vec<(i64, Option<Bytes>)>, 
     }
 }
 
-async fn since(store: &Client, key: &str, compacted: i64) -> Result<Vec<(i64, Option<Bytes>)>, Error> {
+async fn since(store: &Client, key: &str, compacted: i64) -> Result<Record, Error> {
     let found = store.get(Get::key(key.to_owned()).revision(compacted)).await?;
-    let until = found.header.map_or(0, |header| header.revision);
-    let at_compaction = found.kvs.into_iter().filter(|_| compacted > 0);
-    let mut versions: Vec<_> = at_compaction.map(|pair| (pair.mod_revision, Some(pair.value))).collect();
+    let (id, until) = found.header.map_or((0, 0), |header| (header.cluster_id, header.revision));
+    let initial = found.kvs.into_iter().next().filter(|_| compacted > 0).map(|pair| (pair.mod_revision, pair.value));
+    let mut record = Record { store: id, revisions: compacted..=until, began: None, initial, writes: Vec::new() };
     if compacted >= until {
-        return Ok(versions);
+        return Ok(record);
     }
     let mut watcher = store.watch(Watch::key(key.to_owned()).from_revision(compacted + 1).on_its_own_stream()).await?;
     let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
@@ -227,11 +251,12 @@ async fn since(store: &Client, key: &str, compacted: i64) -> Result<Vec<(i64, Op
             response = watcher.next() => {
                 let response = response?;
                 if response.events.is_empty() && response.header.is_some_and(|header| header.revision >= until) {
-                    return Ok(versions);
+                    return Ok(record);
                 }
                 for event in response.events {
                     let is_put = event.r#type() == EventType::Put;
-                    versions.extend(event.kv.map(|pair| (pair.mod_revision, is_put.then_some(pair.value))));
+                    let Some(pair) = event.kv else { continue };
+                    record.writes.push(Version::written(pair.mod_revision, None, is_put.then_some(pair.value)));
                 }
             }
         }

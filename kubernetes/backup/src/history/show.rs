@@ -12,7 +12,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     kinds::{Selection, Target},
-    past::{self, Past, Version},
+    past::{self, Past},
+    versions::Version,
 };
 use crate::moment;
 
@@ -107,6 +108,8 @@ async fn list(options: &Options, past: &Past, target: &Target, versions: &[Versi
 fn row(version: &Version, before: Option<&Object>, after: Option<&Object>, is_oldest: bool) -> [String; 5] {
     let before = before.filter(|before| after.is_none_or(|after| after.uid() == before.uid()));
     let event = match (before, after) {
+        (_, None) if version.is_restored => "removed by restore",
+        (_, Some(_)) if version.is_restored => "restored",
         (_, None) => "deleted",
         // The write that made this version is older than the log.
         (None, Some(_)) if is_oldest && version.time.is_none() => "oldest known",
@@ -114,7 +117,7 @@ fn row(version: &Version, before: Option<&Object>, after: Option<&Object>, is_ol
         (Some(before), Some(after)) if after.is_deleted() && !before.is_deleted() => "deleting",
         (Some(_), Some(_)) => "updated",
     };
-    let writer = after.and_then(|after| changes::writer(before, after));
+    let writer = after.filter(|_| !version.is_restored).and_then(|after| changes::writer(before, after));
     let time = version.time.map(|time| time.to_string()).or(writer.map(|entry| entry.text("/time").to_owned()));
     let mut fields = before.zip(after).map(|(before, after)| changes::fields(before, after)).unwrap_or_default();
     if fields.len() > FIELDS_SHOWN {

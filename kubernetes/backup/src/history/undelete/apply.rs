@@ -1,9 +1,9 @@
 //! Creates the planned objects, and then gives them their owners back. It changes no object that it did not create, except
-//! a released volume and the `default` service account that a controller adds to an undeleted namespace.
+//! the volumes of its claims and the `default` service account that a controller adds to an undeleted namespace.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use api_client::{Client, Error, Patch, Resource, resource::NAMESPACES};
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
@@ -11,16 +11,26 @@ use terminal::output::print;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    claims,
+    claims::{self, Data},
     plan::{self, FORMER_UID, Step, kind, remove},
 };
-use crate::history::kinds;
+use crate::history::{kinds, past::Past};
 
 /// How long a definition that was just created may take to be served.
 const SERVED_TIMEOUT: Duration = Duration::from_secs(30);
 const SERVED_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a write is repeated after 429, as in client-go.
 const RETRIES: usize = 10;
+
+pub struct Request<'a> {
+    /// The object that the command names.
+    pub root: &'a Object,
+    pub steps: &'a [Step],
+    pub definitions: &'a [Object],
+    /// The value of `--at` that gives these objects.
+    pub moment: String,
+    pub dry_run: bool,
+}
 
 struct Run<'a> {
     client: &'a Client,
@@ -32,27 +42,59 @@ struct Run<'a> {
 }
 
 /// Prints a line for each object, and returns how many failed.
-pub async fn run(client: &Client, steps: &[Step], definitions: &[Object], dry_run: bool) -> anyhow::Result<usize> {
+pub async fn run(client: &Client, past: &Past, request: &Request<'_>) -> anyhow::Result<usize> {
+    let &Request { root, steps, definitions, ref moment, dry_run } = request;
     let mut run = Run { client, definitions, dry_run, created: Vec::new(), has_created_namespace: false };
-    run.check_container(&steps[0].object).await?;
+    let deleting = run.deletion_in_progress(root).await?;
+    let mut secured = Vec::new();
+    for Step { object, skipped } in steps {
+        secured.push(match kind(object) {
+            "PersistentVolumeClaim" if skipped.is_none() => {
+                claims::secure(client, past, object, deleting.is_some(), dry_run).await
+            }
+            _ => Ok(Data::Unchanged),
+        });
+    }
+    if let Some(deleting) = deleting {
+        for (Step { object, .. }, data) in steps.iter().zip(secured) {
+            match data.map(|data| data.note(object, moment)) {
+                Ok(None) => {}
+                Ok(Some(note)) => report("waiting", object, &[note])?,
+                Err(error) => report("failed", object, &[format!("{error:#}")])?,
+            }
+        }
+        bail!("{}", still_deleting(&deleting));
+    }
     let (mut failed, mut skipped, mut restored) = (0, BTreeMap::<_, Vec<String>>::new(), Vec::new());
-    for Step { object, skipped: reason } in steps {
+    let (mut emptied, mut failed_claim) = (Vec::new(), None);
+    for (Step { object, skipped: reason }, data) in steps.iter().zip(secured) {
         if let Some(reason) = reason {
             skipped.entry(*reason).or_default().push(shown(object));
             continue;
         }
-        match run.create(object).await {
-            Ok(Some(notes)) => {
+        let outcome = match (data, &failed_claim) {
+            // It might get a new claim with an empty volume.
+            (_, Some(claim)) if plan::is_workload(object) => Err(anyhow!("it is not created while {claim} is missing")),
+            (Ok(data), _) => run.create(object, &data).await.map(|notes| (notes, data)),
+            (Err(error), _) => Err(error),
+        };
+        match outcome {
+            Ok((Some(mut notes), data)) => {
+                notes.extend(data.note(object, moment));
                 report(if dry_run { "would create" } else { "created" }, object, &notes)?;
+                emptied.extend((data == Data::Gone).then(|| shown(object)));
                 restored.push(object);
             }
-            Ok(None) => {
-                report("exists", object, &["it is left as it is".into()])?;
+            Ok((None, data)) => {
+                report("exists", object, &[data.note(object, moment).unwrap_or("it is left as it is".into())])?;
                 restored.push(object);
             }
             Err(error) => {
                 report("failed", object, &[format!("{error:#}")])?;
                 failed += 1;
+                if kind(object) == "PersistentVolumeClaim" {
+                    failed_claim = Some(shown(object));
+                }
             }
         }
     }
@@ -69,7 +111,24 @@ pub async fn run(client: &Client, steps: &[Step], definitions: &[Object], dry_ru
     for (reason, names) in skipped {
         print(&format!("{:12} {}: {reason}\n", "skipped", names.join(", ")))?;
     }
+    if !emptied.is_empty() {
+        print(&format!("WARNING: the data of {} is gone.\n", emptied.join(", ")))?;
+    }
     Ok(failed)
+}
+
+fn still_deleting(object: &Object) -> String {
+    let finalizers: Vec<&str> = object.items("/metadata/finalizers").iter().filter_map(Object::as_str).collect();
+    let cause = match kind(object) {
+        "Namespace" => format!(" (`kubectl describe namespace {}` says what is left)", object.name()),
+        "PersistentVolumeClaim" if finalizers == ["kubernetes.io/pvc-protection"] => " (a pod still uses it)".into(),
+        _ if finalizers.is_empty() => String::new(),
+        _ => format!(" (it has the finalizers {})", finalizers.join(", ").escape_debug()),
+    };
+    format!(
+        "{} is still being deleted{cause}, which cannot be cancelled: repeat this command when it is gone",
+        shown(object)
+    )
 }
 
 fn shown(typed: &Object) -> String {
@@ -89,7 +148,7 @@ pub async fn find(client: &Client, resource: &Resource, namespace: &str, name: &
 }
 
 /// Repeats a write that the server has asked to wait. A large namespace exceeds what a client may write at once.
-async fn retry_throttled<T, F: Future<Output = Result<T, Error>>>(write: impl Fn() -> F) -> Result<T, Error> {
+pub async fn retry_throttled<T, F: Future<Output = Result<T, Error>>>(write: impl Fn() -> F) -> Result<T, Error> {
     for _ in 0..RETRIES {
         match write().await {
             Err(error) if error.code() == Some(429) => sleep(error.retry_after().ok_or(error)?).await,
@@ -104,32 +163,47 @@ impl<'a> Run<'a> {
         kinds::resource(typed, self.definitions).context("its CustomResourceDefinition is gone; undelete that first")
     }
 
-    /// Nothing can be created in a namespace that is gone, or that is still being deleted.
-    async fn check_container(&self, first: &Object) -> anyhow::Result<()> {
-        let name = if kind(first) == "Namespace" { first.name() } else { first.namespace() };
-        if name.is_empty() {
-            return Ok(());
+    /// Returns the object or its namespace if that is still being deleted. Fails if the namespace is gone.
+    async fn deletion_in_progress(&self, root: &Object) -> anyhow::Result<Option<Object>> {
+        let name = root.namespace();
+        if !name.is_empty() {
+            let namespace = find(self.client, &NAMESPACES, "", name).await?.with_context(|| {
+                format!(
+                    "the namespace is gone too: `rudder undelete namespace/{name}` brings back all of it, or create it"
+                )
+            })?;
+            if namespace.is_deleted() {
+                return Ok(Some(namespace));
+            }
         }
-        let found = find(self.client, &NAMESPACES, "", name).await?;
-        ensure!(!found.as_ref().is_some_and(Object::is_deleted), "the namespace {name} is still being deleted");
-        ensure!(
-            found.is_some() || kind(first) == "Namespace",
-            "the namespace is gone too: `rudder undelete namespace/{name}` brings back all of it, or create it"
-        );
+        Ok(find(self.client, &self.resource(root)?, name, root.name()).await?.filter(Object::is_deleted))
+    }
+
+    /// Gives a custom object that is stored in a retired version the version of `resource`, as the API server would.
+    fn convert(&self, object: &mut Object, resource: &Resource) -> anyhow::Result<()> {
+        let stored = kinds::group_version(object).1;
+        if stored != resource.version {
+            let definition = kinds::definition_of(object, self.definitions);
+            ensure!(
+                definition.is_none_or(|definition| definition.text("/spec/conversion/strategy") != "Webhook"),
+                "it is stored as {stored}, which only a webhook converts: set `served: true` for that version in its \
+                 CustomResourceDefinition while you repeat this command"
+            );
+            object["apiVersion"] = resource.api_version().into_owned().into();
+        }
         Ok(())
     }
 
     /// Returns what the user should know about the new object. None if one of that name exists.
-    async fn create(&mut self, stored: &'a Object) -> anyhow::Result<Option<Vec<String>>> {
+    async fn create(&mut self, stored: &'a Object, data: &Data) -> anyhow::Result<Option<Vec<String>>> {
         let (resource, mut object, mut notes) = (self.resource(stored)?, plan::manifest(stored), Vec::new());
         if let Some(found) = find(self.client, &resource, stored.namespace(), stored.name()).await? {
             ensure!(!found.is_deleted(), "it is still being deleted");
             return self.fill_default_account(&resource, &object).await;
         }
+        self.convert(&mut object, &resource)?;
         match kind(stored) {
-            "PersistentVolumeClaim" => {
-                notes.extend(claims::prepare(self.client, &mut object, stored.uid(), self.dry_run).await?)
-            }
+            "PersistentVolumeClaim" => claims::unbind(&mut object, data),
             "PersistentVolume" => notes.push("its data is there only if it was not deleted with it".into()),
             "RoleBinding" | "ClusterRoleBinding" => notes.push("it grants its permissions again".into()),
             "Job" => notes.push("it runs again".into()),
@@ -186,6 +260,8 @@ impl<'a> Run<'a> {
             }) {
                 Some(found) => {
                     owner["uid"] = found.uid().into();
+                    // The garbage collector cannot look up an owner in a version that is no longer served.
+                    owner["apiVersion"] = found["apiVersion"].clone();
                     owners.push(owner);
                 }
                 None if self.dry_run && self.created.contains(&uid) => {}

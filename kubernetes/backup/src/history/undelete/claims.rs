@@ -1,11 +1,22 @@
-//! Reconnects an undeleted claim to its volume, if that still exists and no other claim has it.
+//! Reconnects an undeleted claim to its volume. The volume is reserved before any object is created, so it does not
+//! leave the trash meanwhile, and no pod can get an empty one first.
 
-use anyhow::ensure;
-use api_client::{Client, Patch, resource::PERSISTENT_VOLUMES};
+use anyhow::{bail, ensure};
+use api_client::{
+    Client, Patch,
+    resource::{PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES},
+};
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
 
-use super::{apply::find, plan::remove};
+use super::{
+    apply::{find, retry_throttled},
+    plan::{self, remove},
+};
+use crate::history::{
+    past::Past,
+    volumes::{self, TRASHED_UNTIL, has_delete_policy},
+};
 
 const BINDING: [&str; 2] = ["pv.kubernetes.io/bind-completed", "pv.kubernetes.io/bound-by-controller"];
 const PROVISIONING: [&str; 3] = [
@@ -13,47 +24,269 @@ const PROVISIONING: [&str; 3] = [
     "volume.beta.kubernetes.io/storage-provisioner",
     "volume.kubernetes.io/selected-node",
 ];
+const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// How often a volume is read again because a controller has changed it.
+const ATTEMPTS: usize = 10;
 
-/// Prepares the claim that is to be created, and its volume. Returns what becomes of the data.
-pub async fn prepare(
-    client: &Client,
-    claim: &mut Object,
-    former_uid: &str,
-    dry_run: bool,
-) -> anyhow::Result<Option<String>> {
-    let is_provisioned = PROVISIONING.iter().any(|name| claim.annotation(name).is_some());
+/// What becomes of a claim's data.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Data {
+    /// The claim had no volume, or there is nothing to say about it.
+    Unchanged,
+    /// The volume waits for the claim.
+    Reserved,
+    /// The claim is still being deleted, and its volume outlasts it.
+    Retained,
+    /// A claim of that name exists with another volume. The former one may be in the trash until some time.
+    Displaced {
+        trashed_until: Option<String>,
+    },
+    /// The PersistentVolume was deleted without its data.
+    Unlisted,
+    Gone,
+}
+
+enum Volume {
+    Present(Object),
+    /// The last version of a volume that a restore has removed. Its data stayed.
+    Forgotten(Object),
+    /// The last version of a volume that was deleted.
+    Deleted(Object),
+    Unknown,
+}
+
+enum Write {
+    Patch(Object),
+    Create(Object),
+}
+
+impl Data {
+    /// `moment` is the value of `--at` that has this claim.
+    pub fn note(&self, claim: &Object, moment: &str) -> Option<String> {
+        let name = claim.text("/spec/volumeName");
+        Some(match self {
+            Self::Unchanged => return None,
+            Self::Reserved => format!("with its volume {name}"),
+            Self::Retained => format!("its volume {name} keeps its data, with the reclaim policy Retain"),
+            Self::Displaced { trashed_until } => format!(
+                "it does NOT have its former volume {name}, which {}: to get that back, stop the claim's pods, delete \
+                 the claim, and repeat this command with --at {moment}",
+                trashed_until.as_ref().map_or("still exists".into(), |time| format!("is in the trash until {time}"))
+            ),
+            Self::Unlisted => format!("it waits for its volume: `rudder undelete pv/{name}`"),
+            Self::Gone => format!("its volume {name} is deleted, so it gets a new, EMPTY one"),
+        })
+    }
+}
+
+/// Prepares the manifest of a claim for binding anew.
+pub fn unbind(claim: &mut Object, data: &Data) {
     remove(claim, "/metadata/annotations", &BINDING);
     remove(claim, "/metadata/annotations", &PROVISIONING);
-    let name = claim.text("/spec/volumeName").to_owned();
-    if name.is_empty() {
-        return Ok(None);
-    }
-    let is_doomed = |volume: &Object| {
-        volume.is_deleted()
-            || (volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
-                && volume["spec"]["claimRef"]["uid"] == former_uid)
-    };
-    let Some(volume) = find(client, &PERSISTENT_VOLUMES, "", &name).await?.filter(|volume| !is_doomed(volume)) else {
-        if !is_provisioned {
-            return Ok(Some(format!("it waits for its volume: `rudder undelete pv/{name}`")));
-        }
+    if *data == Data::Gone {
         remove(claim, "/spec", &["volumeName"]);
-        return Ok(Some(format!("its volume {name} is deleted, so it gets a new, EMPTY one")));
+    }
+}
+
+/// Keeps the volume of a stored claim for it. `is_deleting` says that the claim's namespace or owner is being deleted.
+pub async fn secure(
+    client: &Client,
+    past: &Past,
+    stored: &Object,
+    is_deleting: bool,
+    dry_run: bool,
+) -> anyhow::Result<Data> {
+    let name = stored.text("/spec/volumeName");
+    if name.is_empty() {
+        return Ok(Data::Unchanged);
+    }
+    for _ in 0..ATTEMPTS {
+        // The volume is read first: its resourceVersion guards the write against a claim that binds it meanwhile.
+        let volume = find(client, &PERSISTENT_VOLUMES, "", name).await?;
+        let claim = find(client, &PERSISTENT_VOLUME_CLAIMS, stored.namespace(), stored.name()).await?;
+        let (data, write) = match (claim, volume) {
+            (Some(claim), Some(volume)) => beside_claim(stored, &claim, &volume, is_deleting),
+            (Some(_), None) => (Data::Unchanged, None),
+            (None, Some(volume)) => without_claim(stored, &Volume::Present(volume))?,
+            (None, None) => without_claim(stored, &last_known(past, name).await?)?,
+        };
+        let resource = &PERSISTENT_VOLUMES;
+        let written = match write.filter(|_| !dry_run) {
+            None => return Ok(data),
+            Some(Write::Create(volume)) => retry_throttled(|| client.create(resource, &volume)).await,
+            Some(Write::Patch(patch)) => {
+                let patch = Patch::Merge(patch);
+                retry_throttled(|| client.patch(resource, "", name, &patch)).await
+            }
+        };
+        match written {
+            Err(error) if error.is_conflict() || error.is_already_exists() || error.is_not_found() => {}
+            written => return Ok(written.map(|_| data)?),
+        }
+    }
+    bail!("its volume {name} keeps changing")
+}
+
+async fn last_known(past: &Past, name: &str) -> anyhow::Result<Volume> {
+    let key = format!("{}{name}", volumes::PREFIX);
+    let versions = past.versions(&key).await?;
+    let Some(value) = versions.iter().rev().find_map(|version| version.value.as_ref()) else {
+        return Ok(Volume::Unknown);
     };
-    let holder = &volume["spec"]["claimRef"];
-    let is_reserved = holder["namespace"] == claim.namespace() && holder["name"] == claim.name();
+    let volume = past.decode(&key, value).await?;
+    let is_forgotten = versions.last().is_some_and(|last| last.is_restored && last.value.is_none());
+    Ok(if is_forgotten && !volume.is_deleted() { Volume::Forgotten(volume) } else { Volume::Deleted(volume) })
+}
+
+/// For a name that a claim has now. A deletion cannot be cancelled, but the volume can outlast it.
+fn beside_claim(stored: &Object, claim: &Object, volume: &Object, is_deleting: bool) -> (Data, Option<Write>) {
+    if claim.text("/spec/volumeName") != volume.name() {
+        let trashed_until = volume.annotation(TRASHED_UNTIL).map(str::to_owned);
+        let is_usable = !is_being_erased(volume) && is_free_for(volume, stored);
+        return (if is_usable { Data::Displaced { trashed_until } } else { Data::Unchanged }, None);
+    }
+    if !is_deleting && !claim.is_deleted() {
+        return (Data::Unchanged, None);
+    }
+    let patch = json!({"metadata": {"uid": volume.uid()}, "spec": {"persistentVolumeReclaimPolicy": "Retain"}});
+    (Data::Retained, has_delete_policy(volume).then_some(Write::Patch(patch)))
+}
+
+fn without_claim(stored: &Object, volume: &Volume) -> anyhow::Result<(Data, Option<Write>)> {
+    let is_provisioned = PROVISIONING.iter().any(|name| stored.annotation(name).is_some());
+    let (found, exists) = match volume {
+        Volume::Present(found) | Volume::Forgotten(found) if is_being_erased(found) => return Ok((Data::Gone, None)),
+        Volume::Present(found) => (found, true),
+        Volume::Forgotten(found) => (found, false),
+        Volume::Deleted(last) if is_erased_on_release(last) => return Ok((Data::Gone, None)),
+        Volume::Unknown if is_provisioned => return Ok((Data::Gone, None)),
+        Volume::Deleted(_) | Volume::Unknown => return Ok((Data::Unlisted, None)),
+    };
+    let (name, holder) = (found.name(), &found["spec"]["claimRef"]);
+    ensure!(!found.is_deleted(), "its volume {name} is still being deleted");
     ensure!(
-        holder.is_null() || (is_reserved && ["", former_uid].contains(&holder.text("/uid"))),
+        is_free_for(found, stored),
         "its volume {name} has been given to another claim, {}/{}",
         holder.text("/namespace"),
         holder.text("/name")
     );
-    if !dry_run {
-        // Without a uid the volume is available again, but only to a claim of this name.
-        let holder =
-            json!({"namespace": claim.namespace(), "name": claim.name(), "uid": null, "resourceVersion": null});
-        let patch = json!({"metadata": {"resourceVersion": volume.resource_version()}, "spec": {"claimRef": holder}});
-        client.patch(&PERSISTENT_VOLUMES, "", &name, &Patch::Merge(patch)).await?;
+    // Without a uid the volume is available again, but only to a claim of this name.
+    let write = if exists {
+        Write::Patch(json!({
+            "metadata": {"resourceVersion": found.resource_version(), "annotations": {TRASHED_UNTIL: null}},
+            "spec": {"claimRef": {
+                "namespace": stored.namespace(), "name": stored.name(), "uid": null, "resourceVersion": null,
+            }},
+        }))
+    } else {
+        let mut manifest = plan::manifest(found);
+        manifest["spec"]["claimRef"] = json!({"namespace": stored.namespace(), "name": stored.name()});
+        Write::Create(manifest)
+    };
+    Ok((Data::Reserved, Some(write)))
+}
+
+/// The claim's uid does not count: it is another one after each undelete.
+fn is_free_for(volume: &Object, claim: &Object) -> bool {
+    let holder = &volume["spec"]["claimRef"];
+    holder.is_null() || (holder["namespace"] == claim.namespace() && holder["name"] == claim.name())
+}
+
+fn is_erased_on_release(volume: &Object) -> bool {
+    has_delete_policy(volume) && (volume.annotation(PROVISIONED_BY).is_some() || volume["spec"]["csi"].is_object())
+}
+
+/// A provisioner begins as soon as the volume is released, unless it is in the trash.
+fn is_being_erased(volume: &Object) -> bool {
+    let is_released =
+        ["Released", "Failed"].contains(&volume.text("/status/phase")) && !volume.text("/spec/claimRef/uid").is_empty();
+    is_erased_on_release(volume) && (volume.is_deleted() || (is_released && volume.annotation(TRASHED_UNTIL).is_none()))
+}
+
+#[cfg(test)]
+mod tests {
+    use schema::patch::apply_merge_patch;
+
+    use super::*;
+
+    fn claim(volume: &str) -> Object {
+        let metadata = json!({"namespace": "shop", "name": "data", "uid": "1", "annotations": {PROVISIONING[2]: "n"}});
+        json!({"metadata": metadata, "spec": {"volumeName": volume}})
     }
-    Ok(Some(format!("with its volume {name}")))
+
+    /// A volume in the trash, with these changes.
+    fn volume(changes: Object) -> Object {
+        let annotations = json!({PROVISIONED_BY: "rudder.io/local-path", TRASHED_UNTIL: "2026-01-01T00:00:00Z"});
+        let mut volume = json!({
+            "apiVersion": "v1", "kind": "PersistentVolume",
+            "metadata": {"name": "v", "uid": "2", "resourceVersion": "7", "annotations": annotations},
+            "spec": {
+                "persistentVolumeReclaimPolicy": "Delete",
+                "claimRef": {"namespace": "shop", "name": "data", "uid": "3", "resourceVersion": "4"},
+            },
+            "status": {"phase": "Released"},
+        });
+        apply_merge_patch(&mut volume, changes).unwrap();
+        volume
+    }
+
+    #[test]
+    fn a_reserved_volume_has_left_the_trash_and_names_no_deleted_claim() {
+        let (_, Some(Write::Patch(patch))) = without_claim(&claim("v"), &Volume::Present(volume(json!({})))).unwrap()
+        else {
+            panic!("the volume is not patched");
+        };
+        assert_eq!(patch.resource_version(), "7");
+        let (_, Some(Write::Create(created))) =
+            without_claim(&claim("v"), &Volume::Forgotten(volume(json!({})))).unwrap()
+        else {
+            panic!("the volume is not created");
+        };
+        for reserved in [volume(patch), created] {
+            assert_eq!(reserved["spec"]["claimRef"], json!({"namespace": "shop", "name": "data"}));
+            assert_eq!(reserved.annotation(TRASHED_UNTIL), None);
+            let (repeated, _) = without_claim(&claim("v"), &Volume::Present(reserved)).unwrap();
+            assert_eq!(repeated, Data::Reserved);
+        }
+    }
+
+    #[test]
+    fn data_is_gone_only_if_a_provisioner_has_begun_to_erase_it() {
+        let deleted = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
+        let no_trash = json!({"metadata": {"annotations": {TRASHED_UNTIL: null}}});
+        let retained = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
+        let by_hand = json!({"metadata": {"annotations": null}});
+        let mut bound = no_trash.clone();
+        bound["status"] = json!({"phase": "Bound"});
+        let cases = [
+            (Volume::Present(volume(deleted)), Data::Gone),
+            (Volume::Present(volume(no_trash)), Data::Gone),
+            (Volume::Present(volume(by_hand.clone())), Data::Reserved),
+            (Volume::Forgotten(volume(bound)), Data::Reserved),
+            (Volume::Deleted(volume(json!({}))), Data::Gone),
+            (Volume::Deleted(volume(retained)), Data::Unlisted),
+            (Volume::Deleted(volume(by_hand)), Data::Unlisted),
+            (Volume::Unknown, Data::Gone),
+        ];
+        for (index, (volume, expected)) in cases.into_iter().enumerate() {
+            let (data, write) = without_claim(&claim("v"), &volume).unwrap();
+            assert_eq!((write.is_some(), &data), (expected == Data::Reserved, &expected), "case {index}");
+        }
+        let taken = Volume::Present(volume(json!({"spec": {"claimRef": {"name": "other"}}})));
+        assert!(without_claim(&claim("v"), &taken).is_err_and(|error| error.to_string().contains("shop/other")));
+    }
+
+    #[test]
+    fn the_volume_of_an_existing_claim_changes_only_during_a_deletion() {
+        let plan = |present: &str, is_deleting| {
+            let (data, write) = beside_claim(&claim("v"), &claim(present), &volume(json!({})), is_deleting);
+            (data, write.is_some())
+        };
+        assert_eq!(plan("v", false), (Data::Unchanged, false));
+        assert_eq!(plan("v", true), (Data::Retained, true));
+        assert_eq!(
+            plan("empty", false),
+            (Data::Displaced { trashed_until: Some("2026-01-01T00:00:00Z".into()) }, false)
+        );
+    }
 }

@@ -42,10 +42,11 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     let client =
         Client::from_kubeconfig(&admin).context("this runs as root on a server")?.with_user_agent("rudder-undelete");
     let past = Past::open(&options.past, stop).await?;
+    ensure!(options.past.cluster.is_none() || past.has_store(), "--cluster must name the cluster that runs here");
     let target = options.selection.resolve(&past).await?;
     let at = match options.at {
         Some(at) => at,
-        None => Goal::Revision(before_deletion(&past, &target).await?),
+        None => before_deletion(&past, &target).await?,
     };
     // Only objects in the same namespace can belong to a namespace or to an object in it.
     let scope = target
@@ -71,30 +72,56 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     let root = root.with_context(|| format!("{} did not exist at that moment; --at chooses another", target.shown))?;
     let mut definitions: Vec<Object> = past.definitions().await?;
     definitions.extend(target.key.starts_with(kinds::DEFINITIONS).then(|| root.clone()));
-    let steps = plan::steps(root, others)?;
-    let failed = unreadable + apply::run(&client, &steps, &definitions, options.dry_run).await?;
+    let steps = plan::steps(root.clone(), others)?;
+    let moment = match at {
+        Goal::Newest => "now".to_owned(),
+        Goal::Revision(revision) => revision.to_string(),
+        Goal::Time(time) => time.to_string(),
+    };
+    let request =
+        apply::Request { root: &root, steps: &steps, definitions: &definitions, moment, dry_run: options.dry_run };
+    let failed = unreadable + apply::run(&client, &past, &request).await?;
     ensure!(failed == 0, "{failed} objects could not be brought back; the same command tries them again");
     Ok(())
 }
 
-/// The revision just before the last deletion of the object began.
-async fn before_deletion(past: &Past, target: &Target) -> anyhow::Result<i64> {
+/// The moment just before the last deletion of the object began, which may not have ended yet. A restore to before the
+/// object's creation counts as a deletion.
+async fn before_deletion(past: &Past, target: &Target) -> anyhow::Result<Goal> {
     let versions = past.versions(&target.key).await?;
-    let last =
-        versions.last().with_context(|| format!("no version of {} is known; {}", target.shown, past.extent()))?;
-    if last.value.is_some() && past.state(Goal::Newest, &target.key, |key| key == target.key).await?.is_empty() {
-        // A restore has taken the cluster back to before the object was created.
-        return Ok(last.covered_until.max(last.revision));
-    }
-    let Some(mut first) = versions.iter().rposition(|version| version.value.is_none()) else {
+    ensure!(!versions.is_empty(), "no version of {} is known; {}", target.shown, past.extent());
+    let is_deleting = async |index: usize| match &versions[index].value {
+        Some(value) => anyhow::Ok(past.decode(&target.key, value).await?.is_deleted()),
+        None => Ok(false),
+    };
+    let last = versions.len() - 1;
+    let mut first = if versions[last].value.is_none() || is_deleting(last).await? {
+        last
+    } else if is_namespace_deleting(past, target).await? {
+        // The deletion has not reached the object yet.
+        return Ok(Goal::Newest);
+    } else if let Some(deleted) = versions.iter().rposition(|version| version.value.is_none()) {
+        deleted
+    } else {
         bail!("{} exists, and no deletion of it is known; {}", target.shown, past.extent());
     };
     // Finalizers keep an object for a while, and its dependents are deleted meanwhile.
-    while first > 1
-        && let Some(value) = &versions[first - 1].value
-        && past.decode(&target.key, value).await?.is_deleted()
-    {
+    loop {
+        let version = &versions[first];
+        // A deletion that a restore has brought back began where that version was written.
+        if version.is_restored && version.value.is_some() {
+            first = versions.iter().position(|original| original.value == version.value).unwrap_or(first);
+        }
+        if first == 0 || !is_deleting(first - 1).await? {
+            return Ok(Goal::Revision(versions[first.saturating_sub(1)].known_until));
+        }
         first -= 1;
     }
-    Ok(versions[first].revision - 1)
+}
+
+async fn is_namespace_deleting(past: &Past, target: &Target) -> anyhow::Result<bool> {
+    let Some(namespace) = target.namespace.as_ref().filter(|_| past.has_store()) else { return Ok(false) };
+    let key = format!("/registry/namespaces/{namespace}");
+    let Some((_, value)) = past.state(Goal::Newest, &key, |found| found == key).await?.pop() else { return Ok(false) };
+    Ok(past.decode(&key, &value).await?.is_deleted())
 }

@@ -5,7 +5,10 @@ use std::collections::HashSet;
 use anyhow::{bail, ensure};
 use schema::{Object, ObjectExt as _};
 
-use crate::history::kinds::{built_in, group_version};
+use crate::history::{
+    kinds::{built_in, group_version},
+    volumes::{TRASHED_UNTIL, is_remover},
+};
 
 /// Holds the uid that an object had, so that a repeated command and the object's dependents recognize it.
 pub const FORMER_UID: &str = "rudder.io/undeleted-uid";
@@ -24,12 +27,15 @@ pub fn kind(object: &Object) -> &'static str {
 
 /// The first step is `root` if it is a namespace or a definition, which the others need.
 pub fn steps(root: Object, mut others: Vec<Object>) -> anyhow::Result<Vec<Step>> {
-    if let Some(owner) = root.controller().filter(|_| is_made_by_controller(&root)) {
+    // A StatefulSet that is scaled down hands its claims to their pods, and nothing replaces their data.
+    let is_replaced = is_made_by_controller(&root) && kind(&root) != "PersistentVolumeClaim";
+    if let Some(owner) = root.controller().filter(|_| is_replaced) {
         let owner = format!("{}/{}", owner.text("/kind").to_ascii_lowercase(), owner.text("/name"));
         bail!("{} was made by {owner}, which replaces it by itself; undelete that if it is gone", root.name());
     }
     // The new request would be the administrator's, and so be approved whoever made the first.
     ensure!(kind(&root) != "CertificateSigningRequest", "a certificate request is not brought back: make a new one");
+    ensure!(kind(&root) != "Pod" || !is_remover(&root), "this pod deletes a volume's data, and is not brought back");
     let is_content = |object: &Object| match kind(&root) {
         "Namespace" => object.namespace() == root.name(),
         "CustomResourceDefinition" => {
@@ -77,6 +83,7 @@ fn skip(object: &Object, all: &[Object]) -> Option<&'static str> {
     };
     match kind(object) {
         _ if is_made_by_controller(object) => Some(RECREATED),
+        "Pod" if is_remover(object) => Some("it would delete a volume's data"),
         _ if object.is_deleted() => Some("it was being deleted already"),
         "Endpoints" if all.iter().any(has_selector) => Some(RECREATED),
         "ConfigMap" if object.name() == "kube-root-ca.crt" => Some(RECREATED),
@@ -106,6 +113,11 @@ fn rank(object: &Object) -> u8 {
         "ResourceQuota" => 5,
         _ => 2,
     }
+}
+
+/// Whether the object leads to pods, or to claims that its controller makes if they are missing.
+pub fn is_workload(object: &Object) -> bool {
+    matches!(rank(object), 3 | 4)
 }
 
 pub fn remove(object: &mut Object, parent: &str, names: &[&str]) {
@@ -143,7 +155,10 @@ pub fn manifest(stored: &Object) -> Object {
             remove(&mut object, "/data", &["token"]);
         }
         // With the uid of a deleted claim the volume would be released, and its data deleted.
-        "PersistentVolume" => remove(&mut object, "/spec/claimRef", &["uid", "resourceVersion"]),
+        "PersistentVolume" => {
+            remove(&mut object, "/spec/claimRef", &["uid", "resourceVersion"]);
+            remove(&mut object, "/metadata/annotations", &[TRASHED_UNTIL]);
+        }
         _ => {}
     }
     object
@@ -184,6 +199,17 @@ mod tests {
         let mut token = object("v1", "Secret", "bootstrap-token-abcdef", None);
         token["type"] = "bootstrap.kubernetes.io/token".into();
         let steps = steps(object("v1", "Namespace", "shop", None), vec![token]).unwrap();
+        assert_eq!(steps.iter().map(|step| step.skipped.is_some()).collect::<Vec<_>>(), [false, true]);
+    }
+
+    #[test]
+    fn a_volume_does_not_bring_back_its_remover() {
+        let volume = object("v1", "PersistentVolume", "v", None);
+        let mut remover = object("v1", "Pod", "remove-v", Some(&volume));
+        remover["metadata"]["namespace"] = "kube-system".into();
+        remover["metadata"]["ownerReferences"][0]["controller"] = false.into();
+        assert!(steps(remover.clone(), Vec::new()).is_err());
+        let steps = steps(volume, vec![remover]).unwrap();
         assert_eq!(steps.iter().map(|step| step.skipped.is_some()).collect::<Vec<_>>(), [false, true]);
     }
 

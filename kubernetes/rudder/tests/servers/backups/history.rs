@@ -18,7 +18,7 @@ pub async fn compact(server: &Machine, client: &Client) {
     store.compact(revision, true).await.unwrap();
 }
 
-async fn delete(client: &Client, resource: &Resource, namespace: &str, name: &str) {
+pub async fn delete(client: &Client, resource: &Resource, namespace: &str, name: &str) {
     client.delete(resource, namespace, name, &DeleteOptions::default()).await.unwrap();
     until(&format!("{name} is gone"), async || {
         client.get(resource, namespace, name).await.is_err_and(|error| error.is_not_found())
@@ -26,7 +26,13 @@ async fn delete(client: &Client, resource: &Resource, namespace: &str, name: &st
     .await;
 }
 
-fn assert_has(printed: &str, parts: &[&str]) {
+pub fn claim(name: &str) -> Object {
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
+    let metadata = json!({"name": name, "namespace": "default"});
+    json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec})
+}
+
+pub fn assert_has(printed: &str, parts: &[&str]) {
     assert!(parts.iter().all(|part| printed.contains(part)), "not all of {parts:?} are in:\n{printed}");
 }
 
@@ -101,35 +107,40 @@ pub async fn a_namespace_returns(server: &Machine) {
         object["spec"]["type"] = "NodePort".into();
         services.push(create(&SERVICES, object).await);
     }
-    let mut writer = pod("writer", "test -e /kept/file || echo $RANDOM$RANDOM >/kept/file; exec sleep 1000");
-    for name in ["kept", "lost"] {
-        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
-        create(
-            &PERSISTENT_VOLUME_CLAIMS,
-            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": spec}),
-        )
-        .await;
+    let script = "for f in /kept/file /trashed/file; do test -e $f || echo $RANDOM$RANDOM >$f; done; exec sleep 1000";
+    let (mut writer, claims) = (pod("writer", script), ["kept", "trashed", "lost"]);
+    for name in claims {
+        create(&PERSISTENT_VOLUME_CLAIMS, claim(name)).await;
     }
     writer["spec"]["volumes"] =
-        ["kept", "lost"].map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})).into();
+        claims.map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})).into();
     writer["spec"]["containers"][0]["volumeMounts"] =
-        ["kept", "lost"].map(|name| json!({"name": name, "mountPath": format!("/{name}")})).into();
+        claims.map(|name| json!({"name": name, "mountPath": format!("/{name}")})).into();
     create(&PODS, writer).await;
     let read_file = async || {
         eventually("the writer has its file", async || {
             server.containers().iter().find(|container| container.pod == "writer")?;
-            Some(server.exec("writer", "cat /kept/file")).filter(|(is_ok, text)| *is_ok && !text.is_empty())
+            Some(server.exec("writer", "test -s /trashed/file; cat /kept/file /trashed/file"))
+                .filter(|(is_ok, _)| *is_ok)
         })
         .await
     };
     let written = read_file().await;
-    let claim = client.get(&PERSISTENT_VOLUME_CLAIMS, "shop", "kept").await.unwrap();
+    let volume_of = async |name: &str| {
+        client.get(&PERSISTENT_VOLUME_CLAIMS, "shop", name).await.unwrap().text("/spec/volumeName").to_owned()
+    };
+    let (kept, trashed, lost) = (volume_of("kept").await, volume_of("trashed").await, volume_of("lost").await);
     let retain = Patch::Merge(json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}));
-    client.patch(&PERSISTENT_VOLUMES, "", claim.text("/spec/volumeName"), &retain).await.unwrap();
+    client.patch(&PERSISTENT_VOLUMES, "", &kept, &retain).await.unwrap();
     let pull_secrets = Patch::Merge(json!({"imagePullSecrets": [{"name": "registry"}]}));
     client.patch(&SERVICE_ACCOUNTS, "shop", "default", &pull_secrets).await.unwrap();
 
     delete(&client, &NAMESPACES, "", "shop").await;
+    let is_trashed = async |name: &str| {
+        client.get(&PERSISTENT_VOLUMES, "", name).await.unwrap().annotation("rudder.io/trashed-until").is_some()
+    };
+    until("the volumes are in the trash", async || is_trashed(&trashed).await && is_trashed(&lost).await).await;
+    client.delete(&PERSISTENT_VOLUMES, "", &lost, &DeleteOptions::default()).await.unwrap();
     let mut successor = service("successor");
     successor["spec"] = services[1]["spec"].clone();
     client.create(&SERVICES, &successor).await.unwrap();
@@ -137,10 +148,16 @@ pub async fn a_namespace_returns(server: &Machine) {
     assert_has(&server.must("rudder history wg/first -n shop"), &["created", "deleted"]);
     assert_has(&server.must("rudder undelete ns/shop --dry-run"), &["would create deployment/web"]);
     assert!(client.get(&NAMESPACES, "", "shop").await.unwrap_err().is_not_found());
+    assert!(is_trashed(&trashed).await);
 
     let printed = server.must("rudder undelete namespace shop");
-    assert_has(&printed, &["claim/kept: with its volume", "EMPTY", "its address", "its node port", "replicaset/web-"]);
+    assert_has(&printed, &["claim/kept: with its volume", "claim/trashed: with its volume", "EMPTY"]);
+    assert_has(
+        &printed,
+        &["data of persistentvolumeclaim/lost is gone", "its address", "its node port", "replicaset/web-"],
+    );
     assert_eq!(read_file().await, written);
+    assert!(!is_trashed(&trashed).await);
     let get = async |resource: &Resource, name: &str| client.get(resource, "shop", name).await.unwrap();
     assert_eq!(get(&SERVICES, "web").await["spec"], services[0]["spec"]);
     assert_eq!(get(&SERVICE_ACCOUNTS, "default").await.text("/imagePullSecrets/0/name"), "registry");
@@ -155,4 +172,38 @@ pub async fn a_namespace_returns(server: &Machine) {
     assert_has(&server.must("rudder history widgets.example.com/first -n shop --limit 1"), &["deleted"]);
     server.must("rudder undelete crd/widgets.example.com");
     get(&widgets, "first").await;
+}
+
+pub async fn a_retired_version_is_converted(server: &Machine) {
+    let client = server.client();
+    let gadgets = |version: &'static str| Resource {
+        group: "example.com".into(),
+        version: version.into(),
+        plural: "gadgets".into(),
+        kind: "Gadget".into(),
+        namespaced: true,
+    };
+    let versions = |is_retired: bool| {
+        let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+        json!([
+            {"name": "v1beta1", "served": !is_retired, "storage": !is_retired, "schema": schema},
+            {"name": "v1", "served": true, "storage": is_retired, "schema": schema},
+        ])
+    };
+    let definition = json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "gadgets.example.com"},
+        "spec": {"group": "example.com", "scope": "Namespaced", "names": {"plural": "gadgets", "kind": "Gadget"}, "versions": versions(false)},
+    });
+    client.create(&CUSTOM_RESOURCE_DEFINITIONS, &definition).await.unwrap();
+    let metadata = json!({"name": "old", "namespace": "default"});
+    let old = json!({"apiVersion": "example.com/v1beta1", "kind": "Gadget", "metadata": metadata, "spec": {"size": 3}});
+    let (retired, served) = (gadgets("v1beta1"), gadgets("v1"));
+    eventually("the gadget is created", async || client.create(&retired, &old).await.ok()).await;
+    let retire = Patch::Merge(json!({"spec": {"versions": versions(true)}}));
+    client.patch(&CUSTOM_RESOURCE_DEFINITIONS, "", definition.name(), &retire).await.unwrap();
+    until("the version is retired", async || client.get(&retired, "default", "old").await.is_err()).await;
+    delete(&client, &served, "default", "old").await;
+
+    server.must("rudder undelete gadget/old");
+    assert_eq!(client.get(&served, "default", "old").await.unwrap()["spec"], old["spec"]);
 }

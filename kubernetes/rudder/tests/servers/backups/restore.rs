@@ -141,6 +141,8 @@ pub async fn in_place(server: &Machine) {
     server.refused("rudder restore", "choose with --cluster");
     let list = server.must("rudder backup list");
     let cluster = &list.split_once("of cluster ").unwrap().1[..8];
+    server.refused("rudder history cm/after", "choose with --cluster");
+    assert!(server.must(&format!("rudder history cm/after --cluster {cluster}")).contains("created"));
     server.must(&format!("rudder restore --cluster {cluster}"));
     server.start("--backup=false").await;
     assert_eq!(value(&server.client(), "after").await.unwrap(), "2");
