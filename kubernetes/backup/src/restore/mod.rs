@@ -2,6 +2,7 @@
 //! of the present ones, which are set aside. [`state`] is what it checks and changes in the restored state.
 
 mod state;
+mod volumes;
 
 use std::{
     collections::BTreeSet,
@@ -98,6 +99,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         "The backup holds the cluster as of {} (revision {}): {} objects, {} nodes.",
         restored.time, summary.revision, summary.objects, summary.nodes
     );
+    summary.volumes.print();
     if options.dry_run {
         println!("It can be restored. Nothing was changed.");
         return Ok(());

@@ -12,6 +12,7 @@ use proto::{
 use storage::{LogEntry, Payload, Store};
 use tokio::runtime::Handle;
 
+use super::volumes;
 use crate::{collection::each_key, history::CLUSTER_KEY};
 
 /// Key prefixes that are deleted.
@@ -37,6 +38,7 @@ pub struct Summary {
     pub nodes: usize,
     /// The URLs of the servers that the cluster had.
     pub servers: Vec<String>,
+    pub volumes: volumes::Report,
 }
 
 /// It blocks.
@@ -74,8 +76,10 @@ pub fn prepare(store: &Store, decryptor: &Decryptor) -> anyhow::Result<Summary> 
             alarm: raised.alarm,
         })
     });
+    let (retains, report) = volumes::protect(store, decryptor)?;
+    summary.volumes = report;
     let applied = store.applied();
-    let entries = disarms.chain(deletes).zip(applied.index + 1..).map(|(op, index)| {
+    let entries = disarms.chain(deletes).chain(retains).zip(applied.index + 1..).map(|(op, index)| {
         let payload = Payload::Command(Command { op: Some(op), auth: None }.encode_to_vec().into());
         LogEntry { index, term: applied.term, payload }
     });
