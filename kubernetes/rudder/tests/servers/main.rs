@@ -51,6 +51,7 @@ fn main() -> ExitCode {
             traffic::addresses::the_pool_skips_the_virtual_ip_and_survives_its_leader,
             traffic::pods_do_not_notice_that_rudder_is_away,
             backups::one_server_has_history_undelete_and_restore,
+            backups::a_restore_keeps_volumes_and_undelete_follows_it,
             backups::a_lost_cluster_returns_from_s3_and_its_worker_follows,
             membership::a_lost_majority_is_recovered,
             membership::servers_share_an_external_store,

@@ -1,5 +1,6 @@
 //! Backups, restores, `rudder history` and `rudder undelete`.
 
+mod after_restore;
 mod history;
 mod restore;
 #[allow(dead_code, reason = "the unit tests of the mirror use the rest")]
@@ -10,6 +11,7 @@ use schema::{Object, ObjectExt as _};
 use serde_json::json;
 use testkit::{Lab, Machine, until};
 
+pub use self::after_restore::a_restore_keeps_volumes_and_undelete_follows_it;
 pub use self::{history::compact, restore::a_lost_cluster_returns_from_s3_and_its_worker_follows};
 
 /// One server with no flags.
@@ -17,6 +19,7 @@ pub async fn one_server_has_history_undelete_and_restore(lab: Lab) {
     let [server] = lab.servers("").await;
     history::versions_outlast_compaction(&server).await;
     history::a_namespace_returns(&server).await;
+    history::a_retired_version_is_converted(&server).await;
     restore::beside_the_cluster(&server, &lab.machine()).await;
     restore::in_place(&server).await;
 }
