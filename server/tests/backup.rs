@@ -10,9 +10,10 @@ use std::{
 
 use offline::{
     backup::{
-        BackupError,
+        BackupError, Time,
         catalog::{Catalog, Goal},
-        restore::{Request, Restored, restore},
+        restore::{Request, Restored, Settings, restore, restore_with},
+        segment,
         verify::verify,
     },
     import::{Membership, Progress},
@@ -588,4 +589,86 @@ async fn a_size_limit_removes_the_oldest_backups_and_keeps_the_newest_state() {
     let to = TempDir::new().unwrap();
     assert!(restore_to(backups.path(), Goal::Revision(2), None, to.path()).is_err());
     assert_eq!(restore_to(backups.path(), Goal::Newest, None, to.path()).unwrap().revision, revision);
+}
+
+/// Runs a member until it has a full backup of its own, if `takes_base`, and has written the value.
+async fn run_and_put(dir: &Path, backups: &Path, takes_base: bool, value: &str) {
+    let mut flags = flags(backups, "24h");
+    *flags.last_mut().unwrap() = "--backup-keep=2".into();
+    // The same peer URL gives an empty data directory the same ids.
+    flags.extend([
+        "--initial-advertise-peer-urls=http://127.0.0.1:1".into(),
+        "--initial-cluster=default=http://127.0.0.1:1".into(),
+    ]);
+    let member = start(dir, &flags);
+    kv(&channel(&[member.endpoint()])).put(put("key", value, 0)).await.unwrap();
+    wait_until("a full backup", || !takes_base || metric(&member, "pintle_backup_full_total") >= 1.0).await;
+    assert_eq!(member.stop(), Some(0));
+}
+
+async fn restored_value(backups: &Path, chain: Option<u64>) -> Result<String, BackupError> {
+    let (to, mut settings) = (TempDir::new().unwrap(), Settings::default());
+    settings.chain = chain;
+    let membership = Membership { data_dir: Some(to.path().into()), ..Membership::default() };
+    let request = Request { dir: backups.into(), goal: Goal::Newest, cluster: None, member: None, membership };
+    let revision = restore_with(&request, &settings, &Progress::hidden())?.revision;
+    Ok(String::from_utf8(restored_keys(to.path(), revision).await[0].value.to_vec()).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_starts_neither_displace_the_backups_nor_pass_for_the_newest() {
+    let backups = TempDir::new().unwrap();
+    for value in ["precious", "second", "third"] {
+        run_and_put(TempDir::new().unwrap().path(), backups.path(), true, value).await;
+    }
+    let refusal = restored_value(backups.path(), None).await.unwrap_err().to_string();
+    assert!(refusal.contains("empty data directory") && refusal.contains("--from-chain"), "{refusal}");
+    assert_eq!(restored_value(backups.path(), Some(1)).await.unwrap(), "precious");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_data_directory_that_is_rolled_back_begins_a_chain() {
+    let (dir, image, backups) = (TempDir::new().unwrap(), TempDir::new().unwrap(), TempDir::new().unwrap());
+    run_and_put(dir.path(), backups.path(), true, "old").await;
+    assert!(Command::new("cp").arg("-a").arg(dir.path().join(".")).arg(image.path()).status().unwrap().success());
+    run_and_put(dir.path(), backups.path(), false, "abandoned").await;
+    run_and_put(image.path(), backups.path(), true, "new").await;
+    assert_whole(backups.path());
+    assert_eq!(restored_value(backups.path(), None).await.unwrap(), "new");
+    assert_eq!(restored_value(backups.path(), Some(1)).await.unwrap(), "abandoned");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clock_that_is_set_back_begins_a_chain() {
+    let (dir, backups) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    run_and_put(dir.path(), backups.path(), true, "first").await;
+    run_and_put(dir.path(), backups.path(), false, "ahead").await;
+    // The second run is dated as by a clock that was eight hours ahead.
+    let chain = Catalog::read(backups.path()).unwrap().members.remove(0).chains.remove(0);
+    let file = chain.segments.last().unwrap();
+    let (mut bytes, seed) = segment::header(chain.manifest.chain, file.manifest.first_index);
+    for mut entry in segment::read(&file.path, chain.manifest.chain).unwrap().entries {
+        entry.time.unix_ms += 8 * 3_600_000;
+        entry.encode(seed, &mut bytes);
+    }
+    fs::write(&file.path, bytes).unwrap();
+    fs::remove_file(segment::manifest_path(&file.path)).unwrap();
+
+    run_and_put(dir.path(), backups.path(), true, "corrected").await;
+    let catalog = Catalog::read(backups.path()).unwrap();
+    let last = catalog.members[0].chains.last().unwrap();
+    assert!(last.manifest.reason.contains("the clock was set back") && last.spans()[0].last.time <= Time::now());
+    assert_eq!(restored_value(backups.path(), None).await.unwrap(), "corrected");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_emptied_directory_gets_a_full_backup_although_the_chains_number_repeats() {
+    let (dir, backups, away) = (TempDir::new().unwrap(), TempDir::new().unwrap(), TempDir::new().unwrap());
+    let member = start(dir.path(), &flags(backups.path(), "24h"));
+    wait_until("the first full backup", || metric(&member, "pintle_backup_full_total") == 1.0).await;
+    let cluster = fs::read_dir(backups.path()).unwrap().next().unwrap().unwrap().path();
+    fs::rename(cluster, away.path().join("cluster")).unwrap();
+    wait_until("another full backup", || metric(&member, "pintle_backup_full_total") == 2.0).await;
+    assert_eq!(member.stop(), Some(0));
+    assert_whole(backups.path());
 }

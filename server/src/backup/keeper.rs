@@ -19,8 +19,8 @@ use std::{
 };
 
 use offline::backup::{
-    At as _, BackupError, Owner, Time,
-    archive::{Archive, CHAIN_MANIFEST, bases, chains},
+    At as _, BackupError, Owner, Time, age,
+    archive::{Archive, CHAIN_MANIFEST, bases, chains, reason},
     base::{self, MANIFEST, Place, Taken},
     burst,
     manifest::{BaseManifest, ChainManifest, FORMAT, read_json, write_file},
@@ -41,6 +41,8 @@ use crate::{member::Mode, metrics::BackupMetrics};
 
 /// Until what has failed is tried again, unless it is due before.
 const RETRY: Duration = Duration::from_secs(10);
+/// A clock that goes back by more begins a new chain, since times within a chain never decrease.
+const CLOCK_STEP_MAX_MS: i64 = 2000;
 
 /// The tasks of a member that keeps backups.
 pub struct Backups {
@@ -100,7 +102,7 @@ impl Member {
         let Settings { dir, keep, interval, .. } = &self.settings;
         match interval.filter(|_| self.mode == Mode::Managed) {
             Some(interval) => burst::prune(dir, &self.dir, *keep, current, interval),
-            None => room::prune(dir, &self.dir, *keep, current),
+            None => room::prune(dir, &self.dir, age::to_keep(&self.dir, *keep, *interval)?, current),
         }
     }
 }
@@ -295,6 +297,14 @@ impl Archiver {
             let gone = format!("{} is gone", archive.dir().display());
             self.break_off(gone);
         }
+        if let State::Running(archive) = &self.state {
+            match archive.contradicts(entries) {
+                Ok(false) => {}
+                Ok(true) => self.break_off(reason::ROLLED_BACK.into()),
+                Err(error @ BackupError::Damaged { .. }) => self.break_off(error.to_string()),
+                Err(error) => return Err(error),
+            }
+        }
         if let State::Broken(reason) = &self.state {
             let archive = self.begin(reason)?;
             self.run_on(archive);
@@ -321,6 +331,11 @@ impl Archiver {
                 metrics.archived_bytes.inc_by(bytes);
                 metrics.archived_index.set(archive.last_index() as i64);
                 metrics.archive_time.set(Time::now().unix_ms / 1000);
+                let (archived, now) = (archive.last_time(), Time::now());
+                if archived.unix_ms - now.unix_ms > CLOCK_STEP_MAX_MS {
+                    self.break_off(format!("the clock was set back from {archived} to {now}"));
+                    return self.archive(&[]);
+                }
                 if room.is_some_and(|room| self.member.ends_chain(&room)) {
                     self.break_off(burst::REASON.into());
                     return self.archive(&[]);
@@ -369,7 +384,8 @@ impl Archiver {
         });
         let archive = match resumed {
             Ok(Some(archive)) => archive,
-            Ok(None) => return Ok(Err("the data directory is new, or was restored".into())),
+            Ok(None) if own.is_none() && self.opened_at.0 == 0 => return Ok(Err(reason::EMPTY.into())),
+            Ok(None) => return Ok(Err(reason::RESTORED.into())),
             Err(error @ (BackupError::Damaged { .. } | BackupError::Format { .. })) => {
                 return Ok(Err(error.to_string()));
             }
@@ -415,8 +431,8 @@ impl Archiver {
 struct Bases {
     member: Member,
     chain: watch::Receiver<Option<Current>>,
-    /// The newest: its chain, and when it was taken.
-    last: Option<(u64, Instant)>,
+    /// The newest: its chain, and when it was taken. A chain's number repeats in a directory that was emptied.
+    last: Option<(ChainId, Instant)>,
 }
 
 impl Bases {
@@ -456,13 +472,13 @@ impl Bases {
 
     /// When a full backup is to be taken: at once where the chain has none.
     async fn due(&mut self, current: &Current) -> Option<Instant> {
-        if self.last.is_none_or(|(number, _)| number != current.number) {
+        if self.last.is_none_or(|(chain, _)| chain != current.chain) {
             let dir = current.dir.clone();
             let newest = host::blocking(move || newest_base(&dir)).await.ok().flatten();
             let Some(time) = newest else { return Some(Instant::now()) };
             let age = Duration::from_millis(Time::now().unix_ms.saturating_sub(time.unix_ms).max(0) as u64);
             let taken = Instant::now().checked_sub(age).unwrap_or_else(Instant::now);
-            self.last = Some((current.number, taken));
+            self.last = Some((current.chain, taken));
         }
         let (_, taken) = self.last?;
         Some(taken + self.member.settings.interval?)
@@ -480,7 +496,7 @@ impl Bases {
                 metrics.base_seconds.observe(began.elapsed().as_secs_f64());
                 let (revision, bytes) = (manifest.revision, manifest.bytes());
                 tracing::info!(chain = current.number, revision, bytes, new_bytes, "took a full backup");
-                self.last = Some((current.number, Instant::now()));
+                self.last = Some((current.chain, Instant::now()));
             }
             _ if self.member.stop.is_cancelled() => return false,
             failed => {

@@ -35,6 +35,13 @@ pub const CHAIN: &str = "chain-";
 const SEGMENT: &str = "log-";
 pub const BASE: &str = "base-";
 
+/// The reasons for a chain that change how it is chosen and kept. They are stored, so their words are fixed.
+pub mod reason {
+    pub const EMPTY: &str = "the member started with an empty data directory";
+    pub const RESTORED: &str = "the data directory is new, or was restored";
+    pub const ROLLED_BACK: &str = "the data directory was rolled back, and has other entries than the archived log";
+}
+
 pub fn chain_name(number: u64) -> String {
     format!("{CHAIN}{number:010}")
 }
@@ -44,6 +51,7 @@ pub struct Archive {
     dir: PathBuf,
     number: u64,
     chain: ChainId,
+    after_index: u64,
     /// Of the newest entry that is synced; of none: where the chain begins.
     last_index: u64,
     last_time: Time,
@@ -78,7 +86,7 @@ impl Archive {
         sync_dir(member_dir)?;
         let ChainManifest { chain, after_index, began, .. } = manifest;
         write_json(&dir.join(CHAIN_MANIFEST), &manifest)?;
-        Ok(Archive { dir, number, chain, last_index: after_index, last_time: began, open: None })
+        Ok(Archive { dir, number, chain, after_index, last_index: after_index, last_time: began, open: None })
     }
 
     /// Goes on with a chain that another process has begun.
@@ -88,6 +96,7 @@ impl Archive {
             dir: dir.into(),
             number,
             chain,
+            after_index: manifest.after_index,
             last_index: manifest.after_index,
             last_time: manifest.began,
             open: None,
@@ -126,6 +135,33 @@ impl Archive {
 
     pub fn last_index(&self) -> u64 {
         self.last_index
+    }
+
+    /// The time of the newest entry. No later one gets an earlier time.
+    pub fn last_time(&self) -> Time {
+        self.last_time
+    }
+
+    /// Whether the chain has other entries at the indexes of these, or has them no more. After a crash a store applies
+    /// the same entries again; after a rollback of its data directory it applies others.
+    ///
+    /// # Errors
+    /// If a segment cannot be read.
+    pub fn contradicts(&self, entries: &[Entry]) -> Result<bool, BackupError> {
+        let begin = entries.partition_point(|entry| entry.index <= self.after_index);
+        let mut rest = &entries[begin..entries.partition_point(|entry| entry.index <= self.last_index)];
+        while let Some(next) = rest.first() {
+            let found = segments(&self.dir)?.into_iter().rfind(|(first, _)| *first <= next.index);
+            let Some((_, path)) = found else { return Ok(true) };
+            let archived = segment::read(&path, self.chain)?.entries;
+            let pairs = archived.iter().skip_while(|entry| entry.index < next.index).zip(rest);
+            let equal = pairs.take_while(|(a, b)| (a.index, a.term, &a.command) == (b.index, b.term, &b.command));
+            match equal.count() {
+                0 => return Ok(true),
+                count => rest = &rest[count..],
+            }
+        }
+        Ok(false)
     }
 
     /// The size of the segment that is being written.
@@ -378,6 +414,22 @@ mod tests {
             .collect();
         assert_eq!(manifests.iter().map(|m| (m.first_index, m.last_index)).collect::<Vec<_>>(), [(11, 19), (20, 30)]);
         assert_eq!(Archive::begin(dir.path(), manifest()).unwrap().number(), 2);
+    }
+
+    #[test]
+    fn entries_that_are_applied_again_must_be_the_archived_ones() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut archive = Archive::begin(dir.path(), manifest()).unwrap();
+        for indexes in [11..=15, 16..=20] {
+            archive.append(&entries(indexes)).unwrap().unwrap();
+            archive.complete().unwrap();
+        }
+        assert!(!archive.contradicts(&entries(5..=25)).unwrap());
+        for changed in 0..10 {
+            let mut other = entries(11..=25);
+            other[changed].command = None;
+            assert!(archive.contradicts(&other).unwrap(), "entry {changed}");
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ use std::{
 };
 
 use super::{
-    BackupError, Time,
+    BackupError, Time, age,
     archive::{CHAIN_MANIFEST, bases, chains, segment_manifests},
     base::MANIFEST,
     manifest::{BaseManifest, ChainManifest, SegmentManifest, read_json},
@@ -39,7 +39,8 @@ pub fn prune(
     let chains = chains(member_dir)?;
     // The full backups that such chains begin with do not take the place of the regular ones.
     let mut extra = chains.iter().skip(1).filter(|(_, chain)| burst_began(chain).is_some()).count();
-    retention::prune(member_dir, keep + extra, current)?;
+    let by_age = age::to_keep(member_dir, keep, Some(interval))?;
+    retention::prune(member_dir, by_age.max(keep + extra), current)?;
     // Where the log always grows fast, the backups from before must not stay for ever.
     let retained = interval.saturating_mul(keep as u32 + 1);
     if oldest_base(member_dir)?.is_some_and(|oldest| between(oldest, Time::now()) < retained) {
@@ -50,10 +51,10 @@ pub fn prune(
             retention::remove_chain(&chain)?;
             extra = extra.saturating_sub(1);
             // This removes the shared files of its full backup.
-            retention::prune(member_dir, keep + extra, current)?;
+            retention::prune(member_dir, by_age.max(keep + extra), current)?;
         }
     }
-    room::prune(dir, member_dir, keep + extra, current)
+    room::prune(dir, member_dir, by_age.max(keep + extra), current)
 }
 
 /// The chains of bursts that lasted less than `duration`, and that a later full backup follows. Those that cover the

@@ -16,8 +16,9 @@ use std::{
 
 use super::{
     BackupError, Time,
-    archive::{CHAIN_MANIFEST, bases, chains, describe, segments},
+    archive::{CHAIN_MANIFEST, bases, chain_name, chains, describe, segments},
     base::MANIFEST,
+    choose::{Chooser, lost_end},
     error::At as _,
     manifest::{BaseManifest, ChainManifest, SegmentManifest, read_json},
     segment::{self, manifest_path},
@@ -151,8 +152,19 @@ impl Catalog {
     /// What to restore from. Where several would do, the newest chain.
     ///
     /// # Errors
-    /// When the goal is not covered, or it is not clear of which cluster.
+    /// When the goal is not covered, or it is not clear of which cluster, or [`Chooser::choose`] refuses.
     pub fn choose(&self, goal: Goal, cluster: Option<u64>, member: Option<u64>) -> Result<Choice<'_>, BackupError> {
+        self.choose_in(goal, cluster, member, None)
+    }
+
+    /// The same, within the chain of that number if one is given.
+    pub(super) fn choose_in(
+        &self,
+        goal: Goal,
+        cluster: Option<u64>,
+        member: Option<u64>,
+        chain: Option<u64>,
+    ) -> Result<Choice<'_>, BackupError> {
         let is_asked = |m: &&Member| cluster.is_none_or(|id| id == m.cluster) && member.is_none_or(|id| id == m.member);
         let members: Vec<&Member> = self.members.iter().filter(is_asked).collect();
         let clusters: BTreeSet<u64> = members.iter().map(|member| member.cluster).collect();
@@ -161,24 +173,30 @@ impl Catalog {
             let (dir, ids) = (self.dir.display(), ids.join(", "));
             return Err(BackupError::Refused(format!("{dir}: these are backups of clusters {ids}; name one of them")));
         }
-        let mut found: Option<(Choice<'_>, (Time, i64))> = None;
-        let mut covered = Vec::new();
-        for member in members {
-            for chain in &member.chains {
-                for span in chain.spans() {
-                    covered.push(span.to_string());
-                    let Some(base) = span.base_for(goal) else { continue };
-                    let rank = match goal {
-                        Goal::Newest => (span.last.time, span.last.revision),
-                        Goal::Revision(_) | Goal::Time(_) => (chain.manifest.began, span.last.revision),
-                    };
-                    if found.as_ref().is_none_or(|(_, best)| rank >= *best) {
-                        found = Some((Choice { member, chain, base }, rank));
-                    }
-                }
+        let places: Vec<PathBuf> = members
+            .iter()
+            .map(|member| chain.map_or_else(|| member.dir.clone(), |number| member.dir.join(chain_name(number))))
+            .collect();
+        let is_relevant = |problem: &&BackupError| match problem {
+            BackupError::Io { path, .. } | BackupError::Damaged { path, .. } | BackupError::Format { path, .. } => {
+                places.iter().any(|place| path.starts_with(place))
             }
+            _ => true,
+        };
+        let mut problems: Vec<String> = self.problems.iter().filter(is_relevant).map(ToString::to_string).collect();
+        for member in &members {
+            let last = member.chains.iter().rfind(|found| chain.is_none_or(|number| number == found.number));
+            problems.extend(last.and_then(lost_end));
         }
-        found.map(|(choice, _)| choice).ok_or_else(|| {
+        let mut chooser = Chooser::new(members.into_iter().enumerate());
+        if let Some(number) = chain {
+            chooser.narrow(number);
+        }
+        let found = chooser.choose(goal, &problems).map_err(|refusal| {
+            BackupError::Refused(format!("{refusal}\nChoose with --to-revision, --from-chain or --from-member."))
+        })?;
+        found.map(|(_, choice)| choice).ok_or_else(|| {
+            let covered: Vec<String> = chooser.covered().iter().map(|covered| covered.span.to_string()).collect();
             let goal = match goal {
                 Goal::Newest => "there is no whole full backup".into(),
                 Goal::Revision(revision) => format!("revision {revision} is not covered"),
@@ -353,7 +371,8 @@ mod tests {
     #[test]
     fn the_newest_chain_that_covers_the_goal_is_chosen_and_its_newest_full_backup_before() {
         let first = chain(1, vec![base(4, 4), base(15, 15)], vec![segment(5, 30)]);
-        let second = chain(2, vec![base(20, 40)], vec![segment(21, 25)]);
+        let mut second = chain(2, vec![base(20, 40)], vec![segment(21, 25)]);
+        second.manifest.chain = ChainId([2; 16]);
         let member = Member { cluster: 1, member: 2, dir: "m".into(), chains: vec![first, second] };
         let catalog = Catalog { dir: "d".into(), members: vec![member], problems: Vec::new() };
         let chosen = |goal| {

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! a member ─> archive.rs: the log: one write, one sync
-//!          ─> base.rs: checkpoint ─> files not there yet, manifest; retention.rs: removes what is too old
+//!          ─> base.rs: checkpoint ─> files not there yet, manifest; retention.rs: removes what age.rs finds too old
 //!          ─> room.rs: the size limit; burst.rs: what goes first when the log grows fast
-//! pintlectl ─> catalog.rs: what is there, and what it covers ─> verify.rs, restore.rs, history.rs ─> file.rs, segment.rs
+//! pintlectl ─> catalog.rs: what is there ─> choose.rs ─> restore.rs, history.rs; verify.rs ─> file.rs, segment.rs
 //! ```
 //!
 //! [`segment`] and [`manifest`] say what stands in the files; `docs/development/format.md` says both, `docs/pintle/backups.md` how to use it.
@@ -14,10 +14,12 @@
 //!   with the reason in it and a full backup of its own.
 //! - A full backup is there when its manifest is, and that is written last.
 
+pub mod age;
 pub mod archive;
 pub mod base;
 pub mod burst;
 pub mod catalog;
+pub mod choose;
 mod error;
 mod file;
 pub mod history;

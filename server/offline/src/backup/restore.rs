@@ -66,10 +66,25 @@ pub struct Restored {
 
 /// Makes a data directory with the state asked for, of a member of a new cluster. When it fails nothing is left behind.
 pub fn restore(request: &Request, progress: &Progress) -> Result<Restored, BackupError> {
+    restore_with(request, &Settings::default(), progress)
+}
+
+/// What can be asked for besides a [`Request`].
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Settings {
+    /// Only the chain with this number is read.
+    pub chain: Option<u64>,
+    /// The revision grows by so much, and everything before it is compacted.
+    pub bump: Option<i64>,
+}
+
+/// [`restore`] with further settings.
+pub fn restore_with(request: &Request, settings: &Settings, progress: &Progress) -> Result<Restored, BackupError> {
     let target = Target::new(&request.membership)?;
     let catalog = Catalog::read(&request.dir)?;
-    let choice = catalog.choose(request.goal, request.cluster, request.member)?;
-    restore_into(&target, &choice, request.goal, None, progress, |_| Ok::<_, BackupError>(()))
+    let choice = catalog.choose_in(request.goal, request.cluster, request.member, settings.chain)?;
+    restore_into(&target, &choice, request.goal, settings.bump, progress, |_| Ok::<_, BackupError>(()))
 }
 
 /// The same for a backup that the caller has chosen. `adjust` may read and change the state before it becomes a
