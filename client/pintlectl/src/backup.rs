@@ -59,6 +59,15 @@ pub struct Restore {
     /// Of which member, where any would do.
     #[arg(long, value_parser = id)]
     from_member: Option<u64>,
+    /// Of which chain, as `backup list` numbers them, where several have the goal.
+    #[arg(long)]
+    from_chain: Option<u64>,
+    /// How much to raise the revision, so that clients see that it has changed.
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..=1 << 62))]
+    bump_revision: i64,
+    /// Compact what is before; goes with --bump-revision only.
+    #[arg(long)]
+    mark_compacted: bool,
     #[command(flatten)]
     member: NewMember,
 }
@@ -271,6 +280,11 @@ impl Restore {
             (None, Some(time)) => Goal::Time(time),
             (None, None) => Goal::Newest,
         };
+        if self.mark_compacted != (self.bump_revision > 0) {
+            bail!("--bump-revision and --mark-compacted go together");
+        }
+        let mut settings = restore::Settings::default();
+        (settings.chain, settings.bump) = (self.from_chain, self.mark_compacted.then_some(self.bump_revision));
         let request = restore::Request {
             dir: self.dir,
             goal,
@@ -278,7 +292,7 @@ impl Restore {
             member: self.from_member,
             membership: self.member.into(),
         };
-        let restored = with_progress(move |progress| restore::restore(&request, progress)).await??;
+        let restored = with_progress(move |progress| restore::restore_with(&request, &settings, progress)).await??;
         if format == Format::Json {
             return print_json(&restored);
         }

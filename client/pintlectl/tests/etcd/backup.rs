@@ -124,6 +124,20 @@ async fn what_is_not_covered_or_damaged_is_refused_and_nothing_is_left_behind() 
     );
     let (_, error) = restore(&["--to-revision=5"]);
     assert!(error.contains("revision 5 is not covered"), "{error}");
+    let (_, error) = restore(&[]);
+    assert!(error.contains("damaged at offset 40") && error.contains("Revision 1 of"), "{error}");
+    stdout(&["restore", dir, "--to-revision=1", "--data-dir", target.to_str().unwrap()]);
+}
+
+#[tokio::test]
+async fn a_restore_can_raise_the_revision() {
+    let (backups, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    nine_revisions(backups.path()).await;
+    let (dir, to) = (backups.path().to_str().unwrap(), to.path().to_str().unwrap());
+    let restore = ["restore", dir, "--data-dir", to, "--to-revision=3", "--bump-revision=1000", "-w", "json"];
+    assert!(refusal(&restore).1.contains("--mark-compacted"));
+    let restored: Value = serde_json::from_str(&stdout(&[&restore[..], &["--mark-compacted"]].concat())).unwrap();
+    assert_eq!((restored["revision"].as_i64(), restored["compacted"].as_i64()), (Some(1003), Some(1003)));
 }
 
 #[tokio::test]
