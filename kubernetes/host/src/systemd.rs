@@ -91,11 +91,12 @@ pub unsafe fn load_settings() {
     }
 }
 
-/// The `RUDDER_…=value` lines of an environment file.
+/// The `RUDDER_…=value` lines of an environment file, and those with `AWS_`, which commands need to read the backups.
 fn settings(text: &str) -> Vec<(&str, &str)> {
     let pairs = text.lines().filter_map(|line| line.split_once('='));
     let pairs = pairs.map(|(name, value)| (name.trim(), value.trim().trim_matches(['"', '\''])));
-    pairs.filter(|(name, value)| name.starts_with("RUDDER_") && !name.contains('\0') && !value.contains('\0')).collect()
+    let is_setting = |name: &str| name.starts_with("RUDDER_") || name.starts_with("AWS_");
+    pairs.filter(|(name, value)| is_setting(name) && !name.contains('\0') && !value.contains('\0')).collect()
 }
 
 pub async fn stop() -> io::Result<()> {
@@ -214,5 +215,6 @@ mod tests {
     fn settings_may_have_comments_quotes_and_windows_line_ends() {
         let text = "#RUDDER_PORT=1\r\n\r\nRUDDER_DATA_DIR=\"/srv/rudder\"\r\nPATH=/x\n RUDDER_LOG = info,a=debug\n";
         assert_eq!(settings(text), [("RUDDER_DATA_DIR", "/srv/rudder"), ("RUDDER_LOG", "info,a=debug")]);
+        assert_eq!(settings("AWS_ACCESS_KEY_ID=id\n"), [("AWS_ACCESS_KEY_ID", "id")]);
     }
 }
