@@ -8,18 +8,19 @@ use std::{
 use anyhow::{Context as _, anyhow, bail, ensure};
 use cluster_config::options::s3_location::Location;
 use offline::backup::{
-    Time, archive,
+    Time,
     base::shared_path,
     catalog::{Catalog, Chain, Choice, Goal, Member, Span},
-    room, segment,
+    choose::{Chooser, lost_end},
+    room,
 };
 use proto::etcdserverpb::RangeRequest;
 
 use crate::{
     keys,
     s3::{
-        Bucket,
-        mirror::{self, UploadedSeries},
+        Bucket, Objects as _,
+        uploaded::{self, UploadedSeries},
     },
     scratch::Scratch,
     series::{self, Info},
@@ -86,16 +87,32 @@ impl Collection {
     }
 
     async fn add_bucket(&mut self, location: &Location, options: &SourceOptions) -> anyhow::Result<()> {
-        let bucket = Bucket::new(location, &options.storage)?;
-        let listing = bucket.list("").await.with_context(|| location.to_string())?;
+        self.places.push(location.to_string());
+        // The URL may be that of one series, as `rudder backup list` prints it.
+        let (mut location, mut wanted) = (location.clone(), options.from_server.clone());
+        let last = location.prefix.trim_end_matches('/').rsplit('/').next().unwrap_or_default().to_owned();
+        if series::is_name(&last) {
+            location.prefix.truncate(location.prefix.len() - last.len() - 1);
+            wanted = Some(last);
+        }
+        let bucket = Bucket::new(&location, &options.storage)?;
+        let listing = bucket.list().await.with_context(|| location.to_string())?;
+        let mut found = uploaded::group(&listing);
+        if let Some(wanted) = wanted {
+            let is_wanted = |name: &str| name == wanted || series::is_named_after(name, &wanted);
+            // The name of a server that was renamed is only in `series.json`.
+            if series::is_name(&wanted) || found.keys().any(|name| is_wanted(name)) {
+                found.retain(|name, _| is_wanted(name));
+            }
+        }
         let scratch = self.downloads.take().map_or_else(|| Scratch::new(&options.data.data_dir), Ok)?;
         let downloads = self.downloads.insert(scratch).join(&self.places.len().to_string());
-        for (name, stored) in mirror::group(&listing) {
+        for (name, stored) in found {
             let dir = downloads.join(name);
-            stored.fetch_index(&bucket, &dir).await.with_context(|| location.to_string())?;
+            let fetched = stored.fetch_index(&bucket, &dir).await;
+            fetched.with_context(|| format!("{location} (--from-server reads fewer series)"))?;
             self.series.push(Series::read(format!("{location}/{name}"), dir, Some((bucket.clone(), stored))));
         }
-        self.places.push(location.to_string());
         Ok(())
     }
 
@@ -141,15 +158,23 @@ impl Collection {
         self.series.iter().filter(|series| series.info.is_some()).flat_map(Series::coverage)
     }
 
-    /// The coverage that reaches furthest in the store that wrote last.
-    pub fn newest(&self) -> Option<Coverage<'_>> {
-        self.newest_of(self.coverage().max_by_key(|covered| covered.span.last.time)?.member.cluster)
+    /// The sources are indexes of `series`. Directories come last, so that they are preferred to their copies.
+    fn chooser(&self) -> Chooser<'_> {
+        let mut all: Vec<_> = self.series.iter().enumerate().filter(|(_, series)| series.info.is_some()).collect();
+        all.sort_by_key(|(_, series)| series.remote.is_none());
+        Chooser::new(all.into_iter().flat_map(|(index, series)| series.members().map(move |member| (index, member))))
     }
 
-    /// The highest revision counts, since a member may have been behind.
+    /// The coverage that reaches furthest in the store that wrote last.
+    pub fn newest(&self) -> Option<Coverage<'_>> {
+        self.newest_of(self.chooser().newest()?.member.cluster)
+    }
+
     fn newest_of(&self, store: u64) -> Option<Coverage<'_>> {
-        let of_store = self.coverage().filter(|covered| covered.member.cluster == store);
-        of_store.max_by_key(|covered| (covered.span.last.revision, covered.series.remote.is_none()))
+        let chooser = self.chooser();
+        let newest = chooser.newest_of(store)?;
+        let span = newest.chain.spans().pop()?;
+        Some(Coverage { series: &self.series[newest.source], member: newest.member, chain: newest.chain, span })
     }
 
     /// Refuses to choose between a store and another that ran at the same time: a copy that was restored for a drill, or
@@ -175,41 +200,21 @@ impl Collection {
 
     /// Chooses what to read for the goal, and downloads it.
     pub async fn choose(&self, goal: Goal) -> anyhow::Result<(&Series, Choice<'_>)> {
-        let mut best = None;
-        if goal == Goal::Newest {
-            best =
-                self.newest().map(|newest| self.check_is_newest(&newest).map(|()| ((0, false), newest))).transpose()?;
-        } else {
-            for covered in self.coverage().filter(|covered| covered.span.base_for(goal).is_some()) {
-                let rank = (covered.revision_at(goal).await?, covered.series.remote.is_none());
-                if best.as_ref().is_none_or(|(best, _)| rank > *best) {
-                    best = Some((rank, covered));
-                }
-            }
+        let chooser = self.chooser();
+        for (source, segment) in chooser.segments_to_read(goal) {
+            self.series[source].fetch(|path| path == segment).await?;
         }
-        let Some((_, Coverage { series, member, chain, span })) = best else { return Err(self.not_covered(goal)) };
-        let base = span.base_for(goal).expect("the goal is covered");
+        let chosen = chooser.choose(goal, &self.problems()).map_err(|refusal| {
+            anyhow!("{refusal}\nName another moment with --to, or choose other backups with --from or --from-server")
+        })?;
+        let Some((source, Choice { member, chain, base })) = chosen else { return Err(self.not_covered(goal)) };
+        let series = &self.series[source];
         let shared = base.manifest.files.iter().map(|file| shared_path(&member.dir, &file.sha256));
         let log = chain.segments.iter().filter(|segment| segment.manifest.last_index > base.manifest.applied_index);
         let needed: Vec<PathBuf> =
             shared.chain(log.map(|segment| segment.path.clone())).chain([base.dir.clone()]).collect();
         series.fetch(|path| needed.iter().any(|needed| path.starts_with(needed))).await?;
         Ok((series, Choice { member, chain, base }))
-    }
-
-    /// Damage may hide a newer state, and an older one must not pass for the newest.
-    fn check_is_newest(&self, newest: &Coverage<'_>) -> anyhow::Result<()> {
-        let problems = self.problems();
-        let last = newest.span.last;
-        ensure!(
-            problems.is_empty(),
-            "the backups are damaged or incomplete: {}\nRevision {} of {} is the newest that is covered: name it with \
-             --to, or choose other backups with --from or --from-server",
-            problems.join("; "),
-            last.revision,
-            last.time
-        );
-        Ok(())
     }
 
     fn not_covered(&self, goal: Goal) -> anyhow::Error {
@@ -249,9 +254,12 @@ impl Series {
         self.remote.as_ref().map_or_else(|| room::size(&self.dir), |(_, stored)| stored.bytes())
     }
 
+    fn members(&self) -> impl Iterator<Item = &Member> {
+        self.catalog.iter().flat_map(|catalog| &catalog.members)
+    }
+
     pub fn coverage(&self) -> impl Iterator<Item = Coverage<'_>> {
-        let members = self.catalog.iter().flat_map(|catalog| &catalog.members);
-        let chains = members.flat_map(|member| member.chains.iter().map(move |chain| (member, chain)));
+        let chains = self.members().flat_map(|member| member.chains.iter().map(move |chain| (member, chain)));
         chains.flat_map(move |(member, chain)| {
             chain.spans().into_iter().map(move |span| Coverage { series: self, member, chain, span })
         })
@@ -272,32 +280,6 @@ impl Series {
     pub fn explain(&self, error: &impl std::fmt::Display) -> String {
         format!("{error:#}").replace(&self.dir.display().to_string(), &self.place)
     }
-}
-
-impl Coverage<'_> {
-    /// The revision that this member had at the goal.
-    async fn revision_at(&self, goal: Goal) -> anyhow::Result<i64> {
-        let Goal::Time(time) = goal else { return Ok(0) };
-        let base = self.span.base_for(goal).map_or(0, |base| base.manifest.revision);
-        let Some(file) = self.chain.segments.iter().rfind(|file| file.manifest.first_time <= time) else {
-            return Ok(base);
-        };
-        self.series.fetch(|path| path == file.path).await?;
-        // A damaged segment ranks last. If nothing else is there, the restore names the damage.
-        let Ok(read) = segment::read(&file.path, self.chain.manifest.chain) else { return Ok(0) };
-        Ok(read.entries.iter().filter(|entry| entry.time <= time).map(|entry| entry.revision).fold(base, i64::max))
-    }
-}
-
-/// Describes a chain whose log goes on beyond what can be restored.
-fn lost_end(chain: &Chain) -> Option<String> {
-    let dir = chain.dir.display();
-    let Some(covered) = chain.spans().last().map(|span| span.last.index) else {
-        return (!chain.segments.is_empty()).then(|| format!("{dir}: the full backup is missing"));
-    };
-    let described = archive::segment_manifests(&chain.dir).ok()?.into_iter().map(|(first, _)| first);
-    let mut firsts = described.chain(chain.segments.iter().map(|segment| segment.manifest.first_index));
-    firsts.any(|first| first > covered).then(|| format!("{dir}: a part of the log is missing after entry {covered}"))
 }
 
 /// Visits the keys with a prefix, and their values, in a store that was built from a backup.

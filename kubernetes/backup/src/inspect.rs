@@ -59,7 +59,12 @@ fn describe(series: &Series, problems: &mut Vec<String>) -> anyhow::Result<Strin
     }
     for (index, covered) in series.coverage().enumerate() {
         if index > 0 && covered.chain.bases[0].dir == covered.span.bases[0].dir {
-            writeln!(text, "  gap: {}", covered.chain.manifest.reason)?;
+            let (chain, mut chains) = (covered.chain, covered.member.chains.iter());
+            if chains.any(|other| other.number < chain.number && other.manifest.chain == chain.manifest.chain) {
+                text += "  a new timeline: the server did not continue one of those above, as after a rollback\n";
+            } else {
+                writeln!(text, "  gap: {}", chain.manifest.reason)?;
+            }
         }
         writeln!(text, "  covers {}", covered.span)?;
     }

@@ -3,7 +3,7 @@
 
 use std::{
     fs::DirBuilder,
-    os::unix::fs::DirBuilderExt as _,
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     path::{Path, PathBuf},
     sync::{
         Arc, LazyLock,
@@ -29,9 +29,9 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     history,
     keys::{self, Keys},
-    s3::{Bucket, mirror::Mirror},
+    s3::{Bucket, Retention, mirror::Mirror},
     scratch,
-    series::{self, Info},
+    series::{self, DAY, Info},
 };
 
 /// How often the store syncs its archived log. Each sync costs an idle server several blocks of disk writes.
@@ -47,7 +47,6 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 pub const STALE: Duration = Duration::from_secs(120);
 /// How long the last upload may delay the exit.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
-const DAY: Duration = Duration::from_secs(86_400);
 
 static LAST_SUCCESS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     let help = "Up to when the backup in the directory or in S3 is complete.";
@@ -108,7 +107,7 @@ pub fn prepare(settings: &Settings) -> anyhow::Result<()> {
     check(&settings.backup, settings.has_embedded_store)?;
     scratch::remove_abandoned(data_dir.path());
     scratch::remove_abandoned(&data_dir.store());
-    // With a new backup disk or another --backup-dir the series would go on empty, and its copy in S3 would follow.
+    // With a new backup disk or another --backup-dir a new series begins: the former one may come back.
     if !data_dir.has_store() || own_series(settings).is_some_and(|(series, _)| !series.exists()) {
         files::remove(&data_dir.backup_series())?;
     }
@@ -129,7 +128,8 @@ pub fn store_arguments(settings: &Settings) -> Vec<String> {
     let Some((series, _)) = own_series(settings) else { return Vec::new() };
     vec![
         format!("--backup-dir={}", series.display()),
-        format!("--backup-keep={}", settings.backup.backup_keep),
+        // The oldest of N daily full backups is only N - 1 days old when the newest is taken.
+        format!("--backup-keep={}", u32::from(settings.backup.backup_keep) + 1),
         format!("--backup-log-interval={}s", LOG_INTERVAL.as_secs()),
     ]
 }
@@ -159,7 +159,14 @@ impl Keeper {
             let get = Get::key(history::CLUSTER_KEY);
             let cluster = stopped.run_until_cancelled(cluster_id(&data_dir, get.clone().serializable())).await;
             let Some(info) = cluster.map(|cluster| Info::new(cluster, server)) else { return };
-            let work = Arc::new(Work { settings, series, info, changed: Notify::new(), is_current: false.into() });
+            let work = Arc::new(Work {
+                settings,
+                series,
+                info,
+                changed: Notify::new(),
+                is_current: false.into(),
+                started: Instant::now(),
+            });
             let catch_up = async {
                 cluster_id(&data_dir, get).await;
                 work.is_current.store(true, Ordering::Relaxed);
@@ -221,6 +228,7 @@ struct Work {
     changed: Notify,
     /// Whether the store has reached a majority since the start, and so has all that the other servers' backups have.
     is_current: AtomicBool,
+    started: Instant,
 }
 
 #[derive(Default)]
@@ -230,16 +238,15 @@ struct Directory {
     /// The last write that was seen. A new chain has none until its full backup is complete.
     written: Option<SystemTime>,
     expired: Option<Instant>,
+    /// The device and inode of the directory that the series is in.
+    parent: Option<(u64, u64)>,
 }
 
 impl Work {
-    /// The age at which ended series are removed. None while they may be the better backups: this server is behind, or
-    /// its series is young, as after a restore from backups that are older than the retention.
+    /// The age at which ended series are removed. None while they may be the better backups.
     fn retention(&self) -> Option<Duration> {
-        let retention = DAY * u32::from(self.settings.backup.backup_keep);
-        let replaces_them =
-            self.is_current.load(Ordering::Relaxed) && series::began_longer_ago(&self.series, retention);
-        replaces_them.then_some(retention)
+        let retention = series::retention(&self.series, self.settings.backup.backup_keep, self.started.elapsed());
+        retention.filter(|_| self.is_current.load(Ordering::Relaxed))
     }
 
     async fn keep_directory(self: Arc<Self>, first_save: CancellationToken) {
@@ -262,7 +269,7 @@ impl Work {
         let (backup, series) = (&self.settings.backup, self.series.as_path());
         if state.saved.is_none() || keys::versions(series)?.is_empty() {
             state.saved = None;
-            self.create(series).with_context(|| series.display().to_string())?;
+            self.create(series, &mut state.parent).with_context(|| series.display().to_string())?;
             room::set_limit(series, backup.backup_max_size)?;
             self.info.write(series)?;
         }
@@ -287,10 +294,20 @@ impl Work {
         Ok(written)
     }
 
-    /// A `--backup-dir` that has vanished may be a file system that is not mounted, so it is not created again.
-    fn create(&self, series: &Path) -> std::io::Result<()> {
-        let is_default = self.settings.backup.storage.backup_dir.is_none();
-        if series.is_dir() { Ok(()) } else { DirBuilder::new().recursive(is_default).mode(0o700).create(series) }
+    /// A `--backup-dir` that has vanished, or has another directory in its place, may be a file system that is not
+    /// mounted. The series is not created again there.
+    fn create(&self, series: &Path, parent: &mut Option<(u64, u64)>) -> anyhow::Result<()> {
+        let identify = || series.parent()?.metadata().ok().map(|dir| (dir.dev(), dir.ino()));
+        if !series.is_dir() {
+            ensure!(
+                parent.zip(identify()).is_none_or(|(before, now)| before == now),
+                "the backups' disk is no longer mounted; mount it again, or restart rudder to begin new backups here"
+            );
+            let is_default = self.settings.backup.storage.backup_dir.is_none();
+            DirBuilder::new().recursive(is_default).mode(0o700).create(series)?;
+        }
+        *parent = identify();
+        Ok(())
     }
 
     async fn keep_bucket(&self, stop: &CancellationToken) {
@@ -306,7 +323,9 @@ impl Work {
             let upload = async {
                 // The credentials are read each time, so they can be replaced without a restart.
                 let bucket = Bucket::new(location, &backup.storage)?;
-                mirror.update(&bucket, &self.info, self.retention()).await.with_context(|| location.to_string())
+                let cluster = self.is_current.load(Ordering::Relaxed).then_some(&*self.info.cluster);
+                let retention = Retention { age: DAY * u32::from(backup.backup_keep), cluster };
+                mirror.update(&bucket, &retention).await.with_context(|| location.to_string())
             };
             if is_last {
                 return report.note(upload.await);

@@ -15,16 +15,16 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use cluster_config::yaml::read_text;
 use host::files;
 use offline::backup::Time;
-use ring::{aead, pbkdf2};
+use ring::{aead, digest, pbkdf2};
 use serde::{Deserialize, Serialize};
 
-use crate::{s3::sha256, series};
+use crate::series;
 
 const FORMAT: u32 = 1;
 /// Every cluster has these. Without one of them a start would generate new keys.
 const REQUIRED: [&str; 3] = ["ca.crt", "ca.key", "sa.key"];
 /// Earlier versions are kept in case a file in `pki` is damaged and then saved.
-const VERSIONS: usize = 8;
+pub const VERSIONS: usize = 8;
 /// OWASP's advice for PBKDF2-HMAC-SHA256.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(if cfg!(test) { 10 } else { 600_000 }).unwrap();
 
@@ -144,6 +144,20 @@ impl Keys {
         }
         Ok(())
     }
+}
+
+fn sha256(bytes: &[u8]) -> String {
+    digest::digest(&digest::SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Whether a name within a series is that of saved keys.
+pub fn is_name(name: &str) -> bool {
+    !name.contains('/') && time(Path::new(name)).is_some()
+}
+
+/// Whether the contents of a file are saved keys without a seal.
+pub fn is_plain(json: &[u8]) -> bool {
+    serde_json::from_slice::<Saved>(json).is_ok_and(|saved| saved.seal.is_none())
 }
 
 fn time(path: &Path) -> Option<i64> {

@@ -14,7 +14,7 @@
 //! | [`keeper`] | what a running server does besides its store |
 //! | [`history`] | the past of objects: `rudder history` and `rudder undelete` |
 //! | [`collection`], [`source`], [`moment`] | the backups that a command reads, and which of them has a moment |
-//! | [`s3`] | the S3 client, and the mirror of a series in a bucket |
+//! | [`s3`] | the copy of a series in a bucket: its upload, its expiry and its download |
 //! | [`series`], [`keys`] | the backups of one store on one server; the saved `pki` directory |
 //! | [`scratch`] | temporary directories |
 

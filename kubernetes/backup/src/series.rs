@@ -18,7 +18,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use cluster_config::data_dir::DataDir;
 use host::files;
-use offline::backup::{archive, room};
+use offline::backup::{Time, age, archive, room};
 use serde::{Deserialize, Serialize};
 
 pub const INFO_FILE: &str = "series.json";
@@ -26,6 +26,8 @@ const FORMAT: u32 = 1;
 const REMOVING: &str = ".removing";
 /// A series that was written to this recently has a running server.
 const ACTIVE: Duration = Duration::from_secs(600);
+/// The time between the store's full backups.
+pub const DAY: Duration = Duration::from_secs(86_400);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Info {
@@ -65,18 +67,33 @@ pub fn current(data_dir: &DataDir, server: &str) -> anyhow::Result<String> {
     if let Some(name) = files::read_if_exists(&data_dir.backup_series())?.filter(|name| is_name(name)) {
         return Ok(name);
     }
-    let name = format!("{}-{server:.40}-{:08x}", time_ago(Duration::ZERO), rand::random::<u32>());
+    let time = schema::time::format(schema::time::now()).replace(['-', ':'], "");
+    let name = format!("{time}-{server:.40}-{:08x}", rand::random::<u32>());
     files::write(&data_dir.backup_series(), &name, 0o600)?;
     Ok(name)
 }
 
-/// A time in the form that a series' name begins with.
-fn time_ago(age: Duration) -> String {
-    schema::time::format(schema::time::now() - age).replace(['-', ':'], "")
+/// Whether the series of that name was begun by this server.
+pub fn is_named_after(name: &str, server: &str) -> bool {
+    name.get(17..).and_then(|rest| rest.rsplit_once('-')).is_some_and(|(found, _)| found == format!("{server:.40}"))
 }
 
-pub fn began_longer_ago(series: &Path, age: Duration) -> bool {
-    name(series) < time_ago(age).as_str()
+/// The age at which ended series are removed, when `days` are kept and this process has run for `uptime`. None while
+/// `own` is too young to replace them, as after a restore from backups that are older than the retention.
+pub fn retention(own: &Path, days: u16, uptime: Duration) -> Option<Duration> {
+    let times = members(own).filter_map(|member| age::base_times(&member).ok()).max_by_key(Vec::len)?;
+    retention_at(&times, days, uptime, Time::now())
+}
+
+/// A clock that is ahead neither makes `own` old, nor removes a series that was written after its oldest full backup.
+fn retention_at(bases: &[Time], days: u16, uptime: Duration, now: Time) -> Option<Duration> {
+    let retention = DAY * u32::from(days);
+    let reach = Duration::from_millis(now.unix_ms.saturating_sub(bases.iter().min()?.unix_ms).max(0) as u64);
+    (uptime >= retention || age::reaching_back(bases, days.into(), DAY).is_some()).then(|| retention.max(reach))
+}
+
+fn members(series: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    entries(series).into_iter().flatten().filter_map(|cluster| entries(&cluster).ok()).flatten()
 }
 
 pub fn is_name(name: &str) -> bool {
@@ -109,13 +126,12 @@ pub fn list(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
 
 /// When the store last added to the series. None unless its current chain has a full backup.
 pub fn last_write(series: &Path) -> Option<SystemTime> {
-    let members = entries(series).ok()?.into_iter().filter_map(|cluster| entries(&cluster).ok()).flatten();
     let of_member = |member: PathBuf| {
         let (_, chain) = archive::chains(&member).ok()?.pop()?;
         let newest = [archive::bases(&chain).ok()?.pop()?].into_iter().chain(archive::segments(&chain).ok()?.pop());
         newest.filter_map(|(_, path)| path.metadata().ok()?.modified().ok()).max()
     };
-    members.filter_map(of_member).max()
+    members(series).filter_map(of_member).max()
 }
 
 pub fn remove(series: &Path) -> anyhow::Result<()> {
@@ -150,8 +166,6 @@ pub fn expire(own: &Path, info: &Info, retention: Option<Duration>, limit: u64) 
 mod tests {
     use super::*;
 
-    const DAY: Duration = Duration::from_secs(86_400);
-
     #[test]
     fn only_ended_series_of_the_same_cluster_expire() {
         let dir = tempfile::tempdir().unwrap();
@@ -176,8 +190,15 @@ mod tests {
     }
 
     #[test]
-    fn a_name_tells_when_the_series_began() {
-        let series = PathBuf::from(format!("/backups/{}-a-00000000", time_ago(2 * DAY)));
-        assert!(began_longer_ago(&series, DAY) && !began_longer_ago(&series, 3 * DAY));
+    fn a_clock_that_is_ahead_expires_nothing_more() {
+        let day = |day: i64| Time { unix_ms: day * 86_400_000 };
+        let retention = |days: &[i64], uptime: u32, now| {
+            retention_at(&days.iter().copied().map(day).collect::<Vec<_>>(), 3, uptime * DAY, day(now))
+        };
+        assert_eq!(retention(&[10, 11, 12], 0, 12), None);
+        assert_eq!(retention(&[10, 11, 12, 13], 0, 13), Some(3 * DAY));
+        assert_eq!(retention(&[13], 3, 13), Some(3 * DAY), "the size limit has removed the older ones");
+        assert_eq!(retention(&[10, 500], 0, 500), None);
+        assert_eq!(retention(&[10, 11, 12, 500], 0, 500), Some(490 * DAY));
     }
 }

@@ -1,149 +1,192 @@
-//! An S3 client with the four requests that backups need. It contacts no other address than the configured endpoint.
+//! Backups in S3. This file is the bucket, on `object_store`.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`uploaded`] | how a series is stored in a bucket, and its download |
+//! | [`mirror`] | the upload, which only adds |
+//! | [`expiry`] | what is old enough to be deleted |
+//! | [`credentials`], [`connector`] | the client's credentials and TLS |
 
+mod connector;
+mod credentials;
+mod expiry;
 pub(crate) mod mirror;
-mod signature;
+pub(crate) mod uploaded;
 
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
-use api_client::{Client, ClientConfig};
-use cluster_config::{
-    options::{
-        backup::StorageOptions,
-        s3_location::{Location, is_plain_name},
-    },
-    yaml,
+use anyhow::{Context as _, anyhow, ensure};
+use bytes::Bytes;
+use cluster_config::options::{
+    backup::StorageOptions,
+    s3_location::{Location, is_plain_name},
 };
-use http::{Method, Request, Uri};
-use http_body_util::BodyExt as _;
-use time::OffsetDateTime;
+use futures::TryStreamExt as _;
+use http::Uri;
+use object_store::{
+    BackoffConfig, ObjectMeta, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig,
+    aws::{AmazonS3, AmazonS3Builder, Checksum},
+    path::Path,
+};
 
-pub use self::signature::sha256;
-use self::signature::{Credentials, encode};
+use self::connector::Connector;
+pub use self::expiry::Retention;
 
-/// For a whole request, which carries 8 MiB at most.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
-const RESPONSE_MAX_BYTES: usize = 16 << 20;
+const RETRY: RetryConfig = RetryConfig {
+    backoff: BackoffConfig { init_backoff: Duration::from_millis(200), max_backoff: Duration::from_secs(5), base: 2.0 },
+    max_retries: 6,
+    retry_timeout: Duration::from_secs(180),
+};
+/// `object_store`'s message for a successful PUT without that header. Its error type is private.
+const NO_ETAG: &str = "ETag Header missing";
 
-/// The objects below a [`Location`]. All names are relative to its prefix.
-#[derive(Clone)]
-pub struct Bucket {
-    client: Client,
-    host: String,
-    /// The bucket's path with a slash at the end: only the slash if the bucket is part of the host name.
-    root: String,
-    prefix: String,
-    region: String,
-    credentials: Credentials,
+/// The requests that backups need. Tests have a bucket in memory.
+pub trait Objects {
+    /// Writes an object, whether or not it exists.
+    async fn put(&self, name: &str, bytes: Bytes) -> anyhow::Result<()>;
+    /// Writes an object unless it exists, and returns whether it did.
+    async fn create(&self, name: &str, bytes: Bytes) -> anyhow::Result<bool>;
+    async fn get(&self, name: &str) -> anyhow::Result<Bytes>;
+    async fn delete(&self, name: &str) -> anyhow::Result<()>;
+    /// All objects, except those with names that Rudder never gives.
+    async fn list(&self) -> anyhow::Result<Vec<Listed>>;
 }
 
 pub struct Listed {
     pub name: String,
     pub bytes: u64,
-    pub modified: OffsetDateTime,
+    /// In seconds since 1970, by the bucket's clock.
+    pub modified: i64,
+}
+
+/// An error response. Only its status and code are kept: the rest may repeat the request's credentials.
+#[derive(Debug, thiserror::Error)]
+#[error("{host} answered {status}{}", code.as_ref().map_or(String::new(), |code| format!(": {code}")))]
+struct Refusal {
+    host: String,
+    status: http::StatusCode,
+    code: Option<String>,
+}
+
+/// Whether a lifecycle rule has moved the object to a storage class from which it cannot be read.
+fn is_archived(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.code.as_deref() == Some("InvalidObjectState"))
+}
+
+/// Whether the server refuses a header that it does not know.
+fn is_not_implemented(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<Refusal>().is_some_and(|refusal| {
+        refusal.status == http::StatusCode::NOT_IMPLEMENTED || refusal.code.as_deref() == Some("NotImplemented")
+    })
+}
+
+/// The objects below a [`Location`]. All names are relative to its prefix.
+#[derive(Clone)]
+pub struct Bucket {
+    store: AmazonS3,
+    host: String,
+    prefix: String,
 }
 
 impl Bucket {
     /// Checks the settings. It sends nothing.
     pub fn new(location: &Location, options: &StorageOptions) -> anyhow::Result<Self> {
-        let (Location { bucket, prefix }, region) = (location.clone(), options.backup_s3_region.clone());
-        ensure!(is_plain_name(&region), "--backup-s3-region {region:?} is not a region's name");
-        let (endpoint, root) = match &options.backup_s3_endpoint {
-            Some(endpoint) => (endpoint.clone(), format!("/{bucket}/")),
-            // Amazon's certificate does not cover a bucket with dots.
-            None if bucket.contains('.') => (format!("https://s3.{region}.amazonaws.com"), format!("/{bucket}/")),
-            None => (format!("https://{bucket}.s3.{region}.amazonaws.com"), "/".to_owned()),
-        };
-        // The value is not quoted, since it may contain a password.
-        let (scheme, host) = origin(&endpoint)
-            .context("--backup-s3-endpoint must be as in https://s3.example.com:9000, without a path or credentials")?;
-        let mut config = ClientConfig::default();
-        config.server = format!("{scheme}://{host}");
-        if let Some(file) = &options.backup_s3_ca_file {
-            let pem = yaml::read_text(file).context("--backup-s3-ca-file")?;
-            config.trust.authorities = Some(pem.into_bytes());
-        }
-        let credentials = Credentials::read(options.backup_s3_credentials_file.as_deref())?;
-        Ok(Self { client: config.connect().context("--backup-s3-ca-file")?, host, root, prefix, region, credentials })
+        let (scheme, host, is_virtual) = address(&location.bucket, options)?;
+        let builder = AmazonS3Builder::new()
+            .with_bucket_name(&location.bucket)
+            .with_region(&options.backup_s3_region)
+            .with_endpoint(format!("{scheme}://{host}"))
+            .with_virtual_hosted_style_request(is_virtual)
+            // A bucket with Object Lock requires a checksum.
+            .with_checksum_algorithm(Checksum::SHA256)
+            // Not every server has DeleteObjects, and the order of deletes matters.
+            .with_disable_bulk_delete(true)
+            .with_retry(RETRY)
+            .with_http_connector(Connector::new(options.backup_s3_ca_file.as_deref())?);
+        let store = credentials::configure(builder, options, |name| std::env::var(name).ok())?.build()?;
+        Ok(Self { store, host, prefix: location.prefix.clone() })
     }
 
-    pub async fn put(&self, name: &str, bytes: Vec<u8>) -> anyhow::Result<()> {
-        self.request(Method::PUT, name, "", bytes).await.map(drop)
+    fn path(&self, name: &str) -> Path {
+        Path::from(format!("{}{name}", self.prefix))
     }
 
-    pub async fn get(&self, name: &str) -> anyhow::Result<Vec<u8>> {
-        self.request(Method::GET, name, "", Vec::new()).await
-    }
-
-    pub async fn delete(&self, name: &str) -> anyhow::Result<()> {
-        self.request(Method::DELETE, name, "", Vec::new()).await.map(drop)
-    }
-
-    /// The objects whose names begin with `start`. Those with names that Rudder never gives are left out.
-    pub async fn list(&self, start: &str) -> anyhow::Result<Vec<Listed>> {
-        let (mut objects, mut continuation) = (Vec::new(), String::new());
-        loop {
-            // The signature needs the parameters in alphabetical order.
-            let query = format!("{continuation}list-type=2&prefix={}", encode(&format!("{}{start}", self.prefix)));
-            let response = self.request(Method::GET, "", &query, Vec::new()).await?;
-            let page = String::from_utf8_lossy(&response);
-            ensure!(page.contains("</ListBucketResult>"), "{} does not answer like an S3 server", self.host);
-            for object in elements(&page, "Contents") {
-                let field = |name| elements(object, name).next().unwrap_or_default();
-                let name = field("Key").strip_prefix(&self.prefix).filter(|name| name.split('/').all(is_plain_name));
-                let Some(name) = name else { continue };
-                let modified = schema::time::parse(field("LastModified")).context("an object has no time")?;
-                objects.push(Listed { name: name.to_owned(), bytes: field("Size").parse()?, modified });
+    async fn write(&self, name: &str, bytes: Bytes, mode: PutMode) -> anyhow::Result<bool> {
+        match self.store.put_opts(&self.path(name), bytes.clone().into(), mode.into()).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+            // Any web server may answer with 200, so the object is read back.
+            Err(error) if error.to_string().contains(NO_ETAG) => {
+                ensure!(self.get(name).await? == bytes, "{} does not answer like an S3 server", self.host);
+                Ok(true)
             }
-            if elements(&page, "IsTruncated").next() != Some("true") {
-                return Ok(objects);
-            }
-            let token = elements(&page, "NextContinuationToken").next().context("a list has no continuation token")?;
-            let next = format!("continuation-token={}&", encode(&token.replace("&amp;", "&")));
-            ensure!(next != continuation, "a list does not advance");
-            continuation = next;
+            Err(error) => Err(self.explain(error)),
         }
     }
 
-    /// An empty `name` stands for the bucket.
-    async fn request(&self, method: Method, name: &str, query: &str, body: Vec<u8>) -> anyhow::Result<Vec<u8>> {
-        let uri = match name {
-            "" => format!("{}?{query}", self.root),
-            name => format!("{}{}{name}", self.root, self.prefix),
-        };
-        let hash = sha256(&body);
-        let length = (method == Method::PUT).then_some(body.len());
-        let mut request =
-            Request::builder().method(method).uri(uri).header("accept", "*/*").body(api_client::body(body))?;
-        request.headers_mut().extend(length.map(|length| (http::header::CONTENT_LENGTH, length.into())));
-        self.credentials.sign(&mut request, &self.host, &self.region, &hash, OffsetDateTime::now_utc())?;
-        let exchange = async {
-            let (head, mut body) = self.client.send(request).await.map_err(cause)?.into_parts();
-            let mut bytes = Vec::new();
-            while let Some(frame) = body.frame().await {
-                bytes.extend_from_slice(&frame.map_err(anyhow::Error::from_boxed)?.into_data().unwrap_or_default());
-                ensure!(bytes.len() <= RESPONSE_MAX_BYTES, "the response is too long");
-            }
-            Ok((head.status, bytes))
-        };
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|late| Err(late.into()));
-        let (status, body) = response.with_context(|| format!("{} did not answer", self.host))?;
-        if !status.is_success() {
-            // Only the code is quoted: the rest of an error may repeat the request's credentials.
-            let text = String::from_utf8_lossy(&body);
-            let code = elements(&text, "Code").find(|code| is_plain_name(code));
-            bail!("{} answered {status}{}", self.host, code.map_or(String::new(), |code| format!(": {code}")));
-        }
-        Ok(body)
+    /// `object_store`'s messages quote the response, and have a duration in them, so that no two are equal.
+    fn explain(&self, error: object_store::Error) -> anyhow::Error {
+        let (host, error) = (self.host.clone(), anyhow::Error::from(error));
+        let cause = error.root_cause().to_string();
+        let status = cause.split_once("status code: ").and_then(|(_, rest)| rest.get(..3)?.parse().ok());
+        let Some(status) = status else { return anyhow!("the request to {host} failed: {cause}") };
+        let code = cause.split_once("<Code>").and_then(|(_, rest)| Some(rest.split_once("</Code>")?.0));
+        Refusal { host, status, code: code.filter(|code| is_plain_name(code)).map(str::to_owned) }.into()
     }
 }
 
-/// The client's own message speaks of the API server.
-fn cause(error: api_client::Error) -> anyhow::Error {
-    match error {
-        api_client::Error::Transport(cause) => anyhow::Error::from_boxed(cause),
-        other => other.into(),
+impl Objects for Bucket {
+    async fn put(&self, name: &str, bytes: Bytes) -> anyhow::Result<()> {
+        ensure!(self.write(name, bytes, PutMode::Overwrite).await?, "{name}: another write is in progress");
+        Ok(())
     }
+
+    async fn create(&self, name: &str, bytes: Bytes) -> anyhow::Result<bool> {
+        self.write(name, bytes, PutMode::Create).await
+    }
+
+    async fn get(&self, name: &str) -> anyhow::Result<Bytes> {
+        let response = self.store.get(&self.path(name)).await.map_err(|error| self.explain(error))?;
+        let length = response.meta.size;
+        ensure!(length <= 2 * uploaded::PIECE_MAX_BYTES, "{name} has {length} bytes, more than Rudder writes");
+        response.bytes().await.map_err(|error| self.explain(error))
+    }
+
+    async fn delete(&self, name: &str) -> anyhow::Result<()> {
+        match self.store.delete(&self.path(name)).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.explain(error)),
+        }
+    }
+
+    async fn list(&self) -> anyhow::Result<Vec<Listed>> {
+        let objects: Vec<ObjectMeta> =
+            self.store.list(Some(&self.path(""))).try_collect().await.map_err(|error| self.explain(error))?;
+        let listed = objects.iter().filter_map(|object| {
+            let name = object.location.as_ref().strip_prefix(&self.prefix)?;
+            let (bytes, modified) = (object.size, object.last_modified.timestamp());
+            name.split('/').all(is_plain_name).then(|| Listed { name: name.to_owned(), bytes, modified })
+        });
+        Ok(listed.collect())
+    }
+}
+
+/// The scheme and the host of requests, and whether the host names the bucket.
+fn address(bucket: &str, options: &StorageOptions) -> anyhow::Result<(&'static str, String, bool)> {
+    let region = &options.backup_s3_region;
+    ensure!(is_plain_name(region), "--backup-s3-region {region:?} is not a region's name");
+    let (scheme, host) = match &options.backup_s3_endpoint {
+        // The value is not quoted, since it may contain a password.
+        Some(endpoint) => origin(endpoint)
+            .context("--backup-s3-endpoint must be as in https://s3.example.com:9000, without a path or credentials")?,
+        None => ("https", format!("s3.{region}.amazonaws.com")),
+    };
+    // Amazon's certificate does not cover a bucket with dots.
+    let is_virtual = options.backup_s3_virtual_host || (options.backup_s3_endpoint.is_none() && !bucket.contains('.'));
+    let host = if is_virtual { format!("{bucket}.{host}") } else { host };
+    // `object_store` panics on a URL that does not parse, such as a name in front of an IP address.
+    reqwest::Url::parse(&format!("{scheme}://{host}")).with_context(|| format!("{host} is no address of a bucket"))?;
+    Ok((scheme, host, is_virtual))
 }
 
 /// The scheme of a URL without a path, and its host as the `Host` header has it.
@@ -156,31 +199,5 @@ fn origin(url: &str) -> Option<(&'static str, String)> {
     is_plain.then(|| (scheme, host.strip_suffix(port).unwrap_or(host).to_owned()))
 }
 
-/// The contents of the elements of that name. S3's responses have no attributes on them, and none is nested in itself.
-fn elements<'a>(xml: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-    let (open, close) = (format!("<{name}>"), format!("</{name}>"));
-    let mut rest = xml;
-    std::iter::from_fn(move || {
-        let (contents, after) = rest.split_once(&open)?.1.split_once(&close)?;
-        rest = after;
-        Some(contents)
-    })
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn locations_and_endpoints_are_checked() {
-        assert_eq!("s3://b/x/y/".parse::<Location>().unwrap().prefix, "x/y/");
-        assert_eq!("s3://b".parse::<Location>().unwrap().to_string(), "s3://b");
-        for bad in ["b", "s3://", "s3://b//x", "s3://b/../c", "s3://b/x?y", "s3://key:secret@b"] {
-            assert!(bad.parse::<Location>().is_err(), "{bad}");
-        }
-        assert_eq!(origin("https://s3.example.com:443/"), Some(("https", "s3.example.com".into())));
-        for bad in ["s3.example.com", "ftp://a", "https://key:secret@a", "https://a/bucket"] {
-            assert_eq!(origin(bad), None, "{bad}");
-        }
-    }
-}
+mod tests;

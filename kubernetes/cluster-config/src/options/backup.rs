@@ -21,11 +21,11 @@ pub struct Options {
     )]
     pub backup: bool,
 
-    /// How many daily full backups are kept, with every moment since the oldest.
+    /// For how many days every moment stays restorable.
     #[arg(long, env = "RUDDER_BACKUP_KEEP", default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..))]
     pub backup_keep: u16,
 
-    /// The size limit of this server's backups. The oldest are removed early to stay below it.
+    /// The size limit of this server's backup directory. The oldest are removed early to stay below it.
     #[arg(long, env = "RUDDER_BACKUP_MAX_SIZE", default_value = "4Gi", value_parser = size)]
     pub backup_max_size: u64,
 
@@ -57,6 +57,13 @@ pub struct StorageOptions {
     #[arg(long, env = "RUDDER_BACKUP_S3_ENDPOINT")]
     pub backup_s3_endpoint: Option<String>,
 
+    /// Puts the bucket's name in front of the endpoint's host name, instead of into the path.
+    #[arg(
+        long, env = "RUDDER_BACKUP_S3_VIRTUAL_HOST", default_value = "false", value_name = "BOOL", action = ArgAction::Set,
+        num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new()
+    )]
+    pub backup_s3_virtual_host: bool,
+
     /// The bucket's region.
     #[arg(long, env = "RUDDER_BACKUP_S3_REGION", default_value = "us-east-1")]
     pub backup_s3_region: String,
@@ -64,6 +71,13 @@ pub struct StorageOptions {
     /// A file with aws_access_key_id and aws_secret_access_key. [default: the variables of these names, in capitals]
     #[arg(long, env = "RUDDER_BACKUP_S3_CREDENTIALS_FILE")]
     pub backup_s3_credentials_file: Option<PathBuf>,
+
+    /// Gets credentials from the metadata service of this EC2 instance, if no others are given.
+    #[arg(
+        long, env = "RUDDER_BACKUP_S3_INSTANCE_ROLE", default_value = "false", value_name = "BOOL", action = ArgAction::Set,
+        num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new()
+    )]
+    pub backup_s3_instance_role: bool,
 
     /// The certificate authority of the S3 server. [default: the system's]
     #[arg(long, env = "RUDDER_BACKUP_S3_CA_FILE")]

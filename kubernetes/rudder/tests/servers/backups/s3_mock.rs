@@ -1,4 +1,5 @@
-//! An S3 server in memory with the bucket `bucket`. It lists in short pages, and checks no signature.
+//! An S3 server in memory with the bucket `bucket`. It lists in short pages, requires checksums as with Object Lock,
+//! and checks no signature.
 
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 
@@ -17,8 +18,9 @@ pub struct State {
     /// The contents of each object, and when it was written.
     pub objects: BTreeMap<String, (Bytes, schema::time::Time)>,
     pub requests: usize,
-    /// The number of the first request that fails, with all after it.
-    pub fails_from: Option<usize>,
+    /// The status and the code of the errors that the next requests get, from the last to the first.
+    pub errors: Vec<(u16, &'static str)>,
+    pub omits_etag: bool,
 }
 
 pub fn serve(listener: TcpListener) -> Arc<Mutex<State>> {
@@ -32,7 +34,9 @@ pub fn serve(listener: TcpListener) -> Arc<Mutex<State>> {
                 Ok(body) => state.lock().respond(&head, body.to_bytes()),
                 Err(_) => (400, Bytes::new()),
             };
-            Ok::<_, Infallible>(Response::builder().status(status).body(Full::new(body)).unwrap())
+            let response = Response::builder().status(status);
+            let response = if state.lock().omits_etag { response } else { response.header("etag", "\"0\"") };
+            Ok::<_, Infallible>(response.body(Full::new(body)).unwrap())
         }
     });
     tokio::spawn(async move {
@@ -45,13 +49,19 @@ pub fn serve(listener: TcpListener) -> Arc<Mutex<State>> {
 
 impl State {
     fn respond(&mut self, head: &http::request::Parts, body: Bytes) -> (u16, Bytes) {
-        let error = |status, code: &str| (status, format!("<Error><Code>{code}</Code></Error>").into());
+        let error =
+            |status, code: &str| (status, format!("<Error><Code>{code}</Code><Token>secret</Token></Error>").into());
         self.requests += 1;
-        if self.fails_from.is_some_and(|first| self.requests >= first) {
-            return error(503, "SlowDown");
+        if let Some((status, code)) = self.errors.pop() {
+            return error(status, code);
         }
-        let Some(name) = head.uri.path().strip_prefix("/bucket/") else { return error(404, "NoSuchBucket") };
+        let Some(name) = head.uri.path().strip_prefix("/bucket") else { return error(404, "NoSuchBucket") };
+        let (name, has) = (name.trim_start_matches('/'), |header| head.headers.contains_key(header));
         match head.method {
+            Method::PUT if !has("x-amz-checksum-sha256") => return error(400, "InvalidRequest"),
+            Method::PUT if has("if-none-match") && self.objects.contains_key(name) => {
+                return error(412, "PreconditionFailed");
+            }
             Method::PUT => drop(self.objects.insert(name.into(), (body, schema::time::now()))),
             Method::DELETE => drop(self.objects.remove(name)),
             _ if name.is_empty() => return (200, self.list(head.uri.query().unwrap_or_default()).into()),
@@ -62,8 +72,9 @@ impl State {
 
     fn list(&self, query: &str) -> String {
         let query: BTreeMap<_, _> = form_urlencoded::parse(query.as_bytes()).collect();
-        let from = query.get("continuation-token").unwrap_or(&query["prefix"]).to_string();
-        let mut found = self.objects.range(from..).filter(|(name, _)| name.starts_with(&*query["prefix"]));
+        let prefix = query.get("prefix").cloned().unwrap_or_default();
+        let from = query.get("continuation-token").unwrap_or(&prefix).to_string();
+        let mut found = self.objects.range(from..).filter(|(name, _)| name.starts_with(&*prefix));
         let page = found.by_ref().take(PAGE).map(|(name, (bytes, time))| {
             let (size, time) = (bytes.len(), schema::time::format(*time));
             format!("<Contents><Key>{name}</Key><LastModified>{time}</LastModified><Size>{size}</Size></Contents>")

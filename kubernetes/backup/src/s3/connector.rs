@@ -1,0 +1,53 @@
+//! The HTTP client under `object_store`. Its own would need a process-wide TLS provider, fail on a machine without
+//! system authorities even for plain HTTP, and follow proxy variables that are set for image pulls.
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use anyhow::{Context as _, ensure};
+use cluster_config::yaml;
+use object_store::{
+    ClientOptions,
+    client::{HttpClient, HttpConnector},
+};
+use rustls::{
+    ClientConfig, RootCertStore,
+    pki_types::{CertificateDer, pem::PemObject as _},
+};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// For a whole request, which carries 8 MiB at most.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Debug)]
+pub struct Connector(reqwest::Client);
+
+impl Connector {
+    /// Trusts the authorities in `ca_file`, or else the system's.
+    pub fn new(ca_file: Option<&Path>) -> anyhow::Result<Self> {
+        let mut roots = RootCertStore::empty();
+        if let Some(file) = ca_file {
+            let pem = yaml::read_text(file).context("--backup-s3-ca-file")?;
+            roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
+            ensure!(!roots.is_empty(), "--backup-s3-ca-file {}: it has no certificate", file.display());
+        } else {
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        }
+        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let client = reqwest::Client::builder()
+            .tls_backend_preconfigured(tls)
+            .no_proxy()
+            .redirect(reqwest::redirect::Policy::none())
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(REQUEST_TIMEOUT);
+        Ok(Self(client.build()?))
+    }
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.0.clone()))
+    }
+}
