@@ -1,6 +1,6 @@
 # How long a released local-path volume stays in the trash, and how it leaves.
 shared:
-  controllers: &controllers [persistentvolume-binder-controller]
+  controllers: &controllers [persistentvolume-binder-controller, persistentvolume-protection-controller]
   trashed: &trashed
     of: persistentvolumes
     has: {metadata: {annotations: {rudder.io/trashed-until: "*"}, deletionTimestamp: null}}
