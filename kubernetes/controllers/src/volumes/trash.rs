@@ -60,7 +60,8 @@ impl Countdown {
     pub fn of(volume: &PersistentVolume, retention: Duration, view: &View, now: OffsetDateTime) -> Option<Self> {
         let time = schema::time::parse(volume.annotation(local_path::TRASHED_UNTIL)?)?;
         let running = view.state::<Self>().copied().filter(|running| running.until == time);
-        let left = until(time, now).unwrap_or(retention.min(CLOCK_GRACE));
+        // A wall clock that is years behind must not keep the data for years after it is corrected.
+        let left = until(time, now).unwrap_or(CLOCK_GRACE).min(retention);
         Some(running.unwrap_or(Self { until: time, ends: Instant::now() + left }))
     }
 

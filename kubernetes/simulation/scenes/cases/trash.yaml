@@ -52,6 +52,18 @@ cases:
     - keep: {seconds: 90, expect: *trashed}
     - *is-removed
 
+  clock-that-was-behind-does-not-prolong-it:
+    controllers: *controllers
+    trash-seconds: 60
+    steps:
+    - *release
+    # The wall clock is 14 hours before this time.
+    - patch: {of: persistentvolumes, with: {metadata: {annotations: {rudder.io/trashed-until: "2026-01-06T00:00:00Z"}}}}
+    - keep: {seconds: 70, expect: *trashed}
+    - jump-seconds: 86400
+    - patch: {of: persistentvolumes, with: {metadata: {labels: {synced: again}}}}
+    - *is-removed
+
   disk-pressure-empties-that-of-its-node:
     controllers: *controllers
     steps:
