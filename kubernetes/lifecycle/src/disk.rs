@@ -1,0 +1,78 @@
+//! What a machine finds on its disks.
+
+use crate::machine::Owner;
+
+#[derive(Debug, Clone, Default)]
+pub struct Disk {
+    /// The data directory, for messages.
+    pub path: String,
+    pub role: Role,
+    pub owner: Owner,
+    /// The embedded store, if its files are there.
+    pub store: Option<StoreFiles>,
+    /// Whether a restore has begun to replace the store and the keys.
+    pub is_restoring: bool,
+    /// Whether a cluster's pod network is set up. That is outside the data directory, and lasts until a reset.
+    pub has_pod_network: bool,
+}
+
+#[derive(Debug, Clone, Default)]
+pub enum Role {
+    #[default]
+    Unused,
+    Worker,
+    Server(Record),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct StoreFiles {
+    /// Unknown for a store that was taken over from etcd.
+    pub member: Option<u64>,
+}
+
+/// A server's identity record. A field is `None` until a start has learned it and could write it.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Record {
+    pub stage: Stage,
+    pub cluster: Option<String>,
+    pub store: Option<StoreKind>,
+    pub member: Option<u64>,
+    /// Whether the cluster had further servers when this one last ran.
+    pub has_others: bool,
+    pub has_had_others: bool,
+    /// Whether its store has been open to other members since it was created or rebuilt.
+    pub has_peer_port: bool,
+    /// The id of the last token that this server was a member with.
+    pub token: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StoreKind {
+    Embedded,
+    External,
+}
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub enum Stage {
+    /// A join is writing the keys.
+    Copying,
+    /// A join has the keys, and the server has yet to serve.
+    Joining,
+    #[default]
+    Member,
+    Recovering,
+    /// With the reason.
+    Removed(String),
+}
+
+impl Disk {
+    pub fn record(&self) -> Option<&Record> {
+        if let Role::Server(record) = &self.role { Some(record) } else { None }
+    }
+
+    /// Whether the store's files are those of another member than the recorded one.
+    pub(crate) fn has_other_store(&self) -> bool {
+        let (recorded, found) = (self.record().and_then(|record| record.member), self.store.and_then(|it| it.member));
+        recorded.zip(found).is_some_and(|(recorded, found)| recorded != found)
+    }
+}

@@ -1,0 +1,20 @@
+//! The decisions of a machine's lifecycle, as pure plans. The caller observes the disk, the store and the other servers.
+//! A plan turns that into an action, or into a [`Refusal`] that names its cures, before anything is changed.
+//!
+//! This crate is internal to Rudder: what it exports may change in any release.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`disk`] | the identity record and the store, as a machine finds them |
+//! | [`machine`] | tells a machine from a copy of it |
+//! | [`plan`] | one function for each decision |
+//! | [`refusal`] | causes and cures |
+//!
+//! `tests/operators` runs the plans in a model of machines, with commands and accidents that follow from a seed.
+
+pub mod disk;
+pub mod machine;
+pub mod plan;
+pub mod refusal;
+
+pub use refusal::Refusal;

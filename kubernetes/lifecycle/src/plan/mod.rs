@@ -1,0 +1,78 @@
+//! One function for each decision. Those that concern only the machine are in this file.
+
+mod join;
+mod rebuild;
+mod start;
+
+pub use self::{
+    join::{Join, Reply, Token, has_new_token, join_server, join_worker, keeps_store},
+    rebuild::{Answer, recover, restore},
+    start::{Start, Stored, open_store, start},
+};
+use crate::{
+    disk::{Disk, Role, Stage},
+    machine::Owner,
+    refusal::{Cure, Refusal},
+};
+
+/// Keeps a copy of a data directory from acting as the original's member or node.
+fn check_owner(disk: &Disk) -> Result<(), Refusal> {
+    let path = &disk.path;
+    match &disk.owner {
+        Owner::ThisMachine => Ok(()),
+        Owner::Another(traits) => Err(Refusal::new(
+            format!("{path} belongs to another machine (its {} differ)", traits.join(", ")),
+            &[Cure::AdoptMachine, Cure::Reset],
+        )),
+        Owner::Unreadable(error) => Err(Refusal::new(error, &[Cure::AdoptMachine, Cure::Reset])),
+        Owner::RunsAt(address) => {
+            Err(Refusal::new(format!("{path} is a copy: its node runs at {address}"), &[Cure::Reset]))
+        }
+    }
+}
+
+/// What `rudder reset` does about the other servers.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Reset {
+    /// No other server counts on this one.
+    Alone,
+    LeaveFirst,
+    /// The member is another machine's, and stays.
+    Copy,
+}
+
+pub fn reset(disk: &Disk) -> Reset {
+    match disk.record().filter(|record| record.has_others && matches!(record.stage, Stage::Member | Stage::Joining)) {
+        None => Reset::Alone,
+        Some(_) if disk.owner != Owner::ThisMachine => Reset::Copy,
+        Some(_) => Reset::LeaveFirst,
+    }
+}
+
+/// `rudder leave`
+pub fn leave(disk: &Disk) -> Result<(), Refusal> {
+    if matches!(disk.role, Role::Worker) {
+        return Err(Refusal::new("this machine is a worker, whose node is drained and deleted first", &[Cure::Reset]));
+    }
+    check_owner(disk)
+}
+
+/// What `rudder adopt` accepts as the record's.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Adoption {
+    Machine,
+    /// The machine, and whichever store the next start finds.
+    MachineAndStore,
+}
+
+pub fn adopt(disk: &Disk) -> Result<Adoption, Refusal> {
+    if matches!(disk.owner, Owner::RunsAt(_)) {
+        check_owner(disk)?;
+    }
+    match &disk.role {
+        Role::Unused => Err(Refusal::new(format!("{} holds no cluster", disk.path), &[Cure::MountDisk])),
+        // One run accepts one change: a disk that has moved must not take a wrong store with it.
+        Role::Server(record) if !record.has_others && disk.owner == Owner::ThisMachine => Ok(Adoption::MachineAndStore),
+        Role::Server(_) | Role::Worker => Ok(Adoption::Machine),
+    }
+}
