@@ -1,31 +1,46 @@
 //! Checks a server's flags against the machine and the cluster, before anything is changed.
 
-use std::{net::SocketAddr, path::Path};
+use std::net::SocketAddr;
 
 use anyhow::{bail, ensure};
 use cluster_config::{
     built_ins::BuiltIn, data_dir::DataDir, options::ClusterOptions, parts, preflight, ranges::Ranges,
 };
-use node_agent::{node::Node, removal::CNI_FILE};
+use lifecycle::{
+    disk::{Disk, Role},
+    plan::Start,
+};
+use node_agent::node::Node;
 
 use crate::{
-    membership::{lost_disk, peer},
+    halt::Halt,
+    membership::{identity, lost_disk, peer},
     stored_cluster::{self, StoredCluster},
     virtual_ip,
 };
 
-/// If this start would create a cluster, checks that it may. It changes nothing.
-pub async fn check_new_cluster(options: &ClusterOptions, data_dir: &DataDir) -> anyhow::Result<()> {
-    if options.store.is_embedded() && !data_dir.has_store() && !data_dir.server_state().exists() {
+/// Checks that this machine may run as a server, and returns what it has found on the disk. It changes nothing.
+pub async fn check_start(options: &ClusterOptions, data_dir: &DataDir) -> Result<Disk, Halt> {
+    let disk = identity::observe(data_dir).await?;
+    let start = identity::plan_start(&disk, &options.store);
+    if matches!(start, Ok(Start::Found)) {
         // A first start that is refused leaves no store behind.
-        let node = checked_node(options, data_dir, &StoredCluster::default())?;
-        // With a pod network left behind there may be containers, which the node of a new cluster would end.
-        if Path::new(CNI_FILE).exists() {
-            let peer = SocketAddr::new(node.address, options.store.peer_port.unwrap_or(peer::DEFAULT_PORT));
-            if let Some(former) = lost_disk::former_cluster(peer).await {
-                bail!("{former}: run the command that `rudder token --control-plane` prints there");
-            }
-        }
+        checked_node(options, data_dir, &StoredCluster::default())?;
+    }
+    if start.is_err() && matches!(disk.role, Role::Unused) {
+        check_no_cluster_calls(options, data_dir).await?;
+    }
+    start.map(|_| disk)
+}
+
+/// A machine that has lost its data directory has a better cure if its cluster still runs.
+async fn check_no_cluster_calls(options: &ClusterOptions, data_dir: &DataDir) -> anyhow::Result<()> {
+    let Ok(node) = checked_node(options, data_dir, &StoredCluster::default()) else { return Ok(()) };
+    let peer = SocketAddr::new(node.address, options.store.peer_port.unwrap_or(peer::DEFAULT_PORT));
+    if let Some(former) = lost_disk::former_cluster(peer).await {
+        bail!(
+            "{former}: mount the data directory's disk, or run the command that `rudder token --control-plane` prints there"
+        );
     }
     Ok(())
 }

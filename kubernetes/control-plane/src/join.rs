@@ -1,7 +1,7 @@
 //! `rudder join --control-plane`: fetches the cluster's keys with a server token. The server then adds itself to the
-//! store when it starts (`membership::enrollment`), so the token is needed only once and is never written to disk.
+//! store when it starts (`membership::enrollment`), so the token is needed only once and its secret is never written to disk.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -16,15 +16,17 @@ use credentials::{
     key_files::{self, ENCRYPTION_FILE},
 };
 use host::{files, systemd};
-use node_agent::join::discovery;
+use lifecycle::plan::{self, Join, Reply};
+use node_agent::{join::discovery, machine};
 use terminal::progress::Step;
 use time::OffsetDateTime;
+use tokio::time::timeout;
 
 use crate::{
     checks,
     membership::{
-        local, peer,
-        protocol::{self, Candidate, Keys, Remote, Settings},
+        identity, local, peer,
+        protocol::{self, Candidate, Keys, Remote, Settings, Unauthorized},
         state::{ExternalStore, Stage, State},
         token::{self, KIND as SERVER_TOKEN, Token},
     },
@@ -33,32 +35,40 @@ use crate::{
 
 /// In seconds. Beyond it, one server would reject the service account tokens that another has just issued.
 pub const CLOCK_SKEW_MAX: i64 = 60;
+/// How long each question about an earlier membership may delay a start.
+const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Leaves the data directory ready for a start.
 pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool) -> anyhow::Result<()> {
-    ensure!(!data_dir.is_worker(), "this machine is a worker: drain it and run `rudder reset` before it joins again");
     data_dir.check_is_free()?;
     let server = discovery::server_url(&options.server)?;
     let token = options.token.as_deref().filter(|token| !token.is_empty()).map(str::parse::<Token>).transpose()?;
-    let state = State::read(data_dir)?;
-    let own_cluster = "this machine has a cluster of its own: `rudder reset` removes it";
-    match (&state, &token) {
-        (None, _) => ensure!(!data_dir.is_server() && !data_dir.has_store(), own_cluster),
-        (Some(state), _) if state.stage == Stage::Member && !state.has_lost_store(data_dir) => {
-            ensure!(state.has_had_others, own_cluster);
-            return check_is_same_cluster(&server, token.as_ref(), data_dir).await;
+    let (disk, state) = (identity::observe(data_dir).await?, State::read(data_dir)?);
+    let given = token.as_ref().map(|token| plan::Token { id: token.id().to_owned(), is_typed: as_service });
+    let reply = match (&state, &token) {
+        (Some(state), Some(token)) if plan::has_new_token(&disk, given.as_ref()) || state.is_joining() => {
+            ask(&server, token, state, data_dir).await?
         }
-        // An attempt that has a store may be a voter already, without which the cluster cannot check a token.
-        (Some(state), _) if state.is_joining() && data_dir.has_store() => {
-            check_is_same_cluster(&server, token.as_ref(), data_dir).await?;
-            let (_lock, stage) = (lock(data_dir, as_service).await?, joining(options));
-            return State { stage, ..state.clone() }.write(data_dir);
+        _ => Reply::Unknown,
+    };
+    let join = plan::join_server(&disk, given.as_ref(), reply)?;
+    let token_id = given.map(|token| token.id);
+    match (join, &state) {
+        (Join::Fetch, _) => {}
+        (Join::Resume, Some(state)) => {
+            let (_lock, token) = (lock(data_dir, as_service).await?, token_id.or(state.token.clone()));
+            return State { stage: joining(options), token, ..state.clone() }.write(data_dir);
         }
-        // The start goes on with the join, or says why it cannot.
-        (Some(_), None) => return Ok(()),
-        (Some(_), Some(_)) => check_is_same_cluster(&server, token.as_ref(), data_dir).await?,
+        (Join::Start | Join::Resume, _) => {
+            if reply == Reply::IsMember
+                && let Err(error) = record_token(token_id, data_dir)
+            {
+                tracing::debug!("the token is not recorded: {error:#}");
+            }
+            return Ok(());
+        }
     }
-    let token = token.context("--token is missing: `rudder token --control-plane` on a server prints it")?;
+    let token = token.context("--token is missing")?;
     let _step = Step::begin(&format!("Fetching the cluster's keys from {server}"));
     let authority = discovery::authority(&server, &token.authority).await?;
     let remote = Remote::new(&server, authority, token.credential)?;
@@ -88,16 +98,22 @@ pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool
     }
     check_adds_no_encryption(&keys, data_dir)?;
 
+    // The next record no longer says whose the store is.
+    if !plan::keeps_store(&disk) {
+        identity::set_store_aside(data_dir)?;
+    }
     // A start refuses this stage, so that it cannot found a second cluster with some of the keys.
-    let mut state = State { stage: Stage::Copying, has_had_others: true, ..State::default() };
+    let mut state = State { stage: Stage::Copying, has_had_others: true, token: token_id, ..State::default() };
     data_dir.save_node_name(&node.name)?;
     state.write(data_dir)?;
-    data_dir.set_store_aside()?;
+    machine::record(data_dir, &node);
+    identity::set_store_aside(data_dir)?;
     data_dir.secure()?;
     save_keys(&keys, data_dir)?;
     // The address that the token was used with may be the only one that this machine reaches.
     state.others = std::iter::once(server).chain(keys.servers).collect();
     state.others.dedup();
+    state.cluster = settings.roll.and_then(|roll| roll.cluster);
     (state.peer, state.ranges, state.generation) = (candidate.peer, Some(settings.ranges), keys.generation);
     State { stage: joining(options), external: ExternalStore::of(&options.cluster.store), ..state }.write(data_dir)
 }
@@ -117,18 +133,49 @@ async fn lock(data_dir: &DataDir, stops_service: bool) -> anyhow::Result<data_di
     data_dir.lock()
 }
 
-/// A token that names another authority is either from before a rotation, and left in a unit or a configuration file,
-/// or for another cluster.
-async fn check_is_same_cluster(server: &str, token: Option<&Token>, data_dir: &DataDir) -> anyhow::Result<()> {
-    let own = files::read_if_exists(&data_dir.pki().join("ca.crt"))?;
-    let (Some(token), Some(own)) = (token, own) else { return Ok(()) };
-    if certificates::pem_fingerprint(&own)? != token.authority
-        && discovery::authority(server, &token.authority).await.is_ok()
-        && protocol::status(server, data_dir).await.is_none()
-    {
-        bail!("--token is for another cluster than the one whose keys this machine has: `rudder reset` removes them");
+/// A token that a member is started with must not bring it back after a later removal.
+fn record_token(token: Option<String>, data_dir: &DataDir) -> anyhow::Result<()> {
+    let _lock = data_dir.lock()?;
+    State::read(data_dir)?.map_or(Ok(()), |state| State { token, ..state }.write(data_dir))
+}
+
+/// Asks the server that the token is for about this machine. A start must not depend on the answer.
+async fn ask(server: &str, token: &Token, state: &State, data_dir: &DataDir) -> anyhow::Result<Reply> {
+    let Ok(Ok(authority)) = timeout(ASK_TIMEOUT, discovery::authority(server, &token.authority)).await else {
+        return Ok(Reply::Unknown);
+    };
+    let remote = Remote::new(server, authority, token.credential.clone())?;
+    let settings = timeout(ASK_TIMEOUT, remote.call::<Settings>("settings", &())).await;
+    let roll = settings.ok().and_then(Result::ok).and_then(|settings| settings.roll);
+    let ids = state.cluster.as_ref().zip(roll.as_ref().and_then(|roll| roll.cluster.as_ref()));
+    let is_other = match ids {
+        Some((own, other)) => own != other,
+        None => has_other_keys(server, token, data_dir).await?,
+    };
+    if is_other {
+        return Ok(Reply::OtherCluster);
     }
-    Ok(())
+    let Some(roll) = roll else { return Ok(Reply::Unknown) };
+    if roll.generation < state.generation {
+        return Ok(Reply::Outdated);
+    }
+    let own_name = data_dir.node_name(None)?;
+    let is_own = |(name, member): &(String, Option<u64>)| match state.member {
+        Some(_) => *member == state.member,
+        None => *name == own_name,
+    };
+    if !roll.servers.iter().any(is_own) {
+        return Ok(Reply::IsNoMember);
+    }
+    let as_server = async { Remote::as_server(server, data_dir)?.call::<Option<String>>("locate", &own_name).await };
+    let is_rejected = matches!(timeout(ASK_TIMEOUT, as_server).await, Ok(Err(error)) if error.is::<Unauthorized>());
+    Ok(if is_rejected { Reply::RejectsKeys } else { Reply::IsMember })
+}
+
+/// Whether the server, which has the token's authority, cannot be verified with this machine's. After a rotation it can.
+async fn has_other_keys(server: &str, token: &Token, data_dir: &DataDir) -> anyhow::Result<bool> {
+    let Some(own) = files::read_if_exists(&data_dir.pki().join("ca.crt"))? else { return Ok(false) };
+    Ok(certificates::pem_fingerprint(&own)? != token.authority && protocol::status(server, data_dir).await.is_none())
 }
 
 fn check_settings(options: &ClusterOptions, settings: &Settings) -> anyhow::Result<()> {
@@ -211,8 +258,14 @@ mod tests {
         let check = |flags: &[&str], behind: i64| {
             let options = ClusterOptions::parse(flags.iter().copied()).unwrap();
             let time = OffsetDateTime::now_utc().unix_timestamp() + behind;
-            let settings =
-                Settings { ranges: String::new(), port: 6443, has_external_store: false, disabled: None, time };
+            let settings = Settings {
+                ranges: String::new(),
+                port: 6443,
+                has_external_store: false,
+                disabled: None,
+                time,
+                roll: None,
+            };
             check_settings(&options, &settings).map_err(|error| error.to_string())
         };
         assert_eq!(check(&[], 20), Ok(()));

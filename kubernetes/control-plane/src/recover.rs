@@ -9,7 +9,7 @@
 
 use std::{fs, io::Write as _, os::unix::fs::DirBuilderExt as _, path::Path};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use cluster_config::data_dir::DataDir;
 use host::systemd;
 use offline::import::{self, Progress};
@@ -19,10 +19,10 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     halt::Halt,
     membership::{
-        self, peer, protocol,
+        self, peer,
         servers::Roster,
         state::{Stage, State},
-        token,
+        survey, token,
     },
     store::{Store, embedded},
 };
@@ -33,11 +33,17 @@ const REVISION_BUMP: u64 = 1_000_000_000;
 const CONSEQUENCES: &str = "This makes this machine the cluster's only server. Writes that had not reached it are lost.\n\
                             Make sure that the other servers are off: they must join again.";
 
-pub async fn run(data_dir: &DataDir, is_confirmed: bool, stop: &CancellationToken) -> anyhow::Result<()> {
+pub async fn run(
+    data_dir: &DataDir,
+    is_confirmed: bool,
+    is_forced: bool,
+    stop: &CancellationToken,
+) -> anyhow::Result<()> {
+    survey::check_recovery(data_dir, is_forced).await?;
+    // `member` is then etcd's, and as old as the takeover.
+    let is_taken_over = data_dir.store().join("pintle").exists();
+    ensure!(!is_taken_over, "this store was taken over from etcd in place: recover another, or use `rudder restore`");
     let state = State::read(data_dir)?.context("this machine is not one of several servers")?;
-    if state.stage != Stage::Recovering {
-        check(&state, data_dir).await?;
-    }
     if !is_confirmed {
         ensure!(confirm::is_possible(), "{CONSEQUENCES}\nGive --yes to confirm this without a terminal");
         confirm::ask(CONSEQUENCES, stop).await?;
@@ -48,12 +54,13 @@ pub async fn run(data_dir: &DataDir, is_confirmed: bool, stop: &CancellationToke
     }
     let lock = data_dir.lock()?;
     let work = data_dir.store().join("recovery");
+    let (member, old, new) = (data_dir.store().join("member"), work.join("old"), work.join("new"));
     if state.stage != Stage::Recovering {
+        data_dir.keep_as_former_store(&old.join("member"))?;
         kubelet::remove_tree(&work)?;
         // A start refuses this stage: it would find no store, or one without the raised revision.
         State { stage: Stage::Recovering, ..state }.write(data_dir)?;
     }
-    let (member, old, new) = (data_dir.store().join("member"), work.join("old"), work.join("new"));
     // The old store is opened under another path, because its background threads outlive its stop and delete the
     // files that they do not know.
     if !old.join("member").exists() {
@@ -69,8 +76,7 @@ pub async fn run(data_dir: &DataDir, is_confirmed: bool, stop: &CancellationToke
         rename(&new.join("member"), &member)?;
     }
     membership::begin_alone(data_dir)?;
-    kubelet::remove_tree(&data_dir.former_store())?;
-    rename(&old.join("member"), &data_dir.former_store())?;
+    data_dir.keep_as_former_store(&old.join("member"))?;
     kubelet::remove_tree(&work)?;
     drop(lock);
     if was_running {
@@ -86,32 +92,6 @@ fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
     fs::rename(from, to).with_context(|| from.display().to_string())?;
     for directory in [from, to].into_iter().filter_map(Path::parent) {
         fs::File::open(directory)?.sync_all()?;
-    }
-    Ok(())
-}
-
-/// Refuses a recovery that is not needed, or that would split a working cluster.
-async fn check(state: &State, data_dir: &DataDir) -> anyhow::Result<()> {
-    ensure!(state.external.is_none(), "this cluster's store is external: recover it with its own tools");
-    ensure!(data_dir.has_store(), "{} holds no store", data_dir.store().display());
-    // `member` is then etcd's, and as old as the takeover.
-    let is_taken_over = data_dir.store().join("pintle").exists();
-    ensure!(!is_taken_over, "this store was taken over from etcd in place: recover another, or use `rudder restore`");
-    match &state.stage {
-        Stage::Removed { reason } => bail!("{reason}, so its data is out of date: recover from another server"),
-        Stage::Copying | Stage::Joining { .. } => bail!("this server has not finished joining: recover from another"),
-        Stage::Member | Stage::Recovering => {}
-    }
-    ensure!(state.peer.is_some(), "this machine is the cluster's only server already");
-    let advice = "has a majority, so nothing needs to be recovered: `rudder member remove` takes out a dead server";
-    if data_dir.lock().is_err() {
-        ensure!(Roster::read(&state.connect(data_dir)?).await.is_err(), "the cluster {advice}");
-    }
-    for url in &state.others {
-        let Some(status) = protocol::status(url, data_dir).await else { continue };
-        ensure!(status.generation <= state.generation, "the cluster was recovered at {url} already: join it");
-        let has_majority = protocol::Remote::as_server(url, data_dir)?.call::<()>("majority", &()).await.is_ok();
-        ensure!(!has_majority, "the server at {url} {advice}");
     }
     Ok(())
 }

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`removal`] | takes the node's pods and network off the machine |
 //! | [`join`] | a worker's token, the discovery of the authority, and its first certificate |
+//! | [`machine`] | which machine the data directory belongs to |
 //! | [`node`] | starts the kubelet, the pod network, the proxy, policies, DNS and Ingress |
 //! | [`balancer`] | a worker's choice of API server |
 //! | [`keys`] | a node's part in the rotation of keys |
@@ -18,6 +19,7 @@ pub mod containerd;
 pub mod images;
 pub mod join;
 pub mod keys;
+pub mod machine;
 pub mod node;
 pub mod removal;
 pub mod wireguard;

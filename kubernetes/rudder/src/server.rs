@@ -17,13 +17,12 @@ use std::{
     time::Duration,
 };
 
-use anyhow::anyhow;
 use api_client::{Client, Patch};
 use api_types::core;
 use cluster_config::{data_dir::DataDir, options::ClusterOptions, preflight};
 use control_plane::{
     api_server,
-    checks::{check_new_cluster, joining_node},
+    checks::{check_start, joining_node},
     components,
     halt::Halt,
     key_reloader,
@@ -81,20 +80,20 @@ async fn start_and_serve(options: &ClusterOptions, stop: &CancellationToken) -> 
     preflight::tls_names(&options.tls_san)?;
     let data_dir = DataDir::at(&options.node.data.data_dir);
     if data_dir.is_worker() {
-        let cure = "`rudder join` runs it, `rudder reset` takes it out";
-        return Err(anyhow!("this machine is a worker of another cluster: {cure}").into());
+        // The refusal says more than that of the lock, which a running worker holds.
+        check_start(options, &data_dir).await?;
     }
     data_dir.check_is_free()?;
     let _lock = data_dir.lock()?;
     reserve::release(&data_dir);
     preflight::port_is_free("--port", options.port)?;
-    check_new_cluster(options, &data_dir).await?;
+    let disk = check_start(options, &data_dir).await?;
     data_dir.secure()?;
     #[cfg(feature = "embedded-store")]
     backup::keeper::prepare(&backup_settings(options))?;
     key_files::recover(&data_dir.pki())?;
 
-    let local = LocalMember::open(&data_dir, &options.node, &options.store, options.port)?;
+    let local = LocalMember::open(&data_dir, disk, &options.node, &options.store, options.port)?;
     let result = run_member(options, &data_dir, &local, stop).await;
     if let Err(Halt::Removed(removed)) = &result {
         local.record_removal(removed)?;
@@ -174,7 +173,7 @@ async fn start_store(
     _: &CancellationToken,
 ) -> Result<Store, Halt> {
     if options.store.is_embedded() {
-        return Err(anyhow!("this program was built without a store: give one with --etcd-servers").into());
+        return Err(anyhow::anyhow!("this program was built without a store: give one with --etcd-servers").into());
     }
     Ok(Store::external())
 }

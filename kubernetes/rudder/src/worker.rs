@@ -12,6 +12,7 @@ use node_agent::{
     balancer::Balancer,
     join::membership::Membership,
     keys::worker::Worker,
+    machine,
     node::{Clients, Node, readiness::Startup},
 };
 use tokio_util::sync::CancellationToken;
@@ -27,6 +28,7 @@ pub async fn run(
     let data_dir = DataDir::at(&options.data.data_dir);
     let mut keys = Worker::new(data_dir.clone());
     while !stop.is_cancelled() {
+        machine::record(&data_dir, &node);
         let balancer = Balancer::new(&data_dir, &membership.server)?;
         node.kubelet_extension = Some(balancer.announcement_handler());
         let kubelet = membership.kubelet(&data_dir, &node);

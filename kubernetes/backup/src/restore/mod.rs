@@ -10,14 +10,12 @@ use std::{
     io,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use anyhow::{Context as _, anyhow, ensure};
-use api_client::{Client, Trust};
 use clap::Args;
 use cluster_config::data_dir::DataDir;
-use control_plane::membership::{self, state::State};
+use control_plane::membership::{self, state::State, survey};
 use credentials::{certificates, encryption::Decryptor, key_files};
 use host::files;
 use offline::{
@@ -29,7 +27,7 @@ use offline::{
     import::{Membership, Progress, Target},
 };
 use terminal::{confirm, progress};
-use tokio::{task::block_in_place, time::timeout};
+use tokio::task::block_in_place;
 use tokio_util::sync::CancellationToken;
 
 use self::state::Summary;
@@ -44,7 +42,6 @@ use crate::{
 
 /// The name prefix of a directory with the store and the keys that a restore has replaced.
 const SET_ASIDE: &str = "before-restore-";
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
 #[group(skip)]
@@ -106,9 +103,9 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     }
     // Servers that joined after that moment are not in the restored state.
     let others = State::read(&data_dir)?.unwrap_or_default().others;
-    if !options.force {
-        check_servers_are_down(summary.servers.into_iter().chain(others).collect(), &pki).await?;
-    }
+    let servers: BTreeSet<String> = summary.servers.into_iter().chain(others).collect();
+    let checked = survey::check_restore(&data_dir, servers, fs::read(pki.join("ca.crt"))?, options.force).await;
+    checked.map_err(|error| anyhow!("{error:#}\nNothing was changed."))?;
     if !options.yes {
         let consequences = "The cluster goes back to that moment: pods that were created later are stopped.\n\
                             The contents of volumes are not in the backup, and stay as they are.";
@@ -176,24 +173,6 @@ async fn build(
 /// of an earlier restore whose backups are lost. The clock covers those: no cluster makes 100 revisions a millisecond.
 fn first_revision(highest_backed_up: i64, now: Time) -> i64 {
     (highest_backed_up + 1_000_000_000).max(now.unix_ms * 100)
-}
-
-/// Workers stay with servers that work, so there would be two clusters with the same keys.
-async fn check_servers_are_down(servers: BTreeSet<String>, pki: &Path) -> anyhow::Result<()> {
-    let trust = Trust { authorities: Some(fs::read(pki.join("ca.crt"))?), identity: None };
-    let is_ready = async |url: &String| {
-        let Ok(client) = Client::connect(url, &trust, None) else { return false };
-        matches!(timeout(PROBE_TIMEOUT, client.request_bytes(http::Method::GET, "/readyz", None)).await, Ok(Ok(_)))
-    };
-    let ready = futures::future::join_all(servers.iter().map(is_ready)).await;
-    let running: Vec<&str> = servers.iter().zip(ready).filter(|(_, ready)| *ready).map(|(url, _)| &**url).collect();
-    ensure!(
-        running.is_empty(),
-        "the cluster still runs at {}: stop rudder on all servers first, or give --force for a separate copy of the \
-         cluster.\nNothing was changed.",
-        running.join(", ")
-    );
-    Ok(())
 }
 
 /// Puts the new keys and store in place, and returns where the old ones are.

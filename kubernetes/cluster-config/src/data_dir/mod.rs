@@ -20,6 +20,8 @@ use crate::ranges::Ranges;
 /// The name prefix of a `pki` directory that `rudder replace-authority` has set aside.
 pub const REPLACED_PKI: &str = "pki.replaced-";
 
+const FORMER_STORE: &str = "former";
+
 #[derive(Clone, Debug)]
 pub struct DataDir(PathBuf);
 
@@ -54,19 +56,29 @@ impl DataDir {
         self.store_identity().exists() || self.store().join("pintle").exists()
     }
 
-    /// The store that this machine had before it joined again, which may hold writes that the cluster lacks.
-    pub fn former_store(&self) -> PathBuf {
-        self.store().join("former")
+    /// The id in [`Self::store_identity`]. The store itself reports a file that is damaged.
+    pub fn store_member(&self) -> Option<u64> {
+        let text = fs::read_to_string(self.store_identity()).ok()?;
+        u64::from_str_radix(text.lines().find_map(|line| line.strip_prefix("member "))?, 16).ok()
     }
 
-    /// Makes room for the store of a new member.
-    pub fn set_store_aside(&self) -> anyhow::Result<()> {
-        let (member, former) = (self.store().join("member"), self.former_store());
+    /// Keeps a store's directory, if it exists, under the first free name of `store/former`, `store/former-2` and so on.
+    /// Each of them may be the only one with some writes that the cluster has lost.
+    pub fn keep_as_former_store(&self, member: &Path) -> anyhow::Result<()> {
         if member.exists() {
-            kubelet::remove_tree(&former)?;
-            fs::rename(&member, &former).with_context(|| member.display().to_string())?;
+            let numbered = (2_u32..).map(|number| format!("{FORMER_STORE}-{number}"));
+            let mut paths =
+                std::iter::once(FORMER_STORE.to_owned()).chain(numbered).map(|name| self.store().join(name));
+            let former = paths.find(|path| !path.exists()).context("no name is free")?;
+            let moved = fs::rename(member, &former).and_then(|()| host::atomic::sync_parent(&former));
+            moved.with_context(|| member.display().to_string())?;
         }
         Ok(())
+    }
+
+    /// Which machine has used the directory last.
+    pub fn machine_record(&self) -> PathBuf {
+        self.0.join("machine.json")
     }
 
     pub fn store_socket(&self) -> PathBuf {
@@ -193,7 +205,7 @@ impl DataDir {
         if self.node_conf().exists() || self.join_conf().exists() {
             files.extend([self.known_servers(), self.authority(), self.ranges(), self.join_conf(), self.node_conf()]);
         }
-        files.extend([self.admin_conf(), self.node_name_file()]);
+        files.extend([self.machine_record(), self.admin_conf(), self.node_name_file()]);
         files
     }
 
@@ -289,6 +301,21 @@ mod tests {
         assert!(!data_dir.is_rudders() && data_dir.check_is_free().is_err());
         fs::write(data_dir.admin_conf(), kubeconfig::with_token("https://10.0.0.1:6443", "", "")).unwrap();
         assert!(data_dir.is_rudders());
+    }
+
+    #[test]
+    fn each_former_store_is_kept_until_a_reset() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = DataDir::at(directory.path());
+        for id in [10, 11] {
+            files::write(&data_dir.store_identity(), &format!("format 1\nmember {id:016x}\n"), 0o600).unwrap();
+            assert_eq!(data_dir.store_member(), Some(id));
+            data_dir.keep_as_former_store(&data_dir.store().join("member")).unwrap();
+        }
+        let kept = |name: &str| fs::read_to_string(data_dir.store().join(name).join("identity")).unwrap();
+        assert!(kept("former").ends_with("0a\n") && kept("former-2").ends_with("0b\n"));
+        removal::remove_data(&data_dir).unwrap();
+        assert!(!data_dir.store().exists());
     }
 
     #[test]

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use credentials::key_files::{self, ENCRYPTION_FILE};
 use host::{atomic, files};
 
-use super::{DataDir, REPLACED_PKI};
+use super::{DataDir, FORMER_STORE, REPLACED_PKI};
 
 pub fn remove_data(data_dir: &DataDir) -> anyhow::Result<()> {
     // The Secrets in an external store outlive the reset, and only this file has their keys.
@@ -21,10 +21,11 @@ pub fn remove_data(data_dir: &DataDir) -> anyhow::Result<()> {
         remove(&data_dir.external_store_marker())?;
     }
     // The store's directory may be a disk of its own, or a link to one.
-    for entry in entries(&data_dir.store())?
-        .iter()
-        .filter(|entry| ["member", "pintle", "former", "recovery"].contains(&name(entry)))
-    {
+    let is_store = |entry: &&PathBuf| match name(entry).split_once('-') {
+        Some((prefix, number)) => prefix == FORMER_STORE && number.parse::<u32>().is_ok(),
+        None => ["member", "pintle", FORMER_STORE, "recovery"].contains(&name(entry)),
+    };
+    for entry in entries(&data_dir.store())?.iter().filter(is_store) {
         kubelet::remove_tree(entry)?;
     }
     remove_if_empty(&data_dir.store());

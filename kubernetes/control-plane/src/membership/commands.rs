@@ -8,12 +8,13 @@ use client::MemberId;
 use cluster_config::data_dir::DataDir;
 use futures::future::join_all;
 use host::systemd;
+use lifecycle::plan::{self, Reset};
 use terminal::{confirm, table};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    changes, connect,
+    changes, connect, identity,
     protocol::{self, Removal},
     servers::{Roster, Server},
     state::{Stage, State},
@@ -77,7 +78,7 @@ pub async fn remove(
 }
 
 pub async fn leave(data_dir: &DataDir, is_confirmed: bool, stop: &CancellationToken) -> anyhow::Result<()> {
-    ensure!(!data_dir.is_worker(), "this machine is a worker: drain and delete its node, then run `rudder reset`");
+    plan::leave(&identity::observe(data_dir).await?)?;
     let store = connect(data_dir)?;
     let (name, mut state) = (data_dir.node_name(None)?, State::read(data_dir)?.unwrap_or_default());
     if matches!(state.stage, Stage::Removed { .. }) {
@@ -148,11 +149,19 @@ fn print_next_steps(name: &str, before: &Roster) {
 /// Takes a stopped server out of its cluster before its data is deleted.
 pub async fn leave_for_reset(data_dir: &DataDir) -> anyhow::Result<()> {
     // A damaged file must not keep a machine from being reset.
-    let Ok(Some(state)) = State::read(data_dir) else { return Ok(()) };
-    if state.others.is_empty() || !matches!(state.stage, Stage::Member | Stage::Joining { .. }) {
-        return Ok(());
-    }
+    let (Ok(Some(state)), Ok(disk)) = (State::read(data_dir), identity::observe(data_dir).await) else { return Ok(()) };
     let name = data_dir.node_name(None)?;
+    match plan::reset(&disk) {
+        Reset::Alone => return Ok(()),
+        Reset::Copy => {
+            println!(
+                "this is another machine's data, so {name} stays a server: if it is gone for good, run `rudder member \
+                 remove {name}` on another"
+            );
+            return Ok(());
+        }
+        Reset::LeaveFirst => {}
+    }
     let Ok(other) = protocol::any_server(&state.others, data_dir).await else {
         println!("no other server answers: if the cluster still exists, run `rudder member remove {name}` there");
         return Ok(());

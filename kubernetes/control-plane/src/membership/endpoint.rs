@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `status` | none |
 //! | `settings`, `keys` | a server token |
-//! | `admit`, `promote`, `move`, `remove`, `majority` | that of a server |
+//! | `admit`, `promote`, `move`, `remove`, `majority`, `locate` | that of a server |
 
 use std::{fs, os::unix::fs::PermissionsExt as _, sync::Arc, time::Duration};
 
@@ -28,8 +28,8 @@ use super::{
     changes,
     local::LocalMember,
     peer,
-    protocol::{self, Candidate, KeyFile, Keys, Removal, Settings, Status},
-    servers::Server,
+    protocol::{self, Candidate, KeyFile, Keys, Removal, Roll, Settings, Status},
+    servers::{Roster, Server},
     token,
 };
 use crate::halt::{Halt, is_from_store};
@@ -115,7 +115,21 @@ impl Endpoint {
                 disabled: self.node.built_ins.disabled().map(|disabled| disabled.to_string()),
                 has_external_store: state.external.is_some(),
                 time: OffsetDateTime::now_utc().unix_timestamp(),
+                roll: Some(Roll {
+                    cluster: state.cluster,
+                    generation: state.generation,
+                    servers: changes::roster(store)
+                        .await?
+                        .entries()
+                        .into_iter()
+                        .map(|it| (it.name, it.member))
+                        .collect(),
+                }),
             }),
+            "locate" => {
+                let name: String = read(content).await?;
+                json!(Roster::read_local(store).await?.server(&name).map(|server| &server.url))
+            }
             "keys" => json!(self.keys(&read(content).await?).await?),
             "admit" => {
                 let candidate: Candidate = read(content).await?;

@@ -9,6 +9,7 @@ use terminal::progress::Step;
 use tokio::time::{Instant, sleep};
 
 use super::{
+    identity,
     local::{LocalMember, POLL_INTERVAL},
     protocol::{Admission, Candidate, Removal},
     servers::{self, Server},
@@ -34,7 +35,7 @@ impl LocalMember {
         match admitted {
             Ok(admission) if state.external.is_some() || Some(admission.member) == member => Ok(None),
             Ok(admission) => {
-                self.data_dir().set_store_aside()?;
+                identity::set_store_aside(self.data_dir())?;
                 self.update(|state| state.member = Some(admission.member))?;
                 Ok(Some(admission))
             }
@@ -74,7 +75,10 @@ impl LocalMember {
     /// Ends the join. From now on this server stays a member when it stops.
     pub fn confirm(&self) -> anyhow::Result<()> {
         let state = self.state();
-        if state.is_joining() && state.external.is_none() && state.others.len() == 1 {
+        if !state.is_joining() {
+            return Ok(());
+        }
+        if state.external.is_none() && state.others.len() == 1 {
             tracing::warn!("a cluster of two servers stops when either fails: add a third");
         }
         self.update(|state| state.stage = Stage::Member)

@@ -18,15 +18,16 @@ use cluster_config::{
 };
 use futures::future::join_all;
 use host::systemd;
-use node_agent::node::Node;
+use lifecycle::disk::Disk;
+use node_agent::{machine, node::Node};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    changes, lost_disk,
+    changes, identity, lost_disk,
     peer::{self, Port},
-    protocol::{self, Move, Remote},
+    protocol::{self, Move, Remote, Unauthorized},
     servers::{self, Roster, Server},
     state::{ExternalStore, Stage, State},
 };
@@ -44,6 +45,8 @@ pub struct LocalMember(Arc<Shared>);
 
 struct Shared {
     data_dir: DataDir,
+    /// As this start has found it.
+    disk: Disk,
     name: String,
     api_port: u16,
     peer_port: u16,
@@ -58,14 +61,19 @@ struct Shared {
 }
 
 impl LocalMember {
-    /// Checks that this machine may run as a server, and prepares the store's certificates and its peer port.
-    pub fn open(data_dir: &DataDir, node: &NodeOptions, store: &StoreOptions, api_port: u16) -> Result<Self, Halt> {
+    /// Prepares the store's certificates and its peer port. The plan of the start has accepted `disk`.
+    pub fn open(
+        data_dir: &DataDir,
+        disk: Disk,
+        node: &NodeOptions,
+        store: &StoreOptions,
+        api_port: u16,
+    ) -> Result<Self, Halt> {
         let saved = State::read(data_dir)?.unwrap_or_default();
-        if let Stage::Removed { reason } = saved.stage {
-            return Err(Removed(reason).into());
-        }
         let external = ExternalStore::of(store);
-        check_may_start(&saved, external.is_some(), data_dir)?;
+        if !saved.others.is_empty() {
+            check_has_keys(data_dir)?;
+        }
         let peer_port = store.peer_port.or(saved.peer.map(|peer| peer.port()));
         let peer_port = peer_port.unwrap_or(peer::DEFAULT_PORT);
         let address = || match (&node.node_ip, &saved.ranges) {
@@ -92,6 +100,7 @@ impl LocalMember {
         }
         Ok(Self(Arc::new(Shared {
             data_dir: data_dir.clone(),
+            disk,
             name: data_dir.node_name(node.node_name.as_deref())?,
             api_port,
             peer_port,
@@ -135,6 +144,14 @@ impl LocalMember {
         Ok(())
     }
 
+    /// For what each start learns again, so that a full disk does not stop it. The next update repeats the write.
+    fn remember(&self, change: impl FnOnce(&mut State)) {
+        change(&mut self.0.state.lock());
+        if let Err(error) = self.update(|_| {}) {
+            tracing::warn!("the record of this server is not current: {error:#}");
+        }
+    }
+
     pub(super) async fn other_server(&self) -> anyhow::Result<Remote> {
         protocol::any_server(&self.state().others, self.data_dir()).await
     }
@@ -149,12 +166,16 @@ impl LocalMember {
         Ok(())
     }
 
-    /// Returns when this server votes in a store that has a majority.
+    /// Returns when this server votes in a store that has a majority. Fails if that is not the recorded store.
     pub async fn wait_for_store(&self) -> anyhow::Result<()> {
         let state = self.state();
-        if state.external.is_some() {
-            return Ok(());
+        if state.external.is_none() {
+            self.wait_for_vote(&state).await?;
         }
+        identity::check_store(&self.0.disk, &state, self.store()).await
+    }
+
+    async fn wait_for_vote(&self, state: &State) -> anyhow::Result<()> {
         if state.is_joining() {
             self.catch_up().await?;
         }
@@ -181,13 +202,20 @@ impl LocalMember {
             let told = async { self.other_server().await?.call::<()>("move", place).await };
             // A request that fails at once is one of a learner that has yet to apply its promotion.
             let has_waited = began.elapsed() >= CHECK_INTERVAL / 2 || !self.state().is_joining();
-            if has_waited && told.await.is_err() && reminder <= Instant::now() {
+            if has_waited
+                && let Err(refusal) = told.await
+                && reminder <= Instant::now()
+            {
                 reminder = Instant::now() + REMINDER_INTERVAL;
+                let advice = if refusal.is::<Unauthorized>() {
+                    "The others run with newer keys: run the command that `rudder token --control-plane` prints there"
+                } else {
+                    "If the others are lost for good, see `rudder member recover --help`"
+                };
                 tracing::warn!(
                     others = self.state().others.join(" "),
                     cause = format!("{error:#}"),
-                    "waiting for a majority of the servers; containers keep running. If the others are lost for good, \
-                     see `rudder member recover --help`"
+                    "waiting for a majority of the servers; containers keep running. {advice}"
                 );
                 // Waiting must not hold up the machine's boot.
                 systemd::notify_started("Waiting for a majority of the servers");
@@ -225,6 +253,7 @@ impl LocalMember {
                 check_port(port, peer::address(&other.url).map_or(port, |address| address.port()))?;
             }
         }
+        let cluster = identity::ensure_cluster_id(store, state.cluster.clone()).await?;
         for record in roster.records.iter().filter(|record| record.name != own.name && !record.is_removed) {
             if is_own(record) || roster.server(&record.name).is_none() {
                 servers::delete(store, &record.name).await?;
@@ -235,7 +264,9 @@ impl LocalMember {
         }
         self.data_dir().save_node_name(&own.name)?;
         peer::authority(self.data_dir())?;
-        self.update(|state| state.ranges = Some(node.ranges.to_string()))
+        machine::record(self.data_dir(), node);
+        self.remember(|state| (state.cluster, state.ranges) = (cluster, Some(node.ranges.to_string())));
+        Ok(())
     }
 
     /// The embedded store ends by itself when its member is removed. With an external one the record says so.
@@ -249,10 +280,10 @@ impl LocalMember {
         let roster = Roster::read_local(self.store()).await?;
         self.check_is_member(&roster)?;
         let others = roster.servers().filter(|server| server.name != self.0.name).map(|server| server.url.clone());
-        self.update(|state| {
+        self.remember(|state| {
             state.others = others.collect();
             state.has_had_others |= !state.others.is_empty();
-        })?;
+        });
         Ok(())
     }
 
@@ -324,24 +355,8 @@ pub(crate) fn check_port(given: u16, others: u16) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Refuses every start that would create a second cluster, or vote without the member's log.
-fn check_may_start(state: &State, is_external: bool, data_dir: &DataDir) -> anyhow::Result<()> {
-    const JOIN: &str = "run the command that `rudder token --control-plane` prints on another server";
-    match &state.stage {
-        Stage::Copying => bail!("the join of this server was interrupted: {JOIN}"),
-        Stage::Recovering => bail!("`rudder member recover` was interrupted: run it again"),
-        Stage::Joining { .. } | Stage::Member | Stage::Removed { .. } => {}
-    }
-    if state.others.is_empty() {
-        return Ok(());
-    }
-    ensure!(is_external || state.external.is_none(), "--etcd-servers is missing: this cluster has an external store");
-    ensure!(!is_external || state.external.is_some(), "--etcd-servers: this cluster's servers use the embedded store");
-    ensure!(
-        !state.has_lost_store(data_dir),
-        "this server is one of several, but its store in {} is gone: mount its disk, or {JOIN}",
-        data_dir.store().display()
-    );
+/// A server that generated keys of its own would be locked out by the others.
+fn check_has_keys(data_dir: &DataDir) -> anyhow::Result<()> {
     for name in ["ca.key", "sa.key", "store-ca.key"] {
         let path = data_dir.pki().join(name);
         ensure!(path.exists(), "{} is missing: copy it from another server", path.display());

@@ -13,6 +13,8 @@
 //! | [`commands`] | `rudder leave`, `rudder member list` and `remove` |
 //! | [`endpoint`] | serves the requests of other servers, on the API server's port |
 //! | [`local`] | this machine's server: waits for a majority, registers, notices its removal |
+//! | [`identity`] | what the plans of the crate `lifecycle` decide on: the record, the disk and the store |
+//! | [`survey`] | asks whether the cluster still serves elsewhere |
 //! | [`enrollment`] | its way from learner to voter |
 //! | [`changes`] | the rules for adding and removing members |
 //! | [`protocol`] | the requests between servers, and their client |
@@ -25,12 +27,14 @@ pub(crate) mod changes;
 pub mod commands;
 pub mod endpoint;
 mod enrollment;
+pub mod identity;
 pub mod local;
 pub(crate) mod lost_disk;
 pub mod peer;
 pub mod protocol;
 pub mod servers;
 pub mod state;
+pub mod survey;
 pub mod token;
 
 use cluster_config::data_dir::DataDir;
@@ -60,5 +64,6 @@ pub fn begin_alone(data_dir: &DataDir) -> anyhow::Result<()> {
     let former = State::read(data_dir)?.unwrap_or_default();
     // After a restore on a new machine the former generation is unknown, but the time is larger.
     let generation = time::OffsetDateTime::now_utc().unix_timestamp().max(former.generation + 1);
-    State { generation, has_had_others: former.has_had_others, ..State::default() }.write(data_dir)
+    node_agent::machine::claim(data_dir)?;
+    State { generation, has_had_others: former.has_had_others, token: former.token, ..State::default() }.write(data_dir)
 }

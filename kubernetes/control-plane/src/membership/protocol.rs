@@ -43,6 +43,17 @@ pub struct Settings {
     pub disabled: Option<String>,
     /// The server's clock, in Unix seconds.
     pub time: i64,
+    /// Missing if the server is of an earlier release.
+    pub roll: Option<Roll>,
+}
+
+/// Tells a machine that has joined before whether it is still a server.
+#[derive(Serialize, Deserialize)]
+pub struct Roll {
+    pub cluster: Option<String>,
+    pub generation: i64,
+    /// The name and the member of each server.
+    pub servers: Vec<(String, Option<u64>)>,
 }
 
 /// The answer to `keys`.
@@ -106,6 +117,11 @@ fn read_pki(data_dir: &DataDir, name: &str) -> anyhow::Result<String> {
     std::fs::read_to_string(&path).with_context(|| path.display().to_string())
 }
 
+/// The other server does not accept the credential.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Unauthorized(String);
+
 /// A client of another server.
 pub struct Remote {
     url: String,
@@ -127,16 +143,24 @@ impl Remote {
         Self::new(url, read_pki(data_dir, "ca.crt")?, credential(data_dir)?)
     }
 
+    /// Has no timeout.
+    pub(super) async fn request(&self, operation: &str, body: Vec<u8>) -> Result<impl AsRef<[u8]> + use<>, Error> {
+        self.client.request_bytes(Method::POST, &format!("{PREFIX}{operation}"), Some(body)).await
+    }
+
     pub async fn call<T: DeserializeOwned>(&self, operation: &str, request: &impl Serialize) -> anyhow::Result<T> {
-        let (path, body) = (format!("{PREFIX}{operation}"), serde_json::to_vec(request)?);
-        let answer = timeout(TIMEOUT, self.client.request_bytes(Method::POST, &path, Some(body))).await;
+        let answer = timeout(TIMEOUT, self.request(operation, serde_json::to_vec(request)?)).await;
         let answer = answer.map_err(|_| Unavailable(format!("{}: no answer in time", self.url)))?.map_err(|error| {
             // The client's message already has its causes.
             let message = format!("{}: {error}", self.url);
-            let is_unavailable = matches!(error, Error::Transport(_)) || error.code() == Some(503);
-            if is_unavailable { Unavailable(message).into() } else { anyhow::anyhow!(message) }
+            match error.code() {
+                Some(401) => Unauthorized(message).into(),
+                Some(503) => Unavailable(message).into(),
+                _ if matches!(error, Error::Transport(_)) => Unavailable(message).into(),
+                _ => anyhow::anyhow!(message),
+            }
         })?;
-        serde_json::from_slice(&answer).with_context(|| self.url.clone())
+        serde_json::from_slice(answer.as_ref()).with_context(|| self.url.clone())
     }
 }
 

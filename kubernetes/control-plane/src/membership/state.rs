@@ -11,6 +11,10 @@ use serde::{Deserialize, Serialize};
 #[serde(default, rename_all = "camelCase")]
 pub struct State {
     pub stage: Stage,
+    /// The cluster's id, once the store has it too.
+    pub cluster: Option<String>,
+    /// The id of the last token that it was a member with.
+    pub token: Option<String>,
     /// Whether it has ever been one of several servers, so that `rudder join` may start it.
     pub has_had_others: bool,
     /// The id of its member in the embedded store.
@@ -85,11 +89,6 @@ impl State {
 
     pub fn is_joining(&self) -> bool {
         matches!(self.stage, Stage::Joining { .. })
-    }
-
-    /// Whether this was one of several members, and the files of its store are gone.
-    pub fn has_lost_store(&self, data_dir: &DataDir) -> bool {
-        self.stage == Stage::Member && self.external.is_none() && !self.others.is_empty() && !data_dir.has_store()
     }
 
     pub fn connect(&self, data_dir: &DataDir) -> anyhow::Result<client::Client> {

@@ -27,6 +27,13 @@ pub struct Token {
     pub authority: String,
 }
 
+impl Token {
+    /// The part that is no secret.
+    pub(crate) fn id(&self) -> &str {
+        self.credential.split('.').next().unwrap_or_default()
+    }
+}
+
 /// A token as it is stored. The times are Unix seconds.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TokenRecord {

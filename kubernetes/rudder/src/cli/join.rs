@@ -12,7 +12,7 @@ use cluster_config::{
 };
 use control_plane::{
     join::prepare,
-    membership::{state::State, token::KIND as SERVER_TOKEN},
+    membership::{identity, state::State, token::KIND as SERVER_TOKEN},
 };
 use host::{files, systemd};
 use node_agent::{join::membership::Membership, node::Node};
@@ -61,7 +61,7 @@ pub async fn run(options: JoinOptions, stop: CancellationToken) -> anyhow::Resul
     }
     check_is_for_worker(&options)?;
     let data_dir = DataDir::at(&options.cluster.node.data.data_dir);
-    ensure!(!data_dir.is_server(), "this machine has a cluster of its own: `rudder reset` removes it");
+    identity::check_worker(&data_dir).await?;
     let Some(planned) = stop.run_until_cancelled(Membership::plan(&options, &data_dir)).await else {
         return Ok(Ending::SUCCESS);
     };

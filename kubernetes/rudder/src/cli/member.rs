@@ -1,8 +1,8 @@
-//! `rudder member` and `rudder leave`.
+//! `rudder member`, `rudder leave` and `rudder adopt`.
 
 use clap::{Args, Subcommand};
 use cluster_config::{data_dir::DataDir, options::DataOptions};
-use control_plane::membership::commands;
+use control_plane::membership::{commands, identity};
 use tokio_util::sync::CancellationToken;
 
 #[derive(Debug, Subcommand)]
@@ -20,7 +20,13 @@ pub enum Command {
     ///
     /// Writes that had not reached this server are lost, so choose the survivor for which `rudder member list` shows
     /// the highest revision. The other servers must join again.
-    Recover(ChangeOptions),
+    Recover {
+        #[command(flatten)]
+        options: ChangeOptions,
+        /// Recovers although something listens at another server's address and does not say that it has no majority.
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 #[derive(Debug, Clone, Args)]
@@ -41,14 +47,18 @@ pub async fn run(command: Command, stop: CancellationToken) -> anyhow::Result<()
             commands::remove(&DataDir::at(&options.data.data_dir), &name, options.yes, &stop).await
         }
         #[cfg(feature = "embedded-store")]
-        Command::Recover(options) => {
-            control_plane::recover::run(&DataDir::at(&options.data.data_dir), options.yes, &stop).await
+        Command::Recover { options, force } => {
+            control_plane::recover::run(&DataDir::at(&options.data.data_dir), options.yes, force, &stop).await
         }
         #[cfg(not(feature = "embedded-store"))]
-        Command::Recover(_) => anyhow::bail!("this program was built without a store"),
+        Command::Recover { .. } => anyhow::bail!("this program was built without a store"),
     }
 }
 
 pub async fn leave(options: &ChangeOptions, stop: &CancellationToken) -> anyhow::Result<()> {
     commands::leave(&DataDir::at(&options.data.data_dir), options.yes, stop).await
+}
+
+pub async fn adopt(options: &ChangeOptions, stop: &CancellationToken) -> anyhow::Result<()> {
+    identity::adopt(&DataDir::at(&options.data.data_dir), options.yes, stop).await
 }

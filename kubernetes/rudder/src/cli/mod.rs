@@ -69,7 +69,7 @@ impl CommandLine {
             #[cfg(feature = "embedded-store")]
             Some(Command::Backups(_)) => true,
             None | Some(Command::Join(_) | Command::Leave(_) | Command::Member(_) | Command::Reset(_)) => true,
-            Some(Command::Token(_) | Command::Kubeconfig(_)) => true,
+            Some(Command::Adopt(_) | Command::Token(_) | Command::Kubeconfig(_)) => true,
             Some(Command::Credentials(_) | Command::ReplaceAuthority { .. }) => true,
             _ => false,
         }
@@ -85,6 +85,11 @@ pub enum Command {
     Token(TokenOptions),
     /// Takes this server out of its cluster, and stops it.
     Leave(member::ChangeOptions),
+    /// Makes a data directory that was moved here this machine's own.
+    ///
+    /// It is refused while the directory's node runs on another machine. On an only server's own machine, it accepts a
+    /// store that was replaced by hand.
+    Adopt(member::ChangeOptions),
     /// Lists and removes servers, and recovers a cluster that has lost their majority.
     #[command(subcommand)]
     Member(member::Command),
@@ -194,6 +199,9 @@ pub fn run() -> ExitCode {
         }
         Some(Command::Leave(options)) => {
             process::run("warn", |stop| async move { member::leave(&options, &stop).await })
+        }
+        Some(Command::Adopt(options)) => {
+            process::run("warn", |stop| async move { member::adopt(&options, &stop).await })
         }
         Some(Command::Member(command)) => process::run("warn", |stop| member::run(command, stop)),
         Some(Command::Reset(options)) => {

@@ -12,6 +12,7 @@ mod credentials;
 mod doctor;
 mod failover;
 mod families;
+mod identity;
 mod ingress;
 mod lifecycle;
 mod machines;
@@ -55,6 +56,8 @@ fn main() -> ExitCode {
             backups::a_lost_cluster_returns_from_s3_and_its_worker_follows,
             membership::a_lost_majority_is_recovered,
             membership::servers_share_an_external_store,
+            identity::copies_and_removed_servers_leave_the_cluster_alone,
+            identity::an_only_server_waits_for_its_disk_and_moves_with_it,
             upgrade::a_cluster_is_upgraded_and_grows_with_its_pods_running,
             releases::data_and_backups_of_earlier_releases_open,
             why::each_fault_is_explained,

@@ -4,7 +4,7 @@ use clap::Arg;
 
 /// A command that is in no group is listed under "Other commands".
 pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
-    ("Machines", &["join", "token", "member", "leave", "reset", "check-config"]),
+    ("Machines", &["join", "token", "member", "leave", "adopt", "reset", "check-config"]),
     ("Troubleshooting", &["status", "doctor", "why", "console"]),
     ("Backups and history", &["backup", "restore", "history", "undelete"]),
     ("Credentials", &["kubeconfig", "certificates", "encrypt-secrets", "rotate", "replace-authority"]),

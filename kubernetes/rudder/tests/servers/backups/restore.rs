@@ -149,7 +149,7 @@ pub async fn in_place(server: &Machine) {
     assert_eq!(server.must("ls /var/lib/rudder/backups | wc -l"), "3");
     server.stop().await;
     server.refused(
-        "timeout 60 rudder --etcd-servers unix:///run/none --backup-dir /var/lib/b",
+        "rudder check-config --etcd-servers unix:///run/none --backup-dir /var/lib/b",
         "only its embedded store",
     );
     server.must("rm /var/lib/rudder/pki/later.key; rudder reset; rudder reset --backups --volumes");

@@ -34,6 +34,7 @@ pub async fn data_and_backups_of_earlier_releases_open(lab: Lab) {
     for archive in archives {
         unpack(&server, &archive);
         server.must("cp -a /var/lib/recorded/rudder/. /var/lib/rudder");
+        server.must("test ! -e /var/lib/rudder/machine.json || rudder adopt --yes");
         server.start("").await;
         has_everything(&server).await;
         server.wipe();

@@ -1,0 +1,166 @@
+//! The identity record, and what else the plans in [`lifecycle::plan`] decide on.
+//!
+//! | part | on the disk | in the store |
+//! |---|---|---|
+//! | cluster | `server.json` | `/rudder/cluster-id` |
+//! | kind of store | `server.json` | |
+//! | member | `server.json` | its own files, and the server's record |
+//! | machine | `machine.json` | the address in the server's record |
+
+use std::{net::IpAddr, path::Path, time::Duration};
+
+use anyhow::Context as _;
+use client::{Client, Compare, Get, Op, Put, Txn};
+use cluster_config::{data_dir::DataDir, options::StoreOptions};
+use lifecycle::{
+    disk::{self, Disk, Record, Role, StoreFiles, StoreKind},
+    plan::{self, Adoption, Start, Stored},
+};
+use node_agent::{machine, removal::CNI_FILE};
+use terminal::confirm;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    peer, protocol, servers,
+    state::{Stage, State},
+    token,
+};
+use crate::halt::{Halt, Removed};
+
+const CLUSTER_KEY: &str = "/rudder/cluster-id";
+/// How long the other servers may delay a command with the question where this server is.
+const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Reads the disk, and leaves its owner at the default.
+pub(crate) fn read_disk(data_dir: &DataDir) -> anyhow::Result<Disk> {
+    let role = match State::read(data_dir)? {
+        Some(state) => Role::Server(record(state)),
+        // The first release wrote no `server.json`.
+        None if data_dir.is_server() => {
+            let is_external = data_dir.external_store_marker().exists() && !data_dir.has_store();
+            Role::Server(Record { store: is_external.then_some(StoreKind::External), ..Record::default() })
+        }
+        None if data_dir.is_worker() => Role::Worker,
+        None => Role::Unused,
+    };
+    Ok(Disk {
+        path: data_dir.path().display().to_string(),
+        role,
+        store: data_dir.has_store().then(|| StoreFiles { member: data_dir.store_member() }),
+        is_restoring: data_dir.restore_marker().exists(),
+        has_pod_network: Path::new(CNI_FILE).exists(),
+        ..Disk::default()
+    })
+}
+
+fn record(state: State) -> Record {
+    Record {
+        stage: match state.stage {
+            Stage::Copying => disk::Stage::Copying,
+            Stage::Joining { .. } => disk::Stage::Joining,
+            Stage::Member => disk::Stage::Member,
+            Stage::Recovering => disk::Stage::Recovering,
+            Stage::Removed { reason } => disk::Stage::Removed(reason),
+        },
+        cluster: state.cluster,
+        store: Some(if state.external.is_some() { StoreKind::External } else { StoreKind::Embedded }),
+        member: state.member,
+        has_others: !state.others.is_empty(),
+        has_had_others: state.has_had_others,
+        has_peer_port: state.peer.is_some(),
+        token: state.token,
+    }
+}
+
+/// Reads the disk, and finds out whose it is. It changes nothing.
+pub async fn observe(data_dir: &DataDir) -> anyhow::Result<Disk> {
+    let mut disk = read_disk(data_dir)?;
+    if !matches!(disk.role, Role::Unused) {
+        let state = State::read(data_dir)?.unwrap_or_default();
+        let listed = timeout(LOCATE_TIMEOUT, listed_address(&state, data_dir)).await.ok().flatten();
+        disk.owner = machine::owner(data_dir, state.peer.map(|peer| peer.ip()).into_iter().chain(listed)).await;
+    }
+    Ok(disk)
+}
+
+/// Where the other servers know this one to be. That is elsewhere if a copy of this directory has been adopted.
+async fn listed_address(state: &State, data_dir: &DataDir) -> Option<IpAddr> {
+    let other = protocol::any_server(&state.others, data_dir).await.ok()?;
+    let url: Option<String> = other.call("locate", &data_dir.node_name(None).ok()?).await.ok()?;
+    Some(peer::address(&url?)?.ip())
+}
+
+/// Decides whether a server starts on this disk, and whether it founds a cluster.
+pub(crate) fn plan_start(disk: &Disk, store: &StoreOptions) -> Result<Start, Halt> {
+    let kind = if store.is_embedded() { StoreKind::Embedded } else { StoreKind::External };
+    plan::start(disk, kind).map_err(|refusal| match disk.record().map(|record| &record.stage) {
+        Some(disk::Stage::Removed(reason)) if !disk.is_restoring => Removed(reason.clone()).into(),
+        _ => refusal.into(),
+    })
+}
+
+/// Checks that the running store is the one that `disk` names.
+pub(super) async fn check_store(disk: &Disk, state: &State, store: &Client) -> anyhow::Result<()> {
+    let mut stored = cluster_id(store).await?.map_or(Stored::Nothing, Stored::Cluster);
+    for prefix in ["/registry/namespaces/", servers::PREFIX] {
+        if stored == Stored::Nothing && !store.get(Get::prefix(prefix).keys_only().limit(1)).await?.kvs.is_empty() {
+            stored = Stored::ClusterWithoutId;
+        }
+    }
+    let kind = if state.external.is_some() { StoreKind::External } else { StoreKind::Embedded };
+    Ok(plan::open_store(disk, kind, &stored)?)
+}
+
+async fn cluster_id(store: &Client) -> anyhow::Result<Option<String>> {
+    let found = store.get(Get::key(CLUSTER_KEY)).await.context("store")?;
+    Ok(found.kvs.first().map(|pair| String::from_utf8_lossy(&pair.value).into_owned()))
+}
+
+/// Returns the cluster's id. A store without one gets the `recorded` id or a new one, unless it is full.
+pub(super) async fn ensure_cluster_id(store: &Client, recorded: Option<String>) -> anyhow::Result<Option<String>> {
+    if let Some(id) = cluster_id(store).await? {
+        return Ok(Some(id));
+    }
+    let put = Op::put(Put::new(CLUSTER_KEY, recorded.clone().unwrap_or_else(|| token::random(32))));
+    if let Err(error) = store.txn(Txn::new().when(Compare::version(CLUSTER_KEY).equals(0)).then(put)).await {
+        tracing::warn!(%error, "the cluster's id is not stored; the next start tries again");
+    }
+    Ok(cluster_id(store).await?.or(recorded))
+}
+
+/// Makes room for the store of a new member.
+pub(crate) fn set_store_aside(data_dir: &DataDir) -> anyhow::Result<()> {
+    let member = data_dir.store().join("member");
+    if plan::keeps_store(&read_disk(data_dir)?) {
+        return data_dir.keep_as_former_store(&member);
+    }
+    Ok(kubelet::remove_tree(&member)?)
+}
+
+/// Refuses a worker's join or start on a server, and on a copy of another worker.
+pub async fn check_worker(data_dir: &DataDir) -> anyhow::Result<()> {
+    Ok(plan::join_worker(&observe(data_dir).await?)?)
+}
+
+/// `rudder adopt`
+pub async fn adopt(data_dir: &DataDir, is_confirmed: bool, stop: &CancellationToken) -> anyhow::Result<()> {
+    let path = data_dir.path().display();
+    let adoption = plan::adopt(&observe(data_dir).await?)?;
+    let _lock = data_dir.lock()?;
+    if !is_confirmed {
+        let consequences = format!(
+            "This machine takes the place of the one that has used {path}.\n\
+             Any other machine with a copy of that directory must stay off, or be reset."
+        );
+        confirm::ask(&consequences, stop).await?;
+    }
+    if adoption == Adoption::MachineAndStore
+        && let Some(state) = State::read(data_dir)?
+    {
+        State { cluster: None, member: None, ..state }.write(data_dir)?;
+    }
+    machine::adopt(data_dir)?;
+    println!("{path} now belongs to this machine. Start rudder.");
+    Ok(())
+}

@@ -1,0 +1,86 @@
+//! A start, a join, a reset and a recovery check the identity record. Each refusal's cure is run.
+
+use api_client::resource::CONFIG_MAPS;
+use serde_json::json;
+use testkit::{Lab, Machine, lan::SHARED, until};
+
+const DATA: &str = "/var/lib/rudder";
+
+/// Runs a command that must be refused with `cause` and leave the data directory as it is.
+#[track_caller]
+fn refused_without_a_change(machine: &Machine, command: &str, cause: &str) {
+    let checksum = format!("find {DATA} -type f ! -name rudder.lock ! -name disk-reserve | sort | xargs -r cksum");
+    let before = machine.must(&checksum);
+    machine.refused(&format!("timeout 100 rudder {command}"), cause);
+    assert_eq!(machine.must(&checksum), before);
+}
+
+fn copy_data(from: &Machine, to: &Machine) {
+    from.must(&format!("tar -C /var/lib --exclude=rudder/backups -Scf {SHARED}/data.tar rudder"));
+    to.must(&format!("tar -C /var/lib -xf {SHARED}/data.tar; rm {SHARED}/data.tar"));
+}
+
+async fn has_the_object(server: &Machine) {
+    server.client().get(&CONFIG_MAPS, "default", "kept").await.unwrap();
+}
+
+pub async fn an_only_server_waits_for_its_disk_and_moves_with_it(lab: Lab) {
+    let [old, new] = lab.machines();
+    old.start("").await;
+    let object = json!({"metadata": {"name": "kept", "namespace": "default"}});
+    old.client().create(&CONFIG_MAPS, &object).await.unwrap();
+    old.stop().await;
+
+    refused_without_a_change(&old, "--etcd-servers unix:///run/none", "set --etcd-servers as it was");
+    for (disk, cause) in [(&*format!("{DATA}/store"), "is gone: mount its disk"), (DATA, "holds none: mount its disk")]
+    {
+        old.must(&format!("mount -t tmpfs -o mode=755 none {disk}"));
+        refused_without_a_change(&old, "", cause);
+        old.must(&format!("umount {disk}"));
+    }
+    copy_data(&old, &new);
+    old.must("hostname renamed");
+    old.start("").await;
+    has_the_object(&old).await;
+
+    refused_without_a_change(&new, "", "is a copy: its node runs at 10.88.0.1");
+    refused_without_a_change(&new, "adopt --yes", "is a copy");
+    old.power_off();
+    refused_without_a_change(&new, "", "run `rudder adopt`");
+    new.must("rudder adopt --yes");
+    new.start("").await;
+    has_the_object(&new).await;
+}
+
+pub async fn copies_and_removed_servers_leave_the_cluster_alone(lab: Lab) {
+    let [first, second, copy] = lab.machines();
+    let is_member = || first.must("rudder member list").contains(second.name());
+    first.start("").await;
+    let join = first.join_arguments("--control-plane");
+    second.start(&join).await;
+    second.stop().await;
+    copy_data(&second, &copy);
+    for command in ["", &join, "leave --yes", "member recover --yes"] {
+        refused_without_a_change(&copy, command, "belongs to another machine");
+    }
+
+    // The other server runs, and gives no answer that this one can trust.
+    second.must(&format!("cd {DATA}/pki; mv ca.crt /run; cp front-proxy-ca.crt ca.crt"));
+    refused_without_a_change(&second, "member recover --yes", "may still run at https://10.88.0.1:6443");
+    second.must(&format!("mv /run/ca.crt {DATA}/pki"));
+    second.start(&join).await;
+    assert!(copy.must("rudder reset --yes").contains("m2 stays a server"));
+    assert!(is_member());
+
+    // It is removed without learning of it, as if it had been off.
+    let state = second.must(&format!("cat {DATA}/server.json"));
+    until("it is removed", async || first.run("rudder member remove m2 --yes").0).await;
+    second.exited().await;
+    refused_without_a_change(&second, &join, "removed from the cluster");
+    assert!(!is_member());
+    second.write(&format!("{DATA}/server.json"), state);
+    second.must(&format!("mkdir {DATA}/store/former; touch {DATA}/store/former/lost-writes"));
+    second.join_server(&first, "").await;
+    assert!(is_member());
+    second.must(&format!("cd {DATA}/store; test -e former/lost-writes; test -e former-2/identity"));
+}
