@@ -160,6 +160,7 @@ async fn run_parts(
         runtime_name: version.runtime_name,
         machine,
         node_addresses: addresses,
+        pods: Informer::start(client.clone(), selection),
         services: client.informer(),
         objects: objects::ObjectCache::new(client.clone()),
         volumes: volume::manager::VolumeManager::default(),
@@ -178,7 +179,6 @@ async fn run_parts(
         options,
     });
     let stats = StatsProvider::new(host.clone());
-    let pods = Informer::start(client.clone(), selection);
     let plugin_handlers: Vec<(_, Arc<dyn plugins::Handler>)> = vec![
         ("CSIPlugin", host.csi.clone()),
         ("DevicePlugin", host.devices.plugin_handler()),
@@ -216,7 +216,7 @@ async fn run_parts(
             log::rotate_logs(host.clone()),
             eviction::run(host.clone(), stats.clone(), pressure_sender),
             shutdown::run(host.clone(), shutdown),
-            pod::run(host.clone(), pods, termination_requests),
+            pod::run(host.clone(), host.pods.clone(), termination_requests),
         )
     };
     tokio::select! {

@@ -47,10 +47,6 @@ impl AdmittedPods {
         self.0.lock().pods.insert(pod.metadata.uid.clone(), Arc::new(pod.clone()));
     }
 
-    pub fn contains(&self, uid: &str) -> bool {
-        self.0.lock().pods.contains_key(uid)
-    }
-
     pub fn remove(&self, uid: &str) {
         let mut state = self.0.lock();
         state.pods.remove(uid);

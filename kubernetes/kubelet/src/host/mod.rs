@@ -63,6 +63,8 @@ pub struct Host {
     pub machine: Machine,
     pub allocatable: Amounts,
     pub node_addresses: Vec<String>,
+    /// The API server's pods that are bound to this node.
+    pub pods: Informer<Pod>,
     pub services: Informer<Service>,
     pub objects: ObjectCache,
     pub volumes: VolumeManager,

@@ -386,7 +386,6 @@ pub async fn a_pod_that_ran_before_a_reboot_keeps_its_volume(api: &Api, kubelet:
     println!("pods::a_pod_that_ran_before_a_reboot_keeps_its_volume: ok");
 }
 
-/// Leaves its pod running, for the reset.
 /// As after a restore of the cluster, which brings back the predecessor of a running pod.
 pub async fn a_pod_waits_for_an_orphan_on_its_volume(api: &Api, kubelet: &mut Kubelet) {
     sh("mkdir /run/data/contested");
@@ -400,15 +399,26 @@ pub async fn a_pod_waits_for_an_orphan_on_its_volume(api: &Api, kubelet: &mut Ku
 
     kubelet.stop().await;
     api.delete("pods", "successor");
-    let pod = Pod::new(api, "predecessor", "cat /contested/file", volumes).create();
+    let mut pod = Pod::new(api, "predecessor", "cat /contested/file", volumes.clone()).create();
     *kubelet = Kubelet::start(api);
     pod.is_held_up_by("still in use by the deleted pod successor").await;
     sh("rm /run/out/successor");
     assert_eq!(pod.output().await, "data");
+
+    // A pod that is terminating in the API server is no orphan, and shares its volume.
+    kubelet.stop().await;
+    pod.object["metadata"]["deletionTimestamp"] = "2100-01-01T00:00:00Z".into();
+    pod.object["metadata"]["deletionGracePeriodSeconds"] = 600.into();
+    let (pod, sharer) = (pod.create(), Pod::new(api, "sharer", "cat /contested/file", volumes).create());
+    *kubelet = Kubelet::start(api);
+    assert_eq!(sharer.output().await, "data");
+    assert!(api.events("sharer").iter().all(|message| !message.contains("still in use")));
+    sharer.delete().await;
     pod.delete().await;
     println!("pods::a_pod_waits_for_an_orphan_on_its_volume: ok");
 }
 
+/// Leaves its pod running, for the reset.
 pub async fn a_restart_changes_no_ownership(api: &Api, kubelet: &mut Kubelet) {
     sh("mkdir /run/data/kept");
     let volumes = vec![

@@ -144,6 +144,8 @@ pub struct PodVolumes {
     objects: Vec<(Arc<Entry>, Option<Str>)>,
     /// Keeps other pods off the pod's ReadWriteOncePod volumes.
     exclusive: Vec<Arc<String>>,
+    /// When the pod began to wait for an orphan on one of its volumes.
+    orphan_found: Option<Instant>,
     operations: Operations,
     metrics: VolumeMetrics,
 }
@@ -398,7 +400,7 @@ impl PodVolumes {
             }
         }
         if first_use {
-            orphaned_users::check(host, pod, &persistent).await?;
+            orphaned_users::check(host, pod, &persistent, &mut self.orphan_found).await?;
         }
         if persistent.is_read_write_once_pod() {
             match host.exclusive_volumes.acquire(bound_name, pod.uid()) {
