@@ -96,10 +96,7 @@ pub async fn secure(
     is_deleting: bool,
     dry_run: bool,
 ) -> anyhow::Result<Data> {
-    let name = stored.text("/spec/volumeName");
-    if name.is_empty() {
-        return Ok(Data::Unchanged);
-    }
+    let Some(name) = bound_volume(stored) else { return Ok(Data::Unchanged) };
     for _ in 0..ATTEMPTS {
         // The volume is read first: its resourceVersion guards the write against a claim that binds it meanwhile.
         let volume = find(client, &PERSISTENT_VOLUMES, "", name).await?;
@@ -125,6 +122,11 @@ pub async fn secure(
         }
     }
     bail!("its volume {name} keeps changing")
+}
+
+/// A claim's author may name any volume. Only the status says that the claim was given it.
+fn bound_volume(claim: &Object) -> Option<&str> {
+    (claim["status"]["phase"] == "Bound").then(|| claim.text("/spec/volumeName"))
 }
 
 async fn last_known(past: &Past, name: &str) -> anyhow::Result<Volume> {
@@ -228,6 +230,15 @@ mod tests {
         });
         apply_merge_patch(&mut volume, changes).unwrap();
         volume
+    }
+
+    #[test]
+    fn a_claim_that_only_asked_for_a_volume_has_no_right_to_it() {
+        for (phase, expected) in [("Pending", None), ("Lost", None), ("Bound", Some("v"))] {
+            let mut claim = claim("v");
+            claim["status"] = json!({"phase": phase});
+            assert_eq!(bound_volume(&claim), expected, "{phase}");
+        }
     }
 
     #[test]
