@@ -43,6 +43,11 @@ impl Version {
     pub fn written(revision: i64, time: Option<Time>, value: Option<Bytes>) -> Self {
         Self { revision, time, value, is_restored: false, known_until: revision }
     }
+
+    /// Whether other versions may have been written between `before` and this one, in revisions that no record has.
+    pub fn follows_gap(&self, before: &Self) -> bool {
+        !self.is_restored && before.known_until + 1 < self.revision
+    }
 }
 
 /// Returns the versions, oldest first.
@@ -147,6 +152,20 @@ mod tests {
                 assert_eq!(state, Some(version.value.as_ref()), "seed {seed}: {version:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_deletion_between_two_records_may_hide_later_versions() {
+        let follows_gap = |store: u64, revisions: RangeInclusive<i64>, writes: Vec<Version>| {
+            let put = vec![Version::written(5, None, Some("a".into()))];
+            let before = Record { store: 1, revisions: 1..=10, began: None, initial: None, writes: put };
+            let initial = (!writes.is_empty()).then(|| (5, "a".into()));
+            let versions = merge(vec![before, Record { store, revisions, began: None, initial, writes }]);
+            versions[1].follows_gap(&versions[0])
+        };
+        assert!(follows_gap(1, 20..=30, Vec::new()));
+        assert!(!follows_gap(1, 20..=30, vec![Version::written(21, None, None)]));
+        assert!(!follows_gap(2, 20..=30, Vec::new()), "a restore has removed the key");
     }
 
     #[test]

@@ -113,7 +113,15 @@ async fn before_deletion(past: &Past, target: &Target) -> anyhow::Result<Goal> {
             first = versions.iter().position(|original| original.value == version.value).unwrap_or(first);
         }
         if first == 0 || !is_deleting(first - 1).await? {
-            return Ok(Goal::Revision(versions[first.saturating_sub(1)].known_until));
+            let before = &versions[first.saturating_sub(1)];
+            ensure!(
+                !versions[first].follows_gap(before),
+                "{} was deleted during a gap in the backups, so its last changes may be missing; --at {} takes the \
+                 newest state that is known",
+                target.shown,
+                before.known_until
+            );
+            return Ok(Goal::Revision(before.known_until));
         }
         first -= 1;
     }
