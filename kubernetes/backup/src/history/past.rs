@@ -160,8 +160,14 @@ impl Past {
     fn valid_until(&self, covered: &Coverage<'_>) -> i64 {
         let (first, last) = (covered.span.first.revision, covered.span.last.revision);
         let replaces = |other: &Coverage<'_>| {
-            (other.member.cluster, other.member.member) == (covered.member.cluster, covered.member.member)
-                && other.chain.manifest.began > covered.chain.manifest.began
+            // The clock may have been wrong, so it orders only the chains of different series.
+            let is_later = if std::ptr::eq(other.member, covered.member) {
+                other.chain.number > covered.chain.number
+            } else {
+                other.chain.manifest.began > covered.chain.manifest.began
+            };
+            is_later
+                && (other.member.cluster, other.member.member) == (covered.member.cluster, covered.member.member)
                 && other.span.first.revision < last
                 && other.span.last.revision > first
         };
