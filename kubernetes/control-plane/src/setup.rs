@@ -22,7 +22,7 @@ use time::OffsetDateTime;
 use tokio::time::timeout;
 
 /// `admin.conf` is checked for expiry whenever the clock has moved by this much, be it that it was set.
-const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Timers do not notice that the clock is set.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -40,6 +40,7 @@ impl Setup {
     /// Tries once before the other components start, since they need its permissions. After a failure it retries in the
     /// background: the cause may be an admission webhook whose pods are down until the kubelet runs.
     pub async fn start(self, supervisor: &mut Supervisor) {
+        let started = OffsetDateTime::now_utc();
         if self.reconcile().await.is_err() {
             let setup = self.clone();
             supervisor.spawn("add-ons", move |stop| {
@@ -56,12 +57,13 @@ impl Setup {
         supervisor.spawn("admin.conf", move |stop| {
             let setup = self.clone();
             async move {
-                let mut checked: Option<OffsetDateTime> = None;
+                // The first check is that of `reconcile`, which waits until the group has its permissions.
+                let mut checked = started;
                 while timeout(CLOCK_POLL_INTERVAL, stop.cancelled()).await.is_err() {
                     let now = OffsetDateTime::now_utc();
-                    if checked.is_none_or(|checked| (now - checked).unsigned_abs() >= RENEWAL_CHECK_INTERVAL) {
+                    if (now - checked).unsigned_abs() >= RENEWAL_CHECK_INTERVAL {
                         setup.write_admin_conf()?;
-                        checked = Some(now);
+                        checked = now;
                     }
                 }
                 anyhow::Ok(())
