@@ -282,10 +282,11 @@ fn generated_name(pem: &str, common_name: &str) -> Option<String> {
     let der = der(pem).ok().filter(|_| pem_blocks(pem).len() == 1)?;
     let certificate = parse(&der).ok().filter(|certificate| certificate.subject() == certificate.issuer())?;
     let name = certificate.subject().to_string().strip_prefix("CN=")?.to_owned();
-    // kubeadm's authorities have the same names. In Rudder's, the serial number is a hash of the public key.
+    // kubeadm's authorities have the same names. In Rudder's, the serial number is a hash of the public key, without
+    // its highest bit and any leading zeros.
     let hash = Sha256::digest(&certificate.public_key().subject_public_key.data);
     let period = certificate.validity();
-    let is_generated = certificate.raw_serial().ends_with(&hash[1..20])
+    let is_generated = certificate.raw_serial().ends_with(&hash[8..20])
         && period.not_after.to_datetime() - period.not_before.to_datetime() >= LIFETIME;
     (is_generated && name.split('@').next() == Some(common_name)).then_some(name)
 }
