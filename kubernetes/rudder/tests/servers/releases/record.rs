@@ -62,7 +62,7 @@ pub async fn record(server: &Machine, archive: &str) {
     let is_stored = |text: &str| server.run(&format!("grep -rqF '{text}' /var/lib/rudder")).0;
     assert!(is_stored("k8s:enc:secretbox") && !is_stored(&BASE64_STANDARD.encode(PASSWORD)), "Secrets are encrypted");
     server.write(&format!("/var/lib/{OBJECTS}"), serde_json::to_vec_pretty(&objects).unwrap());
-    let options = "--sparse --sort=name --numeric-owner --mtime='9 years ago' -I 'gzip -9n'";
+    let options = "--exclude=disk-reserve --sparse --sort=name --numeric-owner --mtime='9 years ago' -I 'gzip -9n'";
     server.must(&format!("tar -C /var/lib {options} -cf '{archive}' rudder {OBJECTS}"));
     server.power_off();
 }
