@@ -8,6 +8,8 @@ use schema::ObjectExt as _;
 use serde_json::json;
 use testkit::{Lab, eventually, until};
 
+use crate::doctor::SHIFTED;
+
 const CONFIG: &str = "
 cluster-domain: own.test
 disable: [metrics]
@@ -21,8 +23,6 @@ resources:
   providers: [{aescbc: {keys: [{name: one, secret: MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=}]}}]
 ";
 const WEBHOOKS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
-const SIX_YEARS_AHEAD: &str =
-    "LD_PRELOAD=$(echo /usr/lib/*/faketime/libfaketimeMT.so.1) DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 FAKETIME=+6y";
 
 pub async fn a_server_starts_without_cluster_info_free_space_or_a_right_clock(lab: Lab) {
     let server = lab.machine();
@@ -42,7 +42,7 @@ pub async fn a_server_starts_without_cluster_info_free_space_or_a_right_clock(la
     server.stop().await;
     server.write("/etc/rudder/config.yaml", CONFIG.lines().last().unwrap());
     let authority = server.must("cat /var/lib/rudder/pki/ca.crt");
-    server.spawn_with(SIX_YEARS_AHEAD, "");
+    server.spawn_with(&format!("{SHIFTED}=+6y"), "");
     until("admin.conf has the renewed authority", async || {
         assert!(server.is_running());
         let config = fs::read_to_string(server.path(testkit::ADMIN_CONF)).unwrap();
