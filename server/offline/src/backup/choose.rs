@@ -82,7 +82,8 @@ impl<'a> Chooser<'a> {
         let is_current = |head: &&Covered<'a>| {
             head.member.member == latest.member.member || restored.is_none_or(|time| head.span.last.time >= time)
         };
-        heads().filter(is_current).max_by_key(|head| head.span.last.revision)
+        // Changes to users, roles and leases make no revision.
+        heads().filter(is_current).max_by_key(|head| (head.span.last.revision, head.span.last.index))
     }
 
     /// The segments that [`choose`](Self::choose) reads, with their sources, for a caller that must download them.

@@ -159,3 +159,12 @@ fn the_member_that_knew_most_is_newest_unless_the_cluster_was_restored_since() {
     behind.chain(3, 2, 50, reason::RESTORED);
     assert_eq!(choose(&[&ahead, &behind], Goal::Newest), Ok((1, 2)));
 }
+
+#[test]
+fn of_members_at_one_revision_the_one_with_more_entries_is_newest() {
+    let (mut ahead, mut behind) = (History::new(1), History::new(2));
+    ahead.chain(1, 1, 0, "").run(&[10, 20]);
+    ahead.member.chains[0].segments[0].manifest.last_revision = 2;
+    behind.chain(2, 1, 0, "").run(&[10]);
+    assert_eq!(choose(&[&ahead, &behind], Goal::Newest), Ok((0, 1)));
+}
