@@ -132,6 +132,11 @@ impl Catalog {
     }
 
     fn read_chain(&mut self, number: u64, dir: &Path) -> Option<Chain> {
+        // A crash or a full disk can leave a chain's folder before its first file. It hides no state.
+        let has_no_data = [bases(dir), segments(dir)].iter().all(|found| found.as_ref().is_ok_and(Vec::is_empty));
+        if has_no_data && !dir.join(CHAIN_MANIFEST).exists() {
+            return None;
+        }
         let manifest = self.take(required(&dir.join(CHAIN_MANIFEST)))?;
         let mut chain = Chain { number, dir: dir.into(), manifest, bases: Vec::new(), segments: Vec::new() };
         for (_, base_dir) in self.take(bases(dir)).unwrap_or_default() {

@@ -324,6 +324,14 @@ mod tests {
     }
 
     #[test]
+    fn a_chain_that_was_interrupted_before_its_first_file_is_no_damage() {
+        let member = member();
+        fs::create_dir(member.backups().join("1/2").join(chain_name(3))).unwrap();
+        let catalog = Catalog::read(&member.backups()).unwrap();
+        assert_eq!(catalog.choose(Goal::Newest, None, None).unwrap().chain.number, 2);
+    }
+
+    #[test]
     fn a_burst_displaces_its_own_start_and_not_the_backups_before_it() {
         let covered = covered_after_a_burst(Duration::from_secs(86_400), 1);
         assert_eq!(covered[..2], [(1, 26), (26, 51)]);
