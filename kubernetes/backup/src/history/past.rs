@@ -131,17 +131,14 @@ impl Past {
         all.retain(|(last, covered)| covered.span.first.revision <= *last);
         all.sort_by_key(|(last, covered)| (covered.span.first.revision, -last));
         let mut read = RangeInclusive::new(0, 0);
-        for (last, Coverage { series, member, chain, span }) in all {
+        for (last, covered) in all {
+            let Coverage { member, span, .. } = &covered;
             // Servers that share a directory have the same revisions.
             if read.contains(&last) {
                 continue;
             }
             read = span.first.revision..=last;
-            series.fetch(|path| path.starts_with(&member.dir)).await?;
-            let found = self.in_scratch(|dir, progress| {
-                history::versions((member, chain, &span), key.as_bytes(), dir, progress)
-                    .map_err(|error| anyhow!(series.explain(&error)))
-            })?;
+            let found = self.versions_in(&covered, key).await?;
             let mut found = found.into_iter().filter(|version| version.revision <= last).peekable();
             let initial = found.next_if(|version| version.time.is_none());
             records.push(Record {
@@ -153,6 +150,28 @@ impl Past {
             });
         }
         Ok(versions::merge(records))
+    }
+
+    /// The versions of a key in the last timeline that has it and that a rollback has abandoned.
+    pub(super) async fn abandoned_versions(&self, key: &str) -> anyhow::Result<Vec<Version>> {
+        let is_abandoned = |covered: &Coverage<'_>| self.valid_until(covered) < covered.span.last.revision;
+        let mut abandoned: Vec<Coverage<'_>> = self.backups.coverage().filter(is_abandoned).collect();
+        while let Some(covered) = abandoned.pop() {
+            let found = self.versions_in(&covered, key).await?;
+            if !found.is_empty() {
+                return Ok(found.into_iter().map(|old| Version::written(old.revision, old.time, old.value)).collect());
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    async fn versions_in(&self, covered: &Coverage<'_>, key: &str) -> anyhow::Result<Vec<history::Version>> {
+        let Coverage { series, member, chain, span } = covered;
+        series.fetch(|path| path.starts_with(&member.dir)).await?;
+        self.in_scratch(|dir, progress| {
+            history::versions((*member, *chain, span), key.as_bytes(), dir, progress)
+                .map_err(|error| anyhow!(series.explain(&error)))
+        })
     }
 
     /// The last revision of a span that the cluster has built on. A server that is rolled back to a disk image uses the

@@ -49,8 +49,12 @@ pub struct Options {
 pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<()> {
     let past = Past::open(&options.past, stop).await?;
     let target = options.selection.resolve(&past).await?;
-    let versions = past.versions(&target.key).await?;
-    ensure!(!versions.is_empty(), "no version of {} is known; {}", target.shown, past.extent());
+    let mut versions = past.versions(&target.key).await?;
+    if versions.is_empty() {
+        versions = past.abandoned_versions(&target.key).await?;
+        ensure!(!versions.is_empty(), "no version of {} is known; {}", target.shown, past.extent());
+        eprintln!("These versions were lost when the server was rolled back; --at REVISION prints one.");
+    }
     let text = match options.at {
         Some(at) => yaml(&object_at(&past, &target, versions, at).await?, None, options.show_secrets),
         None => list(options, &past, &target, &versions).await?,
