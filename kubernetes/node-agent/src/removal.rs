@@ -26,5 +26,7 @@ pub async fn remove_node(options: &NodeOptions, kubelet: &kubelet::Options) -> a
     node::dns::remove().await?;
     ingress::node::remove().await?;
     hosts::uninstall()?;
-    Ok(network::remove_all(&conf_dir).await?)
+    network::remove_all(&conf_dir).await?;
+    // The runtime may have another directory by now, and this file keeps a new cluster from being founded.
+    Ok(host::files::remove(CNI_FILE.as_ref())?)
 }

@@ -49,7 +49,11 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
     let backups = backup::on_disk::kept_in(&data_dir);
     #[cfg(not(feature = "embedded-store"))]
     let backups = Vec::<PathBuf>::new();
-    if !is_rudders {
+    let has_pod_network = Path::new(CNI_FILE).exists();
+    // A start that finds a pod network without a cluster leaves its lock file, and names this command as the cure.
+    // The directory may have other entries, such as a new disk's `lost+found`. They stay.
+    let was_start_refused = has_pod_network && data_dir.lock_file().exists();
+    if !is_rudders && !was_start_refused {
         let mut kept = vec![VOLUMES.into(), data_dir.lock_file(), data_dir.images()];
         if data_dir.external_store_marker().exists() {
             kept.extend([data_dir.external_store_marker(), data_dir.pki()]);
@@ -60,7 +64,7 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
         ensure!(is_unused, "--data-dir {shown} is not a data directory of Rudder; nothing was removed");
     }
     // Without a trace of Rudder the pods on this machine belong to another installation.
-    let has_node = is_rudders || Path::new(CNI_FILE).exists();
+    let has_node = is_rudders || has_pod_network;
     let volumes = volumes()?;
     if !has_node && (volumes.is_empty() || !options.volumes) && (backups.is_empty() || !options.backups) {
         println!("nothing to remove: {shown} holds no cluster");

@@ -50,6 +50,13 @@ pub async fn an_only_server_waits_for_its_disk_and_moves_with_it(lab: Lab) {
     new.must("rudder adopt --yes");
     new.start("").await;
     has_the_object(&new).await;
+
+    // The former machine gets a new disk, for a new cluster.
+    old.power_on();
+    old.must(&format!("mount -t tmpfs -o mode=755 none {DATA}; mkdir {DATA}/lost+found {DATA}/store"));
+    refused_without_a_change(&old, "", "`rudder reset`");
+    old.must(&format!("rudder reset --yes; test -d {DATA}/lost+found; umount {DATA}; rm -r {DATA}/*"));
+    old.start("").await;
 }
 
 pub async fn copies_and_removed_servers_leave_the_cluster_alone(lab: Lab) {
