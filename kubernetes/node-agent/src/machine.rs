@@ -15,11 +15,13 @@ use host::{address, files, name};
 use http::Method;
 use lifecycle::machine::{Machine, Owner};
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::{net::TcpStream, time::timeout};
 
 use crate::node::Node;
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer, so that a node under load is not taken for one that is off.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_KUBELET_PORT: u16 = 10250;
 /// Name prefixes of network cards. Bridges and tunnels are left out: a clone derives the same addresses for them.
 const CARD_PREFIXES: [&str; 4] = ["eth", "en", "em", "wl"];
@@ -68,6 +70,9 @@ pub async fn owner(data_dir: &DataDir, further: impl IntoIterator<Item = IpAddr>
 
 /// Any HTTP response will do: it follows a handshake with the cluster's certificate for that node.
 async fn runs_at(node: &str, kubelet: SocketAddr, data_dir: &DataDir) -> bool {
+    if !matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(kubelet)).await, Ok(Ok(_))) {
+        return false;
+    }
     let authority = if data_dir.is_worker() { data_dir.authority() } else { data_dir.pki().join("ca.crt") };
     let Ok(authority) = fs::read(authority) else { return false };
     let mut config = ClientConfig::default();
@@ -75,7 +80,7 @@ async fn runs_at(node: &str, kubelet: SocketAddr, data_dir: &DataDir) -> bool {
     config.trust.authorities = Some(authority);
     config.tls_server_name = Some(node.to_owned());
     let Ok(client) = config.connect() else { return false };
-    let response = timeout(PROBE_TIMEOUT, client.request_bytes(Method::GET, "/healthz", None)).await;
+    let response = timeout(RESPONSE_TIMEOUT, client.request_bytes(Method::GET, "/healthz", None)).await;
     matches!(response, Ok(Ok(_) | Err(Error::Status { .. })))
 }
 
