@@ -149,10 +149,16 @@ pub async fn adopt(data_dir: &DataDir, is_confirmed: bool, stop: &CancellationTo
     let adoption = plan::adopt(&observe(data_dir).await?)?;
     let _lock = data_dir.lock()?;
     if !is_confirmed {
-        let consequences = format!(
-            "This machine takes the place of the one that has used {path}.\n\
-             Any other machine with a copy of that directory must stay off, or be reset."
-        );
+        let consequences = match adoption {
+            Adoption::Machine => format!(
+                "This machine takes the place of the one that has used {path}.\n\
+                 Any other machine with a copy of that directory must stay off, or be reset."
+            ),
+            Adoption::MachineAndStore => format!(
+                "{path} is this machine's already. Its next start accepts the store of another cluster.\n\
+                 The pods that this store does not have then end, on all nodes."
+            ),
+        };
         confirm::ask(&consequences, stop).await?;
     }
     if adoption == Adoption::MachineAndStore
