@@ -155,10 +155,7 @@ async fn ask(server: &str, token: &Token, state: &State, data_dir: &DataDir) -> 
     if is_other {
         return Ok(Reply::OtherCluster);
     }
-    let Some(roll) = roll else { return Ok(Reply::Unknown) };
-    if roll.generation < state.generation {
-        return Ok(Reply::Outdated);
-    }
+    let Some(roll) = roll.filter(|roll| roll.generation >= state.generation) else { return Ok(Reply::Unknown) };
     let own_name = data_dir.node_name(None)?;
     let is_own = |(name, member): &(String, Option<u64>)| match state.member {
         Some(_) => *member == state.member,

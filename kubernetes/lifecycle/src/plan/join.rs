@@ -20,11 +20,9 @@ pub enum Join {
 /// What the server that the token is for says about a machine that has a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reply {
-    /// It was not asked, did not answer, or did not take the token.
+    /// It was not asked, did not answer, did not take the token, or has missed this server's recovery or restore.
     Unknown,
     OtherCluster,
-    /// It belongs to the cluster as it was before this server's recovery or restore.
-    Outdated,
     IsMember,
     IsNoMember,
     /// It lists this server, which has missed a rotation.

@@ -90,9 +90,8 @@ impl World {
 
     fn join(&mut self, index: usize, token: &Token, steps: Steps) -> Outcome {
         let (disk, data) = (self.observe(index), self.hosts[index].data.clone());
-        let reply = match self.serving() {
+        let reply = match self.serving().filter(|group| *group >= data.group) {
             None => Reply::Unknown,
-            Some(group) if group < data.group => Reply::Outdated,
             Some(group) if !self.groups[group].members.contains(&data.member) => Reply::IsNoMember,
             Some(group) if self.groups[group].keys != data.keys => Reply::RejectsKeys,
             Some(_) => Reply::IsMember,
