@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tonic::Status;
 
-use super::{recent::SharedEvent, watcher::Watcher};
+use super::{History, recent::SharedEvent, watcher::Watcher};
 
 /// Events that may wait, in bytes. Those of several watchers count for each, though they are shared.
 const BYTES_MAX: usize = 4 << 20;
@@ -18,6 +18,9 @@ const BYTES_MAX: usize = 4 << 20;
 const ITEM_OVERHEAD: usize = 64;
 /// Answers that may wait before the next request is read.
 const ANSWERS_MAX: usize = 128;
+/// The size at which a response with previous values is cut. Their size is known only once they are read: the event of
+/// a deletion is tiny, whatever it has deleted.
+const WITH_PREVIOUS_BYTES: usize = 2 << 20;
 
 /// Events for one watcher, to be sent in one response.
 #[derive(Debug, Clone)]
@@ -28,6 +31,29 @@ pub struct Delivery {
     pub bytes: usize,
     /// The store's revision when they were delivered.
     pub revision: i64,
+}
+
+impl Delivery {
+    /// Cuts it between two revisions if previous values make it large, and returns the later part.
+    pub fn split_off(&mut self, history: &dyn History) -> Option<Delivery> {
+        if !self.watcher.watch.previous {
+            return None;
+        }
+        let mut bytes = 0;
+        let last = self.events.windows(2).position(|pair| {
+            // Encoding the response meets the same error, and reports it.
+            bytes += pair[0].encoded_with_previous(history).map_or(0, |encoded| encoded.len());
+            bytes >= WITH_PREVIOUS_BYTES && pair[0].revision() < pair[1].revision()
+        })?;
+        let part = |events: &[Arc<SharedEvent>]| Delivery {
+            bytes: events.iter().map(|event| event.size()).sum(),
+            events: Arc::new(events.to_vec()),
+            ..self.clone()
+        };
+        let (first, rest) = (part(&self.events[..=last]), part(&self.events[last + 1..]));
+        *self = first;
+        Some(rest)
+    }
 }
 
 #[derive(Debug)]

@@ -233,9 +233,12 @@ impl Responses {
     }
 
     fn take_item(&mut self) -> Option<Item> {
-        let item = self.items.pop_front();
-        if let Some(Item::Events(delivery)) = &item {
+        let mut item = self.items.pop_front();
+        if let Some(Item::Events(delivery)) = &mut item {
             delivery.watcher.sent_events();
+            if let Some(rest) = delivery.split_off(self.hub.history().as_ref()) {
+                self.items.push_front(Item::Events(rest));
+            }
         }
         item
     }

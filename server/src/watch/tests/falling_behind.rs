@@ -52,6 +52,22 @@ async fn more_events_in_memory_than_are_read_in_one_go_come_without_a_gap() {
 }
 
 #[tokio::test]
+async fn a_backlog_of_large_deletions_comes_in_small_responses() {
+    let (hub, history) = hub_at(0);
+    (0..1000).for_each(|_| hub.applied(history.delete("k")));
+    let mut client = Client::open(&hub, TestMember::new());
+    client.create(WatchCreateRequest { key: "k".into(), start_revision: 2, prev_kv: true, ..Default::default() });
+    client.created().await;
+    let mut revisions: Vec<i64> = Vec::new();
+    while revisions.len() < 1000 {
+        let events = events(&client.next().await);
+        assert!(events.len() <= 32, "{}", events.len());
+        revisions.extend(events.into_iter().map(|event| event.kv.unwrap().mod_revision));
+    }
+    assert_eq!(revisions, (2..=1001).collect::<Vec<i64>>());
+}
+
+#[tokio::test]
 async fn a_watch_from_now_on_leaves_out_what_readers_saw_before_the_hub() {
     let (hub, history) = hub_at(0);
     let seen = history.put("k", Bytes::new());

@@ -97,6 +97,17 @@ impl TestHistory {
         Change { revision, compacted: *self.compacted.lock(), events: vec![event], ..Change::default() }
     }
 
+    /// Adds the deletion of a value of 64 KiB at the next revision.
+    pub fn delete(&self, key: &'static str) -> Change {
+        let mut events = self.events.write();
+        let revision = events.len() as i64 + 2;
+        let kv = KeyValue { key: key.into(), mod_revision: revision, ..Default::default() };
+        let prev = Some(Revision::new(revision - 1, 0));
+        let event = Arc::new(Event { kind: EventType::Delete, kv, revision: Revision::new(revision, 0), prev });
+        events.push(event.clone());
+        Change { revision, compacted: *self.compacted.lock(), events: vec![event], ..Change::default() }
+    }
+
     pub fn compact(&self, revision: i64) -> Change {
         *self.compacted.lock() = revision;
         Change { revision: self.revision(), compacted: revision, ..Default::default() }
@@ -145,7 +156,7 @@ impl History for TestHistory {
     }
 
     fn previous(&self, _event: &Event) -> Result<Option<KeyValue>, StorageError> {
-        Ok(None)
+        Ok(Some(KeyValue { value: vec![0; 64 << 10].into(), ..Default::default() }))
     }
 }
 
