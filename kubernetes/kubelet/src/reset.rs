@@ -20,7 +20,7 @@ const RUNTIME_START: Duration = Duration::from_secs(30);
 
 /// The name prefixes of the kubelet's own files in the root directory. The rest there is the user's, such as
 /// `config.json` and `seccomp`, or another program's, such as `plugins`.
-const OWN: [&str; 1] = ["image-pulls.json"];
+const OWN: [&str; 2] = ["image-pulls.json", volume::trash::ROOTS_FILE];
 /// The name prefixes of the kubelet's files in the certificate directory.
 const CERTIFICATES: [&str; 2] = ["kubelet-client-", "kubelet-server-"];
 

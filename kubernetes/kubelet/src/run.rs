@@ -212,6 +212,7 @@ async fn run_parts(
             host.csi.run(host.node.clone()),
             host.disks.release_unused(&host.events, node::reference(&host.options.node_name)),
             volume::restrict_default_parent(),
+            volume::trash::run(&host.options),
             host.dra.run(),
             log::rotate_logs(host.clone()),
             eviction::run(host.clone(), stats.clone(), pressure_sender),

@@ -1,6 +1,5 @@
 # A volume that is set to Retain while its node is away keeps its data: the pod that would remove it is withdrawn.
 controllers: [persistentvolume-binder-controller]
-trash-seconds: 0
 steps:
 - create:
     apiVersion: storage.k8s.io/v1

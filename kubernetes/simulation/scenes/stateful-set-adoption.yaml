@@ -1,6 +1,5 @@
 # A StatefulSet is deleted without its pods, and its successor adopts them. Its own deletion takes the claims along.
 controllers: [statefulset-controller]
-trash-seconds: 20
 steps:
 - create:
     apiVersion: storage.k8s.io/v1

@@ -1,6 +1,5 @@
 # Pods keep their volumes through an update. Scaling down removes a claim and its data, and nothing else.
 controllers: [statefulset-controller, persistentvolume-binder-controller, persistentvolumeclaim-protection-controller]
-trash-seconds: 20
 steps:
 - create:
     apiVersion: storage.k8s.io/v1

@@ -102,7 +102,7 @@ async fn lead(world: &'static World, host: &str, ended: &CancellationToken, term
     let client = move |name: &str| term.fence(&link::client(world, name, &host, &ended));
     let manager = client(MANAGER);
     let scheduler = client(SCHEDULER).with_informers_of(&manager);
-    let ControlPlane { enabled, volumes, signer, .. } = &world.control_plane;
+    let ControlPlane { enabled, signer, .. } = &world.control_plane;
     let options = controllers::Options {
         controllers: enabled.lock().clone(),
         cluster_cidrs: vec!["10.244.0.0/16".into()],
@@ -116,9 +116,8 @@ async fn lead(world: &'static World, host: &str, ended: &CancellationToken, term
         },
         ..controllers::Options::new(manager, client)
     };
-    let controllers = controllers::run_with_volumes(options, *volumes.lock(), stop.clone());
     tokio::select! {
-        ended = controllers => world.fail(format_args!("the controllers ended: {ended:?}")),
+        ended = controllers::run(options, stop.clone()) => world.fail(format_args!("the controllers ended: {ended:?}")),
         ended = scheduler::run(scheduler, scheduler::Options::default(), stop) => {
             world.fail(format_args!("the scheduler ended: {ended:?}"));
         }

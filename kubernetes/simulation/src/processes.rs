@@ -15,7 +15,6 @@ pub struct ControlPlane {
     pub restarts: tokio::sync::Mutex<()>,
     /// The controllers that are started.
     pub enabled: Mutex<Vec<String>>,
-    pub volumes: Mutex<controllers::VolumeOptions>,
     /// The certificate and key that sign certificate requests. The key also signs tokens.
     pub signer: (String, String),
 }
@@ -31,7 +30,6 @@ impl Default for ControlPlane {
             controllers: Mutex::new((1, CancellationToken::new())),
             restarts: tokio::sync::Mutex::default(),
             enabled: Mutex::new(controllers::known_controllers().map(|(name, _)| name.to_owned()).collect()),
-            volumes: Mutex::default(),
             signer: (certificate.pem(), key.serialize_pem()),
         }
     }

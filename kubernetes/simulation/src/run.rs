@@ -101,12 +101,8 @@ impl Cluster {
     pub async fn run(&self, scene: &Scene, variation: &Variation, reference: Option<&Report>) -> Report {
         let (world, began) = (self.world, host::elapsed());
         *world.requests.lock() = Requests { page_size: scene.page_size, ..Requests::default() };
-        if let Some(seconds) = scene.trash_seconds {
-            world.control_plane.volumes.lock().trash_retention = Duration::from_secs(seconds);
-        }
-        if scene.is_case || scene.trash_seconds.is_some() {
-            let all = world.control_plane.enabled.lock().clone();
-            control_plane::run_only(world, if scene.is_case { scene.controllers.clone() } else { all });
+        if scene.is_case {
+            control_plane::run_only(world, scene.controllers.clone());
             sleep(CONTROLLERS_START).await;
         }
         *world.trace.lock() = Trace { oldest_backup: self.revision, ..Trace::default() };

@@ -2,6 +2,7 @@
 //!
 //! A deletion that was under way at the restored moment would go on. The volume may have been rescued since, and hold
 //! newer data than anyone meant to delete. So each volume that such a deletion would reach gets the policy `Retain`.
+//! A local-path volume may have been deleted since, so each one asks for its directory back from the trash.
 
 use std::collections::{HashMap, HashSet};
 
@@ -18,11 +19,9 @@ use crate::{
     collection::each_key,
     history::{
         self,
-        volumes::{self, TRASHED_UNTIL, has_delete_policy, is_remover},
+        volumes::{self, REMOVERS, has_delete_policy, is_local_path, is_remover, request_data},
     },
 };
-
-const REMOVERS: &str = "/registry/pods/kube-system/remove-";
 
 #[derive(Debug, Default)]
 pub struct Report {
@@ -109,7 +108,7 @@ impl Objects {
     }
 }
 
-/// Returns the writes that stop all removals of data. It blocks.
+/// Returns the writes that stop all removals of data, in the trash too. It blocks.
 pub fn protect(store: &Store, decryptor: &Decryptor) -> anyhow::Result<(Vec<Op>, Report)> {
     let read = |key: &[u8], value: &[u8]| history::decode(&Handle::current().block_on(decryptor.decrypt(key, value))?);
     let (mut writes, mut report, mut candidates) = (Vec::new(), Report::default(), Vec::new());
@@ -122,7 +121,10 @@ pub fn protect(store: &Store, decryptor: &Decryptor) -> anyhow::Result<(Vec<Op>,
     })?;
     each_key(store, volumes::PREFIX, |key, value| {
         match read(key, value) {
-            Ok(volume) => candidates.extend(has_delete_policy(&volume).then(|| (key.to_vec(), volume))),
+            Ok(volume) => {
+                let is_affected = has_delete_policy(&volume) || is_local_path(&volume);
+                candidates.extend(is_affected.then(|| (key.to_vec(), volume)));
+            }
             Err(_) => report.unreadable.push(String::from_utf8_lossy(&key[volumes::PREFIX.len()..]).into_owned()),
         }
         Ok(())
@@ -140,12 +142,16 @@ pub fn protect(store: &Store, decryptor: &Decryptor) -> anyhow::Result<(Vec<Op>,
         }
         Ok(())
     })?;
-    for (key, mut volume) in candidates.into_iter().filter(|(_, volume)| objects.would_erase(volume)) {
-        let claim = &volume["spec"]["claimRef"];
-        report.retained.push(format!("{} ({}/{})", volume.name(), claim.text("/namespace"), claim.text("/name")));
-        volume["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into();
-        if let Some(annotations) = volume.pointer_mut("/metadata/annotations").and_then(Object::as_object_mut) {
-            annotations.retain(|name, _| name != TRASHED_UNTIL);
+    for (key, stored) in candidates {
+        let mut volume = stored.clone();
+        request_data(&stored, &mut volume);
+        if objects.would_erase(&stored) {
+            let claim = &stored["spec"]["claimRef"];
+            report.retained.push(format!("{} ({}/{})", stored.name(), claim.text("/namespace"), claim.text("/name")));
+            volume["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into();
+        }
+        if volume == stored {
+            continue;
         }
         let value = serde_json::to_vec(&volume)?.into();
         writes.push(Op::Put(PutRequest { key: key.into(), value, ..Default::default() }));

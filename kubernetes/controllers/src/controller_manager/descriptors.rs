@@ -21,8 +21,8 @@ use crate::{
     policy::{disruption::Disruption, policy_status::PolicyStatus, quota::ResourceQuotas},
     runner::Controller,
     volumes::{
-        AttachDetach, AttributesClassProtection, ClaimProtection, EphemeralVolumes, NodeTrash, VolumeBinder,
-        VolumeExpansion, VolumeProtection,
+        AttachDetach, AttributesClassProtection, ClaimProtection, EphemeralVolumes, VolumeBinder, VolumeExpansion,
+        VolumeProtection,
     },
     workloads::{
         autoscaler::Autoscaler, cron_job::CronJobs, daemon_set::DaemonSets, deployment::Deployments, job::Jobs,
@@ -98,8 +98,6 @@ pub const ALL: &[Descriptor] = &[
     enabled("persistentvolume-binder-controller", "persistent-volume-binder", |options| {
         Some(Box::new(VolumeBinder(options.volumes)))
     }),
-    // Upstream has no such controller. This account may patch nodes.
-    enabled("node-trash-controller", "node-controller", |_| Some(Box::new(NodeTrash))),
     enabled("persistentvolume-attach-detach-controller", "attachdetach-controller", |_| {
         Some(Box::new(AttachDetach::default()))
     }),

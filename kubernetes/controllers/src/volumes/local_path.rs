@@ -27,7 +27,7 @@ pub const FINALIZER: &str = "rudder.io/local-path-cleanup";
 const PATH_PARAMETER: &str = "path";
 const DEFAULT_ROOT: &str = "/var/lib/rudder/volumes";
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
-/// The node annotation of a kubelet that creates the directory of a `local` volume. Others do so only for a hostPath.
+/// The node annotation behind [`manages_directories`].
 const CREATES_LOCAL_VOLUMES: &str = "rudder.io/creates-local-volumes";
 
 /// The annotation with the name of the node that has the directory.
@@ -40,10 +40,6 @@ const PENDING: &str = "pending";
 const CREATED: &str = "created";
 /// The annotation with the uid of the claim, if that was a pod's ephemeral volume.
 const EPHEMERAL_CLAIM: &str = "rudder.io/ephemeral-claim";
-/// The annotation with the time until which a released volume stays in the [trash](super::trash).
-pub const TRASHED_UNTIL: &str = "rudder.io/trashed-until";
-/// The annotation of a volume that the controller deletes, rather than a user, before its directory is removed.
-pub const AWAITS_REMOVAL: &str = "rudder.io/awaits-removal";
 
 #[derive(Debug, thiserror::Error)]
 pub enum ProvisionError {
@@ -127,7 +123,7 @@ pub fn provision(
         ..PersistentVolumeSpec::default()
     };
     // Backup tools skip hostPath volumes, which do not appear in the pod's directory on the node.
-    if node.annotation(CREATES_LOCAL_VOLUMES) == Some("true") {
+    if manages_directories(node) {
         spec.local = Some(LocalVolumeSource { path: path.into(), ..Default::default() }.into());
     } else {
         let type_ = Some(HostPathType::DirectoryOrCreate);
@@ -241,19 +237,9 @@ pub fn is_ephemeral(volume: &PersistentVolume) -> bool {
     volume.annotation(EPHEMERAL_CLAIM) == Some(claim_uid(volume))
 }
 
-pub fn is_in_trash(volume: &PersistentVolume) -> bool {
-    volume.annotation(TRASHED_UNTIL).is_some() && !volume.is_deleted()
-}
-
-/// Whether a user has deleted the volume. It then goes even if its directory or its node is missing.
-pub fn is_given_up(volume: &PersistentVolume) -> bool {
-    volume.is_deleted() && volume.annotation(AWAITS_REMOVAL).is_none()
-}
-
-/// Tells the user how to make [`is_given_up`] true.
-pub fn how_to_give_up(volume: &PersistentVolume) -> String {
-    let remove_annotation = format!("run `kubectl annotate pv {} {AWAITS_REMOVAL}-`", volume.name());
-    if volume.is_deleted() { remove_annotation } else { "delete the volume".to_owned() }
+/// Whether the kubelet creates the directory of a `local` volume, not only of a hostPath, and empties the trash.
+pub fn manages_directories(node: &Node) -> bool {
+    node.annotation(CREATES_LOCAL_VOLUMES) == Some("true")
 }
 
 /// The path on the node of a `local` or hostPath volume. Empty for a volume of another type.

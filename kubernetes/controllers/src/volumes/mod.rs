@@ -41,7 +41,7 @@ pub use ephemeral::EphemeralVolumes;
 pub use expansion::VolumeExpansion;
 pub use local_path::storage_class as local_path_class;
 pub use protection::{AttributesClassProtection, ClaimProtection, VolumeProtection};
-pub use trash::{NodeTrash, VolumeOptions};
+pub use trash::VolumeOptions;
 
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";

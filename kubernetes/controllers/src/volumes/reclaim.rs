@@ -18,15 +18,7 @@ const FAILED_DELETE: &str = "VolumeFailedDelete";
 
 pub fn plan(volume: &PersistentVolume, options: VolumeOptions, view: &View, now: OffsetDateTime) -> Planned {
     if local_path::deletes_data(volume) && volume.has_finalizer(local_path::FINALIZER) {
-        let countdown = trash::Countdown::of(volume, options.trash_retention, view, now);
-        let mut plan = match trash::keep(volume, countdown, options.trash_retention, view, now) {
-            Some(plan) => plan,
-            None => delete_local_path(volume, view, now)?,
-        };
-        if let Some(countdown) = countdown {
-            plan.set_state(countdown);
-        }
-        return Ok(plan);
+        return delete_local_path(volume, options, view, now);
     }
     if let Some(plan) = cancel_removal(volume, view) {
         return Ok(plan);
@@ -71,8 +63,7 @@ fn report(volume: &PersistentVolume, phase: Phase, reason: &'static str, message
 }
 
 /// The next step in deleting a released local-path volume: run the remover, delete the volume, remove its finalizer.
-/// One in the trash is deleted first, once nothing hinders the removal.
-fn delete_local_path(volume: &PersistentVolume, view: &View, now: OffsetDateTime) -> Planned {
+fn delete_local_path(volume: &PersistentVolume, options: VolumeOptions, view: &View, now: OffsetDateTime) -> Planned {
     let remove_finalizer = || Ok(finalizers::remove(volume, local_path::FINALIZER).into());
     let pod = remover::find(volume.name(), view);
     match &pod {
@@ -85,26 +76,18 @@ fn delete_local_path(volume: &PersistentVolume, view: &View, now: OffsetDateTime
 
     let name = local_path::node_name(volume);
     let node = view.get::<Node>("", name);
-    let other = local_path::other_volume_in_directory(volume, view);
-    let obstacle = match (&node, &other) {
+    let obstacle = match (&node, local_path::other_volume_in_directory(volume, view)) {
         (_, Some(other)) => Some(format!("volume {} uses the same directory; the data is kept", other.name())),
         // The node may register again with its data, so only the user can give the volume up.
-        (None, None) => {
-            let cure = local_path::how_to_give_up(volume);
-            Some(format!("waiting for node {name} to register again; {cure} if it never will"))
-        }
+        (None, None) => Some(format!("waiting for node {name} to register again; delete the volume if it never will")),
         (Some(_), None) => None,
     };
     if let Some(message) = obstacle {
         return match cancel_removal(volume, view) {
             Some(plan) => Ok(plan),
-            None if local_path::is_given_up(volume) || volume.is_deleted() && other.is_some() => remove_finalizer(),
+            None if volume.is_deleted() => remove_finalizer(),
             None => Ok(report(volume, Phase::Released, FAILED_DELETE, &message)),
         };
-    }
-
-    if local_path::is_in_trash(volume) && node.as_ref().is_some_and(|node| !local_path::is_down(node)) {
-        return Ok(trash::empty(volume).into());
     }
 
     match pod {
@@ -120,7 +103,7 @@ fn delete_local_path(volume: &PersistentVolume, view: &View, now: OffsetDateTime
             Ok(plan)
         }
         Some(_) => Ok(Plan::none()),
-        None => node.map_or_else(|| Ok(Plan::none()), |node| start_remover(volume, &node, view)),
+        None => node.map_or_else(|| Ok(Plan::none()), |node| start_remover(volume, &node, options, view)),
     }
 }
 
@@ -128,7 +111,7 @@ fn has_turn(volume: &PersistentVolume, node: &Node, view: &View) -> bool {
     remover::queue_head(node, view).contains(&volume.metadata.name)
 }
 
-fn start_remover(volume: &PersistentVolume, node: &Node, view: &View) -> Planned {
+fn start_remover(volume: &PersistentVolume, node: &Node, options: VolumeOptions, view: &View) -> Planned {
     if local_path::is_down(node) {
         let message = format!("waiting for node {} to become ready", node.name());
         return Ok(report(volume, Phase::Released, FAILED_DELETE, &message));
@@ -140,7 +123,7 @@ fn start_remover(volume: &PersistentVolume, node: &Node, view: &View) -> Planned
             return Ok(plan);
         }
     }
-    if !has_turn(volume, node, view) {
+    if !has_turn(volume, node, view) || trash::find_restorer(volume.name(), view).is_some() {
         return Ok(Plan::none());
     }
     // The cache may not show yet that the policy was changed to Retain. A newer version is planned when it arrives.
@@ -148,5 +131,6 @@ fn start_remover(volume: &PersistentVolume, node: &Node, view: &View) -> Planned
     let is_current = live.is_some_and(|live| live.resource_version() == volume.resource_version());
     let Some(root) = local_path::root(volume).filter(|_| is_current) else { return Ok(Plan::none()) };
     let failed = Event::warning(volume, FAILED_DELETE, "could not create the pod that removes the data: ");
-    Ok(Write::create(remover::pod(volume, root, node)).on_failure(failed).into())
+    let pod = remover::pod(volume, root, node, trash::retention(volume, node, options));
+    Ok(Write::create(pod).on_failure(failed).into())
 }

@@ -1,5 +1,5 @@
-//! The pod that removes the directory of a released local-path volume. It runs the node's own `sh` and `rm`, so that
-//! it needs no image but the sandbox image.
+//! The pod that removes the directory of a released local-path volume, or moves it to the [trash](super::trash). It
+//! runs the node's own `sh` and core utilities, so that it needs no image but the sandbox image.
 
 use std::sync::Arc;
 
@@ -21,15 +21,17 @@ use crate::{
     runner::{View, Write},
 };
 
-const NAMESPACE: &str = "kube-system";
+pub const NAMESPACE: &str = "kube-system";
 const PREFIX: &str = "remove-";
 /// How the status message of a volume begins whose remover has failed.
 pub const FAILURE: &str = "could not remove";
 
 /// The most removers that are started on one node at a time.
-const MAX_PER_NODE: usize = 4;
+pub const MAX_PER_NODE: usize = 4;
 /// Tells Rudder's kubelet not to count the pod towards `maxPods`. On a full node it would otherwise preempt another.
 const EXEMPT_FROM_MAX_PODS: &str = "rudder.io/exempt-from-max-pods";
+/// Tells the kubelet, and later `rudder undelete`, that the pod uses the trash in this directory.
+const TRASH_ROOT: &str = "rudder.io/trash-root";
 
 /// The node annotation in which the kubelet names its runtime's sandbox image.
 const SANDBOX_IMAGE: &str = "rudder.io/sandbox-image";
@@ -40,16 +42,30 @@ const DEFAULT_IMAGE: &str = "registry.k8s.io/pause:3.10.1";
 /// `rm --one-file-system` would enter a bind mount of the same file system, so the mount table decides. The container's
 /// mounts are private: none can appear after the check. `rm` itself follows no symbolic link.
 ///
-/// The second argument is the error for a missing directory, or empty if that is none.
-const SCRIPT: &str = r#"[ -z "$2" ] || [ -e "$1" ] || [ -L "$1" ] || { echo "$2" >&2; exit 1; }
+/// The second argument is the error for a missing directory, or empty if that is none. The third is the seconds in the
+/// trash, or empty. A directory that the trash cannot take, as on a full disk, is removed.
+pub const SCRIPT: &str = r#"trash=${1%/*}/.trash seconds=$3
+for entry in "$trash/${1##*/}".*; do :; done
+[ -z "$2" ] || [ -e "$1" ] || [ -L "$1" ] || [ -e "$entry" ] || { echo "$2" >&2; exit 1; }
 while read -r _ _ _ _ mount _; do
-  case $mount in "$1" | "$1"/*) echo "${mount#/volumes/} is a mount point, nothing was removed" >&2; exit 1 ;; esac
-done </proc/self/mountinfo && exec /bin/rm -rf -- "$1""#;
-const MISSING: &str = "the directory is missing: mount the disk that has it, or, if the data is gone,";
+  case $mount in
+    "$1" | "$1"/*) echo "${mount#/volumes/} is a mount point, nothing was removed" >&2; exit 1 ;;
+    "$trash") seconds= ;;
+  esac
+done </proc/self/mountinfo || exit 1
+[ -n "$seconds" ] && [ -d "$1" ] && [ ! -L "$trash" ] && /bin/mkdir -p -m 700 "$trash" && [ -O "$trash" ] &&
+  now=`/bin/date +%s` && /bin/mv -- "$1" "$trash/${1##*/}.$now.$seconds" && exit 0
+exec /bin/rm -rf -- "$1""#;
+const MISSING: &str = "the directory is missing: mount the disk that has it, or delete the volume if the data is gone";
 
 /// The name of the volume that this pod removes, if it is a remover.
 pub fn volume_of(pod: &Pod) -> Option<&str> {
-    let name = pod.name().strip_prefix(PREFIX).filter(|_| pod.namespace() == NAMESPACE)?;
+    volume_after(PREFIX, pod)
+}
+
+/// The name of the volume, if this is its [`script_pod`] with this prefix.
+pub fn volume_after<'a>(prefix: &str, pod: &'a Pod) -> Option<&'a str> {
+    let name = pod.name().strip_prefix(prefix).filter(|_| pod.namespace() == NAMESPACE)?;
     let mut owners = pod.metadata.owner_references.iter();
     owners.any(|owner| owner.kind == PersistentVolume::KIND && owner.name == name).then_some(name)
 }
@@ -116,7 +132,7 @@ pub fn has_failed(volume: &PersistentVolume) -> bool {
 /// Indexes the volumes that have a remover or wait only for their turn.
 #[inline(never)]
 pub fn queued_by_node(volume: &PersistentVolume) -> Vec<Str> {
-    let is_queued = (is_removable(volume) || has_failed(volume)) && !local_path::is_in_trash(volume);
+    let is_queued = is_removable(volume) || has_failed(volume);
     if is_queued { vec![local_path::node_name(volume).into()] } else { Vec::new() }
 }
 
@@ -151,8 +167,25 @@ fn image(node: &Node) -> &str {
     node.annotation(SANDBOX_IMAGE).filter(|name| !name.is_empty()).or(present).unwrap_or(DEFAULT_IMAGE)
 }
 
-/// `root` is the parent of the volume's directory on the node.
-pub fn pod(volume: &PersistentVolume, root: &str, node: &Node) -> Pod {
+/// `root` is the parent of the volume's directory on the node. `retention` is the seconds in the trash.
+pub fn pod(volume: &PersistentVolume, root: &str, node: &Node, retention: Option<u64>) -> Pod {
+    // The data of a missing directory may be on a disk that is not mounted, and only the volume records where it is.
+    let if_missing = if local_path::awaits_directory(volume) || volume.is_deleted() { "" } else { MISSING };
+    let seconds = retention.map(|seconds| seconds.to_string()).unwrap_or_default();
+    let mut pod = script_pod(PREFIX, volume, root, node, SCRIPT, &[if_missing, &seconds]);
+    pod.metadata.annotations.extend(retention.map(|_| (TRASH_ROOT, root)));
+    pod
+}
+
+/// A pod that runs a script as root, with the volume's directory as the first argument.
+pub fn script_pod(
+    prefix: &str,
+    volume: &PersistentVolume,
+    root: &str,
+    node: &Node,
+    script: &str,
+    arguments: &[&str],
+) -> Pod {
     let mut system = vec!["usr", "bin", "lib"];
     // The runtime creates a missing host path, and these architectures need no /lib64.
     if !matches!(node.label("kubernetes.io/arch"), Some("arm" | "arm64" | "riscv64")) {
@@ -177,17 +210,13 @@ pub fn pod(volume: &PersistentVolume, root: &str, node: &Node) -> Pod {
         se_linux_options: Some(SELinuxOptions { type_: "spc_t".into(), ..SELinuxOptions::default() }.into()),
         ..SecurityContext::default()
     };
-    let directory = format!("/volumes/{}", volume.name());
-    // The data of a missing directory may be on a disk that is not mounted, and only the volume records where it is.
-    let if_missing = match local_path::awaits_directory(volume) || local_path::is_given_up(volume) {
-        true => String::new(),
-        false => format!("{MISSING} {}", local_path::how_to_give_up(volume)),
-    };
+    let (name, directory) = (prefix.trim_end_matches('-'), format!("/volumes/{}", volume.name()));
+    let command = ["/bin/sh", "-c", script, name, &directory];
     let container = Container {
-        name: "remove".into(),
+        name: name.into(),
         image: image(node).into(),
         image_pull_policy: PullPolicy::IfNotPresent,
-        command: ["/bin/sh", "-c", SCRIPT, "remove", &directory, &if_missing].map(Str::from).into(),
+        command: command.iter().chain(arguments).copied().map(Str::from).collect(),
         termination_message_policy: TerminationMessagePolicy::FallbackToLogsOnError,
         security_context: Some(as_root.into()),
         volume_mounts: mounts.into(),
@@ -207,7 +236,7 @@ pub fn pod(volume: &PersistentVolume, root: &str, node: &Node) -> Pod {
         volumes: volumes.into(),
         ..PodSpec::default()
     };
-    let mut metadata = ObjectMeta::named(NAMESPACE, &format!("{PREFIX}{}", volume.name()));
+    let mut metadata = ObjectMeta::named(NAMESPACE, &format!("{prefix}{}", volume.name()));
     metadata.owner_references.push(volume.owner_reference());
     metadata.annotations.insert(EXEMPT_FROM_MAX_PODS, "true");
     Pod { metadata, spec, ..Pod::default() }
@@ -272,30 +301,16 @@ mod tests {
                 json!({"pv.kubernetes.io/provisioned-by": local_path::PROVISIONER, "rudder.io/directory": state});
             let metadata = json!({"name": "pvc-1", "annotations": annotations, "deletionTimestamp": deleted});
             let volume = PersistentVolume::from_json(&json!({"metadata": metadata})).unwrap();
-            let pod = pod(&volume, "/data", &Node::default());
+            let pod = pod(&volume, "/data", &Node::default(), None);
             let mut command: Vec<&str> = pod.spec.containers[0].command.iter().map(Str::as_str).collect();
             assert_eq!(std::mem::replace(&mut command[4], directory.to_str().unwrap()), "/volumes/pvc-1");
             let output = Command::new(command[0]).args(&command[1..]).output().unwrap();
             (output.status.success(), String::from_utf8(output.stderr).unwrap())
         };
-        assert_eq!(run("created", None), (false, format!("{MISSING} delete the volume\n")));
+        assert_eq!(run("created", None), (false, format!("{MISSING}\n")));
         assert!(run("pending", None).0 && run("created", Some("2026-01-01T00:00:00Z")).0);
         fs::create_dir(&directory).unwrap();
         assert!(run("created", None).0 && !directory.exists());
-    }
-
-    #[test]
-    fn a_missing_directory_also_holds_a_volume_that_the_controller_deleted() {
-        let metadata = json!({
-            "name": "pvc-1", "deletionTimestamp": "2026-01-01T00:00:00Z",
-            "annotations": {local_path::AWAITS_REMOVAL: "true"},
-        });
-        let mut volume = PersistentVolume::from_json(&json!({"metadata": metadata})).unwrap();
-        let if_missing =
-            |volume: &PersistentVolume| pod(volume, "/data", &Node::default()).spec.containers[0].command[5].clone();
-        assert!(if_missing(&volume).ends_with("`kubectl annotate pv pvc-1 rudder.io/awaits-removal-`"));
-        volume.metadata.annotations.remove(local_path::AWAITS_REMOVAL);
-        assert!(if_missing(&volume).is_empty());
     }
 
     #[test]

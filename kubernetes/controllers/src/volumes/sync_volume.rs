@@ -26,7 +26,7 @@ pub fn plan(volume: &PersistentVolume, options: VolumeOptions, view: &View, now:
         plan.write(finalizers::remove(volume, local_path::FINALIZER));
         return Ok(plan);
     }
-    if let Some(write) = trash::forget(volume).filter(|_| !has_finalizer || reference.is_none()) {
+    if let Some(write) = trash::restore(volume, view) {
         return Ok(write.into());
     }
     let Some(reference) = reference else {
@@ -52,9 +52,6 @@ pub fn plan(volume: &PersistentVolume, options: VolumeOptions, view: &View, now:
         && volume.spec.persistent_volume_reclaim_policy == PersistentVolumeReclaimPolicy::Delete
     {
         return reclaim::plan(volume, options, view, now);
-    }
-    if let Some(write) = trash::forget(volume) {
-        return Ok(write.into());
     }
     if let Some(plan) = reclaim::cancel_removal(volume, view) {
         return Ok(plan);

@@ -1,43 +1,41 @@
-//! The trash: a released local-path volume keeps its data for a while, so that a deleted claim can be brought back.
+//! The controller's part in the trash, which is the directory `.trash` beside a node's local-path volumes. A
+//! [remover](super::remover) moves a directory into it, the kubelet empties it, and a restorer pod moves a directory
+//! back.
 //!
-//! ```text
-//! claim deleted ──> TRASHED_UNTIL ──> time is up, or disk pressure ──> AWAITS_REMOVAL ──> deleted ──> remover
-//! ```
-//!
-//! The volume keeps its `claimRef` with the uid, so no other claim can bind to it. It leaves the trash when that uid
-//! is removed or its policy becomes Retain. The deletion has the resource version as a precondition, so it cannot
-//! overtake either change.
+//! `rudder undelete` and `rudder restore` ask for a restorer with the annotation [`RESTORE`]. The controller removes
+//! that once the directory is in its place, or else replaces its value with [`GONE`] or the error.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use api_client::{DeleteOptions, Delta, Key, Patch};
 use api_types::{
     ApiObject, Str,
-    core::{Node, NodeConditionType, PersistentVolume, PersistentVolumePhase},
-};
-use serde_json::json;
-use time::OffsetDateTime;
-use tokio::time::Instant;
-
-use super::{local_path, remover, with_phase};
-use crate::{
-    objects::status::until,
-    runner::{Controller, Event, Plan, Planned, View, Watch, Write},
+    core::{Node, PersistentVolume, Pod, PodPhase},
 };
 
-/// The longest wait for a volume whose time seems to be up when this process first sees it, as after a start with a
-/// wrong date.
-const CLOCK_GRACE: Duration = Duration::from_secs(3600);
-/// The longest time between two looks at the wall clock.
-const CHECK_PERIOD: Duration = Duration::from_secs(3600);
-/// The node annotation which tells the kubelet that disk space can be freed without an eviction.
-const HAS_TRASH: &str = "rudder.io/has-trash";
+use super::{local_path, remover};
+use crate::runner::{View, Write};
+
+const RESTORE: &str = "rudder.io/restore-from-trash";
+const REQUESTED: &str = "requested";
+const GONE: &str = "gone";
+const PREFIX: &str = "restore-";
+
+/// The entry is chosen before the directory is looked for, because the kubelet may move it back at the same time.
+/// Without a trash the data is not known to be gone: its disk may not be mounted.
+const SCRIPT: &str = r#"trash=${1%/*}/.trash
+for entry in "$trash/${1##*/}".*; do :; done
+[ -O "$trash" ] && [ ! -L "$trash" ] && [ ! -e "$1" ] && [ -e "$entry" ] && /bin/mv -- "$entry" "$1"
+[ -e "$1" ] && exit 0
+[ -e "$entry" ] && exit 1
+[ -d "$trash" ] && exit 3
+echo "the node has neither the directory nor a trash; its disk may not be mounted" >&2; exit 1"#;
+const EXIT_GONE: i32 = 3;
 
 /// The settings of the volume controllers.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct VolumeOptions {
-    /// How long a local-path volume keeps its data after its claim is deleted. Zero turns the trash off.
+    /// How long a node keeps the data of a deleted local-path volume. Zero turns the trash off.
     pub trash_retention: Duration,
 }
 
@@ -47,118 +45,127 @@ impl Default for VolumeOptions {
     }
 }
 
-/// A volume's time in the trash on the wall clock and on the monotonic one. Both must be up, so that a wall clock that
-/// jumps empties no trash.
-#[derive(Clone, Copy)]
-pub struct Countdown {
-    until: OffsetDateTime,
-    ends: Instant,
+/// The seconds for which the volume's data stays in the trash. `None` if it is removed at once.
+pub fn retention(volume: &PersistentVolume, node: &Node, options: VolumeOptions) -> Option<u64> {
+    let is_wanted = local_path::manages_directories(node) && !local_path::is_ephemeral(volume);
+    Some(options.trash_retention.as_secs()).filter(|seconds| is_wanted && *seconds > 0)
 }
 
-impl Countdown {
-    /// Continues the countdown of the last plan, or starts one. `None` if the volume has no valid time.
-    pub fn of(volume: &PersistentVolume, retention: Duration, view: &View, now: OffsetDateTime) -> Option<Self> {
-        let time = schema::time::parse(volume.annotation(local_path::TRASHED_UNTIL)?)?;
-        let running = view.state::<Self>().copied().filter(|running| running.until == time);
-        // A wall clock that is years behind must not keep the data for years after it is corrected.
-        let left = until(time, now).unwrap_or(CLOCK_GRACE).min(retention);
-        Some(running.unwrap_or(Self { until: time, ends: Instant::now() + left }))
-    }
-
-    fn left(self, now: OffsetDateTime) -> Option<Duration> {
-        let monotonic = self.ends.checked_duration_since(Instant::now()).filter(|left| !left.is_zero());
-        until(self.until, now).max(monotonic)
-    }
+/// The name of the volume that this pod restores, if it is a restorer.
+pub fn volume_of(pod: &Pod) -> Option<&str> {
+    remover::volume_after(PREFIX, pod)
 }
 
-/// Puts a released volume into the trash, or keeps it there. `None` if its data is to be removed.
-pub fn keep(
-    volume: &PersistentVolume,
-    countdown: Option<Countdown>,
-    retention: Duration,
-    view: &View,
-    now: OffsetDateTime,
-) -> Option<Plan> {
-    // Data that a remover has been at is not worth keeping, and must not be brought back as if it were whole.
-    if volume.is_deleted() || remover::find(volume.name(), view).is_some() || remover::has_failed(volume) {
-        return None;
-    }
-    let Some(countdown) = countdown else {
-        let is_wanted = !retention.is_zero() && !local_path::is_ephemeral(volume);
-        return is_wanted.then(|| put(volume, retention, now).into());
-    };
-    let node = view.get::<Node>("", local_path::node_name(volume));
-    if volume.annotation(local_path::AWAITS_REMOVAL).is_some() || node.is_some_and(|node| has_disk_pressure(&node)) {
-        return None;
-    }
-    let mut plan = Plan::none();
-    plan.requeue_after(countdown.left(now)?.min(CHECK_PERIOD));
-    if !remover::is_removable(volume) {
-        plan.write(Write::update_status(with_phase(volume, PersistentVolumePhase::Released, "")));
-    }
-    Some(plan)
+pub fn find_restorer(volume: &str, view: &View) -> Option<Arc<Pod>> {
+    view.get::<Pod>(remover::NAMESPACE, &format!("{PREFIX}{volume}")).filter(|pod| volume_of(pod).is_some())
 }
 
-fn put(volume: &PersistentVolume, retention: Duration, now: OffsetDateTime) -> Write {
-    let time = schema::time::format(now.saturating_add(retention.try_into().unwrap_or(time::Duration::MAX)));
-    let message = format!("The claim is deleted. Its data is kept until {time}, or until the node lacks disk space");
-    let mut trashed = without_annotations(volume);
-    trashed.metadata.annotations.insert(local_path::TRASHED_UNTIL, time);
-    Write::update(trashed).on_success(Event::normal(volume, "VolumeTrashed", message))
+fn is_requested(volume: &PersistentVolume) -> bool {
+    volume.annotation(RESTORE) == Some(REQUESTED)
+        && !volume.is_deleted()
+        && local_path::root(volume).is_some()
+        && remover::queued_by_node(volume).is_empty()
 }
 
-/// The next write that takes a volume out of the trash for the removal of its data.
-pub fn empty(volume: &PersistentVolume) -> Write {
-    if volume.annotation(local_path::AWAITS_REMOVAL).is_none() {
-        let mut volume = volume.clone();
-        volume.metadata.annotations.insert(local_path::AWAITS_REMOVAL, "true");
-        return Write::update(volume);
-    }
-    let resource_version = Some(volume.resource_version().to_owned());
-    Write::delete_with(volume, DeleteOptions { resource_version, ..DeleteOptions::default() })
-}
-
-/// Removes the annotations from a volume that has been rescued. They would shorten its next time in the trash.
-pub fn forget(volume: &PersistentVolume) -> Option<Write> {
-    let keys = [local_path::TRASHED_UNTIL, local_path::AWAITS_REMOVAL];
-    let is_annotated = keys.iter().any(|key| volume.annotation(key).is_some());
-    (is_annotated && !volume.is_deleted()).then(|| Write::update(without_annotations(volume)))
-}
-
-fn without_annotations(volume: &PersistentVolume) -> PersistentVolume {
-    let mut volume = volume.clone();
-    volume.metadata.annotations.remove(local_path::TRASHED_UNTIL);
-    volume.metadata.annotations.remove(local_path::AWAITS_REMOVAL);
-    volume
-}
-
-pub fn has_disk_pressure(node: &Node) -> bool {
-    node.status.conditions.is_true(NodeConditionType::DiskPressure)
-}
-
-/// Annotates each node that has volumes in the trash or being removed. A kubelet may not read those volumes, and the
-/// binder may not write to nodes.
-pub struct NodeTrash;
-
-impl Controller for NodeTrash {
-    fn watches(&self) -> Vec<Watch> {
-        let volumes = Watch::new(|delta: &Delta<PersistentVolume>, _: &View| {
-            delta.states().flat_map(removable_by_node).map(|node| Key::new("", node)).collect()
-        });
-        vec![Watch::each::<Node>(), volumes]
-    }
-
-    fn plan(&self, key: &Key, view: &View, _now: OffsetDateTime) -> Planned {
-        let Some(node) = view.by_key::<Node>(key) else { return Ok(Plan::none()) };
-        let wanted = (view.count_by_index(removable_by_node, node.name()) > 0).then_some("true");
-        if node.annotation(HAS_TRASH) == wanted {
-            return Ok(Plan::none());
-        }
-        Ok(Write::patch(&*node, Patch::Merge(json!({"metadata": {"annotations": {HAS_TRASH: wanted}}}))).into())
-    }
-}
-
+/// Indexes the volumes that have a restorer or wait for one.
 #[inline(never)]
-fn removable_by_node(volume: &PersistentVolume) -> Vec<Str> {
-    if remover::is_removable(volume) { vec![local_path::node_name(volume).into()] } else { Vec::new() }
+pub fn requested_by_node(volume: &PersistentVolume) -> Vec<Str> {
+    if is_requested(volume) { vec![local_path::node_name(volume).into()] } else { Vec::new() }
+}
+
+/// The volumes whose restorers may run now. A restore of the store asks for all of a node's volumes at once.
+pub fn queue_head(node: &str, view: &View) -> Vec<Str> {
+    let volumes = view.by_index(requested_by_node, node);
+    let mut names: Vec<Str> = volumes.iter().map(|volume| volume.metadata.name.clone()).collect();
+    names.sort();
+    names.truncate(remover::MAX_PER_NODE);
+    names
+}
+
+/// The next write for a volume's restorer. `None` while it runs or waits, and if none is needed.
+pub fn restore(volume: &PersistentVolume, view: &View) -> Option<Write> {
+    if let Some(pod) = find_restorer(volume.name(), view) {
+        if !is_requested(volume) || !remover::is_for(&pod, volume) {
+            return remover::cancel(&pod, view);
+        }
+        let ended = pod.status.container_statuses.first().and_then(|container| container.state.terminated.as_ref());
+        return match pod.status.phase {
+            _ if pod.is_deleted() => None,
+            PodPhase::Succeeded => Some(answer(volume, None)),
+            PodPhase::Failed if ended.is_some_and(|ended| ended.exit_code == EXIT_GONE) => {
+                Some(answer(volume, Some(GONE)))
+            }
+            PodPhase::Failed => Some(answer(volume, Some(remover::failure_message(&pod)))),
+            _ => None,
+        };
+    }
+    let root = local_path::root(volume).filter(|_| is_requested(volume))?;
+    let node = view.get::<Node>("", local_path::node_name(volume))?;
+    if !local_path::manages_directories(&node) {
+        return Some(answer(volume, None));
+    }
+    let may_start = !local_path::is_down(&node)
+        && remover::find(volume.name(), view).is_none()
+        && queue_head(node.name(), view).contains(&volume.metadata.name);
+    may_start.then(|| Write::create(remover::script_pod(PREFIX, volume, root, &node, SCRIPT, &[])))
+}
+
+fn answer(volume: &PersistentVolume, failure: Option<&str>) -> Write {
+    let mut volume = volume.clone();
+    volume.metadata.annotations.remove(RESTORE);
+    volume.metadata.annotations.extend(failure.map(|failure| (RESTORE, failure)));
+    Write::update(volume)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        fs,
+        os::unix::fs::{PermissionsExt, symlink},
+        path::Path,
+        process::Command,
+    };
+
+    use super::*;
+
+    fn run(script: &str, directory: &Path, arguments: &[&str]) -> i32 {
+        let output = Command::new("/bin/sh").args(["-c", script, "sh"]).arg(directory).args(arguments).output();
+        output.unwrap().status.code().unwrap()
+    }
+
+    #[test]
+    fn a_directory_goes_to_the_trash_and_back_however_often_the_scripts_run() {
+        let root = tempfile::tempdir().unwrap();
+        let (directory, trash) = (root.path().join("pvc-1"), root.path().join(".trash"));
+        assert_eq!(run(SCRIPT, &directory, &[]), 1);
+        fs::create_dir(&directory).unwrap();
+        fs::write(directory.join("file"), "data").unwrap();
+        for _ in 0..2 {
+            assert_eq!(run(remover::SCRIPT, &directory, &["missing", "60"]), 0);
+            let names: Vec<_> = fs::read_dir(&trash).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+            let parts: Vec<&str> = names[0].to_str().unwrap().split('.').collect();
+            assert_eq!((names.len(), parts[0], parts[2], directory.exists()), (1, "pvc-1", "60", false));
+        }
+        assert_eq!(fs::metadata(&trash).unwrap().permissions().mode() & 0o777, 0o700);
+        for _ in 0..2 {
+            assert_eq!(run(SCRIPT, &directory, &[]), 0);
+            assert_eq!(fs::read_to_string(directory.join("file")).unwrap(), "data");
+        }
+        fs::create_dir(trash.join("removing.pvc-1.1.60")).unwrap();
+        fs::create_dir(trash.join("pvc-10.1.60")).unwrap();
+        assert_eq!(run(remover::SCRIPT, &directory, &["missing", ""]), 0);
+        assert_eq!(run(SCRIPT, &directory, &[]), EXIT_GONE);
+    }
+
+    #[test]
+    fn a_link_is_no_trash() {
+        let (root, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let directory = root.path().join("pvc-1");
+        symlink(elsewhere.path(), root.path().join(".trash")).unwrap();
+        fs::create_dir(&directory).unwrap();
+        assert_eq!(run(remover::SCRIPT, &directory, &["missing", "60"]), 0);
+        assert_eq!(fs::read_dir(elsewhere.path()).unwrap().count(), 0);
+        fs::create_dir(elsewhere.path().join("pvc-1.1.60")).unwrap();
+        assert_eq!((run(SCRIPT, &directory, &[]), directory.exists()), (1, false));
+    }
 }

@@ -58,10 +58,7 @@ impl Directories {
     /// What the file system of the signal holds. Without a mount table, all directories count as one file system.
     pub fn contents(&self, signal: Signal) -> Contents {
         let Some(full) = self.of_signal(signal) else { return Contents::default() };
-        let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
-        let table = String::from_utf8_lossy(&table);
-        let pool_of = |path: &Path| pool(&table, &path.canonicalize().unwrap_or_else(|_| path.to_owned()));
-        let holds = |path: &Path| pool_of(path) == pool_of(full);
+        let holds = shares_space_with(full);
         Contents {
             volumes: holds(&self.root),
             logs: holds(&self.logs),
@@ -69,6 +66,14 @@ impl Directories {
             layers: holds(&self.layers),
         }
     }
+}
+
+/// Returns a test of whether a path draws on the same free space as `full`. The test accesses that path.
+pub fn shares_space_with(full: &Path) -> impl Fn(&Path) -> bool + Clone + use<> {
+    let table = String::from_utf8_lossy(&fs::read("/proc/self/mountinfo").unwrap_or_default()).into_owned();
+    let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let full = resolve(full);
+    move |path| pool(&table, &resolve(path)) == pool(&table, &full)
 }
 
 /// Names the free space that a path draws on: its mount's device, or its ZFS pool. `st_dev` would not do, because it

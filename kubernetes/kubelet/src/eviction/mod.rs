@@ -1,16 +1,15 @@
 //! The eviction manager, and the image garbage collection that it uses.
 //!
 //! Every ten seconds, and at once when memory is nearly exhausted, it observes the signals and compares them with the
-//! thresholds. Under pressure it first reclaims unused containers and images, waits for the trash of volumes to be
-//! emptied, and then evicts one pod.
+//! thresholds. Under pressure it first reclaims unused containers and images and the trash of volumes, and then evicts
+//! one pod.
 
 mod file_systems;
 mod image_gc;
 mod observe;
 mod plan;
-mod trash;
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{collections::HashSet, path::Path, sync::Arc, time::Duration};
 
 use api_client::Kind;
 use api_types::{ApiObject, Str, core::NodeConditionType};
@@ -21,12 +20,16 @@ use tracing::{info, warn};
 
 use crate::{
     host::Host,
-    node::{self, machine::saturate},
-    options::eviction::Signal,
+    node::{
+        self,
+        machine::{self, saturate},
+    },
+    options::eviction::{Signal, Threshold},
     pod::gc,
     stats::{PodUsage, StatsProvider},
     termination::Termination,
     time::Time,
+    volume::trash,
 };
 use file_systems::Directories;
 use image_gc::ImageGc;
@@ -39,6 +42,10 @@ const POLL_PERIOD: Duration = Duration::from_secs(1);
 const IMAGE_GC_PERIOD: Duration = Duration::from_secs(300);
 /// How long an evicted pod may take to free its resources before the next one is evicted.
 const POD_CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long one round waits for the trash. A removal that has begun continues, and memory is watched meanwhile.
+const TRASH_ROUND: Duration = Duration::from_secs(10);
+/// How long a large trash or a hung disk delays evictions, from the start of a shortage.
+const TRASH_WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// Publishes the pressure conditions and evicts pods, until the caller drops the future.
 pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::Sender<Vec<NodeConditionType>>) {
@@ -94,8 +101,10 @@ pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::
             if measured < since + MONITORING_PERIOD {
                 continue;
             }
-            if since.elapsed() < trash::WAIT_MAX && trash::has_volumes(&host).await {
-                info!(resource, "evictions wait for the trash of volumes to be emptied");
+            if let Some(full) = directories.of_signal(threshold.signal)
+                && tokio::time::timeout(TRASH_ROUND, reclaim_trash(full, threshold)).await.is_err()
+                && since.elapsed() < TRASH_WAIT_MAX
+            {
                 continue;
             }
             let (_, still_met) = state.next(thresholds, &observe(&host, &directories, &snapshot), Time::now());
@@ -113,6 +122,21 @@ pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::
             None => warn!(resource, "no pod can be evicted"),
         }
     }
+}
+
+/// Empties the trash on the file system of `full` until the threshold and its minimum reclaim are cleared.
+async fn reclaim_trash(full: &Path, threshold: Threshold) {
+    let (is_on_it, full) = (file_systems::shares_space_with(full), full.to_owned());
+    let is_short = move |disk: machine::Disk| {
+        let (free, all) = match threshold.signal {
+            Signal::NodeFsInodesFree | Signal::ImageFsInodesFree | Signal::ContainerFsInodesFree => {
+                (disk.inodes_free, disk.inodes)
+            }
+            _ => (disk.available, disk.capacity),
+        };
+        free < threshold.least.of(all).saturating_add(threshold.reclaim.of(all))
+    };
+    trash::reclaim(move |trash| is_on_it(trash) && machine::disk(&full).is_ok_and(is_short)).await;
 }
 
 /// Evicts the pods that exceed their own limits, and returns whether there were any. `evicted` has the uids of those

@@ -33,7 +33,7 @@ pub const VERSION: &str = "v1.36.2";
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 const PROVIDED_IP: &str = "alpha.kubernetes.io/provided-node-ip";
 pub(super) const CONTROLLER_MANAGED_ATTACH: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
-/// Tells the local-path provisioner that this kubelet creates the directory of a `local` volume.
+/// Tells the local-path provisioner that this kubelet creates the directory of a `local` volume, and empties the trash.
 pub(super) const CREATES_LOCAL_VOLUMES: &str = "rudder.io/creates-local-volumes";
 const MAX_NAMES_PER_IMAGE: usize = 5;
 /// The longest that a status update waits for the runtime. The update may be the one that reports that it hangs.

@@ -23,6 +23,8 @@ pub const CONFIG_MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// The annotation of the pods that remove local-path volumes.
 const EXEMPT_FROM_MAX_PODS: &str = "rudder.io/exempt-from-max-pods";
+/// The annotation of such a pod that moves the volume to the trash, with the directory that holds both.
+const TRASH_ROOT: &str = "rudder.io/trash-root";
 
 const SYSTEM_CRITICAL_PRIORITY: i32 = 2_000_000_000;
 const DEFAULT_GRACE_PERIOD_SECONDS: i64 = 30;
@@ -85,8 +87,16 @@ pub fn is_critical(pod: &Pod) -> bool {
 /// What the pod counts towards `maxPods`. A volume's remover counts nothing, so that it neither preempts a pod on a
 /// full node nor takes a place that the scheduler has just given away.
 pub fn pod_slots(pod: &Pod) -> i64 {
-    let is_trusted = pod.namespace() == "kube-system" && is_critical(pod);
-    i64::from(!(is_trusted && pod.annotation(EXEMPT_FROM_MAX_PODS) == Some("true")))
+    i64::from(trusted_annotation(pod, EXEMPT_FROM_MAX_PODS) != Some("true"))
+}
+
+pub fn trash_root(pod: &Pod) -> Option<&str> {
+    trusted_annotation(pod, TRASH_ROOT)
+}
+
+/// An annotation of a pod that no tenant can have made.
+fn trusted_annotation<'a>(pod: &'a Pod, key: &str) -> Option<&'a str> {
+    pod.annotation(key).filter(|_| pod.namespace() == "kube-system" && is_critical(pod))
 }
 
 pub fn is_evicted(pod: &Pod) -> bool {

@@ -11,8 +11,8 @@ use std::{
 
 use api_types::core::{HostPathType, HostPathVolumeSource};
 
-use super::{Error, Mounted, Request, directories, in_use, local_path, plugin::VolumePlugin};
-use crate::tree::at;
+use super::{Error, Mounted, Request, directories, in_use, local_path, plugin::VolumePlugin, trash};
+use crate::{spec, tree::at};
 
 impl VolumePlugin for HostPathVolumeSource {
     fn set_up(&self, request: &Request) -> Result<Mounted, Error> {
@@ -27,6 +27,9 @@ impl VolumePlugin for HostPathVolumeSource {
         let provisioned =
             request.persistent.filter(|persistent| persistent.local_path && *kind == HostPathType::DirectoryOrCreate);
         let Some(persistent) = provisioned else {
+            if spec::trash_root(request.pod) == Some(self.path.as_str()) {
+                trash::learn(&path);
+            }
             create(&path, kind)?;
             check_type(&path, kind)?;
             let may_be_missing =

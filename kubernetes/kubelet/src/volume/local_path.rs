@@ -7,21 +7,23 @@ use std::{fs, io, os::unix::fs::PermissionsExt, path::Path};
 
 use tracing::warn;
 
-use super::{Error, Request, claim::Persistent, directories, in_use, mounter};
+use super::{Error, Request, claim::Persistent, directories, in_use, mounter, trash};
 use crate::{blocking, tree::at};
 
-/// Where the default storage class keeps its volumes.
-const DEFAULT_PARENT: &str = "/var/lib/rudder/volumes";
 const OWNER_ONLY: u32 = 0o700;
 
-/// Creates the volume's directory, unless it has existed before. Returns whether it is new.
+/// Takes the volume's directory from the trash, or creates it unless it has existed before. Returns whether it is new.
 pub fn ensure_directory(request: &Request, persistent: &Persistent, path: &Path) -> Result<bool, Error> {
     // Read first: the directory of a pod that starts at the same time exists before its marker does.
     let has_existed = persistent.had_directory || in_use::has_user(request);
+    if !path.try_exists().map_err(at(path))? {
+        trash::restore(path)?;
+    }
     if has_existed && !path.try_exists().map_err(at(path))? {
         return Err(Error::DirectoryLost(path.to_owned()));
     }
     if let Some(parent) = path.parent() {
+        trash::learn(parent);
         parent.parent().map_or(Ok(false), |above| directories::create(above, directories::PUBLIC))?;
         directories::create(parent, OWNER_ONLY)?;
         restrict_parent(parent, request.first_use)?;
@@ -42,7 +44,7 @@ pub fn needs_group(request: &Request, path: &Path, is_new: bool) -> Result<bool,
 
 /// Restricts the default class's directory, even if no pod uses a volume in it now.
 pub async fn restrict_default_parent() {
-    let parent = Path::new(DEFAULT_PARENT);
+    let parent = Path::new(trash::DEFAULT_ROOT);
     let restrict = || if parent.is_dir() { restrict_parent(parent, true) } else { Ok(()) };
     if let Err(error) = blocking::on_path(parent, restrict).await {
         warn!(%error, "cannot keep local users out of the default class's volumes");
@@ -52,13 +54,12 @@ pub async fn restrict_default_parent() {
 /// Restricts a directory that holds nothing but volumes, and so belongs to the provisioner. Any other belongs to the
 /// administrator.
 fn restrict_parent(parent: &Path, warn_if_open: bool) -> io::Result<()> {
-    let is_default = parent == Path::new(DEFAULT_PARENT) && !parent.is_symlink();
+    let is_default = parent == Path::new(trash::DEFAULT_ROOT) && !parent.is_symlink();
     let mode = fs::metadata(parent).map_err(at(parent))?.permissions().mode();
     // The sticky bit marks a directory for everyone, such as /tmp, even while it is empty.
-    let is_dedicated = || {
-        mode & 0o1000 == 0
-            && directories::holds_only(parent, |entry| entry.file_name().to_string_lossy().starts_with("pvc-"))
-    };
+    let is_own = |name: &str| name.starts_with("pvc-") || name == trash::NAME;
+    let is_dedicated =
+        || mode & 0o1000 == 0 && directories::holds_only(parent, |entry| is_own(&entry.file_name().to_string_lossy()));
     if mode & 0o077 != 0 && (is_default || is_dedicated()) {
         return directories::restrict(parent, OWNER_ONLY);
     }

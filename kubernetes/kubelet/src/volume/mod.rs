@@ -6,7 +6,7 @@
 //! | `plugin` | the trait for volume types, and the choice of one |
 //! | `config_map`, `secret`, `downward_api`, `projected` | the types that project API data into files |
 //! | `empty_dir`, `host_path`, `local`, `nfs` | the types that are a directory or a mount |
-//! | `local_path` | creates the directories of the default class's volumes |
+//! | `local_path`, `trash` | creates the directories of the default class's volumes; keeps those of deleted ones for a time |
 //! | `csi` | volumes of CSI drivers |
 //! | `flex` | volumes of FlexVolume drivers |
 //! | `scsi` | iscsi and fc volumes |
@@ -51,6 +51,7 @@ pub mod subpath;
 mod teardown;
 #[cfg(test)]
 mod tests;
+pub mod trash;
 pub mod usage;
 
 pub use directories::pod_uids_on_disk;

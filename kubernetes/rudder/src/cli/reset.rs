@@ -93,10 +93,15 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
         systemd::uninstall().await?;
         remove_node(node, &kubelet).await?;
     }
+    let trash = Path::new(VOLUMES).join(".trash");
     if options.volumes {
-        volumes.iter().try_for_each(|volume| kubelet::remove_tree(volume))?;
+        volumes.iter().chain([&trash]).try_for_each(|volume| kubelet::remove_tree(volume))?;
     } else if !volumes.is_empty() {
         println!("kept the data of {} claims in {VOLUMES}; `rudder reset --volumes` deletes it", volumes.len());
+    }
+    remove_if_empty(&trash);
+    if trash.exists() {
+        println!("kept the data of deleted claims in {}; `rudder reset --volumes` deletes it", trash.display());
     }
     remove_if_empty(Path::new(VOLUMES));
     #[cfg(feature = "embedded-store")]

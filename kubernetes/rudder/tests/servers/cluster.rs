@@ -71,7 +71,7 @@ pub async fn a_deployment_serves_through_an_update_and_a_kill() {
     let selection = Selection::all().namespace("default").labels("app=web");
     gone(&client, &PODS, &selection).await;
 
-    // A claim gets a volume, whose data outlasts the claim in the trash.
+    // A claim gets a volume, which goes with the claim. Its data is in the trash then.
     client.create(&PERSISTENT_VOLUME_CLAIMS, &claim("data")).await.unwrap();
     let mut keep = job("keep", "echo kept >/data/file; chmod 700 /data; cat /data/file");
     let spec = &mut keep["spec"]["template"]["spec"];
@@ -83,15 +83,10 @@ pub async fn a_deployment_serves_through_an_update_and_a_kill() {
     let with_pods = DeleteOptions { propagation: Some("Background"), ..Default::default() };
     client.delete(&JOBS, "default", "keep", &with_pods).await.unwrap();
     client.delete(&PERSISTENT_VOLUME_CLAIMS, "default", "data", &DeleteOptions::default()).await.unwrap();
-    let volume = testkit::eventually("the volume is in the trash", async || {
-        let volumes = client.list(&PERSISTENT_VOLUMES, &Selection::all()).await.unwrap().items;
-        volumes.into_iter().find(|volume| volume.annotation("rudder.io/trashed-until").is_some())
-    })
-    .await;
-    assert_eq!(fs::read_to_string(format!("{}/file", volume.text("/spec/local/path"))).unwrap(), "kept\n");
-    client.delete(&PERSISTENT_VOLUMES, "", volume.name(), &DeleteOptions::default()).await.unwrap();
     gone(&client, &PERSISTENT_VOLUMES, &Selection::all()).await;
-    assert_eq!(fs::read_dir("/var/lib/rudder/volumes").unwrap().count(), 0);
+    assert_eq!(fs::read_dir("/var/lib/rudder/volumes").unwrap().count(), 1);
+    let entry = fs::read_dir("/var/lib/rudder/volumes/.trash").unwrap().next().unwrap().unwrap();
+    assert_eq!(fs::read_to_string(entry.path().join("file")).unwrap(), "kept\n");
     rudder.stop();
 }
 

@@ -1,4 +1,4 @@
-# When the directory of a local-path volume is removed, and when it must stay. The trash is off.
+# When the directory of a local-path volume is removed, and when it must stay.
 shared:
   controllers: &controllers
   - persistentvolume-binder-controller
@@ -77,7 +77,6 @@ cases:
 
   kubelet-that-creates-the-directory-gets-a-local-volume:
     controllers: *controllers
-    trash-seconds: 0
     steps:
     - patch: {of: nodes/node-1, with: {metadata: {annotations: {rudder.io/creates-local-volumes: "true"}}}}
     - wait: 5
@@ -90,7 +89,6 @@ cases:
 
   failed-removal-is-retried-after-a-minute:
     controllers: *controllers
-    trash-seconds: 0
     steps:
     - *start-removal
     - remember: {name: first, value: "${pods@kube-system#/metadata/uid}"}
@@ -103,7 +101,6 @@ cases:
 
   removers-take-turns:
     controllers: *controllers
-    trash-seconds: 0
     steps:
     - patch: {of: nodes/node-1, with: {metadata: {annotations: {simulation/seconds: "20"}}}}
     - &release-ten
@@ -121,7 +118,6 @@ cases:
 
   failed-removals-take-turns-too:
     controllers: *controllers
-    trash-seconds: 0
     steps:
     - patch: {of: nodes/node-1, with: {metadata: {annotations: {simulation/seconds: "20", simulation/exit-code: "1"}}}}
     - *release-ten
@@ -134,12 +130,10 @@ cases:
 
   retain-cancels-the-removal:
     controllers: *controllers
-    trash-seconds: 0
     steps: [*start-removal, {patch: *retain}, *is-cancelled]
 
   second-volume-in-the-directory-cancels-the-removal:
     controllers: *controllers
-    trash-seconds: 0
     steps:
     - *start-removal
     - create:
@@ -151,7 +145,6 @@ cases:
 
   new-claim-waits-until-the-remover-has-stopped:
     controllers: *controllers
-    trash-seconds: 0
     steps:
     - *start-removal
     - patch: *unbind
@@ -162,7 +155,6 @@ cases:
 
   pending-remover-on-a-ready-node-is-not-forced:
     controllers: *controllers
-    trash-seconds: 0
     steps:
     - &pending-remover
       - node: {name: node-1, state: cut-off}
@@ -176,7 +168,6 @@ cases:
 
   pending-remover-on-a-node-that-is-down-is-forced:
     controllers: *controllers
-    trash-seconds: 0
     # A crash loses the event.
     without: [controllers-crash]
     steps:
@@ -190,7 +181,6 @@ cases:
 
   retain-counts-before-the-cache-shows-it:
     controllers: *controllers
-    trash-seconds: 0
     steps:
     - *release-without-node
     - always: *no-remover
@@ -207,7 +197,6 @@ cases:
 
   volume-that-is-deleted-before-its-claim-loses-its-directory:
     controllers: *controllers
-    trash-seconds: 0
     steps:
     - *provision
     - delete: {of: persistentvolumes}
@@ -217,7 +206,6 @@ cases:
 
   volume-waits-for-its-node:
     controllers: *controllers
-    trash-seconds: 0
     steps:
     - *release-without-node
     - jump-days: 1
@@ -227,12 +215,10 @@ cases:
 
   user-gives-up-the-volume-of-a-lost-node:
     controllers: *controllers
-    trash-seconds: 0
     steps: [*release-without-node, {delete: {of: persistentvolumes}}, {gone: persistentvolumes}]
 
   directory-that-was-not-provisioned-is-never-removed:
     controllers: *controllers
-    trash-seconds: 0
     steps:
     - always: *no-remover
     - create: [*released, {metadata: {name: photos}, spec: {hostPath: {path: /srv/photos}}}]

@@ -35,8 +35,6 @@ pub struct Scene {
     pub ignore: Vec<String>,
     /// The most objects on a page of the components' lists.
     pub page_size: Option<usize>,
-    /// How long the trash keeps a volume, if not as long as by default.
-    pub trash_seconds: Option<u64>,
     /// Each is a [`Step`] once its variables are replaced, or a list of steps.
     steps: Vec<Object>,
 }

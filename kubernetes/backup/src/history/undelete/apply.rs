@@ -66,12 +66,13 @@ pub async fn run(client: &Client, past: &Past, request: &Request<'_>) -> anyhow:
         bail!("{}", still_deleting(&deleting));
     }
     let (mut failed, mut skipped, mut restored) = (0, BTreeMap::<_, Vec<String>>::new(), Vec::new());
-    let (mut emptied, mut failed_claim) = (Vec::new(), None);
+    let (mut emptied, mut not_found, mut failed_claim) = (Vec::new(), Vec::new(), None);
     for (Step { object, skipped: reason }, data) in steps.iter().zip(secured) {
         if let Some(reason) = reason {
             skipped.entry(*reason).or_default().push(shown(object));
             continue;
         }
+        not_found.extend(matches!(data, Ok(Data::NotFound(_))).then(|| shown(object)));
         let outcome = match (data, &failed_claim) {
             // It might get a new claim with an empty volume.
             (_, Some(claim)) if plan::is_workload(object) => Err(anyhow!("it is not created while {claim} is missing")),
@@ -113,6 +114,9 @@ pub async fn run(client: &Client, past: &Past, request: &Request<'_>) -> anyhow:
     }
     if !emptied.is_empty() {
         print(&format!("WARNING: the data of {} is gone.\n", emptied.join(", ")))?;
+    }
+    if !not_found.is_empty() {
+        print(&format!("WARNING: the data of {} was not found. Pods wait for it.\n", not_found.join(", ")))?;
     }
     Ok(failed)
 }
@@ -204,7 +208,7 @@ impl<'a> Run<'a> {
         self.convert(&mut object, &resource)?;
         match kind(stored) {
             "PersistentVolumeClaim" => claims::unbind(&mut object, data),
-            "PersistentVolume" => notes.push("its data is there only if it was not deleted with it".into()),
+            "PersistentVolume" => notes.push("its data is there only if it was kept, or is still in the trash".into()),
             "RoleBinding" | "ClusterRoleBinding" => notes.push("it grants its permissions again".into()),
             "Job" => notes.push("it runs again".into()),
             _ => {}

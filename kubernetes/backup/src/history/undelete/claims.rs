@@ -1,5 +1,5 @@
-//! Reconnects an undeleted claim to its volume. The volume is reserved before any object is created, so it does not
-//! leave the trash meanwhile, and no pod can get an empty one first.
+//! Reconnects an undeleted claim to its volume. The volume is reserved before any object is created, so no pod can get
+//! an empty one first.
 
 use anyhow::{bail, ensure};
 use api_client::{
@@ -12,10 +12,11 @@ use serde_json::json;
 use super::{
     apply::{find, retry_throttled},
     plan::{self, remove},
+    trash,
 };
 use crate::history::{
     past::Past,
-    volumes::{self, TRASHED_UNTIL, has_delete_policy},
+    volumes::{self, RESTORE, has_delete_policy, is_local_path, request_data},
 };
 
 const BINDING: [&str; 2] = ["pv.kubernetes.io/bind-completed", "pv.kubernetes.io/bound-by-controller"];
@@ -37,9 +38,13 @@ pub enum Data {
     Reserved,
     /// The claim is still being deleted, and its volume outlasts it.
     Retained,
-    /// A claim of that name exists with another volume. The former one may be in the trash until some time.
+    /// In a dry run: only the node knows whether its trash still has the data.
+    Trashed,
+    /// The claim has its volume, but for this reason the node has not shown the data.
+    NotFound(String),
+    /// A claim of that name exists with another volume.
     Displaced {
-        trashed_until: Option<String>,
+        is_trashed: bool,
     },
     /// The PersistentVolume was deleted without its data.
     Unlisted,
@@ -50,7 +55,9 @@ enum Volume {
     Present(Object),
     /// The last version of a volume that a restore has removed. Its data stayed.
     Forgotten(Object),
-    /// The last version of a volume that was deleted.
+    /// The last version of a volume whose data may be in the trash.
+    Trashed(Object),
+    /// The last version of any other volume that was deleted.
     Deleted(Object),
     Unknown,
 }
@@ -68,10 +75,12 @@ impl Data {
             Self::Unchanged => return None,
             Self::Reserved => format!("with its volume {name}"),
             Self::Retained => format!("its volume {name} keeps its data, with the reclaim policy Retain"),
-            Self::Displaced { trashed_until } => format!(
+            Self::Trashed => format!("with its volume {name} if that is still in the trash, or else with an EMPTY one"),
+            Self::NotFound(reason) => format!("the data of its volume {name} was NOT found: {reason}"),
+            Self::Displaced { is_trashed } => format!(
                 "it does NOT have its former volume {name}, which {}: to get that back, stop the claim's pods, delete \
                  the claim, and repeat this command with --at {moment}",
-                trashed_until.as_ref().map_or("still exists".into(), |time| format!("is in the trash until {time}"))
+                if *is_trashed { "may still be in the trash" } else { "still exists" }
             ),
             Self::Unlisted => format!("it waits for its volume: `rudder undelete pv/{name}`"),
             Self::Gone => format!("its volume {name} is deleted, so it gets a new, EMPTY one"),
@@ -103,7 +112,20 @@ pub async fn secure(
         let claim = find(client, &PERSISTENT_VOLUME_CLAIMS, stored.namespace(), stored.name()).await?;
         let (data, write) = match (claim, volume) {
             (Some(claim), Some(volume)) => beside_claim(stored, &claim, &volume, is_deleting),
-            (Some(_), None) => (Data::Unchanged, None),
+            (Some(claim), None) => match last_known(past, name).await? {
+                Volume::Trashed(last) if claim.text("/spec/volumeName") != name && is_free_for(&last, stored) => {
+                    (Data::Displaced { is_trashed: true }, None)
+                }
+                _ => (Data::Unchanged, None),
+            },
+            (None, Some(volume)) if is_local_path(&volume) && is_being_erased(&volume) => {
+                if dry_run {
+                    return Ok(Data::Trashed);
+                }
+                // A remover that is cancelled may leave half of the data.
+                trash::wait_until_deleted(client, &volume).await?;
+                without_claim(stored, &after_removal(past, volume).await?)?
+            }
             (None, Some(volume)) => without_claim(stored, &Volume::Present(volume))?,
             (None, None) => without_claim(stored, &last_known(past, name).await?)?,
         };
@@ -118,6 +140,9 @@ pub async fn secure(
         };
         match written {
             Err(error) if error.is_conflict() || error.is_already_exists() || error.is_not_found() => {}
+            Ok(volume) if data == Data::Reserved || data == Data::Trashed => {
+                return trash::outcome(client, volume).await;
+            }
             written => return Ok(written.map(|_| data)?),
         }
     }
@@ -137,18 +162,32 @@ async fn last_known(past: &Past, name: &str) -> anyhow::Result<Volume> {
     };
     let volume = past.decode(&key, value).await?;
     let is_forgotten = versions.last().is_some_and(|last| last.is_restored && last.value.is_none());
-    Ok(if is_forgotten && !volume.is_deleted() { Volume::Forgotten(volume) } else { Volume::Deleted(volume) })
+    if is_forgotten && !volume.is_deleted() && !is_being_erased(&volume) {
+        return Ok(Volume::Forgotten(volume));
+    }
+    after_removal(past, volume).await
+}
+
+async fn after_removal(past: &Past, last: Object) -> anyhow::Result<Volume> {
+    let is_trashed = is_local_path(&last) && has_delete_policy(&last) && trash::may_have(past, &last).await?;
+    Ok(if is_trashed { Volume::Trashed(last) } else { Volume::Deleted(last) })
 }
 
 /// For a name that a claim has now. A deletion cannot be cancelled, but the volume can outlast it.
 fn beside_claim(stored: &Object, claim: &Object, volume: &Object, is_deleting: bool) -> (Data, Option<Write>) {
     if claim.text("/spec/volumeName") != volume.name() {
-        let trashed_until = volume.annotation(TRASHED_UNTIL).map(str::to_owned);
-        let is_usable = !is_being_erased(volume) && is_free_for(volume, stored);
-        return (if is_usable { Data::Displaced { trashed_until } } else { Data::Unchanged }, None);
+        let is_trashed = is_being_erased(volume);
+        let is_usable = (!is_trashed || is_local_path(volume)) && is_free_for(volume, stored);
+        return (if is_usable { Data::Displaced { is_trashed } } else { Data::Unchanged }, None);
     }
     if !is_deleting && !claim.is_deleted() {
-        return (Data::Unchanged, None);
+        if volume.annotation(RESTORE).is_none() {
+            return (Data::Unchanged, None);
+        }
+        // The data was not found the last time.
+        let mut patch = json!({"metadata": {"resourceVersion": volume.resource_version()}});
+        request_data(volume, &mut patch);
+        return (Data::Reserved, Some(Write::Patch(patch)));
     }
     let patch = json!({"metadata": {"uid": volume.uid()}, "spec": {"persistentVolumeReclaimPolicy": "Retain"}});
     (Data::Retained, has_delete_policy(volume).then_some(Write::Patch(patch)))
@@ -156,16 +195,17 @@ fn beside_claim(stored: &Object, claim: &Object, volume: &Object, is_deleting: b
 
 fn without_claim(stored: &Object, volume: &Volume) -> anyhow::Result<(Data, Option<Write>)> {
     let is_provisioned = PROVISIONING.iter().any(|name| stored.annotation(name).is_some());
-    let (found, exists) = match volume {
-        Volume::Present(found) | Volume::Forgotten(found) if is_being_erased(found) => return Ok((Data::Gone, None)),
-        Volume::Present(found) => (found, true),
-        Volume::Forgotten(found) => (found, false),
+    let (found, exists, data) = match volume {
+        Volume::Present(found) if is_being_erased(found) => return Ok((Data::Gone, None)),
+        Volume::Present(found) => (found, true, Data::Reserved),
+        Volume::Forgotten(found) => (found, false, Data::Reserved),
+        Volume::Trashed(found) => (found, false, Data::Trashed),
         Volume::Deleted(last) if is_erased_on_release(last) => return Ok((Data::Gone, None)),
         Volume::Unknown if is_provisioned => return Ok((Data::Gone, None)),
         Volume::Deleted(_) | Volume::Unknown => return Ok((Data::Unlisted, None)),
     };
     let (name, holder) = (found.name(), &found["spec"]["claimRef"]);
-    ensure!(!found.is_deleted(), "its volume {name} is still being deleted");
+    ensure!(!exists || !found.is_deleted(), "its volume {name} is still being deleted");
     ensure!(
         is_free_for(found, stored),
         "its volume {name} has been given to another claim, {}/{}",
@@ -174,18 +214,20 @@ fn without_claim(stored: &Object, volume: &Volume) -> anyhow::Result<(Data, Opti
     );
     // Without a uid the volume is available again, but only to a claim of this name.
     let write = if exists {
-        Write::Patch(json!({
-            "metadata": {"resourceVersion": found.resource_version(), "annotations": {TRASHED_UNTIL: null}},
+        let mut patch = json!({
+            "metadata": {"resourceVersion": found.resource_version()},
             "spec": {"claimRef": {
                 "namespace": stored.namespace(), "name": stored.name(), "uid": null, "resourceVersion": null,
             }},
-        }))
+        });
+        request_data(found, &mut patch);
+        Write::Patch(patch)
     } else {
         let mut manifest = plan::manifest(found);
         manifest["spec"]["claimRef"] = json!({"namespace": stored.namespace(), "name": stored.name()});
         Write::Create(manifest)
     };
-    Ok((Data::Reserved, Some(write)))
+    Ok((data, Some(write)))
 }
 
 /// The claim's uid does not count: it is another one after each undelete.
@@ -198,11 +240,11 @@ fn is_erased_on_release(volume: &Object) -> bool {
     has_delete_policy(volume) && (volume.annotation(PROVISIONED_BY).is_some() || volume["spec"]["csi"].is_object())
 }
 
-/// A provisioner begins as soon as the volume is released, unless it is in the trash.
+/// A provisioner begins as soon as the volume is released.
 fn is_being_erased(volume: &Object) -> bool {
     let is_released =
         ["Released", "Failed"].contains(&volume.text("/status/phase")) && !volume.text("/spec/claimRef/uid").is_empty();
-    is_erased_on_release(volume) && (volume.is_deleted() || (is_released && volume.annotation(TRASHED_UNTIL).is_none()))
+    is_erased_on_release(volume) && (volume.is_deleted() || is_released)
 }
 
 #[cfg(test)]
@@ -216,9 +258,9 @@ mod tests {
         json!({"metadata": metadata, "spec": {"volumeName": volume}})
     }
 
-    /// A volume in the trash, with these changes.
+    /// A local-path volume whose claim is gone but which is not released yet, with these changes.
     fn volume(changes: Object) -> Object {
-        let annotations = json!({PROVISIONED_BY: "rudder.io/local-path", TRASHED_UNTIL: "2026-01-01T00:00:00Z"});
+        let annotations = json!({PROVISIONED_BY: "rudder.io/local-path"});
         let mut volume = json!({
             "apiVersion": "v1", "kind": "PersistentVolume",
             "metadata": {"name": "v", "uid": "2", "resourceVersion": "7", "annotations": annotations},
@@ -226,7 +268,7 @@ mod tests {
                 "persistentVolumeReclaimPolicy": "Delete",
                 "claimRef": {"namespace": "shop", "name": "data", "uid": "3", "resourceVersion": "4"},
             },
-            "status": {"phase": "Released"},
+            "status": {"phase": "Bound"},
         });
         apply_merge_patch(&mut volume, changes).unwrap();
         volume
@@ -242,20 +284,20 @@ mod tests {
     }
 
     #[test]
-    fn a_reserved_volume_has_left_the_trash_and_names_no_deleted_claim() {
+    fn a_reserved_volume_asks_for_its_data_and_names_no_deleted_claim() {
         let (_, Some(Write::Patch(patch))) = without_claim(&claim("v"), &Volume::Present(volume(json!({})))).unwrap()
         else {
             panic!("the volume is not patched");
         };
         assert_eq!(patch.resource_version(), "7");
         let (_, Some(Write::Create(created))) =
-            without_claim(&claim("v"), &Volume::Forgotten(volume(json!({})))).unwrap()
+            without_claim(&claim("v"), &Volume::Trashed(volume(json!({})))).unwrap()
         else {
             panic!("the volume is not created");
         };
         for reserved in [volume(patch), created] {
             assert_eq!(reserved["spec"]["claimRef"], json!({"namespace": "shop", "name": "data"}));
-            assert_eq!(reserved.annotation(TRASHED_UNTIL), None);
+            assert_eq!(reserved.annotation(RESTORE), Some(volumes::REQUESTED));
             let (repeated, _) = without_claim(&claim("v"), &Volume::Present(reserved)).unwrap();
             assert_eq!(repeated, Data::Reserved);
         }
@@ -264,16 +306,15 @@ mod tests {
     #[test]
     fn data_is_gone_only_if_a_provisioner_has_begun_to_erase_it() {
         let deleted = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
-        let no_trash = json!({"metadata": {"annotations": {TRASHED_UNTIL: null}}});
+        let released = json!({"status": {"phase": "Released"}});
         let retained = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
         let by_hand = json!({"metadata": {"annotations": null}});
-        let mut bound = no_trash.clone();
-        bound["status"] = json!({"phase": "Bound"});
         let cases = [
-            (Volume::Present(volume(deleted)), Data::Gone),
-            (Volume::Present(volume(no_trash)), Data::Gone),
+            (Volume::Present(volume(deleted.clone())), Data::Gone),
+            (Volume::Trashed(volume(deleted)), Data::Trashed),
+            (Volume::Present(volume(released)), Data::Gone),
             (Volume::Present(volume(by_hand.clone())), Data::Reserved),
-            (Volume::Forgotten(volume(bound)), Data::Reserved),
+            (Volume::Forgotten(volume(json!({}))), Data::Reserved),
             (Volume::Deleted(volume(json!({}))), Data::Gone),
             (Volume::Deleted(volume(retained)), Data::Unlisted),
             (Volume::Deleted(volume(by_hand)), Data::Unlisted),
@@ -281,7 +322,11 @@ mod tests {
         ];
         for (index, (volume, expected)) in cases.into_iter().enumerate() {
             let (data, write) = without_claim(&claim("v"), &volume).unwrap();
-            assert_eq!((write.is_some(), &data), (expected == Data::Reserved, &expected), "case {index}");
+            assert_eq!(
+                (write.is_some(), &data),
+                (matches!(expected, Data::Reserved | Data::Trashed), &expected),
+                "case {index}"
+            );
         }
         let taken = Volume::Present(volume(json!({"spec": {"claimRef": {"name": "other"}}})));
         assert!(without_claim(&claim("v"), &taken).is_err_and(|error| error.to_string().contains("shop/other")));
@@ -295,9 +340,6 @@ mod tests {
         };
         assert_eq!(plan("v", false), (Data::Unchanged, false));
         assert_eq!(plan("v", true), (Data::Retained, true));
-        assert_eq!(
-            plan("empty", false),
-            (Data::Displaced { trashed_until: Some("2026-01-01T00:00:00Z".into()) }, false)
-        );
+        assert_eq!(plan("empty", false), (Data::Displaced { is_trashed: false }, false));
     }
 }

@@ -1,9 +1,10 @@
 //! `rudder undelete`: creates deleted objects again through the API. [`plan`] chooses and cleans them, [`apply`] creates
-//! them, and [`claims`] reconnects claims to their volumes.
+//! them, and [`claims`] reconnects claims to their volumes, whose data may be in a node's [`trash`].
 
 mod apply;
 mod claims;
 mod plan;
+mod trash;
 
 use anyhow::{Context as _, bail, ensure};
 use api_client::Client;

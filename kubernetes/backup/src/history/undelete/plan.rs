@@ -7,7 +7,7 @@ use schema::{Object, ObjectExt as _};
 
 use crate::history::{
     kinds::{built_in, group_version},
-    volumes::{TRASHED_UNTIL, is_remover},
+    volumes::{is_remover, request_data},
 };
 
 /// Holds the uid that an object had, so that a repeated command and the object's dependents recognize it.
@@ -157,7 +157,7 @@ pub fn manifest(stored: &Object) -> Object {
         // With the uid of a deleted claim the volume would be released, and its data deleted.
         "PersistentVolume" => {
             remove(&mut object, "/spec/claimRef", &["uid", "resourceVersion"]);
-            remove(&mut object, "/metadata/annotations", &[TRASHED_UNTIL]);
+            request_data(stored, &mut object);
         }
         _ => {}
     }

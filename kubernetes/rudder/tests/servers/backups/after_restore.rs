@@ -39,6 +39,12 @@ pub async fn a_restore_keeps_volumes_and_undelete_follows_it(lab: Lab) {
     create_in_shop(&client, &CONFIG_MAPS, config_map("login", "old")).await;
     client.create(&PERSISTENT_VOLUME_CLAIMS, &claim("rescued")).await.unwrap();
     let rescued = read_claim(&server, &client, "rescued").await;
+    // This claim is deleted after the restored moment, and no pod mounts it then.
+    client.create(&PERSISTENT_VOLUME_CLAIMS, &claim("idle")).await.unwrap();
+    let idle = read_claim(&server, &client, "idle").await;
+    let bound = client.get(&PERSISTENT_VOLUME_CLAIMS, "default", "idle").await.unwrap();
+    let idle_file = format!("/var/lib/rudder/volumes/{}/file", bound.text("/spec/volumeName"));
+    delete(&client, &PODS, "default", "idle").await;
     // Its pod holds the claim.
     client.delete(&PERSISTENT_VOLUME_CLAIMS, "default", "rescued", &options).await.unwrap();
     let deleting = client.get(&PERSISTENT_VOLUME_CLAIMS, "default", "rescued").await.unwrap();
@@ -54,6 +60,8 @@ pub async fn a_restore_keeps_volumes_and_undelete_follows_it(lab: Lab) {
     assert_eq!(policy().await, "Retain");
     client.create(&PERSISTENT_VOLUME_CLAIMS, &claim("later")).await.unwrap();
     let later = read_claim(&server, &client, "later").await;
+    delete(&client, &PERSISTENT_VOLUME_CLAIMS, "default", "idle").await;
+    until("the data is in the trash", async || !server.path(&idle_file).exists()).await;
     // A finalizer keeps the namespace terminating until the restore.
     let mut held = config_map("held", "");
     held["metadata"]["finalizers"] = json!(["example.com/held"]);
@@ -66,6 +74,8 @@ pub async fn a_restore_keeps_volumes_and_undelete_follows_it(lab: Lab) {
     assert_has(&server.must(&format!("rudder restore --yes --to {moment}")), &[&format!("{volume} (default/rescued)")]);
     server.restart().await;
     assert_eq!(policy().await, "Retain");
+    until("the data has left the trash", async || server.path(&idle_file).exists()).await;
+    assert_eq!(server.must(&format!("cat {idle_file}")).trim(), idle.trim());
     assert_has(&server.must("rudder history cm/login -n shop | tail -n 1"), &["restored"]);
     assert_has(&server.must("rudder history pvc/later | tail -n 1"), &["removed by restore"]);
 

@@ -136,11 +136,10 @@ pub async fn a_namespace_returns(server: &Machine) {
     client.patch(&SERVICE_ACCOUNTS, "shop", "default", &pull_secrets).await.unwrap();
 
     delete(&client, &NAMESPACES, "", "shop").await;
-    let is_trashed = async |name: &str| {
-        client.get(&PERSISTENT_VOLUMES, "", name).await.unwrap().annotation("rudder.io/trashed-until").is_some()
-    };
-    until("the volumes are in the trash", async || is_trashed(&trashed).await && is_trashed(&lost).await).await;
-    client.delete(&PERSISTENT_VOLUMES, "", &lost, &DeleteOptions::default()).await.unwrap();
+    let is_gone =
+        async |name: &str| client.get(&PERSISTENT_VOLUMES, "", name).await.is_err_and(|error| error.is_not_found());
+    until("the volumes are gone", async || is_gone(&trashed).await && is_gone(&lost).await).await;
+    server.must(&format!("rm -r /var/lib/rudder/volumes/.trash/{lost}.*"));
     let mut successor = service("successor");
     successor["spec"] = services[1]["spec"].clone();
     client.create(&SERVICES, &successor).await.unwrap();
@@ -148,7 +147,7 @@ pub async fn a_namespace_returns(server: &Machine) {
     assert_has(&server.must("rudder history wg/first -n shop"), &["created", "deleted"]);
     assert_has(&server.must("rudder undelete ns/shop --dry-run"), &["would create deployment/web"]);
     assert!(client.get(&NAMESPACES, "", "shop").await.unwrap_err().is_not_found());
-    assert!(is_trashed(&trashed).await);
+    assert!(is_gone(&trashed).await);
 
     let printed = server.must("rudder undelete namespace shop");
     assert_has(&printed, &["claim/kept: with its volume", "claim/trashed: with its volume", "EMPTY"]);
@@ -157,7 +156,7 @@ pub async fn a_namespace_returns(server: &Machine) {
         &["data of persistentvolumeclaim/lost is gone", "its address", "its node port", "replicaset/web-"],
     );
     assert_eq!(read_file().await, written);
-    assert!(!is_trashed(&trashed).await);
+    assert!(is_gone(&lost).await);
     let get = async |resource: &Resource, name: &str| client.get(resource, "shop", name).await.unwrap();
     assert_eq!(get(&SERVICES, "web").await["spec"], services[0]["spec"]);
     assert_eq!(get(&SERVICE_ACCOUNTS, "default").await.text("/imagePullSecrets/0/name"), "registry");
