@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use tonic::{Code, Status};
 
-pub use crate::node::machine::{Disk, disk};
+pub use crate::disk::{Disk, disk};
 use crate::{
     Error, Options, RuntimeSettings,
     node::{RuntimeState, preflight, resolver},

@@ -26,7 +26,7 @@
 //! | `metrics`, `status_cache`, `paths`, `options` | metrics, the pods' newest statuses, directories, flags |
 //! | `spec`, `hardware` | pure functions of a pod's spec; CPUs, NUMA nodes and huge pages |
 //! | `blocking` | threads for file system calls that may hang |
-//! | `error`, `manifest`, `network_gate`, `termination`, `time`, `tree` | small shared types, YAML files, and safe access to directory trees |
+//! | `disk`, `error`, `manifest`, `network_gate`, `termination`, `time`, `tree` | small shared types, YAML files, and safe access to directory trees |
 //!
 //! Invariants:
 //! - The runtime holds the state. Its labels and annotations have upstream's names, so a restarted kubelet, or
@@ -43,6 +43,7 @@ mod certificate;
 mod cgroup;
 mod credential_provider;
 mod devices;
+mod disk;
 mod dra;
 mod error;
 mod eviction;

@@ -19,11 +19,9 @@ use tokio::{sync::watch, time::Instant};
 use tracing::{info, warn};
 
 use crate::{
+    disk::{Disk, disk, saturate},
     host::Host,
-    node::{
-        self,
-        machine::{self, saturate},
-    },
+    node,
     options::eviction::{Signal, Threshold},
     pod::gc,
     stats::{PodUsage, StatsProvider},
@@ -127,7 +125,7 @@ pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::
 /// Empties the trash on the file system of `full` until the threshold and its minimum reclaim are cleared.
 async fn reclaim_trash(full: &Path, threshold: Threshold) {
     let (is_on_it, full) = (file_systems::shares_space_with(full), full.to_owned());
-    let is_short = move |disk: machine::Disk| {
+    let is_short = move |disk: Disk| {
         let (free, all) = match threshold.signal {
             Signal::NodeFsInodesFree | Signal::ImageFsInodesFree | Signal::ContainerFsInodesFree => {
                 (disk.inodes_free, disk.inodes)
@@ -136,7 +134,7 @@ async fn reclaim_trash(full: &Path, threshold: Threshold) {
         };
         free < threshold.least.of(all).saturating_add(threshold.reclaim.of(all))
     };
-    trash::reclaim(move |trash| is_on_it(trash) && machine::disk(&full).is_ok_and(is_short)).await;
+    trash::reclaim(move |trash| is_on_it(trash) && disk(&full).is_ok_and(is_short)).await;
 }
 
 /// Evicts the pods that exceed their own limits, and returns whether there were any. `evicted` has the uids of those

@@ -9,8 +9,8 @@ use super::{
     plan::{Observation, Observations},
 };
 use crate::{
+    disk::{disk, saturate},
     host::Host,
-    node::machine::{disk, saturate},
     options::eviction::Signal,
     runtime::labels,
     stats::{DiskUsage, Snapshot},

@@ -11,7 +11,7 @@ use schema::{Format, Quantity};
 
 use super::file_systems::Contents;
 use crate::{
-    node::machine::saturate,
+    disk::saturate,
     options::eviction::{Signal, Threshold, Thresholds},
     spec::{self, resources},
     stats::{DiskUsage, PodUsage},

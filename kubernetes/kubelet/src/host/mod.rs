@@ -15,21 +15,16 @@ use schema::{Format, Quantity};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tracing::debug;
 
-pub use admitted::AdmittedPods;
-pub use exclusive_volumes::ExclusiveVolumes;
-
 use crate::{
     cgroup::Cgroups,
     credential_provider,
     devices::{Devices, PodWaker},
+    disk::{Disk, disk},
     dra::ClaimManager,
     hardware::huge_pages,
     images::Images,
     metrics::Metrics,
-    node::{
-        default_labels,
-        machine::{Disk, Machine, disk},
-    },
+    node::{default_labels, machine::Machine},
     objects::ObjectCache,
     options::Options,
     runtime::Runtime,
@@ -39,6 +34,9 @@ use crate::{
     time::Time,
     volume::{csi::Csi, manager::VolumeManager, scsi::Disks, usage::MeteredVolumes},
 };
+
+pub use admitted::AdmittedPods;
+pub use exclusive_volumes::ExclusiveVolumes;
 
 pub struct Host {
     pub options: Options,

@@ -1,12 +1,12 @@
-//! Facts about the machine: its identity, memory and file systems.
+//! Facts about the machine: its identity, CPUs and memory.
 
 #![allow(clippy::disallowed_methods, reason = "the node's own files, never a volume")]
 
-use std::{fs, io, path::Path};
+use std::{fs, io};
 
 use procfs::{CpuInfo, Current, Meminfo};
 
-use crate::hardware::parse_list;
+use crate::{disk::saturate, hardware::parse_list};
 
 /// The facts that are read once at startup.
 #[derive(Clone, Debug, Default)]
@@ -53,34 +53,6 @@ impl Machine {
 /// The swap space in bytes, or zero if it is unknown.
 pub fn swap_capacity() -> i64 {
     Meminfo::current().map_or(0, |memory| saturate(memory.swap_total))
-}
-
-/// Converts a counter of the kernel to the signed type of resource amounts.
-pub fn saturate(value: u64) -> i64 {
-    i64::try_from(value).unwrap_or(i64::MAX)
-}
-
-/// The bytes and inodes of a file system.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Disk {
-    pub capacity: i64,
-    pub free: i64,
-    /// The free bytes that are not reserved for root.
-    pub available: i64,
-    pub inodes: i64,
-    pub inodes_free: i64,
-}
-
-pub fn disk(path: &Path) -> io::Result<Disk> {
-    let found = rustix::fs::statvfs(path)?;
-    let bytes = |blocks: u64| saturate(blocks.saturating_mul(found.f_frsize));
-    Ok(Disk {
-        capacity: bytes(found.f_blocks),
-        free: bytes(found.f_bfree),
-        available: bytes(found.f_bavail),
-        inodes: saturate(found.f_files),
-        inodes_free: saturate(found.f_favail),
-    })
 }
 
 #[cfg(test)]

@@ -15,12 +15,13 @@ use tokio::sync::watch;
 
 use super::{
     DECLARED_FEATURES, RuntimeState, address, conditions,
-    machine::{Machine, disk, swap_capacity},
+    machine::{Machine, swap_capacity},
     reference,
 };
 use crate::{
     Options,
     devices::Devices,
+    disk::disk,
     hardware::huge_pages,
     options::eviction::Signal,
     runtime::{Runtime, cri},

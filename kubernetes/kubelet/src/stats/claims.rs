@@ -13,9 +13,9 @@ use futures::future::join_all;
 use super::disk::disk_usage;
 use crate::{
     blocking,
+    disk::{disk, saturate},
     host::Host,
     metrics::exposition::{Page, number},
-    node::machine::{disk, saturate},
     volume::{
         Usage,
         usage::{Meter, MeteredVolume},

@@ -25,8 +25,8 @@ use super::{
 use crate::{
     blocking,
     cgroup::Usage,
+    disk::Disk,
     host::Host,
-    node::machine::Disk,
     paths::{log_directory, pod_directory},
     spec,
     time::Time,

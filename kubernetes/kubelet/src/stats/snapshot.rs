@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api_types::{Str, core::Pod};
 
 use super::DiskUsage;
-use crate::{cgroup::Usage, node::machine::Disk, time::Time};
+use crate::{cgroup::Usage, disk::Disk, time::Time};
 
 pub struct Snapshot {
     pub time: Time,

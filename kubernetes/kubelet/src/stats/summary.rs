@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     cgroup::{Cgroups, pressure},
+    disk::{Disk, disk, saturate},
     host::Host,
-    node::machine::{Disk, disk, saturate},
     time::Time,
 };
 

@@ -26,7 +26,7 @@ use tracing::{debug, info, warn};
 
 use crate::{
     Options, blocking,
-    node::machine::disk,
+    disk::disk,
     tree::{at, mount_id, open_child, open_directory, remove_tree},
 };
 
