@@ -2,7 +2,11 @@
 
 use std::marker::PhantomData;
 
-use api_types::{BuiltIn, Decoder, Json, meta::PartialObjectMetadata, salvage};
+use api_types::{
+    BuiltIn, Decoder, Json,
+    meta::{ObjectMeta, PartialObjectMetadata},
+    salvage,
+};
 use http::Method;
 
 use crate::{Client, DeleteOptions, Error, Patch, Resource, Selection};
@@ -27,6 +31,24 @@ impl Client {
     ) -> Result<Vec<PartialObjectMetadata>, Error> {
         let mut decoder = Decoder::default();
         let mut decode = |json: &[u8]| Ok(decoder.decode(json).or_else(|_| salvage(json))?);
+        Ok(self.clone().metadata_only().list_with(resource, selection, &mut decode).await?.0)
+    }
+
+    /// Like [`list_metadata`](Self::list_metadata), but keeps only each object's namespace, name, UID, deletion time and
+    /// finalizers. The annotations of all objects together may not fit into memory.
+    pub async fn list_names(
+        &self,
+        resource: &Resource,
+        selection: &Selection,
+    ) -> Result<Vec<PartialObjectMetadata>, Error> {
+        let mut decoder = Decoder::default();
+        let mut decode = |json: &[u8]| -> Result<PartialObjectMetadata, Error> {
+            let mut object: PartialObjectMetadata = decoder.decode(json).or_else(|_| salvage(json))?;
+            let ObjectMeta { namespace, name, uid, deletion_timestamp, finalizers, .. } = object.metadata;
+            object.metadata =
+                ObjectMeta { namespace, name, uid, deletion_timestamp, finalizers, ..ObjectMeta::default() };
+            Ok(object)
+        };
         Ok(self.clone().metadata_only().list_with(resource, selection, &mut decode).await?.0)
     }
 }

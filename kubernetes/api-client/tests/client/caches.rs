@@ -5,7 +5,7 @@ use api_client::{
     progress::{Progress, STALL_TIMEOUT, stalls},
     resource::PODS,
 };
-use api_types::{ApiObject, Str, core::Pod};
+use api_types::{ApiObject, Json, Str, core::Pod};
 use bytes::Bytes;
 use futures::{StreamExt, channel::mpsc::unbounded};
 use http::Response;
@@ -395,4 +395,18 @@ async fn a_resource_that_is_not_served_is_no_stall() {
     assert!(stalls().is_empty());
     sleep(STALL_TIMEOUT).await;
     assert_eq!(stalls().iter().map(|stall| stall.component).collect::<Vec<_>>(), ["failing"]);
+}
+
+#[tokio::test]
+async fn a_list_of_names_keeps_only_what_a_deletion_needs() {
+    let kept = json!({
+        "namespace": "a", "name": "p", "uid": "1", "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": ["a/b"],
+    });
+    let mut whole = kept.clone();
+    (whole["annotations"], whole["labels"]) = (json!({"a": "b"}), json!({"a": "b"}));
+    let ((mut server, client), selection) = (Server::start(), Selection::all());
+    let resource = PODS;
+    let respond = async { server.list().await.respond(list(100, &[json!({"metadata": whole})])) };
+    let (listed, ()) = tokio::join!(client.list_names(&resource, &selection), respond);
+    assert_eq!(listed.unwrap()[0].metadata, api_types::meta::ObjectMeta::from_json(&kept).unwrap());
 }

@@ -112,12 +112,10 @@ impl Read<PartialObjectMetadata> {
 }
 
 impl Read<Vec<PartialObjectMetadata>> {
+    /// The objects have only what [`Client::list_names`] keeps.
     pub fn metadata_list(resource: &Resource, namespace: &str) -> Self {
         let (resource, selection) = (resource.clone(), Selection::all().namespace(namespace));
-        Self::new(
-            resource.path(namespace, ""),
-            |client| async move { client.list_metadata(&resource, &selection).await },
-        )
+        Self::new(resource.path(namespace, ""), |client| async move { client.list_names(&resource, &selection).await })
     }
 }
 
