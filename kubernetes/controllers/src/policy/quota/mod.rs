@@ -171,10 +171,15 @@ fn evaluator(resource: &Resource) -> Evaluator {
 
 #[cfg(test)]
 mod tests {
-    use api_types::core::{PodPhase, Secret};
+    use api_client::resource::SERVICE_ACCOUNTS;
+    use api_types::{
+        core::{PodPhase, Secret},
+        meta::{APIGroupList, APIResourceList, PartialObjectMetadata},
+    };
     use serde_json::json;
 
     use super::*;
+    use crate::runner::Read;
 
     #[test]
     fn a_new_limit_triggers_a_recalculation_and_a_charge_does_not() {
@@ -199,6 +204,24 @@ mod tests {
             ResourceQuotas.plan(&key, &view, OffsetDateTime::UNIX_EPOCH).ok().and_then(|plan| plan.requeue_after)
         };
         assert_eq!([next_count("0"), next_count("1")], [Some(RESYNC_PERIOD), Some(RECOUNT_DELAY)]);
+    }
+
+    #[test]
+    fn a_kind_without_an_informer_is_counted_without_reading_its_objects() {
+        let accounts =
+            json!({"name": "serviceaccounts", "kind": "ServiceAccount", "namespaced": true, "verbs": ["list"]});
+        let served = APIResourceList::from_json(&json!({"groupVersion": "v1", "resources": [accounts]})).unwrap();
+        let view = View::fixed()
+            .with(quota("q", &json!({"hard": {"count/serviceaccounts": "5"}})))
+            .with_response(Read::path("/apis".into()), Ok(APIGroupList::default()))
+            .with_response(Read::path("/api/v1".into()), Ok(served))
+            .with_response(Read::metadata_list(&SERVICE_ACCOUNTS, "a"), Ok(vec![PartialObjectMetadata::default(); 3]));
+        let plan = ResourceQuotas.plan(&Key::new("a", "q"), &view, OffsetDateTime::UNIX_EPOCH).unwrap();
+        let [crate::runner::Step::One(write)] = plan.steps.as_slice() else { panic!("one write is planned") };
+        assert_eq!(
+            write.object::<ResourceQuota>().unwrap().status.used.to_json(),
+            json!({"count/serviceaccounts": "3"})
+        );
     }
 
     fn pending_pod() -> Pod {

@@ -134,10 +134,20 @@ impl<'a> Usage<'a> {
         let discovery = Discovery::read(view)?;
         let is_limited = |resource: &&Resource| self.uncounted().any(|name| evaluator(resource).has(name));
         let listable = discovery.preferred().filter(|served| served.resource.namespaced && served.supports(&["list"]));
-        let limited: Vec<&Resource> = listable.map(|served| &served.resource).filter(is_limited).collect();
-        let reads = limited.iter().map(|resource| Read::json_list(resource, self.quota.namespace())).collect();
+        let limited = listable.map(|served| &served.resource).filter(is_limited);
+        let (counted, evaluated): (Vec<&Resource>, Vec<&Resource>) =
+            limited.partition(|resource| matches!(evaluator(resource), Evaluator::Others { .. }));
         let mut errors = ListErrors::default();
-        for (resource, response) in limited.into_iter().zip(view.read_all(reads)?) {
+        // A count needs no whole objects, which together may not fit into memory.
+        let reads = counted.iter().map(|resource| Read::metadata_list(resource, self.quota.namespace())).collect();
+        for (resource, response) in counted.into_iter().zip(view.read_all(reads)?) {
+            match response {
+                Ok(objects) => self.add(resource, || objects.iter().map(|_| Value::Null)),
+                Err(error) => errors.lists.push(error),
+            }
+        }
+        let reads = evaluated.iter().map(|resource| Read::json_list(resource, self.quota.namespace())).collect();
+        for (resource, response) in evaluated.into_iter().zip(view.read_all(reads)?) {
             match response {
                 Ok(objects) => self.add(resource, || objects.iter().cloned()),
                 Err(error) => errors.lists.push(error),
