@@ -63,8 +63,14 @@ pub async fn collect(
         ("", None) => return Err(ParamError::NoNameOrSelector),
         ("", Some(selector)) => {
             let selector = LabelSelector::from_object(selector)?;
-            let all = cluster.view.list(group, &resource, namespace).await?;
-            all.into_iter().filter(|object| selector.matches(object)).collect()
+            let mut selected = Vec::new();
+            let mut select = |object: Arc<Object>| {
+                if selector.matches(&object) {
+                    selected.push(object);
+                }
+            };
+            cluster.view.scan(group, &resource, namespace, &mut select).await?;
+            selected
         }
         (_, Some(_)) => return Err(ParamError::NameAndSelector),
         (name, None) => {

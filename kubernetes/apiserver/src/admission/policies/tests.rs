@@ -60,6 +60,27 @@ async fn a_policy_denies_according_to_its_parameters() {
 }
 
 #[tokio::test]
+async fn a_selector_chooses_the_parameters() {
+    let validations = json!([{"expression": "object.spec.replicas <= int(params.data.most)"}]);
+    let limit = |most: &str, team: &str| {
+        let metadata = json!({"namespace": "a", "name": most, "labels": {"team": team}});
+        ("configmaps".to_owned(), json!({"metadata": metadata, "data": {"most": most}}))
+    };
+    let reference = json!({"selector": {"matchLabels": {"team": "x"}}});
+    let all = [
+        policy(
+            "validating",
+            json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}, "validations": validations}),
+        ),
+        binding("validating", json!({"validationActions": ["Deny"], "paramRef": reference})),
+        limit("1", "y"),
+        limit("3", "x"),
+    ];
+    assert!(admit(objects(&all), 3).await.is_ok());
+    assert_eq!(admit(objects(&all), 4).await.unwrap_err().code, 422);
+}
+
+#[tokio::test]
 async fn a_failed_authorizer_check_warns_with_the_warn_action() {
     let expression = "authorizer.group('').resource('secrets').namespace('a').check('get').allowed()";
     let all = [

@@ -1,5 +1,7 @@
 //! A new ResourceClaim is also charged for the extended resources that the classes of its devices provide.
 
+use std::sync::Arc;
+
 use api_types::{
     Json,
     resource::{DeviceClass, ResourceClaim},
@@ -26,9 +28,34 @@ pub async fn add_extended_resources(cluster: &Cluster, claim: &Object, usage: &m
 async fn charged_to_pod(cluster: &Cluster, claim: &Object) -> Result<Amounts, Status> {
     let owner_of = |claim: &Object| extended_claim_owner(&ResourceClaim::from_json(claim).ok()?).cloned();
     let Some(owner) = owner_of(claim) else { return Ok(Amounts::new()) };
-    let others = cluster.view.list(GROUP, "resourceclaims", claim.namespace()).await?;
-    let is_first = others.iter().filter_map(|other| owner_of(other)).all(|other| other.uid != owner.uid);
+    let mut is_first = true;
+    let mut compare = |other: Arc<Object>| is_first &= owner_of(&other).is_none_or(|other| other.uid != owner.uid);
+    cluster.view.scan(GROUP, "resourceclaims", claim.namespace(), &mut compare).await?;
     let pod = cluster.get("", "pods", claim.namespace(), &owner.name).await?;
     let pod = pod.filter(|pod| is_first && owner.uid == pod.uid());
     Ok(pod.map(|pod| Kind::Pods.usage(&pod, time::now()).amounts).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::{authorization::Authorizer, testing::FakeView};
+
+    #[tokio::test]
+    async fn only_the_first_claim_of_a_pod_gets_its_credit() {
+        let claim = |name: &str, pod: &str| {
+            let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": pod, "uid": pod, "controller": true});
+            let annotations = json!({"resource.kubernetes.io/extended-resource-claim": "true"});
+            json!({"metadata": {"namespace": "a", "name": name, "annotations": annotations, "ownerReferences": [owner]}})
+        };
+        let view = FakeView::new();
+        view.put("pods", json!({"metadata": {"namespace": "a", "name": "p", "uid": "p"}}));
+        view.put("resourceclaims.resource.k8s.io", claim("other", "q"));
+        let cluster = Cluster::new(view.clone(), Arc::new(Authorizer::new(view.clone())), Default::default());
+        assert!(!charged_to_pod(&cluster, &claim("first", "p")).await.unwrap().is_empty());
+        view.put("resourceclaims.resource.k8s.io", claim("first", "p"));
+        assert!(charged_to_pod(&cluster, &claim("second", "p")).await.unwrap().is_empty());
+    }
 }
