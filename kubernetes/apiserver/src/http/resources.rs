@@ -92,6 +92,8 @@ pub struct Request<'a> {
 
 /// The concurrency of deletecollection. Concurrent deletes share the store's fsyncs.
 const DELETE_CONCURRENCY: usize = 16;
+/// The most that deletecollection keeps for its response. Beyond it, the response is a `Status`.
+const DELETED_BYTES_MAX: usize = 16 << 20;
 /// Longer selectors are costly to match against a whole list.
 const SHARED_SELECTOR_BYTES_MAX: usize = 1024;
 
@@ -340,14 +342,23 @@ impl<'a> Request<'a> {
         let registry = &self.server.registry;
         let listing = registry::list::list(registry, self.resource, &prefix, selection, &list_options);
         let mut listing = self.read_list(Box::pin(listing), ListResult::buffered_bytes).await?;
-        let (call, mut deleted) = (self.call(&write_options), Vec::new());
+        let (call, mut deleted, mut bytes) = (self.call(&write_options), Vec::new(), 0);
         while let Some(mut items) = listing.next().await? {
             items.retain(|item| {
                 let key = String::from_utf8_lossy(&item.key);
                 !registry::is_system_priority_class(self.resource, key.rsplit('/').next().unwrap_or(""))
             });
+            bytes += items.iter().map(|item| item.value.len()).sum::<usize>();
             let deletes = stream::iter(items).map(|item| delete_listed(call, &options, item));
             deleted.extend(deletes.buffered(DELETE_CONCURRENCY).try_collect::<Vec<Stored>>().await?);
+            if bytes > DELETED_BYTES_MAX {
+                deleted.clear();
+            }
+        }
+        if bytes > DELETED_BYTES_MAX {
+            let status =
+                json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 200});
+            return self.answer(200, &encoder, document(&encoder.accepted, &status)?);
         }
         self.list_response(encoder, ListResult::of(deleted, listing.meta)).await
     }

@@ -87,6 +87,14 @@ async fn selectors_and_limits_span_storage_pages() {
 }
 
 #[tokio::test]
+async fn a_large_deletecollection_deletes_all_and_returns_a_status() {
+    let (server, _) = filled_with(30_000).await;
+    let (code, status) = server.ask(Method::DELETE, MAPS, "", "").await;
+    assert_eq!((code, status.text("/kind"), status.text("/status")), (200, "Status", "Success"));
+    assert!(server.get(MAPS).await.1.items("/items").is_empty());
+}
+
+#[tokio::test]
 async fn a_slow_reader_gets_a_consistent_snapshot_or_an_aborted_response() {
     let (server, store) = filled().await;
     let (slow, slower) = (server.open(MAPS, ("accept", "*/*")).await, server.open(MAPS, ("accept", "*/*")).await);
