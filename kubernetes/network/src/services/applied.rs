@@ -421,9 +421,10 @@ add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 
         let ways = [
             (json!([]), json!([]), 0, None),
             (named.clone(), json!([]), 0, Some(Claim::ExternalIp)),
-            (json!([]), balanced.clone(), 0, Some(Claim::Assigned)),
-            (named, balanced, 0, Some(Claim::Assigned)),
-            (json!([]), json!([]), 30080, Some(Claim::Assigned)),
+            (json!([]), balanced.clone(), 0, Some(Claim::LoadBalancerIp)),
+            (named, balanced.clone(), 0, Some(Claim::LoadBalancerIp)),
+            (json!([]), json!([]), 30080, Some(Claim::NodePort)),
+            (json!([]), balanced, 30080, Some(Claim::NodePort)),
         ];
         let keys = ["a", "b", "c"].map(|name| Key::new("x", name));
         let plan = |index: usize, way: usize| {

@@ -52,8 +52,10 @@ impl fmt::Display for Frontend {
 pub enum Claim {
     /// A Service of any namespace may name any address in `externalIPs`.
     ExternalIp,
-    /// A node port or a load balancer IP.
-    Assigned,
+    /// It may be a node's address, and the Service chooses any port.
+    LoadBalancerIp,
+    /// The API server gives each node port to one Service.
+    NodePort,
     ClusterIp,
 }
 
@@ -65,6 +67,8 @@ pub struct ServicePort {
     pub external: Vec<Frontend>,
     /// The frontends that only `externalIPs` names, in order.
     pub external_ips: Vec<Frontend>,
+    /// Zero if there is none.
+    pub node_port: i32,
     /// The load balancer frontends that only `source_ranges` may use.
     pub firewalled: Vec<Frontend>,
     pub source_ranges: Vec<IpNet>,
@@ -92,7 +96,8 @@ impl ServicePort {
     pub fn claims(&self) -> impl Iterator<Item = (Frontend, Claim)> {
         let external = self.external.iter().map(|frontend| match self.external_ips.binary_search(frontend) {
             Ok(_) => (*frontend, Claim::ExternalIp),
-            Err(_) => (*frontend, Claim::Assigned),
+            Err(_) if i32::from(frontend.port) == self.node_port => (*frontend, Claim::NodePort),
+            Err(_) => (*frontend, Claim::LoadBalancerIp),
         });
         std::iter::once((self.cluster, Claim::ClusterIp)).chain(external)
     }
@@ -213,6 +218,7 @@ fn service_port(
         cluster: frontend(address),
         external,
         external_ips,
+        node_port: port.node_port,
         firewalled,
         source_ranges: IpNet::aggregate(&source_ranges),
         has_endpoints: endpoints.iter().any(|endpoint| endpoint.ready || endpoint.is_serving_and_terminating()),
