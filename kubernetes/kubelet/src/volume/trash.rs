@@ -26,7 +26,7 @@ use tracing::{debug, info, warn};
 
 use crate::{
     Options, blocking,
-    disk::disk,
+    disk::{Disk, disk},
     tree::{at, mount_id, open_child, open_directory, remove_tree},
 };
 
@@ -116,7 +116,8 @@ pub async fn run(options: &Options) {
             first_seen.insert(entry.path(), (seen, left));
             expired.extend((seen.elapsed() >= left).then(|| entry.path()));
         }
-        let is_due = move |entry: &Entry| expired.contains(&entry.path()) || is_nearly_full(&entry.trash);
+        let is_due =
+            move |entry: &Entry| expired.contains(&entry.path()) || disk(&entry.trash).is_ok_and(is_nearly_full);
         let _ = timeout(SWEEP_TIMEOUT, sweep(entries, is_due)).await;
         sleep(PERIOD).await;
     }
@@ -138,9 +139,9 @@ fn sync_roots(file: &Path) -> io::Result<()> {
     if all == stored { Ok(()) } else { host::atomic::replace(file, serde_json::to_vec(&all)?, 0o600) }
 }
 
-fn is_nearly_full(path: &Path) -> bool {
+fn is_nearly_full(disk: Disk) -> bool {
     let is_short = |free: i64, all: i64| free < all / 100 * FREE_PERCENT_MIN;
-    disk(path).is_ok_and(|disk| is_short(disk.available, disk.capacity) || is_short(disk.inodes_free, disk.inodes))
+    is_short(disk.available, disk.capacity) || is_short(disk.inodes_free, disk.inodes)
 }
 
 /// A link, a mount or another user's directory is no trash.
@@ -238,6 +239,34 @@ mod tests {
             [86400, 86400, 76400, 3600]
         );
         assert_eq!(left("pvc-1.100000.60", u64::MAX), 60);
+    }
+
+    #[test]
+    fn a_disk_is_nearly_full_below_five_percent_of_its_space_or_inodes() {
+        let is_full = |available, inodes_free, inodes| {
+            is_nearly_full(Disk { capacity: 1000, free: 1000, available, inodes, inodes_free })
+        };
+        assert_eq!([is_full(50, 10, 200), is_full(49, 10, 200), is_full(50, 9, 200)], [false, true, true]);
+        // btrfs reports no inodes at all.
+        assert!(!is_full(50, 0, 0));
+    }
+
+    /// Other tests add roots too, so this one looks only at its own.
+    #[test]
+    fn stored_and_learned_roots_are_merged_and_an_unreadable_list_stays() {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, earlier, new] = [ROOTS_FILE, "earlier", "new"].map(|name| directory.path().join(name));
+        let all = [new, PathBuf::from("relative"), PathBuf::from(DEFAULT_ROOT)];
+        all.iter().for_each(|root| learn(root));
+        fs::write(&file, "[").unwrap();
+        assert!(sync_roots(&file).is_err());
+        assert_eq!(fs::read_to_string(&file).unwrap(), "[");
+
+        fs::write(&file, serde_json::to_vec(&[&earlier]).unwrap()).unwrap();
+        sync_roots(&file).unwrap();
+        let stored: BTreeSet<PathBuf> = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+        assert_eq!(all.map(|root| stored.contains(&root)), [true, false, false]);
+        assert!(stored.contains(&earlier) && ROOTS.lock().contains(&earlier));
     }
 
     #[tokio::test]
