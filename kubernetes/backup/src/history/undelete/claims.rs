@@ -240,11 +240,13 @@ fn is_erased_on_release(volume: &Object) -> bool {
     has_delete_policy(volume) && (volume.annotation(PROVISIONED_BY).is_some() || volume["spec"]["csi"].is_object())
 }
 
-/// A provisioner begins as soon as the volume is released.
+/// A provisioner begins as soon as the volume is released. The local-path one starts no remover while the status of a
+/// released volume names an obstacle, such as a node that is down.
 fn is_being_erased(volume: &Object) -> bool {
-    let is_released =
-        ["Released", "Failed"].contains(&volume.text("/status/phase")) && !volume.text("/spec/claimRef/uid").is_empty();
-    is_erased_on_release(volume) && (volume.is_deleted() || is_released)
+    let phase = volume.text("/status/phase");
+    let is_released = ["Released", "Failed"].contains(&phase) && !volume.text("/spec/claimRef/uid").is_empty();
+    let is_held = is_local_path(volume) && phase == "Released" && !volume.text("/status/message").is_empty();
+    is_erased_on_release(volume) && (volume.is_deleted() || (is_released && !is_held))
 }
 
 #[cfg(test)]
@@ -307,12 +309,16 @@ mod tests {
     fn data_is_gone_only_if_a_provisioner_has_begun_to_erase_it() {
         let deleted = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
         let released = json!({"status": {"phase": "Released"}});
+        let held = json!({"status": {"phase": "Released", "message": "waiting for node n to become ready"}});
+        let failed = json!({"status": {"phase": "Failed", "message": "could not remove"}});
         let retained = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
         let by_hand = json!({"metadata": {"annotations": null}});
         let cases = [
             (Volume::Present(volume(deleted.clone())), Data::Gone),
             (Volume::Trashed(volume(deleted)), Data::Trashed),
             (Volume::Present(volume(released)), Data::Gone),
+            (Volume::Present(volume(held)), Data::Reserved),
+            (Volume::Present(volume(failed)), Data::Gone),
             (Volume::Present(volume(by_hand.clone())), Data::Reserved),
             (Volume::Forgotten(volume(json!({}))), Data::Reserved),
             (Volume::Deleted(volume(json!({}))), Data::Gone),
