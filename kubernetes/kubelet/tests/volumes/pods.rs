@@ -8,16 +8,19 @@ use testkit::image;
 
 use crate::volumes::{Api, Kubelet, Pod, claim, exists, mode, mounts, sh, share::Share, until};
 
-/// A claim as the default storage class provisions it.
-fn local_path(api: &Api, name: &str, path: &str) -> Object {
-    let annotations = json!({"pv.kubernetes.io/provisioned-by": "rudder.io/local-path"});
-    claim(api, name, annotations, json!({"local": {"path": path}}))
+/// Without the record of its directory, a volume that is created while the kubelet starts counts as one that had it.
+fn provisioned() -> Object {
+    json!({"pv.kubernetes.io/provisioned-by": "rudder.io/local-path", "rudder.io/directory": "pending"})
 }
 
-/// A claim as the default storage class of an earlier release provisioned it.
+/// A claim as the default storage class provisions it.
+fn local_path(api: &Api, name: &str, path: &str) -> Object {
+    claim(api, name, provisioned(), json!({"local": {"path": path}}))
+}
+
+/// A claim as the default storage class provisions it for the kubelet of an earlier release.
 fn older_local_path(api: &Api, name: &str, path: &str) -> Object {
-    let annotations = json!({"pv.kubernetes.io/provisioned-by": "rudder.io/local-path"});
-    claim(api, name, annotations, json!({"hostPath": {"path": path, "type": "DirectoryOrCreate"}}))
+    claim(api, name, provisioned(), json!({"hostPath": {"path": path, "type": "DirectoryOrCreate"}}))
 }
 
 fn on_node(name: &str) -> Object {
@@ -112,9 +115,9 @@ pub async fn a_lost_directory_is_not_created_again(api: &Api) {
         let volume = provision(api, name, &format!("/run/data/lost/volumes/{name}"));
         api.change("persistentvolumes", name, |volume| {
             volume["metadata"]["creationTimestamp"] = "2020-01-01T00:00:00Z".into();
-            if let Some(state) = state {
-                volume["metadata"]["annotations"]["rudder.io/directory"] = state.into();
-            }
+            let annotations = volume["metadata"]["annotations"].as_object_mut().unwrap();
+            annotations.remove("rudder.io/directory");
+            annotations.extend(state.map(|state| ("rudder.io/directory".to_owned(), state.into())));
         });
         vec![volume]
     };
