@@ -22,8 +22,9 @@ use super::{
 };
 use crate::kernel::Family;
 
-/// What a rule of nftables and its set cost, in ports.
-const RULE_COST: usize = 10;
+/// What a rule of nftables and its set cost, in ports. `nft` takes more than linear time in the number of sets, and
+/// new pods wait for it: 3 seconds for 2,000 rules, and over 90 for 8,000.
+const RULE_COST: usize = 40;
 const DNS_PORT: i32 = 53;
 /// The protocols of the DNS server, each with its name in nftables and the name of its port.
 const DNS_PORTS: [(core::Protocol, &str, &str); 2] =
