@@ -23,13 +23,14 @@ pub(super) fn payload(
     default_mode: Option<i32>,
     content: &Content,
 ) -> Result<Payload, Error> {
-    let mut payload = Payload::new();
+    let (mut payload, mut budget) = (Payload::new(), files::budget());
     for item in items {
         let text = match (&item.field_ref, &item.resource_field_ref) {
             (Some(selector), _) => field(pod, &selector.field_path, content.context)?,
             (None, Some(selector)) => resource(pod, None, selector, content.context)?,
             (None, None) => String::new(),
         };
+        budget.spend(text.len())?;
         payload.insert(item.path.to_string(), files::file(text.as_bytes(), item.mode.or(default_mode)));
     }
     Ok(payload)

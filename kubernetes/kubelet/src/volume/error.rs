@@ -69,7 +69,7 @@ pub enum Error {
     #[error("unable to provision SubPath `{0}`: must not contain '..'")]
     SubPathBackstep(String),
     #[error(transparent)]
-    SubPathTooLarge(#[from] crate::spec::expansion::TooLarge),
+    TooLarge(#[from] crate::spec::expansion::TooLarge),
     /// The message omits the cause, which could reveal the node's file system to the pod's owner.
     #[error("failed to {action} for volumeMount \"{volume}\" of container \"{container}\"")]
     SubPathMount { action: &'static str, volume: String, container: String, source: io::Error },

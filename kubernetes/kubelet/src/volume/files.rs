@@ -10,11 +10,12 @@ use super::{
     directories, mounter,
 };
 use crate::{
-    spec::{downward_api::Context, references::Sources},
+    spec::{downward_api::Context, expansion::Budget, references::Sources},
     tree::at,
 };
 
 const DEFAULT_MODE: i32 = 0o644;
+const PAYLOAD_BYTES_MAX: usize = 32 << 20;
 
 /// The inputs of a payload, apart from the pod itself.
 pub struct Content<'a> {
@@ -49,6 +50,11 @@ pub(super) fn write(request: &Request, plugin: &str, medium: Medium, payload: &P
     Ok(Mounted { path, read_only: true, relabel: true, ..Mounted::default() })
 }
 
+/// Items and projections can name the same value any number of times, so a small pod has no other bound.
+pub(super) fn budget() -> Budget {
+    Budget::new("the volume's files", PAYLOAD_BYTES_MAX)
+}
+
 /// A file that root owns. Only the permission bits of `mode` are used.
 pub(super) fn file(data: &[u8], mode: Option<i32>) -> File {
     File { data: data.to_vec(), mode: (mode.unwrap_or(DEFAULT_MODE) & 0o777).unsigned_abs(), owner: None }
@@ -73,11 +79,12 @@ impl KeySelection<'_> {
         if self.items.is_empty() {
             return Ok(data.iter().map(|(key, value)| ((*key).to_owned(), file(value, self.default_mode))).collect());
         }
-        let mut payload = Payload::new();
+        let (mut payload, mut budget) = (Payload::new(), budget());
         for item in self.items {
             match data.get(item.key.as_str()) {
                 Some(value) => {
-                    drop(payload.insert(item.path.to_string(), file(value, item.mode.or(self.default_mode))))
+                    budget.spend(value.len())?;
+                    payload.insert(item.path.to_string(), file(value, item.mode.or(self.default_mode)));
                 }
                 None if self.optional => {}
                 None => return Err(missing_key(item.key.clone())),

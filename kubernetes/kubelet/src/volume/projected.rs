@@ -20,15 +20,18 @@ impl VolumePlugin for ProjectedVolumeSource {
 pub fn payload(pod: &Pod, volume: &ProjectedVolumeSource, content: &Content) -> Result<Payload, Error> {
     let (mut payload, default_mode) = (Payload::new(), volume.default_mode);
     let select = |name, items, optional| KeySelection { name, items, optional: optional == Some(true), default_mode };
+    let mut budget = files::budget();
+    let mut counted = |part: Payload| budget.spend(part.values().map(|file| file.data.len()).sum()).map(|()| part);
     for (index, source) in volume.sources.iter().enumerate() {
         if let Some(source) = &source.config_map {
-            payload.extend(config_map::payload(&select(&source.name, &source.items, source.optional), content)?);
+            payload
+                .extend(counted(config_map::payload(&select(&source.name, &source.items, source.optional), content)?)?);
         }
         if let Some(source) = &source.secret {
-            payload.extend(secret::payload(&select(&source.name, &source.items, source.optional), content)?);
+            payload.extend(counted(secret::payload(&select(&source.name, &source.items, source.optional), content)?)?);
         }
         if let Some(source) = &source.downward_api {
-            payload.extend(downward_api::payload(pod, &source.items, default_mode, content)?);
+            payload.extend(counted(downward_api::payload(pod, &source.items, default_mode, content)?)?);
         }
         if let Some(source) = &source.service_account_token {
             let token = content.tokens.get(&index).map_or("", String::as_str);
@@ -58,6 +61,34 @@ mod tests {
         downward_api::Context,
         references::{References, Sources},
     };
+
+    #[test]
+    fn a_value_that_is_repeated_counts_each_time() {
+        let (value, mut sources) = ("x".repeat(1 << 20), Sources::default());
+        sources
+            .config_maps
+            .insert("c".into(), Some(Arc::new(ConfigMap::from_json(&json!({"data": {"k": value}})).unwrap())));
+        let (tokens, context) = (HashMap::new(), Context::default());
+        let content = Content { sources: &sources, tokens: &tokens, context: &context, user: None, has_group: false };
+        let pod = Pod::from_json(&json!({"metadata": {"annotations": {"k": value}}})).unwrap();
+        for (count, fits) in [(32, true), (33, false)] {
+            let item = |index: usize| json!({"key": "k", "path": index.to_string(), "fieldRef": {"fieldPath": "metadata.annotations['k']"}});
+            let items: Vec<_> = (0..count).map(item).collect();
+            let each = items.iter().map(|item| json!({"configMap": {"name": "c", "items": [item]}})).collect();
+            let ways = [
+                json!([{"configMap": {"name": "c", "items": items}}]),
+                json!([{"downwardAPI": {"items": items}}]),
+                each,
+            ];
+            for way in ways {
+                let volume = ProjectedVolumeSource::from_json(&json!({"sources": way})).unwrap();
+                let result =
+                    payload(&pod, &volume, &content).map(|files| files.len()).map_err(|error| error.to_string());
+                let refusal = "the volume's files would take more than 33554432 bytes";
+                assert_eq!(result, if fits { Ok(count) } else { Err(refusal.to_owned()) });
+            }
+        }
+    }
 
     #[test]
     fn the_default_service_account_volume_has_three_files() {
