@@ -30,6 +30,8 @@ pub enum SyncError {
     Api(#[from] Error),
     #[error("its owner's kind {kind:?} is not served in {api_version:?}")]
     OwnerNotServed { api_version: Str, kind: Str },
+    #[error("its owner's name {name:?} contains a slash")]
+    InvalidOwnerName { name: Str },
 }
 
 impl SyncError {
@@ -108,6 +110,10 @@ impl Collector {
         object: &PartialObjectMetadata,
         owner: &OwnerReference,
     ) -> Result<Option<OwnerState>, SyncError> {
+        // The 404 for such a name names no object, so `get` would list the owner's whole kind.
+        if owner.name.contains('/') {
+            return Err(SyncError::InvalidOwnerName { name: owner.name.clone() });
+        }
         let owner_resource = self.mapper.lock().resource_of(owner);
         let Some(owner_resource) = owner_resource else { return self.classify_unserved_owner(object, owner).map(Some) };
         let mut namespace = Str::default();
