@@ -38,6 +38,13 @@ cases:
     - patch: {of: customresourcedefinitions, with: {spec: {versions: [*alpha, *v1]}}}
     - expect: {of: configmaps/dependent, count: 0, within: 5}
 
+  owner-name-with-a-slash-is-not-looked-up:
+    controllers: *collector
+    steps:
+    - create: *owner
+    - create: [*map, {metadata: {ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: team/owner, uid: "${configmaps/owner#/metadata/uid}"}]}}]
+    - keep: {seconds: 30, expect: {of: configmaps/dependent}}
+
   dependents-go-with-the-definition-of-their-owner:
     controllers: *collector
     # A new collector has not seen the deletion, and can no longer ask for the owner.
