@@ -171,8 +171,10 @@ spec:
 
     fs::remove_file(&manifest).unwrap();
     node.pods(<[Object]>::is_empty).await;
-    let left = fs::read_dir(root.join("kubelet/pods")).unwrap().count();
-    assert_eq!((left, fs::read_dir(root.join("logs")).unwrap().count()), (0, 0));
+    let entries = |directory: &str| fs::read_dir(root.join(directory)).unwrap().count();
+    assert_eq!(entries("kubelet/pods"), 0);
+    // The logs go after the pod, so that a hung disk does not hold it.
+    testkit::until("the removal of the logs", async || entries("logs") == 0).await;
     node.stop.cancel();
     node.running.await.unwrap().unwrap();
 }
