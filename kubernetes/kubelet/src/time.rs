@@ -55,6 +55,7 @@ impl Time {
     /// Returns once [`Self::is_ahead_of_clock`] holds.
     pub async fn ahead_of_clock(self) {
         while !self.is_ahead_of_clock() {
+            // Poll, because the runtime has no event for a clock that is set.
             tokio::time::sleep(CLOCK_POLL_INTERVAL).await;
         }
     }

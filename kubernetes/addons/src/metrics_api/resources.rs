@@ -206,6 +206,7 @@ mod tests {
             async move {
                 let (current, most) = *calls.lock();
                 *calls.lock() = (current + 1, usize::max(most, current + 1));
+                // The response time of a kubelet, on the paused clock, so that the requests overlap.
                 tokio::time::sleep(std::time::Duration::from_millis(1)).await;
                 calls.lock().0 -= 1;
                 Ok::<_, BoxError>(Response::new(body(r#"{"node":{"nodeName":"a"},"pods":[]}"#)))

@@ -119,6 +119,7 @@ pub async fn run(options: &Options) {
         let is_due =
             move |entry: &Entry| expired.contains(&entry.path()) || disk(&entry.trash).is_ok_and(is_nearly_full);
         let _ = timeout(SWEEP_TIMEOUT, sweep(entries, is_due)).await;
+        // Poll, because there is no event for a disk that fills up.
         sleep(PERIOD).await;
     }
 }

@@ -72,6 +72,7 @@ async fn a_loop_is_slowed_to_the_rate_and_nobody_else_is() {
     let results = join_all((0..50).map(|_| guard.admit(rewrite(TENANT, "tenant", LARGE)))).await;
     let refused: Vec<Status> = results.into_iter().filter_map(Result::err).collect();
     assert_eq!((refused.len(), refused[0].code), (48, 429));
+    // The delay that the refusal names is what is tested. The clock is paused.
     tokio::time::sleep(Duration::from_secs(refused[0].details["retryAfterSeconds"].as_u64().unwrap())).await;
     assert!(passes_at_once(&guard, rewrite(TENANT, "tenant", LARGE)).await);
 }

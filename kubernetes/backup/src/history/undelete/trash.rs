@@ -49,6 +49,7 @@ pub async fn wait_until_deleted(client: &Client, volume: &Object) -> anyhow::Res
         let obstacle = found.text("/status/message");
         ensure!(obstacle.is_empty(), "its volume {name} is still being deleted: {}", obstacle.escape_debug());
         ensure!(Instant::now() < deadline, "its volume {name} is still being deleted; its node does not answer");
+        // Poll: a short wait of a command, for which a read is simpler than a watch that must be resumed.
         sleep(INTERVAL).await;
     }
     Ok(())
@@ -63,6 +64,7 @@ pub async fn outcome(client: &Client, mut volume: Object) -> anyhow::Result<Data
         if !is_ready || Instant::now() >= deadline {
             return Ok(Data::NotFound(format!("node {node} does not answer; the data comes back if it has it then")));
         }
+        // Poll: a short wait of a command, for which a read is simpler than a watch that must be resumed.
         sleep(INTERVAL).await;
         volume = client.get(&PERSISTENT_VOLUMES, "", volume.name()).await?;
     }
