@@ -10,6 +10,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use prost::Message as _;
 use proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
     watch_client::WatchClient, watch_request::RequestUnion,
@@ -26,6 +27,8 @@ use crate::{Error, LocalStream, LocalWatch, connection::Route, endpoint::Member,
 
 /// How many responses wait for a watcher that is slow.
 const QUEUE: usize = 32;
+/// On a stream with one watcher, a response needs a free place in the queue for each this many bytes.
+const PLACE_BYTES: usize = 16 << 10;
 
 /// Why a stream ended.
 #[derive(Debug, Clone)]
@@ -253,8 +256,7 @@ async fn read(
         while let Some(response) = responses.try_next().await? {
             stream.target.works();
             match stream.only_queue() {
-                // Fails when the watcher has gone, and the stream with it.
-                Some(queue) => queue.send(response).await.unwrap_or_default(),
+                Some(queue) => enqueue(&queue, response).await,
                 None => stream.dispatch(response),
             }
         }
@@ -266,6 +268,16 @@ async fn read(
     };
     route.give_up(&stream.target);
     stream.close(reason);
+}
+
+/// Waits for the only watcher of a stream. A large response waits until the queue is empty, so that the stream reads
+/// ahead by a few MiB at most.
+async fn enqueue(queue: &mpsc::Sender<WatchResponse>, response: WatchResponse) {
+    let places = response.encoded_len().div_ceil(PLACE_BYTES).clamp(1, QUEUE);
+    // Fails when the watcher has gone, and the stream with it.
+    if let Some(place) = queue.reserve_many(places).await.ok().and_then(|mut places| places.next()) {
+        place.send(response);
+    }
 }
 
 /// Broken connections and members that go down have many codes; what another attempt cannot mend has few.
@@ -287,12 +299,29 @@ fn broken(status: Status, route: &Route, token: &Token) -> Broken {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::{
+        pin::pin,
+        task::{Context, Waker},
+        time::Duration,
+    };
 
     use tokio::time::Instant;
 
     use super::*;
     use crate::Client;
+
+    #[test]
+    fn a_stream_reads_ahead_by_a_bounded_number_of_bytes() {
+        for size in (0..23).map(|power| 1_usize << power) {
+            let (queue, _responses) = mpsc::channel(QUEUE);
+            let response = WatchResponse { cancel_reason: "x".repeat(size), ..WatchResponse::default() };
+            let mut context = Context::from_waker(Waker::noop());
+            let fits = |_: &usize| pin!(enqueue(&queue, response.clone())).poll(&mut context).is_ready();
+            let queued = (0..=QUEUE).take_while(fits).count();
+            assert!(queued >= 1 && queued * size <= 5 << 20, "{queued} responses of {size} bytes");
+            assert!(size >= PLACE_BYTES || queued == QUEUE, "{queued} responses of {size} bytes");
+        }
+    }
 
     /// The test never yields after the first join, so no stream tries to connect.
     #[tokio::test]
