@@ -35,6 +35,11 @@ pub fn skip(check: &str, reason: impl Display) {
     let _ = io::stderr().write_all(format!("SKIPPED {check}: {reason}\n").as_bytes());
 }
 
+/// The name of the case that this process runs, for a function that serves several cases.
+pub fn current_case() -> Option<String> {
+    env::var(CASE_VARIABLE).ok()
+}
+
 #[derive(Default)]
 struct Arguments {
     filters: Vec<String>,
@@ -85,7 +90,7 @@ pub fn main(cases: &[Case]) -> ExitCode {
 
 /// Like [`main`], for a program that has further arguments of its own. The cases see all of them.
 pub fn main_with(arguments: impl Iterator<Item = String>, cases: &[Case]) -> ExitCode {
-    if let Ok(name) = env::var(CASE_VARIABLE) {
+    if let Some(name) = current_case() {
         let (_, case) = cases.iter().find(|case| case.0 == name).expect("the case exists");
         let status = test_machine::status_of(|| {
             case();
