@@ -19,6 +19,7 @@ fn main() -> Result<()> {
     match arguments.split_first().map(|(task, rest)| (task.as_str(), rest)) {
         Some(("lint", [])) => lint::run(),
         Some(("notices", packages)) => notices::run(packages),
+        Some(("operators", arguments)) => test::operators(arguments),
         Some(("release", arguments)) => release::run(arguments),
         Some(("simulate-planted", arguments)) => planted::run(arguments),
         Some(("test", selection)) => test::run(selection),

@@ -74,6 +74,12 @@ pub fn run(selection: &[String]) -> Result<()> {
     summarize(&outcomes, &logs)
 }
 
+/// `script/test-operators`. The features are those of [`run`], so that its build is used.
+pub fn operators(arguments: &[String]) -> Result<()> {
+    let selection = ["--features", ROOT_FEATURES, "--test", "servers", "--", "--operators"];
+    command::run(test_build("test").args(selection).args(arguments))
+}
+
 /// The test programs in cargo's JSON messages, each with the directory and variable that `cargo test` gives it.
 fn programs(messages: &str, root: &Path) -> Vec<Job> {
     let program = |message: Value| -> Option<Job> {

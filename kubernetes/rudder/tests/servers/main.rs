@@ -20,6 +20,8 @@ mod manager;
 mod membership;
 mod monitoring;
 #[cfg(feature = "embedded-store")]
+mod operators;
+#[cfg(feature = "embedded-store")]
 mod releases;
 mod settings;
 mod starts;
@@ -38,6 +40,10 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_rudder");
 
 /// The longest cases come first, so that the run does not end with one of them alone.
 fn main() -> ExitCode {
+    #[cfg(feature = "embedded-store")]
+    if std::env::args().nth(1).as_deref() == Some(operators::FLAG) {
+        return operators::main();
+    }
     let mut all = Vec::new();
     #[cfg(feature = "embedded-store")]
     {

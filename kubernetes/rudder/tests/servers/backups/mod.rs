@@ -4,7 +4,7 @@ mod after_restore;
 mod history;
 mod restore;
 #[allow(dead_code, reason = "the unit tests of the S3 client use the rest")]
-mod s3_mock;
+pub mod s3_mock;
 
 use api_client::{Client, resource::CONFIG_MAPS};
 use schema::{Object, ObjectExt as _};

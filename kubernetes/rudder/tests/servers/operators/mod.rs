@@ -1,0 +1,85 @@
+//! `script/test-operators`: generated sequences of commands and accidents, on real processes.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `sequence` | the steps that follow from a seed |
+//! | `cluster` | the machines, what they must hold, and the invariants |
+//! | `commands`, `accidents` | the steps |
+//! | `cures` | what the operator does about a refusal |
+
+mod accidents;
+mod cluster;
+mod commands;
+mod cures;
+mod sequence;
+
+use std::{env, iter, ops::RangeInclusive, process::ExitCode, time::Instant};
+
+use testkit::{Lab, runner};
+
+use self::{
+    cluster::Cluster,
+    sequence::{Command, Sequence, Step},
+};
+use crate::{PROGRAM, upgrade::PREVIOUS_VARIABLE};
+
+/// As the first argument, it selects the sequences instead of the scenarios.
+pub const FLAG: &str = "--operators";
+/// Names the `rudder` to test.
+const PROGRAM_VARIABLE: &str = "RUDDER";
+const CASE_PREFIX: &str = "seed-";
+
+/// The arguments after [`FLAG`] are the seeds, and then the runner's.
+pub fn main() -> ExitCode {
+    let mut arguments = env::args().skip(2);
+    let Some(seeds) = arguments.next().and_then(|text| parse_seeds(&text)) else {
+        eprintln!("error: the first argument must be a seed or a range of seeds, such as 1-100");
+        return ExitCode::FAILURE;
+    };
+    let case = |seed: u64| -> runner::Case { (format!("{CASE_PREFIX}{seed}").leak(), run_case) };
+    // A sequence mostly waits, so more of them run at a time than of the scenarios.
+    let arguments = iter::once("--test-threads=4".to_owned()).chain(arguments);
+    runner::main_with(arguments, &seeds.map(case).collect::<Vec<_>>())
+}
+
+fn parse_seeds(text: &str) -> Option<RangeInclusive<u64>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    Some(first.parse().ok()?..=last.parse().ok()?).filter(|seeds| !seeds.is_empty())
+}
+
+fn run_case() {
+    let name: &str = runner::current_case().unwrap().leak();
+    let seed = name.strip_prefix(CASE_PREFIX).unwrap().parse().unwrap();
+    let program: &str = env::var(PROGRAM_VARIABLE).unwrap_or_else(|_| PROGRAM.into()).leak();
+    let previous = env::var(PREVIOUS_VARIABLE).ok();
+    let sequence = Sequence::generate(seed, previous.is_some());
+    println!("\n{name}: {sequence}");
+    Lab::run(program, name, async |lab| run(lab, &sequence, program, previous).await);
+}
+
+async fn run(lab: Lab, sequence: &Sequence, program: &'static str, previous: Option<String>) {
+    let began = Instant::now();
+    let previous = previous.filter(|_| sequence.starts_with_upgrade());
+    let mut cluster = Cluster::found(lab, sequence.servers, previous.as_deref()).await;
+    for step in &sequence.steps {
+        println!("{:>4} s  {step}", began.elapsed().as_secs());
+        match *step {
+            Step::Command { command, manner, server } => match command {
+                Command::Join => cluster.join(server, manner).await,
+                Command::Leave => cluster.leave(server, manner).await,
+                Command::Remove => cluster.remove(server, manner).await,
+                Command::Reset => cluster.reset(server, manner).await,
+                Command::Recover => cluster.recover(server, manner).await,
+                Command::Restore { moment } => cluster.restore(server, moment, manner).await,
+                Command::Rotate(key) => cluster.rotate(server, key, manner).await,
+                Command::Undelete => cluster.undelete(server, manner).await,
+                Command::Set(flags) => cluster.restart(server, flags, manner).await,
+                Command::Upgrade => cluster.upgrade(server, program, manner).await,
+            },
+            Step::Accident { accident, server } => cluster.suffer(server, accident).await,
+        }
+        cluster.check().await;
+    }
+    println!("{:>4} s  every moment is restored in a dry run", began.elapsed().as_secs());
+    cluster.check_restores().await;
+}
