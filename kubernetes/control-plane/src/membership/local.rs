@@ -71,9 +71,7 @@ impl LocalMember {
     ) -> Result<Self, Halt> {
         let saved = State::read(data_dir)?.unwrap_or_default();
         let external = ExternalStore::of(store);
-        if !saved.others.is_empty() {
-            check_has_keys(data_dir)?;
-        }
+        check_has_keys(data_dir, &saved)?;
         let peer_port = store.peer_port.or(saved.peer.map(|peer| peer.port()));
         let peer_port = peer_port.unwrap_or(peer::DEFAULT_PORT);
         let address = || match (&node.node_ip, &saved.ranges) {
@@ -355,11 +353,23 @@ pub(crate) fn check_port(given: u16, others: u16) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A server that generated keys of its own would be locked out by the others.
-fn check_has_keys(data_dir: &DataDir) -> anyhow::Result<()> {
-    for name in ["ca.key", "sa.key", "store-ca.key"] {
-        let path = data_dir.pki().join(name);
-        ensure!(path.exists(), "{} is missing: copy it from another server", path.display());
+/// A start generates the keys that are missing. The other servers, the workers and all clients would reject those.
+fn check_has_keys(data_dir: &DataDir, saved: &State) -> anyhow::Result<()> {
+    let missing = |names: &[&str]| names.iter().map(|name| data_dir.pki().join(name)).find(|path| !path.exists());
+    if !saved.others.is_empty()
+        && let Some(path) = missing(&["ca.key", "sa.key", "store-ca.key"])
+    {
+        bail!("{} is missing: copy it from another server", path.display());
+    }
+    // A first start writes `admin.conf` after the keys.
+    let needs_keys = data_dir.admin_conf().exists() && !data_dir.replacement_marker().exists();
+    if needs_keys && let Some(path) = missing(&["ca.key", "sa.key"]) {
+        let restore =
+            if saved.external.is_none() { "; or get the keys from the backups with `rudder restore`" } else { "" };
+        bail!(
+            "{} is missing: put it back{restore}; or run `rudder replace-authority`, which ends all credentials",
+            path.display()
+        );
     }
     Ok(())
 }
