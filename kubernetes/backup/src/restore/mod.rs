@@ -54,7 +54,7 @@ pub struct Options {
     #[arg(long, value_name = "ID")]
     cluster: Option<String>,
 
-    /// A keys-TIME.json of the backups to use instead of the newest.
+    /// The name or the path of a keys-TIME.json of the backups, to use instead of the newest.
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
 
@@ -135,13 +135,15 @@ async fn build(
     let Coverage { series: newest, member, .. } = backups.newest().expect("a backup was chosen");
     backups.check_ran_alone(choice.member.cluster)?;
     backups.check_ran_alone(member.cluster)?;
-    let file = options.keys.clone().map_or_else(|| newest.keys(), Ok)?;
+    let file = match &options.keys {
+        Some(name) if !name.exists() && newest.dir.join(name).exists() => newest.dir.join(name),
+        Some(path) => path.clone(),
+        None => newest.keys()?,
+    };
     let passphrase = keys::read_passphrase(options.source.storage.backup_passphrase_file.as_deref())?;
-    let keys = Keys::load(&file, passphrase.as_deref()).map_err(|error| anyhow!(newest.explain(&error)))?;
-    keys.write_pki(pki).with_context(|| pki.display().to_string())?;
-    key_files::recover(pki)?;
-    certificates::Keys::open(pki).context("the keys in the backup cannot be used")?;
-    let decryptor = Decryptor::open(pki).await?;
+    let earlier_keys = earlier_keys(&newest.dir, &file)?;
+    let opened = open_keys(&file, passphrase.as_deref(), pki).await;
+    let decryptor = opened.map_err(|error| anyhow!("{}{earlier_keys}", newest.explain(&error)))?;
 
     println!("Reading {}", series.place);
     let peer = format!("unix://{}", options.source.data_dir().store_peer_socket().display());
@@ -158,15 +160,36 @@ async fn build(
     let bump = first_revision(highest, Time::now()) - choice.base.manifest.revision;
     let (progress, mut summary) = (Progress::on_terminal(stop.clone()), Summary::default());
     progress::line(&format!("Rebuilding the store from the full backup of revision {}", choice.base.manifest.revision));
+    let mut advice = "";
     let restored = block_in_place(|| {
         restore_into(&target, &choice, options.to, Some(bump), &progress, |store| {
             progress::line("Checking the restored objects");
             progress.wait("checking the restored objects");
-            state::prepare(store, &decryptor).map(|found| summary = found)
+            let prepared = state::prepare(store, &decryptor);
+            if prepared.as_ref().is_err_and(anyhow::Error::is::<state::IncompleteKeys>) {
+                advice = &earlier_keys;
+            }
+            prepared.map(|found| summary = found)
         })
     });
     progress.end();
-    Ok((restored.map_err(|error| anyhow!(series.explain(&error)))?, summary))
+    Ok((restored.map_err(|error| anyhow!("{}{advice}", series.explain(&error)))?, summary))
+}
+
+/// Unpacks saved keys into the new directory `pki`, and checks that a server can use them.
+async fn open_keys(file: &Path, passphrase: Option<&str>, pki: &Path) -> anyhow::Result<Decryptor> {
+    Keys::load(file, passphrase)?.write_pki(pki).with_context(|| pki.display().to_string())?;
+    key_files::recover(pki)?;
+    certificates::Keys::open(pki).context("the keys in the backup cannot be used")?;
+    Decryptor::open(pki).await
+}
+
+/// A line that names the version before `file`, if there is one. A server saves its `pki` also when that is damaged.
+/// The user decides, since earlier keys may have been revoked.
+fn earlier_keys(series: &Path, file: &Path) -> anyhow::Result<String> {
+    let earlier = keys::versions(series)?.into_iter().rfind(|other| series::name(other) < series::name(file));
+    Ok(earlier
+        .map_or_else(String::new, |path| format!("\nTo try the keys before these, add --keys {}", series::name(&path))))
 }
 
 /// A revision above any that a client has seen. Clients may have seen more than the backups have, and also the revisions

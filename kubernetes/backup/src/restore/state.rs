@@ -31,6 +31,10 @@ const DELETED: [&str; 7] = [
 /// The Leases in `kube-system` that are deleted, so that the new server need not wait for their holders.
 const LEADER_LEASES: [&str; 3] = ["kube-controller-manager", "kube-scheduler", "rudder-controllers"];
 
+#[derive(Debug, thiserror::Error)]
+#[error("the keys in the backup are incomplete")]
+pub struct IncompleteKeys;
+
 #[derive(Default)]
 pub struct Summary {
     pub revision: i64,
@@ -51,9 +55,7 @@ pub fn prepare(store: &Store, decryptor: &Decryptor) -> anyhow::Result<Summary> 
         has_cluster |= key == CLUSTER_KEY.as_bytes();
         // The keys of an administrator's own encryption configuration are not in the backup.
         if value.starts_with(encryption::OWN_PREFIX.as_bytes()) {
-            Handle::current()
-                .block_on(decryptor.decrypt(key, value))
-                .context("the keys in the backup are incomplete")?;
+            Handle::current().block_on(decryptor.decrypt(key, value)).context(IncompleteKeys)?;
         }
         Ok(())
     })?;
