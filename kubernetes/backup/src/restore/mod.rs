@@ -102,7 +102,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         return Ok(());
     }
     // Servers that joined after that moment are not in the restored state.
-    let others = State::read(&data_dir)?.unwrap_or_default().others;
+    let others = State::read(&data_dir).ok().flatten().unwrap_or_default().others;
     let servers: BTreeSet<String> = summary.servers.into_iter().chain(others).collect();
     let checked = survey::check_restore(&data_dir, servers, fs::read(pki.join("ca.crt"))?, options.force).await;
     checked.map_err(|error| anyhow!("{error:#}\nNothing was changed."))?;

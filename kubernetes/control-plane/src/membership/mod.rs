@@ -61,7 +61,8 @@ pub(crate) fn has_other_servers(data_dir: &DataDir) -> anyhow::Result<bool> {
 #[cfg(feature = "embedded-store")]
 pub fn begin_alone(data_dir: &DataDir) -> anyhow::Result<()> {
     host::files::remove(&data_dir.backup_series())?;
-    let former = State::read(data_dir)?.unwrap_or_default();
+    // A restore replaces a damaged record too.
+    let former = State::read(data_dir).ok().flatten().unwrap_or_default();
     // After a restore on a new machine the former generation is unknown, but the time is larger.
     let generation = time::OffsetDateTime::now_utc().unix_timestamp().max(former.generation + 1);
     node_agent::machine::claim(data_dir)?;

@@ -79,7 +79,13 @@ impl ExternalStore {
 impl State {
     pub fn read(data_dir: &DataDir) -> anyhow::Result<Option<Self>> {
         let path = data_dir.server_state();
-        let parse = |text: String| serde_json::from_str(&text).with_context(|| path.display().to_string());
+        let damaged = || {
+            format!(
+                "{} is damaged: on the cluster's only server delete it; on another run `rudder reset`, and join again",
+                path.display()
+            )
+        };
+        let parse = |text: String| serde_json::from_str(&text).with_context(damaged);
         files::read_if_exists(&path)?.map(parse).transpose()
     }
 

@@ -56,7 +56,8 @@ pub async fn check_restore(
         (url, answer)
     };
     let answers = join_all(servers.into_iter().filter(|_| !is_forced).map(ask_server)).await;
-    Ok(plan::restore(&identity::read_disk(data_dir)?, &answers, is_forced)?)
+    // Only a server has a record that can be damaged, and the restore replaces it.
+    Ok(plan::restore(&identity::read_disk(data_dir).unwrap_or_default(), &answers, is_forced)?)
 }
 
 /// `question` succeeds if the server has a majority. Only the server's own word counts as a no.
