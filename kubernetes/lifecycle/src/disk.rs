@@ -10,6 +10,8 @@ pub struct Disk {
     pub owner: Owner,
     /// The embedded store, if its files are there.
     pub store: Option<StoreFiles>,
+    /// The cluster that those files belong to, once a start has noted it in them.
+    pub store_cluster: Option<String>,
     /// Whether a restore has begun to replace the store and the keys.
     pub is_restoring: bool,
     /// Whether a cluster's pod network is set up. That is outside the data directory, and lasts until a reset.
@@ -70,9 +72,43 @@ impl Disk {
         if let Role::Server(record) = &self.role { Some(record) } else { None }
     }
 
-    /// Whether the store's files are those of another member than the recorded one.
+    /// Whether the store's files are another member's or another cluster's than the recorded one. The member alone
+    /// does not tell: the first members of all clusters have the same id.
     pub(crate) fn has_other_store(&self) -> bool {
         let (recorded, found) = (self.record().and_then(|record| record.member), self.store.and_then(|it| it.member));
+        let clusters = self.record().and_then(|record| record.cluster.as_ref()).zip(self.store_cluster.as_ref());
         recorded.zip(found).is_some_and(|(recorded, found)| recorded != found)
+            || clusters.is_some_and(|(recorded, found)| recorded != found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::{self, Join, Reply, Token};
+
+    #[test]
+    fn no_command_takes_another_clusters_store_with_the_same_member_for_its_own() {
+        let record = Record {
+            cluster: Some("ours".into()),
+            member: Some(1),
+            has_others: true,
+            has_had_others: true,
+            has_peer_port: true,
+            ..Record::default()
+        };
+        let token = Token { id: "new".into(), is_typed: true };
+        for (noted, is_own) in [(None, true), (Some("ours"), true), (Some("other"), false)] {
+            let disk = Disk {
+                role: Role::Server(record.clone()),
+                store: Some(StoreFiles { member: Some(1) }),
+                store_cluster: noted.map(str::to_owned),
+                ..Disk::default()
+            };
+            assert_eq!(plan::start(&disk, StoreKind::Embedded).is_ok(), is_own);
+            assert_eq!(plan::recover(&disk, &[], false).is_ok(), is_own);
+            let join = plan::join_server(&disk, Some(&token), Reply::IsMember);
+            assert_eq!(join, Ok(if is_own { Join::Start } else { Join::Fetch }));
+        }
     }
 }

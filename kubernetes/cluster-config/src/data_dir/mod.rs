@@ -52,6 +52,11 @@ impl DataDir {
         self.store().join("member/identity")
     }
 
+    /// Has the id of the cluster that the store holds.
+    pub fn store_cluster(&self) -> PathBuf {
+        self.store().join("member/rudder-cluster")
+    }
+
     pub fn has_store(&self) -> bool {
         self.store_identity().exists() || self.store().join("pintle").exists()
     }

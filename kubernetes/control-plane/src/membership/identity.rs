@@ -2,7 +2,7 @@
 //!
 //! | part | on the disk | in the store |
 //! |---|---|---|
-//! | cluster | `server.json` | `/rudder/cluster-id` |
+//! | cluster | `server.json` | `/rudder/cluster-id`, and `member/rudder-cluster` in its files |
 //! | kind of store | `server.json` | |
 //! | member | `server.json` | its own files, and the server's record |
 //! | machine | `machine.json` | the address in the server's record |
@@ -12,6 +12,7 @@ use std::{net::IpAddr, path::Path, time::Duration};
 use anyhow::Context as _;
 use client::{Client, Compare, Get, Op, Put, Txn};
 use cluster_config::{data_dir::DataDir, options::StoreOptions};
+use host::files;
 use lifecycle::{
     disk::{self, Disk, Record, Role, StoreFiles, StoreKind},
     plan::{self, Adoption, Start, Stored},
@@ -48,6 +49,7 @@ pub(crate) fn read_disk(data_dir: &DataDir) -> anyhow::Result<Disk> {
         path: data_dir.path().display().to_string(),
         role,
         store: data_dir.has_store().then(|| StoreFiles { member: data_dir.store_member() }),
+        store_cluster: files::read_if_exists(&data_dir.store_cluster())?.filter(|id| !id.is_empty()),
         is_restoring: data_dir.restore_marker().exists(),
         has_pod_network: Path::new(CNI_FILE).exists(),
         ..Disk::default()
@@ -129,6 +131,19 @@ pub(super) async fn ensure_cluster_id(store: &Client, recorded: Option<String>) 
     Ok(cluster_id(store).await?.or(recorded))
 }
 
+/// Notes the cluster's id in the embedded store's files. A start can then refuse another cluster's store before it runs,
+/// and so before it adds itself to this server's backups. A full disk must not stop a start.
+pub(super) fn note_cluster_in_store(data_dir: &DataDir, cluster: &str) {
+    let path = data_dir.store_cluster();
+    // In a store that was taken over in place, the directory is etcd's.
+    if data_dir.store_identity().exists()
+        && !files::read_if_exists(&path).is_ok_and(|noted| noted.as_deref() == Some(cluster))
+        && let Err(error) = files::write(&path, cluster, 0o600)
+    {
+        tracing::warn!(%error, "the cluster's id is not noted in the store's files");
+    }
+}
+
 /// Makes room for the store of a new member.
 pub(crate) fn set_store_aside(data_dir: &DataDir) -> anyhow::Result<()> {
     let member = data_dir.store().join("member");
@@ -164,6 +179,8 @@ pub async fn adopt(data_dir: &DataDir, is_confirmed: bool, stop: &CancellationTo
     if adoption == Adoption::MachineAndStore
         && let Some(state) = State::read(data_dir)?
     {
+        // Another cluster must not continue this one's backups.
+        files::remove(&data_dir.backup_series())?;
         State { cluster: None, member: None, ..state }.write(data_dir)?;
     }
     machine::adopt(data_dir)?;

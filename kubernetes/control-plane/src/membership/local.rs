@@ -252,6 +252,9 @@ impl LocalMember {
             }
         }
         let cluster = identity::ensure_cluster_id(store, state.cluster.clone()).await?;
+        if let Some(cluster) = cluster.as_ref().filter(|_| state.external.is_none()) {
+            identity::note_cluster_in_store(self.data_dir(), cluster);
+        }
         for record in roster.records.iter().filter(|record| record.name != own.name && !record.is_removed) {
             if is_own(record) || roster.server(&record.name).is_none() {
                 servers::delete(store, &record.name).await?;
