@@ -218,6 +218,7 @@ async fn serve(
     };
     setup.clone().start(&mut supervisor).await;
     files::remove(&data_dir.replacement_marker())?;
+    node_agent::removal::mark_pod_network();
     components::start(
         &mut supervisor,
         options,

@@ -7,7 +7,7 @@
 //! | member | `server.json` | its own files, and the server's record |
 //! | machine | `machine.json` | the address in the server's record |
 
-use std::{net::IpAddr, path::Path, time::Duration};
+use std::{net::IpAddr, time::Duration};
 
 use anyhow::Context as _;
 use client::{Client, Compare, Get, Op, Put, Txn};
@@ -17,7 +17,7 @@ use lifecycle::{
     disk::{self, Disk, Record, Role, StoreFiles, StoreKind},
     plan::{self, Adoption, Start, Stored},
 };
-use node_agent::{machine, removal::CNI_FILE};
+use node_agent::{machine, removal};
 use terminal::confirm;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -51,7 +51,7 @@ pub(crate) fn read_disk(data_dir: &DataDir) -> anyhow::Result<Disk> {
         store: data_dir.has_store().then(|| StoreFiles { member: data_dir.store_member() }),
         store_cluster: files::read_if_exists(&data_dir.store_cluster())?.filter(|id| !id.is_empty()),
         is_restoring: data_dir.restore_marker().exists(),
-        has_pod_network: Path::new(CNI_FILE).exists(),
+        has_pod_network: removal::has_pod_network(),
         ..Disk::default()
     })
 }

@@ -14,7 +14,7 @@ use cluster_config::{
 };
 use control_plane::membership;
 use host::systemd;
-use node_agent::removal::{CNI_FILE, remove_node};
+use node_agent::removal::{self, remove_node};
 use terminal::confirm;
 use tokio_util::sync::CancellationToken;
 
@@ -49,7 +49,7 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
     let backups = backup::on_disk::kept_in(&data_dir);
     #[cfg(not(feature = "embedded-store"))]
     let backups = Vec::<PathBuf>::new();
-    let has_pod_network = Path::new(CNI_FILE).exists();
+    let has_pod_network = removal::has_pod_network();
     // A start that finds a pod network without a cluster leaves its lock file, and names this command as the cure.
     // The directory may have other entries, such as a new disk's `lost+found`. They stay.
     let was_start_refused = has_pod_network && data_dir.lock_file().exists();
