@@ -3,6 +3,7 @@
 
 use std::{
     fs::DirBuilder,
+    io,
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     path::{Path, PathBuf},
     sync::{
@@ -104,7 +105,13 @@ pub fn check(flags: &Options, has_embedded_store: bool) -> anyhow::Result<()> {
 pub fn prepare(settings: &Settings) -> anyhow::Result<()> {
     let data_dir = &settings.data_dir;
     ensure!(!data_dir.restore_marker().exists(), "`rudder restore` was interrupted: run it again");
-    check(&settings.backup, settings.has_embedded_store)?;
+    match check(&settings.backup, settings.has_embedded_store) {
+        // The files are read again for each save and upload, whose failures raise the alerts.
+        Err(error) if data_dir.has_store() && error.root_cause().is::<io::Error>() => {
+            tracing::error!("backups fail until this file can be read: {error:#}");
+        }
+        checked => checked?,
+    }
     scratch::remove_abandoned(data_dir.path());
     scratch::remove_abandoned(&data_dir.store());
     // With a new backup disk or another --backup-dir a new series begins: the former one may come back.
@@ -370,5 +377,28 @@ impl Report {
                 self.failure = Some(message);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use cluster_config::options::ClusterOptions;
+
+    use super::*;
+
+    fn settings(data_dir: &Path, flag: &str, path: &Path) -> Settings {
+        let backup = ClusterOptions::parse([flag, path.to_str().unwrap()]).unwrap().backup;
+        Settings { backup, data_dir: DataDir::at(data_dir), node_name: Some("a".into()), has_embedded_store: true }
+    }
+
+    #[test]
+    fn a_missing_passphrase_file_stops_only_the_first_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = settings(dir.path(), "--backup-passphrase-file", &dir.path().join("missing"));
+        assert!(prepare(&settings).is_err());
+        files::write(&settings.data_dir.store_identity(), "", 0o600).unwrap();
+        prepare(&settings).unwrap();
     }
 }
