@@ -401,4 +401,36 @@ mod tests {
         files::write(&settings.data_dir.store_identity(), "", 0o600).unwrap();
         prepare(&settings).unwrap();
     }
+
+    /// A rename stands in for a mount: both put another directory at the path.
+    #[test]
+    fn no_series_is_created_where_the_backup_disk_was() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mount_point, disk) = (dir.path().join("backups"), dir.path().join("disk"));
+        let work = Work {
+            settings: settings(dir.path(), "--backup-dir", &mount_point),
+            series: mount_point.join("series"),
+            info: Info::new("ours".into(), "a".into()),
+            changed: Notify::new(),
+            is_current: false.into(),
+            started: Instant::now(),
+        };
+        let mut parent = None;
+        let mut create = || work.create(&work.series, &mut parent);
+        assert!(create().is_err() && !mount_point.exists());
+        fs::create_dir(&mount_point).unwrap();
+        create().unwrap();
+
+        fs::rename(&mount_point, &disk).unwrap();
+        assert!(create().is_err() && !mount_point.exists());
+        fs::create_dir(&mount_point).unwrap();
+        assert!(create().unwrap_err().to_string().contains("no longer mounted"));
+
+        // The mount point is still empty. The disk comes back, and has been emptied.
+        fs::remove_dir(&mount_point).unwrap();
+        fs::rename(&disk, &mount_point).unwrap();
+        fs::remove_dir(&work.series).unwrap();
+        create().unwrap();
+        assert!(work.series.is_dir());
+    }
 }
