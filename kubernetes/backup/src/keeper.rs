@@ -317,6 +317,16 @@ impl Work {
         Ok(())
     }
 
+    /// Keys from before there was a passphrase stay in the series until it could be read. They must not be uploaded.
+    fn check_is_sealed(&self) -> anyhow::Result<()> {
+        if self.settings.backup.storage.backup_passphrase_file.is_some() {
+            let is_plain = |path: &PathBuf| keys::is_sealed(path).is_ok_and(|is_sealed| !is_sealed);
+            let has_plain = keys::versions(&self.series)?.iter().any(is_plain);
+            ensure!(!has_plain, "the keys are not sealed with --backup-passphrase-file yet");
+        }
+        Ok(())
+    }
+
     async fn keep_bucket(&self, stop: &CancellationToken) {
         let backup = &self.settings.backup;
         let Some(location) = &backup.storage.backup_s3 else { return };
@@ -328,6 +338,7 @@ impl Work {
                 return;
             }
             let upload = async {
+                self.check_is_sealed()?;
                 // The credentials are read each time, so they can be replaced without a restart.
                 let bucket = Bucket::new(location, &backup.storage)?;
                 let cluster = self.is_current.load(Ordering::Relaxed).then_some(&*self.info.cluster);
@@ -393,6 +404,28 @@ mod tests {
         Settings { backup, data_dir: DataDir::at(data_dir), node_name: Some("a".into()), has_embedded_store: true }
     }
 
+    fn work(settings: Settings, series: PathBuf) -> Work {
+        let info = Info::new("ours".into(), "a".into());
+        Work { settings, series, info, changed: Notify::new(), is_current: false.into(), started: Instant::now() }
+    }
+
+    #[test]
+    fn nothing_is_uploaded_until_a_new_passphrase_has_sealed_the_keys() {
+        let dir = tempfile::tempdir().unwrap();
+        let passphrase = dir.path().join("passphrase");
+        let work = work(settings(dir.path(), "--backup-passphrase-file", &passphrase), dir.path().join("series"));
+        let pki = work.settings.data_dir.pki();
+        for name in ["ca.crt", "ca.key", "sa.key"] {
+            files::write(&pki.join(name), name, 0o600).unwrap();
+        }
+        Keys::read_pki(&pki).unwrap().save(&work.series, None).unwrap();
+        let mut state = Directory::default();
+        assert!(work.save(&mut state, SystemTime::now()).is_err() && work.check_is_sealed().is_err());
+        fs::write(passphrase, "sesame").unwrap();
+        work.save(&mut state, SystemTime::now()).unwrap();
+        work.check_is_sealed().unwrap();
+    }
+
     #[test]
     fn a_missing_passphrase_file_stops_only_the_first_start() {
         let dir = tempfile::tempdir().unwrap();
@@ -407,14 +440,7 @@ mod tests {
     fn no_series_is_created_where_the_backup_disk_was() {
         let dir = tempfile::tempdir().unwrap();
         let (mount_point, disk) = (dir.path().join("backups"), dir.path().join("disk"));
-        let work = Work {
-            settings: settings(dir.path(), "--backup-dir", &mount_point),
-            series: mount_point.join("series"),
-            info: Info::new("ours".into(), "a".into()),
-            changed: Notify::new(),
-            is_current: false.into(),
-            started: Instant::now(),
-        };
+        let work = work(settings(dir.path(), "--backup-dir", &mount_point), mount_point.join("series"));
         let mut parent = None;
         let mut create = || work.create(&work.series, &mut parent);
         assert!(create().is_err() && !mount_point.exists());
