@@ -54,6 +54,23 @@ pub struct Coverage<'a> {
     pub span: Span<'a>,
 }
 
+/// When a store ran by its own clock, and its highest revision.
+#[derive(Clone, Copy)]
+struct Period {
+    first: Time,
+    last: Time,
+    revision: i64,
+}
+
+impl Period {
+    /// Whether the other store ran at the same time: a copy that was restored for a drill, or former servers that went
+    /// on after a restore. Or whether it seems to have ended first although it is a successor, as with a wrong clock.
+    fn has_rival(&self, other: &Self) -> bool {
+        let overlaps = other.first < self.last && self.first < other.last;
+        overlaps || (other.revision > self.revision && other.last <= self.last)
+    }
+}
+
 impl Collection {
     /// Reads `--from`, or else the backup directory and, if `with_s3`, the configured bucket.
     pub async fn open(options: &SourceOptions, with_s3: bool) -> anyhow::Result<Self> {
@@ -177,22 +194,25 @@ impl Collection {
         Some(Coverage { series: &self.series[newest.source], member: newest.member, chain: newest.chain, span })
     }
 
-    /// Refuses to choose between a store and another that ran at the same time: a copy that was restored for a drill, or
-    /// former servers that went on after a restore. Only the user knows which is the real cluster.
+    /// Refuses to choose between a store and its [rival](Period::has_rival). Only the user knows the real cluster.
     pub fn check_ran_alone(&self, store: u64) -> anyhow::Result<()> {
-        let mut periods = BTreeMap::<u64, (Time, Time)>::new();
+        let mut periods = BTreeMap::<u64, Period>::new();
         for Coverage { member, span, .. } in self.coverage() {
-            let (first, last) = periods.entry(member.cluster).or_insert((span.first.time, span.last.time));
-            (*first, *last) = (span.first.time.min(*first), span.last.time.max(*last));
+            let new = Period { first: span.first.time, last: span.last.time, revision: span.last.revision };
+            let all = periods.entry(member.cluster).or_insert(new);
+            (all.first, all.last) = (new.first.min(all.first), new.last.max(all.last));
+            all.revision = new.revision.max(all.revision);
         }
-        let Some(&(began, ended)) = periods.get(&store) else { return Ok(()) };
-        periods.retain(|_, (first, last)| *first < ended && began < *last);
-        let described = periods.iter().filter_map(|(store, (first, last))| {
-            Some(format!("\n  {} (from {first} to {last})", series::name(&self.newest_of(*store)?.series.dir)))
+        let Some(&own) = periods.get(&store) else { return Ok(()) };
+        periods.retain(|id, other| *id == store || own.has_rival(other));
+        let described = periods.iter().filter_map(|(store, Period { first, last, revision })| {
+            let name = series::name(&self.newest_of(*store)?.series.dir);
+            Some(format!("\n  {name} (from {first} to {last}, up to revision {revision})"))
         });
         ensure!(
             periods.len() < 2,
-            "copies of this cluster ran at the same time; choose the real one with --from-server:{}",
+            "copies of this cluster ran at the same time, or a clock was wrong; choose the real one with \
+             --from-server. A copy that was restored or recovered later has higher revisions:{}",
             described.collect::<String>()
         );
         Ok(())
@@ -300,5 +320,25 @@ pub fn each_key(
         page.iter().try_for_each(|pair| visit(&pair.key, &pair.value))?;
         let Some(last) = page.last() else { return Ok(()) };
         request.key = [&last.key[..], b"\0"].concat().into();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_store_is_not_chosen_over_one_that_may_be_the_real_cluster() {
+        let period =
+            |first, last, revision| Period { first: Time { unix_ms: first }, last: Time { unix_ms: last }, revision };
+        for (case, other, is_rival) in [
+            ("its predecessor", period(10, 15, 1), false),
+            ("its successor", period(35, 40, 9), false),
+            ("a drill", period(22, 25, 9), true),
+            ("former servers that went on", period(10, 25, 1), true),
+            ("a successor whose clock is behind", period(0, 5, 9), true),
+        ] {
+            assert_eq!(period(20, 30, 5).has_rival(&other), is_rival, "{case}");
+        }
     }
 }
