@@ -117,7 +117,8 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     println!(
         "The cluster is restored, with this machine as its only server.\n\
          1. Start it: `systemctl enable --now rudder`, or `rudder` with your flags. Running workers follow.\n\
-         2. On each former server run `rudder reset`, then the command that `rudder token --control-plane` prints here.\n\
+         2. Keep rudder off on the former servers: they could go on as a second cluster. On each run `rudder reset`, then\n   \
+         the command that `rudder token --control-plane` prints here.\n\
          3. Delete the Nodes of machines that are gone: `kubectl delete node NAME`."
     );
     Ok(())

@@ -34,6 +34,9 @@ struct Saved {
     joined: String,
     /// The current servers, then the former ones.
     servers: Vec<SocketAddr>,
+    /// Whether the joined address is that of a server from which the cluster has moved away.
+    #[serde(default, rename = "isJoinedLeftBehind")]
+    is_joined_left_behind: bool,
 }
 
 impl KnownServers {
@@ -41,16 +44,27 @@ impl KnownServers {
     pub fn read(path: PathBuf, joined: &str) -> Self {
         let saved = std::fs::read(&path).ok().and_then(|json| serde_json::from_slice::<Saved>(&json).ok());
         let saved = saved.filter(|saved| saved.joined == joined);
-        Self { path, saved: saved.unwrap_or_else(|| Saved { joined: joined.to_owned(), servers: Vec::new() }) }
+        let empty = || Saved { joined: joined.to_owned(), servers: Vec::new(), is_joined_left_behind: false };
+        Self { path, saved: saved.unwrap_or_else(empty) }
     }
 
     /// The list is never empty.
     pub fn candidates(&self) -> Vec<Candidate> {
         let mut candidates: Vec<_> = self.saved.servers.iter().copied().map(Candidate::Server).collect();
-        if !candidates.iter().any(|candidate| candidate.is_server_at(&self.saved.joined)) {
+        if candidates.is_empty() || !(self.saved.is_joined_left_behind || self.has_joined(&self.saved.servers)) {
             candidates.push(Candidate::Joined);
         }
         candidates
+    }
+
+    /// The joined address, if the cluster was restored elsewhere. A server that comes back there has the former state,
+    /// and would end the pods that were created since.
+    pub fn last_resort(&self) -> Option<Candidate> {
+        self.saved.is_joined_left_behind.then_some(Candidate::Joined)
+    }
+
+    fn has_joined(&self, servers: &[SocketAddr]) -> bool {
+        servers.iter().any(|server| Candidate::Server(*server).is_server_at(&self.saved.joined))
     }
 
     /// Records the current servers. If all are new, the cluster has moved, and the former ones are dropped.
@@ -62,6 +76,8 @@ impl KnownServers {
         if servers.is_empty() || servers == self.saved.servers {
             return Ok(());
         }
+        let was_server = self.saved.is_joined_left_behind || self.has_joined(&self.saved.servers);
+        self.saved.is_joined_left_behind = was_server && !self.has_joined(&servers);
         self.saved.servers = servers;
         files::write(&self.path, &format!("{:#}\n", serde_json::json!(self.saved)), 0o644)
     }
@@ -93,7 +109,11 @@ mod tests {
         assert_eq!(after(&[a, b, c]), [server(a), server(b), server(c)]);
         assert_eq!(after(&[c]), [server(c), server(a), server(b)]);
         assert_eq!(after(&[]), [server(c), server(a), server(b)]);
-        assert_eq!(after(&[d]), [server(d), joined]);
+        let last_resort = || KnownServers::read(path.clone(), JOINED).last_resort();
+        assert_eq!(last_resort(), None);
+        assert_eq!((after(&[d]), last_resort()), (vec![server(d)], Some(joined)));
+        assert_eq!((after(&[d, b]), last_resort()), (vec![server(d), server(b)], Some(joined)));
+        assert_eq!((after(&[a]), last_resort()), (vec![server(a)], None));
         assert_eq!(KnownServers::read(path.clone(), "https://other:6443").candidates(), [joined]);
         std::fs::write(&path, "{").unwrap();
         assert_eq!(after(&[b]), [server(b), joined]);

@@ -44,6 +44,8 @@ const SEARCH_ROUND: Duration = Duration::from_secs(5);
 const HOLD_REQUESTS: Duration = Duration::from_secs(5);
 /// How long the worker must have been without a server before it follows an [`announcement`].
 const FOLLOW_ANNOUNCEMENT_AFTER: Duration = Duration::from_secs(10);
+/// The same for a server that the cluster has left behind: longer than a reboot, and shorter than the pods' toleration.
+const LAST_RESORT_AFTER: Duration = Duration::from_secs(240);
 
 /// The URLs at which a worker that has joined this address looks for an API server.
 pub fn urls(data_dir: &DataDir, joined: &str) -> Vec<String> {
@@ -182,6 +184,9 @@ impl Shared {
         loop {
             let mut candidates = self.known.lock().candidates();
             candidates.extend(self.announced().map(Candidate::Server));
+            if self.outage.lock().as_ref().is_some_and(|outage| outage.began.elapsed() >= LAST_RESORT_AFTER) {
+                candidates.extend(self.known.lock().last_resort());
+            }
             candidates.retain(|candidate| !candidate.is_server_at(current.server()));
             candidates.shuffle(&mut rand::rng());
             let attempt = async |candidate, position: u32| {
