@@ -91,3 +91,49 @@ pub async fn copies_and_removed_servers_leave_the_cluster_alone(lab: Lab) {
     assert!(is_member());
     second.must(&format!("cd {DATA}/store; test -e former/lost-writes; test -e former-2/identity"));
 }
+
+#[cfg(feature = "embedded-store")]
+pub async fn an_only_server_takes_no_other_keys_or_store(lab: Lab) {
+    let [server, other] = lab.machines();
+    tokio::join!(server.start(""), other.start(""));
+    let object = json!({"metadata": {"name": "kept", "namespace": "default"}});
+    server.client().create(&CONFIG_MAPS, &object).await.unwrap();
+    crate::backups::backed_up(&server, &server.client(), "", 1).await;
+    tokio::join!(server.stop(), other.stop());
+    let keys = || server.must(&format!("cd {DATA}/pki; cat ca.key sa.key | cksum"));
+    let before = keys();
+
+    other.must(&format!("tar -C {DATA} -Scf {SHARED}/store.tar store"));
+    server.must(&format!("cd {DATA}; mv store own; tar -xf {SHARED}/store.tar; rm {SHARED}/store.tar"));
+    refused_without_a_change(&server, "", "is not this server's store");
+    server.must(&format!("cd {DATA}; rm -r store; mv own store"));
+
+    for files in ["sa.key", "ca.*"] {
+        server.must(&format!("cd {DATA}/pki; mkdir ../away; mv {files} ../away"));
+        refused_without_a_change(&server, "", "is missing: put it back");
+        server.must(&format!("cd {DATA}; mv away/* pki; rmdir away"));
+    }
+
+    // Without Rudder's CNI file, as with another network plugin.
+    server.must(&format!("rm -f /etc/cni/net.d/*; mount -t tmpfs -o mode=755 none {DATA}"));
+    refused_without_a_change(&server, "", "holds none: mount its disk");
+    server.must(&format!("umount {DATA}; : >{DATA}/server.json"));
+    refused_without_a_change(&server, "", "on the cluster's only server delete it");
+    server.must(&format!("rm {DATA}/server.json"));
+    server.start("").await;
+
+    // The server saves a damaged key like any other.
+    let versions = || server.must(&format!("ls {DATA}/backups/*/keys-*.json"));
+    let known = versions();
+    server.write(&format!("{DATA}/pki/ca.key"), "damaged");
+    until("the damaged key is saved", async || versions() != known).await;
+    server.stop().await;
+    server.must(&format!(": >{DATA}/server.json"));
+    let (is_restored, printed) = server.run("rudder restore --yes 2>&1");
+    assert!(!is_restored, "{printed}");
+    let flag = printed.lines().find_map(|line| line.strip_prefix("To try the keys before these, add "));
+    server.must(&format!("rudder restore --yes {}", flag.expect(&printed)));
+    server.start("").await;
+    has_the_object(&server).await;
+    assert_eq!(keys(), before);
+}
