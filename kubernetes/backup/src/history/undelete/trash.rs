@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use api_client::{
-    Client, DeleteOptions,
+    Client, DeleteOptions, Informer, Selection,
     resource::{NODES, PERSISTENT_VOLUMES},
 };
 use schema::{Object, ObjectExt as _};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout_at};
 
 use super::{apply::find, claims::Data};
 use crate::history::{
@@ -22,7 +22,6 @@ const GONE: &str = "gone";
 const TRASH_ROOT: &str = "rudder.io/trash-root";
 /// How long a remover or a restorer may take.
 const TIMEOUT: Duration = Duration::from_secs(120);
-const INTERVAL: Duration = Duration::from_millis(200);
 
 /// Whether the node may still have the data of this last version of a volume.
 pub async fn may_have(past: &Past, volume: &Object) -> anyhow::Result<bool> {
@@ -42,15 +41,22 @@ fn is_useless(volume: &Object) -> bool {
         && volume.text("/spec/claimRef/uid").is_empty()
 }
 
+fn named(name: &str) -> Selection {
+    Selection::all().fields(format!("metadata.name={name}"))
+}
+
 /// Waits until this volume is gone, or has been replaced.
 pub async fn wait_until_deleted(client: &Client, volume: &Object) -> anyhow::Result<()> {
     let (name, deadline) = (volume.name(), Instant::now() + TIMEOUT);
+    let volumes = Informer::start_metadata(client.clone(), PERSISTENT_VOLUMES, named(name));
+    let mut changes = volumes.subscribe();
+    // A deletion before the informer's list has no event.
+    let _ = timeout_at(deadline, volumes.synced()).await;
     while let Some(found) = find(client, &PERSISTENT_VOLUMES, "", name).await?.filter(|one| one.uid() == volume.uid()) {
         let obstacle = found.text("/status/message");
         ensure!(obstacle.is_empty(), "its volume {name} is still being deleted: {}", obstacle.escape_debug());
         ensure!(Instant::now() < deadline, "its volume {name} is still being deleted; its node does not answer");
-        // Poll: a short wait of a command, for which a read is simpler than a watch that must be resumed.
-        sleep(INTERVAL).await;
+        let _ = timeout_at(deadline, changes.recv()).await;
     }
     Ok(())
 }
@@ -59,13 +65,17 @@ pub async fn wait_until_deleted(client: &Client, volume: &Object) -> anyhow::Res
 pub async fn outcome(client: &Client, mut volume: Object) -> anyhow::Result<Data> {
     let (node, deadline) =
         (volume.annotation("rudder.io/node").unwrap_or_default().to_owned(), Instant::now() + TIMEOUT);
+    let [mut volume_changes, mut node_changes] = [(PERSISTENT_VOLUMES, volume.name()), (NODES, node.as_str())]
+        .map(|(resource, name)| Informer::start_metadata(client.clone(), resource, named(name)).subscribe());
     while volume.annotation(RESTORE) == Some(REQUESTED) {
         let is_ready = find(client, &NODES, "", &node).await?.is_some_and(|node| node.is_condition_true("Ready"));
         if !is_ready || Instant::now() >= deadline {
             return Ok(Data::NotFound(format!("node {node} does not answer; the data comes back if it has it then")));
         }
-        // Poll: a short wait of a command, for which a read is simpler than a watch that must be resumed.
-        sleep(INTERVAL).await;
+        let changed = async {
+            tokio::select! { _ = volume_changes.recv() => {}, _ = node_changes.recv() => {} }
+        };
+        let _ = timeout_at(deadline, changed).await;
         volume = client.get(&PERSISTENT_VOLUMES, "", volume.name()).await?;
     }
     if is_useless(&volume) {
