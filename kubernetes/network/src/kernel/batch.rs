@@ -171,8 +171,13 @@ fn push_key(bytes: &mut Vec<u8>, key: Key) {
             push_field(bytes, &port.to_be_bytes());
             push_field(bytes, &index.to_ne_bytes());
         }
-        // The kernel refuses the empty key.
-        Key::Range(..) => {}
+        Key::Sources(address, protocol, port, net) => {
+            push_address(bytes, address);
+            push_field(bytes, &[protocol as u8]);
+            push_field(bytes, &port.to_be_bytes());
+            push_address(bytes, net.network());
+            push_address(bytes, net.broadcast());
+        }
     };
     nested(bytes, KEY, |bytes| attribute(bytes, VALUE, fields));
 }

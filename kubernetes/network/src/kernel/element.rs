@@ -38,8 +38,8 @@ pub enum Key {
     Port(IpAddr, Protocol, u16),
     /// An address, a port and a number that `numgen` draws.
     Index(IpAddr, u16, u32),
-    /// An address, a port and a range of sources. Only `nft` writes ranges, since their format depends on the kernel.
-    Range(IpAddr, u16, IpNet),
+    /// An address, a protocol, a port, and a network of sources as two fields: its first and its last address.
+    Sources(IpAddr, Protocol, u16, IpNet),
 }
 
 impl Key {
@@ -48,7 +48,7 @@ impl Key {
         | Self::Pair(address, _)
         | Self::Port(address, ..)
         | Self::Index(address, ..)
-        | Self::Range(address, ..)) = self;
+        | Self::Sources(address, ..)) = self;
         Family::of(address)
     }
 }
@@ -60,7 +60,9 @@ impl fmt::Display for Key {
             Self::Pair(source, destination) => write!(f, "{source} . {destination}"),
             Self::Port(address, protocol, port) => write!(f, "{address} . {} . {port}", protocol.name()),
             Self::Index(address, port, index) => write!(f, "{address} . {port} . {index}"),
-            Self::Range(address, port, range) => write!(f, "{address} . {port} . {range}"),
+            Self::Sources(address, protocol, port, net) => {
+                write!(f, "{address} . {} . {port} . {} . {}", protocol.name(), net.network(), net.broadcast())
+            }
         }
     }
 }
@@ -83,10 +85,6 @@ pub struct Element {
 }
 
 impl Element {
-    pub fn is_range(&self) -> bool {
-        matches!(self.key, Key::Range(..))
-    }
-
     pub fn is_in_set_of(&self, other: &Self) -> bool {
         self.set == other.set && self.key.family() == other.key.family()
     }
@@ -109,7 +107,7 @@ impl Transaction {
     }
 
     pub fn needs_nft(&self) -> bool {
-        !self.commands.is_empty() || self.removed.iter().chain(&self.added).any(Element::is_range)
+        !self.commands.is_empty()
     }
 
     /// Renders the whole transaction for `nft`.

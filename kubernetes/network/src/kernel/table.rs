@@ -62,7 +62,7 @@ impl Table {
         self.write_with_nft(transaction, written.fingerprint).await.map(|()| true)
     }
 
-    /// Replaces the elements of these sets in one transaction. None of the elements may be a range.
+    /// Replaces the elements of these sets in one transaction.
     pub async fn refill(
         &mut self,
         sets: &[(Family, &str)],
@@ -150,6 +150,7 @@ mod tests {
         set addresses { type ipv4_addr; }
         map verdicts { type ipv4_addr . inet_proto . inet_service : verdict; }
         map endpoints { typeof ip daddr . tcp dport . numgen random mod 2 : ip daddr . tcp dport; }
+        set sources { type ipv4_addr . inet_proto . inet_service . ipv4_addr . ipv4_addr; }
         chain target { accept; }
     }\n";
 
@@ -197,6 +198,8 @@ mod tests {
             }));
             let value = Value::Endpoint("10.1.0.2:8080".parse().unwrap());
             elements.push(Element { set: "endpoints".into(), key: Key::Index(address, 80, 258), value });
+            let key = Key::Sources(address, Protocol::Udp, 53, "192.0.2.0/25".parse().unwrap());
+            elements.push(Element { set: "sources".into(), key, value: Value::None });
             update(&mut table, Vec::new(), elements.clone()).await;
             let again = Transaction { commands: String::new(), removed: elements.clone(), added: elements.clone() };
             assert!(is_intact_after(&mut table, &again.text("t")).await);

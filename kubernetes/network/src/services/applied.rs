@@ -144,8 +144,8 @@ impl AppliedServices {
         }
     }
 
-    /// Returns the transaction that rewrites all rules and the sets of ranges, whatever the kernel has. It leaves the
-    /// other elements as they are, so that Services keep working until they are replaced.
+    /// Returns the transaction that rewrites all rules, whatever the kernel has. It leaves the elements as they are,
+    /// so that Services keep working until they are replaced.
     pub fn rules(&mut self, families: &[Family], settings: &TableSettings) -> Transaction {
         let mut rules = Transaction::default();
         self.chains.clear();
@@ -156,20 +156,17 @@ impl AppliedServices {
                 rules.commands += &missing_chain(&mut self.chains, *family, chain);
             }
         }
-        let mut ranges = Elements::new();
         for ports in self.services.values() {
             rules.commands += &sticky::write(&sticky::chains(ports));
-            for_each_element(ports, |set, key, value| {
+            for_each_element(ports, |_, key, value| {
                 rules.commands += &missing_chain(&mut self.chains, key.family(), value);
-                ranges.extend(set.has_ranges().then_some(((set, key), value)));
             });
         }
-        Transaction { added: ranges.into_iter().map(to_element).collect(), ..rules }
+        rules
     }
 
-    /// All elements that [`Self::rules`] leaves out.
     pub fn elements(&self) -> impl Iterator<Item = Element> + Send {
-        let own = self.services.values().flat_map(|ports| elements(ports)).filter(|((set, _), _)| !set.has_ranges());
+        let own = self.services.values().flat_map(|ports| elements(ports));
         own.chain(self.shared.keys().copied().map(member)).map(to_element)
     }
 

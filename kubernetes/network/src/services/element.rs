@@ -29,15 +29,14 @@ pub enum Set {
     External,
     Hairpins,
     Firewalled,
-    /// The allowed source ranges, in one set for each protocol: with `meta l4proto` in a key of ranges, nft 1.0.6 makes
-    /// a rule that Linux 7.3 refuses.
-    Allowed(Protocol),
+    /// The source ranges of each firewalled frontend.
+    Allowed,
     /// Frontend -> the chain that records a client's endpoint for session affinity.
     Affinity,
 }
 
 impl Set {
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 15] = [
         Self::Endpoints(Protocol::Tcp),
         Self::Endpoints(Protocol::Udp),
         Self::Endpoints(Protocol::Sctp),
@@ -51,19 +50,13 @@ impl Set {
         Self::External,
         Self::Hairpins,
         Self::Firewalled,
-        Self::Allowed(Protocol::Tcp),
-        Self::Allowed(Protocol::Udp),
-        Self::Allowed(Protocol::Sctp),
+        Self::Allowed,
         Self::Affinity,
     ];
 
-    pub fn has_ranges(self) -> bool {
-        matches!(self, Self::Allowed(_))
-    }
-
     /// Returns the command that empties the set.
     pub fn flush(self, family: Family) -> String {
-        let is_set = matches!(self, Self::ClusterIps | Self::Hairpins | Self::Firewalled | Self::Allowed(_));
+        let is_set = matches!(self, Self::ClusterIps | Self::Hairpins | Self::Firewalled | Self::Allowed);
         format!("flush {} {} {TABLE} {}\n", if is_set { "set" } else { "map" }, family.name(), self.name())
     }
 
@@ -82,9 +75,7 @@ impl Set {
             Self::External => "external",
             Self::Hairpins => "hairpins",
             Self::Firewalled => "guarded",
-            Self::Allowed(Protocol::Tcp) => "tcp-allowed",
-            Self::Allowed(Protocol::Udp) => "udp-allowed",
-            Self::Allowed(Protocol::Sctp) => "sctp-allowed",
+            Self::Allowed => "allowed-sources",
             Self::Affinity => "remembered",
         }
     }
@@ -142,7 +133,7 @@ fn add_port(port: &ServicePort, put: &mut impl FnMut(Set, Key, Value)) {
     for frontend in &port.firewalled {
         put(Set::Firewalled, frontend.key(), Value::Member);
         for range in &port.source_ranges {
-            put(Set::Allowed(frontend.protocol), Key::Range(frontend.address, frontend.port, *range), Value::Member);
+            put(Set::Allowed, Key::Sources(frontend.address, frontend.protocol, frontend.port, *range), Value::Member);
         }
     }
 

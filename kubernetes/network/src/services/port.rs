@@ -24,7 +24,7 @@ use crate::{
 
 /// The API's default for `sessionAffinityConfig.clientIP.timeoutSeconds`.
 const DEFAULT_AFFINITY_SECONDS: u32 = 10800;
-/// What a range or a rule costs, in elements. They are written with `nft`, which needs far more memory than netlink.
+/// What a rule costs, in elements. Rules are written with `nft`, which needs far more memory than netlink.
 const NFT_COST: usize = 10;
 
 /// An address, protocol and port that clients of a Service connect to.
@@ -129,8 +129,8 @@ pub fn cost(service: &Service, slices: &[Arc<EndpointSlice>]) -> usize {
         let frontends = 1 + usize::from(port.node_port != 0) + spec.external_ips.len() + balancers;
         let entries = families + targets.of(port).iter().map(|(_, endpoints)| endpoints.len()).sum::<usize>();
         let ranges = spec.load_balancer_source_ranges.len().saturating_mul(balancers.max(1));
-        let through_nft = ranges.saturating_add(if has_rules { entries } else { 0 }).saturating_mul(NFT_COST);
-        frontends.saturating_mul(entries).saturating_add(through_nft)
+        let rules = if has_rules { entries.saturating_mul(NFT_COST) } else { 0 };
+        frontends.saturating_mul(entries).saturating_add(ranges).saturating_add(rules)
     };
     spec.ports.iter().map(of_port).fold(0, usize::saturating_add)
 }

@@ -255,10 +255,9 @@ impl Proxier {
             services: self.options.service_ranges.clone(),
             masquerade_all: self.options.masquerade_all,
         };
-        let mut rules = self.applied.rules(&self.families, &settings);
-        let sets = Set::ALL.into_iter().filter(|set| !set.has_ranges());
+        let rules = self.applied.rules(&self.families, &settings);
         let sets: Vec<(Family, Set)> =
-            sets.flat_map(|set| self.families.iter().map(move |family| (*family, set))).collect();
+            Set::ALL.into_iter().flat_map(|set| self.families.iter().map(move |family| (*family, set))).collect();
         let commands = match self.table.rewrite(&rules).await {
             Ok(()) => {
                 let names: Vec<(Family, &str)> = sets.iter().map(|(family, set)| (*family, set.name())).collect();
@@ -273,8 +272,8 @@ impl Proxier {
             }
             Err(error) => return Err(error),
         };
-        rules.added.extend(self.applied.elements());
-        self.table.rewrite(&Transaction { commands, removed: Vec::new(), added: rules.added }).await
+        let added = self.applied.elements().collect();
+        self.table.rewrite(&Transaction { commands, removed: Vec::new(), added }).await
     }
 
     /// Leaves in `changed` the Services that need another sync. Returns false if a full sync is needed instead.

@@ -7,7 +7,10 @@
 //! A chain for each exact number would need no second draw. But then most changes of endpoints would change `services`,
 //! and whenever a verdict map gets a chain, the kernel walks all verdict maps of the table.
 
-use std::fmt::{self, Write as _};
+use std::{
+    fmt::{self, Write as _},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
 
 use ipnet::IpNet;
 
@@ -126,7 +129,7 @@ pub struct TableSettings {
     pub masquerade_all: bool,
 }
 
-/// Returns the commands that create the table or reset its rules. Only the sets of ranges are emptied.
+/// Returns the commands that create the table or reset its rules. It leaves the elements of each [`Set`].
 pub fn base_table(family: Family, settings: &TableSettings) -> String {
     let ip = family.name();
     let address = family.address_type();
@@ -155,13 +158,10 @@ flush set {ip} {TABLE} service-ranges
             Set::ClusterIps => ("set", format!("type {address}")),
             Set::Hairpins => ("set", format!("type {address} . {address}")),
             Set::Firewalled => ("set", format!("type {frontend}")),
-            Set::Allowed(_) => ("set", format!("type {address} . inet_service . {address}; flags interval")),
+            Set::Allowed => ("set", format!("type {frontend} . {address} . {address}")),
         };
         let name = set.name();
         let _ = writeln!(text, "add {what} {ip} {TABLE} {name} {{ {kind}; }}");
-        if set.has_ranges() {
-            text += &set.flush(family);
-        }
     }
     let ranges = |ranges: &[IpNet]| {
         let ranges: Vec<IpNet> = ranges.iter().filter(|range| Family::of(range.addr()) == family).copied().collect();
@@ -176,6 +176,7 @@ flush set {ip} {TABLE} service-ranges
     for chain in [Chain::Reject, Chain::Masquerade, Chain::MasqueradeOwn] {
         text += &chain.create(family);
     }
+    text += &source_check(family);
 
     let to = format!("{ip} daddr . meta l4proto . th dport");
     let original = |set: &str| {
@@ -187,10 +188,7 @@ flush set {ip} {TABLE} service-ranges
     let dispatch = format!("{to} vmap @services");
     // The external traffic policy applies only to clients outside the pod CIDRs.
     let dispatch_outside = format!("{ip} saddr != @pods {to} vmap @local-services");
-    let firewall = Protocol::ALL.map(|protocol| {
-        let (allowed, protocol) = (Set::Allowed(protocol).name(), protocol.name());
-        format!("ct state new {to} @guarded {ip} daddr . {protocol} dport . {ip} saddr != @{allowed} drop")
-    });
+    let firewall = format!("ct state new {to} @guarded goto check-source");
     let no_endpoints = format!("ct state new {to} vmap @unserved");
     let wrong_port = format!("ct state new {ip} daddr @cluster-ips reject");
     let unassigned = format!("ct state new {ip} daddr @service-ranges fib daddr type != local drop");
@@ -211,8 +209,8 @@ flush set {ip} {TABLE} service-ranges
 
     let rejections = vec![no_endpoints.clone(), wrong_port, unassigned];
     let hooks: [(&str, &str, &str, i32, Vec<String>); 10] = [
-        ("guard-prerouting", "filter", "prerouting", -110, firewall.to_vec()),
-        ("guard-output", "filter", "output", -110, firewall.to_vec()),
+        ("guard-prerouting", "filter", "prerouting", -110, vec![firewall.clone()]),
+        ("guard-output", "filter", "output", -110, vec![firewall]),
         ("nat-prerouting", "nat", "prerouting", -100, vec![dispatch_outside, dispatch.clone()]),
         ("nat-output", "nat", "output", -100, vec![dispatch]),
         ("remember-prerouting", "filter", "prerouting", -90, record_affinity.clone()),
@@ -233,6 +231,25 @@ flush set {ip} {TABLE} service-ranges
         }
     }
     text
+}
+
+/// Returns the commands for the chain that drops a client outside the frontend's source ranges.
+///
+/// It looks up the client's network for each prefix length. A set of intervals would need one lookup, but the kernel
+/// takes quadratic time to change it, and blocks all other changes of nftables meanwhile.
+fn source_check(family: Family) -> String {
+    let (ip, allowed) = (family.name(), Set::Allowed.name());
+    let host = match family {
+        Family::V4 => IpNet::from(IpAddr::from(Ipv4Addr::UNSPECIFIED)),
+        Family::V6 => IpNet::from(IpAddr::from(Ipv6Addr::UNSPECIFIED)),
+    };
+    let chain = format!("{ip} {TABLE} check-source");
+    let mut text = format!("add chain {chain}\nflush chain {chain}\n");
+    for net in std::iter::successors(Some(host), IpNet::supernet) {
+        let client = format!("{ip} saddr & {} . {ip} saddr | {}", net.netmask(), net.hostmask());
+        let _ = writeln!(text, "add rule {chain} {ip} daddr . meta l4proto . th dport . {client} @{allowed} accept");
+    }
+    text + &format!("add rule {chain} drop\n")
 }
 
 #[cfg(test)]

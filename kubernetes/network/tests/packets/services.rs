@@ -119,6 +119,44 @@ fn a_load_balancer_accepts_only_its_source_ranges() {
 }
 
 #[test]
+fn a_source_range_of_any_length_admits_only_its_addresses() {
+    let world = World::new();
+    serve(&world.first, "first");
+    world.proxy();
+    let cases = [
+        (
+            ["10.96.0.1", "10.96.9.9", "10.1.0.2"],
+            "10.1.0.1",
+            ["10.1.0.3/32", "10.1.0.2/31", "0.0.0.0/1"],
+            "10.1.0.4/30",
+        ),
+        (
+            ["fd00:96::1", "fd00:96::9", "fd00:1::2"],
+            "fd00:1::1",
+            ["fd00:1::3/128", "fd00::/31", "8000::/1"],
+            "fd00:1::4/126",
+        ),
+    ];
+    for ([cluster_ip, balancer, endpoint], gateway, inside, outside) in cases {
+        let frontend = std::net::SocketAddr::new(balancer.parse().unwrap(), 80).to_string();
+        let allow = |range: &str| {
+            let spec =
+                json!({"clusterIPs": [cluster_ip], "ports": [{"port": 80}], "loadBalancerSourceRanges": [range]});
+            let status = json!({"loadBalancer": {"ingress": [{"ip": balancer}]}});
+            let metadata = json!({"namespace": "default", "name": "web"});
+            world.api.put("services", json!({"metadata": metadata, "spec": spec, "status": status}));
+        };
+        world.endpoints(&[endpoint]);
+        for range in inside {
+            allow(range);
+            expect(&world.second, &frontend, &format!("first {gateway}"));
+            allow(outside);
+            expect(&world.second, &frontend, "nothing");
+        }
+    }
+}
+
+#[test]
 fn ipv6_clients_keep_their_endpoint_until_it_is_removed_or_the_session_expires() {
     let world = World::new();
     serve(&world.first, "first");
