@@ -206,6 +206,8 @@ impl Planner {
 
     fn chains_and_local_elements(&self) -> (Chains, BTreeSet<Element>) {
         let of_policies = self.policies.values().flat_map(|policy| policy.chains.values());
+        // A policy without rules costs nothing of the budget, so there may be any number of them.
+        let of_policies = of_policies.filter(|chain| !chain.rules.is_empty());
         let mut chains: Chains = of_policies.map(|chain| (chain.name.clone(), chain.rules.clone())).collect();
         let mut elements = BTreeSet::new();
         let mut unknown = vec!["meta pkttype { broadcast, multicast } accept".to_owned(), "drop".to_owned()];
@@ -214,11 +216,11 @@ impl Planner {
             elements.insert(Element { set: LOCAL_PODS.into(), key, value: Value::None });
             for direction in Direction::ALL {
                 let policies = pod.policies.iter().filter_map(|policy| self.policies[policy].chains.get(&direction));
-                let policies: BTreeSet<&str> = policies.map(|chain| chain.name.as_str()).collect();
-                if policies.is_empty() {
+                if !self.isolates(*address, direction) {
                     continue;
                 }
-                let chain = pod_chain(direction, &policies);
+                let with_rules = policies.filter(|chain| !chain.rules.is_empty());
+                let chain = pod_chain(direction, &with_rules.map(|chain| chain.name.as_str()).collect());
                 elements.insert(Element {
                     set: direction.name().into(),
                     key,

@@ -106,7 +106,7 @@ pub struct Context<'a> {
     pub dns_namespace: Option<&'a Namespace>,
 }
 
-/// About the size of a policy's rules, in ports and address ranges. It takes time that is linear in the policy.
+/// About the size of a policy's rules, in ports and address ranges. Its time is about linear in the policy.
 pub fn cost(policy: &NetworkPolicy) -> usize {
     let of_rule = |rule: Rule<'_>| {
         let blocks = || rule.peers.iter().filter_map(|peer| peer.ip_block.as_deref());
@@ -114,7 +114,9 @@ pub fn cost(policy: &NetworkPolicy) -> usize {
         let selectors = rule.peers.len() - blocks().count();
         // The ports are repeated for each selector, and once for all blocks.
         let peers = selectors + usize::from(selectors == 0 || selectors < rule.peers.len());
-        peers.saturating_mul(RULE_COST + rule.ports.len()).saturating_add(ranges.sum())
+        // Each protocol has a rule with a set of its own. A named port takes an element for every pod of a peer.
+        let rules = (ports::numbered(rule.ports).len() + ports::named(rule.ports).len()).max(1);
+        peers.saturating_mul(rules * RULE_COST + rule.ports.len()).saturating_add(ranges.sum())
     };
     let directions = Direction::ALL.into_iter().filter(|direction| direction.applies(policy));
     directions.flat_map(|direction| direction.rules(policy)).map(of_rule).fold(0, usize::saturating_add)

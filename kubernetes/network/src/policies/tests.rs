@@ -495,3 +495,42 @@ fn a_policy_beyond_the_budget_allows_nothing_until_there_is_room() {
         assert_eq!(node.kernel.contents(), node.planned_from_nothing().contents());
     }
 }
+
+#[test]
+fn the_budget_bounds_what_nft_is_given_whatever_the_policies_are_like() {
+    const RULES_MAX: usize = 2500;
+    let numbered = |protocols: &[&str]| -> Json {
+        protocols.iter().flat_map(|it| [80, 82].map(|port| json!({"protocol": it, "port": port}))).collect()
+    };
+    let names = || (0..50).map(|n| format!("p{n}"));
+    let named: Json = names().map(|name| json!({"port": name, "protocol": "TCP"})).collect();
+    let own: Json = names().zip(1..).map(|(name, port)| json!({"name": name, "containerPort": port})).collect();
+    // The number of policies, their peers, and the ports. The last of each kind is refused.
+    let cases = [
+        (1, vec![2500, 2501], json!([])),
+        (1, vec![2380, 2381], numbered(&["TCP"])),
+        (1, vec![793, 794], numbered(&["TCP", "UDP", "SCTP"])),
+        (1, vec![48, 49], named),
+        (3000, vec![0], json!([])),
+    ];
+    for (policies, sizes, ports) in cases {
+        for (index, peers) in sizes.into_iter().enumerate() {
+            let mut node = Node::new();
+            let spec = json!({"nodeName": NODE, "containers": [{"ports": own}]});
+            node.pod(json!({"metadata": {"namespace": "a"}, "spec": spec, "status": {"podIP": "10.1.0.1"}}), true);
+            let all_but = |n: usize| json!([{"key": "n", "operator": "NotIn", "values": [n.to_string()]}]);
+            let to: Json = (0..peers).map(|n| json!({"podSelector": {"matchExpressions": all_but(n)}})).collect();
+            let egress = if peers == 0 { json!([]) } else { json!([{"to": to, "ports": ports}]) };
+            for name in 0..policies {
+                let spec = json!({"policyTypes": ["Egress"], "egress": egress});
+                node.policy(json!({"metadata": {"namespace": "a", "name": name.to_string()}, "spec": spec}), true);
+            }
+            assert_eq!(node.cluster.newly_refused().count(), index, "{peers} peers");
+            let elements = node.sync().added.len();
+            let rules: usize = node.kernel.chains.values().map(Vec::len).sum();
+            assert!(rules.max(elements).max(node.kernel.chains.len()) < RULES_MAX + 10, "{peers} peers");
+            let [from, to] = [[10, 1, 0, 1], [192, 0, 2, 1]].map(IpAddr::from);
+            assert!(!node.kernel.allows(Direction::Egress, Packet { from, to, protocol: Protocol::Tcp, port: 80 }));
+        }
+    }
+}
