@@ -60,7 +60,10 @@ impl AppliedRules {
         }
         let mut transaction = Transaction::default();
         planners.values_mut().for_each(|planner| planner.plan(cluster, &changes, &mut transaction));
-        if planners.is_empty() || !self.table.update(&transaction).await? {
+        if planners.is_empty()
+            || planners.values().any(Planner::has_many_unused)
+            || !self.table.update(&transaction).await?
+        {
             planners = self.replace_table(cluster).await?;
         }
         self.planners = planners;

@@ -30,6 +30,7 @@ use crate::kernel::{
 pub const UNKNOWN_DESTINATION: &str = "unknown-destination";
 /// The set of the addresses of this node's pods.
 pub const LOCAL_PODS: &str = "pods";
+const EMPTIED_MAX: usize = 1000;
 
 /// The rules of each chain.
 type Chains = BTreeMap<String, Arc<[String]>>;
@@ -50,6 +51,8 @@ pub struct Planner {
     set_index: SelectorIndex<Arc<str>>,
     /// The elements of `sets`, in order, by address.
     memberships: HashMap<IpAddr, Vec<Membership>>,
+    /// At least the number of sets and chains that the table has but no longer uses.
+    emptied: usize,
 }
 
 struct LocalPod {
@@ -70,7 +73,13 @@ impl Planner {
             sets: BTreeMap::new(),
             set_index: SelectorIndex::default(),
             memberships: HashMap::new(),
+            emptied: 0,
         }
+    }
+
+    /// Whether the table should be replaced. The kernel searches all of a table's sets for each one that it adds.
+    pub fn has_many_unused(&self) -> bool {
+        self.emptied > EMPTIED_MAX
     }
 
     /// Whether the address belongs to a pod of this node that a policy isolates in this direction.
@@ -180,6 +189,7 @@ impl Planner {
             let is_used = used.contains_key(name);
             if !is_used {
                 let _ = writeln!(commands, "flush set {ip} {TABLE} {name}");
+                self.emptied += 1;
                 self.set_index.remove(name, &set.selector);
                 changed.push(set.clone());
             }
@@ -250,6 +260,7 @@ impl Planner {
         }
         for name in self.chains.keys().filter(|name| !next.contains_key(*name)) {
             let _ = writeln!(commands, "flush chain {ip} {TABLE} {name}");
+            self.emptied += 1;
         }
         self.chains = next;
     }

@@ -253,3 +253,18 @@ fn peers_follow_the_labels_of_pods_and_namespaces_and_a_block_may_be_everything(
     world.node.eventually("nft list table ip rudder-policies | grep -E 'saddr.* 0.0.0.0(/0|-255.255.255.255)'");
     expect_both(true);
 }
+
+#[test]
+fn the_sets_of_an_edited_policy_do_not_pile_up() {
+    let world = World::new();
+    world.pods();
+    world.policies();
+    for (port, sets) in [(7001, 600), (7002, 1200), (7003, 600)] {
+        let peer = |n: usize| json!({"podSelector": {"matchLabels": {"n": format!("{port}-{n}")}}});
+        let from: Vec<_> = (0..600).map(peer).collect();
+        world.policy("many", json!({"podSelector": {}, "ingress": [{"from": from}, {"ports": [{"port": port}]}]}));
+        let table = "nft list table ip rudder-policies";
+        world.node.eventually(&format!("{table} | grep 'dport.*{port}'"));
+        world.node.eventually(&format!("test $({table} | grep -c 'set peers/') = {sets}"));
+    }
+}
