@@ -96,7 +96,7 @@ async fn reconcile(client: &Client, options: &Options, pools: Option<Informer<Co
         let mut plan = plan_for(&changes.exposed_services());
         if plan.takes_free_address {
             // The cache may lack the last writes of an earlier leader, or one of ours that timed out.
-            match client.api::<Service>().list(&Selection::all()).await {
+            match client.api::<Service>().list_matching(&Selection::all(), changes::is_exposed).await {
                 Ok(current) => plan = plan_for(&current.into_iter().map(Arc::new).collect::<Vec<_>>()),
                 Err(error) => {
                     warn!(%error, "cannot list the load balancer addresses in use, trying again");

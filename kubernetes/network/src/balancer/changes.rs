@@ -91,7 +91,7 @@ impl Changes {
     }
 }
 
-fn is_exposed(service: &Service) -> bool {
+pub fn is_exposed(service: &Service) -> bool {
     service.spec.type_ == ServiceType::LoadBalancer
         || !service.spec.external_ips.is_empty()
         || ingress(service).next().is_some()
