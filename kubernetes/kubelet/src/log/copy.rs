@@ -10,6 +10,7 @@ use std::{
 use bytes::Bytes;
 use tokio::{
     sync::{Notify, mpsc},
+    task::yield_now,
     time::{Instant, sleep_until},
 };
 
@@ -48,7 +49,7 @@ pub async fn copy(
 ) -> io::Result<()> {
     let mut file = files::open(path).await?;
     if let Some(lines) = options.tail {
-        let start = tail(&mut file, lines)?;
+        let start = tail(&mut file, lines).await?;
         file.seek(SeekFrom::Start(start))?;
     }
     let mut writer =
@@ -123,12 +124,14 @@ async fn to_end(
         }
         read.extend_from_slice(&block[..length]);
         let (text, more) = writer.render(read);
-        if !text.is_empty() && out.send(text.into()).await.is_err() || !more {
+        if !text.is_empty() && out.send(text.into()).await.is_err() || !more || out.is_closed() {
             return Ok(false);
         }
         if read.len() > MAX_LINE_LENGTH {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "a line of the log has no end"));
         }
+        // Nothing else waits while lines are skipped, and the kubelet has few threads.
+        yield_now().await;
     }
 }
 
@@ -181,7 +184,7 @@ impl Writer<'_> {
 }
 
 /// The offset at which the last `lines` lines begin.
-fn tail(file: &mut File, lines: u64) -> io::Result<u64> {
+async fn tail(file: &mut File, lines: u64) -> io::Result<u64> {
     let mut end = file.seek(SeekFrom::End(0))?;
     if lines == 0 {
         return Ok(end);
@@ -200,6 +203,7 @@ fn tail(file: &mut File, lines: u64) -> io::Result<u64> {
             found += 1;
         }
         end = start;
+        yield_now().await;
     }
     Ok(0)
 }
@@ -244,6 +248,29 @@ mod tests {
             output(LogOptions { since, timestamps: true, ..Default::default() }).await,
             "2026-01-01T00:00:02.000000000Z two\n2026-01-01T00:00:03.000000000Z three\n"
         );
+    }
+
+    #[tokio::test]
+    async fn skipping_a_long_log_lets_other_tasks_run_and_ends_with_the_client() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("0.log");
+        fs::write(&path, LOG.repeat(8 * BLOCK / LOG.len())).unwrap();
+        let polls = async |options: LogOptions, has_client: bool| {
+            let (sender, receiver) = mpsc::channel(16);
+            let _receiver = has_client.then_some(receiver);
+            let mut copying = Box::pin(copy(&path, &options, None::<future::Ready<()>>, &sender));
+            let mut polls = 0;
+            let counted = future::poll_fn(|context| {
+                polls += 1;
+                copying.as_mut().poll(context)
+            });
+            counted.await.unwrap();
+            polls
+        };
+        let since = LogOptions { since: Time::parse("2099-01-01T00:00:00Z"), ..Default::default() };
+        assert!(polls(since.clone(), true).await >= 8);
+        assert_eq!(polls(since, false).await, 1);
+        assert!(polls(LogOptions { tail: Some(u64::MAX), limit: Some(1), ..Default::default() }, true).await >= 8);
     }
 
     #[tokio::test]
