@@ -207,7 +207,7 @@ async fn run_parts(
             server::serve(host.clone(), stats.clone(), extension),
             cgroup::reconcile(&host.cgroups, &host.options, &host.machine, &host.status_cache),
             plugins::run(&host.options.root_dir, plugin_handlers),
-            host.devices.run(&runtime),
+            host.devices.run(&runtime, || host.pod_uids()),
             server::pod_resources::serve(host.clone()),
             host.csi.run(host.node.clone()),
             host.disks.release_unused(&host.events, node::reference(&host.options.node_name)),

@@ -158,8 +158,8 @@ impl Devices {
     }
 
     /// Registers plugins, keeps the checkpoints current and sets cpusets, until the caller drops the future.
-    pub async fn run(self: &Arc<Self>, runtime: &Runtime) {
-        tokio::join!(plugin::serve(self.clone()), self.save_changes(), cpu::reconcile(self, runtime));
+    pub async fn run(self: &Arc<Self>, runtime: &Runtime, pod_uids: impl Fn() -> Vec<String>) {
+        tokio::join!(plugin::serve(self.clone()), self.save_changes(), cpu::reconcile(self, runtime, pod_uids));
     }
 
     /// Whether the socket at which plugins register exists.

@@ -6,18 +6,19 @@ use tracing::warn;
 
 use crate::{
     devices::Devices,
-    runtime::{Runtime, cri, labels},
+    runtime::{Runtime, cri, labels, list_all},
 };
 
 /// Runs until the caller drops the future. Without the static policy it returns at once.
-pub async fn reconcile(devices: &Devices, runtime: &Runtime) {
+pub async fn reconcile(devices: &Devices, runtime: &Runtime, pod_uids: impl Fn() -> Vec<String>) {
     let Some(manager) = &devices.managers.cpu else { return };
     let mut changed = devices.changed.subscribe();
     // The cpuset that this task last gave to each container, by its id.
     let mut applied = HashMap::<String, String>::new();
     loop {
+        let list = |uid: Option<String>| async move { runtime.containers(uid.as_deref()).await };
         // The node's health check logs that the runtime is down.
-        let mut containers = runtime.containers(None).await.unwrap_or_default();
+        let mut containers = list_all(pod_uids(), list).await.unwrap_or_default();
         containers.retain(|container| container.state() == cri::ContainerState::ContainerRunning);
         applied.retain(|id, _| containers.iter().any(|container| container.id == *id));
         for container in containers {
