@@ -3,7 +3,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use api_types::core::{Container, ExecAction, HTTPGetAction, Probe};
-use tokio::{net::TcpStream, time::timeout};
+use tokio::time::timeout;
 use tonic::{Code, transport::Endpoint};
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
 
@@ -100,7 +100,7 @@ async fn http_get(action: &HTTPGetAction, container: &Container, address: &str, 
 }
 
 async fn tcp(host: &str, port: u16, limit: Duration) -> Outcome {
-    match timeout(limit, TcpStream::connect((host, port))).await {
+    match timeout(limit, http::dial(host, port)).await {
         Ok(Ok(_)) => Outcome::Success,
         Ok(Err(error)) => Outcome::Failure(http::DialError::new(host, port, error).to_string()),
         Err(_) => Outcome::Failure(format!("dial tcp {}: i/o timeout", http::join_host_port(host, port))),

@@ -1,6 +1,11 @@
 //! The HTTP client for `httpGet` probes and hooks. Its errors have the wording of Go's, which users know from events.
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    net::{IpAddr, ToSocketAddrs},
+    path::PathBuf,
+    sync::Arc,
+};
 
 use api_client::BoxError;
 use api_types::{
@@ -20,6 +25,8 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 use url::{Position, Url};
+
+use crate::blocking;
 
 /// How many bytes of a response's body are read.
 const MAX_BODY: usize = 10 << 10;
@@ -166,6 +173,17 @@ pub fn resolve_port(port: &IntOrString, container: &Container) -> Result<u16, Er
     u16::try_from(number).ok().filter(|port| *port > 0).ok_or(Error::InvalidPort(number))
 }
 
+/// Connects to an address or a name. A lookup outlasts the probe's timeout, so those of one name take turns. In tokio's
+/// blocking pool they would pile up in front of the kubelet's other work.
+pub async fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
+    if let Ok(address) = host.parse::<IpAddr>() {
+        return TcpStream::connect((address, port)).await;
+    }
+    let (turn, target) = (PathBuf::from(format!("~lookup {host}")), (host.to_owned(), port));
+    let addresses = blocking::with_descriptors(&turn, move || target.to_socket_addrs()).await?;
+    TcpStream::connect(addresses.as_slice()).await
+}
+
 /// Sends one request. Returns the response and its `Location` header.
 async fn send(
     headers: &HeaderMap,
@@ -174,7 +192,7 @@ async fn send(
     secure: bool,
     path: &str,
 ) -> Result<(Response, Option<String>), BoxError> {
-    let stream = TcpStream::connect((host, port)).await.map_err(|error| DialError::new(host, port, error))?;
+    let stream = dial(host, port).await.map_err(|error| DialError::new(host, port, error))?;
     let mut request = Request::get(path).body(Empty::<Bytes>::new())?;
     request.headers_mut().clone_from(headers);
     request.headers_mut().entry(header::HOST).or_insert(join_host_port(host, port).parse()?);
@@ -230,6 +248,19 @@ mod tests {
 
     use super::*;
     use crate::spec::fixture;
+
+    #[test]
+    fn a_name_is_not_looked_up_in_the_blocking_pool() {
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build().unwrap();
+        let (_resume, stalled) = std::sync::mpsc::channel::<()>();
+        runtime.spawn_blocking(move || stalled.recv());
+        runtime.block_on(async {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let dialed = dial("localhost", listener.local_addr().unwrap().port());
+            tokio::time::timeout(std::time::Duration::from_secs(60), dialed).await.unwrap().unwrap();
+        });
+    }
 
     /// Requests `path` from a server that redirects once. Returns the final status or error, and the paths that it saw.
     async fn redirected(path: &str, code: u16, location: &str) -> (Result<u16, Error>, Vec<String>) {
