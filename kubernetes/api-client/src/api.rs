@@ -29,8 +29,18 @@ impl Client {
         resource: &Resource,
         selection: &Selection,
     ) -> Result<Vec<PartialObjectMetadata>, Error> {
+        self.list_metadata_as(resource, selection, |object| object).await
+    }
+
+    /// Like [`list_metadata`](Self::list_metadata), but keeps only what `reduce` makes of each object.
+    pub async fn list_metadata_as<T>(
+        &self,
+        resource: &Resource,
+        selection: &Selection,
+        reduce: impl Fn(PartialObjectMetadata) -> T + Sync,
+    ) -> Result<Vec<T>, Error> {
         let mut decoder = Decoder::default();
-        let mut decode = |json: &[u8]| Ok(decoder.decode(json).or_else(|_| salvage(json))?);
+        let mut decode = |json: &[u8]| Ok(reduce(decoder.decode(json).or_else(|_| salvage(json))?));
         Ok(self.clone().metadata_only().list_with(resource, selection, &mut decode).await?.0)
     }
 
@@ -41,15 +51,13 @@ impl Client {
         resource: &Resource,
         selection: &Selection,
     ) -> Result<Vec<PartialObjectMetadata>, Error> {
-        let mut decoder = Decoder::default();
-        let mut decode = |json: &[u8]| -> Result<PartialObjectMetadata, Error> {
-            let mut object: PartialObjectMetadata = decoder.decode(json).or_else(|_| salvage(json))?;
+        let reduce = |mut object: PartialObjectMetadata| {
             let ObjectMeta { namespace, name, uid, deletion_timestamp, finalizers, .. } = object.metadata;
             object.metadata =
                 ObjectMeta { namespace, name, uid, deletion_timestamp, finalizers, ..ObjectMeta::default() };
-            Ok(object)
+            object
         };
-        Ok(self.clone().metadata_only().list_with(resource, selection, &mut decode).await?.0)
+        self.list_metadata_as(resource, selection, reduce).await
     }
 }
 

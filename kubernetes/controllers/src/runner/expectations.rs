@@ -3,7 +3,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use api_client::{Client, Error, Informer, Key, Resource, Selection};
-use api_types::ApiObject;
+use api_types::{ApiObject, meta::PartialObjectMetadata};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -76,11 +76,15 @@ impl Expectation {
                     let name = key.name.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=");
                     selection = selection.fields(format!("metadata.name={name}"));
                 }
-                let live = reader.list_metadata(resource, &selection).await?;
+                // Without a name this is a whole namespace, and many workers may list it at once.
+                let reduce = |object: PartialObjectMetadata| {
+                    (object.resource_version().parse::<u64>().ok(), object.metadata.uid)
+                };
+                let live = reader.list_metadata_as(resource, &selection, reduce).await?;
                 // The informer of a quiet resource would reach the list's own revision only with a bookmark.
-                let newest = live.iter().filter_map(|object| object.resource_version().parse::<u64>().ok()).max();
+                let newest = live.iter().filter_map(|(revision, _)| *revision).max();
                 informer.reached(&newest.unwrap_or(0).to_string()).await;
-                if let Some(cached) = cached.filter(|cached| live.iter().all(|object| object.uid() != cached.uid())) {
+                if let Some(cached) = cached.filter(|cached| live.iter().all(|(_, uid)| *uid != cached.uid())) {
                     deleted(informer, key, cached.uid()).await;
                 }
             }
