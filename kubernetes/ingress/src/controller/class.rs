@@ -1,8 +1,10 @@
 //! The built-in IngressClass, and whether it is the default.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use api_client::{Client, Error, Patch, Selection};
 use api_types::{
-    ApiObject as _, Time,
+    ApiObject as _, BuiltIn, Time,
     core::{Pod, Service},
     meta::ObjectMeta,
     networking::{Ingress, IngressClass, IngressClassSpec},
@@ -40,14 +42,24 @@ pub async fn create(client: &Client, started: Time) -> Result<(), Error> {
 async fn has_other_controller(client: &Client, started: Time) -> Result<bool, Error> {
     // In a new cluster, the directory of manifests is applied at the same time.
     let is_old = |metadata: &ObjectMeta| metadata.creation_timestamp < Some(started);
-    let all = Selection::all();
     let is_foreign = |ingress: &Ingress| is_old(&ingress.metadata) && name_in(ingress) != Some(NAME);
     let has_port = |service: &Service| is_old(&service.metadata) && claims::service_port(service).is_some();
     let has_host_port = |pod: &Pod| is_old(&pod.metadata) && claims::by_pod(pod).is_some();
     Ok(crate::process::check_ports().is_err()
-        || client.api().list(&all).await?.iter().any(is_foreign)
-        || client.api().list(&all).await?.iter().any(has_port)
-        || client.api().list(&all).await?.iter().any(has_host_port))
+        || exists(client, is_foreign).await?
+        || exists(client, has_port).await?
+        || exists(client, has_host_port).await?)
+}
+
+/// Whether any object of a kind passes `test`. None is kept, because all together may not fit into memory.
+async fn exists<K: BuiltIn>(client: &Client, test: impl Fn(&K) -> bool + Sync) -> Result<bool, Error> {
+    let is_found = AtomicBool::new(false);
+    let note = |object: &K| {
+        is_found.fetch_or(test(object), Ordering::Relaxed);
+        false
+    };
+    client.api::<K>().list_matching(&Selection::all(), note).await?;
+    Ok(is_found.load(Ordering::Relaxed))
 }
 
 /// Gives up being the default when another controller's class has been created as the default since.
@@ -60,4 +72,21 @@ pub async fn yield_default(client: &Client, ingresses: &Ingresses) -> Result<(),
         client.api::<IngressClass>().patch("", NAME, &patch).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_object_is_found_at_any_place_in_a_list() {
+        let client = Client::over(api_client::Service::new(tower::service_fn(|_| async {
+            let pods = ["a", "b", "c"].map(|name| json!({"metadata": {"name": name}}));
+            let list = json!({"metadata": {"resourceVersion": "1"}, "items": pods});
+            Ok::<_, api_client::BoxError>(http::Response::new(api_client::body(list.to_string())))
+        })));
+        for name in ["a", "b", "c", "d"] {
+            assert_eq!(exists(&client, |pod: &Pod| pod.name() == name).await.unwrap(), name != "d");
+        }
+    }
 }

@@ -64,7 +64,8 @@ pub fn remove(client: Client) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         let (client, all) = (client.with_user_agent(NAME), Selection::all());
         let classes: Vec<_> = client.api::<IngressClass>().list(&all).await?.into_iter().map(Into::into).collect();
-        let ingresses = client.api::<Ingress>().list(&all).await?.into_iter().map(Into::into).collect();
+        let has_address = |ingress: &Ingress| !ingress.status.load_balancer.ingress.is_empty();
+        let ingresses = client.api().list_matching(&all, has_address).await?.into_iter().map(Into::into).collect();
         for ingress in plan::class::select(ingresses, &classes) {
             status::write(&client, &ingress, &BTreeSet::new()).await?;
         }
