@@ -13,7 +13,10 @@ use std::{collections::HashSet, sync::Arc};
 pub use cel_authorizer::DecisionCache;
 use schema::Object;
 
-use self::policy::{Binding, Policy};
+use self::{
+    params::Param,
+    policy::{Binding, Policy},
+};
 use super::{cluster::Cluster, matching::MatchedVersion};
 use crate::{
     api::{Attributes, Status},
@@ -60,8 +63,18 @@ pub struct PolicyReinvocation {
 struct Invocation {
     policy: Arc<Policy>,
     binding: Arc<Binding>,
-    params: Arc<Object>,
+    params: Param,
     matched: MatchedVersion,
+}
+
+impl Invocation {
+    /// `None` if the parameter object cannot be read, and the policy ignores its failures.
+    async fn load_params(&self, cluster: &Cluster) -> Result<Option<Arc<Object>>, Status> {
+        match self.params.load(cluster).await {
+            Err(_) if self.policy.program.ignores_failures => Ok(None),
+            loaded => loaded.map(Some),
+        }
+    }
 }
 
 /// A misconfigured binding.

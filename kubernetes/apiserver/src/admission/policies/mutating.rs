@@ -48,17 +48,12 @@ impl Engine {
         let (namespace, decisions) = (namespace(cluster, attributes).await?, DecisionCache::default());
         for invocation in &invocations {
             let Invocation { policy, binding, .. } = invocation;
-            let key = format!(
-                "{}/{}/{}/{}",
-                policy.name,
-                binding.name,
-                invocation.params.namespace(),
-                invocation.params.name()
-            );
+            let Some(params) = invocation.load_params(cluster).await? else { continue };
+            let key = format!("{}/{}/{}/{}", policy.name, binding.name, params.namespace(), params.name());
             let should_invoke = !state.is_reinvocation || state.to_reinvoke.contains(&key);
             let began = Instant::now();
             let (object, errors) =
-                invoke(invocation, cluster, attributes, &namespace, &decisions, should_invoke).await?;
+                invoke(invocation, &params, cluster, attributes, &namespace, &decisions, should_invoke).await?;
             if object.is_some() || !errors.is_empty() {
                 metrics::admission::mutation(
                     &policy.name,
@@ -94,6 +89,7 @@ impl Engine {
 /// Returns the mutated object, or `None` if the policy is skipped, and the errors. A failed mutation is not applied.
 async fn invoke(
     invocation: &Invocation,
+    params: &Object,
     cluster: &Cluster,
     attributes: &Attributes,
     namespace: &Object,
@@ -103,7 +99,6 @@ async fn invoke(
     let program = &invocation.policy.program;
     let mut versioned = invocation.matched.of(cluster, attributes).await?.into_owned();
     let request = input::request(&versioned, attributes);
-    let params = &*invocation.params;
     let first = Activation { attributes: &versioned, request: &request, params, namespace, decisions };
     match decisions.resolve(&cluster.authorizer, || program.matches(&first.input())).await {
         Ok(true) if should_invoke => {}

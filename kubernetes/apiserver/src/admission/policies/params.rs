@@ -2,13 +2,42 @@
 
 use std::sync::Arc;
 
-use schema::{LabelSelector, Object, ObjectExt, SelectorError};
+use schema::{LabelSelector, Object, ObjectExt, SelectorError, codec::footprint};
 
 use super::{
     super::cluster::Cluster,
     policy::{Binding, Policy},
 };
 use crate::api::{Attributes, Status};
+
+/// The memory of the objects that a selector has chosen, and that are kept until they are evaluated.
+const KEPT_FOOTPRINT_MAX: usize = 512 << 10;
+
+/// One parameter object.
+pub enum Param {
+    Kept(Arc<Object>),
+    /// It is read again for its evaluation, because a selector may choose more than fits into memory.
+    Named {
+        group: String,
+        resource: String,
+        namespace: String,
+        name: String,
+    },
+}
+
+impl Param {
+    /// Fails if the object has been deleted since: skipping it could also skip its successor.
+    pub async fn load(&self, cluster: &Cluster) -> Result<Arc<Object>, Status> {
+        match self {
+            Param::Kept(object) => Ok(object.clone()),
+            Param::Named { group, resource, namespace, name } => {
+                let why = "this parameter of an admission policy was deleted during the request; please try again";
+                let found = cluster.get(group, resource, namespace, name).await?;
+                found.ok_or_else(|| Status::conflict(group, resource, name, why))
+            }
+        }
+    }
+}
 
 /// Why a binding's parameters cannot be resolved.
 #[derive(Debug, thiserror::Error)]
@@ -37,10 +66,10 @@ pub async fn collect(
     attributes: &Attributes,
     policy: &Policy,
     binding: &Binding,
-) -> Result<Vec<Arc<Object>>, ParamError> {
+) -> Result<Vec<Param>, ParamError> {
     let reference = &binding.params;
     let Some((api_version, kind)) = policy.param_kind.as_ref().filter(|_| reference.is_object()) else {
-        return Ok(vec![Arc::new(Object::Null)]);
+        return Ok(vec![Param::Kept(Arc::new(Object::Null))]);
     };
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let resource = cluster.resource(group, version, kind).await?;
@@ -59,15 +88,25 @@ pub async fn collect(
     };
     let name = reference.text("/name");
     let selector = reference.get("selector").filter(|selector| selector.is_object());
-    let params: Vec<Arc<Object>> = match (name, selector) {
+    let params: Vec<Param> = match (name, selector) {
         ("", None) => return Err(ParamError::NoNameOrSelector),
         ("", Some(selector)) => {
             let selector = LabelSelector::from_object(selector)?;
-            let mut selected = Vec::new();
+            let (mut selected, mut total) = (Vec::new(), 0);
             let mut select = |object: Arc<Object>| {
-                if selector.matches(&object) {
-                    selected.push(object);
+                if !selector.matches(&object) {
+                    return;
                 }
+                if total <= KEPT_FOOTPRINT_MAX {
+                    total += footprint::of_json(object.to_string().as_bytes());
+                }
+                selected.push(if total <= KEPT_FOOTPRINT_MAX {
+                    Param::Kept(object)
+                } else {
+                    let [group, resource, namespace, name] =
+                        [group, resource.as_str(), namespace, object.name()].map(str::to_owned);
+                    Param::Named { group, resource, namespace, name }
+                });
             };
             cluster.view.scan(group, &resource, namespace, &mut select).await?;
             selected
@@ -75,7 +114,7 @@ pub async fn collect(
         (_, Some(_)) => return Err(ParamError::NameAndSelector),
         (name, None) => {
             let found = cluster.get(group, &resource, namespace, name).await;
-            found?.into_iter().collect()
+            found?.into_iter().map(Param::Kept).collect()
         }
     };
     if params.is_empty() && reference["parameterNotFoundAction"] == "Deny" {

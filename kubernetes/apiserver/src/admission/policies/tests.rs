@@ -81,6 +81,37 @@ async fn a_selector_chooses_the_parameters() {
 }
 
 #[tokio::test]
+async fn large_parameters_are_read_one_at_a_time_and_all_evaluated() {
+    let validations = json!([{"expression": "object.spec.replicas <= int(params.data.most)"}]);
+    let kind = json!({"apiVersion": "v1", "kind": "ConfigMap"});
+    let mut all = vec![
+        policy("validating", json!({"paramKind": kind, "validations": validations})),
+        binding("validating", json!({"validationActions": ["Deny"], "paramRef": {"selector": {}}})),
+    ];
+    for (name, most) in [("a", "9"), ("b", "9"), ("c", "3")] {
+        let data = json!({"most": most, "padding": "x".repeat(300_000)});
+        all.push(("configmaps".to_owned(), json!({"metadata": {"namespace": "a", "name": name}, "data": data})));
+    }
+    assert!(admit(objects(&all), 3).await.is_ok());
+    assert_eq!(admit(objects(&all), 4).await.unwrap_err().code, 422);
+
+    let view = FakeView::new();
+    view.put("namespaces", json!({"metadata": {"name": "a"}}));
+    for (resource, object) in all {
+        view.put(&resource, object);
+    }
+    let cluster = Cluster::new(view.clone(), Arc::new(Authorizer::new(view.clone())), Default::default());
+    let object = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"namespace": "a", "name": "web"}});
+    let attributes = Attributes::creating("deployments.apps", object);
+    let engine = Engine::new(&*view);
+    let (invocations, _) = engine.validating.invocations(&cluster, &attributes).await.unwrap();
+    let are_kept = invocations.iter().map(|invocation| matches!(invocation.params, Param::Kept(_)));
+    assert_eq!(are_kept.collect::<Vec<bool>>(), [true, false, false]);
+    view.remove("configmaps", "a", "c");
+    assert!(invocations[2].load_params(&cluster).await.unwrap_err().is_conflict());
+}
+
+#[tokio::test]
 async fn a_failed_authorizer_check_warns_with_the_warn_action() {
     let expression = "authorizer.group('').resource('secrets').namespace('a').check('get').allowed()";
     let all = [

@@ -39,6 +39,7 @@ impl Engine {
         let (namespace, decisions) = (namespace(cluster, attributes).await?, DecisionCache::default());
         let mut notes: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for invocation in &invocations {
+            let Some(params) = invocation.load_params(cluster).await? else { continue };
             let began = Instant::now();
             let verdict = {
                 let versioned = invocation.matched.of(cluster, attributes).await?;
@@ -46,7 +47,7 @@ impl Engine {
                 let activation = Activation {
                     attributes: &versioned,
                     request: &request,
-                    params: &invocation.params,
+                    params: &params,
                     namespace: &namespace,
                     decisions: &decisions,
                 };
