@@ -28,6 +28,27 @@ impl Projection {
         }
     }
 
+    /// Whether all that `other` selects is selected.
+    pub fn contains(&self, other: &Projection) -> bool {
+        let has = |(name, below): &(String, Projection)| {
+            self.0.iter().any(|(known, own)| known == name && own.contains(below))
+        };
+        self.0.is_empty() || !other.0.is_empty() && other.0.iter().all(has)
+    }
+
+    /// Also selects what `other` does.
+    pub fn merge(&mut self, other: &Projection) {
+        if self.0.is_empty() || other.0.is_empty() {
+            return self.0.clear();
+        }
+        for (name, below) in &other.0 {
+            match self.0.iter_mut().find(|(known, _)| known == name) {
+                Some((_, own)) => own.merge(below),
+                None => self.0.push((name.clone(), below.clone())),
+            }
+        }
+    }
+
     /// Decodes at least the selected fields. `None` if the value is not JSON.
     pub fn read(&self, value: &[u8]) -> Option<Value> {
         let part = self.deserialize(&mut serde_json::Deserializer::from_slice(value));
@@ -83,5 +104,17 @@ mod tests {
         assert_eq!(read(&["/a", "/a/b"]), json!({"a": {"b": 1, "c": 2}}));
         assert_eq!(read(&["/a/b", "/text/below"])["a"]["b"], 1);
         assert_eq!(Projection::of(["/a"]).read(b"k8s\0"), None);
+    }
+
+    #[test]
+    fn merging_and_containing_agree_with_what_is_decoded() {
+        let (value, pointers) = (br#"{"a":{"b":1,"c":2,"other":3},"d":4,"other":5}"#, ["/a", "/a/b", "/a/c", "/d"]);
+        let of = |set: usize| Projection::of((0..4_usize).filter(|at| set & (1 << *at) != 0).map(|at| pointers[at]));
+        for (first, second) in (1..16).flat_map(|first| (1..16).map(move |second| (first, second))) {
+            let (mut merged, both) = (of(first), of(first | second).read(value));
+            assert_eq!(merged.contains(&of(second)), merged.read(value) == both, "{first:b} {second:b}");
+            merged.merge(&of(second));
+            assert_eq!(merged.read(value), both, "{first:b} {second:b}");
+        }
     }
 }

@@ -42,10 +42,17 @@ pub struct Event {
     pub old: Option<Bytes>,
     /// The `spec.nodeName` of the new and the old value.
     nodes: OnceLock<[Option<Box<str>>; 2]>,
-    /// The fields of the new and the old value that selectors have read, shared among watchers.
-    selected: Mutex<Vec<(Arc<Projection>, [Option<Object>; 2])>>,
+    /// The fields of the new and the old value that selectors have read. All watchers share one copy, because each could
+    /// name another combination of fields.
+    selected: Mutex<Option<Box<Selected>>>,
     /// The encoded frames by format and event type, shared among watchers.
     encoded: Mutex<Vec<(u64, Kind, SharedFrame)>>,
+}
+
+#[derive(Debug)]
+struct Selected {
+    fields: Arc<Projection>,
+    parts: [Option<Object>; 2],
 }
 
 /// Only the watchers of one format wait while it is encoded, which may happen on a thread of the pool.
@@ -81,12 +88,16 @@ impl Event {
     /// The event type for a watcher whose filter `matches` reads `fields`; `None` if neither object matches.
     pub fn kind_for_filter(&self, fields: &Arc<Projection>, matches: impl Fn(&Object) -> bool) -> Option<Kind> {
         let mut selected = self.selected.lock();
-        let at = selected.iter().position(|(known, _)| known == fields).unwrap_or_else(|| {
-            selected.push((fields.clone(), [&self.new, &self.old].map(|value| fields.read(value.as_ref()?))));
-            selected.len() - 1
+        let mut fields = fields.clone();
+        if let Some(narrower) = selected.take_if(|known| !known.fields.contains(&fields)) {
+            Arc::make_mut(&mut fields).merge(&narrower.fields);
+        }
+        let selected = selected.get_or_insert_with(|| {
+            let parts = [&self.new, &self.old].map(|value| fields.read(value.as_ref()?));
+            Box::new(Selected { fields, parts })
         });
         // A value that cannot be read matches, so that it does not look deleted.
-        let [is_in, was_in] = selected[at].1.each_ref().map(|object| object.as_ref().is_none_or(&matches));
+        let [is_in, was_in] = selected.parts.each_ref().map(|object| object.as_ref().is_none_or(&matches));
         kind(is_in && self.new.is_some(), was_in && self.old.is_some())
     }
 

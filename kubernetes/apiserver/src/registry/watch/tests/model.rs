@@ -21,6 +21,7 @@ use super::{
     },
     Change, PREFIX, Scope, identity, value,
 };
+use crate::storage::Projection;
 
 #[derive(Default)]
 struct Wakes(AtomicUsize);
@@ -185,6 +186,17 @@ fn old_events_lose_their_frames_also_after_evictions() {
     log.clear_caches(|received| received <= at(5));
     let has_frame = events[3..].iter().map(|event| event.encoded(0, Kind::Added, || None).is_some());
     assert_eq!(has_frame.collect::<Vec<bool>>(), [false, false, true]);
+}
+
+#[test]
+fn all_selectors_share_one_decoded_copy_of_an_event() {
+    let kv = KeyValue { value: r#"{"a":1,"b":2,"c":3}"#.into(), ..KeyValue::default() };
+    let event = Event::from(mvccpb::Event { kv: Some(kv), ..mvccpb::Event::default() });
+    for (pointer, decoded) in [("/a", r#"{"a":1}"#), ("/b", r#"{"a":1,"b":2}"#), ("/a", r#"{"a":1,"b":2}"#)] {
+        let decoded: serde_json::Value = serde_json::from_str(decoded).unwrap();
+        let kind = event.kind_for_filter(&Arc::new(Projection::of([pointer])), |part| *part == decoded);
+        assert_eq!(kind, Some(Kind::Added), "{pointer}");
+    }
 }
 
 #[test]
