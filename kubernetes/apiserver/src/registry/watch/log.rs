@@ -8,6 +8,8 @@ use super::{Event, Topic};
 
 /// The number of events per read. A batch is extended to the end of a revision.
 const BATCH: usize = 128;
+/// A batch also ends at this size, because a watcher keeps it for as long as its client does not read.
+const BATCH_BYTES: usize = 512 << 10;
 
 /// The revision and topics are inline, so that a search for one topic does not touch the events of others.
 #[derive(Debug)]
@@ -90,13 +92,14 @@ impl Log {
     pub fn read(&self, topic: Topic, revision: &mut i64) -> Vec<Arc<Event>> {
         assert!(*revision >= self.floor, "events after revision {revision} have been evicted");
         let first = self.entries.partition_point(|entry| entry.revision <= *revision);
-        let mut events = Vec::new();
+        let (mut events, mut bytes) = (Vec::new(), 0);
         for entry in self.entries.range(first..).filter(|entry| entry.has(topic)) {
             // A reader resumes after a revision, so the events of one revision must stay together.
-            if events.len() >= BATCH && entry.revision > *revision {
+            if (events.len() >= BATCH || bytes >= BATCH_BYTES) && entry.revision > *revision {
                 return events;
             }
             *revision = entry.revision;
+            bytes += entry.event.bytes();
             events.push(entry.event.clone());
         }
         *revision = self.reached.max(*revision);

@@ -200,6 +200,19 @@ fn all_selectors_share_one_decoded_copy_of_an_event() {
 }
 
 #[test]
+fn large_events_are_read_in_small_batches() {
+    let entries = (1..=5).map(|revision| {
+        let kv = KeyValue { value: vec![b' '; 300_000].into(), mod_revision: revision, ..KeyValue::default() };
+        let event = Arc::new(Event::from(mvccpb::Event { kv: Some(kv), ..mvccpb::Event::default() }));
+        Entry { revision, topics: [Topic::ALL; 5], received: Instant::now(), event }
+    });
+    let (mut log, mut revision) = (Log::after(0), 0);
+    log.append(Batch { entries: entries.collect(), revision: 9 });
+    let batches = [(); 3].map(|()| (log.read(Topic::ALL, &mut revision).len(), revision));
+    assert_eq!(batches, [(2, 2), (2, 4), (1, 9)]);
+}
+
+#[test]
 fn a_buffer_is_needed_while_a_reader_lags_or_many_may_resume() {
     let mut dispatcher = Dispatcher::default();
     let read_all = |dispatcher: &mut Dispatcher, id: ReaderId| drop(dispatcher.poll(id, &mut 0, Waker::noop()));
