@@ -37,7 +37,7 @@ use parking_lot::Mutex;
 use schema::{codec::footprint, interrupt};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
-    sync::Notify,
+    sync::{Notify, OwnedSemaphorePermit},
 };
 use tokio_util::task::AbortOnDropHandle;
 
@@ -59,8 +59,9 @@ pub const SHARED_BYTES_MAX: usize = 32 << 10;
 /// Up to this length, a document without aliases is not worth measuring.
 pub const UNMEASURED_BYTES_MAX: usize = 4 << 10;
 /// An object with a larger footprint needs a reservation, and so does a list with more bytes.
-const UNRESERVED_OBJECT_MAX: usize = 512 << 10;
-const UNRESERVED_LIST_MAX: usize = 8 << 20;
+const UNRESERVED_MAX: usize = 512 << 10;
+/// About the most that a page of the store has. A list with more in memory competes with decoded objects.
+pub const PAGE_BYTES: usize = 8 << 20;
 /// A list reserves less than its flow has, so that its client can write large objects while it reads the list.
 const LIST_RESERVATION_MAX: usize = footprint::MAX * 5 / 8;
 const REQUESTS_PER_FLOW_MAX: usize = 256;
@@ -86,6 +87,8 @@ pub struct Budget {
     /// Each reservation of memory holds a clone.
     reservations: Arc<()>,
     kept: Mutex<Vec<Reservation>>,
+    /// The memory of a list of up to [`PAGE_BYTES`].
+    page: Mutex<Option<OwnedSemaphorePermit>>,
     /// The footprint that is reserved for the decoded body.
     body_footprint: AtomicUsize,
 }
@@ -146,6 +149,7 @@ impl Budget {
             cpu_time: Mutex::default(),
             reservations: Arc::default(),
             kept: Mutex::default(),
+            page: Mutex::default(),
             body_footprint: AtomicUsize::new(0),
         })
     }
@@ -327,7 +331,7 @@ async fn spawn<T: Send + 'static>(work: BoxFuture<'static, T>) -> T {
 /// A request may hold two reservations that one step made after the other, such as for its body and the stored object.
 /// With a third, or with a lock, it could wait for itself.
 pub async fn reserve(footprint: usize) -> Reservation {
-    match (footprint > UNRESERVED_OBJECT_MAX).then(current).flatten() {
+    match (footprint > UNRESERVED_MAX).then(current).flatten() {
         Some(budget) => {
             offload().await;
             Box::pin(budget.reserve(footprint)).await
@@ -364,10 +368,18 @@ pub async fn read_list<T>(
     let _turn = of_resource.lists.acquire().await;
     let list = read.await?;
     let bytes = bytes(&list);
-    if bytes > UNRESERVED_LIST_MAX {
+    if bytes > PAGE_BYTES {
         Box::pin(budget.reserve(bytes.min(LIST_RESERVATION_MAX))).await.keep();
+    } else if bytes > UNRESERVED_MAX {
+        let page = Box::pin(budget.flow().pages.clone().acquire_many_owned(bytes as u32)).await;
+        *budget.page.lock() = Some(page.expect("it is never closed"));
     }
     Ok(list)
+}
+
+/// The current request's budget if it has reserved memory, which stays reserved until the last clone is dropped.
+pub fn with_reservation() -> Option<Arc<Budget>> {
+    current().filter(|budget| budget.page.lock().is_some() || !budget.kept.lock().is_empty())
 }
 
 /// Accounts for more bytes of the current request's body. It fails instead of waiting, because unread HTTP/2 streams

@@ -15,6 +15,8 @@ use crate::api::User;
 
 /// How long all requests of a flow count as costly after one of them was unexpectedly slow.
 const SLOW_FOR: Duration = Duration::from_secs(10);
+/// A flow gets this for each of its threads, so that a large server still sends many lists at a time.
+const PAGE_BYTES_PER_THREAD: usize = 64 << 20;
 const BODY_BYTES_PER_FLOW: usize = 64 << 20;
 /// The largest body twice, because the audit log reads it too.
 const SPARE_BODY_BYTES_PER_FLOW: usize = 6 << 20;
@@ -49,6 +51,9 @@ pub(super) struct Flow {
     pub spare_bodies: Share,
     /// The turns to read a list whose size is not known yet.
     pub lists: Semaphore,
+    /// A permit for each byte of the lists that are too small for `memory`. There is no limit for all flows together:
+    /// these lists are common, and a few clients that do not read would stop everyone's.
+    pub pages: Arc<Semaphore>,
     slow_until: Mutex<Option<Instant>>,
 }
 
@@ -140,6 +145,7 @@ impl Pool {
             bodies: Share::new(BODY_BYTES_PER_FLOW, &self.bodies),
             spare_bodies: Share::new(SPARE_BODY_BYTES_PER_FLOW, &self.spare_bodies),
             lists: Semaphore::new(self.threads_per_flow),
+            pages: Arc::new(Semaphore::new(self.threads_per_flow * PAGE_BYTES_PER_THREAD)),
             slow_until: Mutex::default(),
         });
         flows.insert(id, flow.clone());

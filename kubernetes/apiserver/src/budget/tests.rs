@@ -183,6 +183,25 @@ async fn a_large_list_delays_the_next_until_its_request_ends() {
     waiting.await.unwrap().unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn unread_pages_delay_only_their_own_flow() {
+    let pool = pool();
+    let list = || read_list("secrets", async { Ok(()) }, |()| PAGE_BYTES).boxed();
+    let mut unread = Vec::new();
+    for user in ["a", "b", "c", "d", "alice"] {
+        for _ in 0..8 {
+            let request = budget(&pool, user);
+            request.run(list(), || {}).await.unwrap().unwrap();
+            unread.push(request);
+        }
+    }
+    let ninth = budget(&pool, "alice");
+    let mut waiting = ninth.run(list(), || {}).boxed();
+    assert!(futures::poll!(&mut waiting).is_pending());
+    unread.pop();
+    waiting.await.unwrap().unwrap();
+}
+
 #[test]
 fn two_flows_leave_a_whole_share_of_memory_and_anonymous_requests_are_one_flow() {
     let pool = pool();

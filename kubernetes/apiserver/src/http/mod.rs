@@ -273,9 +273,7 @@ pub async fn serve(
     }
     match context.target.info.verb {
         Verb::List if !long_running => response = response.map(|body| seat::hold_for_list(seat, body, limit)),
-        Verb::Watch => {
-            seat::hold_for_initial_events((seat, budget), &mut response, limit.saturating_sub(began.elapsed()));
-        }
+        Verb::Watch => response = seat::hold_for_initial_events(seat, response, began, limit),
         _ => {}
     }
     Ok(response)

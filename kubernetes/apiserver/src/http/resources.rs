@@ -188,7 +188,7 @@ impl<'a> Request<'a> {
         let options = ListOptions::read(&self.context.query, false)?;
         let (selection, prefix) = self.selection(&options).await?;
         let listing = registry::list::list(&self.server.registry, self.resource, &prefix, selection, &options);
-        self.list_response(encoder, self.read_list(Box::pin(listing), ListResult::buffered_bytes).await?).await
+        self.list_response(encoder, self.read_list(Box::pin(listing), ListResult::bytes_to_reserve).await?).await
     }
 
     /// Reads the start of a list within the request's budget.
@@ -219,8 +219,11 @@ impl<'a> Request<'a> {
             let cached = selection.cached_cursor(registry, self.resource, &prefix, At::Newest).await?;
             let mut cursor = cached.unwrap_or_else(|| selection.cursor(registry, self.resource, &prefix, At::Newest));
             // The first page tells the revision, so that a watch of one object takes a single read.
-            let bytes = |page: &Vec<Stored>| page.iter().map(|item| item.value.len()).sum();
-            let first = self.read_list(Box::pin(cursor.next()), bytes).await?;
+            let read = async {
+                let first = cursor.next().await?;
+                Ok((registry::list::bytes_to_reserve(&first, Some(&cursor)), first))
+            };
+            let (_, first) = self.read_list(Box::pin(read), |(bytes, _)| *bytes).await?;
             if context > cursor.revision() {
                 return Err(too_new(context, cursor.revision()));
             }
@@ -341,7 +344,7 @@ impl<'a> Request<'a> {
         let (selection, prefix) = self.selection(&list_options).await?;
         let registry = &self.server.registry;
         let listing = registry::list::list(registry, self.resource, &prefix, selection, &list_options);
-        let mut listing = self.read_list(Box::pin(listing), ListResult::buffered_bytes).await?;
+        let mut listing = self.read_list(Box::pin(listing), ListResult::bytes_to_reserve).await?;
         let (call, mut deleted, mut bytes) = (self.call(&write_options), Vec::new(), 0);
         while let Some(mut items) = listing.next().await? {
             items.retain(|item| {

@@ -19,7 +19,7 @@ use super::{
     body::{Body, BoxError},
     watch::InitialEvents,
 };
-use crate::{budget::Budget, flow_control::Seat};
+use crate::flow_control::Seat;
 
 /// Waits for the response to a long-running request, which has no deadline. Releases its seat after `limit`.
 pub async fn hold_until_response<F: Future>(seat: &mut Option<Seat>, response: F, limit: Duration) -> F::Output {
@@ -33,14 +33,20 @@ pub async fn hold_until_response<F: Future>(seat: &mut Option<Seat>, response: F
     response.await
 }
 
-/// Releases the seat and the budget of a watch when its initial events are sent, or after `limit`.
-pub fn hold_for_initial_events(held: (Option<Seat>, Arc<Budget>), response: &mut Response<Body>, limit: Duration) {
-    if let Some(InitialEvents { sent }) = response.extensions_mut().remove() {
-        tokio::spawn(async move {
-            let _ = timeout(limit, sent.cancelled()).await;
-            drop(held);
-        });
-    }
+/// Releases the seat of a watch when its initial events are sent, or `limit` after the request `began`. If they are
+/// large, the watch is aborted like a list that the client does not read.
+pub fn hold_for_initial_events(
+    seat: Option<Seat>,
+    mut response: Response<Body>,
+    began: Instant,
+    limit: Duration,
+) -> Response<Body> {
+    let Some(InitialEvents { sent, has_reservation }) = response.extensions_mut().remove() else { return response };
+    tokio::spawn(async move {
+        let _ = timeout(limit.saturating_sub(began.elapsed()), sent.cancelled()).await;
+        drop(seat);
+    });
+    if has_reservation { response.map(|body| hold_for_list(None, body, limit)) } else { response }
 }
 
 /// Releases the seat of a list when its body is sent, or after `limit`. A body that the client does not read for

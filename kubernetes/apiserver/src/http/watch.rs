@@ -73,6 +73,8 @@ impl BookmarkPhase {
 pub struct InitialEvents {
     /// Cancelled when the last of them has been read from the store, or the watch has ended.
     pub sent: CancellationToken,
+    /// Whether memory is reserved for them until the client has read them.
+    pub has_reservation: bool,
 }
 
 /// Encoded events, each with the revision that a client has reached with it.
@@ -110,6 +112,8 @@ struct Terms {
     deadline: Instant,
     pool: Arc<Pool>,
     flow: FlowId,
+    /// Keeps the memory of the initial events reserved while any of them is queued.
+    reserved: Option<Arc<Budget>>,
 }
 
 /// The frames that are being encoded within a budget, and what remains of the initial objects after them.
@@ -161,14 +165,15 @@ pub fn response(
         bookmarks: bookmarks.then(|| request.get().copied().unwrap_or_else(BookmarkPhase::random)),
         encoding: None,
         ready: VecDeque::new(),
-        terms: Box::new(Terms { deadline, pool: server.pool.clone(), flow }),
+        terms: Box::new(Terms { deadline, pool: server.pool.clone(), flow, reserved: budget::with_reservation() }),
         timer: Box::pin(sleep_until(deadline)),
         sent_revision: revision,
         is_over: false,
     };
     if let Start::Everything(first, cursor) = start {
         let sent = CancellationToken::new();
-        response.extensions_mut().insert(InitialEvents { sent: sent.clone() });
+        let has_reservation = state.terms.reserved.is_some();
+        response.extensions_mut().insert(InitialEvents { sent: sent.clone(), has_reservation });
         let initial = Initial {
             first: Some(first),
             cursor,
@@ -218,6 +223,7 @@ impl Stream {
             return Poll::Ready(());
         }
         self.ready.shrink_to_fit();
+        self.terms.reserved = None;
         if self.end.poll_unpin(cx).is_ready() {
             self.is_over = true;
         } else if self.timer.poll_unpin(cx).is_ready() {

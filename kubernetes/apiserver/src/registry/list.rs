@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     api::Status,
+    budget,
     catalog::Resource,
     storage::{At, Cursor, Stored, next_key, too_new},
 };
@@ -55,9 +56,9 @@ impl ListResult {
         ListResult { meta, read: Some(items), rest: None }
     }
 
-    /// The size of the objects that have been read and not yet returned.
-    pub fn buffered_bytes(&self) -> usize {
-        self.read.iter().flatten().map(|item| item.value.len()).sum()
+    /// The memory that sending this list needs.
+    pub fn bytes_to_reserve(&self) -> usize {
+        bytes_to_reserve(self.read.as_deref().unwrap_or_default(), self.rest.as_ref().map(|(cursor, _)| cursor))
     }
 
     /// The next batch of objects. It is empty if the selector matched nothing in a page.
@@ -72,6 +73,12 @@ impl ListResult {
         items.retain(|item| selection.matches_stored(item));
         Ok(Some(items))
     }
+}
+
+/// The memory for the objects that have been read, or for a later page, whose size is not known yet.
+pub fn bytes_to_reserve(read: &[Stored], rest: Option<&Cursor>) -> usize {
+    let later = if rest.is_some_and(|cursor| !cursor.is_over()) { budget::PAGE_BYTES } else { 0 };
+    read.iter().map(|item| item.value.len()).sum::<usize>().max(later)
 }
 
 /// Parses a client's `resourceVersion`. An empty string is 0.

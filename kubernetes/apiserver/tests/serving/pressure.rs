@@ -1,5 +1,7 @@
 //! Oversized requests and large numbers of watches.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures::{StreamExt, future::join_all, stream};
 use http::Method;
@@ -110,4 +112,23 @@ async fn a_flow_with_too_many_costly_requests_still_renews_its_lease() {
         _ = join_all(uploads) => panic!("the uploads have ended"),
         () = election => {}
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_watch_is_aborted_only_if_its_unread_initial_events_are_large() {
+    const LIMIT: Duration = Duration::from_secs(1);
+    let mut urls = Vec::new();
+    let server = Server::start(|config| (urls, config.limits.request) = (config.store.clone(), LIMIT)).await;
+    let large = json!({
+        "kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a", "namespace": "default"},
+        "data": {"a": "x".repeat(900_000)},
+    });
+    let put = client::Put::new("/registry/configmaps/default/a", apiserver::storage::value::encode(&large));
+    client::Client::connect(urls).unwrap().put(put).await.unwrap();
+    let open = async |path: &str| server.open(&format!("{path}?watch=1"), ("accept", "*/*")).await;
+    let (mut large, mut small) = (open(MAPS).await, open("/api/v1/namespaces").await);
+    // Only a read would show the abort, and it would also prevent it.
+    tokio::time::sleep(4 * LIMIT).await;
+    assert!(large.frame().await.unwrap().is_err());
+    assert!(small.frame().await.unwrap().is_ok());
 }
