@@ -202,6 +202,20 @@ async fn unread_pages_delay_only_their_own_flow() {
     waiting.await.unwrap().unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_reads_of_one_flow_and_resource_take_turns() {
+    let pool = pool();
+    let list = |resource: &'static str| read_list(resource, async { Ok(()) }, |()| 0).boxed();
+    let (first, second) = (budget(&pool, "alice"), budget(&pool, "alice"));
+    let mut reading = first.run(read_list("secrets", std::future::pending(), |()| 0).boxed(), || {}).boxed();
+    let mut waiting = second.run(list("secrets"), || {}).boxed();
+    assert!(futures::poll!(&mut reading).is_pending() && futures::poll!(&mut waiting).is_pending());
+    budget(&pool, "alice").run(list("pods"), || {}).await.unwrap().unwrap();
+    budget(&pool, "bob").run(list("secrets"), || {}).await.unwrap().unwrap();
+    drop(reading);
+    waiting.await.unwrap().unwrap();
+}
+
 #[test]
 fn two_flows_leave_a_whole_share_of_memory_and_anonymous_requests_are_one_flow() {
     let pool = pool();
