@@ -13,6 +13,7 @@ use crate::{
     collection::{Collection, Series},
     keys::{self, Keys},
     source::SourceOptions,
+    volumes::copies::Copies,
 };
 
 #[derive(Debug, Subcommand)]
@@ -42,6 +43,9 @@ impl Command {
             }
             count += problems.len();
             print(&text)?;
+        }
+        if options.from_server.is_none() {
+            count += Copies::open(options)?.inspect(matches!(self, Self::Verify(_))).await?;
         }
         ensure!(count == 0, "the backups have {count} problem{}", if count == 1 { "" } else { "s" });
         Ok(())

@@ -13,6 +13,7 @@
 //! | [`on_disk`] | the backups on this machine, for `rudder status` and `rudder reset` |
 //! | [`keeper`] | what a running server does besides its store |
 //! | [`history`] | the past of objects: `rudder history` and `rudder undelete` |
+//! | [`volumes`] | backups of the contents of volumes, their restore, and moves between nodes |
 //! | [`collection`], [`source`], [`moment`] | the backups that a command reads, and which of them has a moment |
 //! | [`s3`] | the copy of a series in a bucket: its upload, its expiry and its download |
 //! | [`series`], [`keys`] | the backups of one store on one server; the saved `pki` directory |
@@ -30,3 +31,4 @@ mod s3;
 mod scratch;
 mod series;
 pub mod source;
+pub mod volumes;

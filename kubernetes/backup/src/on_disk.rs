@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::SystemTime};
 
 use cluster_config::data_dir::DataDir;
 
-use crate::{restore, scratch, series};
+use crate::{restore, s3, scratch, series, volumes};
 
 /// When the store last added to this server's series. `dir` is `--backup-dir`.
 pub fn last_write(data_dir: &DataDir, dir: Option<PathBuf>) -> Option<SystemTime> {
@@ -32,6 +32,9 @@ pub fn reset(data_dir: &DataDir, delete: bool) -> anyhow::Result<()> {
         } else if dir == data_dir.backups() {
             // It may be a disk of its own, or a link to one, with other files.
             series::list(&dir)?.iter().try_for_each(|series| series::remove(series))?;
+            for repositories in [s3::VOLUMES, volumes::target::MOVES] {
+                kubelet::remove_tree(&dir.join(repositories))?;
+            }
             let _ = std::fs::remove_dir(&dir);
         } else {
             kubelet::remove_tree(&dir)?;

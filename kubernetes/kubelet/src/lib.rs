@@ -13,6 +13,7 @@
 //! | `standalone`, `run`, `reset` | entry points: bootstrap TLS, start all parts, remove all pods |
 //! | [`inspect`] | the runtime, disks and resolver as the kubelet would see them, for `rudder doctor` |
 //! | `server`, `eviction` | the kubelet's API on port 10250; the eviction manager and image garbage collection |
+//! | `local_volumes` | what the embedding program needs to back up and restore local-path volumes |
 //! | `pod` | the pod manager and the pod workers |
 //! | `shutdown`, `stats`, `log` | graceful node shutdown, resource usage, container logs |
 //! | `host` | the state that all of the above share |
@@ -51,6 +52,7 @@ mod hardware;
 mod host;
 mod images;
 pub mod inspect;
+mod local_volumes;
 mod log;
 mod manifest;
 mod metrics;
@@ -78,11 +80,13 @@ mod volume;
 pub use certificate::convert_client_key;
 pub use error::Error;
 pub use images::Images;
+pub use local_volumes::{LocalVolume, LocalVolumes, Protection, Unused, VolumeError};
 pub use network_gate::NetworkGate;
 pub use options::{BadOption, FLAG_DECLARATIONS, FLAGS, Options, config_fields};
 pub use reset::remove_all;
-pub use run::{run, run_extended};
+pub use run::{run, run_extended, run_with_volumes};
 pub use runtime::{RuntimeSettings, runtime_settings};
 pub use server::Extension;
 pub use standalone::{connect, renew_certificates, renewed, run_alone};
 pub use tree::{empty_directory, remove_tree};
+pub use volume::{claim::HOLD_ANNOTATION, workspace::Scratch};

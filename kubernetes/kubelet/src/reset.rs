@@ -50,6 +50,8 @@ pub fn remove_all(options: &Options) -> BoxFuture<'_, Result<(), Error>> {
             error: error.to_string(),
         };
         let runtime = Runtime::new(&options.runtime_endpoint).map_err(|error| failed(error.into()))?;
+        // A frozen process cannot be killed under cgroup v1.
+        crate::cgroup::Cgroups::new(false).thaw_all();
         let sandboxes = list_sandboxes(&runtime).await.map_err(failed)?;
         remove_sandboxes(&runtime, sandboxes).await.map_err(failed)?;
 

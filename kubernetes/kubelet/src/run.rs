@@ -14,9 +14,20 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{
-    cgroup, devices, dra, error::Error, eviction, host, images::Images, log, metrics::Metrics, node, objects,
-    options::Options, plugins, pod, runtime, server, shutdown, stats::StatsProvider, status_cache::StatusCache,
-    time::Time, volume,
+    cgroup, devices, dra,
+    error::Error,
+    eviction, host,
+    images::Images,
+    local_volumes::{self, LocalVolumes},
+    log,
+    metrics::Metrics,
+    node, objects,
+    options::Options,
+    plugins, pod, runtime, server, shutdown,
+    stats::StatsProvider,
+    status_cache::StatusCache,
+    time::Time,
+    volume,
 };
 
 /// The capacity of the channel for termination requests.
@@ -37,10 +48,22 @@ pub fn run_extended(
     images: Images,
     stop: CancellationToken,
 ) -> BoxFuture<'static, Result<(), Error>> {
+    run_with_volumes(client, options, extension, images, LocalVolumes::default(), stop)
+}
+
+/// Like [`run_extended`], and gives `volumes` access to this kubelet's pods.
+pub fn run_with_volumes(
+    client: Client,
+    options: Options,
+    extension: Option<server::Extension>,
+    images: Images,
+    volumes: LocalVolumes,
+    stop: CancellationToken,
+) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         let registered = AtomicBool::new(false);
         tokio::select! {
-            ended = supervise(&client, &options, extension, &images, &registered) => ended,
+            ended = supervise(&client, &options, extension, &images, &volumes, &registered) => ended,
             () = stop.cancelled() => Ok(()),
         }
     })
@@ -52,15 +75,17 @@ pub async fn supervise(
     options: &Options,
     extension: Option<server::Extension>,
     images: &Images,
+    volumes: &LocalVolumes,
     registered: &AtomicBool,
 ) -> Result<(), Error> {
+    cgroup::Cgroups::new(false).thaw_all();
     options.warnings.iter().for_each(|warning| warn!("{warning}"));
     node::preflight::check(options, Path::new("/"))?;
     server::check_identity(options)?;
     node::preflight::adjust_oom_score(options);
     loop {
         // The future is large, and an unoptimized build has copies of it on the stack of each caller.
-        Box::pin(run_parts(client.clone(), options.clone(), extension.clone(), images, registered)).await?;
+        Box::pin(run_parts(client.clone(), options.clone(), extension.clone(), images, volumes, registered)).await?;
     }
 }
 
@@ -83,6 +108,7 @@ async fn run_parts(
     mut options: Options,
     extension: Option<server::Extension>,
     images: &Images,
+    volumes: &LocalVolumes,
     registered: &AtomicBool,
 ) -> Result<(), Error> {
     let endpoint = options.runtime_endpoint.clone();
@@ -178,6 +204,7 @@ async fn run_parts(
         terminations,
         options,
     });
+    volumes.attach(&host);
     let stats = StatsProvider::new(host.clone());
     let plugin_handlers: Vec<(_, Arc<dyn plugins::Handler>)> = vec![
         ("CSIPlugin", host.csi.clone()),
@@ -213,6 +240,8 @@ async fn run_parts(
             host.disks.release_unused(&host.events, node::reference(&host.options.node_name)),
             volume::restrict_default_parent(),
             volume::trash::run(&host.options),
+            volume::workspace::run(&host.options.node_name),
+            local_volumes::finish_interrupted(&host),
             host.dra.run(),
             log::rotate_logs(host.clone()),
             eviction::run(host.clone(), stats.clone(), pressure_sender),

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{
-    Error, Images, Options,
+    Error, Images, LocalVolumes, Options,
     certificate::{self, Purpose},
     run::supervise,
     tree::at,
@@ -20,11 +20,11 @@ use crate::{
 /// tasks, which does not affect the pods.
 pub fn run_alone(options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
     let work = async move {
-        let (images, registered) = (Images::default(), AtomicBool::new(false));
+        let (images, volumes, registered) = (Images::default(), LocalVolumes::default(), AtomicBool::new(false));
         loop {
             let client = connect(&options).await?;
             tokio::select! {
-                ended = supervise(&client, &options, None, &images, &registered) => return ended,
+                ended = supervise(&client, &options, None, &images, &volumes, &registered) => return ended,
                 () = renewed(&client, &options) => {}
             }
         }

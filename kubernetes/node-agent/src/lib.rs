@@ -12,6 +12,7 @@
 //! | [`keys`] | a node's part in the rotation of keys |
 //! | [`built_ins`], [`wireguard`] | follow `--disable` and `--wireguard` in `cluster-info` |
 //! | [`containerd`], [`images`] | the container runtime, its registries and pause image; image archives |
+//! | [`volumes`] | backs up, restores and discards the directories of volumes, as a server asks |
 
 pub mod balancer;
 pub mod built_ins;
@@ -22,4 +23,5 @@ pub mod keys;
 pub mod machine;
 pub mod node;
 pub mod removal;
+pub mod volumes;
 pub mod wireguard;

@@ -8,7 +8,8 @@
 //! | [`process`], [`stalls`] | wrap every command with logging, the async runtime and signal handling |
 //! | [`allocator`], [`memory`], [`version`] | what only a program can set |
 //!
-//! Under the names `rudder-dns` and `rudder-ingress` the program is one of the processes that outlive `rudder`.
+//! Under the names `rudder-dns` and `rudder-ingress` the program is one of the processes that outlive `rudder`. As
+//! `rudder volume-worker` it is the child that reads and writes the backups of volumes.
 
 mod allocator;
 mod cli;
@@ -22,7 +23,7 @@ mod worker;
 use std::process::ExitCode;
 
 use components::Component;
-use node_agent::node;
+use node_agent::{node, volumes};
 
 use crate::{cli::why, process::run};
 
@@ -35,6 +36,9 @@ fn main() -> ExitCode {
     {
         // SAFETY: the process has one thread so far.
         return unsafe { node::dns::main(arguments, memory::return_freed_memory()) };
+    }
+    if arguments.get(1..).is_some_and(|arguments| arguments == [volumes::worker::ARGUMENT]) {
+        volumes::worker::main();
     }
     if arguments == [ingress::process::PROGRAM] {
         // SAFETY: the process has one thread so far.

@@ -203,6 +203,8 @@ async fn serve(
     let client = loopback.client("system:apiserver", &["system:masters"])?;
     let endpoint = membership::endpoint::service(local.clone(), node.clone(), client.clone(), &version::RUDDER);
     server.serve_prefix(membership::protocol::PREFIX, endpoint);
+    #[cfg(feature = "embedded-store")]
+    let volumes = backup::volumes::service::Service::new(options, &server, &client, local.store());
     node.built_ins.settle(&client, |stored| options.disabled(stored)).await?;
     wireguard::settle(options.parts.wireguard.wireguard, &client, data_dir).await?;
     local.confirm()?;
@@ -219,7 +221,8 @@ async fn serve(
     setup.clone().start(&mut supervisor).await;
     files::remove(&data_dir.replacement_marker())?;
     node_agent::removal::mark_pod_network();
-    components::start(
+    #[cfg_attr(not(feature = "embedded-store"), expect(unused_variables))]
+    let leader = components::start(
         &mut supervisor,
         options,
         &node,
@@ -228,6 +231,8 @@ async fn serve(
         &client,
         (server.servers(), server.metrics_pages(), local.store()),
     )?;
+    #[cfg(feature = "embedded-store")]
+    volumes.start(&mut supervisor, &leader)?;
     monitoring::certificates::start(&mut supervisor, data_dir);
     if options.store.is_embedded() {
         monitoring::store::serve(&mut supervisor, server.metrics_pages(), data_dir);

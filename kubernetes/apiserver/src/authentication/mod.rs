@@ -120,6 +120,11 @@ impl Authenticator {
         self.certificates.read().as_ref().is_some_and(|certificates| certificates.trusts(peer))
     }
 
+    /// The user of a valid client certificate, whatever the request's headers say.
+    pub(crate) fn certificate_user(&self, peer: &PeerCertificates) -> Option<Arc<User>> {
+        self.certificates.read().as_ref()?.authenticate(peer).ok()?
+    }
+
     fn load_authorities(&self, config: &Config) -> Result<(), ConfigError> {
         let front_proxy = config.front_proxy.as_ref().map(FrontProxy::new).transpose()?;
         *self.certificates.write() = config.client_ca.as_deref().map(Certificates::new).transpose()?;

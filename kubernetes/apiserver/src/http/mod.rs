@@ -10,6 +10,7 @@ pub mod decode;
 mod discovery;
 pub mod document;
 pub mod encode;
+mod for_nodes;
 mod health;
 mod list;
 pub mod negotiate;
@@ -84,6 +85,11 @@ async fn handle(server: Arc<Server>, request: Request<Body>) -> Response<Body> {
     if let Some((_, service)) = server.mounted.get().filter(|(prefix, _)| request.uri().path().starts_with(prefix)) {
         let response: BoxFuture<'static, _> = Box::pin(tower::ServiceExt::oneshot(service.clone(), request));
         return response.await.unwrap_or_else(|error| body::response(500, "text/plain", error.to_string()));
+    }
+    let for_nodes = server.mounted_for_nodes.get();
+    if let Some((_, service)) = for_nodes.filter(|(prefix, _)| request.uri().path().starts_with(prefix)) {
+        let response: BoxFuture<'_, _> = Box::pin(for_nodes::serve(&server, service.clone(), request));
+        return response.await.unwrap_or_else(|status| refusal(&status, &Negotiated::json()));
     }
     let (parts, body) = request.into_parts();
     let id = parts

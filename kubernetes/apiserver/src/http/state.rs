@@ -45,6 +45,8 @@ pub struct Server {
     pub bootstrapped: AtomicBool,
     /// A path prefix, and the embedding program's service that answers for it.
     pub mounted: OnceLock<(&'static str, BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>)>,
+    /// The same, for requests that only nodes may make.
+    pub mounted_for_nodes: OnceLock<(&'static str, BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>)>,
 }
 
 impl Server {

@@ -16,8 +16,10 @@ const CAUSE: &str = "this API server cannot reach a majority of the store's memb
 
 /// Handles a request from the network. `close` closes its connection, so that the next one can go to another server.
 pub async fn answer(server: Arc<Server>, request: Request<Body>, close: CancellationToken) -> Response<Body> {
+    let path = request.uri().path();
+    let is_for_nodes = server.mounted_for_nodes.get().is_some_and(|(prefix, _)| path.starts_with(prefix));
     // Health checks and metrics are about this very server.
-    if !matches!(request.uri().path().trim_start_matches('/').split('/').next(), Some("api" | "apis")) {
+    if !is_for_nodes && !matches!(path.trim_start_matches('/').split('/').next(), Some("api" | "apis")) {
         return handlers::answer(server, request).await;
     }
     let presence = &server.registry.presence;

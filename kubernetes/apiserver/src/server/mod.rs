@@ -165,6 +165,7 @@ pub fn start_with_quota(
             documents: OpenApiCache::default(),
             bootstrapped: AtomicBool::new(false),
             mounted: OnceLock::new(),
+            mounted_for_nodes: OnceLock::new(),
         });
         server.authenticator.start().await.map_err(Error::Authentication)?;
         let address = match config.listen {
@@ -227,6 +228,13 @@ impl Handle {
     /// audit. Only the first call has an effect.
     pub fn serve_prefix(&self, prefix: &'static str, service: Service) {
         self.server.mounted.get_or_init(|| (prefix, service));
+    }
+
+    /// Like [`serve_prefix`](Self::serve_prefix), but only for a node with its own client certificate, whose
+    /// [`User`](crate::User) is in the request's extensions. The requests have no flow control and no timeout, and are
+    /// cancelled when the server begins to shut down.
+    pub fn serve_prefix_to_nodes(&self, prefix: &'static str, service: Service) {
+        self.server.mounted_for_nodes.get_or_init(|| (prefix, service));
     }
 
     /// The pages that are served below `/metrics/`, to users who may `get` their paths.

@@ -12,6 +12,7 @@ mod conversion;
 mod definitions;
 mod events;
 mod failover;
+mod for_nodes;
 mod guards;
 mod lists;
 mod operations;

@@ -54,6 +54,8 @@ pub struct Past {
     decryptor: Decryptor,
     data_dir: DataDir,
     stop: CancellationToken,
+    /// Where the copies of volumes are.
+    pub source: SourceOptions,
 }
 
 impl Past {
@@ -89,7 +91,7 @@ impl Past {
             Some(file) => Decryptor::from_file(file).await?,
             None => Decryptor::open(&data_dir.pki()).await?,
         };
-        Ok(Self { store, backups, decryptor, data_dir, stop: stop.clone() })
+        Ok(Self { store, backups, decryptor, data_dir, stop: stop.clone(), source: options.source.clone() })
     }
 
     pub fn has_store(&self) -> bool {

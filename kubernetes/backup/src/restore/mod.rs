@@ -1,6 +1,7 @@
 //! `rudder restore`: builds a store and a `pki` directory from the backups, checks them, and only then puts them in place
 //! of the present ones, which are set aside. [`state`] is what it checks and changes in the restored state.
 
+mod recovery;
 mod state;
 mod volumes;
 
@@ -30,7 +31,10 @@ use terminal::{confirm, progress};
 use tokio::task::block_in_place;
 use tokio_util::sync::CancellationToken;
 
-use self::state::Summary;
+use self::{
+    recovery::{Grace, Recovery},
+    state::Summary,
+};
 use crate::{
     collection::{Collection, Coverage},
     keys::{self, Keys},
@@ -38,6 +42,7 @@ use crate::{
     scratch::{self, Scratch},
     series,
     source::SourceOptions,
+    volumes::copies::Copies,
 };
 
 /// The name prefix of a directory with the store and the keys that a restore has replaced.
@@ -57,6 +62,10 @@ pub struct Options {
     /// The name or the path of a keys-TIME.json of the backups, to use instead of the newest.
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
+
+    /// How long after the start a node may stay silent before its volumes are restored on another, or 'forever'.
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = Grace::parse)]
+    wait_for_nodes: Grace,
 
     /// Does all the checks, and changes nothing.
     #[arg(long)]
@@ -85,18 +94,20 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     data_dir.check_is_free()?;
     let mut backups = Collection::open(&options.source, true).await?;
     backups.select_cluster(options.cluster.as_deref().unwrap_or_default())?;
+    let recovery = Recovery { copies: Copies::open(&options.source)?, goal: options.to, grace: options.wait_for_nodes };
     // A dry run may go on beside the server.
     let _lock = (!options.dry_run).then(|| data_dir.lock()).transpose()?;
     // Each is built on the file system that it will be on.
     let (new_keys, new_store) = (Scratch::new(data_dir.path())?, Scratch::new(&data_dir.store())?);
     let (pki, store) = (new_keys.join("pki"), new_store.join("store"));
-    let built = build(options, &backups, &pki, &store, stop).await;
+    let built = build(options, &backups, &recovery, &pki, &store, stop).await;
     let (restored, summary) = built.map_err(|error| anyhow!("{error:#}\nNothing was changed."))?;
     println!(
         "The backup holds the cluster as of {} (revision {}): {} objects, {} nodes.",
         restored.time, summary.revision, summary.objects, summary.nodes
     );
     summary.volumes.print();
+    recovery.print(&summary.volumes.copies, restored.time);
     if options.dry_run {
         println!("It can be restored. Nothing was changed.");
         return Ok(());
@@ -108,7 +119,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     checked.map_err(|error| anyhow!("{error:#}\nNothing was changed."))?;
     if !options.yes {
         let consequences = "The cluster goes back to that moment: pods that were created later are stopped.\n\
-                            The contents of volumes are not in the backup, and stay as they are.";
+                            Volumes that still have their data keep it as it is.";
         confirm::ask(consequences, stop).await?;
     }
     for dir in install(&data_dir, &pki, &store)? {
@@ -127,6 +138,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
 async fn build(
     options: &Options,
     backups: &Collection,
+    recovery: &Recovery,
     pki: &Path,
     store: &Path,
     stop: &CancellationToken,
@@ -166,7 +178,7 @@ async fn build(
         restore_into(&target, &choice, options.to, Some(bump), &progress, |store| {
             progress::line("Checking the restored objects");
             progress.wait("checking the restored objects");
-            let prepared = state::prepare(store, &decryptor);
+            let prepared = state::prepare(store, &decryptor, recovery);
             if prepared.as_ref().is_err_and(anyhow::Error::is::<state::IncompleteKeys>) {
                 advice = &earlier_keys;
             }

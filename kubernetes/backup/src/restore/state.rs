@@ -12,7 +12,7 @@ use proto::{
 use storage::{LogEntry, Payload, Store};
 use tokio::runtime::Handle;
 
-use super::volumes;
+use super::{recovery::Recovery, volumes};
 use crate::{collection::each_key, history::CLUSTER_KEY};
 
 /// Key prefixes that are deleted.
@@ -46,7 +46,7 @@ pub struct Summary {
 }
 
 /// It blocks.
-pub fn prepare(store: &Store, decryptor: &Decryptor) -> anyhow::Result<Summary> {
+pub fn prepare(store: &Store, decryptor: &Decryptor, recovery: &Recovery) -> anyhow::Result<Summary> {
     let mut summary = Summary { revision: store.revision(), ..Summary::default() };
     let mut has_cluster = false;
     each_key(store, "/registry/", |key, value| {
@@ -78,7 +78,7 @@ pub fn prepare(store: &Store, decryptor: &Decryptor) -> anyhow::Result<Summary> 
             alarm: raised.alarm,
         })
     });
-    let (retains, report) = volumes::protect(store, decryptor)?;
+    let (retains, report) = volumes::protect(store, decryptor, recovery)?;
     summary.volumes = report;
     let applied = store.applied();
     let entries = disarms.chain(deletes).chain(retains).zip(applied.index + 1..).map(|(op, index)| {

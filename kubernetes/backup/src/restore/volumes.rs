@@ -15,6 +15,7 @@ use schema::{Object, ObjectExt as _};
 use storage::Store;
 use tokio::runtime::Handle;
 
+use super::recovery::{Finding, Recovery};
 use crate::{
     collection::each_key,
     history::{
@@ -29,6 +30,7 @@ pub struct Report {
     retained: Vec<String>,
     /// The names of the volumes that the keys of the backup do not decrypt.
     unreadable: Vec<String>,
+    pub copies: Vec<Finding>,
 }
 
 impl Report {
@@ -108,8 +110,8 @@ impl Objects {
     }
 }
 
-/// Returns the writes that stop all removals of data, in the trash too. It blocks.
-pub fn protect(store: &Store, decryptor: &Decryptor) -> anyhow::Result<(Vec<Op>, Report)> {
+/// Returns the writes that stop all removals of data, in the trash too, and that mark volumes for recovery. It blocks.
+pub fn protect(store: &Store, decryptor: &Decryptor, recovery: &Recovery) -> anyhow::Result<(Vec<Op>, Report)> {
     let read = |key: &[u8], value: &[u8]| history::decode(&Handle::current().block_on(decryptor.decrypt(key, value))?);
     let (mut writes, mut report, mut candidates) = (Vec::new(), Report::default(), Vec::new());
     each_key(store, REMOVERS, |key, value| {
@@ -145,6 +147,7 @@ pub fn protect(store: &Store, decryptor: &Decryptor) -> anyhow::Result<(Vec<Op>,
     for (key, stored) in candidates {
         let mut volume = stored.clone();
         request_data(&stored, &mut volume);
+        report.copies.extend(recovery.mark(&mut volume, store, &read, &mut writes)?);
         if objects.would_erase(&stored) {
             let claim = &stored["spec"]["claimRef"];
             report.retained.push(format!("{} ({}/{})", stored.name(), claim.text("/namespace"), claim.text("/name")));

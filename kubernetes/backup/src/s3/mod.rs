@@ -5,11 +5,13 @@
 //! | [`uploaded`] | how a series is stored in a bucket, and its download |
 //! | [`mirror`] | the upload, which only adds |
 //! | [`expiry`] | what is old enough to be deleted |
+//! | [`files`] | what the repositories of volumes need besides |
 //! | [`credentials`], [`connector`] | the client's credentials and TLS |
 
 mod connector;
 mod credentials;
 mod expiry;
+mod files;
 pub(crate) mod mirror;
 pub(crate) mod uploaded;
 
@@ -21,7 +23,6 @@ use cluster_config::options::{
     backup::StorageOptions,
     s3_location::{Location, is_plain_name},
 };
-use futures::TryStreamExt as _;
 use http::Uri;
 use object_store::{
     BackoffConfig, ObjectMeta, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig,
@@ -30,7 +31,10 @@ use object_store::{
 };
 
 use self::connector::Connector;
-pub use self::expiry::Retention;
+pub use self::{expiry::Retention, files::TooLarge};
+
+/// The directory beside the series that has the repositories of volumes.
+pub const VOLUMES: &str = "volumes";
 
 const RETRY: RetryConfig = RetryConfig {
     backoff: BackoffConfig { init_backoff: Duration::from_millis(200), max_backoff: Duration::from_secs(5), base: 2.0 },
@@ -48,7 +52,7 @@ pub trait Objects {
     async fn create(&self, name: &str, bytes: Bytes) -> anyhow::Result<bool>;
     async fn get(&self, name: &str) -> anyhow::Result<Bytes>;
     async fn delete(&self, name: &str) -> anyhow::Result<()>;
-    /// All objects, except those with names that Rudder never gives.
+    /// All objects, except those in [`VOLUMES`] and those with names that Rudder never gives.
     async fn list(&self) -> anyhow::Result<Vec<Listed>>;
 }
 
@@ -111,13 +115,23 @@ impl Bucket {
         Path::from(format!("{}{name}", self.prefix))
     }
 
+    fn listed(&self, objects: &[ObjectMeta]) -> Vec<Listed> {
+        let listed = objects.iter().filter_map(|object| {
+            let name = object.location.as_ref().strip_prefix(&self.prefix)?;
+            let (bytes, modified) = (object.size, object.last_modified.timestamp());
+            name.split('/').all(is_plain_name).then(|| Listed { name: name.to_owned(), bytes, modified })
+        });
+        listed.collect()
+    }
+
     async fn write(&self, name: &str, bytes: Bytes, mode: PutMode) -> anyhow::Result<bool> {
         match self.store.put_opts(&self.path(name), bytes.clone().into(), mode.into()).await {
             Ok(_) => Ok(true),
             Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
             // Any web server may answer with 200, so the object is read back.
             Err(error) if error.to_string().contains(NO_ETAG) => {
-                ensure!(self.get(name).await? == bytes, "{} does not answer like an S3 server", self.host);
+                let stored = self.read(name, None, bytes.len() as u64).await?;
+                ensure!(stored == Some(bytes), "{} does not answer like an S3 server", self.host);
                 Ok(true)
             }
             Err(error) => Err(self.explain(error)),
@@ -160,14 +174,11 @@ impl Objects for Bucket {
     }
 
     async fn list(&self) -> anyhow::Result<Vec<Listed>> {
-        let objects: Vec<ObjectMeta> =
-            self.store.list(Some(&self.path(""))).try_collect().await.map_err(|error| self.explain(error))?;
-        let listed = objects.iter().filter_map(|object| {
-            let name = object.location.as_ref().strip_prefix(&self.prefix)?;
-            let (bytes, modified) = (object.size, object.last_modified.timestamp());
-            name.split('/').all(is_plain_name).then(|| Listed { name: name.to_owned(), bytes, modified })
-        });
-        Ok(listed.collect())
+        let (dirs, mut objects) = self.children("").await?;
+        for dir in dirs.iter().filter(|dir| *dir != VOLUMES && is_plain_name(dir)) {
+            objects.extend(self.list_below(&format!("{dir}/")).await?);
+        }
+        Ok(objects)
     }
 }
 
@@ -200,4 +211,4 @@ fn origin(url: &str) -> Option<(&'static str, String)> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -1,5 +1,5 @@
 #[path = "../../../rudder/tests/servers/backups/s3_mock.rs"]
-mod s3_mock;
+pub mod s3_mock;
 
 use std::{fs, sync::Arc};
 
@@ -70,6 +70,18 @@ async fn objects_are_created_once_and_listed_in_pages() {
         let listed: Vec<String> = bucket.list().await.unwrap().into_iter().map(|object| object.name).collect();
         assert_eq!(listed, names[1..]);
     }
+}
+
+#[tokio::test]
+async fn the_files_of_volumes_are_not_listed_with_the_series() {
+    let (bucket, server) = serve("s3://bucket/p").await;
+    for name in (0..30).map(|number| format!("volumes/v/{number}")).chain(["series/a".into(), "z/a".into()]) {
+        bucket.put(&name, "text".into()).await.unwrap();
+    }
+    server.lock().requests = 0;
+    let listed: Vec<String> = bucket.list().await.unwrap().into_iter().map(|object| object.name).collect();
+    assert_eq!(listed, ["series/a", "z/a"]);
+    assert_eq!(server.lock().requests, 3);
 }
 
 #[tokio::test]

@@ -177,6 +177,11 @@ impl DataDir {
         self.0.join("backup-series")
     }
 
+    /// Has the master keys of the volumes' repositories that this server has opened.
+    pub fn volume_keys(&self) -> PathBuf {
+        self.0.join("volume-keys")
+    }
+
     /// Exists while `rudder restore` replaces the store and the keys, and keeps the server from starting.
     pub fn restore_marker(&self) -> PathBuf {
         self.0.join("restoring")

@@ -47,6 +47,8 @@ pub fn remove_data(data_dir: &DataDir) -> anyhow::Result<()> {
         entries(pki)?.iter().filter(is_ours).try_for_each(|file| files::remove(file))?;
         remove_if_empty(pki);
     }
+    entries(&data_dir.volume_keys())?.iter().try_for_each(|file| files::remove(file))?;
+    remove_if_empty(&data_dir.volume_keys());
     data_dir.files().iter().try_for_each(|file| remove(file))?;
     Ok(())
 }

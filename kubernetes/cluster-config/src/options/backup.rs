@@ -33,6 +33,10 @@ pub struct Options {
     #[arg(long, env = "RUDDER_BACKUP_S3_INTERVAL", default_value = "1m", value_parser = interval)]
     pub backup_s3_interval: Duration,
 
+    /// How often each local volume is copied to --backup-s3, or else to --backup-dir if that is given; 0 turns it off.
+    #[arg(long, env = "RUDDER_BACKUP_VOLUMES_INTERVAL", default_value = "1h", value_parser = volumes_interval)]
+    pub backup_volumes_interval: Duration,
+
     #[command(flatten)]
     pub storage: StorageOptions,
 }
@@ -97,4 +101,9 @@ fn size(text: &str) -> Result<u64, &'static str> {
 
 fn interval(text: &str) -> Result<Duration, &'static str> {
     flags::duration(text).filter(|time| time.as_secs() >= 1).ok_or("at least 1s, as in 30s or 5m")
+}
+
+fn volumes_interval(text: &str) -> Result<Duration, &'static str> {
+    let is_valid = |time: &Duration| time.is_zero() || (1..=366 * 86_400).contains(&time.as_secs());
+    flags::duration(text).filter(is_valid).ok_or("0, or between 1s and a year, as in 15m or 6h")
 }

@@ -22,6 +22,7 @@ use node_agent::node::{Clients, Node};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
+pub use crate::election::Leadership;
 use crate::{
     api_server,
     election::Candidate,
@@ -58,7 +59,8 @@ fn server_names(store: client::Client) -> manifests::ListServers {
     })
 }
 
-/// Starts the control plane and the local node. `setup` is the client that may write the add-on objects.
+/// Starts the control plane and the local node. `setup` is the client that may write the add-on objects. Returns
+/// the leadership under which Rudder's own controllers run.
 pub fn start(
     supervisor: &mut Supervisor,
     options: &ClusterOptions,
@@ -67,7 +69,7 @@ pub fn start(
     credentials: &Credentials,
     setup: &Client,
     (servers, pages, store): (Servers, &Pages, &client::Client),
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Leadership> {
     let manager = loopback.client(CONTROLLER_MANAGER, &[])?.with_user_agent("kube-controller-manager").with_metrics();
     monitoring::CONTROLLER_MANAGER.serve(supervisor, pages, &manager);
     let address = servers.own().context("the API server advertises no address")?;
@@ -206,5 +208,5 @@ pub fn start(
         let run = move |stop| load_balancers::run(client.clone(), store.clone(), node.clone(), port, stop);
         parts.switch(BuiltIn::LoadBalancer, run, move || remove::load_balancer(remover.clone()))(stop)
     });
-    Ok(())
+    Ok(singletons)
 }

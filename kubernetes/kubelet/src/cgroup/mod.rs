@@ -12,6 +12,7 @@
 
 pub mod activity;
 mod dbus;
+mod freezer;
 mod huge_pages;
 pub mod pressure;
 mod reconcile;

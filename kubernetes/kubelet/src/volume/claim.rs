@@ -15,6 +15,8 @@ const LOCAL_PATH: &str = "rudder.io/local-path";
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// The local-path provisioner's record of whether a volume's directory has been created.
 const DIRECTORY: &str = "rudder.io/directory";
+/// While a local-path volume has this annotation, it is not set up for a pod that has not started. The value says why.
+pub const HOLD_ANNOTATION: &str = "rudder.io/hold";
 pub(super) const GID_ANNOTATION: &str = "pv.beta.kubernetes.io/gid";
 /// The older form of `spec.mountOptions`. The annotation takes precedence.
 const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";

@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
 
 use std::{
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -45,6 +46,17 @@ pub fn users(options: &Options, volume: &str) -> Vec<String> {
         parents.any(|parent| directories::entries(&parent).any(|entry| entry.file_name() == volume))
     };
     directories::pod_uids_on_disk(options).into_iter().filter(is_user).collect()
+}
+
+/// The uids of the pods that have a marker for the PersistentVolume. Unlike [`users`], it takes no error for absence.
+pub fn registered(options: &Options, volume: &str) -> io::Result<Vec<String>> {
+    let mut found = Vec::new();
+    for uid in directories::names(&options.root_dir.join("pods"))? {
+        if directories::names(&pod_directory(options, &uid).join(MARKERS))?.iter().any(|name| name == volume) {
+            found.push(uid);
+        }
+    }
+    Ok(found)
 }
 
 fn has_other_user(request: &Request) -> bool {

@@ -7,10 +7,10 @@ use std::{fs, io, os::unix::fs::PermissionsExt, path::Path};
 
 use tracing::warn;
 
-use super::{Error, Request, claim::Persistent, directories, in_use, mounter, trash};
+use super::{Error, Request, claim::Persistent, directories, in_use, mounter, trash, workspace};
 use crate::{blocking, tree::at};
 
-const OWNER_ONLY: u32 = 0o700;
+pub const OWNER_ONLY: u32 = 0o700;
 
 /// Takes the volume's directory from the trash, or creates it unless it has existed before. Returns whether it is new.
 pub fn ensure_directory(request: &Request, persistent: &Persistent, path: &Path) -> Result<bool, Error> {
@@ -24,12 +24,17 @@ pub fn ensure_directory(request: &Request, persistent: &Persistent, path: &Path)
     }
     if let Some(parent) = path.parent() {
         trash::learn(parent);
-        parent.parent().map_or(Ok(false), |above| directories::create(above, directories::PUBLIC))?;
-        directories::create(parent, OWNER_ONLY)?;
-        restrict_parent(parent, request.first_use)?;
+        create_root(parent, request.first_use)?;
     }
     // The claim's pods need not run as root.
     Ok(!has_existed && directories::create(path, 0o777)?)
+}
+
+/// Creates the parent of volumes if it is missing, and keeps the machine's users out of it.
+pub fn create_root(root: &Path, warn_if_open: bool) -> io::Result<()> {
+    root.parent().map_or(Ok(false), |above| directories::create(above, directories::PUBLIC))?;
+    directories::create(root, OWNER_ONLY)?;
+    restrict_parent(root, warn_if_open)
 }
 
 /// Whether `fsGroup` is due for a writable claim. It is applied only once, not again after a reboot, so the pod waits
@@ -57,7 +62,7 @@ fn restrict_parent(parent: &Path, warn_if_open: bool) -> io::Result<()> {
     let is_default = parent == Path::new(trash::DEFAULT_ROOT) && !parent.is_symlink();
     let mode = fs::metadata(parent).map_err(at(parent))?.permissions().mode();
     // The sticky bit marks a directory for everyone, such as /tmp, even while it is empty.
-    let is_own = |name: &str| name.starts_with("pvc-") || name == trash::NAME;
+    let is_own = |name: &str| name.starts_with("pvc-") || name == trash::NAME || name == workspace::NAME;
     let is_dedicated =
         || mode & 0o1000 == 0 && directories::holds_only(parent, |entry| is_own(&entry.file_name().to_string_lossy()));
     if mode & 0o077 != 0 && (is_default || is_dedicated()) {

@@ -7,6 +7,7 @@
 //! | `config_map`, `secret`, `downward_api`, `projected` | the types that project API data into files |
 //! | `empty_dir`, `host_path`, `local`, `nfs` | the types that are a directory or a mount |
 //! | `local_path`, `trash` | creates the directories of the default class's volumes; keeps those of deleted ones for a time |
+//! | `workspace`, `gate` | restores such a directory; holds back starts and probes during a copy |
 //! | `csi` | volumes of CSI drivers |
 //! | `flex` | volumes of FlexVolume drivers |
 //! | `scsi` | iscsi and fc volumes |
@@ -32,6 +33,7 @@ mod error;
 pub mod expansion;
 pub mod files;
 pub mod flex;
+pub mod gate;
 mod host_path;
 pub mod image;
 pub mod in_use;
@@ -53,6 +55,7 @@ mod teardown;
 mod tests;
 pub mod trash;
 pub mod usage;
+pub mod workspace;
 
 pub use directories::pod_uids_on_disk;
 pub use error::Error;

@@ -13,7 +13,7 @@
 use std::{
     collections::{BTreeSet, HashMap},
     fs, io,
-    os::unix::fs::MetadataExt,
+    os::unix::fs::{DirBuilderExt, MetadataExt},
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
@@ -36,6 +36,8 @@ pub const ROOTS_FILE: &str = "local-path-roots";
 /// Where the default storage class keeps its volumes.
 pub const DEFAULT_ROOT: &str = "/var/lib/rudder/volumes";
 const REMOVING: &str = "removing.";
+/// Ends the name of an entry whose volume has gone on with another directory, after a move or a restore.
+const SUPERSEDED: &str = ".superseded";
 
 const PERIOD: Duration = Duration::from_secs(10);
 /// A root that cannot be listed in this time is skipped.
@@ -88,13 +90,39 @@ pub fn learn(root: &Path) {
     }
 }
 
+/// All known parents of local-path volumes.
+pub fn roots() -> Vec<PathBuf> {
+    ROOTS.lock().iter().cloned().chain([DEFAULT_ROOT.into()]).collect()
+}
+
+/// Moves a superseded directory of a volume into the trash, as that volume's newest entry. It blocks.
+pub fn put(path: &Path, retention: Duration) -> io::Result<()> {
+    let (Some(root), Some(volume)) = (path.parent(), path.file_name()) else { return Ok(()) };
+    create_private(root, NAME)?;
+    let prefix = format!("{}.", volume.to_string_lossy());
+    let earlier = list(root)?.into_iter().filter(|entry| entry.name.starts_with(&prefix));
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let time = earlier.map(|entry| entry.time.as_secs().saturating_add(1)).fold(now, u64::max);
+    fs::rename(path, root.join(NAME).join(format!("{prefix}{time}.{}{SUPERSEDED}", retention.as_secs())))
+        .map_err(at(path))
+}
+
 /// Moves the missing directory of a volume back, if the trash has it. It blocks.
 pub fn restore(path: &Path) -> io::Result<()> {
+    restore_if(path, |_| true)
+}
+
+/// Like [`restore`], but leaves what [`put`] has moved.
+pub fn restore_unless_superseded(path: &Path) -> io::Result<()> {
+    restore_if(path, |entry| !entry.name.ends_with(SUPERSEDED))
+}
+
+fn restore_if(path: &Path, is_wanted: fn(&Entry) -> bool) -> io::Result<()> {
     let (Some(root), Some(volume)) = (path.parent(), path.file_name()) else { return Ok(()) };
     let prefix = format!("{}.", volume.to_string_lossy());
     let own = list(root)?.into_iter().filter(|entry| !entry.is_removing && entry.name.starts_with(&prefix));
     // The entry is chosen first, because another pod may move it back at the same time.
-    match own.max_by_key(|entry| entry.time) {
+    match own.max_by_key(|entry| entry.time).filter(is_wanted) {
         Some(entry) if !path.try_exists().map_err(at(path))? => rename(&entry.path(), path).map(drop),
         _ => Ok(()),
     }
@@ -145,19 +173,34 @@ fn is_nearly_full(disk: Disk) -> bool {
     is_short(disk.available, disk.capacity) || is_short(disk.inodes_free, disk.inodes)
 }
 
-/// A link, a mount or another user's directory is no trash.
-fn list(root: &Path) -> io::Result<Vec<Entry>> {
-    let trash = root.join(NAME);
+/// Whether the root has a directory of this name that is no link, no mount and not another user's.
+pub fn is_private(root: &Path, name: &str) -> io::Result<bool> {
+    let path = root.join(name);
     let parent = match open_directory(root) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         opened => opened?,
     };
-    let opened = match open_child(&parent, NAME.as_ref()) {
-        Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(Vec::new()),
-        opened => opened.map_err(at(&trash))?,
+    let opened = match open_child(&parent, name.as_ref()) {
+        Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(false),
+        opened => opened.map_err(at(&path))?,
     };
-    let is_own = fs::symlink_metadata(&trash).map_err(at(&trash))?.uid() == rustix::process::geteuid().as_raw();
-    if !is_own || mount_id(&opened).map_err(at(&trash))? != mount_id(&parent).map_err(at(root))? {
+    let is_own = fs::symlink_metadata(&path).map_err(at(&path))?.uid() == rustix::process::geteuid().as_raw();
+    Ok(is_own && mount_id(&opened).map_err(at(&path))? == mount_id(&parent).map_err(at(root))?)
+}
+
+/// Creates a directory for which [`is_private`] holds, unless it exists.
+pub fn create_private(root: &Path, name: &str) -> io::Result<()> {
+    let path = root.join(name);
+    match fs::DirBuilder::new().mode(0o700).create(&path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(at(&path)(error)),
+        _ if is_private(root, name)? => Ok(()),
+        _ => Err(at(&path)(io::Error::other("it is a link, a mount point or another user's; remove it"))),
+    }
+}
+
+fn list(root: &Path) -> io::Result<Vec<Entry>> {
+    let trash = root.join(NAME);
+    if !is_private(root, NAME)? {
         return Ok(Vec::new());
     }
     let mut entries = Vec::new();
@@ -169,8 +212,7 @@ fn list(root: &Path) -> io::Result<Vec<Entry>> {
 
 /// The entries of the trash directories that respond and that `is_wanted` accepts.
 async fn list_all(is_wanted: impl Fn(&Path) -> bool + Clone + Send + 'static) -> Vec<Entry> {
-    let roots: Vec<PathBuf> = ROOTS.lock().iter().cloned().chain([DEFAULT_ROOT.into()]).collect();
-    let lists = roots.into_iter().zip(std::iter::repeat(is_wanted)).map(|(root, is_wanted)| async move {
+    let lists = roots().into_iter().zip(std::iter::repeat(is_wanted)).map(|(root, is_wanted)| async move {
         let trash = root.join(NAME);
         let work = move || if is_wanted(&root.join(NAME)) { list(&root) } else { Ok(Vec::new()) };
         let listed = timeout(LIST_TIMEOUT, blocking::on_path(&trash, work)).await;

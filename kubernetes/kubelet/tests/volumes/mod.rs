@@ -3,6 +3,7 @@
 //! The machine has what makes volumes hard: a kubelet directory that is a symbolic link, shared mounts as under
 //! systemd, a strict umask, and what an earlier release has left.
 
+mod backups;
 mod csi;
 mod flex;
 mod iscsi;
@@ -19,7 +20,7 @@ use std::{
 };
 
 use futures::{FutureExt, future::LocalBoxFuture};
-use kubelet::Options;
+use kubelet::{Images, LocalVolumes, Options};
 use schema::{Object, ObjectExt};
 use serde_json::json;
 use testkit::image;
@@ -91,6 +92,9 @@ async fn run() {
         flex::a_faulty_driver_affects_only_its_own_pods,
         flex::what_a_driver_leaves_behind_is_not_deleted,
     );
+    backups::a_pod_is_frozen_for_a_capture_and_always_thawed(&api, &kubelet).await;
+    backups::hooks_surround_a_capture(&api, &kubelet).await;
+    backups::a_held_volume_is_mounted_after_its_restore(&api, &kubelet).await;
     retried.await.unwrap();
     stalls::a_stalled_share_holds_up_only_its_own_pods(&api, &mut kubelet).await;
     stalls::a_shutdown_unmounts_before_it_stops_the_driver(&api, &mut kubelet).await;
@@ -135,6 +139,7 @@ fn options() -> Options {
 }
 
 struct Kubelet {
+    volumes: LocalVolumes,
     stop: CancellationToken,
     running: JoinHandle<Result<(), kubelet::Error>>,
 }
@@ -145,8 +150,10 @@ impl Kubelet {
     }
 
     fn with_options(api: &Api, options: Options) -> Self {
-        let stop = CancellationToken::new();
-        Self { running: tokio::spawn(kubelet::run(api.client(), options, stop.clone())), stop }
+        let (volumes, stop) = (LocalVolumes::default(), CancellationToken::new());
+        let kubelet =
+            kubelet::run_with_volumes(api.client(), options, None, Images::default(), volumes.clone(), stop.clone());
+        Self { volumes, running: tokio::spawn(kubelet), stop }
     }
 
     async fn stop(&mut self) {

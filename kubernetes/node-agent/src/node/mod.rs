@@ -28,7 +28,7 @@ use host::{
 use network::{NodeNetwork, policies::PodSource};
 use tokio_util::sync::CancellationToken;
 
-use crate::{built_ins::BuiltIns, keys::run_kubelet, wireguard};
+use crate::{built_ins::BuiltIns, keys::run_kubelet, volumes, wireguard};
 
 #[derive(Clone)]
 pub struct Node {
@@ -182,11 +182,21 @@ impl Node {
         let remove = move || ingress::node::disable(client.clone(), name.clone());
         supervisor.spawn("ingress proxy", built_ins.switch(BuiltIn::Ingress, run, remove));
 
+        let local_volumes = kubelet::LocalVolumes::default();
+        let (client, of_kubelet) = (node.clone(), local_volumes.clone());
+        supervisor.spawn("volumes", move |stop| {
+            let tasks = stop.run_until_cancelled_owned(volumes::run(client.clone(), of_kubelet.clone()));
+            // Starting a worker waits for the node's disk.
+            isolation::run(tasks.map(|_| anyhow::Ok(())))
+        });
+
         let extension = self.kubelet_extension.clone();
         supervisor.spawn("kubelet", move |stop| {
             let (client, extension, images) = (node.clone(), extension.clone(), images.clone());
+            let volumes = local_volumes.clone();
             run_kubelet(credentials.clone(), kubelet.clone(), stop, move |options, stop| {
-                isolation::run(kubelet::run_extended(client.clone(), options, extension.clone(), images.clone(), stop))
+                let (client, extension, images) = (client.clone(), extension.clone(), images.clone());
+                isolation::run(kubelet::run_with_volumes(client, options, extension, images, volumes.clone(), stop))
             })
         });
         Ok(())

@@ -1,7 +1,7 @@
-//! `rudder backup`, `rudder restore`, `rudder history` and `rudder undelete`.
+//! `rudder backup`, `rudder restore`, `rudder history`, `rudder undelete` and `rudder volume`.
 
 use anyhow::Context as _;
-use backup::{history, inspect, restore};
+use backup::{history, inspect, restore, volumes};
 use clap::Subcommand;
 use tokio_util::sync::CancellationToken;
 
@@ -16,6 +16,9 @@ pub enum Command {
     History(history::show::Options),
     /// Brings back a deleted object, or a namespace with its objects.
     Undelete(history::undelete::Options),
+    /// Lists, backs up, restores and moves the data of claims.
+    #[command(subcommand)]
+    Volume(volumes::commands::Command),
 }
 
 impl Command {
@@ -26,6 +29,7 @@ impl Command {
                 Self::Restore(options) => restore::run(&options, &stop).await,
                 Self::History(options) => history::show::run(&options, &stop).await,
                 Self::Undelete(options) => history::undelete::run(&options, &stop).await,
+                Self::Volume(command) => command.run(&stop).await,
             }
         };
         stop.run_until_cancelled(command).await.context("interrupted")?

@@ -94,6 +94,8 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
         remove_node(node, &kubelet).await?;
     }
     let trash = Path::new(VOLUMES).join(".trash");
+    // It has only unfinished restores, and the records of finished ones.
+    kubelet::remove_tree(&Path::new(VOLUMES).join(".backup"))?;
     if options.volumes {
         volumes.iter().chain([&trash]).try_for_each(|volume| kubelet::remove_tree(volume))?;
     } else if !volumes.is_empty() {

@@ -29,6 +29,8 @@ mod status;
 mod traffic;
 mod upgrade;
 #[cfg(feature = "embedded-store")]
+mod volume_backups;
+#[cfg(feature = "embedded-store")]
 mod volumes;
 mod why;
 
@@ -57,6 +59,7 @@ fn main() -> ExitCode {
             traffic::addresses::pool_addresses_move_and_dns_settings_reach_workers,
             traffic::addresses::the_pool_skips_the_virtual_ip_and_survives_its_leader,
             traffic::pods_do_not_notice_that_rudder_is_away,
+            volume_backups::a_claim_is_backed_up_moved_and_restored_on_a_new_machine,
             backups::one_server_has_history_undelete_and_restore,
             backups::a_restore_keeps_volumes_and_undelete_follows_it,
             backups::a_lost_cluster_returns_from_s3_and_its_worker_follows,

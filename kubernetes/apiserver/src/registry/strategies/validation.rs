@@ -9,7 +9,7 @@ use schema::{
 
 use super::{
     certificate_signing_request, custom_resource_definition::has_valid_ca_bundle, device_selectors, policy_params,
-    resource_claim, tls_secret,
+    resource_claim, tls_secret, volume,
 };
 use crate::{
     admission::template,
@@ -80,6 +80,7 @@ fn check(call: &WriteContext<'_>, new: &Object, old: Option<&Object>) -> Result<
         }
         ("flowcontrol.apiserver.k8s.io", "") => faults.extend(flow_control::changed_mandatory(change.new)),
         ("resource.k8s.io", "") => faults.extend(device_selectors::compile_errors(info, change.new, change.old)),
+        ("", "") if info.plural == "persistentvolumes" => volume::allow_transfer(change.new, change.old, &mut faults),
         _ => {}
     }
     if !call.registry.config.allow_privileged && subresource != "status" {

@@ -24,6 +24,17 @@ pub fn status(old: &Object, new: &mut Object) {
     }
 }
 
+/// Drops the error for a changed `nodeAffinity` of a local-path volume that Rudder moves or restores. The affinity keeps
+/// pods off the volume meanwhile, and so must change in the same write as the transfer's state.
+pub fn allow_transfer(new: &Object, old: Option<&Object>, faults: &mut Vec<schema::Cause>) {
+    let is_local_path =
+        |old: &&Object| old.annotation("pv.kubernetes.io/provisioned-by") == Some("rudder.io/local-path");
+    let has_transfer = |volume: &Object| volume.annotation("rudder.io/transfer").is_some();
+    if old.filter(is_local_path).is_some_and(|old| has_transfer(old) || has_transfer(new)) {
+        faults.retain(|fault| fault.field != "nodeAffinity");
+    }
+}
+
 /// Prepares a claim: sets the initial phase and keeps `dataSource` and `dataSourceRef` in sync.
 pub fn claim(config: &Config, claim: &mut Object, old: Option<&Object>) {
     if old.is_none() {
@@ -53,5 +64,39 @@ pub fn claim(config: &Config, claim: &mut Object, old: Option<&Object>) {
     }
     if let Some(fields) = spec.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use schema::validate::Change;
+
+    use super::*;
+
+    #[test]
+    fn only_a_transfer_of_a_local_path_volume_changes_its_node_affinity() {
+        let volume = |provisioner: &str, has_transfer: bool, node: &str| {
+            let mut annotations = json!({"pv.kubernetes.io/provisioned-by": provisioner});
+            if has_transfer {
+                annotations["rudder.io/transfer"] = "{}".into();
+            }
+            let term =
+                json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
+            let spec = json!({
+                "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "local": {"path": "/data"},
+                "persistentVolumeReclaimPolicy": "Retain", "volumeMode": "Filesystem",
+                "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
+            });
+            json!({"metadata": {"name": "v", "resourceVersion": "1", "annotations": annotations}, "spec": spec})
+        };
+        let is_allowed = |provisioner: &str, before: bool, after: bool| {
+            let (old, new) = (volume(provisioner, before, "a"), volume(provisioner, after, "b"));
+            let resource = schema::resource("", "v1", "persistentvolumes").unwrap();
+            let mut faults = Change { resource, subresource: "", new: &new, old: Some(&old) }.validate();
+            allow_transfer(&new, Some(&old), &mut faults);
+            faults.is_empty()
+        };
+        assert!(is_allowed("rudder.io/local-path", true, false) && is_allowed("rudder.io/local-path", false, true));
+        assert!(!is_allowed("rudder.io/local-path", false, false) && !is_allowed("example.com/other", true, true));
     }
 }

@@ -40,6 +40,8 @@ pub enum Data {
     Retained,
     /// In a dry run: only the node knows whether its trash still has the data.
     Trashed,
+    /// The data has left the trash, and the node restores the copy of this time.
+    FromCopy(String),
     /// The claim has its volume, but for this reason the node has not shown the data.
     NotFound(String),
     /// A claim of that name exists with another volume.
@@ -76,6 +78,7 @@ impl Data {
             Self::Reserved => format!("with its volume {name}"),
             Self::Retained => format!("its volume {name} keeps its data, with the reclaim policy Retain"),
             Self::Trashed => format!("with its volume {name} if that is still in the trash, or else with an EMPTY one"),
+            Self::FromCopy(time) => format!("its volume {name} has left the trash, and gets its COPY of {time}"),
             Self::NotFound(reason) => format!("the data of its volume {name} was NOT found: {reason}"),
             Self::Displaced { is_trashed } => format!(
                 "it does NOT have its former volume {name}, which {}: to get that back, stop the claim's pods, delete \
@@ -141,7 +144,7 @@ pub async fn secure(
         match written {
             Err(error) if error.is_conflict() || error.is_already_exists() || error.is_not_found() => {}
             Ok(volume) if data == Data::Reserved || data == Data::Trashed => {
-                return trash::outcome(client, volume).await;
+                return trash::outcome(client, past, volume).await;
             }
             written => return Ok(written.map(|_| data)?),
         }

@@ -5,9 +5,12 @@ use std::collections::HashSet;
 use anyhow::{bail, ensure};
 use schema::{Object, ObjectExt as _};
 
-use crate::history::{
-    kinds::{built_in, group_version},
-    volumes::{is_remover, request_data},
+use crate::{
+    history::{
+        kinds::{built_in, group_version},
+        volumes::{is_remover, request_data},
+    },
+    volumes::state::{self, Volume},
 };
 
 /// Holds the uid that an object had, so that a repeated command and the object's dependents recognize it.
@@ -158,6 +161,7 @@ pub fn manifest(stored: &Object) -> Object {
         "PersistentVolume" => {
             remove(&mut object, "/spec/claimRef", &["uid", "resourceVersion"]);
             request_data(stored, &mut object);
+            state::edit(&mut object, Volume::forget_work);
         }
         _ => {}
     }

@@ -11,9 +11,16 @@ use schema::{Object, ObjectExt as _};
 use tokio::time::{Instant, timeout_at};
 
 use super::{apply::find, claims::Data};
-use crate::history::{
-    past::Past,
-    volumes::{REMOVERS, REQUESTED, RESTORE, has_delete_policy},
+use crate::{
+    history::{
+        past::Past,
+        volumes::{REMOVERS, REQUESTED, RESTORE, has_delete_policy},
+    },
+    volumes::{
+        commands::update,
+        copies::Copies,
+        state::{self, Kind, Transfer, Volume, token},
+    },
 };
 
 /// The value of [`RESTORE`] if the node has neither the directory nor an entry for it in its trash.
@@ -62,7 +69,7 @@ pub async fn wait_until_deleted(client: &Client, volume: &Object) -> anyhow::Res
 }
 
 /// Waits for the answer to a volume's [`RESTORE`] request, if it has one. A request that the node does not answer stays.
-pub async fn outcome(client: &Client, mut volume: Object) -> anyhow::Result<Data> {
+pub async fn outcome(client: &Client, past: &Past, mut volume: Object) -> anyhow::Result<Data> {
     let (node, deadline) =
         (volume.annotation("rudder.io/node").unwrap_or_default().to_owned(), Instant::now() + TIMEOUT);
     let [mut volume_changes, mut node_changes] = [(PERSISTENT_VOLUMES, volume.name()), (NODES, node.as_str())]
@@ -78,6 +85,11 @@ pub async fn outcome(client: &Client, mut volume: Object) -> anyhow::Result<Data
         let _ = timeout_at(deadline, changed).await;
         volume = client.get(&PERSISTENT_VOLUMES, "", volume.name()).await?;
     }
+    if volume.annotation(RESTORE) == Some(GONE)
+        && let Some(data) = restore_copy(client, past, &volume).await?
+    {
+        return Ok(data);
+    }
     if is_useless(&volume) {
         client.delete(&PERSISTENT_VOLUMES, "", volume.name(), &DeleteOptions::default()).await?;
         // It is reserved for the claim, which is to get a new one.
@@ -89,4 +101,26 @@ pub async fn outcome(client: &Client, mut volume: Object) -> anyhow::Result<Data
         Some(GONE) => Data::NotFound(format!("it is gone from node {node}")),
         Some(error) => Data::NotFound(format!("{} (node {node}); the same command looks again", error.escape_debug())),
     })
+}
+
+/// Has the volume's node restore the newest copy, if there is one. Its pods wait for the directory meanwhile.
+async fn restore_copy(client: &Client, past: &Past, stored: &Object) -> anyhow::Result<Option<Data>> {
+    let Some(volume) = state::edit(&mut stored.clone(), |volume| volume.clone()) else { return Ok(None) };
+    let copies = Copies::open(&past.source)?;
+    ensure!(
+        copies.has_target() || volume.backups.last.is_none(),
+        "its volume {} has left the trash, but has a copy: give --backup-dir or --backup-s3",
+        volume.name
+    );
+    let Some(copy) = copies.of(&volume.name).await?.pop() else { return Ok(None) };
+    let begin = |volume: &mut Volume| {
+        if volume.transfer.is_none() {
+            let kind = Kind::Recovery { revision: 0, grace_seconds: None };
+            volume.set_repository(Some(copy.repository.clone()));
+            volume.begin(Transfer::new(token(), kind, volume.home.clone(), Some(copy.snapshot.clone())));
+        }
+        Ok(())
+    };
+    update(client, &volume.name, begin).await?;
+    Ok(Some(Data::FromCopy(schema::time::format(copy.time))))
 }

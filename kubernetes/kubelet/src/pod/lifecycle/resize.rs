@@ -23,6 +23,7 @@ use crate::{
         observed::{Observed, RuntimeState},
     },
     spec::{self, resources},
+    volume::gate,
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -157,6 +158,7 @@ async fn actuate(
         let result = if restarts {
             state.replaced.insert(id.clone());
             let message = format!("Container {name} resize requires restart");
+            let _stopping = gate::stop(&pod.metadata.uid).await;
             stop::container(host, pod, id, name, observed.pod_address(), &message, StopReason::Changed).await
         } else {
             host.runtime.update_resources(id, cri_config::resources::on_node(host, pod, container)).await

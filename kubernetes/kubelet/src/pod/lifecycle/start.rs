@@ -28,7 +28,7 @@ use crate::{
     runtime::{RpcError, cri, labels, observed::Observed},
     spec::{self, Role, references::References},
     time::Time,
-    volume::{Volumes, directories, manager},
+    volume::{self, Volumes, directories, manager},
 };
 
 /// The wait after an error that may be temporary, such as a missing ConfigMap or a busy runtime.
@@ -111,7 +111,7 @@ pub async fn container(
     host: &Host,
     pod: &Pod,
     observed: &Observed,
-    volumes: &Volumes,
+    pod_volumes: &volumes::PodVolumes,
     name: &str,
     state: &mut WorkerState,
 ) -> Result<(), SyncError> {
@@ -134,7 +134,8 @@ pub async fn container(
     let request = image::Request { container: name, image: &container.image, policy: &container.image_pull_policy };
     let image = image::ensure(host, pod, &request, &sandbox_config, state).await;
     let image = image.inspect_err(|error| record_failure(&error.reason))?;
-    let volumes = volumes::with_image_volumes(host, pod, container, volumes, &sandbox_config, state).await?;
+    let volumes =
+        volumes::with_image_volumes(host, pod, container, &pod_volumes.mounted, &sandbox_config, state).await?;
 
     if let Some(gate) = host.options.network_gate.as_ref().filter(|_| !pod.spec.host_network) {
         gate.pass(pod, &sandbox.addresses).await.map_err(|error| failed("NetworkNotReady", &error))?;
@@ -146,6 +147,7 @@ pub async fn container(
     let config = config.map_err(|error| failed(CONFIG_ERROR, &error))?;
     let (log, signal) = (log_directory.join(&config.log_path), config.stop_signal);
 
+    let _starting = volume::gate::start(pod.uid(), &pod_volumes.local_path_volumes()).await;
     // The runtime reports a start that is cancelled halfway as a failure of the container, with exit code 128.
     let uninterruptible = state.uninterruptible.lock().await;
     let created = host.runtime.create_container(&sandbox.id, config, sandbox_config).await;

@@ -36,6 +36,7 @@ use crate::{
     spec,
     termination::Termination,
     time::Time,
+    volume::gate,
 };
 
 /// The wait after the runtime failed to remove a container or a sandbox.
@@ -45,6 +46,8 @@ const INITIAL_MOUNT_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_MOUNT_BACKOFF: Duration = Duration::from_secs(122);
 /// An orphan frees its volumes within its grace period, and a longer backoff would add to the outage.
 const ORPHAN_MOUNT_BACKOFF: Duration = Duration::from_secs(4);
+/// A hold that is lifted without a restore on this node wakes no pod.
+const HELD_MOUNT_BACKOFF: Duration = Duration::from_secs(16);
 /// The jittered period, in seconds, in which the files in volumes are updated.
 const RESYNC_SECONDS: std::ops::Range<u64> = 60..90;
 
@@ -74,6 +77,8 @@ pub struct Worker {
     last_resync: Time,
     next_resync: Time,
     mount_backoff: Duration,
+    /// Changes when a volume's directory has been restored.
+    arrivals: watch::Receiver<()>,
 }
 
 impl Worker {
@@ -91,6 +96,7 @@ impl Worker {
             last_resync: Time::now(),
             next_resync: Time::now(),
             mount_backoff: INITIAL_MOUNT_BACKOFF,
+            arrivals: gate::arrivals(),
         }
     }
 
@@ -268,6 +274,9 @@ impl Worker {
             Ok(()) = self.signals.termination.changed() => {}
             () = self.signals.wake.notified() => {}
             () = self.volumes.slow_set_up_finished(), if !mounted => self.state.pod_error = None,
+            Ok(()) = self.arrivals.changed(), if !mounted => {
+                (self.state.pod_error, self.mount_backoff) = (None, INITIAL_MOUNT_BACKOFF);
+            }
             () = self.last_resync.ahead_of_clock(), if mounted => {}
             () = tokio::time::sleep(delay), if until.is_some() || mounted => {}
         }
@@ -304,7 +313,7 @@ impl Worker {
                 if reason == StopReason::Changed {
                     self.state.replaced.insert(id.clone());
                 }
-                let address = observed.pod_address();
+                let (address, _stopping) = (observed.pod_address(), gate::stop(pod.uid()).await);
                 let stopped = stop::container(&self.host, pod, &id, &container, address, &message, reason).await;
                 back_off_on_error(pod, stopped).await;
             }
@@ -320,6 +329,7 @@ impl Worker {
     }
 
     async fn stop_pod(&mut self, pod: &Pod, observed: &Observed, recreate: bool) -> Result<(), Status> {
+        let _stopping = gate::stop(pod.uid()).await;
         let (host, state) = (&self.host, &mut self.state);
         if recreate && !observed.sandboxes.is_empty() {
             let message = "Pod sandbox changed, it will be killed and re-created.";
@@ -365,6 +375,9 @@ impl Worker {
                 {
                     self.mount_backoff = self.mount_backoff.min(ORPHAN_MOUNT_BACKOFF);
                 }
+                if errors.iter().any(|one| matches!(one, MountError::SetUp { source: SetUpError::Held(_), .. })) {
+                    self.mount_backoff = self.mount_backoff.min(HELD_MOUNT_BACKOFF);
+                }
                 let retry_at = Time::now() + self.mount_backoff;
                 self.mount_backoff = (self.mount_backoff * 2).min(MAX_MOUNT_BACKOFF);
                 self.next_resync = retry_at;
@@ -396,7 +409,7 @@ impl Worker {
     }
 
     async fn start(&mut self, pod: &Pod, observed: &Observed, name: String) {
-        match start::container(&self.host, pod, observed, &self.volumes.mounted, &name, &mut self.state).await {
+        match start::container(&self.host, pod, observed, &self.volumes, &name, &mut self.state).await {
             Ok(()) => self.state.container_errors.remove(&name),
             Err(error) => self.state.container_errors.insert(name, error),
         };

@@ -3,7 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use api_client::Kind;
-use api_types::core::{Container, Pod, Probe};
+use api_types::{
+    ApiObject,
+    core::{Container, Pod, Probe},
+};
 use rand::Rng;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -11,7 +14,7 @@ use super::{
     ProbeType,
     check::{self, Outcome},
 };
-use crate::{host::Host, time::Time};
+use crate::{host::Host, time::Time, volume::gate};
 
 /// The delays in milliseconds between extra attempts before the first period of a startup or readiness probe over the
 /// network. A server that needs half a second then does not wait for a whole period. Failures in them are not counted.
@@ -79,7 +82,8 @@ impl ProbeWorker {
 
     async fn check(&self) -> Outcome {
         let timeout = seconds(self.probe.timeout_seconds.max(1));
-        check::run(&self.host, &self.probe, &self.container, &self.container_id, &self.address, timeout).await
+        let check = || check::run(&self.host, &self.probe, &self.container, &self.container_id, &self.address, timeout);
+        gate::probe(self.pod.uid(), check).await
     }
 
     /// One attempt that counts, with its event and metrics. Returns `None` if the result stays unknown.

@@ -115,6 +115,8 @@ pub enum SetUpError {
     InUse,
     #[error("volume is still in use by the deleted pod {0}, which has not stopped yet")]
     OrphanedUser(String),
+    #[error("the volume is on hold: {0}")]
+    Held(String),
     #[error("an inline CSI volume and a PersistentVolume of the pod are both named {0}")]
     NameConflict(String),
 }
@@ -288,6 +290,11 @@ impl PodVolumes {
         wanted(pod).any(|volume| !self.mounted.contains_key(volume.name.as_str()))
     }
 
+    /// The names of the pod's PersistentVolumes that the local-path provisioner made.
+    pub fn local_path_volumes(&self) -> Vec<String> {
+        self.claims.values().filter(|volume| volume.local_path).map(|volume| volume.name.clone()).collect()
+    }
+
     /// Whether one of the pod's Secrets and ConfigMaps has changed since the last `mount`.
     pub fn has_changed_objects(&self) -> bool {
         self.objects.iter().any(|(entry, version)| entry.version() != *version)
@@ -391,6 +398,9 @@ impl PodVolumes {
         let persistent = claim::resolve(pod, volume, &claim, &bound, host.start_time)?;
         if first_use {
             claim::check_mode(pod, volume, &persistent)?;
+        }
+        if let Some(reason) = bound.annotation(claim::HOLD_ANNOTATION).filter(|_| first_use && persistent.local_path) {
+            return Err(SetUpError::Held(reason.to_owned()));
         }
         // The cached node may lack a label that was added a moment ago.
         if first_use && !matches_node(&bound, &host.cached_node()) {

@@ -6,7 +6,7 @@ use clap::Arg;
 pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
     ("Machines", &["join", "token", "member", "leave", "adopt", "reset", "check-config"]),
     ("Troubleshooting", &["status", "doctor", "why", "console"]),
-    ("Backups and history", &["backup", "restore", "history", "undelete"]),
+    ("Backups and history", &["backup", "restore", "history", "undelete", "volume"]),
     ("Credentials", &["kubeconfig", "certificates", "encrypt-secrets", "rotate", "replace-authority"]),
     ("Single components", &["apiserver", "controller-manager", "scheduler", "kubelet", "proxy"]),
 ];
@@ -145,6 +145,14 @@ pub const EXAMPLES: &[(&str, &str)] = &[
         "rudder undelete",
         "  rudder undelete secret/login -n shop
   rudder undelete namespace/shop --dry-run",
+    ),
+    (
+        "rudder volume",
+        "  rudder volume list --node m2
+  rudder volume backup data -n shop
+  rudder volume restore data -n shop --to 2026-11-21T18:00:00Z
+  # Before m2 is retired. The claims of one pod move together
+  rudder volume move data uploads -n shop --to m3",
     ),
     (
         "rudder kubeconfig",

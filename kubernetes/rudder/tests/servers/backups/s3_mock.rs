@@ -30,11 +30,17 @@ pub fn serve(listener: TcpListener) -> Arc<Mutex<State>> {
         let state = shared.clone();
         async move {
             let (head, body) = request.into_parts();
-            let (status, body) = match body.collect().await {
+            let (mut status, mut body) = match body.collect().await {
                 Ok(body) => state.lock().respond(&head, body.to_bytes()),
                 Err(_) => (400, Bytes::new()),
             };
-            let response = Response::builder().status(status);
+            let mut response = Response::builder();
+            if let Some((first, last)) = range(&head).filter(|_| status == 200) {
+                let last = last.min(body.len() - 1);
+                response = response.header("content-range", format!("bytes {first}-{last}/{}", body.len()));
+                (status, body) = (206, body.slice(first..=last));
+            }
+            let response = response.status(status);
             let response = if state.lock().omits_etag { response } else { response.header("etag", "\"0\"") };
             Ok::<_, Infallible>(response.body(Full::new(body)).unwrap())
         }
@@ -45,6 +51,11 @@ pub fn serve(listener: TcpListener) -> Arc<Mutex<State>> {
         }
     });
     state
+}
+
+fn range(head: &http::request::Parts) -> Option<(usize, usize)> {
+    let (first, last) = head.headers.get("range")?.to_str().ok()?.strip_prefix("bytes=")?.split_once('-')?;
+    Some((first.parse().ok()?, last.parse().ok()?))
 }
 
 impl State {
@@ -74,12 +85,21 @@ impl State {
         let query: BTreeMap<_, _> = form_urlencoded::parse(query.as_bytes()).collect();
         let prefix = query.get("prefix").cloned().unwrap_or_default();
         let from = query.get("continuation-token").unwrap_or(&prefix).to_string();
-        let mut found = self.objects.range(from..).filter(|(name, _)| name.starts_with(&*prefix));
-        let page = found.by_ref().take(PAGE).map(|(name, (bytes, time))| {
+        let mut entries = BTreeMap::new();
+        for (name, (bytes, time)) in self.objects.range(from..).filter(|(name, _)| name.starts_with(&*prefix)) {
             let (size, time) = (bytes.len(), schema::time::format(*time));
-            format!("<Contents><Key>{name}</Key><LastModified>{time}</LastModified><Size>{size}</Size></Contents>")
-        });
-        let page = page.collect::<Vec<_>>().concat();
+            let object = format!("<Key>{name}</Key><LastModified>{time}</LastModified><Size>{size}</Size>");
+            let slash = name[prefix.len()..].find('/').filter(|_| query.contains_key("delimiter"));
+            match slash.map(|slash| &name[..=prefix.len() + slash]) {
+                Some(dir) => entries.insert(dir, format!("<CommonPrefixes><Prefix>{dir}</Prefix></CommonPrefixes>")),
+                None => entries.insert(name.as_str(), format!("<Contents>{object}</Contents>")),
+            };
+        }
+        let mut found = entries.into_iter();
+        let mut page: Vec<String> = found.by_ref().take(PAGE).map(|(_, entry)| entry).collect();
+        // S3 sends the elements of each kind together.
+        page.sort_by_key(|entry| entry.starts_with("<CommonPrefixes>"));
+        let page = page.concat();
         let more = found.next().map_or(String::new(), |(next, _)| {
             format!("<IsTruncated>true</IsTruncated><NextContinuationToken>{next}</NextContinuationToken>")
         });

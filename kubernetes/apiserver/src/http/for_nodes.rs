@@ -1,0 +1,33 @@
+//! The path prefix that the embedding program serves to nodes.
+
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use tower::{ServiceExt as _, util::BoxCloneSyncService};
+
+use super::{
+    body::{Body, BoxError},
+    state::Server,
+};
+use crate::{
+    api::{PeerCertificates, Status, User},
+    authorization::node::node_name,
+};
+
+/// Only a client certificate counts: a token, a front proxy or impersonation can give anyone a node's name.
+pub async fn serve(
+    server: &Server,
+    service: BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>,
+    mut request: Request<Body>,
+) -> Result<Response<Body>, Status> {
+    let peer = request.extensions().get::<PeerCertificates>().filter(|peer| !peer.0.is_empty());
+    let user = peer.and_then(|peer| server.authenticator.certificate_user(peer)).ok_or_else(Status::unauthorized)?;
+    if node_name(&user).is_none_or(str::is_empty) {
+        return Err(Status::new(403, "Forbidden", "only nodes may use this path"));
+    }
+    request.extensions_mut().insert(User::clone(&user));
+    let response: BoxFuture<'static, _> = Box::pin(service.oneshot(request));
+    match server.registry.shutting_down.run_until_cancelled(response).await {
+        Some(response) => response.map_err(|error| Status::internal(&error.to_string())),
+        None => Err(Status::new(503, "ServiceUnavailable", "this API server is shutting down").retry_after(1)),
+    }
+}

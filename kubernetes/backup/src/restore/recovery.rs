@@ -1,0 +1,247 @@
+//! Finds each local-path volume's copy for the restored moment, and marks the volume with it. The restored cluster's
+//! [controller](crate::volumes::controller) uses that copy unless the volume's node comes back with the directory.
+
+use std::time::Duration;
+
+use api_types::{
+    Json as _,
+    core::{Node, Pod},
+};
+use cluster_config::options::parse_duration;
+use offline::backup::{Time, catalog::Goal};
+use proto::{command::command::Op, etcdserverpb::DeleteRangeRequest};
+use schema::{Object, time::human_duration};
+use storage::Store;
+use terminal::progress;
+use tokio::runtime::Handle;
+
+use crate::{
+    collection::each_key,
+    volumes::{
+        choice::{self, Chosen},
+        copies::{Copies, VolumeCopy},
+        placement,
+        state::{self, Kind, Place, Transfer, Volume, token},
+    },
+};
+
+/// For how long a volume waits for its node. `None` is without limit.
+#[derive(Clone, Copy, Debug)]
+pub struct Grace(Option<Duration>);
+
+impl Grace {
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
+        let duration = (text != "forever").then(|| parse_duration(text)).transpose();
+        duration.map(Self).map_err(|_| "a duration such as 10m, or forever")
+    }
+}
+
+pub struct Recovery {
+    pub copies: Copies,
+    pub goal: Goal,
+    pub grace: Grace,
+}
+
+/// What the command says about one claim.
+#[derive(Debug)]
+pub struct Finding {
+    /// With its namespace.
+    claim: String,
+    node: String,
+    copy: Option<Chosen>,
+    notes: Vec<String>,
+}
+
+/// Decrypts and decodes a stored value, given its key.
+pub type Read<'a> = &'a dyn Fn(&[u8], &[u8]) -> anyhow::Result<Object>;
+
+impl Recovery {
+    /// Marks a stored PersistentVolume, and adds to `writes` what else must change for it. It blocks.
+    pub fn mark(
+        &self,
+        stored: &mut Object,
+        store: &Store,
+        read: Read<'_>,
+        writes: &mut Vec<Op>,
+    ) -> anyhow::Result<Option<Finding>> {
+        let marked = state::edit(stored, |volume| {
+            let listed = (volume.is_bound && self.copies.has_target()).then(|| {
+                progress::line(&format!("Reading the copies of {}/{}", volume.namespace, volume.claim));
+                Handle::current().block_on(self.copies.of(&volume.name))
+            });
+            let former = volume.home.node.clone();
+            let finding = self.decide(volume, listed, store.revision(), |node| place_of(node, store, read));
+            if volume.home.node != former {
+                writes.extend(stranded_pods(volume, store, read)?);
+            }
+            anyhow::Ok(finding)
+        });
+        Ok(marked.transpose()?.flatten())
+    }
+
+    /// `listed` is `None` if the command has no target to read.
+    fn decide(
+        &self,
+        volume: &mut Volume,
+        listed: Option<anyhow::Result<Vec<VolumeCopy>>>,
+        revision: i64,
+        place_of: impl FnOnce(&str) -> Place,
+    ) -> Option<Finding> {
+        let target = volume.transfer.as_ref().map(|transfer| transfer.to.node.clone());
+        volume.forget_work();
+        if !volume.is_bound {
+            return None;
+        }
+        let moment = match self.goal {
+            Goal::Newest => i64::MAX,
+            Goal::Time(time) => time.unix_ms.div_euclid(1000),
+            Goal::Revision(_) => volume.backups.last.as_ref().map_or(i64::MIN, |last| last.time),
+        };
+        let (mut notes, directory) = (Vec::new(), volume.directory.clone());
+        let copy = match &listed {
+            Some(Ok(all)) => choice::newest_at(all, moment),
+            None | Some(Err(_)) => choice::recorded(volume),
+        };
+        match &listed {
+            Some(Err(error)) => notes.push(format!("WARNING: its copies cannot be read: {error:#}")),
+            None if copy.is_some() => notes.push("not checked, since no place with copies of volumes was given".into()),
+            Some(Ok(all)) if copy.is_none() && !all.is_empty() => {
+                let (namespace, claim) = (&volume.namespace, &volume.claim);
+                notes.push(format!("it has a later one: `rudder volume restore -n {namespace} {claim} [--node NODE]`"));
+            }
+            _ => {}
+        }
+        // Only the node that has a volume copies it, so a copy that is newer than the state shows where it has gone.
+        let known_until = volume.backups.last.as_ref().map_or(0, |last| last.time).max(volume.backups.requested_at);
+        let known = volume.backups.last.as_ref().map(|last| &last.snapshot);
+        let newest = listed.as_ref().and_then(|all| all.as_ref().ok()?.last());
+        let later = newest.filter(|copy| Some(&copy.snapshot) != known && copy.time.unix_timestamp() > known_until);
+        let later = later.and_then(|copy| copy.node.as_deref());
+        if let Some(node) = later.filter(|node| *node != volume.home.node) {
+            notes.push(format!("it was moved here from node {} afterwards, and stays", volume.home.node));
+            volume.home = place_of(node);
+        } else if let Some(node) = target.filter(|node| *node != volume.home.node) {
+            notes.push(format!("it was on its way to node {node}; if it arrived, newer data is in {directory} there"));
+        }
+        if let Some(copy) = &copy {
+            let kind = Kind::Recovery { revision, grace_seconds: self.grace.0.map(|grace| grace.as_secs()) };
+            volume.set_repository(Some(copy.repository.clone()));
+            volume.begin(Transfer::new(token(), kind, volume.home.clone(), Some(copy.snapshot.clone())));
+        }
+        let claim = format!("{}/{}", volume.namespace, volume.claim);
+        Some(Finding { claim, node: volume.home.node.clone(), copy, notes })
+    }
+
+    pub fn print(&self, findings: &[Finding], moment: Time) {
+        let mut lines: Vec<String> = findings.iter().map(|finding| finding.line(moment)).collect();
+        lines.sort();
+        if !lines.is_empty() {
+            println!("The copies of the claims' data:\n  {}", lines.join("\n  "));
+        }
+        if findings.iter().any(|finding| finding.copy.is_some()) {
+            let lost = match self.grace.0.map(|grace| grace.as_secs()) {
+                Some(seconds) => {
+                    format!("If a node has not reported {seconds} s after the start, another gets its claims")
+                }
+                None => "The claims of a lost node wait for `rudder volume restore --node`".into(),
+            };
+            println!(
+                "A copy is used only where the data is missing. {lost}.\n\
+                 Start the server with the --backup-dir or --backup-s3 that has the copies."
+            );
+        }
+    }
+}
+
+impl Finding {
+    fn line(&self, moment: Time) -> String {
+        let copy = self.copy.as_ref().map_or("NO copy".into(), |copy| {
+            let age = (moment.unix_ms / 1000).saturating_sub(copy.time).max(0);
+            let time = Time { unix_ms: copy.time.saturating_mul(1000) };
+            format!("a copy of {time}, {} old at that moment", human_duration(age))
+        });
+        let notes: String = self.notes.iter().flat_map(|note| ["; ", note.as_str()]).collect();
+        format!("{} on node {}: {copy}{notes}", self.claim, self.node)
+    }
+}
+
+/// A node that joined after the restored moment has the usual hostname label when it joins again.
+fn place_of(name: &str, store: &Store, read: Read<'_>) -> Place {
+    let (own_key, mut place) = (format!("/registry/minions/{name}"), None);
+    let _ = each_key(store, &own_key, |key, value| {
+        if key == own_key.as_bytes() {
+            place = Some(placement::place(&Node::from_json(&read(key, value)?)?));
+        }
+        Ok(())
+    });
+    place.unwrap_or_else(|| Place { node: name.to_owned(), hostname: name.to_owned() })
+}
+
+/// Deletes the volume's pods on other nodes than its own. The move has evicted them, and they could never start again.
+fn stranded_pods(volume: &Volume, store: &Store, read: Read<'_>) -> anyhow::Result<Vec<Op>> {
+    let mut deletes = Vec::new();
+    each_key(store, &format!("/registry/pods/{}/", volume.namespace), |key, value| {
+        let pod = read(key, value).ok().and_then(|pod| Pod::from_json(&pod).ok());
+        if let Some(pod) = pod.filter(|pod| placement::uses(pod, &volume.namespace, &volume.claim))
+            && !pod.is_terminal()
+            && !["", volume.home.node.as_str()].contains(&pod.spec.node_name.as_str())
+        {
+            deletes.push(Op::DeleteRange(DeleteRangeRequest { key: key.to_vec().into(), ..Default::default() }));
+        }
+        Ok(())
+    })?;
+    Ok(deletes)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, Command, FromArgMatches as _};
+    use schema::time;
+
+    use super::*;
+    use crate::{source::SourceOptions, volumes::state::Leftover};
+
+    fn place(node: &str) -> Place {
+        Place { node: node.into(), hostname: node.into() }
+    }
+
+    /// A volume that is on its way from `a` to `b`, as a restore to the second 150 finds it.
+    fn decide(listed: anyhow::Result<Vec<(i64, &str)>>) -> (Volume, String) {
+        let matches = SourceOptions::augment_args(Command::new("test")).get_matches_from(["test"]);
+        let copies = Copies::open(&SourceOptions::from_arg_matches(&matches).unwrap()).unwrap();
+        let moment = Time { unix_ms: 150_000 };
+        let recovery = Recovery { copies, goal: Goal::Time(moment), grace: Grace::parse("2m").unwrap() };
+        let mut volume = Volume { is_bound: true, home: place("a"), ..Volume::default() };
+        volume.begin(Transfer::new(token(), Kind::Move { with: Vec::new() }, place("b"), None));
+        volume.leftovers.push(Leftover { node: "c".into(), request: token() });
+        let copy = |(seconds, node): (i64, &str)| VolumeCopy {
+            snapshot: seconds.to_string(),
+            repository: "r".into(),
+            place: String::new(),
+            time: time::Time::from_unix_timestamp(seconds).unwrap(),
+            bytes: 1,
+            node: Some(node.into()),
+        };
+        let listed = listed.map(|all| all.into_iter().map(copy).collect());
+        let finding = recovery.decide(&mut volume, Some(listed), 7, place).unwrap();
+        assert!(volume.leftovers.is_empty() && volume.transfer.as_ref().is_none_or(Transfer::is_recovery));
+        (volume, finding.line(moment))
+    }
+
+    #[test]
+    fn a_volume_gets_the_newest_copy_of_the_moment_and_stays_where_it_was_last_copied() {
+        let (volume, line) = decide(Ok(vec![(50, "a"), (100, "a"), (200, "a")]));
+        assert_eq!((volume.pinned_snapshot(), &volume.home), (Some("100"), &place("a")));
+        assert!(line.contains("50s old") && line.contains("on its way to node b"), "{line}");
+
+        let (volume, line) = decide(Ok(vec![(100, "a"), (200, "b")]));
+        assert_eq!((volume.pinned_snapshot(), &volume.home), (Some("100"), &place("b")));
+        assert!(line.contains("moved here from node a"), "{line}");
+
+        let (volume, line) = decide(Ok(vec![(200, "a")]));
+        assert!(volume.transfer.is_none() && line.contains("NO copy; it has a later one"), "{line}");
+
+        let (_, line) = decide(Err(anyhow::anyhow!("wrong passphrase")));
+        assert!(line.contains("WARNING: its copies cannot be read: wrong passphrase"), "{line}");
+    }
+}

@@ -1,0 +1,144 @@
+//! The copies of volumes, as the commands read them: from the target itself, without a server.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    time::UNIX_EPOCH,
+};
+
+use anyhow::{Context as _, anyhow, ensure};
+use restic::{FileKind, Repository};
+use schema::time::{Time, format};
+use terminal::{output::print, progress};
+
+use super::{repositories, storage::RepositoryFiles, target::Target, worker};
+use crate::{keys, series, source::SourceOptions};
+
+/// The places that a command reads: `--from`, or else the target.
+pub struct Copies {
+    targets: Vec<Target>,
+    passphrase_file: Option<PathBuf>,
+}
+
+/// One snapshot of a volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VolumeCopy {
+    /// The snapshot's id, in hexadecimal.
+    pub snapshot: String,
+    /// The repository's id, in hexadecimal.
+    pub repository: String,
+    /// The repository's path or URL. A server restores only from its own target, which `--from` need not be.
+    pub place: String,
+    /// The moment that the copy shows, by the node's clock, but no later than the target has stored it.
+    pub time: Time,
+    /// The size of all files.
+    pub bytes: u64,
+    /// The node that made it.
+    pub node: Option<String>,
+}
+
+impl Copies {
+    /// Checks the flags. It reads no repository.
+    pub fn open(options: &SourceOptions) -> anyhow::Result<Self> {
+        let flags = &options.storage;
+        let mut targets = Vec::new();
+        for place in &options.from {
+            // The repositories lie beside a series that is named by itself.
+            let (parent, last) = place.trim_end_matches('/').rsplit_once('/').unwrap_or((".", place.as_str()));
+            let place = if series::is_name(last) { parent } else { place.as_str() };
+            targets.push(if place.starts_with("s3://") {
+                Target::in_bucket(&place.parse().map_err(|why| anyhow!("--from: {why}"))?, flags)
+            } else {
+                ensure!(Path::new(place).is_dir(), "--from {place}: no such directory");
+                Target::in_directory(&std::path::absolute(place)?)
+            });
+        }
+        if options.from.is_empty() {
+            let bucket = flags.backup_s3.as_ref().map(|location| Target::in_bucket(location, flags));
+            targets.extend(bucket.or_else(|| flags.backup_dir.as_deref().map(Target::in_directory)));
+        }
+        Ok(Self { targets, passphrase_file: flags.backup_passphrase_file.clone() })
+    }
+
+    /// Whether there is any place to read.
+    pub fn has_target(&self) -> bool {
+        !self.targets.is_empty()
+    }
+
+    /// The copies of a PersistentVolume, oldest first. Empty only if it has none: what cannot be read is an error.
+    /// Each call derives a key, which takes about half a second.
+    pub async fn of(&self, volume: &str) -> anyhow::Result<Vec<VolumeCopy>> {
+        let mut all = Vec::new();
+        for target in &self.targets {
+            let found = self.read(target, volume).await.with_context(|| format!("{}/{volume}", target.place))?;
+            all.extend(found.into_iter().flat_map(|(_, copies)| copies));
+        }
+        all.sort_by_key(|copy| copy.time);
+        Ok(all)
+    }
+
+    /// For `rudder backup list` and `verify`: prints each repository, and returns how many have a problem.
+    pub async fn inspect(&self, verifies: bool) -> anyhow::Result<usize> {
+        let mut problems = 0;
+        for target in &self.targets {
+            let (mut volumes, _) = target.children("").await.with_context(|| target.place.to_string())?;
+            volumes.sort();
+            for volume in volumes {
+                let text = self.describe(target, &volume, verifies).await.unwrap_or_else(|error| {
+                    problems += 1;
+                    format!("  PROBLEM: {error:#}\n")
+                });
+                print(&format!("{}/{volume}\n{text}", target.place))?;
+            }
+        }
+        Ok(problems)
+    }
+
+    /// A list needs no key: its times are those at which the target has stored the copies.
+    async fn describe(&self, target: &Target, volume: &str, verifies: bool) -> anyhow::Result<String> {
+        let files = RepositoryFiles::new(target, volume);
+        let stored: Vec<i64> = files.listed(FileKind::Snapshot).await?.iter().map(|(_, file)| file.modified).collect();
+        let (Some(first), Some(last)) = (stored.iter().min(), stored.iter().max()) else {
+            return Ok("  volume without a copy yet\n".into());
+        };
+        ensure!(files.config().await?.is_some(), "the file `config` is missing");
+        let mebibytes = files.listed(FileKind::Pack).await?.iter().map(|(_, file)| file.bytes).sum::<u64>() as f64
+            / f64::from(1 << 20);
+        let (first, last) = (format(Time::from_unix_timestamp(*first)?), format(Time::from_unix_timestamp(*last)?));
+        let copies = if stored.len() == 1 { "copy" } else { "copies" };
+        let mut text = format!("  volume with {} {copies} from {first} to {last}, {mebibytes:.1} MiB\n", stored.len());
+        if verifies {
+            progress::line(&format!("Verifying {}", files.place()));
+            let (repository, _) = self.read(target, volume).await?.context("it has vanished")?;
+            repository.check(true).await?;
+            text += "  checked all data\n";
+        }
+        Ok(text)
+    }
+
+    async fn read(&self, target: &Target, volume: &str) -> anyhow::Result<Option<(Repository, Vec<VolumeCopy>)>> {
+        let files = RepositoryFiles::new(target, volume);
+        let stored: BTreeMap<_, _> = files.listed(FileKind::Snapshot).await?.into_iter().collect();
+        if stored.is_empty() {
+            return Ok(None);
+        }
+        let passphrase = keys::read_passphrase(self.passphrase_file.as_deref())?;
+        let (id, key, _) = repositories::unlock(target, volume, passphrase.as_deref()).await?;
+        let repository = Repository::new(&worker(), files.storage(), key);
+        let copies = repository.snapshots().await?.into_iter().filter_map(|snapshot| {
+            let claimed = snapshot.time.duration_since(UNIX_EPOCH).unwrap_or_default();
+            // The target's times have whole seconds.
+            let latest = i128::from(stored.get(&snapshot.id)?.modified + 1) * 1_000_000_000;
+            Some(VolumeCopy {
+                snapshot: snapshot.id.to_string(),
+                repository: id.to_string(),
+                place: files.place(),
+                time: Time::from_unix_timestamp_nanos(latest.min(claimed.as_nanos() as i128)).ok()?,
+                bytes: snapshot.bytes,
+                node: snapshot.tags.iter().find_map(|tag| tag.strip_prefix("node=")).map(str::to_owned),
+            })
+        });
+        let copies = copies.collect();
+        Ok(Some((repository, copies)))
+    }
+}

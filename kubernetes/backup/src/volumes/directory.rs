@@ -1,0 +1,163 @@
+//! The directory with the volumes' repositories. All functions block, and all names are relative to it.
+
+use std::{
+    fs::{self, DirBuilder, File},
+    io::{self, Write as _},
+    ops::Range,
+    os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _},
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use host::files;
+
+use crate::s3::{Listed, TooLarge};
+
+/// How the name of a file begins while it is written.
+pub const PARTIAL: &str = ".partial-";
+/// Nodes leave a tenth of the disk free, or this much if that is less: twice what the store's backups leave, so that
+/// those go on.
+const RESERVE_BYTES_MAX: u64 = 4 << 30;
+
+pub struct Directory {
+    pub root: PathBuf,
+    /// The file in which a server records where it last saw `root`. Commands have none, and neither has a directory
+    /// inside the data directory.
+    pub record: Option<PathBuf>,
+}
+
+impl Directory {
+    /// Whether the directory exists. It is an error if it is missing because its disk may not be mounted, which is
+    /// the case if its parent is no longer the directory that it was seen in.
+    pub fn exists(&self) -> anyhow::Result<bool> {
+        let exists = self.root.try_exists()?;
+        let (Some(record), Some(parent)) = (&self.record, self.root.parent()) else { return Ok(exists) };
+        let found = parent.metadata().with_context(|| format!("--backup-dir {}", parent.display()))?;
+        let (place, before) = (format!("{}\n", self.root.display()), files::read_if_exists(record)?);
+        let now = format!("{place}{} {}\n", found.dev(), found.ino());
+        if before.as_ref() == Some(&now) {
+            return Ok(exists);
+        }
+        if exists && let Err(error) = files::write(record, &now, 0o600) {
+            tracing::warn!("cannot record the backups' disk: {error}");
+        }
+        ensure!(
+            exists || !before.is_some_and(|before| before.starts_with(&place)),
+            "the backups' disk is no longer mounted; mount it again, or begin new backups here with `mkdir -m 700 {}`",
+            self.root.display()
+        );
+        Ok(exists)
+    }
+
+    /// Creates the directory of a repository. No other function creates one at this level or above.
+    pub fn add_repository(&self, volume: &str) -> anyhow::Result<()> {
+        if !self.exists()? {
+            if let Some(parent) = self.root.parent().filter(|_| self.record.is_none()) {
+                make(parent)?;
+            }
+            make(&self.root)?;
+            self.exists()?;
+        }
+        Ok(make(&self.root.join(volume))?)
+    }
+
+    /// The names of the directories in `dir`, and the files directly in it. `dir` is empty or ends with a slash.
+    pub fn children(&self, dir: &str) -> anyhow::Result<(Vec<String>, Vec<Listed>)> {
+        let (mut dirs, mut files) = (Vec::new(), Vec::new());
+        for entry in self.found(fs::read_dir(self.root.join(dir)))?.into_iter().flatten() {
+            let entry = entry?;
+            let (Ok(name), Some(found)) = (entry.file_name().into_string(), self.found(entry.metadata())?) else {
+                continue;
+            };
+            if found.is_dir() {
+                dirs.push(name);
+            } else {
+                files.push(Listed { name: format!("{dir}{name}"), bytes: found.len(), modified: found.mtime() });
+            }
+        }
+        Ok((dirs, files))
+    }
+
+    pub fn list_below(&self, dir: &str) -> anyhow::Result<Vec<Listed>> {
+        let (dirs, mut files) = self.children(dir)?;
+        for name in dirs {
+            files.extend(self.list_below(&format!("{dir}{name}/"))?);
+        }
+        Ok(files)
+    }
+
+    pub fn read(&self, name: &str, range: Option<Range<u64>>, limit: u64) -> anyhow::Result<Option<Bytes>> {
+        let Some(file) = self.found(File::open(self.root.join(name)))? else { return Ok(None) };
+        let range = range.map_or_else(|| file.metadata().map(|found| 0..found.len()), Ok)?;
+        let length = range.end - range.start;
+        ensure!(length <= limit, TooLarge { name: name.to_owned(), length });
+        let mut bytes = vec![0; length as usize];
+        file.read_exact_at(&mut bytes, range.start).with_context(|| name.to_owned())?;
+        Ok(Some(bytes.into()))
+    }
+
+    /// Writes a file durably, and returns whether it did. One that exists stays, unless `replaces`.
+    pub fn write(&self, name: &str, bytes: &[u8], replaces: bool) -> anyhow::Result<bool> {
+        ensure!(self.exists()?, "the directory is missing");
+        let (path, partial) = (self.root.join(name), self.root.join(format!("{PARTIAL}{:x}", rand::random::<u64>())));
+        // The first slash ends the repository's directory.
+        for (end, _) in name.match_indices('/').skip(1) {
+            make(&self.root.join(&name[..end]))?;
+        }
+        let write = || -> io::Result<bool> {
+            let mut file = File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
+            file.write_all(bytes)?;
+            file.sync_all()?;
+            let is_linked = !replaces && fs::hard_link(&partial, &path).is_ok();
+            // Some file systems have no hard links.
+            let is_renamed = !is_linked && (replaces || !path.try_exists()?);
+            if is_renamed {
+                fs::rename(&partial, &path)?;
+            }
+            sync_parent(&path)?;
+            Ok(is_linked || is_renamed)
+        };
+        let written = write();
+        // What stays is removed by the expiry.
+        let _ = fs::remove_file(&partial);
+        Ok(written?)
+    }
+
+    pub fn remove(&self, name: &str) -> anyhow::Result<()> {
+        let path = self.root.join(name);
+        // A prune relies on the order of its removals.
+        self.found(fs::remove_file(&path).and_then(|()| sync_parent(&path))).map(drop)
+    }
+
+    pub fn remove_repository(&self, volume: &str) -> anyhow::Result<()> {
+        self.found(fs::remove_dir_all(self.root.join(volume))).map(drop)
+    }
+
+    pub fn has_room(&self, bytes: u64) -> anyhow::Result<bool> {
+        ensure!(self.exists()?, "the directory is missing");
+        let disk = rustix::fs::statvfs(&self.root)?;
+        let [size, free] = [disk.f_blocks, disk.f_bavail].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+        // Some network file systems report no size.
+        Ok(size == 0 || free >= bytes + RESERVE_BYTES_MAX.min(size / 10))
+    }
+
+    /// A file counts as missing only while the disk is there.
+    fn found<T>(&self, result: io::Result<T>) -> anyhow::Result<Option<T>> {
+        match result {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.exists().map(|_| None),
+            result => Ok(Some(result?)),
+        }
+    }
+}
+
+fn make(dir: &Path) -> io::Result<()> {
+    match DirBuilder::new().mode(0o700).create(dir) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        made => made.and_then(|()| sync_parent(dir)),
+    }
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+}

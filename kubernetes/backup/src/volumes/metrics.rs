@@ -1,0 +1,84 @@
+//! Which claims have no recent copy. Every server computes that from its cache when it is scraped.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use api_types::core::PersistentVolume;
+use prometheus::{
+    IntGauge, IntGaugeVec, Opts,
+    core::{Collector, Desc},
+    proto::MetricFamily,
+};
+
+use super::{server::Server, state::Volume};
+
+/// A copy is overdue after two intervals and this time, which lets a short interval have a long backup.
+const GRACE: Duration = Duration::from_secs(600);
+
+#[derive(Clone)]
+pub struct Metrics {
+    server: Weak<Server>,
+    described: Gauges,
+}
+
+#[derive(Clone)]
+struct Gauges {
+    interval: IntGauge,
+    last_success: IntGaugeVec,
+    overdue: IntGaugeVec,
+}
+
+impl Gauges {
+    fn new() -> prometheus::Result<Self> {
+        let by_claim = |name: &str, help: &str| IntGaugeVec::new(Opts::new(name, help), &["claim"]);
+        Ok(Self {
+            interval: IntGauge::new(
+                "rudder_volume_backup_interval_seconds",
+                "The time between copies; 0 if none are made.",
+            )?,
+            last_success: by_claim(
+                "rudder_volume_backup_last_success_timestamp_seconds",
+                "When the last copy was made.",
+            )?,
+            overdue: by_claim("rudder_volume_backup_overdue", "1 for each claim without a recent copy.")?,
+        })
+    }
+
+    fn add(&self, object: &PersistentVolume, interval: Option<Duration>, now: i64) {
+        let Some(volume) = Volume::read(object).ok().filter(|volume| volume.is_bound && volume.has_directory) else {
+            return;
+        };
+        let (claim, last) =
+            (format!("{}/{}", volume.namespace, volume.claim), volume.backups.last.map(|last| last.time));
+        self.last_success.with_label_values(&[&claim]).set(last.unwrap_or(0));
+        let created = object.metadata.creation_timestamp.map_or(0, |time| time.datetime().unix_timestamp());
+        let is_old =
+            |interval: Duration| now.saturating_sub(last.unwrap_or(created)) > (2 * interval + GRACE).as_secs() as i64;
+        if interval.is_some_and(|interval| is_old(interval) || (last.is_none() && volume.backups.error.is_some())) {
+            self.overdue.with_label_values(&[&claim]).set(1);
+        }
+    }
+}
+
+impl Metrics {
+    pub fn new(server: &Arc<Server>) -> prometheus::Result<Self> {
+        Ok(Self { server: Arc::downgrade(server), described: Gauges::new()? })
+    }
+}
+
+impl Collector for Metrics {
+    fn desc(&self) -> Vec<&Desc> {
+        let Gauges { interval, last_success, overdue } = &self.described;
+        [interval.desc(), last_success.desc(), overdue.desc()].concat()
+    }
+
+    fn collect(&self) -> Vec<MetricFamily> {
+        let (Some(server), Ok(gauges)) = (self.server.upgrade(), Gauges::new()) else { return Vec::new() };
+        let (interval, now) = (server.settings.interval, schema::time::now().unix_timestamp());
+        gauges.interval.set(interval.unwrap_or_default().as_secs() as i64);
+        server.volumes.list("").iter().for_each(|object| gauges.add(object, interval, now));
+        [gauges.interval.collect(), gauges.last_success.collect(), gauges.overdue.collect()].concat()
+    }
+}

@@ -1,0 +1,25 @@
+//! What a server's flags say about the backups of volumes.
+
+use std::time::Duration;
+
+use cluster_config::options::backup::{Options, StorageOptions};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Settings {
+    /// Whether `--backup-s3` or `--backup-dir` is given. Without a target only a move has a repository, which a server
+    /// creates in its data directory and removes afterwards.
+    pub has_target: bool,
+    /// The time between scheduled backups. `None` without a target, with `--backup=false`, and with an interval of 0.
+    pub interval: Option<Duration>,
+}
+
+impl Settings {
+    pub fn new(flags: &Options) -> Self {
+        let (has_target, interval) = (has_target(&flags.storage), flags.backup_volumes_interval);
+        Self { has_target, interval: (has_target && flags.backup && !interval.is_zero()).then_some(interval) }
+    }
+}
+
+pub fn has_target(flags: &StorageOptions) -> bool {
+    flags.backup_s3.is_some() || flags.backup_dir.is_some()
+}

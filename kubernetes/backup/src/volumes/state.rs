@@ -1,0 +1,487 @@
+//! The state of a local-path volume's backups and transfers, which is kept in annotations of its PersistentVolume, and
+//! what it means for a node: its task, its access to the repository, and the effect of its report.
+//!
+//! A *transfer* gives the volume another directory: a move, a restore, or the recovery after `rudder restore`.
+//!
+//! ```text
+//! move:      FirstCopy ─> Copied ─> Stopping ─> FinalCopy ─> Restoring ─> Restored ─> (none)
+//! restore:                          Stopping ──────────────> Restoring ─> Restored ─> (none)
+//! recovery:  Awaiting ─ node lost ─> Stopping ─────────────> Restoring ─> Restored ─> (none)
+//!               └─> Returned ─> (none)
+//! ```
+//!
+//! From `Stopping` on the volume is *held*: no pod starts with it. It stays on its node until the last write, which ends
+//! the transfer and changes the node affinity, so any earlier step can be abandoned. Nodes' reports end the phases that
+//! have a task, and [`plan`](super::plan) ends the others.
+//!
+//! Every change is [`Volume::read`], a method, [`Volume::write`], and an update with the resource version that was read.
+//! A task other than a backup must come from a PersistentVolume that was just read from the API server: a cache that is
+//! behind could repeat a restore or a discard that has been overtaken.
+
+use std::path::{Component, Path};
+
+use api_types::{
+    ApiObject, Json as _,
+    core::{
+        NodeSelector, NodeSelectorOperator, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
+        PersistentVolumePhase, VolumeNodeAffinity,
+    },
+};
+use node_agent::volumes::protocol::{Action, Consistency, Existing, HOLD_ANNOTATION, Outcome};
+use schema::Object;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+const BACKUPS: &str = "rudder.io/backups";
+/// The API server lets the node affinity of a volume with this annotation change.
+const TRANSFER: &str = "rudder.io/transfer";
+const TRANSFER_FAILURE: &str = "rudder.io/transfer-failure";
+const LEFTOVERS: &str = "rudder.io/leftovers";
+/// Keeps a deleted volume until no other node has a directory of it.
+const FINALIZER: &str = "rudder.io/transfer-cleanup";
+/// The provisioner's annotations.
+const NODE: &str = "rudder.io/node";
+const DIRECTORY: &str = "rudder.io/directory";
+const RESTORE_FROM_TRASH: &str = "rudder.io/restore-from-trash";
+pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+/// How much of a node's error is kept.
+const ERROR_CHARS_MAX: usize = 1000;
+
+/// Why a PersistentVolume has no [`Volume`]. Neither says that its repository is unused.
+#[derive(Debug, thiserror::Error)]
+pub enum Unusable {
+    #[error("it is ephemeral, or was not provisioned by rudder.io/local-path")]
+    Foreign,
+    #[error("its annotation {0} cannot be read: {1}")]
+    Unreadable(&'static str, serde_json::Error),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Volume {
+    pub name: String,
+    /// The same on every node.
+    pub directory: String,
+    /// Those of the claim, which may be gone.
+    pub namespace: String,
+    pub claim: String,
+    pub is_bound: bool,
+    /// False until a container has had the directory. There is nothing to copy before.
+    pub has_directory: bool,
+    /// The node whose directory has the data.
+    pub home: Place,
+    /// What `rudder restore` has asked of the trash: `None` once the directory is in its place.
+    pub trash_request: Option<String>,
+    pub backups: Backups,
+    pub transfer: Option<Transfer>,
+    /// Why the last transfer was abandoned.
+    pub failure: Option<String>,
+    pub leftovers: Vec<Leftover>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Place {
+    pub node: String,
+    /// The node's [`HOSTNAME_LABEL`].
+    pub hostname: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Backups {
+    /// The repository's id. The endpoint sets it with [`Volume::set_repository`] before it hands out a task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repository: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last: Option<LastCopy>,
+    /// The token of the backup that is due.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
+    /// Whether the schedule made that request.
+    pub is_scheduled: bool,
+    /// When the latest backup was requested or the volume came to its node, in seconds since the epoch.
+    pub requested_at: i64,
+    /// Why the latest backup failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastCopy {
+    pub snapshot: String,
+    /// When it was reported, in seconds since the epoch by the server's clock.
+    pub time: i64,
+    pub bytes: u64,
+    pub consistency: Consistency,
+    pub node: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Transfer {
+    pub id: String,
+    pub kind: Kind,
+    pub to: Place,
+    pub phase: Phase,
+    /// What `to` gets. A move has it after the final copy.
+    pub snapshot: Option<String>,
+    /// The failed attempts in this phase.
+    pub failures: u32,
+    /// Why the last attempt failed. There is no task until the controller clears it.
+    pub error: Option<String>,
+    /// What the controller waits for.
+    pub note: Option<String>,
+    pub is_cancelled: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum Kind {
+    /// `with` names the other volumes of the same pods. They stop and arrive together.
+    Move {
+        with: Vec<String>,
+    },
+    Restore,
+    /// A node whose Lease is newer than `revision` has reported since the restore. Without `grace_seconds` the volume
+    /// waits for its own node.
+    Recovery {
+        revision: i64,
+        grace_seconds: Option<u64>,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Phase {
+    /// The volume's node has not reported since the restore.
+    Awaiting,
+    /// It has, so the volume stays there.
+    Returned,
+    FirstCopy,
+    Copied,
+    /// `pods` has the uids of those that may have the volume, once they are listed. Later pods cannot start.
+    Stopping {
+        pods: Option<Vec<String>>,
+    },
+    FinalCopy,
+    Restoring,
+    Restored,
+}
+
+/// A node with a directory that is no longer the volume's.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Leftover {
+    pub node: String,
+    pub request: String,
+}
+
+/// What a node is to do with a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Due {
+    pub request: String,
+    pub action: Action,
+    pub is_scheduled: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Access {
+    None,
+    Read,
+    /// Reading, and adding files.
+    Append,
+}
+
+/// A new request or transfer id.
+pub fn token() -> String {
+    format!("{:016x}", rand::random::<u64>())
+}
+
+impl Transfer {
+    pub fn new(id: String, kind: Kind, to: Place, snapshot: Option<String>) -> Self {
+        let phase = match kind {
+            Kind::Move { .. } => Phase::FirstCopy,
+            Kind::Restore => Phase::Stopping { pods: None },
+            Kind::Recovery { .. } => Phase::Awaiting,
+        };
+        Self { id, kind, to, phase, snapshot, failures: 0, error: None, note: None, is_cancelled: false }
+    }
+
+    pub fn enter(&mut self, phase: Phase) {
+        (self.phase, self.failures, self.error, self.note) = (phase, 0, None, None);
+    }
+
+    pub fn is_held(&self) -> bool {
+        self.phase > Phase::Copied
+    }
+
+    pub fn is_recovery(&self) -> bool {
+        matches!(self.kind, Kind::Recovery { .. })
+    }
+
+    fn request(&self, step: &str) -> String {
+        format!("{}-{step}-{}", self.id, self.failures)
+    }
+}
+
+impl Volume {
+    pub fn read(volume: &PersistentVolume) -> Result<Self, Unusable> {
+        let host_path = volume.spec.host_path.as_ref().map_or("", |source| source.path.as_str());
+        let directory = volume.spec.local.as_ref().map_or(host_path, |source| source.path.as_str());
+        let (path, node) = (Path::new(directory), volume.annotation(NODE).unwrap_or_default());
+        // An edited copy of a PersistentVolume may point anywhere.
+        let is_own = volume.annotation("pv.kubernetes.io/provisioned-by") == Some("rudder.io/local-path")
+            && volume.annotation("rudder.io/provisioned-path").is_none_or(|provisioned| provisioned == directory)
+            && volume.name().starts_with("pvc-")
+            && path.is_absolute()
+            && path.ends_with(volume.name())
+            && path.components().all(|part| part != Component::ParentDir)
+            && !node.is_empty();
+        let claim = volume.spec.claim_ref.as_ref();
+        // The data of an ephemeral volume ends with its pod, like that of an emptyDir.
+        let is_ephemeral =
+            claim.is_some_and(|claim| volume.annotation("rudder.io/ephemeral-claim") == Some(claim.uid.as_str()));
+        if !is_own || is_ephemeral {
+            return Err(Unusable::Foreign);
+        }
+        Ok(Self {
+            name: volume.name().to_owned(),
+            directory: directory.to_owned(),
+            namespace: claim.map(|claim| claim.namespace.to_string()).unwrap_or_default(),
+            claim: claim.map(|claim| claim.name.to_string()).unwrap_or_default(),
+            is_bound: volume.status.phase == PersistentVolumePhase::Bound,
+            has_directory: volume.annotation(DIRECTORY) != Some("pending"),
+            home: Place { node: node.to_owned(), hostname: affinity(volume).0.unwrap_or(node).to_owned() },
+            trash_request: volume.annotation(RESTORE_FROM_TRASH).map(str::to_owned),
+            backups: parse(volume, BACKUPS)?,
+            transfer: parse(volume, TRANSFER)?,
+            failure: volume.annotation(TRANSFER_FAILURE).map(str::to_owned),
+            leftovers: parse(volume, LEFTOVERS)?,
+        })
+    }
+
+    /// Puts the state into the PersistentVolume that it was read from.
+    pub fn write(&self, volume: &mut PersistentVolume) {
+        let held = self.transfer.as_ref().filter(|transfer| transfer.is_held());
+        let hold = held.map(|transfer| match transfer.kind {
+            Kind::Move { .. } => format!("the volume is being moved to node {}", transfer.to.node),
+            _ => format!("the volume is being restored on node {}", transfer.to.node),
+        });
+        let is_leaving = held.is_some_and(|transfer| transfer.to.node != self.home.node);
+        let (hostname, was_leaving) = affinity(volume);
+        if (hostname.unwrap_or(&self.home.hostname), was_leaving) != (self.home.hostname.as_str(), is_leaving) {
+            volume.spec.node_affinity = Some(affinity_to(&self.home.hostname, is_leaving).into());
+        }
+        let is_created = self.has_directory && volume.annotation(DIRECTORY).is_some();
+        let annotations = [
+            (NODE, Some(self.home.node.clone())),
+            (RESTORE_FROM_TRASH, self.trash_request.clone()),
+            (BACKUPS, render(&self.backups)),
+            (TRANSFER, render(&self.transfer)),
+            (TRANSFER_FAILURE, self.failure.clone()),
+            (LEFTOVERS, render(&self.leftovers)),
+            (HOLD_ANNOTATION, hold),
+        ];
+        for (name, value) in annotations {
+            match value {
+                Some(value) => drop(volume.metadata.annotations.insert(name, value.as_str())),
+                None => drop(volume.metadata.annotations.remove(name)),
+            }
+        }
+        if is_created {
+            volume.metadata.annotations.insert(DIRECTORY, "created");
+        }
+        if !is_leaving && self.leftovers.is_empty() {
+            volume.metadata.finalizers.retain(|finalizer| *finalizer != FINALIZER);
+        } else if !volume.has_finalizer(FINALIZER) && !volume.is_deleted() {
+            volume.metadata.finalizers.push(FINALIZER.into());
+        }
+    }
+
+    /// Records another repository, or that there is none any more. The copies of the former one are forgotten.
+    pub fn set_repository(&mut self, id: Option<String>) {
+        if self.backups.repository != id {
+            (self.backups.repository, self.backups.last) = (id, None);
+        }
+    }
+
+    /// Whether a transfer depends on the repository, so that a temporary one must stay.
+    pub fn needs_repository(&self) -> bool {
+        self.transfer.is_some()
+    }
+
+    /// The snapshot that a transfer is going to restore. It must not expire.
+    pub fn pinned_snapshot(&self) -> Option<&str> {
+        self.transfer.as_ref()?.snapshot.as_deref()
+    }
+
+    /// The nodes for which [`Self::due`] may have something.
+    pub fn nodes(&self) -> impl Iterator<Item = &str> {
+        let target = self.transfer.iter().map(|transfer| transfer.to.node.as_str());
+        target.chain(self.leftovers.iter().map(|leftover| leftover.node.as_str())).chain([self.home.node.as_str()])
+    }
+
+    /// The node's task. `trash_seconds` is `--volume-trash`.
+    pub fn due(&self, node: &str, trash_seconds: u64) -> Option<Due> {
+        let due = |request, action| Some(Due { request, action, is_scheduled: false });
+        // A leftover goes before the volume can come back to its node.
+        if let Some(leftover) = self.leftovers.iter().find(|leftover| leftover.node == node) {
+            return due(leftover.request.clone(), Action::Discard { trash_seconds });
+        }
+        let is_home = node == self.home.node;
+        let Some(transfer) = &self.transfer else {
+            let request = self.backups.request.clone().filter(|_| is_home && self.is_bound)?;
+            let action = Action::Backup { is_final: false };
+            return Some(Due { request, action, is_scheduled: self.backups.is_scheduled });
+        };
+        let restore = |existing| {
+            due(transfer.request("restore"), Action::Restore { snapshot: transfer.snapshot.clone()?, existing })
+        };
+        match transfer.phase {
+            _ if transfer.error.is_some() => None,
+            Phase::FirstCopy if is_home => due(transfer.request("first"), Action::Backup { is_final: false }),
+            Phase::FinalCopy if is_home => due(transfer.request("final"), Action::Backup { is_final: true }),
+            Phase::Awaiting | Phase::Returned if is_home => restore(Existing::Keep),
+            Phase::Restoring if node == transfer.to.node && transfer.is_recovery() => restore(Existing::Adopt),
+            Phase::Restoring if node == transfer.to.node => restore(Existing::Replace { trash_seconds }),
+            _ => None,
+        }
+    }
+
+    /// What the node may do with the volume's repository now.
+    pub fn access(&self, node: &str) -> Access {
+        match self.due(node, 0).map(|due| due.action) {
+            Some(Action::Backup { .. }) => Access::Append,
+            Some(Action::Restore { .. }) => Access::Read,
+            Some(Action::Discard { .. }) | None => Access::None,
+        }
+    }
+
+    /// Records a node's report, and returns whether that changed anything. One for a task that is not due does not.
+    /// The endpoint may also report a failure in the node's place, if it cannot open the repository for a task.
+    pub fn report(&mut self, node: &str, request: &str, outcome: &Outcome, now: i64) -> bool {
+        let Some(due) = self.due(node, 0).filter(|due| due.request == request) else { return false };
+        match (due.action, outcome) {
+            (Action::Discard { .. }, Outcome::Discarded) => self.leftovers.retain(|leftover| leftover.node != node),
+            (Action::Backup { is_final }, Outcome::BackedUp { snapshot, bytes, consistency, .. }) => {
+                if snapshot.len() != 64 || !snapshot.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+                    return false;
+                }
+                let (bytes, consistency, node) = (*bytes, *consistency, node.to_owned());
+                self.backups.last = Some(LastCopy { snapshot: snapshot.clone(), time: now, bytes, consistency, node });
+                (self.backups.request, self.backups.error) = (None, None);
+                if let Some(transfer) = &mut self.transfer {
+                    transfer.snapshot = is_final.then(|| snapshot.clone());
+                    transfer.enter(if is_final { Phase::Restoring } else { Phase::Copied });
+                }
+            }
+            (Action::Restore { .. }, Outcome::Restored)
+            | (Action::Restore { existing: Existing::Keep | Existing::Adopt, .. }, Outcome::Present) => {
+                match &mut self.transfer {
+                    Some(transfer) if transfer.to.node != self.home.node => transfer.enter(Phase::Restored),
+                    // The node wakes the pods that wait there when this report is recorded.
+                    _ => self.commit(),
+                }
+            }
+            (Action::Backup { .. } | Action::Restore { .. }, Outcome::Failed { error }) => {
+                let error = error.chars().take(ERROR_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c });
+                let error = Some(format!("node {node}: {}", error.collect::<String>()));
+                match &mut self.transfer {
+                    Some(transfer) => {
+                        (transfer.error, transfer.failures) = (error, transfer.failures.saturating_add(1))
+                    }
+                    None => (self.backups.error, self.backups.request) = (error, None),
+                }
+            }
+            // The node repeats a discard that has failed.
+            _ => return false,
+        }
+        true
+    }
+
+    pub fn request_backup(&mut self, request: String, is_scheduled: bool, now: i64) {
+        (self.backups.request, self.backups.is_scheduled) = (Some(request), is_scheduled);
+        self.backups.requested_at = now;
+    }
+
+    pub fn begin(&mut self, transfer: Transfer) {
+        // The kubelet must not create an empty directory in the place of the one that is restored.
+        (self.has_directory, self.failure, self.transfer) = (true, None, Some(transfer));
+    }
+
+    /// Ends the transfer with the target's directory as the volume's. A recovery leaves the former one where it is.
+    pub fn commit(&mut self) {
+        let Some(transfer) = self.transfer.take() else { return };
+        let former = std::mem::replace(&mut self.home, transfer.to.clone());
+        if former.node != self.home.node && !transfer.is_recovery() {
+            self.leave(former.node, &transfer);
+        }
+        self.trash_request = None;
+    }
+
+    /// Ends the transfer with the volume where it was.
+    pub fn abandon(&mut self, reason: String) {
+        let Some(transfer) = self.transfer.take() else { return };
+        if transfer.phase >= Phase::Restoring && transfer.to.node != self.home.node && !transfer.is_recovery() {
+            self.leave(transfer.to.node.clone(), &transfer);
+        }
+        self.failure = Some(reason);
+    }
+
+    fn leave(&mut self, node: String, transfer: &Transfer) {
+        self.leftovers.retain(|leftover| leftover.node != node);
+        self.leftovers.push(Leftover { node, request: format!("{}-discard", transfer.id) });
+    }
+
+    /// Drops all work from a state that is brought back from the past. It may have been done and overtaken since.
+    pub fn forget_work(&mut self) {
+        (self.transfer, self.failure, self.backups.request) = (None, None, None);
+        self.leftovers.clear();
+    }
+}
+
+/// Changes a PersistentVolume as the store has it. One that is [`Unusable`] is left alone, and gives `None`.
+pub fn edit<T>(stored: &mut Object, change: impl FnOnce(&mut Volume) -> T) -> Option<T> {
+    let mut typed = PersistentVolume::from_json(stored).ok()?;
+    let mut volume = Volume::read(&typed).ok()?;
+    let result = change(&mut volume);
+    let before = typed.to_json();
+    volume.write(&mut typed);
+    let after = typed.to_json();
+    for (part, field) in [("metadata", "annotations"), ("metadata", "finalizers"), ("spec", "nodeAffinity")] {
+        match (after[part].get(field), stored[part].as_object_mut()) {
+            (value, _) if value == before[part].get(field) => {}
+            (Some(value), Some(fields)) => drop(fields.insert(field.to_owned(), value.clone())),
+            (None, Some(fields)) => drop(fields.remove(field)),
+            (_, None) => {}
+        }
+    }
+    Some(result)
+}
+
+fn parse<T: DeserializeOwned + Default>(volume: &PersistentVolume, name: &'static str) -> Result<T, Unusable> {
+    let parsed = volume.annotation(name).map(serde_json::from_str).transpose();
+    Ok(parsed.map_err(|error| Unusable::Unreadable(name, error))?.unwrap_or_default())
+}
+
+fn render<T: Serialize + Default + PartialEq>(value: &T) -> Option<String> {
+    (*value != T::default()).then(|| serde_json::to_string(value).expect("the state has only strings as keys"))
+}
+
+/// The hostname in the volume's node affinity, and whether that is the form of [`affinity_to`] which matches no node.
+fn affinity(volume: &PersistentVolume) -> (Option<&str>, bool) {
+    let required = volume.spec.node_affinity.as_ref().and_then(|affinity| affinity.required.as_ref());
+    let terms = required.into_iter().flat_map(|required| required.node_selector_terms.iter());
+    let all: Vec<_> =
+        terms.flat_map(|term| term.match_expressions.iter()).filter(|one| one.key == HOSTNAME_LABEL).collect();
+    let hostname = all.iter().copied().find_map(|one| one.values.first()).map(|value| value.as_str());
+    (hostname, all.iter().any(|one| one.operator == NodeSelectorOperator::DoesNotExist))
+}
+
+/// While the volume is leaving its node the affinity contradicts itself, so that new pods stay unscheduled.
+fn affinity_to(hostname: &str, is_leaving: bool) -> VolumeNodeAffinity {
+    let on = |operator| NodeSelectorRequirement { key: HOSTNAME_LABEL.into(), operator, ..Default::default() };
+    let at_home = NodeSelectorRequirement { values: [hostname.into()].into(), ..on(NodeSelectorOperator::In) };
+    let nowhere = is_leaving.then(|| on(NodeSelectorOperator::DoesNotExist));
+    let match_expressions = [at_home].into_iter().chain(nowhere).collect();
+    let term = NodeSelectorTerm { match_expressions, ..NodeSelectorTerm::default() };
+    let required = NodeSelector { node_selector_terms: [term].into(), ..NodeSelector::default() };
+    VolumeNodeAffinity { required: Some(required.into()), ..VolumeNodeAffinity::default() }
+}

@@ -1,0 +1,130 @@
+//! Passwords, expiry, metrics, and what the commands read.
+
+use std::{os::unix::fs::PermissionsExt as _, time::SystemTime};
+
+use cluster_config::options::DataOptions;
+use prometheus::core::Collector as _;
+
+use super::*;
+use crate::{
+    source::SourceOptions,
+    volumes::{
+        copies::Copies,
+        expiry,
+        metrics::Metrics,
+        state::{Kind, Transfer},
+    },
+};
+
+fn copies(flags: &StorageOptions) -> Copies {
+    let command = DataOptions::augment_args(clap::Command::new("")).mut_args(|flag| flag.env(None));
+    let data = DataOptions::from_arg_matches(&command.get_matches_from([""])).unwrap();
+    Copies::open(&SourceOptions { data, from: Vec::new(), from_server: None, storage: flags.clone() }).unwrap()
+}
+
+async fn follow_password(running: &Running) -> usize {
+    let server = &running.server;
+    server.repositories.follow_password(server.cluster().await.unwrap()).await.unwrap().len()
+}
+
+#[tokio::test]
+async fn repositories_follow_the_passphrase_and_the_plain_password_goes() {
+    let cluster = Cluster::new().await;
+    let (directory, password) = (cluster.directory("backups"), cluster.path("backups/volumes/password"));
+    let start = |name, passphrase| cluster.start(name, 2, &[directory.clone(), cluster.passphrase(passphrase)]);
+    let plain = cluster.start("one", 2, std::slice::from_ref(&directory));
+    let snapshot = plain.back_up("text").await.to_string();
+    let cached = cluster.path("one/volume-keys/pvc-1.json");
+    assert_eq!(cached.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+
+    let unreadable = cluster.start(
+        "one",
+        2,
+        &[directory.clone(), format!("--backup-passphrase-file={}", cluster.path("none").display())],
+    );
+    assert_eq!(follow_password(&unreadable).await, 1);
+    assert!(password.exists());
+    let behind = start("two", "sesame");
+    assert_eq!(follow_password(&behind).await, 0);
+    assert!(!password.exists());
+    assert!(format!("{:#}", copies(&plain.flags).of(VOLUME).await.unwrap_err()).contains("it is sealed"));
+
+    let changed = start("one", "barley");
+    assert_eq!(follow_password(&changed).await, 0);
+    assert_eq!(follow_password(&behind).await, 0);
+    assert_eq!(copies(&changed.flags).of(VOLUME).await.unwrap()[0].snapshot, snapshot);
+    assert_eq!(fs::read_dir(cluster.path("backups/volumes/pvc-1/keys")).unwrap().count(), 1);
+    assert!(start("new", "sesame").repository_id().await.unwrap_err().contains("wrong passphrase"));
+    assert!(copies(&changed.flags).of("pvc-2").await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn old_copies_expire_and_so_do_those_of_the_clusters_own_deleted_volumes() {
+    let cluster = Cluster::new().await;
+    let one = cluster.start("one", 1, &[cluster.directory("backups")]);
+    let file = |name: &str| cluster.path("backups/volumes").join(name);
+    let age = |name: &str, days: u64| {
+        fs::File::open(file(name))
+            .unwrap()
+            .set_modified(SystemTime::now() - Duration::from_secs(days * 86_400))
+            .unwrap();
+    };
+    let expire = async || {
+        expiry::run(&one.server, 1).await.unwrap().iter().map(|error| format!("{error:#}")).collect::<Vec<_>>()
+    };
+    let mut snapshots = Vec::new();
+    for days in [9, 8, 7, 6] {
+        snapshots.push(one.back_up(&days.to_string()).await.to_string());
+        age(&format!("pvc-1/snapshots/{}", snapshots.last().unwrap()), days);
+    }
+    age("pvc-1/config", 9);
+    fs::create_dir(file("pvc-foreign")).unwrap();
+    fs::write(file("pvc-foreign/cluster"), "another").unwrap();
+    fs::write(file("pvc-foreign/deleted"), "99").unwrap();
+    fs::write(file("pvc-1/deleted"), "99").unwrap();
+    let pinned = Some(snapshots[0].clone());
+    one.change(|volume| volume.begin(Transfer::new(token(), Kind::Restore, volume.home.clone(), pinned.clone()))).await;
+    assert_eq!(expire().await, [""; 0]);
+    snapshots.remove(1);
+    let left: Vec<String> =
+        copies(&one.flags).of(VOLUME).await.unwrap().into_iter().map(|copy| copy.snapshot).collect();
+    assert_eq!(left, snapshots);
+
+    cluster.api.delete("persistentvolumes", VOLUME);
+    for count in ["0\n", "1\n"] {
+        assert_eq!(expire().await, [""; 0]);
+        assert_eq!(fs::read_to_string(file("pvc-1/deleted")).unwrap(), count);
+        age("pvc-1/deleted", 2);
+    }
+    cluster.api.set_down(true);
+    assert_eq!(expire().await.len(), 1);
+    assert!(file("pvc-1/config").exists());
+    cluster.api.set_down(false);
+    assert_eq!(expire().await, [""; 0]);
+    assert!(!file("pvc-1").exists() && !cluster.path("one/volume-keys/pvc-1.json").exists());
+    assert!(file("pvc-foreign/cluster").exists());
+}
+
+#[tokio::test]
+async fn verify_finds_a_damaged_pack_and_an_old_copy_is_overdue() {
+    let cluster = Cluster::new().await;
+    let (flags, s3) = targets::bucket(&cluster).await;
+    let one = cluster.start("one", 1, &flags);
+    one.back_up("text").await;
+    assert_eq!(copies(&one.flags).inspect(true).await.unwrap(), 0);
+    for (_, (bytes, _)) in s3.lock().objects.iter_mut().filter(|(name, _)| name.contains("/data/")) {
+        *bytes = vec![0; bytes.len()].into();
+    }
+    assert_eq!(copies(&one.flags).inspect(false).await.unwrap(), 0);
+    assert_eq!(copies(&one.flags).inspect(true).await.unwrap(), 1);
+
+    let metrics = || {
+        let mut families = Metrics::new(&one.server).unwrap().collect();
+        families.retain(|family| !family.get_metric().is_empty());
+        api_client::metrics::encode(families)
+    };
+    one.state().await;
+    assert!(metrics().contains("rudder_volume_backup_interval_seconds 3600") && !metrics().contains("overdue"));
+    one.change(|volume| volume.backups.last.as_mut().unwrap().time -= 3 * 3600).await;
+    assert!(metrics().contains("rudder_volume_backup_overdue{claim=\"default/of-pvc-1\"} 1"));
+}

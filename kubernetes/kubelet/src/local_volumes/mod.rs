@@ -1,0 +1,298 @@
+//! What the embedding program needs to back up, restore and discard the directories of local-path volumes.
+//!
+//! | file | job |
+//! |---|---|
+//! | `pause` | keeps the files still for a moment |
+//! | `policy` | a pod's annotations for that |
+//! | `hooks` | runs the commands in them |
+
+mod hooks;
+mod pause;
+mod policy;
+
+use std::{
+    io,
+    os::unix::fs::MetadataExt,
+    path::{Component, Path, PathBuf},
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use api_types::core::NodeConditionType;
+use tokio::{sync::watch, time::sleep};
+use tracing::warn;
+
+use crate::{
+    Options,
+    blocking::{self, Work},
+    disk::disk,
+    host::Host,
+    time::duration_text,
+    tree::at,
+    volume::{
+        gate, in_use, trash,
+        workspace::{self, Place, Scratch},
+    },
+};
+pub(crate) use hooks::finish_interrupted;
+pub use pause::Protection;
+
+const USERS_PERIOD: Duration = Duration::from_millis(500);
+const SPACE_PERIOD: Duration = Duration::from_millis(200);
+/// The bytes that a fast disk takes in one [`SPACE_PERIOD`].
+const SPACE_MARGIN: i64 = 256 << 20;
+/// The bytes that may be taken even from a disk that is short of space. Its volumes need their backups most.
+const SPACE_ALLOWANCE: i64 = 64 << 20;
+
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum VolumeError {
+    #[error("{} is not the directory of a volume named {volume}", .directory.display())]
+    NotAVolume { volume: String, directory: PathBuf },
+    #[error("the directory {} is missing; its disk may not be mounted", .0.display())]
+    Missing(PathBuf),
+    #[error("the disk of {} is short of space; free some, or make it larger", .0.display())]
+    NoSpace(PathBuf),
+    #[error("the volume's pods were still starting or stopping after {}", duration_text(*.0))]
+    Busy(Duration),
+    #[error("one of the volume's pods had to stop during the copy")]
+    Interrupted,
+    #[error("pod {pod}: the annotation {annotation} must be {expected}")]
+    Annotation { pod: String, annotation: String, expected: &'static str },
+    #[error("pod {pod}: the {phase} hook failed: {cause}")]
+    Hook { pod: String, phase: &'static str, cause: String },
+    #[error("cannot freeze the volume's pods: {0}; the pod annotation {key}: \"0\" turns the freeze off", key = policy::FREEZE)]
+    Freeze(#[source] io::Error),
+    #[error(
+        "the copy needed a longer freeze than {}; allow one with the pod annotation {key}",
+        duration_text(*.0),
+        key = policy::FREEZE
+    )]
+    FreezeExceeded(Duration),
+    #[error("the files that changed during the backup could not be copied in {}", duration_text(*.0))]
+    TooSlow(Duration),
+    #[error("cannot list the containers: {}", .0.message())]
+    Runtime(#[source] Box<tonic::Status>),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// The link to the kubelet that [`crate::run_with_volumes`] runs. It stays valid when that is restarted.
+#[derive(Clone, Default)]
+pub struct LocalVolumes(watch::Sender<Weak<Host>>);
+
+impl LocalVolumes {
+    pub(crate) fn attach(&self, host: &Arc<Host>) {
+        self.0.send_replace(Arc::downgrade(host));
+    }
+
+    /// Waits until a kubelet runs.
+    async fn host(&self) -> Arc<Host> {
+        let mut hosts = self.0.subscribe();
+        loop {
+            let host = hosts.borrow_and_update().upgrade();
+            match host {
+                Some(host) => return host,
+                None => drop(hosts.changed().await),
+            }
+        }
+    }
+
+    /// Refuses any path but `…/pvc-UID` for the PersistentVolume `pvc-UID`. It waits until the kubelet runs.
+    pub async fn volume(&self, name: &str, directory: &Path) -> Result<LocalVolume, VolumeError> {
+        let refusal = || VolumeError::NotAVolume { volume: name.to_owned(), directory: directory.to_owned() };
+        let root = root_of(name, directory).ok_or_else(refusal)?;
+        let options = Arc::new(self.host().await.options.clone());
+        trash::learn(root);
+        let place = Place { root: root.to_owned(), volume: name.to_owned(), node: options.node_name.clone() };
+        Ok(LocalVolume { kubelet: self.clone(), options, place })
+    }
+
+    /// Makes the pods that wait for a volume try again now.
+    pub fn wake_pods(&self) {
+        gate::announce_arrival();
+    }
+}
+
+fn root_of<'a>(name: &str, directory: &'a Path) -> Option<&'a Path> {
+    let uid = name.strip_prefix("pvc-").filter(|uid| !uid.is_empty())?;
+    let is_volume = uid.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        && directory.is_absolute()
+        && directory.components().all(|part| part != Component::ParentDir)
+        && directory.file_name()? == name;
+    directory.parent().filter(|root| is_volume && root.parent().is_some())
+}
+
+/// Proof that no pod has the volume. No container starts with it until this is dropped.
+#[derive(Clone)]
+#[must_use]
+pub struct Unused {
+    _hold: Arc<gate::Guard>,
+}
+
+/// The directory of one volume, which need not exist. No method blocks, even if its disk hangs.
+pub struct LocalVolume {
+    kubelet: LocalVolumes,
+    options: Arc<Options>,
+    place: Place,
+}
+
+impl LocalVolume {
+    pub fn directory(&self) -> PathBuf {
+        self.place.directory()
+    }
+
+    pub fn node(&self) -> &str {
+        &self.place.node
+    }
+
+    /// The parent of the directory.
+    pub fn root(&self) -> &Path {
+        &self.place.root
+    }
+
+    async fn on_disk<T: Send + 'static>(&self, work: impl Work<T, io::Error>) -> Result<T, VolumeError> {
+        Ok(blocking::on_path(&self.place.root.join(workspace::NAME).join(&self.place.volume), work).await?)
+    }
+
+    pub async fn check_exists(&self) -> Result<(), VolumeError> {
+        let directory = self.directory();
+        #[allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
+        let exists = self.on_disk(move || directory.try_exists().map_err(at(&directory))).await?;
+        if exists { Ok(()) } else { Err(VolumeError::Missing(self.directory())) }
+    }
+
+    pub async fn scratch(&self) -> Result<Scratch, VolumeError> {
+        let scratch = self.place.reserve();
+        let (place, path) = (self.place.clone(), scratch.path());
+        self.on_disk(move || place.create(&path)).await?;
+        Ok(scratch)
+    }
+
+    /// The uids of the pods for which the volume is set up.
+    async fn users(&self) -> Result<Vec<String>, VolumeError> {
+        let (options, volume) = (self.options.clone(), self.place.volume.clone());
+        Ok(blocking::on_path(&self.options.root_dir, move || in_use::registered(&options, &volume)).await?)
+    }
+
+    /// Waits until no pod has the volume. One without a running container counts, because its next container would get
+    /// the old mount.
+    pub async fn unused(&self) -> Result<Unused, VolumeError> {
+        loop {
+            // A pod that is not evicted yet can restart its containers meanwhile.
+            if self.users().await?.is_empty() {
+                let hold = gate::hold(&self.place.volume).await;
+                if self.users().await?.is_empty() {
+                    return Ok(Unused { _hold: Arc::new(hold) });
+                }
+            }
+            // Poll, because the pods are known from their directories, which an earlier kubelet may have made.
+            sleep(USERS_PERIOD).await;
+        }
+    }
+
+    /// Whether [`Self::install`] has put the directory in place for this request.
+    pub async fn is_restored(&self, request: &str) -> Result<bool, VolumeError> {
+        let (place, request) = (self.place.clone(), request.to_owned());
+        self.on_disk(move || place.is_restored(&request)).await
+    }
+
+    /// Takes a deleted claim's directory from the trash. Returns whether the directory exists then.
+    pub async fn recover(&self) -> Result<bool, VolumeError> {
+        let place = self.place.clone();
+        self.on_disk(move || place.recover()).await
+    }
+
+    /// Syncs `scratch`, and makes it the volume's directory. One that is in the way goes to the trash for the time in
+    /// `replace`. Without that it stays, and the result is false.
+    pub async fn install(
+        &self,
+        scratch: Scratch,
+        request: &str,
+        replace: Option<(Unused, Duration)>,
+    ) -> Result<bool, VolumeError> {
+        let (place, request) = (self.place.clone(), request.to_owned());
+        // The call continues if this future is dropped, so it owns the scratch directory and the hold.
+        let install = move || {
+            let replace = &replace;
+            place.install(&scratch, &request, replace.as_ref().map(|(_, retention)| *retention))
+        };
+        self.on_disk(install).await
+    }
+
+    /// Moves the directory to the trash, if it exists, once no pod has it.
+    pub async fn discard(&self, retention: Duration) -> Result<(), VolumeError> {
+        let (place, _unused) = (self.place.clone(), self.unused().await?);
+        if !self.on_disk(move || place.discard(retention)).await? {
+            warn!(directory = %self.directory().display(), "the directory stays, because another node shares its disk");
+        }
+        Ok(())
+    }
+
+    /// Runs `work`, which writes to the volume's disk, and cancels it before pods would be evicted for the space.
+    pub async fn within_space<T>(&self, work: impl Future<Output = T>) -> Result<T, VolumeError> {
+        let least = self.least_space().await?;
+        self.while_space_lasts(least, work).await
+    }
+
+    /// The available bytes below which a backup or a restore must not take the disk.
+    async fn least_space(&self) -> Result<i64, VolumeError> {
+        let (root, options) = (self.place.root.clone(), self.options.clone());
+        #[allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
+        let measure = move || {
+            let device = |path: &Path| path.metadata().map(|found| found.dev()).map_err(at(path));
+            let (found, is_nodes_disk) = (disk(&root)?, device(&root)? == device(&options.root_dir)?);
+            let thresholds = options.pressure.list.iter().filter(|threshold| {
+                let signal = threshold.signal;
+                is_nodes_disk && signal.condition() == NodeConditionType::DiskPressure && signal.resource() != "inodes"
+            });
+            let threshold = thresholds.map(|threshold| threshold.least.of(found.capacity)).max();
+            Ok(least_space(found.available, threshold.unwrap_or(0)))
+        };
+        self.on_disk(measure).await
+    }
+
+    async fn while_space_lasts<T>(&self, least: i64, work: impl Future<Output = T>) -> Result<T, VolumeError> {
+        let exhausted = async {
+            loop {
+                // Poll, because there is no event for a disk that fills up.
+                sleep(SPACE_PERIOD).await;
+                let root = self.place.root.clone();
+                if self.on_disk(move || disk(&root)).await?.available < least {
+                    return Err(VolumeError::NoSpace(self.place.root.clone()));
+                }
+            }
+        };
+        tokio::select! {
+            done = work => Ok(done),
+            failed = exhausted => failed,
+        }
+    }
+}
+
+fn least_space(available: i64, eviction_threshold: i64) -> i64 {
+    eviction_threshold.saturating_add(SPACE_MARGIN).min(available - SPACE_ALLOWANCE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_directory_of_a_volume_is_accepted() {
+        let root = |name, directory: &'static str| root_of(name, Path::new(directory));
+        assert_eq!(root("pvc-1-a", "/srv/volumes/pvc-1-a"), Some(Path::new("/srv/volumes")));
+        for directory in ["/etc", "/", "/pvc-1", "srv/pvc-1", "/srv/pvc-2", "/srv/../pvc-1", "/srv/pvc-1/..", ""] {
+            assert_eq!(root("pvc-1", directory), None, "{directory}");
+        }
+        for (name, directory) in [("pki", "/srv/pki"), ("pvc-", "/srv/pvc-"), ("pvc-1.2.3", "/srv/.trash/pvc-1.2.3")] {
+            assert_eq!(root(name, directory), None, "{directory}");
+        }
+    }
+
+    #[test]
+    fn usable_space_ends_above_the_eviction_threshold_and_a_short_disk_still_has_a_little() {
+        let mebibytes = |available: i64, threshold: i64| least_space(available << 20, threshold << 20) >> 20;
+        assert_eq!([mebibytes(9000, 1000), mebibytes(9000, 0), mebibytes(500, 1000)], [1256, 256, 436]);
+    }
+}

@@ -1,0 +1,146 @@
+//! Keeps a volume's files still while the last changes are copied.
+//!
+//! ```text
+//! hold back starts ─> pre hooks ─> freeze ─> capture ─> thaw ─> post hooks ─> allow starts
+//! ```
+//!
+//! The thaw and the post hooks also follow an error, and a caller that drops the future.
+
+use std::{io, sync::Arc, time::Duration};
+
+use api_types::ApiObject;
+use futures::future::join_all;
+use tokio::{sync::oneshot, time::timeout};
+
+use super::{
+    LocalVolume, VolumeError,
+    hooks::{self, RunningPod},
+    policy::Policy,
+};
+use crate::{host::Host, volume::gate};
+
+/// How long a copy waits for containers that start or stop, and for the pods' other volumes.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The limit of a capture during which no pod is frozen. Containers cannot start in that time.
+const CAPTURE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// What kept a volume's files still, from the strongest to the weakest. With several pods, the weakest counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Protection {
+    /// No container ran with the volume.
+    Unused,
+    Frozen,
+    Hooks,
+    /// A pod has turned the freeze off, and has no pre hook that succeeded.
+    None,
+}
+
+impl LocalVolume {
+    /// Runs `capture`, which gets its time limit, while the volume's pods do not write. It is left out, and its result is
+    /// `None`, if none of them can be kept from writing. It may take the space that [`Self::within_space`] allows.
+    pub async fn paused<F: Future>(
+        &self,
+        capture: impl FnOnce(Duration) -> F,
+    ) -> Result<(Protection, Option<F::Output>), VolumeError> {
+        let (host, least_space) = (self.kubelet.host().await, self.least_space().await?);
+        // The pods' annotations are not known before that.
+        host.pods.synced().await;
+        let settled = timeout(SETTLE_TIMEOUT, self.settle(&host)).await;
+        let (guards, uids, pods) = settled.map_err(|_| VolumeError::Busy(SETTLE_TIMEOUT))??;
+
+        // The task outlives this future, and goes on when the sender is dropped.
+        let (captured, is_captured) = oneshot::channel::<()>();
+        let post_hooks = tokio::spawn(resume(host.clone(), uids.clone(), guards, is_captured));
+        let result = tokio::select! {
+            result = protect(&host, &pods, |limit| self.while_space_lasts(least_space, capture(limit))) => result,
+            () = gate::stop_requested(&uids) => Err(VolumeError::Interrupted),
+        };
+        drop(captured);
+        let resumed = post_hooks.await.map_err(io::Error::other)?;
+        let (protection, output) = result?;
+        resumed?;
+        Ok((protection, output.transpose()?))
+    }
+
+    /// Waits until the set of containers with the volume cannot grow. Returns the pods that have it, and those that run.
+    async fn settle(&self, host: &Host) -> Result<([gate::Guard; 2], Vec<String>, Vec<RunningPod>), VolumeError> {
+        let hold = gate::hold(&self.place.volume).await;
+        let uids = self.users().await?;
+        let pause = gate::pause(&uids).await;
+        let mut pods = Vec::new();
+        for uid in &uids {
+            pods.extend(RunningPod::find(host, uid).await?);
+        }
+        Ok(([hold, pause], uids, pods))
+    }
+}
+
+async fn resume(
+    host: Arc<Host>,
+    uids: Vec<String>,
+    _guards: [gate::Guard; 2],
+    is_captured: oneshot::Receiver<()>,
+) -> Result<(), VolumeError> {
+    let _ = is_captured.await;
+    join_all(uids.iter().map(|uid| hooks::finish(&host, uid))).await.into_iter().collect()
+}
+
+async fn protect<F: Future>(
+    host: &Host,
+    pods: &[RunningPod],
+    capture: impl FnOnce(Duration) -> F,
+) -> Result<(Protection, Option<F::Output>), VolumeError> {
+    let known = host.pods.list("");
+    // An orphan has no annotations.
+    let policy =
+        |uid: &str| known.iter().find(|pod| pod.uid() == uid).map_or(Ok(Policy::default()), |pod| Policy::of(pod));
+    let policies = pods.iter().map(|pod| policy(&pod.uid)).collect::<Result<Vec<_>, _>>()?;
+
+    let (mut protections, mut to_freeze, mut limit) = (Vec::new(), Vec::new(), CAPTURE_TIMEOUT);
+    for (pod, policy) in pods.iter().zip(&policies) {
+        let is_prepared = prepare(host, pod, policy).await?;
+        protections.push(match policy.freeze_limit(is_prepared) {
+            Some(own_limit) => {
+                to_freeze.push(pod.uid.as_str());
+                limit = limit.min(own_limit);
+                Protection::Frozen
+            }
+            None if is_prepared => Protection::Hooks,
+            None => Protection::None,
+        });
+    }
+    let weakest = protections.iter().copied().max().unwrap_or(Protection::Unused);
+    if protections.iter().min() == Some(&Protection::None) {
+        return Ok((weakest, None));
+    }
+    let output = if to_freeze.is_empty() {
+        timeout(limit, capture(limit)).await.map_err(|_| VolumeError::TooSlow(limit))?
+    } else {
+        let while_frozen = async {
+            let frozen = host.cgroups.freeze(&to_freeze, limit).await?;
+            let output = capture(limit).await;
+            if frozen.is_complete()? { Ok(output) } else { Err(io::Error::other("something else has thawed them")) }
+        };
+        timeout(limit, while_frozen)
+            .await
+            .map_err(|_| VolumeError::FreezeExceeded(limit))?
+            .map_err(VolumeError::Freeze)?
+    };
+    Ok((weakest, Some(output)))
+}
+
+/// Returns whether the pod's pre hook has succeeded. A pod whose hook's container does not run, as during its
+/// initialization or a crash loop, is treated like one without hooks.
+async fn prepare(host: &Host, pod: &RunningPod, policy: &Policy) -> Result<bool, VolumeError> {
+    if [&policy.pre, &policy.post].into_iter().flatten().any(|hook| !pod.runs(&hook.container)) {
+        return Ok(false);
+    }
+    if let Some(post) = &policy.post {
+        hooks::defer(host, &pod.uid, post).await?;
+    }
+    match &policy.pre {
+        Some(pre) => pod.run(host, "pre", pre).await,
+        None => Ok(false),
+    }
+}

@@ -1,0 +1,226 @@
+//! What a node and a server exchange about copies of volumes. All requests go to the API server's port, with the node's
+//! credentials.
+//!
+//! | request, below [`PREFIX`] | body | response |
+//! |---|---|---|
+//! | `POST tasks` | [`Poll`] | [`Tasks`]: at once unless [`Poll::is_current`], else at a change or after [`POLL_TIME`] |
+//! | `POST reports` | [`Report`] | 2xx once it is recorded, and also if its task is no longer due |
+//! | `GET repositories/VOLUME/REPOSITORY/KIND` | | a JSON array of [`File`] |
+//! | `GET repositories/VOLUME/REPOSITORY/KIND/ID[?offset=N&length=N]` | | the bytes; 404 if there is no such file |
+//! | `PUT repositories/VOLUME/REPOSITORY/KIND/ID` | the bytes | 2xx, also if the file is there already |
+//!
+//! `KIND` is `config` or the name of one of restic's directories. The `ID` of `config` is 64 zeros. An error is a
+//! Status or plain text. A node repeats a request after 429, 5xx or a broken connection, for a limited time.
+//!
+//! The response to a poll is the node's whole list. A task stays in it, with the same `request`, until its report is
+//! recorded; the node cancels a task that leaves it. A task that is still listed [`REPEAT_DELAY`] after its report runs
+//! again. A node without any task still polls, so a server that has nothing to do holds the request too.
+
+use std::{path::PathBuf, time::Duration};
+
+use restic::MasterKey;
+use serde::{Deserialize, Serialize};
+
+pub const PREFIX: &str = "/rudder/volumes/v1/";
+/// The longest time for which a server holds a poll. It is below the API server's timeout for requests.
+pub const POLL_TIME: Duration = Duration::from_secs(45);
+pub const REPEAT_DELAY: Duration = Duration::from_secs(30);
+
+/// While a PersistentVolume has this annotation, no kubelet sets it up for a pod that has not started yet. The value
+/// is the reason, for the pod's `FailedMount` event. Without it the target of a move would start a pod on a leftover
+/// directory, or on one from its trash. The pods try again when an [`Action::Restore`] leaves their node's list, and
+/// otherwise within 16 seconds.
+pub const HOLD_ANNOTATION: &str = kubelet::HOLD_ANNOTATION;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Route {
+    Tasks,
+    Reports,
+    /// Without an `id`, the list of all files of that kind. The parts are not validated.
+    Files {
+        volume: String,
+        repository: String,
+        kind: String,
+        id: Option<String>,
+    },
+}
+
+impl Route {
+    /// Takes a path without its query.
+    pub fn parse(path: &str) -> Option<Self> {
+        let parts: Vec<&str> = path.strip_prefix(PREFIX)?.split('/').collect();
+        match parts[..] {
+            ["tasks"] => Some(Self::Tasks),
+            ["reports"] => Some(Self::Reports),
+            ["repositories", volume, repository, kind, ref id @ ..] if id.len() <= 1 => Some(Self::Files {
+                volume: volume.to_owned(),
+                repository: repository.to_owned(),
+                kind: kind.to_owned(),
+                id: id.first().map(|id| (*id).to_owned()),
+            }),
+            _ => None,
+        }
+    }
+
+    pub fn path(&self) -> String {
+        match self {
+            Self::Tasks => format!("{PREFIX}tasks"),
+            Self::Reports => format!("{PREFIX}reports"),
+            Self::Files { volume, repository, kind, id } => {
+                let id = id.as_ref().map(|id| format!("/{id}")).unwrap_or_default();
+                format!("{PREFIX}repositories/{volume}/{repository}/{kind}{id}")
+            }
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Poll {
+    /// The `volume` and `request` of each task in the last response.
+    pub known: Vec<(String, String)>,
+}
+
+impl Poll {
+    /// Whether the node already has exactly these tasks, given as `volume` and `request`.
+    pub fn is_current<'a>(&self, tasks: impl IntoIterator<Item = (&'a str, &'a str)>) -> bool {
+        let known = self.known.iter().map(|(volume, request)| (volume.as_str(), request.as_str()));
+        known.collect::<std::collections::BTreeSet<_>>() == tasks.into_iter().collect()
+    }
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Tasks {
+    /// At most one for each volume. The node starts them in this order.
+    pub tasks: Vec<Task>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Task {
+    /// The name of the PersistentVolume, `pvc-UID`.
+    pub volume: String,
+    /// An absolute path whose last part is `volume`.
+    pub directory: PathBuf,
+    pub namespace: String,
+    pub claim: String,
+    /// `None` only for [`Action::Discard`].
+    pub repository: Option<Repository>,
+    /// An opaque token. A node never carries out two restores of a volume with the same one.
+    pub request: String,
+    pub action: Action,
+    /// Whether only the schedule asks for it. Such backups run one at a time, and hold up no other task.
+    pub is_scheduled: bool,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Repository {
+    /// The id from the repository's `config`, in hexadecimal.
+    pub id: String,
+    pub key: MasterKey,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum Action {
+    /// A final backup waits until no pod on the node has the volume, and from then on no container starts with it
+    /// while the task is listed. A missing directory is a failure.
+    Backup { is_final: bool },
+    /// Writes the snapshot, given by its id, beside the directory, and then renames it.
+    Restore { snapshot: String, existing: Existing },
+    /// Moves the directory to the trash, once no pod has it. A missing directory is a success.
+    Discard { trash_seconds: u64 },
+}
+
+/// What a restore does if the node already has the volume's directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum Existing {
+    /// It stays, and the outcome is [`Outcome::Present`]. The same goes for a deleted claim's directory in the trash,
+    /// which comes back, but not for one that a move or a restore has put there.
+    Keep,
+    /// Like `Keep`, but nothing comes back from the trash, which may have what an earlier move has left.
+    Adopt,
+    /// It goes to the trash, once no pod has it.
+    Replace { trash_seconds: u64 },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    pub volume: String,
+    pub request: String,
+    pub outcome: Outcome,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum Outcome {
+    BackedUp {
+        /// The snapshot's id, in hexadecimal.
+        snapshot: String,
+        /// The snapshot's time in seconds since the epoch, by the node's clock.
+        time: i64,
+        /// The size of all files.
+        bytes: u64,
+        consistency: Consistency,
+    },
+    Restored,
+    /// The node has the directory, and nothing was restored.
+    Present,
+    Discarded,
+    /// A failed hook and an exceeded freeze end here too, and leave no snapshot.
+    Failed {
+        error: String,
+    },
+}
+
+/// Why a copy shows the files as they were at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Consistency {
+    /// No container used the volume at that moment.
+    Unused,
+    /// The containers that use it were frozen.
+    Frozen,
+    /// A pod's hooks ran before and after.
+    Hooks,
+    /// It may not: a pod has turned the freeze off, and has no hook.
+    None,
+}
+
+impl Consistency {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unused => "unused",
+            Self::Frozen => "frozen",
+            Self::Hooks => "hooks",
+            Self::None => "none",
+        }
+    }
+}
+
+/// An entry in the list of a repository's files.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct File {
+    /// In hexadecimal.
+    pub id: String,
+    pub size: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_route_is_parsed_from_its_own_path_and_from_no_longer_one() {
+        let files = |id: Option<&str>| Route::Files {
+            volume: "pvc-1".into(),
+            repository: "ab".into(),
+            kind: "data".into(),
+            id: id.map(str::to_owned),
+        };
+        for route in [Route::Tasks, Route::Reports, files(None), files(Some("cd"))] {
+            assert_eq!(Route::parse(&format!("{}/a/b", route.path())), None);
+            assert_eq!(Route::parse(&route.path()), Some(route));
+        }
+    }
+}

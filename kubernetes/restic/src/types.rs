@@ -1,0 +1,43 @@
+//! What the operations return.
+
+use std::{fmt, time::SystemTime};
+
+use serde::{Deserialize, Serialize};
+
+use crate::storage::Id;
+
+/// Decrypts one repository, whatever its password is. Its JSON is that of `restic cat masterkey`.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct MasterKey(pub(crate) rustic_core::repofile::MasterKey);
+
+impl fmt::Debug for MasterKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MasterKey(..)")
+    }
+}
+
+impl PartialEq for MasterKey {
+    fn eq(&self, other: &Self) -> bool {
+        let (a, b) = (&self.0, &other.0);
+        (&a.encrypt, &a.mac.k, &a.mac.r) == (&b.encrypt, &b.mac.k, &b.mac.r)
+    }
+}
+
+impl Eq for MasterKey {}
+
+/// One copy of a directory. All but the id is what its writer claims.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Snapshot {
+    /// The name of its file of the kind [`FileKind::Snapshot`](crate::FileKind::Snapshot).
+    pub id: Id,
+    /// The moment of the capture, or else the start of the backup.
+    pub time: SystemTime,
+    /// Sorted.
+    pub tags: Vec<String>,
+    /// The sum of the files' sizes.
+    pub bytes: u64,
+    /// How many entries are not directories.
+    pub files: u64,
+}

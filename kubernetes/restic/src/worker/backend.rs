@@ -1,0 +1,171 @@
+//! rustic's view of the storage. It holds snapshots back until they are committed, and saves requests: rustic reads
+//! each blob by itself, and each request may be one to S3.
+
+use std::{cell::RefCell, collections::VecDeque, ops::Range};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rustic_core::{BytesList, ErrorKind, FileType, ReadBackend, RusticError, RusticResult, WriteBackend};
+
+use super::parent;
+use crate::{
+    error::Error,
+    protocol::Request,
+    storage::{FileKind, Id},
+};
+
+const TREE_CACHE_BYTES: usize = 32 << 20;
+
+thread_local! {
+    /// A part of a pack, with its offset.
+    static PREFETCHED: RefCell<Option<(Id, u32, Bytes)>> = const { RefCell::new(None) };
+}
+
+#[derive(Default)]
+pub struct Backend {
+    /// The last snapshot that rustic wrote. It can be read, but is not listed.
+    uncommitted: Mutex<Option<(Id, Bytes)>>,
+    /// The most recently used is first.
+    tree_packs: Mutex<VecDeque<(Id, Bytes)>>,
+    /// Replaces the listing of one kind.
+    listing: Mutex<Option<(FileKind, Vec<(Id, u64)>)>>,
+}
+
+impl Backend {
+    /// Stores the last snapshot that rustic wrote.
+    pub fn commit_snapshot(&self) -> Id {
+        let (id, content) = self.uncommitted.lock().take().expect("a snapshot is written before it is committed");
+        parent::request(Request::Write(FileKind::Snapshot, id), &[content]);
+        id
+    }
+
+    /// Runs `action` while rustic sees only these files of a kind.
+    pub fn with_listing<T>(&self, kind: FileKind, files: Vec<(Id, u64)>, action: impl FnOnce() -> T) -> T {
+        *self.listing.lock() = Some((kind, files));
+        let result = action();
+        *self.listing.lock() = None;
+        result
+    }
+
+    fn tree_pack(&self, id: Id) -> RusticResult<Bytes> {
+        let mut packs = self.tree_packs.lock();
+        let cached = packs.iter().position(|pack| pack.0 == id).and_then(|position| packs.remove(position));
+        let content = match cached {
+            Some((_, content)) => content,
+            None => read(FileKind::Pack, id, None)?,
+        };
+        remember(&mut packs, id, content.clone());
+        Ok(content)
+    }
+}
+
+/// Fetches a part of a pack, from which this thread's next reads are served.
+pub fn prefetch(pack: Id, range: Range<u32>) -> RusticResult<()> {
+    PREFETCHED.set(None);
+    let content = read(FileKind::Pack, pack, Some(range.start.into()..range.end.into()))?;
+    PREFETCHED.set(Some((pack, range.start, content)));
+    Ok(())
+}
+
+fn remember(packs: &mut VecDeque<(Id, Bytes)>, id: Id, content: Bytes) {
+    let mut bytes = content.len();
+    packs.retain(|(_, older)| {
+        bytes += older.len();
+        bytes <= TREE_CACHE_BYTES
+    });
+    packs.push_front((id, content));
+}
+
+fn read(kind: FileKind, id: Id, range: Option<Range<u64>>) -> RusticResult<Bytes> {
+    parent::request(Request::Read(kind, id, range), &[])
+        .ok_or_else(|| RusticError::new(ErrorKind::Backend, format!("{} does not exist", kind.path(id))))
+}
+
+fn part(content: &Bytes, offset: u32, length: u32) -> Option<Bytes> {
+    content.get(offset as usize..offset as usize + length as usize).map(|part| content.slice_ref(part))
+}
+
+fn file(kind: FileType, id: &rustic_core::Id) -> (FileKind, Id) {
+    match kind {
+        FileType::Config => (FileKind::Config, Id::default()),
+        FileType::Key => (FileKind::Key, Id(*id)),
+        FileType::Snapshot => (FileKind::Snapshot, Id(*id)),
+        FileType::Index => (FileKind::Index, Id(*id)),
+        FileType::Pack => (FileKind::Pack, Id(*id)),
+    }
+}
+
+/// rustic's error, on one line.
+pub fn describe(error: &RusticError) -> String {
+    error.display_log().trim_start_matches("Error: ").replace('\n', " ")
+}
+
+/// The storage's errors never reach rustic, so what fails in it has met a missing or invalid file.
+pub fn damaged(error: impl AsRef<RusticError>) -> Error {
+    Error::Damaged(describe(error.as_ref()))
+}
+
+impl ReadBackend for Backend {
+    fn location(&self) -> String {
+        "repository".to_owned()
+    }
+
+    fn warmup_path(&self, kind: FileType, id: &rustic_core::Id) -> String {
+        let (kind, id) = file(kind, id);
+        kind.path(id)
+    }
+
+    fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(rustic_core::Id, u32)>> {
+        let (kind, _) = file(kind, &rustic_core::Id::default());
+        let replaced = self.listing.lock().clone().filter(|listing| listing.0 == kind);
+        let files = replaced.map_or_else(|| parent::list(kind), |listing| listing.1);
+        Ok(files.into_iter().map(|(id, size)| (id.0, size.try_into().unwrap_or(u32::MAX))).collect())
+    }
+
+    fn read_full(&self, kind: FileType, id: &rustic_core::Id) -> RusticResult<Bytes> {
+        let (kind, id) = file(kind, id);
+        let uncommitted = self.uncommitted.lock().clone().filter(|snapshot| snapshot.0 == id);
+        uncommitted.map_or_else(|| read(kind, id, None), |snapshot| Ok(snapshot.1))
+    }
+
+    fn read_partial(
+        &self,
+        kind: FileType,
+        id: &rustic_core::Id,
+        is_tree: bool,
+        offset: u32,
+        length: u32,
+    ) -> RusticResult<Bytes> {
+        let (kind, id) = file(kind, id);
+        let known = if is_tree {
+            part(&self.tree_pack(id)?, offset, length)
+        } else {
+            PREFETCHED.with_borrow(|prefetched| {
+                let (_, start, content) = prefetched.as_ref().filter(|prefetched| prefetched.0 == id)?;
+                part(content, offset.checked_sub(*start)?, length)
+            })
+        };
+        known.map_or_else(|| read(kind, id, Some(offset.into()..u64::from(offset) + u64::from(length))), Ok)
+    }
+}
+
+impl WriteBackend for Backend {
+    fn write_bytes(&self, kind: FileType, id: &rustic_core::Id, is_tree: bool, content: BytesList) -> RusticResult<()> {
+        let (kind, id) = file(kind, id);
+        if kind == FileKind::Snapshot {
+            *self.uncommitted.lock() = Some((id, content.slice().concat().into()));
+            return Ok(());
+        }
+        parent::request(Request::Write(kind, id), content.slice());
+        if kind == FileKind::Pack && is_tree {
+            remember(&mut self.tree_packs.lock(), id, content.slice().concat().into());
+        }
+        Ok(())
+    }
+
+    fn remove(&self, kind: FileType, id: &rustic_core::Id, _is_tree: bool) -> RusticResult<()> {
+        let (kind, id) = file(kind, id);
+        parent::request(Request::Remove(kind, id), &[]);
+        Ok(())
+    }
+}

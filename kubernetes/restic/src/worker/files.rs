@@ -1,0 +1,57 @@
+//! Access to files in a directory that somebody else changes, without ever leaving it.
+//!
+//! Each name is opened alone, with `O_PATH | O_NOFOLLOW`, which follows no link and starts no device. All else is done
+//! through that handle, so it reaches the same inode whatever happens to the name.
+
+use std::{
+    ffi::OsStr,
+    fmt::Display,
+    fs::File,
+    io,
+    os::fd::{AsFd, AsRawFd, OwnedFd},
+    path::Path,
+    sync::LazyLock,
+};
+
+use rustix::fs::{FileType, Mode, OFlags};
+
+use crate::error::Error;
+
+/// The one directory at the top of a snapshot.
+pub const ROOT_NAME: &str = "volume";
+/// Each level takes a file descriptor and a stack frame.
+pub const DEPTH_MAX: usize = 1000;
+
+pub fn failed(action: &str, path: &Path, error: impl Display) -> Error {
+    Error::Failed(format!("cannot {action} {path:?}: {error}"))
+}
+
+/// Opens a directory that the caller named, so links are followed.
+pub fn open_root(path: &Path) -> Result<OwnedFd, Error> {
+    rustix::fs::open(path, OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty())
+        .map_err(|error| failed("open", path, error))
+}
+
+pub fn open_handle(directory: impl AsFd, name: &OsStr) -> io::Result<OwnedFd> {
+    Ok(rustix::fs::openat(directory, name, OFlags::PATH | OFlags::NOFOLLOW, Mode::empty())?)
+}
+
+/// Opens a handle by a relative path of plain names, which may be longer than `PATH_MAX`.
+pub fn open_below(root: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
+    path.iter().try_fold(root.try_clone()?, open_handle)
+}
+
+/// A path to the handle's own inode, also if that is a symbolic link.
+pub fn proc_path(handle: impl AsFd) -> String {
+    format!("/proc/self/fd/{}", handle.as_fd().as_raw_fd())
+}
+
+/// Opens a regular file for reading.
+pub fn open_content(handle: &OwnedFd) -> io::Result<File> {
+    static IS_ROOT: LazyLock<bool> = LazyLock::new(|| rustix::process::geteuid().is_root());
+    if !FileType::from_raw_mode(rustix::fs::fstat(handle)?.st_mode).is_file() {
+        return Err(io::Error::other("it is no regular file"));
+    }
+    let flags = if *IS_ROOT { OFlags::RDONLY | OFlags::NOATIME } else { OFlags::RDONLY };
+    Ok(rustix::fs::open(proc_path(handle), flags, Mode::empty())?.into())
+}

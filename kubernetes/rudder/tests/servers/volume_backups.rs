@@ -1,0 +1,116 @@
+//! A claim's data through a backup, a move to another node, and the loss of all machines.
+
+use std::path::Path;
+
+use api_client::{
+    Client, ClientConfig, Patch,
+    resource::{DEPLOYMENTS, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES},
+};
+use http::Method;
+use schema::{Object, ObjectExt as _};
+use serde_json::json;
+use testkit::{Lab, Machine, eventually, lan::SHARED, until, workloads};
+
+use crate::{backups::backed_up, cluster::claim};
+
+const VOLUMES: &str = "/var/lib/rudder/volumes";
+/// Each pod appends lines with its own name.
+const WRITER: &str = "i=0; while :; do i=$((i + 1)); echo $HOSTNAME $i >>/data/log; sleep 0.1; done";
+
+pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) {
+    let [server, worker, new] = lab.machines();
+    server.must(&format!("mkdir {SHARED}/backups; echo open sesame >{SHARED}/passphrase"));
+    let flags = format!("--backup-dir {SHARED}/backups --backup-passphrase-file {SHARED}/passphrase");
+    server.start(&flags).await;
+    worker.join_worker(&server, "").await;
+    let client = server.client();
+    cordon(&client, &server, true).await;
+    client.create(&PERSISTENT_VOLUME_CLAIMS, &claim("data")).await.unwrap();
+    client.create(&DEPLOYMENTS, &writer()).await.unwrap();
+    let volume = eventually("a pod has used the volume", async || {
+        let bound = client.get(&PERSISTENT_VOLUME_CLAIMS, "default", "data").await.unwrap();
+        let volume = client.get(&PERSISTENT_VOLUMES, "", bound["spec"]["volumeName"].as_str()?).await.ok()?;
+        (volume.annotation("rudder.io/directory") == Some("created")).then(|| volume.name().to_owned())
+    })
+    .await;
+    let log = format!("{VOLUMES}/{volume}/log");
+    let written = grown(&worker, &log, "").await;
+
+    // restic reads a copy without Rudder.
+    server.must("rudder volume backup data");
+    let copied = server.must(&format!(
+        "restic -q --no-cache --no-lock -r {SHARED}/backups/volumes/{volume} --password-file {SHARED}/passphrase \
+         restore latest --target {SHARED}/copy >/dev/null; find {SHARED}/copy -name log -exec cat {{}} +"
+    ));
+    assert!(copied.starts_with(&written), "{copied}");
+
+    // The target gets every line that the source has ever had.
+    let move_command = format!("timeout 300 rudder volume move data --to {}", server.name());
+    server.refused(&move_command, "is cordoned");
+    cordon(&client, &server, false).await;
+    server.must(&move_command);
+    until("the former directory is in the trash", async || !worker.path(&log).exists()).await;
+    let last_on_worker = worker.must(&format!("cat {VOLUMES}/.trash/{volume}.*/log"));
+    assert!(last_on_worker.starts_with(&copied));
+    let written = grown(&server, &log, &last_on_worker).await;
+    assert!(server.must(&move_command).contains("already"));
+    assert!(server.must(&format!("rudder volume list --node {}", server.name())).contains(&volume));
+    assert!(!server.must(&format!("rudder volume list --node {}", worker.name())).contains(&volume));
+
+    // The former node has no access to the repository any more.
+    let stored = client.get(&PERSISTENT_VOLUMES, "", &volume).await.unwrap();
+    let backups: Object = serde_json::from_str(stored.annotation("rudder.io/backups").unwrap()).unwrap();
+    worker.must(&format!(
+        "cd /var/lib/rudder; cat pki/kubelet-client-current.pem >{SHARED}/kubelet-client-current.pem; \
+         sed 's|/var/lib/rudder/pki|{SHARED}|g' node.conf >{SHARED}/node.conf"
+    ));
+    let mut config = ClientConfig::from_kubeconfig(&Path::new(SHARED).join("node.conf")).unwrap();
+    config.server = server.url();
+    let path = format!("/rudder/volumes/v1/repositories/{volume}/{}/snapshots", backups.text("/repository"));
+    let refusal = config.connect().unwrap().request_bytes(Method::GET, &path, None).await.unwrap_err();
+    assert!(refusal.code() == Some(403) && refusal.to_string().contains("has no task"), "{refusal}");
+
+    // A restore in place undoes what happened after the copy.
+    server.must(&format!("rudder volume backup data; touch {VOLUMES}/{volume}/later"));
+    server.must(&format!("timeout 300 rudder volume restore data --yes {flags}"));
+    server.must(&format!("test ! -e {VOLUMES}/{volume}/later; test -e {VOLUMES}/.trash/{volume}.*/later"));
+    grown(&server, &log, &server.must(&format!("cat {log}"))).await;
+
+    // Both machines lose their disks, and the new one has another name.
+    let moment = schema::time::format_micro(time::OffsetDateTime::now_utc());
+    backed_up(&server, &client, &flags, 1).await;
+    server.wipe();
+    worker.wipe();
+    let printed = new.must(&format!("rudder restore {flags} --to {moment} --wait-for-nodes 1s"));
+    let line =
+        printed.lines().find(|line| line.contains("default/data on node")).unwrap_or_else(|| panic!("{printed}"));
+    assert!(line.contains("a copy of") && line.ends_with("old at that moment"), "{line}");
+    new.start(&flags).await;
+    let restored = grown(&new, &log, &written).await;
+    grown(&new, &log, &restored).await;
+}
+
+fn writer() -> Object {
+    let mut spec = workloads::pod("writer", WRITER)["spec"].take();
+    spec["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
+    spec["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+    let mut deployment = workloads::deployment("writer", "");
+    deployment["spec"]["replicas"] = 1.into();
+    deployment["spec"]["template"]["spec"] = spec;
+    deployment
+}
+
+async fn cordon(client: &Client, machine: &Machine, is_cordoned: bool) {
+    let patch = Patch::Merge(json!({"spec": {"unschedulable": is_cordoned}}));
+    client.patch(&NODES, "", machine.name(), &patch).await.unwrap();
+}
+
+/// Waits until the file is longer than `before`, with which it must begin, and returns it.
+async fn grown(machine: &Machine, file: &str, before: &str) -> String {
+    eventually(&format!("a pod writes to {file} on {}", machine.name()), async || {
+        let (exists, text) = machine.run(&format!("cat {file}"));
+        assert!(!exists || text.starts_with(before), "lines are lost:\n{before}\nhas become\n{text}");
+        (exists && text.len() > before.len()).then_some(text)
+    })
+    .await
+}
