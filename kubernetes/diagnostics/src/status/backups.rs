@@ -16,14 +16,14 @@ use crate::findings::Finding;
 /// Returns `None` where Rudder makes no backups, and an empty list if they are turned off or there are none.
 pub(super) async fn read(
     machine: &Machine,
-    cluster: &Cluster,
+    metrics: Option<&str>,
     options: &Options,
     findings: &mut Vec<Finding>,
 ) -> Option<Vec<Backup>> {
     if machine.role != Role::Server || machine.state.external.is_some() {
         return None;
     }
-    let Some(metrics) = metrics(cluster, options.timeout).await else {
+    let Some(metrics) = metrics else {
         // A server that does not work adds nothing to its backups, so their age is no further finding.
         let (data_dir, directory) = (machine.data_dir.clone(), options.backup_dir.clone());
         let written =
@@ -32,9 +32,9 @@ pub(super) async fn read(
     };
     let mut backups = Vec::new();
     for (target, interval) in [("directory", Duration::ZERO), ("s3", options.backup_s3_interval)] {
-        let Some(seconds) = sample(&metrics, "rudder_backup_last_success_timestamp_seconds", target) else { continue };
+        let Some(seconds) = sample(metrics, "rudder_backup_last_success_timestamp_seconds", target) else { continue };
         let complete = (seconds > 0).then(|| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
-        let has_failed = sample(&metrics, "rudder_backup_failures_total", target).is_some_and(|failures| failures > 0);
+        let has_failed = sample(metrics, "rudder_backup_failures_total", target).is_some_and(|failures| failures > 0);
         let limit = backup::keeper::STALE.saturating_add(interval.saturating_mul(2));
         if has_failed && complete.is_none_or(|time| time.elapsed().unwrap_or_default() > limit) {
             let (place, cure) = match target {
@@ -57,7 +57,7 @@ fn backup_of(target: &'static str, complete: Option<SystemTime>) -> Backup {
     Backup { target, last_success: complete.map(schema::time::format), age_seconds }
 }
 
-async fn metrics(cluster: &Cluster, limit: Duration) -> Option<String> {
+pub(super) async fn metrics(cluster: &Cluster, limit: Duration) -> Option<String> {
     let own = cluster.servers.iter().find(|server| server.is_own && server.status == Health::Ready)?;
     let text = timeout(limit, own.client.as_ref()?.request_bytes(Method::GET, "/metrics", None)).await.ok()?.ok()?;
     String::from_utf8(text.to_vec()).ok()

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`screen`] | the text |
 //! | [`cluster`] | asks the servers, and finds what is wrong with them |
-//! | [`store`], [`nodes`], [`backups`], [`certificates`] | one part of the report each, with its findings |
+//! | [`store`], [`nodes`], [`backups`], [`volumes`], [`certificates`] | one part of the report each, with its findings |
 //! | [`machine`] | this machine's role, process and credentials, from its data directory |
 
 #[cfg(feature = "embedded-store")]
@@ -15,6 +15,8 @@ pub(crate) mod machine;
 mod nodes;
 mod screen;
 mod store;
+#[cfg(feature = "embedded-store")]
+mod volumes;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -51,6 +53,7 @@ pub struct Report {
     servers: Vec<Server>,
     store: Option<store::Store>,
     backups: Option<Vec<Backup>>,
+    volumes: Option<Volumes>,
     certificates: Vec<Certificate>,
     nodes: Option<nodes::Nodes>,
     findings: Vec<Finding>,
@@ -66,6 +69,20 @@ struct Backup {
     age_seconds: Option<i64>,
 }
 
+/// The backups of the claims of the default provisioner.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Volumes {
+    claims: usize,
+    /// The time between copies; 0 if none are made.
+    interval_seconds: u64,
+    /// How many claims have a copy, and the age of the oldest of their last ones.
+    copied: usize,
+    oldest_age_seconds: Option<i64>,
+    /// The claims without a recent copy, as `NAMESPACE/NAME`.
+    overdue: Vec<String>,
+}
+
 /// `version` is this program's.
 pub async fn read(data_dir: &DataDir, options: &Options, version: &'static str) -> anyhow::Result<Report> {
     privileges::root()?;
@@ -77,9 +94,13 @@ pub async fn read(data_dir: &DataDir, options: &Options, version: &'static str) 
     let mut findings = Vec::from_iter(machine.finding());
     findings.extend(cluster.findings(&machine));
     #[cfg(feature = "embedded-store")]
-    let backups = backups::read(&machine, &cluster, options, &mut findings).await;
+    let (backups, volumes) = {
+        let metrics = backups::metrics(&cluster, options.timeout).await;
+        let backups = backups::read(&machine, metrics.as_deref(), options, &mut findings).await;
+        (backups, metrics.and_then(|metrics| volumes::read(&metrics, &mut findings)))
+    };
     #[cfg(not(feature = "embedded-store"))]
-    let backups = None;
+    let (backups, volumes) = (None, None);
     let certificates = certificates::read(&machine, &mut findings);
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     Ok(Report {
@@ -91,6 +112,7 @@ pub async fn read(data_dir: &DataDir, options: &Options, version: &'static str) 
         servers: cluster.servers,
         store: cluster.store,
         backups,
+        volumes,
         certificates,
         nodes: cluster.nodes.and_then(Result::ok),
         findings,

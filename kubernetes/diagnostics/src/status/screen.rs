@@ -5,7 +5,7 @@ use terminal::table;
 use time::OffsetDateTime;
 
 use super::{
-    Backup, Report,
+    Backup, Report, Volumes,
     cluster::{Health, Server},
     machine::Role,
     nodes::{Node, Nodes},
@@ -29,6 +29,7 @@ pub fn render(report: &Report) -> String {
     };
     text += &line("Store", &report.store.as_ref().map_or_else(|| unknown.to_owned(), store));
     text += &line("Last backup", &backups(report));
+    text.extend(report.volumes.iter().filter(|all| all.claims > 0).map(|all| line("Volumes", &volumes(all))));
     let first = report.certificates.first().map(|first| {
         let left = (first.not_after - OffsetDateTime::now_utc()).whole_seconds();
         match left {
@@ -87,6 +88,15 @@ fn backups(report: &Report) -> String {
         Some([]) => "none: turned off, or not begun".into(),
         Some(backups) => backups.iter().map(backup).collect::<Vec<_>>().join(", "),
     }
+}
+
+fn volumes(volumes: &Volumes) -> String {
+    let mut text = format!("{} of {} have a copy", volumes.copied, volumes.claims);
+    text.extend(volumes.oldest_age_seconds.map(|age| format!(", the oldest from {} ago", human_duration(age))));
+    if volumes.interval_seconds == 0 {
+        text += "; no backups are made: that needs --backup-s3 or --backup-dir, and --backup-volumes-interval";
+    }
+    text
 }
 
 /// A large cluster shows only nodes with something to say.

@@ -40,6 +40,30 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: a, target: s3}
             exp_annotations: {summary: "a has no backup of the last hour in s3."}
+  - name: two servers name a claim without a recent copy; one whose first copy is under way is quiet
+    interval: 1m
+    input_series:
+      - {series: 'rudder_volume_backup_overdue{instance="a",claim="shop/db"}', values: '1x60'}
+      - {series: 'rudder_volume_backup_overdue{instance="b",claim="shop/db"}', values: '1x60'}
+      - {series: 'rudder_volume_backup_overdue{instance="a",claim="shop/web"}', values: '1x20 stale'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: RudderVolumeBackupOld, exp_alerts: []}
+      - eval_time: 35m
+        alertname: RudderVolumeBackupOld
+        exp_alerts:
+          - exp_labels: {severity: critical, claim: shop/db}
+            exp_annotations: {summary: "The claim shop/db has no recent copy."}
+  - name: the expiry of volumes' copies fails every hour; a single failure is quiet
+    interval: 1m
+    input_series:
+      - {series: 'rudder_volume_backup_maintenance_failures_total{instance="a"}', values: '0x9 1x59 2x59 3x59'}
+      - {series: 'rudder_volume_backup_maintenance_failures_total{instance="b"}', values: '0x9 1x179'}
+    alert_rule_test:
+      - eval_time: 140m
+        alertname: RudderVolumeBackupMaintenanceFails
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "a cannot expire the copies of volumes, or change their password. Its log says why."}
   - name: certificates with 29 days and with none left
     interval: 1m
     input_series:

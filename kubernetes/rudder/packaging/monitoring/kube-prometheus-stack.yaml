@@ -83,6 +83,18 @@ additionalPrometheusRulesMap:
             labels: {severity: critical}
             annotations:
               summary: "{{ $labels.instance }} has no backup of the last hour in {{ $labels.target }}."
+          - alert: RudderVolumeBackupOld
+            expr: max by (claim) (rudder_volume_backup_overdue) > 0
+            for: 30m
+            labels: {severity: critical}
+            annotations:
+              summary: "The claim {{ $labels.claim }} has no recent copy."
+          - alert: RudderVolumeBackupMaintenanceFails
+            expr: increase(rudder_volume_backup_maintenance_failures_total[90m]) > 0
+            for: 2h
+            labels: {severity: warning}
+            annotations:
+              summary: "{{ $labels.instance }} cannot expire the copies of volumes, or change their password. Its log says why."
           - alert: RudderCertificateExpiresSoon
             expr: rudder_certificate_expiration_timestamp_seconds - time() < 30 * 86400
             for: 15m

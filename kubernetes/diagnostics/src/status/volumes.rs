@@ -1,0 +1,56 @@
+//! Which claims have no recent copy, from the server's metrics.
+
+use time::OffsetDateTime;
+
+use super::Volumes;
+use crate::findings::Finding;
+
+const NAMES_MAX: usize = 5;
+
+/// Returns `None` if the server does not report on volumes.
+pub(super) fn read(metrics: &str, findings: &mut Vec<Finding>) -> Option<Volumes> {
+    let interval = metrics.lines().find_map(|line| line.strip_prefix("rudder_volume_backup_interval_seconds "))?;
+    let interval_seconds = interval.parse().ok()?;
+    let last = by_claim(metrics, "rudder_volume_backup_last_success_timestamp_seconds");
+    let times: Vec<i64> = last.iter().map(|(_, time)| *time).filter(|time| *time > 0).collect();
+    let overdue: Vec<String> =
+        by_claim(metrics, "rudder_volume_backup_overdue").iter().map(|(claim, _)| (*claim).to_owned()).collect();
+    if !overdue.is_empty() {
+        let mut names = overdue[..overdue.len().min(NAMES_MAX)].join(", ");
+        if overdue.len() > NAMES_MAX {
+            names += &format!(" and {} more", overdue.len() - NAMES_MAX);
+        }
+        findings.push(Finding::warning(
+            format!("claims without a recent copy: {names}"),
+            "`kubectl describe pvc` shows the cause, unless the claim's node is down",
+        ));
+    }
+    let oldest_age_seconds = times.iter().min().map(|time| (OffsetDateTime::now_utc().unix_timestamp() - time).max(0));
+    Some(Volumes { claims: last.len(), interval_seconds, copied: times.len(), oldest_age_seconds, overdue })
+}
+
+fn by_claim<'a>(metrics: &'a str, name: &str) -> Vec<(&'a str, i64)> {
+    let samples =
+        metrics.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix("{claim=\"")?.split_once("\"} "));
+    samples.filter_map(|(claim, value)| Some((claim, value.parse().ok()?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_without_a_recent_copy_is_named() {
+        let metrics = "rudder_volume_backup_interval_seconds 3600
+rudder_volume_backup_last_success_timestamp_seconds{claim=\"shop/db\"} 0
+rudder_volume_backup_last_success_timestamp_seconds{claim=\"shop/web\"} 1700000000
+rudder_volume_backup_overdue{claim=\"shop/db\"} 1
+";
+        let mut findings = Vec::new();
+        let volumes = read(metrics, &mut findings).unwrap();
+        assert_eq!((volumes.claims, volumes.copied, volumes.interval_seconds), (2, 1, 3600));
+        assert_eq!(volumes.overdue, ["shop/db"]);
+        assert!(findings[0].render("").contains("claims without a recent copy: shop/db"));
+        assert!(read("", &mut findings).is_none());
+    }
+}
