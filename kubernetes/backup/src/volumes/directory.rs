@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use host::files;
 
@@ -16,6 +16,8 @@ use crate::s3::{Listed, TooLarge};
 
 /// How the name of a file begins while it is written.
 pub const PARTIAL: &str = ".partial-";
+/// What the directory of a repository may have.
+const ENTRIES: [&str; 9] = ["config", "keys", "snapshots", "index", "data", "locks", "cluster", "pruned", "deleted"];
 /// Nodes leave a tenth of the disk free, or this much if that is less: twice what the store's backups leave, so that
 /// those go on.
 const RESERVE_BYTES_MAX: u64 = 4 << 30;
@@ -59,7 +61,21 @@ impl Directory {
             make(&self.root)?;
             self.exists()?;
         }
+        let (dirs, files) = self.children(&format!("{volume}/"))?;
+        let names = files.iter().filter_map(|file| file.name.rsplit('/').next());
+        if let Some(name) = dirs.iter().map(String::as_str).chain(names).find(|name| !ENTRIES.contains(name)) {
+            bail!("it has {name:?}, so it is no repository; choose another --backup-dir");
+        }
         Ok(make(&self.root.join(volume))?)
+    }
+
+    /// Whether this is the directory `other`, or would be once both exist.
+    pub fn is(&self, other: &Path) -> bool {
+        let resolve = |path: &Path| {
+            let in_parent = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+            path.canonicalize().ok().or_else(in_parent).unwrap_or_else(|| path.to_owned())
+        };
+        resolve(&self.root) == resolve(other)
     }
 
     /// The names of the directories in `dir`, and the files directly in it. `dir` is empty or ends with a slash.

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use cluster_config::{
     data_dir::DataDir,
@@ -106,6 +106,16 @@ impl Target {
     fn on_disk(directory: Directory) -> Self {
         let place = directory.root.display().to_string().into();
         Self { place, kind: Kind::Directory(Arc::new(Disk { directory, threads: Arc::new(Semaphore::new(THREADS)) })) }
+    }
+
+    /// Refuses a target in which the repository would be the volume's own `directory`.
+    pub async fn check_is_apart(&self, directory: &Path) -> anyhow::Result<()> {
+        let (Kind::Directory(disk), Some(root)) = (&self.kind, directory.parent().map(Path::to_owned)) else {
+            return Ok(());
+        };
+        let is_same = disk.run(move |target| Ok(target.is(&root))).await?;
+        ensure!(!is_same, "{} has the volumes themselves; choose another --backup-dir", self.place);
+        Ok(())
     }
 
     /// Call it before the first write to a repository.

@@ -169,6 +169,7 @@ impl Endpoint {
             server.settings.has_target || volume.needs_repository(),
             "volumes have no backups: give the servers --backup-s3 or --backup-dir"
         );
+        server.repositories.target.check_is_apart(volume.directory.as_ref()).await?;
         let wanted = Wanted {
             cluster: server.cluster().await?,
             recorded: volume.backups.repository.as_deref(),

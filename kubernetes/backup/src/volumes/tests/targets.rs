@@ -105,3 +105,20 @@ async fn without_a_target_only_a_move_has_a_repository() {
     assert_eq!(fs::read_dir(cluster.path("one/backups/moves")).unwrap().count(), 0);
     assert_eq!(one.state().await.backups.repository, None);
 }
+
+#[tokio::test]
+async fn a_volumes_own_directory_never_becomes_its_repository() {
+    let cluster = Cluster::new().await;
+    let one = cluster.start("one", 1, &[cluster.directory("disk")]);
+    let directory = cluster.path("disk/volumes/pvc-1");
+    fs::create_dir_all(&directory).unwrap();
+    fs::write(directory.join("ibdata1"), "rows").unwrap();
+    assert!(one.repository_id().await.unwrap_err().contains("it is no repository"));
+
+    fs::remove_file(directory.join("ibdata1")).unwrap();
+    std::os::unix::fs::symlink(cluster.path("disk"), cluster.path("link")).unwrap();
+    let local = json!({"path": cluster.path("link/volumes/pvc-1")});
+    cluster.api.merge("persistentvolumes", VOLUME, json!({"spec": {"local": local}}));
+    assert!(one.repository_id().await.unwrap_err().contains("has the volumes themselves"));
+    assert_eq!(fs::read_dir(directory).unwrap().count(), 0);
+}
