@@ -1,0 +1,204 @@
+//! A backup that meets a fault fails without a snapshot, and the repository stays usable.
+
+use std::{
+    fs::{self, File, Permissions},
+    io,
+    ops::Range,
+    os::unix::fs::{FileExt, PermissionsExt},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{FutureExt, future::BoxFuture};
+use rudder_restic::{Error, FileKind, Id, Repository, Storage};
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use tokio::{io::unix::AsyncFd, sync::Notify};
+
+use crate::{
+    directory::Directory,
+    fixture::{Fixture, NO_LIMIT, worker, worker_behind},
+    tree::{MIB, assert_same, describe, noise},
+};
+
+/// A storage that allows what a node may do, and has one fault.
+struct Faulty {
+    directory: Directory,
+    fault: Fault,
+    calls: AtomicUsize,
+}
+
+enum Fault {
+    FailsCall(usize),
+    /// It notifies, and never answers.
+    HangsAtIndex(Arc<Notify>),
+}
+
+impl Faulty {
+    fn new(fixture: &Fixture, fault: Fault) -> Arc<Self> {
+        Arc::new(Self { directory: fixture.storage.clone(), fault, calls: AtomicUsize::new(0) })
+    }
+
+    fn call<'a, T: Send + 'a>(
+        &self,
+        kind: FileKind,
+        call: BoxFuture<'a, io::Result<T>>,
+    ) -> BoxFuture<'a, io::Result<T>> {
+        assert_ne!(kind, FileKind::Key);
+        let number = self.calls.fetch_add(1, Ordering::Relaxed);
+        match self.fault {
+            Fault::FailsCall(failing) if failing == number => async { Err(io::ErrorKind::StorageFull.into()) }.boxed(),
+            _ => call,
+        }
+    }
+}
+
+impl Storage for Faulty {
+    fn list(&self, kind: FileKind) -> BoxFuture<'_, io::Result<Vec<(Id, u64)>>> {
+        self.call(kind, self.directory.list(kind))
+    }
+
+    fn read(&self, kind: FileKind, id: Id, range: Option<Range<u64>>) -> BoxFuture<'_, io::Result<Bytes>> {
+        self.call(kind, self.directory.read(kind, id, range))
+    }
+
+    fn write(&self, kind: FileKind, id: Id, content: Bytes) -> BoxFuture<'_, io::Result<()>> {
+        assert_eq!(id, Id::of(&content));
+        if let (Fault::HangsAtIndex(hung), FileKind::Index) = (&self.fault, kind) {
+            hung.notify_one();
+            return std::future::pending().boxed();
+        }
+        self.call(kind, self.directory.write(kind, id, content))
+    }
+
+    fn remove(&self, _: FileKind, _: Id) -> BoxFuture<'_, io::Result<()>> {
+        panic!("a backup removes nothing")
+    }
+}
+
+#[tokio::test]
+async fn a_failure_of_any_call_of_the_storage_fails_the_backup() {
+    let fixture = Fixture::new();
+    let first = fixture.back_up().await;
+    for failing in 0..100 {
+        let storage = Faulty::new(&fixture, Fault::FailsCall(failing));
+        let repository = Repository::new(&worker(), storage.clone(), fixture.key.clone());
+        let backup = async {
+            fixture.write("file", format!("first {failing}"));
+            let mut backup = repository.begin_backup(&fixture.volume, &fixture.disk, &[]).await?;
+            fixture.write("file", format!("second {failing}"));
+            backup.capture(NO_LIMIT).await?;
+            backup.finish().await
+        };
+        match backup.await {
+            Err(Error::Storage(error)) => assert_eq!(error.kind(), io::ErrorKind::StorageFull),
+            result => {
+                let snapshot = result.unwrap();
+                assert!(storage.calls.load(Ordering::Relaxed) <= failing, "call {failing} failed unnoticed");
+                assert_same(&fixture.restore(&snapshot).await, &describe(&fixture.volume));
+                assert_eq!(fixture.repository().snapshots().await.unwrap(), [first, snapshot]);
+                return fixture.repository().check(true).await.unwrap();
+            }
+        }
+        // Else each round would have more index files to read than the last, and never reach its end.
+        fixture.repository().with_prune_delay(Duration::ZERO).forget_and_prune(&[]).await.unwrap();
+    }
+    panic!("a backup of one file makes over 100 calls");
+}
+
+#[tokio::test]
+async fn a_dropped_backup_ends_its_worker_and_leaves_a_usable_repository() {
+    let fixture = Fixture::new();
+    fixture.write("file", noise(1, MIB));
+    let (hung, pid_file) = (Arc::new(Notify::new()), fixture.disk.join("pid"));
+    let worker = worker_behind("sh", &["-c", r#"echo $$ >"$0"; exec "$@""#, pid_file.to_str().unwrap()]);
+    let repository =
+        Repository::new(&worker, Faulty::new(&fixture, Fault::HangsAtIndex(hung.clone())), fixture.key.clone());
+    let process = async {
+        hung.notified().await;
+        let pid = Pid::from_raw(fs::read_to_string(&pid_file).unwrap().trim().parse().unwrap()).unwrap();
+        AsyncFd::new(pidfd_open(pid, PidfdFlags::NONBLOCK).unwrap()).unwrap()
+    };
+    let process = tokio::select! {
+        result = fixture.back_up_to(&repository) => panic!("{result:?}"),
+        process = process => process,
+    };
+    drop(tokio::time::timeout(Duration::from_secs(60), process.readable()).await.unwrap().unwrap());
+    assert!(fixture.bytes(FileKind::Pack) > MIB as u64);
+    assert_eq!(fixture.bytes(FileKind::Snapshot), 0);
+
+    assert_same(&fixture.restore(&fixture.back_up().await).await, &describe(&fixture.volume));
+    fixture.restic(&["check", "--read-data"]);
+    for _ in 0..2 {
+        fixture.repository().with_prune_delay(Duration::ZERO).forget_and_prune(&[]).await.unwrap();
+    }
+    assert!(fixture.bytes(FileKind::Pack) < 2 * MIB as u64);
+}
+
+#[tokio::test]
+async fn what_cannot_be_read_fails_the_backup() {
+    let fixture = Fixture::new();
+    let worker = worker_behind("setpriv", &["--inh-caps=-all", "--bounding-set=-dac_override,-dac_read_search"]);
+    let repository = Repository::new(&worker, Arc::new(fixture.storage.clone()), fixture.key.clone());
+    fixture.write("closed file", "content");
+    fs::create_dir(fixture.volume.join("closed directory")).unwrap();
+    for name in ["closed file", "closed directory"] {
+        fs::set_permissions(fixture.volume.join(name), Permissions::from_mode(0o000)).unwrap();
+        let error = fixture.back_up_to(&repository).await.unwrap_err().to_string();
+        assert!(error.contains(name) && error.contains("Permission denied"), "{error}");
+        fs::set_permissions(fixture.volume.join(name), Permissions::from_mode(0o700)).unwrap();
+    }
+    let mut backup = fixture.begin().await;
+    fs::remove_dir_all(&fixture.volume).unwrap();
+    assert!(matches!(backup.capture(NO_LIMIT).await, Err(Error::Failed(_))));
+    assert!(matches!(fixture.back_up_to(&repository).await, Err(Error::Failed(_))));
+    assert_eq!(fixture.bytes(FileKind::Snapshot), 0);
+}
+
+#[tokio::test]
+async fn a_prune_spares_a_running_backup_or_fails_it() {
+    let fixture = Fixture::new();
+    fixture.write("file", noise(1, 1000));
+    let (spared, failed) = (fixture.begin().await, fixture.begin().await);
+    for _ in 0..2 {
+        fixture.repository().forget_and_prune(&[]).await.unwrap();
+    }
+    let snapshot = spared.finish().await.unwrap();
+    assert_same(&fixture.restore(&snapshot).await, &describe(&fixture.volume));
+
+    fixture.repository().with_prune_delay(Duration::ZERO).forget_and_prune(&[snapshot.id]).await.unwrap();
+    assert!(matches!(failed.finish().await, Err(Error::Damaged(_))));
+    assert_eq!(fixture.bytes(FileKind::Snapshot), 0);
+}
+
+#[tokio::test]
+async fn a_lost_index_stops_neither_restores_nor_backups() {
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.volume.join("empty")).unwrap();
+    fixture.back_up().await;
+    let lost = fixture.storage.files(FileKind::Index).unwrap();
+    fixture.write("file", "content");
+    let snapshot = fixture.back_up().await;
+    lost.iter().for_each(|file| fixture.storage.delete(FileKind::Index, file.0).unwrap());
+    assert!(matches!(fixture.repository().check(false).await, Err(Error::Damaged(_))));
+    assert_same(&fixture.restore(&snapshot).await, &describe(&fixture.volume));
+    assert_same(&fixture.restore_with_restic(&fixture.back_up().await), &describe(&fixture.volume));
+}
+
+#[tokio::test]
+async fn a_flipped_bit_fails_the_check_and_the_restore() {
+    let fixture = Fixture::new();
+    fixture.write("file", noise(1, MIB));
+    let snapshot = fixture.back_up().await;
+    let (pack, _) = fixture.storage.files(FileKind::Pack).unwrap().into_iter().max_by_key(|pack| pack.1).unwrap();
+    let byte = fixture.storage.get(FileKind::Pack, pack, Some(100..101)).unwrap()[0];
+    let file = File::options().write(true).open(fixture.storage.path.join(FileKind::Pack.path(pack))).unwrap();
+    file.write_all_at(&[byte ^ 1], 100).unwrap();
+    fixture.repository().check(false).await.unwrap();
+    assert!(matches!(fixture.repository().check(true).await, Err(Error::Damaged(_))));
+    let restored = fixture.repository().restore(snapshot.id, &fixture.empty_directory()).await;
+    assert!(matches!(restored, Err(Error::Damaged(_))), "{restored:?}");
+}
