@@ -4,7 +4,10 @@ use std::{
     fs::{self, File, Permissions},
     io,
     ops::Range,
-    os::unix::fs::{FileExt, PermissionsExt},
+    os::{
+        fd::AsRawFd,
+        unix::fs::{FileExt, PermissionsExt},
+    },
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -16,7 +19,7 @@ use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use rudder_restic::{Error, FileKind, Id, Repository, Storage};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
-use tokio::{io::unix::AsyncFd, sync::Notify};
+use tokio::sync::Notify;
 
 use crate::{
     directory::Directory,
@@ -120,13 +123,16 @@ async fn a_dropped_backup_ends_its_worker_and_leaves_a_usable_repository() {
     let process = async {
         hung.notified().await;
         let pid = Pid::from_raw(fs::read_to_string(&pid_file).unwrap().trim().parse().unwrap()).unwrap();
-        AsyncFd::new(pidfd_open(pid, PidfdFlags::NONBLOCK).unwrap()).unwrap()
+        pidfd_open(pid, PidfdFlags::empty()).unwrap()
     };
     let process = tokio::select! {
         result = fixture.back_up_to(&repository) => panic!("{result:?}"),
         process = process => process,
     };
-    drop(tokio::time::timeout(Duration::from_secs(60), process.readable()).await.unwrap().unwrap());
+    let mut ended = libc::pollfd { fd: process.as_raw_fd(), events: libc::POLLIN, revents: 0 };
+    // SAFETY: the pointer is to one entry.
+    while unsafe { libc::poll(&mut ended, 1, 60_000) } < 0 {}
+    assert_ne!(ended.revents, 0, "the worker still runs");
     assert!(fixture.bytes(FileKind::Pack) > MIB as u64);
     assert_eq!(fixture.bytes(FileKind::Snapshot), 0);
 
