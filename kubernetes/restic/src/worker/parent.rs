@@ -29,7 +29,13 @@ pub fn connect() -> io::Result<mpsc::Receiver<Command>> {
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     socket.peer_addr()?;
     *SOCKET.lock() = Some(BufWriter::with_capacity(64 << 10, socket.try_clone()?));
-    std::panic::set_hook(Box::new(|panic| abort(Error::Worker(panic.to_string()))));
+    std::panic::set_hook(Box::new(|panic| {
+        // rustic's threads that load trees panic if their reader has left with an error, which says more.
+        let is_tree_loader = panic.location().is_some_and(|location| location.file().ends_with("src/blob/tree.rs"));
+        if !(is_tree_loader && panic.to_string().contains("SendError")) {
+            abort(Error::Worker(panic.to_string()));
+        }
+    }));
     let (commands, receiver) = mpsc::channel();
     std::thread::spawn(move || {
         let mut socket = BufReader::new(socket);
