@@ -57,7 +57,6 @@ fn main() -> Result<()> {
     }
     let options = Options::parse();
     if let Some(step) = options.step {
-        let _ = rustix::thread::disable_transparent_huge_pages(true);
         return tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?

@@ -70,6 +70,8 @@ impl Process {
                 .env(Worker::MARK, "1")
                 // rustic writes times in the local zone, so a change of zone would change every tree.
                 .env("TZ", "UTC0")
+                // Else each failed lookup in the index records a backtrace if `RUST_BACKTRACE` is set.
+                .env("RUST_LIB_BACKTRACE", "0")
                 .stdin(OwnedFd::from(theirs))
                 .stdout(Stdio::null())
                 .kill_on_drop(true)

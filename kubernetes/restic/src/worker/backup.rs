@@ -123,8 +123,12 @@ impl FirstPass {
             let (path, node) = (entry.path.clone(), entry.node.clone());
             Ok(source_entry(&root, &path, node, move || Ok(Box::new(entry.open_settled()?))))
         });
-        let snapshot = archive(&index::load(backend, key)?.0, entries, snapshot, parent)?;
-        let (repository, index_files) = index::load(backend, key)?;
+        let (mut repository, mut index_files) = index::load(backend, key)?;
+        let snapshot = archive(&repository, entries, snapshot, parent)?;
+        if parent::list(FileKind::Index) != index_files {
+            drop(repository);
+            (repository, index_files) = index::load(backend, key)?;
+        }
         index::require_complete(&repository, snapshot.tree)?;
         let entries = std::mem::take(&mut *fingerprints.lock());
         Ok(Self { snapshot, entries, repository: Arc::new(repository), index_files })

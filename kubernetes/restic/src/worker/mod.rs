@@ -73,6 +73,8 @@ fn run(
     operation: Operation,
     backup: &mut Option<Backup>,
 ) -> Result<serde_json::Value, Error> {
+    // Huge pages speed scrypt up, but would round up the memory of each of rustic's many threads.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
     let repository = keys::open(backend, &key)?;
     match operation {
         Operation::Id => json(Id(*repository.config().id)),
@@ -100,7 +102,6 @@ fn set_limits() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files });
     // A hostile repository can ask for any amount of memory, and then the kernel should end this process.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
     // rustic sizes its thread pools and queues by the number of CPUs, and has no setting for it.
     if let Ok(allowed) = sched_getaffinity(None) {
         let mut chosen = CpuSet::new();

@@ -138,6 +138,9 @@ async fn a_dropped_backup_ends_its_worker_and_leaves_a_usable_repository() {
 
     assert_same(&fixture.restore(&fixture.back_up().await).await, &describe(&fixture.volume));
     fixture.restic(&["check", "--read-data"]);
+    // rustic marks the packs that no index has only when it has index files to rewrite.
+    fixture.write("another", "content");
+    fixture.back_up().await;
     for _ in 0..2 {
         fixture.repository().with_prune_delay(Duration::ZERO).forget_and_prune(&[]).await.unwrap();
     }
