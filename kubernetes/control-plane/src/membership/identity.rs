@@ -49,7 +49,8 @@ pub(crate) fn read_disk(data_dir: &DataDir) -> anyhow::Result<Disk> {
         path: data_dir.path().display().to_string(),
         role,
         store: data_dir.has_store().then(|| StoreFiles { member: data_dir.store_member() }),
-        store_cluster: files::read_if_exists(&data_dir.store_cluster())?.filter(|id| !id.is_empty()),
+        // A note that cannot be read must not stop a start: the running store is checked too.
+        store_cluster: files::read_if_exists(&data_dir.store_cluster()).ok().flatten().filter(|id| !id.is_empty()),
         is_restoring: data_dir.restore_marker().exists(),
         has_pod_network: removal::has_pod_network(),
         ..Disk::default()
