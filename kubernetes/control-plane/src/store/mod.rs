@@ -19,6 +19,11 @@ use crate::{
 
 /// How long the store may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Part of each error in which the store asks for its member to be replaced. Its errors have no type that tells.
+const REPLACE_MEMBER: &str = "let a new one";
+const REPLACE_MEMBER_CURE: &str = "On another server run `rudder member remove NAME`, or `rudder member recover` if \
+    the others are no majority. Then run here the command that `rudder token --control-plane` prints there. An only \
+    server comes back with `rudder restore`";
 
 /// The calls of a store in this process.
 pub trait LocalStore: LocalKv + LocalWatch + StoreSpace {}
@@ -98,6 +103,9 @@ impl Store {
         self.task = None;
         match result {
             Ok(Ok(())) => Removed::from_cluster().into(),
+            Ok(Err(error)) if format!("{error:#}").contains(REPLACE_MEMBER) => {
+                Halt::Failed(anyhow::anyhow!("store: {error:#}\n{REPLACE_MEMBER_CURE}"))
+            }
             Ok(Err(error)) => error.context("store").into(),
             Err(panic) => anyhow::anyhow!("store: {panic}").into(),
         }

@@ -39,13 +39,13 @@ impl Cluster {
         } else if !is_joining && (names("as it was at the last start") || names("this cluster was created with")) {
             println!("        cure: the setting is taken back");
             arguments.clear();
-        } else if let Some(other) = other.as_ref().filter(|_| !is_joining && names("`rudder token --control-plane`")) {
-            println!("        cure: a join");
-            *arguments = join_arguments(other).await;
-        } else if let Some(other) = other.as_ref().filter(|_| names("remove this member from the cluster")) {
+        } else if let Some(other) = other.as_ref().filter(|_| names("`rudder member remove NAME`")) {
             println!("        cure: a removal, and a join");
             *arguments = join_arguments(other).await;
             other.must(&format!("rudder member remove {} --yes", machine.name()));
+        } else if let Some(other) = other.as_ref().filter(|_| !is_joining && names("`rudder token --control-plane`")) {
+            println!("        cure: a join");
+            *arguments = join_arguments(other).await;
         } else if other.is_none() && names("`rudder restore`") {
             println!("        cure: a restore");
             self.operate(machine, "rudder restore --yes", None).await.unwrap();
