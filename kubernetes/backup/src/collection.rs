@@ -58,16 +58,27 @@ pub struct Coverage<'a> {
 #[derive(Clone, Copy)]
 struct Period {
     first: Time,
+    /// When it made its last revision. A former server that boots only to be refused adds to its log, but makes none.
+    written: Time,
     last: Time,
     revision: i64,
 }
 
 impl Period {
-    /// Whether the other store ran at the same time: a copy that was restored for a drill, or former servers that went
+    /// Whether the other store wrote at the same time: a copy that was restored for a drill, or former servers that went
     /// on after a restore. Or whether it seems to have ended first although it is a successor, as with a wrong clock.
     fn has_rival(&self, other: &Self) -> bool {
-        let overlaps = other.first < self.last && self.first < other.last;
+        let overlaps = other.first < self.written && self.first < other.written;
         overlaps || (other.revision > self.revision && other.last <= self.last)
+    }
+}
+
+impl Coverage<'_> {
+    /// The earliest time at which the manifests show the last revision. Each start of a store begins a segment.
+    fn written(&self) -> Time {
+        let ends = self.chain.segments.iter().map(|segment| &segment.manifest);
+        let reached = ends.filter(|end| end.last_revision == self.span.last.revision).map(|end| end.last_time);
+        reached.fold(self.span.last.time, Time::min)
     }
 }
 
@@ -196,16 +207,24 @@ impl Collection {
 
     /// Refuses to choose between a store and its [rival](Period::has_rival). Only the user knows the real cluster.
     pub fn check_ran_alone(&self, store: u64) -> anyhow::Result<()> {
+        // A member that was behind gets the last revisions later than they were made.
+        let mut made = BTreeMap::<(u64, i64), Time>::new();
+        for covered in self.coverage() {
+            let written = covered.written();
+            let time = made.entry((covered.member.cluster, covered.span.last.revision)).or_insert(written);
+            *time = written.min(*time);
+        }
         let mut periods = BTreeMap::<u64, Period>::new();
         for Coverage { member, span, .. } in self.coverage() {
-            let new = Period { first: span.first.time, last: span.last.time, revision: span.last.revision };
+            let (revision, written) = (span.last.revision, made[&(member.cluster, span.last.revision)]);
+            let new = Period { first: span.first.time, written, last: span.last.time, revision };
             let all = periods.entry(member.cluster).or_insert(new);
             (all.first, all.last) = (new.first.min(all.first), new.last.max(all.last));
-            all.revision = new.revision.max(all.revision);
+            (all.written, all.revision) = (written.max(all.written), revision.max(all.revision));
         }
         let Some(&own) = periods.get(&store) else { return Ok(()) };
         periods.retain(|id, other| *id == store || own.has_rival(other));
-        let described = periods.iter().filter_map(|(store, Period { first, last, revision })| {
+        let described = periods.iter().filter_map(|(store, Period { first, last, revision, .. })| {
             let name = series::name(&self.newest_of(*store)?.series.dir);
             Some(format!("\n  {name} (from {first} to {last}, up to revision {revision})"))
         });
@@ -329,16 +348,20 @@ mod tests {
 
     #[test]
     fn a_store_is_not_chosen_over_one_that_may_be_the_real_cluster() {
-        let period =
-            |first, last, revision| Period { first: Time { unix_ms: first }, last: Time { unix_ms: last }, revision };
+        let at = |unix_ms| Time { unix_ms };
+        let period = |first, last, revision| Period { first: at(first), written: at(last), last: at(last), revision };
+        let booted = |time| Period { last: at(time), ..period(10, 15, 1) };
         for (case, other, is_rival) in [
             ("its predecessor", period(10, 15, 1), false),
             ("its successor", period(35, 40, 9), false),
+            ("a former server that booted and wrote nothing", booted(25), false),
             ("a drill", period(22, 25, 9), true),
             ("former servers that went on", period(10, 25, 1), true),
             ("a successor whose clock is behind", period(0, 5, 9), true),
         ] {
             assert_eq!(period(20, 30, 5).has_rival(&other), is_rival, "{case}");
         }
+        assert!(!booted(25).has_rival(&period(20, 30, 5)), "the moments from before the restore");
+        assert!(booted(35).has_rival(&period(20, 30, 5)), "the last boot makes it seem the newest");
     }
 }
