@@ -2,6 +2,7 @@
 //! of the present ones, which are set aside. [`state`] is what it checks and changes in the restored state.
 
 mod recovery;
+mod rotation;
 mod state;
 mod volumes;
 
@@ -148,8 +149,13 @@ async fn build(
     let Coverage { series: newest, member, .. } = backups.newest().expect("a backup was chosen");
     backups.check_ran_alone(choice.member.cluster)?;
     backups.check_ran_alone(member.cluster)?;
+    let all = rotation::all_backups(&options.source).await;
+    let others = rotation::of_same_cluster(all.as_ref(), newest);
     let file = match &options.keys {
-        Some(name) if !name.exists() && newest.dir.join(name).exists() => newest.dir.join(name),
+        Some(name) if !name.exists() => {
+            let mut paths = [newest].into_iter().chain(others.iter().copied()).map(|other| other.dir.join(name));
+            paths.find(|path| path.exists()).unwrap_or_else(|| name.clone())
+        }
         Some(path) => path.clone(),
         None => newest.keys()?,
     };
@@ -157,6 +163,9 @@ async fn build(
     let earlier_keys = earlier_keys(&newest.dir, &file)?;
     let opened = open_keys(&file, passphrase.as_deref(), pki).await;
     let decryptor = opened.map_err(|error| anyhow!("{}{earlier_keys}", newest.explain(&error)))?;
+    if options.keys.is_none() && !others.is_empty() {
+        rotation::check_is_kept(&file, pki, &others, passphrase.as_deref())?;
+    }
 
     println!("Reading {}", series.place);
     let peer = format!("unix://{}", options.source.data_dir().store_peer_socket().display());

@@ -136,4 +136,14 @@ pub async fn an_only_server_takes_no_other_keys_or_store(lab: Lab) {
     server.start("").await;
     has_the_object(&server).await;
     assert_eq!(keys(), before);
+
+    // The former series lacks a rotation. Its damaged keys are deleted first.
+    let former = known.strip_prefix(&format!("{DATA}/backups/")).unwrap().split('/').next().unwrap();
+    server.must(&format!("rm $(ls {DATA}/backups/{former}/keys-*.json | tail -1)"));
+    server.must("rudder rotate encryption-key");
+    let restore = format!("rudder restore --dry-run --from-server {former} 2>&1");
+    until("the new keys are saved", async || !server.run(&restore).0).await;
+    let (_, printed) = server.run(&restore);
+    let flag = printed.lines().find_map(|line| line.strip_prefix("To keep the rotation, add "));
+    server.must(&format!("{restore} {}", flag.expect(&printed)));
 }

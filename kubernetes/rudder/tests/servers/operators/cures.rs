@@ -80,7 +80,12 @@ impl Cluster {
         } else {
             return Err(printed);
         };
-        let (succeeded, printed) = machine.run(&command);
+        let (mut succeeded, mut printed) = machine.run(&command);
+        if let Some(flag) = printed.lines().find_map(|line| line.strip_prefix("To keep the rotation, add ")) {
+            println!("        cure: {flag}");
+            let command = format!("{command} {flag}");
+            (succeeded, printed) = machine.run(&command);
+        }
         if succeeded { Ok(printed) } else { Err(printed) }
     }
 
