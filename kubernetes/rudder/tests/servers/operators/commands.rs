@@ -10,7 +10,7 @@ use testkit::{Machine, workloads};
 use tokio::time::sleep;
 
 use super::{
-    cluster::{CLAIM, Cluster},
+    cluster::{CLAIM, Cluster, RESTORE},
     cures::{interrupt, join_arguments, stay_out, try_start},
     sequence::Manner,
 };
@@ -84,7 +84,7 @@ impl Cluster {
             return;
         }
         // A reset keeps the backups and the volumes.
-        self.perform(&machine, "rudder restore --yes", Manner::Once, &[], None).await;
+        self.perform(&machine, RESTORE, Manner::Once, &[], None).await;
         self.bring_up(&machine, "").await;
     }
 
@@ -105,8 +105,7 @@ impl Cluster {
         for server in others.iter().chain([&machine]) {
             server.stop().await;
         }
-        let (mut command, moment) =
-            ("rudder restore --yes".to_owned(), moment.map(|index| self.moments[index].clone()));
+        let (mut command, moment) = (RESTORE.to_owned(), moment.map(|index| self.moments[index].clone()));
         if let Some(moment) = &moment {
             command = format!("{command} --to {}", schema::time::format_micro(moment.time));
             self.writes = moment.writes.clone();

@@ -7,7 +7,7 @@ use testkit::{Machine, until};
 use tokio::time::timeout;
 
 use super::{
-    cluster::{Cluster, Moment, attempt, secret},
+    cluster::{Cluster, Moment, RESTORE, attempt, secret},
     sequence::Manner,
 };
 
@@ -48,7 +48,7 @@ impl Cluster {
             *arguments = join_arguments(other).await;
         } else if other.is_none() && names("`rudder restore`") {
             println!("        cure: a restore");
-            self.operate(machine, "rudder restore --yes", None).await.unwrap();
+            self.operate(machine, RESTORE, None).await.unwrap();
         } else if is_joining && names("`rudder reset`") {
             println!("        cure: a reset");
             self.operate(machine, "rudder reset --yes", None).await.unwrap();
