@@ -43,6 +43,8 @@ impl World {
         let is_embedded = (self.kind == StoreKind::Embedded) != host.has_wrong_kind;
         let given = if is_embedded { StoreKind::Embedded } else { StoreKind::External };
         let start = plan::start(&disk, given)?;
+        let is_noted_as_other = is_embedded && disk.store_cluster.as_deref() == Some("other");
+        self.require(!is_noted_as_other, "a store that is noted as another cluster's does not run");
         let stored = match host.mount {
             _ if start == Start::Found || host.has_wrong_kind || is_embedded && disk.store.is_none() => Stored::Nothing,
             Mount::Own | Mount::NoDataDir => Stored::Cluster(CLUSTER.into()),

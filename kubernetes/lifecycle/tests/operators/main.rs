@@ -143,7 +143,9 @@ impl World {
             (Step::Leave, ..) => return self.leave(index),
             (Step::Remove, ..) => self.remove(host.data.member),
             (Step::Reset, ..) => self.reset(index),
-            (Step::Recover, ..) if !matches!(host.mount, Mount::OtherStore { has_same_member: true }) => {
+            (Step::Recover, ..)
+                if !matches!(host.mount, Mount::OtherStore { has_same_member: true, is_noted: false }) =>
+            {
                 return self.recover(index, steps);
             }
             (Step::Restore, ..) if self.kind == StoreKind::Embedded => return self.restore(index, steps),
@@ -158,7 +160,8 @@ impl World {
                 (self.hosts[index].is_running, self.hosts[index].has_wrong_kind) = (false, true);
             }
             (Step::ChangeMount, ..) if has_id && host.has_pods && host.stage() == Some(&Stage::Member) => {
-                let other = Mount::OtherStore { has_same_member: random.below(2) == 0 };
+                let kind = random.below(4);
+                let other = Mount::OtherStore { has_same_member: kind.is_multiple_of(2), is_noted: kind >= 2 };
                 self.hosts[index].mount = [Mount::NoDataDir, Mount::NoStore, other][random.below(3)];
                 self.hosts[index].is_running = false;
             }

@@ -49,6 +49,8 @@ pub enum Mount {
     /// Another cluster's store. The first members of all clusters have the same id.
     OtherStore {
         has_same_member: bool,
+        /// Whether a start has noted its cluster in its files, which an earlier release did not.
+        is_noted: bool,
     },
 }
 
@@ -149,12 +151,24 @@ impl World {
             (None, None) => Owner::ThisMachine,
         };
         let member = match host.mount {
-            Mount::Own | Mount::OtherStore { has_same_member: true } => host.data.store.map(|_| host.data.member),
-            Mount::OtherStore { has_same_member: false } => host.data.store.map(|_| u64::MAX),
+            Mount::Own | Mount::OtherStore { has_same_member: true, .. } => host.data.store.map(|_| host.data.member),
+            Mount::OtherStore { has_same_member: false, .. } => host.data.store.map(|_| u64::MAX),
             Mount::NoDataDir | Mount::NoStore => None,
         };
         let store = member.map(|member| StoreFiles { member: Some(member) });
-        Disk { role: host.data.role.clone(), owner, store, is_restoring: host.data.is_restoring, ..empty }
+        let cluster = match host.mount {
+            Mount::OtherStore { is_noted, .. } => is_noted.then_some("other"),
+            Mount::Own | Mount::NoDataDir | Mount::NoStore => Some(CLUSTER),
+        };
+        let store_cluster = store.and(cluster).map(str::to_owned);
+        Disk {
+            role: host.data.role.clone(),
+            owner,
+            store,
+            store_cluster,
+            is_restoring: host.data.is_restoring,
+            ..empty
+        }
     }
 
     /// What the running servers say to a machine that has these keys, and knows this group.
