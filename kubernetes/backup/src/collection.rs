@@ -65,8 +65,8 @@ struct Period {
 }
 
 impl Period {
-    /// Whether the other store wrote at the same time: a copy that was restored for a drill, or former servers that went
-    /// on after a restore. Or whether it seems to have ended first although it is a successor, as with a wrong clock.
+    /// Whether the other store wrote at the same time: a copy that was restored for a drill, or former servers that
+    /// went on after a restore. Or whether it seems to have ended first although it is a successor: a wrong clock.
     fn has_rival(&self, other: &Self) -> bool {
         let overlaps = other.first < self.written && self.first < other.written;
         overlaps || (other.revision > self.revision && other.last <= self.last)

@@ -25,8 +25,8 @@ pub fn of_same_cluster<'a>(all: Option<&'a Collection>, own: &Series) -> Vec<&'a
     all.into_iter().flat_map(|all| &all.series).filter(|other| cluster(other) == cluster(own)).collect()
 }
 
-/// Fails if one of `others` has keys that replaced those of `file`, which are unpacked in `pki`. The user decides, since
-/// the rotation may have been a drill's.
+/// Fails if one of `others` has keys that replaced those of `file`, which are unpacked in `pki`. The user decides,
+/// since the rotation may have been a drill's.
 pub fn check_is_kept(file: &Path, pki: &Path, others: &[&Series], passphrase: Option<&str>) -> anyhow::Result<()> {
     let own = KeyFiles::read(pki)?;
     let mut later = Vec::new();
