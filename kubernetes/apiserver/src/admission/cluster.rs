@@ -11,7 +11,7 @@ use crate::{
     authorization::Authorizer,
     loopback::{
         View,
-        informer::{InformerCache, Objects},
+        informer::{Encoded, InformerCache, Objects},
     },
 };
 
@@ -23,27 +23,28 @@ pub struct Cluster {
     pub authorizer: Arc<Authorizer>,
     pub settings: Settings,
     namespaces: Objects,
-    service_accounts: Objects,
-    pub limit_ranges: Objects,
+    service_accounts: Objects<Encoded>,
+    pub limit_ranges: Objects<Encoded>,
     pub priority_classes: Objects,
     pub storage_classes: Objects,
     pub ingress_classes: Objects,
     runtime_classes: Objects,
-    pub quotas: Objects,
+    pub quotas: Objects<Encoded>,
 }
 
 impl Cluster {
     pub fn new(view: Arc<dyn View>, authorizer: Arc<Authorizer>, settings: Settings) -> Self {
         let of = |group: &str, resource: &str| InformerCache::new(&*view, group, resource);
+        let encoded = |resource: &str| InformerCache::new(&*view, "", resource);
         Self {
             namespaces: of("", "namespaces"),
-            service_accounts: of("", "serviceaccounts"),
-            limit_ranges: of("", "limitranges"),
+            service_accounts: encoded("serviceaccounts"),
+            limit_ranges: encoded("limitranges"),
             priority_classes: of("scheduling.k8s.io", "priorityclasses"),
             storage_classes: of("storage.k8s.io", "storageclasses"),
             ingress_classes: of("networking.k8s.io", "ingressclasses"),
             runtime_classes: of("node.k8s.io", "runtimeclasses"),
-            quotas: of("", "resourcequotas"),
+            quotas: encoded("resourcequotas"),
             view,
             authorizer,
             settings,
@@ -111,12 +112,23 @@ impl Cluster {
         self.find(&self.runtime_classes, ("node.k8s.io", "runtimeclasses"), "", name).await
     }
 
+    pub async fn decoded_quotas(&self, namespace: &str) -> Vec<Arc<Object>> {
+        let mut quotas = Vec::new();
+        for quota in self.quotas.list(namespace).await {
+            quotas.push(quota.decode().await);
+        }
+        quotas
+    }
+
     /// Waits briefly for the `default` ServiceAccount, because a controller creates it only after the namespace.
     pub async fn service_account(&self, namespace: &str, name: &str) -> Result<Option<Arc<Object>>, Status> {
         let until = Instant::now() + DEFAULT_ACCOUNT_WAIT;
         loop {
             let change = self.service_accounts.changed();
-            let found = self.find(&self.service_accounts, ("", "serviceaccounts"), namespace, name).await?;
+            let found = match self.service_accounts.get(namespace, name).await {
+                Some(account) => Some(account.decode().await),
+                None => self.get("", "serviceaccounts", namespace, name).await?,
+            };
             if found.is_some() || name != "default" || timeout_at(until, change).await.is_err() {
                 return Ok(found);
             }

@@ -28,6 +28,7 @@ fn applies(attributes: &Attributes) -> bool {
 pub async fn mutate(cluster: &Cluster, attributes: &mut Attributes) -> Result<(), Status> {
     if attributes.resource == "pods" && applies(attributes) {
         for range in cluster.limit_ranges.list(&attributes.namespace).await {
+            let range = range.decode().await;
             set_defaults(&mut attributes.object, &range);
         }
     }
@@ -40,6 +41,7 @@ pub async fn validate(cluster: &Cluster, attributes: &Attributes) -> Result<(), 
     }
     cluster.limit_ranges.check_readable(&attributes.namespace).await?;
     for range in cluster.limit_ranges.list(&attributes.namespace).await {
+        let range = range.decode().await;
         let errors = match attributes.resource.as_str() {
             "pods" => pod_violations(&attributes.object, &range),
             _ => claim_violations(&attributes.object, &range),

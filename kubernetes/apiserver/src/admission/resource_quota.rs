@@ -104,7 +104,7 @@ impl Quotas {
         if !cluster.settings.limited.is_empty()
             && let Some(charge) = charge(attributes)
         {
-            cluster.settings.limited.check(attributes, &charge, &cluster.quotas.list(namespace).await)?;
+            cluster.settings.limited.check(attributes, &charge, &cluster.decoded_quotas(namespace).await)?;
         }
         if cluster.quotas.read().list(namespace).next().is_none() {
             self.queues.lock().remove(namespace);
@@ -163,7 +163,7 @@ async fn charge_all(
 ) -> Vec<ChargeResult> {
     let mut results: Vec<ChargeResult> = vec![Ok(()); charges.len()];
     let version = |quota: &Object| quota.resource_version().parse::<u64>().unwrap_or(0);
-    let mut quotas: Vec<Arc<Object>> = cluster.quotas.list(namespace).await;
+    let mut quotas: Vec<Arc<Object>> = cluster.decoded_quotas(namespace).await;
     written.retain(|name, newer| {
         let known = quotas.iter_mut().find(|quota| quota.name() == name && quota.uid() == newer.uid());
         known.is_some_and(|known| {

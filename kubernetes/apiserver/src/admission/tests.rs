@@ -3,7 +3,12 @@ use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{api::User, budget, testing::FakeView};
+use crate::{
+    api::User,
+    budget,
+    loopback::informer::{Encoded, InformerCache, Objects},
+    testing::FakeView,
+};
 
 struct Fixture {
     memory: Arc<FakeView>,
@@ -365,4 +370,16 @@ async fn a_write_is_refused_if_its_quota_cannot_be_read_after_a_conflict() {
     assert!(fixture.create("pods", pod(json!({}))).await.unwrap_err().contains("the store is away"));
     *fixture.memory.broken.lock() = None;
     fixture.create("pods", pod(json!({}))).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_encoded_object_is_not_kept_decoded_and_reads_back_equal() {
+    let view = FakeView::new();
+    let secrets = vec![json!({"name": "\"\u{0}"}); 5000];
+    let account = json!({"metadata": {"namespace": "a", "name": "b"}, "secrets": secrets});
+    let stored = view.put("serviceaccounts", account);
+    let owners = Arc::strong_count(&stored);
+    let cache: Objects<Encoded> = InformerCache::new(&*view, "", "serviceaccounts");
+    assert_eq!(cache.get("a", "b").await.unwrap().decode().await, stored);
+    assert_eq!(Arc::strong_count(&stored), owners);
 }

@@ -7,11 +7,11 @@ use std::{
 
 use futures::StreamExt;
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
-use schema::{Object, ObjectExt};
+use schema::{Object, ObjectExt, codec};
 use tokio::{sync::watch, task::AbortHandle};
 
 use super::{Change, UNREADABLE, View};
-use crate::api::Status;
+use crate::{api::Status, budget};
 
 /// The data structure in which an informer cache stores objects.
 pub trait Indexer: Default + Send + Sync + 'static {
@@ -140,6 +140,25 @@ pub trait Parse: Clone + Send + Sync + 'static {
 impl Parse for Arc<Object> {
     fn parse(object: &Arc<Object>) -> Self {
         object.clone()
+    }
+}
+
+/// Caches the whole object as JSON. This is for namespaced kinds: a tenant can write objects that take 50 times as much
+/// memory when they are decoded.
+#[derive(Clone)]
+pub struct Encoded(Arc<str>);
+
+impl Parse for Encoded {
+    fn parse(object: &Arc<Object>) -> Self {
+        Self(object.to_string().into())
+    }
+}
+
+impl Encoded {
+    /// No memory is reserved for the result, so a request should drop it before its next await.
+    pub async fn decode(&self) -> Arc<Object> {
+        budget::offload_for(self.0.len()).await;
+        Arc::new(codec::parse_or_cut_json(self.0.as_bytes()).expect("it was encoded in this process"))
     }
 }
 
