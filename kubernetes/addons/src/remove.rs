@@ -4,6 +4,7 @@ use api_client::{
     Client, DeleteOptions, Patch, Resource, Selection,
     resource::{API_SERVICES, ENDPOINTS, SERVICES, STORAGE_CLASSES},
 };
+use api_types::ApiObject as _;
 use network::balancer::POOL_CONDITION;
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
@@ -51,7 +52,12 @@ pub async fn load_balancer(client: Client) -> anyhow::Result<()> {
     let is_ours = |fields: &Object| {
         fields.text("/manager") == MANAGER && fields.pointer("/fieldsV1/f:status/f:loadBalancer/f:ingress").is_some()
     };
-    for service in client.list(&SERVICES, &Selection::all()).await?.items {
+    // Only JSON has `managedFields`, and all Services together may not fit into memory in that form.
+    for named in client.list_names(&SERVICES, &Selection::all()).await? {
+        let service = match client.get(&SERVICES, named.namespace(), named.name()).await {
+            Err(error) if error.is_not_found() => continue,
+            service => service?,
+        };
         let mut status = json!({});
         if service.items("/metadata/managedFields").iter().any(is_ours) {
             status["loadBalancer"] = json!({"ingress": null});
@@ -88,5 +94,45 @@ async fn delete(
     match deleted.await {
         Err(error) if !error.is_not_found() => Err(error.into()),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use http::{Method, Request, Response};
+    use parking_lot::Mutex;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn services_are_read_one_by_one_and_only_our_addresses_are_removed() {
+        let patched: Arc<Mutex<Vec<String>>> = Arc::default();
+        let noted = patched.clone();
+        let server = tower::service_fn(move |request: Request<api_client::Body>| {
+            let path = request.uri().path();
+            let service = |name: &str| {
+                let fields = json!({"f:status": {"f:loadBalancer": {"f:ingress": {}}}});
+                let managers = json!([{"manager": name, "fieldsV1": fields}]);
+                json!({"metadata": {"namespace": "a", "name": name, "managedFields": managers}})
+            };
+            if request.method() == Method::PATCH {
+                noted.lock().push(path.to_owned());
+            }
+            let (code, body) = match path.rsplit('/').next().unwrap() {
+                "services" => {
+                    assert!(request.headers()["accept"].to_str().unwrap().contains("PartialObjectMetadataList"));
+                    let items = ["gone", "other", MANAGER].map(service);
+                    (200_u16, json!({"metadata": {"resourceVersion": "1"}, "items": items}))
+                }
+                "gone" => (404, json!({"kind": "Status", "reason": "NotFound", "code": 404})),
+                name => (200, service(name)),
+            };
+            let response = Response::builder().status(code).body(api_client::body(body.to_string())).unwrap();
+            std::future::ready(Ok::<_, api_client::BoxError>(response))
+        });
+        load_balancer(Client::over(api_client::Service::new(server))).await.unwrap();
+        assert_eq!(*patched.lock(), ["/api/v1/namespaces/a/services/rudder/status"]);
     }
 }
