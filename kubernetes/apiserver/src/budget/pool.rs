@@ -113,14 +113,18 @@ impl Pool {
 
     /// The flow of a request. The service accounts of a namespace are one flow, because their owner can create any
     /// number of them. The cluster's own components have one for each namespace that they work on. Anonymous
-    /// requests are one flow, whatever namespace they name.
+    /// requests are one flow, whatever namespace they name. The pods of `kube-system` are also told apart by node, or a
+    /// few nodes that do not read their lists would hold up a DaemonSet on all others.
     pub fn flow_of(&self, user: &User, namespace: &str) -> FlowId {
         let account = user.name.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':'));
-        self.id(match account {
-            Some((home, _)) if home != "kube-system" => ("", home),
+        let is_component = account.is_some_and(|(home, _)| home == "kube-system");
+        let node = user.extra.get("authentication.kubernetes.io/node-name").filter(|_| is_component);
+        let owner = match account {
+            Some((home, _)) if !is_component => ("", home),
             _ if user.name.starts_with("system:") && user.name != "system:anonymous" => (user.name.as_str(), namespace),
             _ => (user.name.as_str(), ""),
-        })
+        };
+        self.id((owner, node))
     }
 
     pub(super) fn id(&self, key: impl Hash) -> FlowId {

@@ -225,6 +225,18 @@ fn two_flows_leave_a_whole_share_of_memory_and_anonymous_requests_are_one_flow()
     assert_eq!(pool.flow_of(&anonymous, "a"), pool.flow_of(&anonymous, "b"));
 }
 
+#[test]
+fn only_the_pods_of_kube_system_have_a_flow_for_each_node() {
+    let pool = pool();
+    let flow = |home: &str, node: &str| {
+        let extra = [("authentication.kubernetes.io/node-name".to_owned(), vec![node.to_owned()])].into();
+        pool.flow_of(&User { name: format!("system:serviceaccount:{home}:proxy"), extra, ..User::default() }, "")
+    };
+    assert_ne!(flow("kube-system", "a"), flow("kube-system", "b"));
+    assert_eq!(flow("kube-system", "a"), flow("kube-system", "a"));
+    assert_eq!(flow("team", "a"), flow("team", "b"));
+}
+
 #[tokio::test]
 async fn a_single_threaded_runtime_keeps_all_work() {
     let work = async {
