@@ -26,6 +26,8 @@ use super::{
 /// How many workers run at a time for one parent directory of volumes, beside one for a scheduled backup.
 const REQUESTED_WORKERS: usize = 2;
 const REPORT_RETRY: Duration = Duration::from_secs(5);
+/// How much of each end of a long error is reported.
+const ERROR_END_CHARS: usize = 400;
 
 pub struct Runner {
     server: Server,
@@ -54,6 +56,17 @@ impl Drop for WakePods {
     }
 }
 
+/// An error may have a path of any length. A server refuses a large report, and the cause is at the end.
+fn describe(error: &anyhow::Error) -> String {
+    let mut chars: Vec<char> = error.to_string().chars().collect();
+    if chars.len() > 2 * ERROR_END_CHARS {
+        let middle = ERROR_END_CHARS..chars.len() - ERROR_END_CHARS;
+        chars.drain(middle);
+        chars.insert(ERROR_END_CHARS, '…');
+    }
+    chars.into_iter().collect()
+}
+
 impl Runner {
     pub fn new(server: Server, volumes: LocalVolumes) -> Self {
         Self { server, volumes, lanes: Lanes::default() }
@@ -67,7 +80,7 @@ impl Runner {
         loop {
             let mut unused = None;
             let outcome = self.carry_out(&task, &mut unused).await;
-            let outcome = outcome.unwrap_or_else(|error| Outcome::Failed { error: error.to_string() });
+            let outcome = outcome.unwrap_or_else(|error| Outcome::Failed { error: describe(&error) });
             match &outcome {
                 _ if last.as_ref() == Some(&outcome) => {}
                 Outcome::Failed { error } => {
@@ -173,6 +186,14 @@ mod tests {
     use futures::FutureExt as _;
 
     use super::*;
+
+    #[test]
+    fn a_long_error_keeps_its_beginning_and_its_cause() {
+        let text = describe(&anyhow::anyhow!("cannot read {}: it is too deep", "é/".repeat(100_000)));
+        assert!(text.starts_with("cannot read é/") && text.ends_with("é/: it is too deep"), "{text}");
+        assert_eq!(text.chars().count(), 801);
+        assert_eq!(describe(&anyhow::anyhow!("short")), "short");
+    }
 
     #[test]
     fn a_scheduled_backup_holds_up_only_the_scheduled_ones_of_its_disk() {
