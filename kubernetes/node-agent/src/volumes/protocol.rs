@@ -108,7 +108,7 @@ pub struct Task {
     /// An opaque token. A node never carries out two restores of a volume with the same one.
     pub request: String,
     pub action: Action,
-    /// Whether only the schedule asks for it. Such backups run one at a time, and hold up no other task.
+    /// Whether only the schedule asks for it. Such backups take turns, and hold up no other task.
     pub is_scheduled: bool,
 }
 

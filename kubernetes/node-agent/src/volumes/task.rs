@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -23,8 +23,8 @@ use super::{
     worker,
 };
 
-/// How many workers run at a time for one parent directory of volumes, beside one for a scheduled backup.
-const REQUESTED_WORKERS: usize = 2;
+/// How many workers run at a time for one parent directory of volumes: for the schedule, and as many for commands.
+const WORKERS: usize = 2;
 const REPORT_RETRY: Duration = Duration::from_secs(5);
 /// How much of each end of a long error is reported.
 const ERROR_END_CHARS: usize = 400;
@@ -37,13 +37,32 @@ pub struct Runner {
 
 /// Limits the number of workers. Each parent directory has its own limits, so a disk that hangs holds up no other.
 #[derive(Default)]
-struct Lanes(Mutex<HashMap<(PathBuf, bool), Arc<Semaphore>>>);
+struct Lanes(Mutex<HashMap<(PathBuf, Lane), Arc<Semaphore>>>);
+
+#[derive(PartialEq, Eq, Hash)]
+enum Lane {
+    Requested,
+    Scheduled,
+    /// A namespace has one scheduled backup at a time. Its pods can make that endless, as with a huge sparse file.
+    Namespace(String),
+}
 
 impl Lanes {
-    async fn enter(&self, root: PathBuf, is_scheduled: bool) -> anyhow::Result<OwnedSemaphorePermit> {
-        let new = || Arc::new(Semaphore::new(if is_scheduled { 1 } else { REQUESTED_WORKERS }));
-        let lane = self.0.lock().entry((root, is_scheduled)).or_insert_with(new).clone();
-        Ok(lane.acquire_owned().await?)
+    async fn enter(&self, root: &Path, lane: Lane) -> anyhow::Result<OwnedSemaphorePermit> {
+        let width = if matches!(lane, Lane::Namespace(_)) { 1 } else { WORKERS };
+        let semaphore = {
+            let mut lanes = self.0.lock();
+            lanes.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
+            lanes.entry((root.to_owned(), lane)).or_insert_with(|| Arc::new(Semaphore::new(width))).clone()
+        };
+        Ok(semaphore.acquire_owned().await?)
+    }
+
+    /// `scheduled_for` is the namespace of a backup that only the schedule asks for.
+    async fn turn(&self, root: &Path, scheduled_for: Option<&str>) -> anyhow::Result<Vec<OwnedSemaphorePermit>> {
+        let Some(namespace) = scheduled_for else { return Ok(vec![self.enter(root, Lane::Requested).await?]) };
+        let own = self.enter(root, Lane::Namespace(namespace.to_owned())).await?;
+        Ok(vec![own, self.enter(root, Lane::Scheduled).await?])
     }
 }
 
@@ -130,7 +149,7 @@ impl Runner {
     }
 
     async fn back_up(&self, task: &Task, volume: &LocalVolume, is_unused: bool) -> anyhow::Result<Outcome> {
-        let _turn = self.lanes.enter(volume.root().to_owned(), task.is_scheduled).await?;
+        let _turn = self.lanes.turn(volume.root(), task.is_scheduled.then_some(task.namespace.as_str())).await?;
         volume.check_exists().await?;
         let tags = [("namespace", &*task.namespace), ("claim", &*task.claim), ("node", volume.node())];
         let tags = tags.map(|(name, value)| format!("{name}={value}"));
@@ -169,7 +188,7 @@ impl Runner {
             return Ok(Outcome::Present);
         }
         let (repository, snapshot) = (self.repository(task)?, id.parse()?);
-        let turn = self.lanes.enter(volume.root().to_owned(), false).await?;
+        let turn = self.lanes.turn(volume.root(), None).await?;
         let scratch = volume.scratch().await?;
         volume.within_space(repository.restore(snapshot, &scratch.path())).await??;
         drop(turn);
@@ -196,11 +215,21 @@ mod tests {
     }
 
     #[test]
-    fn a_scheduled_backup_holds_up_only_the_scheduled_ones_of_its_disk() {
-        let lanes = Lanes::default();
-        let enter = |root: &str, is_scheduled| lanes.enter(root.into(), is_scheduled).now_or_never();
-        let entered = [("/a", true), ("/a", true), ("/b", true), ("/a", false), ("/a", false), ("/a", false)]
-            .map(|(root, is_scheduled)| enter(root, is_scheduled));
-        assert_eq!(entered.each_ref().map(Option::is_some), [true, false, true, true, true, false]);
+    fn a_scheduled_backup_holds_up_only_the_scheduled_ones_of_its_namespace_and_disk() {
+        let (lanes, mut turns) = (Lanes::default(), Vec::new());
+        for (root, namespace, is_free) in [
+            ("/a", Some("x"), true),
+            ("/a", Some("x"), false),
+            ("/b", Some("x"), true),
+            ("/a", Some("y"), true),
+            ("/a", Some("z"), false),
+            ("/a", None, true),
+            ("/a", None, true),
+            ("/a", None, false),
+        ] {
+            let turn = lanes.turn(Path::new(root), namespace).now_or_never();
+            assert_eq!(turn.is_some(), is_free, "{root} {namespace:?} after {} turns", turns.len());
+            turns.extend(turn);
+        }
     }
 }
