@@ -102,6 +102,9 @@ pub struct Backups {
     /// Why the latest backup failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// Whether it held the pods up until a time limit. Such a backup is not tried again early.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_stalled: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -380,7 +383,11 @@ impl Volume {
                     _ => self.commit(),
                 }
             }
-            (Action::Backup { .. } | Action::Restore { .. }, Outcome::Failed { error }) => {
+            (Action::Backup { is_final: false }, Outcome::Uploaded { .. }) if self.transfer.is_some() => {
+                self.transfer.iter_mut().for_each(|transfer| transfer.enter(Phase::Copied));
+            }
+            (Action::Backup { .. } | Action::Restore { .. }, Outcome::Failed { error })
+            | (Action::Backup { .. }, Outcome::Uploaded { error, .. }) => {
                 let error = error.chars().take(ERROR_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c });
                 let error = Some(format!("node {node}: {}", error.collect::<String>()));
                 match &mut self.transfer {
@@ -393,6 +400,8 @@ impl Volume {
             // The node repeats a discard that has failed.
             _ => return false,
         }
+        self.backups.has_stalled =
+            self.backups.error.is_some() && matches!(outcome, Outcome::Uploaded { has_stalled: true, .. });
         true
     }
 

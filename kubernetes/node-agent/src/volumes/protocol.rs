@@ -163,11 +163,17 @@ pub enum Outcome {
         bytes: u64,
         consistency: Consistency,
     },
+    /// The files of a backup are uploaded, but the pods could not be kept still for it, so there is no snapshot. That
+    /// is enough for the first copy of a move, and a failure otherwise.
+    Uploaded {
+        error: String,
+        /// Whether the pods were held up until a time limit, as they probably would be by the next attempt.
+        has_stalled: bool,
+    },
     Restored,
     /// The node has the directory, and nothing was restored.
     Present,
     Discarded,
-    /// A failed hook and an exceeded freeze end here too, and leave no snapshot.
     Failed {
         error: String,
     },

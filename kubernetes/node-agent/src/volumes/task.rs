@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::Context as _;
-use kubelet::{LocalVolume, LocalVolumes, Protection, Unused};
+use kubelet::{LocalVolume, LocalVolumes, Protection, Unused, VolumeError};
 use parking_lot::Mutex;
 use restic::Repository;
 use tokio::{
@@ -86,6 +86,13 @@ fn describe(error: &anyhow::Error) -> String {
     chars.into_iter().collect()
 }
 
+/// The outcome of a backup that has failed between its two passes.
+fn uploaded(error: &anyhow::Error) -> Outcome {
+    let cause = error.downcast_ref::<VolumeError>();
+    let has_stalled = matches!(cause, Some(VolumeError::FreezeExceeded(_) | VolumeError::TooSlow(_)));
+    Outcome::Uploaded { error: describe(error), has_stalled }
+}
+
 impl Runner {
     pub fn new(server: Server, volumes: LocalVolumes) -> Self {
         Self { server, volumes, lanes: Lanes::default() }
@@ -102,7 +109,7 @@ impl Runner {
             let outcome = outcome.unwrap_or_else(|error| Outcome::Failed { error: describe(&error) });
             match &outcome {
                 _ if last.as_ref() == Some(&outcome) => {}
-                Outcome::Failed { error } => {
+                Outcome::Failed { error } | Outcome::Uploaded { error, .. } => {
                     warn!(volume, claim, action = ?task.action, error, "a volume's task failed")
                 }
                 _ if task.is_scheduled => debug!(volume, claim, ?outcome, "a volume's task is done"),
@@ -159,9 +166,11 @@ impl Runner {
             Protection::Unused
         } else {
             // The pause keeps the limit itself, and its error names the cure.
-            let (protection, captured) = volume.paused(|limit| backup.capture(2 * limit)).await?;
-            captured.transpose()?;
-            protection
+            match volume.paused(|limit| backup.capture(2 * limit)).await {
+                Ok((_, Some(Err(error)))) => return Ok(uploaded(&error.into())),
+                Ok((protection, _)) => protection,
+                Err(error) => return Ok(uploaded(&error.into())),
+            }
         };
         let snapshot = backup.finish().await?;
         let time = snapshot.time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs().try_into()?;
@@ -212,6 +221,13 @@ mod tests {
         assert!(text.starts_with("cannot read é/") && text.ends_with("é/: it is too deep"), "{text}");
         assert_eq!(text.chars().count(), 801);
         assert_eq!(describe(&anyhow::anyhow!("short")), "short");
+    }
+
+    #[test]
+    fn only_an_exceeded_limit_counts_as_a_stall() {
+        let stalls = [VolumeError::FreezeExceeded(Duration::ZERO), VolumeError::Interrupted]
+            .map(|error| matches!(uploaded(&error.into()), Outcome::Uploaded { has_stalled: true, .. }));
+        assert_eq!(stalls, [true, false]);
     }
 
     #[test]

@@ -200,7 +200,9 @@ impl Endpoint {
             volume.report(node, request, outcome, now);
             due
         };
-        if let (Some(Some(due)), Outcome::Failed { error }) = (self.server.change(name, record).await?, outcome) {
+        if let (Some(Some(due)), Outcome::Failed { error } | Outcome::Uploaded { error, .. }) =
+            (self.server.change(name, record).await?, outcome)
+        {
             let reason = match due.action {
                 Action::Backup { .. } => "VolumeBackupFailed",
                 Action::Restore { .. } => "VolumeRestoreFailed",

@@ -456,6 +456,29 @@ fn backups_follow_the_interval_and_resume_after_a_wrong_date() {
 }
 
 #[test]
+fn an_exceeded_freeze_is_not_repeated_early_and_stops_no_move() {
+    let mut world = World::new(0);
+    world.settle();
+    let (name, outcome) = (VOLUMES[0], Outcome::Uploaded { error: "too slow".into(), has_stalled: true });
+    world.change(name, |volume| volume.request_backup("request".into(), true, 0));
+    world.report("a", name, "request", &outcome);
+    let failed = world.cluster.volumes[name].clone();
+    assert_eq!(failed.backups.error.as_deref(), Some("node a: too slow"));
+    assert_eq!([3599, 3600].map(|now| is_backup_due(&failed, &world.cluster, HOUR, now)), [false, true]);
+
+    world.start_move("b");
+    let first_copy = world.cluster.volumes[name].due("a", 0).unwrap();
+    world.report("a", name, &first_copy.request, &outcome);
+    let moving = &world.cluster.volumes[name];
+    assert_eq!(
+        (&moving.transfer.as_ref().unwrap().phase, &moving.backups.last),
+        (&Phase::Copied, &failed.backups.last)
+    );
+    world.settle();
+    assert_eq!(world.cluster.volumes[name].home.node, "b");
+}
+
+#[test]
 fn a_target_that_the_pods_cannot_follow_to_is_refused() {
     let refusal = |change: fn(&mut Node, &mut Pod), follows: bool| {
         let mut world = World::new(0);
