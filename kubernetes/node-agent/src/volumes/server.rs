@@ -1,6 +1,6 @@
 //! The node's requests to a server's endpoint for volumes.
 
-use std::{io, ops::Range, time::Duration};
+use std::{io, ops::Range, sync::Arc, time::Duration};
 
 use api_client::{Client, Error, body};
 use futures::future::BoxFuture;
@@ -8,7 +8,10 @@ use http::{Method, Request};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Bytes;
 use restic::{FileKind, Id, MAX_FILE_BYTES, Storage};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep, timeout},
+};
 
 use super::protocol::{File, POLL_TIME, Poll, Report, Route, Task, Tasks};
 
@@ -20,9 +23,15 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 const RETRY_TIME: Duration = Duration::from_secs(60);
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(8);
+/// The uploads share the kubelet's connection. Sixteen that a server does not read, as while its target hangs, would
+/// fill that connection's window, and the node could not renew its Lease.
+const UPLOADS_MAX: usize = 8;
 
 #[derive(Clone)]
-pub struct Server(Client);
+pub struct Server {
+    client: Client,
+    uploads: Arc<Semaphore>,
+}
 
 pub fn is_temporary(error: &Error) -> bool {
     error.code().is_none_or(|code| matches!(code, 408 | 429 | 500..))
@@ -34,7 +43,7 @@ fn transport(error: impl Into<api_client::BoxError>) -> Error {
 
 impl Server {
     pub fn new(client: Client) -> Self {
-        Self(client)
+        Self { client, uploads: Arc::new(Semaphore::new(UPLOADS_MAX)) }
     }
 
     pub async fn tasks(&self, poll: &Poll) -> Result<Vec<Task>, Error> {
@@ -55,7 +64,7 @@ impl Server {
     async fn send(&self, method: Method, path: &str, content: Bytes, limit: Duration) -> Result<Bytes, Error> {
         let exchange = async {
             let request = Request::builder().method(method).uri(path).body(body(content)).map_err(transport)?;
-            let (head, content) = self.0.send(request).await?.into_parts();
+            let (head, content) = self.client.send(request).await?.into_parts();
             let content = collect(content).await?;
             if head.status.is_success() {
                 return Ok(content);
@@ -126,7 +135,10 @@ impl Storage for Files {
     }
 
     fn write(&self, kind: FileKind, id: Id, content: Bytes) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(async move { self.transfer(Method::PUT, self.path(kind, Some(id)), content).await.map(drop) })
+        Box::pin(async move {
+            let _turn = self.server.uploads.acquire().await.map_err(io::Error::other)?;
+            self.transfer(Method::PUT, self.path(kind, Some(id)), content).await.map(drop)
+        })
     }
 
     fn remove(&self, _: FileKind, _: Id) -> BoxFuture<'_, io::Result<()>> {
@@ -136,8 +148,6 @@ impl Storage for Files {
 
 #[cfg(test)]
 pub mod tests {
-    use std::sync::Arc;
-
     use api_client::{Body, BoxError, Service};
     use http::Response;
     use parking_lot::Mutex;
@@ -155,6 +165,15 @@ pub mod tests {
             std::future::ready(Ok::<_, BoxError>(Response::builder().status(code).body(body(text)).unwrap()))
         });
         (Server::new(Client::over(Service::new(service))), requests)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_uploads_of_all_volumes_together_are_limited() {
+        let (server, requests) = fake(vec![(429, String::new())]);
+        let repositories: Vec<Files> = (0..20).map(|n| server.repository(&format!("pvc-{n}"), "ab")).collect();
+        let uploads = repositories.iter().map(|files| files.write(FileKind::Pack, Id::default(), Bytes::new()));
+        timeout(RETRY_MIN / 2, futures::future::join_all(uploads)).await.unwrap_err();
+        assert_eq!(requests.lock().len(), UPLOADS_MAX);
     }
 
     #[tokio::test(start_paused = true)]
