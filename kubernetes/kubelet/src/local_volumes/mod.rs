@@ -20,7 +20,7 @@ use std::{
 
 use api_types::core::NodeConditionType;
 use tokio::{sync::watch, time::sleep};
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::{
     Options,
@@ -188,6 +188,14 @@ impl LocalVolume {
             }
             // Poll, because the pods are known from their directories, which an earlier kubelet may have made.
             sleep(USERS_PERIOD).await;
+        }
+    }
+
+    /// Call it before the final copy of a move. It does not fail, so that a volume can leave a full or read-only disk.
+    pub async fn mark_as_source(&self) {
+        let place = self.place.clone();
+        if let Err(error) = self.on_disk(move || place.mark_as_source()).await {
+            debug!(%error, "cannot mark the source of a move");
         }
     }
 

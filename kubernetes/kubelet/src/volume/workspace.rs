@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `tmp.NODE.RANDOM/data` | a restore in progress. It is removed unless a [`Scratch`] owns it |
 //! | `restored.pvc-UID.NODE.REQUEST` | a finished restore, which must not be repeated, once `data` has left it |
+//! | `source.pvc-UID.NODE` | that node has made the final copy of a move from this root |
 //!
 //! `NODE` and `REQUEST` are hashes. Nodes that share a root, as on NFS, leave each other's entries alone.
 
@@ -134,12 +135,20 @@ impl Place {
         sync(&self.root).map(|()| true)
     }
 
-    /// Moves the directory to the trash, if it exists. Returns false if it stays because another node has restored the
-    /// volume into this very root: the two share it, and the directory is the one in use.
+    /// Tells a target of a move that shares the root to leave the directory alone if the move is abandoned.
+    pub fn mark_as_source(&self) -> io::Result<()> {
+        trash::create_private(&self.root, NAME)?;
+        let mark = self.root.join(NAME).join(format!("source.{}.{}", self.volume, hash(&self.node)));
+        directories::create(&mark, local_path::OWNER_ONLY).map(drop)
+    }
+
+    /// Moves the directory to the trash, if it exists. Returns false if it stays because another node has had the
+    /// volume in this very root: the two share it, and the directory is the one in use.
     pub fn discard(&self, retention: Duration) -> io::Result<bool> {
-        let prefix = format!("restored.{}.", self.volume);
-        let is_foreign =
-            |name: &String| name.strip_prefix(&prefix).is_some_and(|rest| !rest.starts_with(&hash(&self.node)));
+        let is_foreign = |name: &String| {
+            let mut parts = name.split('.').skip(1);
+            parts.next() == Some(self.volume.as_str()) && parts.next() != Some(hash(&self.node).as_str())
+        };
         if directories::names(&self.root.join(NAME))?.iter().any(is_foreign) {
             return Ok(false);
         }
@@ -260,6 +269,16 @@ mod tests {
         target.install(&scratch_with(&target, "moved"), "request", Some(DAY)).unwrap();
         assert!(!source.discard(DAY).unwrap());
         assert_eq!(read(&target), "moved");
+    }
+
+    #[test]
+    fn the_target_of_an_abandoned_move_keeps_a_directory_that_it_shares_with_the_source() {
+        let root = tempfile::tempdir().unwrap();
+        let (source, target) = (place(&root, "a"), place(&root, "b"));
+        fs::create_dir_all(source.directory()).unwrap();
+        source.mark_as_source().unwrap();
+        assert!(!target.discard(DAY).unwrap() && source.directory().exists());
+        assert!(source.discard(DAY).unwrap() && !source.directory().exists());
     }
 
     #[test]

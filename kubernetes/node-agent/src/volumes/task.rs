@@ -134,6 +134,7 @@ impl Runner {
             Action::Backup { is_final } => {
                 if *is_final {
                     *unused = Some(volume.unused().await?);
+                    volume.mark_as_source().await;
                 }
                 self.back_up(task, &volume, *is_final).await
             }
