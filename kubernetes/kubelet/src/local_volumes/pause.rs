@@ -44,8 +44,6 @@ impl LocalVolume {
         capture: impl FnOnce(Duration) -> F,
     ) -> Result<(Protection, Option<F::Output>), VolumeError> {
         let (host, least_space) = (self.kubelet.host().await, self.least_space().await?);
-        // The pods' annotations are not known before that.
-        host.pods.synced().await;
         let settled = timeout(SETTLE_TIMEOUT, self.settle(&host)).await;
         let (guards, uids, pods) = settled.map_err(|_| VolumeError::Busy(SETTLE_TIMEOUT))??;
 
@@ -65,6 +63,8 @@ impl LocalVolume {
 
     /// Waits until the set of containers with the volume cannot grow. Returns the pods that have it, and those that run.
     async fn settle(&self, host: &Host) -> Result<([gate::Guard; 2], Vec<String>, Vec<RunningPod>), VolumeError> {
+        // The pods' annotations are not known before that.
+        host.pods.synced().await;
         let hold = gate::hold(&self.place.volume).await;
         let uids = self.users().await?;
         let pause = gate::pause(&uids).await;
