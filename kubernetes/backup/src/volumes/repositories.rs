@@ -117,13 +117,17 @@ impl Repositories {
         let (mut failures, mut are_all_ours) = (Vec::new(), true);
         for volume in &volumes {
             let locked = self.lock(volume).await;
-            match locked.follow_password(cluster).await {
+            match locked.follow_password(cluster, false).await {
                 Ok(is_ours) => are_all_ours &= is_ours,
                 Err(error) => failures.push(error.context(locked.files.place())),
             }
         }
         let has_password = files.iter().any(|file| file.name == PASSWORD);
         if has_password && are_all_ours && failures.is_empty() && self.passphrase()?.is_some() {
+            // A server without the passphrase may have given them this password since they had the passphrase.
+            for volume in &volumes {
+                self.lock(volume).await.follow_password(cluster, true).await?;
+            }
             self.target.remove(PASSWORD).await?;
         }
         Ok(failures)
@@ -253,15 +257,15 @@ impl Locked<'_> {
     }
 
     /// Returns whether the repository is the cluster's. A server acts once for each change of its own password, so
-    /// servers with different ones do not take turns.
-    async fn follow_password(&self, cluster: &str) -> anyhow::Result<bool> {
+    /// servers with different ones do not take turns, unless `is_forced`.
+    async fn follow_password(&self, cluster: &str, is_forced: bool) -> anyhow::Result<bool> {
         if self.owner().await?.as_deref() != Some(cluster) {
             return Ok(self.files.config().await?.is_none());
         }
         let Some(opened) = self.find().await? else { return Ok(true) };
         let password = self.all.password().await?;
         let current = fingerprint(opened.id, &password);
-        if opened.password != current || self.files.listed(FileKind::Key).await?.is_empty() {
+        if is_forced || opened.password != current || self.files.listed(FileKind::Key).await?.is_empty() {
             let _deriving = self.all.deriving.lock().await;
             Repository::new(&worker(), self.files.storage(), opened.key.clone()).set_password(&password).await?;
             self.all.cache.save(self.volume, &Opened { password: current, ..opened }).await;

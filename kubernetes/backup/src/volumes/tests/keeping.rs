@@ -49,6 +49,13 @@ async fn repositories_follow_the_passphrase_and_the_plain_password_goes() {
     assert!(!password.exists());
     assert!(format!("{:#}", copies(&plain.flags).of(VOLUME).await.unwrap_err()).contains("it is sealed"));
 
+    // The server that has no passphrase yet makes a new password. No repository may be left with that alone.
+    assert_eq!(follow_password(&plain).await, 0);
+    assert!(password.exists());
+    assert_eq!(follow_password(&behind).await, 0);
+    assert!(!password.exists());
+    assert_eq!(copies(&behind.flags).of(VOLUME).await.unwrap()[0].snapshot, snapshot);
+
     let changed = start("one", "barley");
     assert_eq!(follow_password(&changed).await, 0);
     assert_eq!(follow_password(&behind).await, 0);
