@@ -169,12 +169,19 @@ impl Endpoint {
             server.settings.has_target || volume.needs_repository(),
             "volumes have no backups: give the servers --backup-s3 or --backup-dir"
         );
+        let is_only_server = (server.count_servers)().await? == 1;
+        // The target of a move may ask another server, which would fail only after the pods have stopped.
+        ensure!(
+            server.settings.has_target || is_only_server,
+            "with several servers the data goes through the backups: give all the same --backup-s3, or a shared \
+             --backup-dir"
+        );
         server.repositories.target.check_is_apart(volume.directory.as_ref()).await?;
         let wanted = Wanted {
             cluster: server.cluster().await?,
             recorded: volume.backups.repository.as_deref(),
             is_backup: matches!(due.action, Action::Backup { .. }),
-            is_only_server: (server.count_servers)().await? == 1,
+            is_only_server,
         };
         let opened = locked.open(&wanted).await?;
         let id = opened.id.to_string();

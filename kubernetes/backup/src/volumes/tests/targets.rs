@@ -107,6 +107,23 @@ async fn without_a_target_only_a_move_has_a_repository() {
 }
 
 #[tokio::test]
+async fn several_servers_without_a_target_refuse_the_first_copy_of_a_move() {
+    let cluster = Cluster::new().await;
+    let one = cluster.start("one", 2, &[]);
+    let to = Place { node: "c".into(), hostname: "c".into() };
+    one.change(|volume| volume.begin(Transfer::new(token(), Kind::Move { with: Vec::new() }, to.clone(), None))).await;
+    let mut changes = one.server.volumes.subscribe();
+    assert!(one.poll("a", vec![Default::default()]).await.is_empty());
+    let error = loop {
+        if let Some(error) = one.server.cached(VOLUME).unwrap().transfer.unwrap().error {
+            break error;
+        }
+        changes.recv().await;
+    };
+    assert!(error.contains("give all the same --backup-s3"), "{error}");
+}
+
+#[tokio::test]
 async fn a_volumes_own_directory_never_becomes_its_repository() {
     let cluster = Cluster::new().await;
     let one = cluster.start("one", 1, &[cluster.directory("disk")]);
