@@ -59,6 +59,8 @@ enum Volume {
     Forgotten(Object),
     /// The last version of a volume whose data may be in the trash.
     Trashed(Object),
+    /// The last version of a volume whose data did not go to the trash, but has a copy.
+    Copied(Object),
     /// The last version of any other volume that was deleted.
     Deleted(Object),
     Unknown,
@@ -77,7 +79,9 @@ impl Data {
             Self::Unchanged => return None,
             Self::Reserved => format!("with its volume {name}"),
             Self::Retained => format!("its volume {name} keeps its data, with the reclaim policy Retain"),
-            Self::Trashed => format!("with its volume {name} if that is still in the trash, or else with an EMPTY one"),
+            Self::Trashed => {
+                format!("with its volume {name} if that is still in the trash or has a copy, or else with an EMPTY one")
+            }
             Self::FromCopy(time) => format!("its volume {name} has left the trash, and gets its COPY of {time}"),
             Self::NotFound(reason) => format!("the data of its volume {name} was NOT found: {reason}"),
             Self::Displaced { is_trashed } => format!(
@@ -172,8 +176,14 @@ async fn last_known(past: &Past, name: &str) -> anyhow::Result<Volume> {
 }
 
 async fn after_removal(past: &Past, last: Object) -> anyhow::Result<Volume> {
-    let is_trashed = is_local_path(&last) && has_delete_policy(&last) && trash::may_have(past, &last).await?;
-    Ok(if is_trashed { Volume::Trashed(last) } else { Volume::Deleted(last) })
+    let is_removed = is_local_path(&last) && has_delete_policy(&last);
+    Ok(if is_removed && trash::may_have(past, &last).await? {
+        Volume::Trashed(last)
+    } else if is_removed && trash::recorded_copy(&last).is_some() {
+        Volume::Copied(last)
+    } else {
+        Volume::Deleted(last)
+    })
 }
 
 /// For a name that a claim has now. A deletion cannot be cancelled, but the volume can outlast it.
@@ -202,7 +212,7 @@ fn without_claim(stored: &Object, volume: &Volume) -> anyhow::Result<(Data, Opti
         Volume::Present(found) if is_being_erased(found) => return Ok((Data::Gone, None)),
         Volume::Present(found) => (found, true, Data::Reserved),
         Volume::Forgotten(found) => (found, false, Data::Reserved),
-        Volume::Trashed(found) => (found, false, Data::Trashed),
+        Volume::Trashed(found) | Volume::Copied(found) => (found, false, Data::Trashed),
         Volume::Deleted(last) if is_erased_on_release(last) => return Ok((Data::Gone, None)),
         Volume::Unknown if is_provisioned => return Ok((Data::Gone, None)),
         Volume::Deleted(_) | Volume::Unknown => return Ok((Data::Unlisted, None)),
@@ -228,6 +238,10 @@ fn without_claim(stored: &Object, volume: &Volume) -> anyhow::Result<(Data, Opti
     } else {
         let mut manifest = plan::manifest(found);
         manifest["spec"]["claimRef"] = json!({"namespace": stored.namespace(), "name": stored.name()});
+        // A node without a trash would answer that its disk may not be mounted.
+        if matches!(volume, Volume::Copied(_)) {
+            manifest["metadata"]["annotations"][RESTORE] = trash::GONE.into();
+        }
         Write::Create(manifest)
     };
     Ok((data, Some(write)))
@@ -306,6 +320,22 @@ mod tests {
             let (repeated, _) = without_claim(&claim("v"), &Volume::Present(reserved)).unwrap();
             assert_eq!(repeated, Data::Reserved);
         }
+    }
+
+    #[test]
+    fn a_volume_that_has_only_a_copy_does_not_ask_the_trash() {
+        let last = json!({"snapshot": "s", "time": 1, "bytes": 1, "consistency": "frozen", "node": "n"});
+        let backups = json!({"repository": "r", "last": last}).to_string();
+        let metadata = json!({"name": "pvc-1", "annotations": {"rudder.io/node": "n", "rudder.io/backups": backups}});
+        let copied = volume(json!({"metadata": metadata, "spec": {"local": {"path": "/volumes/pvc-1"}}}));
+        let (Data::Trashed, Some(Write::Create(created))) =
+            without_claim(&claim("pvc-1"), &Volume::Copied(copied)).unwrap()
+        else {
+            panic!("the volume is not created");
+        };
+        assert_eq!(created.annotation(RESTORE), Some(trash::GONE));
+        assert_eq!(trash::recorded_copy(&created).unwrap().snapshot, "s");
+        assert_eq!(trash::recorded_copy(&volume(json!({}))), None);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use api_client::{
     Client, DeleteOptions, Informer, Selection,
     resource::{NODES, PERSISTENT_VOLUMES},
 };
-use schema::{Object, ObjectExt as _};
+use schema::{Object, ObjectExt as _, time::Time};
 use tokio::time::{Instant, timeout_at};
 
 use super::{apply::find, claims::Data};
@@ -17,6 +17,7 @@ use crate::{
         volumes::{REMOVERS, REQUESTED, RESTORE, has_delete_policy},
     },
     volumes::{
+        choice::{self, Chosen},
         commands::update,
         copies::Copies,
         state::{self, Kind, Transfer, Volume, token},
@@ -24,7 +25,7 @@ use crate::{
 };
 
 /// The value of [`RESTORE`] if the node has neither the directory nor an entry for it in its trash.
-const GONE: &str = "gone";
+pub const GONE: &str = "gone";
 /// The annotation of a remover that moves the directory to the trash.
 const TRASH_ROOT: &str = "rudder.io/trash-root";
 /// How long a remover or a restorer may take.
@@ -39,6 +40,11 @@ pub async fn may_have(past: &Past, volume: &Object) -> anyhow::Result<bool> {
         None => false,
     };
     Ok(!is_erased && !is_useless(volume))
+}
+
+/// The last copy that this version of a volume knows of.
+pub fn recorded_copy(volume: &Object) -> Option<Chosen> {
+    state::edit(&mut volume.clone(), |volume| choice::recorded(volume)).flatten()
 }
 
 /// Whether the volume was made for data that turned out to be gone, and no claim has it.
@@ -105,14 +111,14 @@ pub async fn outcome(client: &Client, past: &Past, mut volume: Object) -> anyhow
 
 /// Has the volume's node restore the newest copy, if there is one. Its pods wait for the directory meanwhile.
 async fn restore_copy(client: &Client, past: &Past, stored: &Object) -> anyhow::Result<Option<Data>> {
-    let Some(volume) = state::edit(&mut stored.clone(), |volume| volume.clone()) else { return Ok(None) };
     let copies = Copies::open(&past.source)?;
-    ensure!(
-        copies.has_target() || volume.backups.last.is_none(),
-        "its volume {} has left the trash, but has a copy: give --backup-dir or --backup-s3",
-        volume.name
-    );
-    let Some(copy) = copies.of(&volume.name).await?.pop() else { return Ok(None) };
+    // The servers restore from their own target, which the command need not be given, and which `--from` need not be.
+    let copy = if copies.has_target() && past.source.from.is_empty() {
+        choice::newest_at(&copies.of(stored.name()).await?, i64::MAX)
+    } else {
+        recorded_copy(stored)
+    };
+    let Some(copy) = copy else { return Ok(None) };
     let begin = |volume: &mut Volume| {
         if volume.transfer.is_none() {
             let kind = Kind::Recovery { revision: 0, grace_seconds: None };
@@ -121,6 +127,6 @@ async fn restore_copy(client: &Client, past: &Past, stored: &Object) -> anyhow::
         }
         Ok(())
     };
-    update(client, &volume.name, begin).await?;
-    Ok(Some(Data::FromCopy(schema::time::format(copy.time))))
+    update(client, stored.name(), begin).await?;
+    Ok(Some(Data::FromCopy(schema::time::format(Time::from_unix_timestamp(copy.time)?))))
 }
