@@ -147,7 +147,7 @@ impl Recovery {
             };
             println!(
                 "A copy is used only where the data is missing. {lost}.\n\
-                 Start the server with the --backup-dir or --backup-s3 that has the copies."
+                 Start the server with the --backup-dir or --backup-s3 that has the copies, and their passphrase."
             );
         }
     }
