@@ -18,9 +18,8 @@ use crate::s3::{Listed, TooLarge};
 pub const PARTIAL: &str = ".partial-";
 /// What the directory of a repository may have.
 const ENTRIES: [&str; 9] = ["config", "keys", "snapshots", "index", "data", "locks", "cluster", "pruned", "deleted"];
-/// Nodes leave a tenth of the disk free, or this much if that is less: twice what the store's backups leave, so that
-/// those go on.
-const RESERVE_BYTES_MAX: u64 = 4 << 30;
+/// Twice what the store's backups leave free at most, so that those go on.
+const RESERVE_BYTES: u64 = 4 << 30;
 
 pub struct Directory {
     pub root: PathBuf,
@@ -155,7 +154,7 @@ impl Directory {
         let disk = rustix::fs::statvfs(&self.root)?;
         let [size, free] = [disk.f_blocks, disk.f_bavail].map(|blocks| blocks.saturating_mul(disk.f_frsize));
         // Some network file systems report no size.
-        Ok(size == 0 || free >= bytes + RESERVE_BYTES_MAX.min(size / 10))
+        Ok(size == 0 || free >= bytes + reserve(size))
     }
 
     /// A file counts as missing only while the disk is there.
@@ -167,6 +166,11 @@ impl Directory {
     }
 }
 
+/// What nodes leave free on a disk of this size. It may be the kubelet's, which evicts pods below 5 %.
+fn reserve(size: u64) -> u64 {
+    RESERVE_BYTES.clamp(size / 16, size / 10)
+}
+
 fn make(dir: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(dir) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
@@ -176,4 +180,14 @@ fn make(dir: &Path) -> io::Result<()> {
 
 fn sync_parent(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_stop_before_the_kubelet_evicts_pods() {
+        assert_eq!([10, 50, 1600].map(|gibibytes: u64| reserve(gibibytes << 30) >> 30), [1, 4, 100]);
+    }
 }
