@@ -11,6 +11,7 @@ use std::{
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use host::files;
+use parking_lot::Mutex;
 
 use crate::s3::{Listed, TooLarge};
 
@@ -20,6 +21,9 @@ pub const PARTIAL: &str = ".partial-";
 const ENTRIES: [&str; 9] = ["config", "keys", "snapshots", "index", "data", "locks", "cluster", "pruned", "deleted"];
 /// Twice what the store's backups leave free at most, so that those go on.
 const RESERVE_BYTES: u64 = 4 << 30;
+
+/// Two threads that replace a file would use the same temporary one.
+static RECORDING: Mutex<()> = Mutex::new(());
 
 pub struct Directory {
     pub root: PathBuf,
@@ -40,8 +44,11 @@ impl Directory {
         if before.as_ref() == Some(&now) {
             return Ok(exists);
         }
-        if exists && let Err(error) = files::write(record, &now, 0o600) {
-            tracing::warn!("cannot record the backups' disk: {error}");
+        if exists {
+            let _recording = RECORDING.lock();
+            if let Err(error) = files::write(record, &now, 0o600) {
+                tracing::warn!("cannot record the backups' disk: {error}");
+            }
         }
         ensure!(
             exists || !before.is_some_and(|before| before.starts_with(&place)),
