@@ -1,10 +1,10 @@
-//! A claim's data through a backup, a move to another node, and the loss of all machines.
+//! A claim's data through a backup, a move to another node, its deletion, and the loss of all machines.
 
 use std::path::Path;
 
 use api_client::{
-    Client, ClientConfig, Patch,
-    resource::{DEPLOYMENTS, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES},
+    Client, ClientConfig, DeleteOptions, Patch,
+    resource::{DEPLOYMENTS, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, POD_DISRUPTION_BUDGETS},
 };
 use http::Method;
 use schema::{Object, ObjectExt as _};
@@ -44,10 +44,21 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     ));
     assert!(copied.starts_with(&written), "{copied}");
 
-    // The target gets every line that the source has ever had.
+    // A budget holds the move up, so that it can be cancelled.
     let move_command = format!("timeout 300 rudder volume move data --to {}", server.name());
     server.refused(&move_command, "is cordoned");
     cordon(&client, &server, false).await;
+    let budget = json!({
+        "apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "all", "namespace": "default"},
+        "spec": {"minAvailable": 1, "selector": {"matchLabels": {"app": "writer"}}},
+    });
+    client.create(&POD_DISRUPTION_BUDGETS, &budget).await.unwrap();
+    let _moving = server.background("move", &format!("exec {move_command}"));
+    until("the eviction is refused", async || server.must("rudder volume list").contains("cannot be evicted")).await;
+    assert!(server.must("timeout 300 rudder volume move data --cancel").contains("stays as it was"));
+    client.delete(&POD_DISRUPTION_BUDGETS, "default", "all", &DeleteOptions::default()).await.unwrap();
+
+    // The target gets every line that the source has ever had.
     server.must(&move_command);
     until("the former directory is in the trash", async || !worker.path(&log).exists()).await;
     let last_on_worker = worker.must(&format!("cat {VOLUMES}/.trash/{volume}.*/log"));
@@ -75,6 +86,18 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     server.must(&format!("timeout 300 rudder volume restore data --yes {flags}"));
     server.must(&format!("test ! -e {VOLUMES}/{volume}/later; test -e {VOLUMES}/.trash/{volume}.*/later"));
     grown(&server, &log, &server.must(&format!("cat {log}"))).await;
+
+    // A deleted claim whose data has left the trash gets its copy.
+    client.delete(&DEPLOYMENTS, "default", "writer", &DeleteOptions::default()).await.unwrap();
+    client.delete(&PERSISTENT_VOLUME_CLAIMS, "default", "data", &DeleteOptions::default()).await.unwrap();
+    until("the volume is gone", async || {
+        client.get(&PERSISTENT_VOLUMES, "", &volume).await.is_err_and(|error| error.is_not_found())
+    })
+    .await;
+    let printed = server.must(&format!("rm -r {VOLUMES}/.trash/{volume}.*; rudder undelete pvc/data {flags}"));
+    assert!(printed.contains("gets its COPY"), "{printed}");
+    client.create(&DEPLOYMENTS, &writer()).await.unwrap();
+    grown(&server, &log, &grown(&server, &log, &written).await).await;
 
     // Both machines lose their disks, and the new one has another name.
     let moment = schema::time::format_micro(time::OffsetDateTime::now_utc());
