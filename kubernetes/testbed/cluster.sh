@@ -3,8 +3,9 @@
 # directory. FAMILIES is the cluster's: ipv4 (the default), ipv6, ipv4,ipv6 or ipv6,ipv4.
 testbed=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 hosts() { "$testbed/hosts" "$@"; }
-# Runs a command in the first host, with PROGRAMS on the PATH and an administrator's kubeconfig.
-admin() { hosts run 1 env "PATH=$programs:$PATH" KUBECONFIG=/var/lib/rudder/admin.conf "$@"; }
+# Runs a command in the host `admin_host`, with PROGRAMS on the PATH and an administrator's kubeconfig.
+admin_host=1
+admin() { hosts run "$admin_host" env "PATH=$programs:$PATH" KUBECONFIG=/var/lib/rudder/admin.conf "$@"; }
 # per_family IPV4 IPV6: the values of the cluster's families, with a comma.
 per_family() { local list=${FAMILIES/ipv4/$1}; echo "${list/ipv6/$2}"; }
 
@@ -43,29 +44,20 @@ await_node() {
   done
 }
 
-# The first SERVERS hosts (by default one) are servers, and the others are workers. Each pulls its images from the test
-# bed's, or, with --seed after HOSTS, has them all from the start. Arguments after --seed are the first server's flags.
-# Sets `first_start` to the time at which that server is started. The caller's function `after_boot`, if there is one,
-# runs before anything is started in the hosts.
-start_cluster() {
-  local i join role
-  TESTBED=$(mktemp -d -p /var/tmp cluster.XXXXXX)
-  export TESTBED
-  trap 'save_logs || true; hosts down' EXIT
-  hosts up "$1"
-  ! declare -F after_boot >/dev/null || after_boot
-  for i in $(seq "$1"); do
-    hosts run "$i" mkdir -p /etc/containerd/certs.d/{_default,localhost:5000}
-    hosts run "$i" tee /etc/containerd/certs.d/_default/hosts.toml >/dev/null <<'END'
+# prepare_host I [--seed]: configures containerd in a host, and serves the images there.
+prepare_host() {
+  local i=$1
+  hosts run "$i" mkdir -p /etc/containerd/certs.d/{_default,localhost:5000}
+  hosts run "$i" tee /etc/containerd/certs.d/_default/hosts.toml >/dev/null <<'END'
 [host."http://127.0.0.1:5001"]
   capabilities = ["pull", "resolve"]
 END
-    # The e2e specs run a private registry on port 5000, and some need the runtime handler test-handler.
-    hosts run "$i" tee /etc/containerd/certs.d/localhost:5000/hosts.toml >/dev/null <<'END'
+  # The e2e specs run a private registry on port 5000, and some need the runtime handler test-handler.
+  hosts run "$i" tee /etc/containerd/certs.d/localhost:5000/hosts.toml >/dev/null <<'END'
 server = "http://localhost:5000"
 [host."http://localhost:5000"]
 END
-    hosts run "$i" tee /etc/containerd/config.toml >/dev/null <<'END'
+  hosts run "$i" tee /etc/containerd/config.toml >/dev/null <<'END'
 version = 2
 [plugins."io.containerd.grpc.v1.cri"]
   restrict_oom_score_adj = true
@@ -78,10 +70,23 @@ version = 2
   [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.test-handler]
     runtime_type = "io.containerd.runc.v2"
 END
-    [[ $FAMILIES == *ipv4* ]] || hosts run "$i" ip -4 address flush dev eth0
-    [ "${2:-}" != --seed ] || "$testbed/images" seed "$(hosts disk "$i")/containerd"
-    hosts start "$i" registry "$testbed/images" serve 127.0.0.1 5001
-  done
+  [[ $FAMILIES == *ipv4* ]] || hosts run "$i" ip -4 address flush dev eth0
+  [ "${2:-}" != --seed ] || "$testbed/images" seed "$(hosts disk "$i")/containerd"
+  hosts start "$i" registry "$testbed/images" serve 127.0.0.1 5001
+}
+
+# The first SERVERS hosts (by default one) are servers, and the others are workers. Each pulls its images from the test
+# bed's, or, with --seed after HOSTS, has them all from the start. Arguments after --seed are the first server's flags.
+# Sets `first_start` to the time at which that server is started. The caller's function `after_boot`, if there is one,
+# runs before anything is started in the hosts.
+start_cluster() {
+  local i join role
+  TESTBED=$(mktemp -d -p /var/tmp cluster.XXXXXX)
+  export TESTBED
+  trap 'save_logs || true; hosts down' EXIT
+  hosts up "$1"
+  ! declare -F after_boot >/dev/null || after_boot
+  for i in $(seq "$1"); do prepare_host "$i" "${2:-}"; done
   first_start=$EPOCHREALTIME
   hosts start 1 rudder "$RUDDER" "${@:3}" --node-ip "$(per_family 10.88.0.1 fd00:88::1)" --service-cidr "$(per_family 10.90.0.0/16 fd00:90::/112)"
   await_node 1
