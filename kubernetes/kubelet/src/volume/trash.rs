@@ -38,6 +38,8 @@ pub const DEFAULT_ROOT: &str = "/var/lib/rudder/volumes";
 const REMOVING: &str = "removing.";
 /// Ends the name of an entry whose volume has gone on with another directory, after a move or a restore.
 const SUPERSEDED: &str = ".superseded";
+/// Ends the name of an entry whose volume has got another directory on this very node.
+const REPLACED: &str = ".replaced";
 
 const PERIOD: Duration = Duration::from_secs(10);
 /// A root that cannot be listed in this time is skipped.
@@ -107,14 +109,26 @@ pub fn put(path: &Path, retention: Duration) -> io::Result<()> {
         .map_err(at(path))
 }
 
+/// Call it when a volume has a new directory. If that goes missing, no pod may start with the former data. It blocks.
+pub fn mark_replaced(root: &Path, volume: &str) -> io::Result<()> {
+    let prefix = format!("{volume}.");
+    for entry in list(root)? {
+        if !entry.is_removing && entry.name.starts_with(&prefix) && !entry.name.ends_with(REPLACED) {
+            let name = format!("{}{REPLACED}", entry.name.trim_end_matches(SUPERSEDED));
+            rename(&entry.path(), &entry.trash.join(name))?;
+        }
+    }
+    Ok(())
+}
+
 /// Moves the missing directory of a volume back, if the trash has it. It blocks.
 pub fn restore(path: &Path) -> io::Result<()> {
-    restore_if(path, |_| true)
+    restore_if(path, |entry| !entry.name.ends_with(REPLACED))
 }
 
 /// Like [`restore`], but leaves what [`put`] has moved.
 pub fn restore_unless_superseded(path: &Path) -> io::Result<()> {
-    restore_if(path, |entry| !entry.name.ends_with(SUPERSEDED))
+    restore_if(path, |entry| !entry.name.ends_with(SUPERSEDED) && !entry.name.ends_with(REPLACED))
 }
 
 fn restore_if(path: &Path, is_wanted: fn(&Entry) -> bool) -> io::Result<()> {

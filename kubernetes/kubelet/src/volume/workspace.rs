@@ -132,7 +132,8 @@ impl Place {
         // This one step delivers the data and completes the record.
         fs::rename(record.join(DATA), &directory).map_err(at(&directory))?;
         sync(&record)?;
-        sync(&self.root).map(|()| true)
+        sync(&self.root)?;
+        trash::mark_replaced(&self.root, &self.volume).map(|()| true)
     }
 
     /// Tells a target of a move that shares the root to leave the directory alone if the move is abandoned.
@@ -237,6 +238,19 @@ mod tests {
 
         fs::rename(place.directory(), place.root.join(trash::NAME).join("pvc-1.99999999999.60")).unwrap();
         assert!(place.recover().unwrap());
+    }
+
+    #[test]
+    fn what_a_restore_has_replaced_does_not_stand_in_for_a_missing_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let place = place(&root, "a");
+        for text in ["1", "2"] {
+            assert!(place.install(&scratch_with(&place, text), text, Some(DAY)).unwrap());
+        }
+        fs::remove_dir_all(place.directory()).unwrap();
+        trash::restore(&place.directory()).unwrap();
+        assert!(!place.recover().unwrap());
+        assert_eq!(directories::names(&place.root.join(trash::NAME)).unwrap().len(), 1);
     }
 
     #[test]
