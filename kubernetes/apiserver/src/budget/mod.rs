@@ -16,6 +16,7 @@
 //!
 //! The functions do nothing outside a request, or on a single-threaded runtime such as that of the simulation.
 
+mod backlog;
 mod clock;
 mod pool;
 #[cfg(test)]
@@ -41,7 +42,10 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-pub use self::pool::{FlowId, Pool};
+pub use self::{
+    backlog::Backlog,
+    pool::{FlowId, Pool},
+};
 use self::{
     clock::{Stopwatch, thread_cpu_time},
     pool::{Flow, Permit},

@@ -11,6 +11,7 @@ use parking_lot::{Mutex, RwLock};
 use schema::codec::footprint;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::backlog::Backlogs;
 use crate::api::User;
 
 /// How long all requests of a flow count as costly after one of them was unexpectedly slow.
@@ -36,6 +37,7 @@ pub struct Pool {
     overdrafts: Arc<Semaphore>,
     bodies: Arc<Semaphore>,
     spare_bodies: Arc<Semaphore>,
+    pub(super) backlogs: Backlogs,
 }
 
 pub(super) struct Flow {
@@ -108,6 +110,7 @@ impl Pool {
             overdrafts: Arc::new(Semaphore::new(3)),
             bodies: Arc::new(Semaphore::new(3 * BODY_BYTES_PER_FLOW)),
             spare_bodies: Arc::new(Semaphore::new(16 * SPARE_BODY_BYTES_PER_FLOW)),
+            backlogs: Backlogs::default(),
         }
     }
 

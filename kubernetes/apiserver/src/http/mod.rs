@@ -26,6 +26,7 @@ mod seat;
 mod starting;
 pub mod state;
 mod subresources;
+mod unread;
 mod warnings;
 pub mod watch;
 

@@ -24,10 +24,11 @@ use super::{
     body::{self, Body, BoxError},
     encode::Encoder,
     state::Server,
+    unread::{Frames, Unread},
 };
 use crate::{
     api::{PeerAddress, Status},
-    budget::{self, Budget, FlowId, Pool},
+    budget::{self, Backlog, Budget, FlowId, Pool},
     catalog::Resource,
     registry::{
         selection::{SelectionPredicate, WatchFilter},
@@ -40,8 +41,9 @@ use crate::{
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 /// A bookmark is sent this long before the watch times out, for clients that have the same timeout.
 const LAST_BOOKMARK_MARGIN: Duration = Duration::from_secs(2);
-/// Events are coalesced into chunks of up to this size. Events queued beyond it stay shared with other watchers.
+/// Events are coalesced into chunks of up to this size. A larger batch is a [`Backlog`] of the flow.
 const CHUNK_BYTES: usize = 64 << 10;
+const TOO_SLOW: &str = "too many events wait for the watches of this client";
 
 /// Where a watch starts.
 pub enum Start {
@@ -77,9 +79,6 @@ pub struct InitialEvents {
     pub has_reservation: bool,
 }
 
-/// Encoded events, each with the revision that a client has reached with it.
-type Frames = Vec<(i64, Bytes)>;
-
 /// The objects that a watch has still to send as `Added` events.
 struct Initial {
     first: Option<Vec<Stored>>,
@@ -92,7 +91,7 @@ struct Initial {
 
 impl Initial {
     /// Encodes the next page, and returns what remains.
-    async fn next(mut self) -> Result<(Frames, Option<Initial>), Status> {
+    async fn next(mut self) -> Result<Encoded, Status> {
         let page = match self.first.take() {
             Some(first) => first,
             None => self.cursor.next().await?,
@@ -103,7 +102,7 @@ impl Initial {
         let frames = items.map(|item| self.encoder.frame(Kind::Added, &item.value, item.revision));
         let bookmark = (is_last && self.ends_with_bookmark).then(|| self.encoder.bookmark(revision, true));
         let frames = frames.chain(bookmark).flatten().map(|frame| (revision, frame)).collect();
-        Ok((frames, (!is_last).then_some(self)))
+        Ok(Encoded { initial: frames, rest: (!is_last).then_some(self), events: None })
     }
 }
 
@@ -114,10 +113,19 @@ struct Terms {
     flow: FlowId,
     /// Keeps the memory of the initial events reserved while any of them is queued.
     reserved: Option<Arc<Budget>>,
+    /// Nothing else is queued until this is sent.
+    unread: Option<Unread>,
 }
 
-/// The frames that are being encoded within a budget, and what remains of the initial objects after them.
-type Encoding = BoxFuture<'static, Result<(Frames, Option<Initial>), Status>>;
+/// A page of initial objects and what remains after it, or a batch of later events.
+struct Encoded {
+    initial: Frames,
+    rest: Option<Initial>,
+    events: Option<Unread>,
+}
+
+/// The frames that are being encoded within a budget.
+type Encoding = BoxFuture<'static, Result<Encoded, Status>>;
 
 /// The state of a watch. There can be hundreds of thousands, so it is polled without a future, and what only
 /// some of them need is boxed.
@@ -165,7 +173,13 @@ pub fn response(
         bookmarks: bookmarks.then(|| request.get().copied().unwrap_or_else(BookmarkPhase::random)),
         encoding: None,
         ready: VecDeque::new(),
-        terms: Box::new(Terms { deadline, pool: server.pool.clone(), flow, reserved: budget::with_reservation() }),
+        terms: Box::new(Terms {
+            deadline,
+            pool: server.pool.clone(),
+            flow,
+            reserved: budget::with_reservation(),
+            unread: None,
+        }),
         timer: Box::pin(sleep_until(deadline)),
         sent_revision: revision,
         is_over: false,
@@ -197,6 +211,16 @@ impl hyper::body::Body for Stream {
             if let Some(bytes) = self.take() {
                 return Poll::Ready(Some(Ok(Frame::data(bytes))));
             }
+            if let Some(unread) = &mut self.terms.unread {
+                // The client may have a part of a frame, so the response cannot end in order.
+                let Some(chunk) = unread.next_chunk(CHUNK_BYTES) else {
+                    return Poll::Ready(Some(Err(TOO_SLOW.into())));
+                };
+                if unread.is_sent() {
+                    self.terms.unread = None;
+                }
+                return Poll::Ready(Some(Ok(Frame::data(chunk))));
+            }
             if self.is_over {
                 return Poll::Ready(None);
             }
@@ -212,8 +236,9 @@ impl Stream {
             let encoded = ready!(encoding.poll_unpin(cx));
             self.encoding = None;
             match encoded {
-                Ok((frames, rest)) => {
-                    self.enqueue_frames(frames);
+                Ok(Encoded { initial, rest, events }) => {
+                    self.enqueue_frames(initial);
+                    self.enqueue_unread(events);
                     if let Some(rest) = rest {
                         self.encode(rest.next().boxed());
                     }
@@ -276,6 +301,13 @@ impl Stream {
         }
     }
 
+    fn enqueue_unread(&mut self, unread: Option<Unread>) {
+        if let Some(unread) = unread {
+            self.sent_revision = unread.revision;
+            self.terms.unread = Some(unread);
+        }
+    }
+
     /// A batch is encoded on the pool if it has a large object that must be converted. Small ones stay on this thread,
     /// however many they are, because all watchers share their frames.
     fn enqueue(&mut self, events: Vec<Arc<Event>>) {
@@ -283,12 +315,23 @@ impl Stream {
         let events: Vec<(Kind, Arc<Event>)> = events.collect();
         let is_costly = |value: &Bytes| value.len() > budget::SHARED_BYTES_MAX && self.encoder.cost(value) > 0;
         if !events.iter().any(|(kind, event)| event.value(*kind).is_some_and(is_costly)) {
-            return self.enqueue_frames(frames(&self.encoder, &events));
+            let frames = frames(&self.encoder, &events);
+            if frames.iter().map(|(_, frame)| frame.len()).sum::<usize>() <= CHUNK_BYTES {
+                return self.enqueue_frames(frames);
+            }
+            let unread = Unread::new(&self.terms.pool, self.terms.flow, frames);
+            return self.enqueue_unread(unread);
         }
-        let encoder = self.encoder.clone();
+        let (encoder, pool, flow) = (self.encoder.clone(), self.terms.pool.clone(), self.terms.flow);
+        // Any number of watches may wait for the flow's threads.
+        let blocks = events.iter().map(|(_, event)| (Arc::as_ptr(event).addr(), event.bytes())).collect();
+        let waiting = Backlog::new(&pool, flow, events, blocks);
         self.encode(Box::pin(async move {
             budget::offload().await;
-            Ok((frames(&encoder, &events), None))
+            let events = waiting.get().ok_or_else(|| Status::new(429, "TooManyRequests", TOO_SLOW).retry_after(1))?;
+            drop(waiting);
+            let events = Unread::new(&pool, flow, frames(&encoder, &events));
+            Ok(Encoded { initial: Vec::new(), rest: None, events })
         }));
     }
 

@@ -132,3 +132,29 @@ async fn a_watch_is_aborted_only_if_its_unread_initial_events_are_large() {
     assert!(large.frame().await.unwrap().is_err());
     assert!(small.frame().await.unwrap().is_ok());
 }
+
+#[tokio::test]
+async fn the_oldest_unread_watch_is_aborted_when_its_flow_holds_too_many_events() {
+    let mut urls = Vec::new();
+    let server = Server::start(|config| urls.clone_from(&config.store)).await;
+    let large = json!({
+        "kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a", "namespace": "default"},
+        "data": {"a": "x".repeat(1_000_000)},
+    });
+    let (store, mut watches) = (client::Client::connect(urls).unwrap(), Vec::new());
+    let value = apiserver::storage::value::encode(&large);
+    for _ in 0..70 {
+        let put = store.put(client::Put::new("/registry/configmaps/default/a", value.clone())).await.unwrap();
+        let before = put.header.unwrap().revision - 1;
+        let mut watch = server.open(&format!("{MAPS}?watch=1&resourceVersion={before}"), ("accept", "*/*")).await;
+        let start = watch.frame().await.unwrap().unwrap().into_data().unwrap();
+        watches.push((watch, start.to_vec()));
+    }
+    assert!(watches[0].0.frame().await.unwrap().is_err());
+    let (mut newest, mut line) = watches.pop().unwrap();
+    while !line.ends_with(b"\n") {
+        line.extend_from_slice(&newest.frame().await.unwrap().unwrap().into_data().unwrap());
+    }
+    let event: serde_json::Value = serde_json::from_slice(&line).unwrap();
+    assert_eq!(event["object"]["data"], large["data"]);
+}

@@ -119,8 +119,11 @@ async fn a_watch_from_before_the_start_gets_each_event_once_and_in_order() {
         if seen.len() == names.len() - 1 {
             first.create(MAPS, &named("last")).await;
         }
-        let frame = tokio::time::timeout(Duration::from_secs(60), watch.frame()).await.expect("events are missing");
-        let chunk = frame.unwrap().unwrap().into_data().unwrap();
+        let mut chunk = Vec::<u8>::new();
+        while !chunk.ends_with(b"\n") {
+            let frame = tokio::time::timeout(Duration::from_secs(60), watch.frame()).await.expect("events are missing");
+            chunk.extend_from_slice(&frame.unwrap().unwrap().into_data().unwrap());
+        }
         let events = serde_json::Deserializer::from_slice(&chunk).into_iter::<Value>();
         seen.extend(events.map(|event| event.unwrap()["object"].name().to_owned()));
     }
