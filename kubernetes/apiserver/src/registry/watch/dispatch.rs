@@ -58,8 +58,12 @@ impl Dispatcher {
         self.readers.remove(&id);
     }
 
-    pub fn readers(&self) -> usize {
-        self.readers.len()
+    /// The number of readers that may need history. Among many readers, others often resume at the same revision soon.
+    pub fn readers_of_history(&self) -> usize {
+        if self.readers.len() > FEW_READERS {
+            return self.readers.len();
+        }
+        self.readers.values().filter(|reader| reader.unread_after.is_some()).count()
     }
 
     /// Whether there are few readers and all of them have read everything.
@@ -123,5 +127,22 @@ impl Dispatcher {
             reader.unread_after = None;
         }
         Poll::Ready(Ok(events))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_readers_that_have_read_everything_need_no_history() {
+        let mut dispatcher = Dispatcher::default();
+        let ids: Vec<ReaderId> = (0..FEW_READERS).map(|_| dispatcher.add(Topic::ALL)).collect();
+        for id in &ids[1..] {
+            assert!(dispatcher.poll(*id, &mut 0, Waker::noop()).is_ready());
+        }
+        assert_eq!(dispatcher.readers_of_history(), 1);
+        dispatcher.add(Topic::ALL);
+        assert_eq!(dispatcher.readers_of_history(), FEW_READERS + 1);
     }
 }

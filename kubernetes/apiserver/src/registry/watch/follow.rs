@@ -2,7 +2,7 @@
 
 use std::{
     future::poll_fn,
-    sync::Arc,
+    sync::{Arc, Weak},
     task::{Context, Poll, ready},
 };
 
@@ -23,7 +23,8 @@ pub struct WatchReader {
     id: ReaderId,
     revision: i64,
     /// A read of history. It is a task because other readers wait for it, even if this one is not polled.
-    fetching: Option<AbortOnDropHandle<Result<Arc<Log>, Status>>>,
+    /// Only the cache keeps the segment, or each such reader would hold one.
+    fetching: Option<AbortOnDropHandle<Result<Weak<Log>, Status>>>,
 }
 
 impl WatchReader {
@@ -57,7 +58,9 @@ impl WatchReader {
             if let Some(fetching) = &mut self.fetching {
                 let fetched = ready!(fetching.poll_unpin(cx));
                 self.fetching = None;
-                break fetched.map_err(|error| Status::internal(&error.to_string()))??;
+                if let Some(segment) = fetched.map_err(|error| Status::internal(&error.to_string()))??.upgrade() {
+                    break segment;
+                }
             }
             let floor = match ready!(hub.dispatcher.lock().poll(id, &mut self.revision, cx.waker())) {
                 Ok(events) => return Poll::Ready(Ok(events)),
@@ -66,8 +69,10 @@ impl WatchReader {
             if let Some(segment) = hub.history.find(self.revision) {
                 break segment;
             }
-            let (hub, revision, readers) = (hub.clone(), self.revision, hub.dispatcher.lock().readers());
-            let fetch = async move { hub.history.fetch(&hub.source, revision, floor, readers).await };
+            let (hub, revision, readers) = (hub.clone(), self.revision, hub.dispatcher.lock().readers_of_history());
+            let fetch = async move {
+                hub.history.fetch(&hub.source, revision, floor, readers).await.map(|it| Arc::downgrade(&it))
+            };
             self.fetching = Some(AbortOnDropHandle::new(tokio::spawn(fetch)));
         };
         Poll::Ready(Ok(segment.read(id.topic, &mut self.revision)))
