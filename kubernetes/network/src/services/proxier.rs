@@ -26,7 +26,7 @@ use super::{
     options::{NodePorts, Options},
     port::{self, ServicePort},
     stale,
-    table::{TABLE, TableSettings},
+    table::{TABLE, TableSettings, allowed_set},
 };
 use crate::{
     Error,
@@ -248,6 +248,20 @@ impl Proxier {
         Ok(())
     }
 
+    /// The table of an earlier version has firewalled frontends but lacks the set of their source ranges. With an empty
+    /// one, the new rules would drop all their clients.
+    async fn fill_source_ranges(&mut self) -> Result<(), Error> {
+        let name = Set::Allowed.name();
+        let ranges: Vec<_> = self.applied.elements().filter(|element| &*element.set == name).collect();
+        if ranges.is_empty() {
+            return Ok(());
+        }
+        let commands: String = self.families.iter().copied().map(allowed_set).collect();
+        nft::apply(&commands).await?;
+        let sets: Vec<(Family, &str)> = self.families.iter().map(|family| (*family, name)).collect();
+        self.table.refill(&sets, ranges.into_iter()).await
+    }
+
     /// The old elements serve until the new ones replace them in one transaction, so a restart loses no packet.
     async fn rewrite_table(&mut self) -> Result<(), Error> {
         let settings = TableSettings {
@@ -255,6 +269,9 @@ impl Proxier {
             services: self.options.service_ranges.clone(),
             masquerade_all: self.options.masquerade_all,
         };
+        if let Err(error) = self.fill_source_ranges().await {
+            info!(%error, "cannot write the source ranges of services before their rules");
+        }
         let rules = self.applied.rules(&self.families, &settings);
         let sets: Vec<(Family, Set)> =
             Set::ALL.into_iter().flat_map(|set| self.families.iter().map(move |family| (*family, set))).collect();

@@ -129,6 +129,17 @@ pub struct TableSettings {
     pub masquerade_all: bool,
 }
 
+fn allowed_type(family: Family) -> String {
+    let address = family.address_type();
+    format!("type {address} . inet_proto . inet_service . {address} . {address}")
+}
+
+/// Returns the commands that create the set of source ranges, without the rules that read it.
+pub fn allowed_set(family: Family) -> String {
+    let (ip, name, kind) = (family.name(), Set::Allowed.name(), allowed_type(family));
+    format!("add table {ip} {TABLE}\nadd set {ip} {TABLE} {name} {{ {kind}; }}\n")
+}
+
 /// Returns the commands that create the table or reset its rules. It leaves the elements of each [`Set`].
 pub fn base_table(family: Family, settings: &TableSettings) -> String {
     let ip = family.name();
@@ -158,7 +169,7 @@ flush set {ip} {TABLE} service-ranges
             Set::ClusterIps => ("set", format!("type {address}")),
             Set::Hairpins => ("set", format!("type {address} . {address}")),
             Set::Firewalled => ("set", format!("type {frontend}")),
-            Set::Allowed => ("set", format!("type {frontend} . {address} . {address}")),
+            Set::Allowed => ("set", allowed_type(family)),
         };
         let name = set.name();
         let _ = writeln!(text, "add {what} {ip} {TABLE} {name} {{ {kind}; }}");
