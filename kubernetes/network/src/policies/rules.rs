@@ -108,18 +108,23 @@ pub struct Context<'a> {
 
 /// About the size of a policy's rules, in ports and address ranges. Its time is about linear in the policy.
 pub fn cost(policy: &NetworkPolicy) -> usize {
-    let of_rule = |rule: Rule<'_>| {
+    let of_rule = |direction: Direction, rule: Rule<'_>| {
         let blocks = || rule.peers.iter().filter_map(|peer| peer.ip_block.as_deref());
         let ranges = blocks().map(|block| 1 + block.except.len());
         let selectors = rule.peers.len() - blocks().count();
         // The ports are repeated for each selector, and once for all blocks.
         let peers = selectors + usize::from(selectors == 0 || selectors < rule.peers.len());
         // Each protocol has a rule with a set of its own. A named port takes an element for every pod of a peer.
-        let rules = (ports::numbered(rule.ports).len() + ports::named(rule.ports).len()).max(1);
-        peers.saturating_mul(rules * RULE_COST + rule.ports.len()).saturating_add(ranges.sum())
+        let named = ports::named(rule.ports).len();
+        // For ingress, all peers share one set of named ports, and each has one rule for it.
+        let (shared, of_names) = if direction == Direction::Ingress { (named, named.min(1)) } else { (0, named) };
+        let rules = (ports::numbered(rule.ports).len() + of_names).max(1);
+        let of_peers = peers.saturating_mul(rules * RULE_COST + rule.ports.len() - shared);
+        of_peers.saturating_add(shared * RULE_COST).saturating_add(ranges.sum())
     };
     let directions = Direction::ALL.into_iter().filter(|direction| direction.applies(policy));
-    directions.flat_map(|direction| direction.rules(policy)).map(of_rule).fold(0, usize::saturating_add)
+    let rules = directions.flat_map(|direction| direction.rules(policy).into_iter().map(move |rule| (direction, rule)));
+    rules.map(|(direction, rule)| of_rule(direction, rule)).fold(0, usize::saturating_add)
 }
 
 impl PolicyRules {

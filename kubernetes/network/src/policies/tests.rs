@@ -534,3 +534,16 @@ fn the_budget_bounds_what_nft_is_given_whatever_the_policies_are_like() {
         }
     }
 }
+
+#[test]
+fn named_ingress_ports_are_charged_once_for_all_peers() {
+    let ports: Json = (0..50).map(|n| json!({"port": format!("p{n}"), "protocol": "TCP"})).collect();
+    for (peers, refused) in [(2450, 0), (2451, 1)] {
+        let mut node = Node::new();
+        let from: Json =
+            (0..peers).map(|n: usize| json!({"podSelector": {"matchLabels": {"n": n.to_string()}}})).collect();
+        let spec = json!({"ingress": [{"from": from, "ports": ports}]});
+        node.policy(json!({"metadata": {"namespace": "a", "name": "named"}, "spec": spec}), true);
+        assert_eq!(node.cluster.newly_refused().count(), refused, "{peers} peers");
+    }
+}
