@@ -105,6 +105,9 @@ pub struct Backups {
     /// Whether it held the pods up until a time limit. Such a backup is not tried again early.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_stalled: bool,
+    /// Whether a restore has replaced the data since the latest backup was requested.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_outdated: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -377,6 +380,7 @@ impl Volume {
             }
             (Action::Restore { .. }, Outcome::Restored)
             | (Action::Restore { existing: Existing::Keep | Existing::Adopt, .. }, Outcome::Present) => {
+                self.backups.is_outdated |= matches!(outcome, Outcome::Restored);
                 match &mut self.transfer {
                     Some(transfer) if transfer.to.node != self.home.node => transfer.enter(Phase::Restored),
                     // The node wakes the pods that wait there when this report is recorded.
@@ -407,7 +411,7 @@ impl Volume {
 
     pub fn request_backup(&mut self, request: String, is_scheduled: bool, now: i64) {
         (self.backups.request, self.backups.is_scheduled) = (Some(request), is_scheduled);
-        self.backups.requested_at = now;
+        (self.backups.requested_at, self.backups.is_outdated) = (now, false);
     }
 
     pub fn begin(&mut self, transfer: Transfer) {

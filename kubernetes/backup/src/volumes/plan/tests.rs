@@ -479,6 +479,23 @@ fn an_exceeded_freeze_is_not_repeated_early_and_stops_no_move() {
 }
 
 #[test]
+fn a_restore_in_place_is_followed_by_one_copy() {
+    let mut world = World::new(0);
+    world.settle();
+    let mut volume = world.cluster.volumes[VOLUMES[0]].clone();
+    let now = volume.backups.requested_at + 1;
+    let mut transfer = Transfer::new("id".into(), Kind::Restore, volume.home.clone(), Some("snapshot".into()));
+    transfer.enter(Phase::Restoring);
+    volume.begin(transfer);
+    let request = volume.due("a", 0).unwrap().request;
+    assert!(volume.report("a", &request, &Outcome::Restored, now));
+    assert!(volume.transfer.is_none() && is_backup_due(&volume, &world.cluster, HOUR, now));
+    volume.request_backup("request".into(), true, now);
+    assert!(volume.report("a", "request", &Outcome::Failed { error: "the disk is full".into() }, now));
+    assert!(!is_backup_due(&volume, &world.cluster, HOUR, now));
+}
+
+#[test]
 fn a_target_that_the_pods_cannot_follow_to_is_refused() {
     let refusal = |change: fn(&mut Node, &mut Pod), follows: bool| {
         let mut world = World::new(0);
