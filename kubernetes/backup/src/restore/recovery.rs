@@ -99,7 +99,7 @@ impl Recovery {
         };
         let (mut notes, directory) = (Vec::new(), volume.directory.clone());
         let copy = match &listed {
-            Some(Ok(all)) => choice::newest_at(all, moment),
+            Some(Ok(all)) => choice::choose(all, choice::recorded(volume), moment),
             None | Some(Err(_)) => choice::recorded(volume),
         };
         match &listed {

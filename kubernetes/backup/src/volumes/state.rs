@@ -115,6 +115,8 @@ pub struct LastCopy {
     pub snapshot: String,
     /// When it was reported, in seconds since the epoch by the server's clock.
     pub time: i64,
+    /// The moment that it shows: by the node's clock, but between the request and the report.
+    pub moment: Option<i64>,
     pub bytes: u64,
     pub consistency: Consistency,
     pub node: String,
@@ -366,12 +368,14 @@ impl Volume {
         let Some(due) = self.due(node, 0).filter(|due| due.request == request) else { return false };
         match (due.action, outcome) {
             (Action::Discard { .. }, Outcome::Discarded) => self.leftovers.retain(|leftover| leftover.node != node),
-            (Action::Backup { is_final }, Outcome::BackedUp { snapshot, bytes, consistency, .. }) => {
+            (Action::Backup { is_final }, Outcome::BackedUp { snapshot, time, bytes, consistency }) => {
                 if snapshot.len() != 64 || !snapshot.bytes().all(|byte| byte.is_ascii_hexdigit()) {
                     return false;
                 }
                 let (bytes, consistency, node) = (*bytes, *consistency, node.to_owned());
-                self.backups.last = Some(LastCopy { snapshot: snapshot.clone(), time: now, bytes, consistency, node });
+                let moment = Some(self.backups.requested_at.max(*time).min(now));
+                self.backups.last =
+                    Some(LastCopy { snapshot: snapshot.clone(), time: now, moment, bytes, consistency, node });
                 (self.backups.request, self.backups.error) = (None, None);
                 if let Some(transfer) = &mut self.transfer {
                     transfer.snapshot = is_final.then(|| snapshot.clone());

@@ -114,7 +114,7 @@ async fn restore_copy(client: &Client, past: &Past, stored: &Object) -> anyhow::
     let copies = Copies::open(&past.source)?;
     // The servers restore from their own target, which the command need not be given, and which `--from` need not be.
     let copy = if copies.has_target() && past.source.from.is_empty() {
-        choice::newest_at(&copies.of(stored.name()).await?, i64::MAX)
+        choice::choose(&copies.of(stored.name()).await?, recorded_copy(stored), i64::MAX)
     } else {
         recorded_copy(stored)
     };

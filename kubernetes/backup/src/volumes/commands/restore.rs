@@ -105,7 +105,7 @@ async fn choose(options: &Options, volume: &Volume) -> anyhow::Result<Chosen> {
         return recorded.with_context(|| format!("no such copy of {claim} is known: give --backup-dir or --backup-s3"));
     }
     let all = copies.of(&volume.name).await?;
-    choice::newest_at(&all, moment).with_context(|| match all.first() {
+    choice::choose(&all, choice::recorded(volume), moment).with_context(|| match all.first() {
         Some(oldest) => format!("{claim} has no copy at that moment; its oldest is of {}", time::format(oldest.time)),
         None => format!("{claim} has no copy"),
     })

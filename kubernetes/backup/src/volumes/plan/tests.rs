@@ -14,6 +14,7 @@ use serde_json::json;
 use super::*;
 use crate::volumes::{
     choice,
+    copies::VolumeCopy,
     placement::Refusal,
     state::{Access, Due},
 };
@@ -493,6 +494,34 @@ fn a_restore_in_place_is_followed_by_one_copy() {
     volume.request_backup("request".into(), true, now);
     assert!(volume.report("a", "request", &Outcome::Failed { error: "the disk is full".into() }, now));
     assert!(!is_backup_due(&volume, &world.cluster, HOUR, now));
+}
+
+#[test]
+fn the_last_copy_has_its_own_moment_and_stays_the_newest_under_a_wrong_clock() {
+    let (older, last) = ("0".repeat(64), "1".repeat(64));
+    let copy = |snapshot: &str, seconds: i64| VolumeCopy {
+        snapshot: snapshot.into(),
+        repository: "r".into(),
+        place: String::new(),
+        time: schema::time::Time::from_unix_timestamp(seconds).unwrap(),
+        bytes: 1,
+        node: None,
+    };
+    for (time, expected) in [(5, 1000), (1010, 1010), (9000, 1060)] {
+        let mut volume = Volume::read(&stored(VOLUMES[0])).unwrap();
+        volume.set_repository(Some("r".into()));
+        volume.request_backup("request".into(), true, 1000);
+        let outcome = Outcome::BackedUp { snapshot: last.clone(), time, bytes: 1, consistency: Consistency::Frozen };
+        assert!(volume.report("a", "request", &outcome, 1060));
+        assert_eq!(choice::recorded(&volume).unwrap().time, expected);
+
+        let chosen = |all: &[VolumeCopy], at| choice::choose(all, choice::recorded(&volume), at).unwrap().snapshot;
+        let all = [copy(&last, 5), copy(&older, 500)];
+        assert_eq!(chosen(&all, i64::MAX), last);
+        assert_eq!(chosen(&all, 999), older);
+        assert_eq!(chosen(&all[1..], i64::MAX), older);
+        assert_eq!(chosen(&[copy(&last, 5), copy("unreported", 2000)], i64::MAX), "unreported");
+    }
 }
 
 #[test]
