@@ -21,9 +21,10 @@ const GONE: &str = "gone";
 const PREFIX: &str = "restore-";
 
 /// The entry is chosen before the directory is looked for, because the kubelet may move it back at the same time.
-/// Without a trash the data is not known to be gone: its disk may not be mounted.
-const SCRIPT: &str = r#"trash=${1%/*}/.trash
-for entry in "$trash/${1##*/}".*; do :; done
+/// Without a trash the data is not known to be gone: its disk may not be mounted. An entry that ends with `.replaced`
+/// has former data: the volume has had another directory on this node since.
+const SCRIPT: &str = r#"trash=${1%/*}/.trash entry=
+for found in "$trash/${1##*/}".*; do case $found in *.replaced) ;; *) entry=$found ;; esac; done
 [ -O "$trash" ] && [ ! -L "$trash" ] && [ ! -e "$1" ] && [ -e "$entry" ] && /bin/mv -- "$entry" "$1"
 [ -e "$1" ] && exit 0
 [ -e "$entry" ] && exit 1
@@ -146,6 +147,7 @@ mod tests {
             let parts: Vec<&str> = names[0].to_str().unwrap().split('.').collect();
             assert_eq!((names.len(), parts[0], parts[2], directory.exists()), (1, "pvc-1", "60", false));
         }
+        fs::create_dir(trash.join("pvc-1.99999999999.60.replaced")).unwrap();
         assert_eq!(fs::metadata(&trash).unwrap().permissions().mode() & 0o777, 0o700);
         for _ in 0..2 {
             assert_eq!(run(SCRIPT, &directory, &[]), 0);

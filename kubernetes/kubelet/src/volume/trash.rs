@@ -123,12 +123,12 @@ pub fn mark_replaced(root: &Path, volume: &str) -> io::Result<()> {
 
 /// Moves the missing directory of a volume back, if the trash has it. It blocks.
 pub fn restore(path: &Path) -> io::Result<()> {
-    restore_if(path, |entry| !entry.name.ends_with(REPLACED))
+    restore_if(path, |_| true)
 }
 
 /// Like [`restore`], but leaves what [`put`] has moved.
 pub fn restore_unless_superseded(path: &Path) -> io::Result<()> {
-    restore_if(path, |entry| !entry.name.ends_with(SUPERSEDED) && !entry.name.ends_with(REPLACED))
+    restore_if(path, |entry| !entry.name.ends_with(SUPERSEDED))
 }
 
 fn restore_if(path: &Path, is_wanted: fn(&Entry) -> bool) -> io::Result<()> {
@@ -136,7 +136,7 @@ fn restore_if(path: &Path, is_wanted: fn(&Entry) -> bool) -> io::Result<()> {
     let prefix = format!("{}.", volume.to_string_lossy());
     let own = list(root)?.into_iter().filter(|entry| !entry.is_removing && entry.name.starts_with(&prefix));
     // The entry is chosen first, because another pod may move it back at the same time.
-    match own.max_by_key(|entry| entry.time).filter(is_wanted) {
+    match own.filter(|entry| !entry.name.ends_with(REPLACED)).max_by_key(|entry| entry.time).filter(is_wanted) {
         Some(entry) if !path.try_exists().map_err(at(path))? => rename(&entry.path(), path).map(drop),
         _ => Ok(()),
     }
@@ -335,8 +335,14 @@ mod tests {
 
     #[test]
     fn only_a_whole_entry_of_the_volume_comes_back_and_replaces_nothing() {
-        let root =
-            root_with(&["pvc-1.1.60", "pvc-1.2.60", "removing.pvc-1.3.60", "pvc-10.4.60", "removing.pvc-2.1.60"]);
+        let root = root_with(&[
+            "pvc-1.1.60",
+            "pvc-1.2.60",
+            "pvc-1.9.60.replaced",
+            "removing.pvc-1.3.60",
+            "pvc-10.4.60",
+            "removing.pvc-2.1.60",
+        ]);
         for volume in ["pvc-1", "pvc-1", "pvc-2"] {
             restore(&root.path().join(volume)).unwrap();
         }

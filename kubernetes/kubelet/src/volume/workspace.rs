@@ -104,10 +104,15 @@ impl Place {
 
     pub fn is_restored(&self, request: &str) -> io::Result<bool> {
         let record = self.record(request);
-        Ok(trash::is_private(&self.root, NAME)?
+        let is_restored = trash::is_private(&self.root, NAME)?
             && record.try_exists().map_err(at(&record))?
             && directories::names(&record)?.is_empty()
-            && self.exists()?)
+            && self.exists()?;
+        if is_restored {
+            // `install` may have been interrupted before this step.
+            trash::mark_replaced(&self.root, &self.volume)?;
+        }
+        Ok(is_restored)
     }
 
     /// Takes a deleted claim's directory from the trash. Returns whether the directory exists then.
@@ -124,7 +129,7 @@ impl Place {
         match replace {
             _ if !self.exists()? => {}
             Some(retention) => trash::put(&directory, retention)?,
-            None => return Ok(false),
+            None => return trash::mark_replaced(&self.root, &self.volume).map(|()| false),
         }
         remove_tree(&record)?;
         fs::rename(&scratch.0, &record).map_err(at(&record))?;
@@ -251,6 +256,26 @@ mod tests {
         trash::restore(&place.directory()).unwrap();
         assert!(!place.recover().unwrap());
         assert_eq!(directories::names(&place.root.join(trash::NAME)).unwrap().len(), 1);
+    }
+
+    #[test]
+    fn an_interrupted_restore_and_an_adopted_directory_outdate_the_trash_too() {
+        for is_adopted in [false, true] {
+            let root = tempfile::tempdir().unwrap();
+            let place = place(&root, "a");
+            assert!(place.install(&scratch_with(&place, "1"), "first", None).unwrap());
+            assert!(place.discard(DAY).unwrap());
+            fs::create_dir(place.directory()).unwrap();
+            if is_adopted {
+                assert!(!place.install(&scratch_with(&place, "2"), "second", None).unwrap());
+            } else {
+                fs::create_dir(place.record("second")).unwrap();
+                assert!(place.is_restored("second").unwrap());
+            }
+            fs::remove_dir(place.directory()).unwrap();
+            trash::restore(&place.directory()).unwrap();
+            assert!(!place.directory().exists());
+        }
     }
 
     #[test]
