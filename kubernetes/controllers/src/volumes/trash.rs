@@ -7,6 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use api_client::DeleteOptions;
 use api_types::{
     ApiObject, Str,
     core::{Node, PersistentVolume, Pod, PodPhase},
@@ -86,6 +87,11 @@ pub fn queue_head(node: &str, view: &View) -> Vec<Str> {
 /// The next write for a volume's restorer. `None` while it runs or waits, and if none is needed.
 pub fn restore(volume: &PersistentVolume, view: &View) -> Option<Write> {
     if let Some(pod) = find_restorer(volume.name(), view) {
+        // The volume has left that node, which may be lost and never confirm the pod's end.
+        if pod.spec.node_name != local_path::node_name(volume) {
+            let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
+            return (pod.metadata.deletion_grace_period_seconds != Some(0)).then(|| Write::delete_with(&*pod, options));
+        }
         if !is_requested(volume) || !remover::is_for(&pod, volume) {
             return remover::cancel(&pod, view);
         }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use api_client::{
     Client, ClientConfig, DeleteOptions, Patch,
-    resource::{DEPLOYMENTS, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, POD_DISRUPTION_BUDGETS},
+    resource::{DEPLOYMENTS, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, POD_DISRUPTION_BUDGETS, PODS},
 };
 use http::Method;
 use schema::{Object, ObjectExt as _};
@@ -111,6 +111,12 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     new.start(&flags).await;
     let restored = grown(&new, &log, &written).await;
     grown(&new, &log, &restored).await;
+    let client = new.client();
+    until("no restorer is left on the lost node", async || {
+        let restorer = client.get(&PODS, "kube-system", &format!("restore-{volume}")).await;
+        restorer.is_err_and(|error| error.is_not_found())
+    })
+    .await;
 }
 
 fn writer() -> Object {
