@@ -18,7 +18,10 @@
 //! A task other than a backup must come from a PersistentVolume that was just read from the API server: a cache that is
 //! behind could repeat a restore or a discard that has been overtaken.
 
-use std::path::{Component, Path};
+use std::{
+    collections::BTreeSet,
+    path::{Component, Path},
+};
 
 use api_types::{
     ApiObject, Json as _,
@@ -108,6 +111,9 @@ pub struct Backups {
     /// Whether a restore has replaced the data since the latest backup was requested.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_outdated: bool,
+    /// The nodes on which a recovery has left a former directory. A later recovery would adopt it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub stale_nodes: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -386,7 +392,13 @@ impl Volume {
             | (Action::Restore { existing: Existing::Keep | Existing::Adopt, .. }, Outcome::Present) => {
                 self.backups.is_outdated |= matches!(outcome, Outcome::Restored);
                 match &mut self.transfer {
-                    Some(transfer) if transfer.to.node != self.home.node => transfer.enter(Phase::Restored),
+                    Some(transfer) if transfer.to.node != self.home.node => {
+                        // A directory that was present may be the very same one, in a root that both nodes share.
+                        if transfer.is_recovery() && matches!(outcome, Outcome::Restored) {
+                            self.backups.stale_nodes.insert(self.home.node.clone());
+                        }
+                        transfer.enter(Phase::Restored);
+                    }
                     // The node wakes the pods that wait there when this report is recorded.
                     _ => self.commit(),
                 }
@@ -430,6 +442,7 @@ impl Volume {
         if former.node != self.home.node && !transfer.is_recovery() {
             self.leave(former.node, &transfer);
         }
+        self.backups.stale_nodes.remove(&self.home.node);
         self.trash_request = None;
     }
 

@@ -419,6 +419,13 @@ fn the_volumes_of_a_lost_node_go_to_one_other_node_after_the_grace_period() {
     world.schedule("b");
     world.run_pods("b");
     assert_eq!(world.running.values().collect::<Vec<_>>(), [&"b"]);
+
+    // A second recovery avoids the first node, which may still have the former directories.
+    world.lose_all();
+    world.set_power("a", true);
+    assert_eq!(target(&world, HOUR), "b");
+    world.set_power("c", true);
+    assert_eq!(target(&world, HOUR), "c");
 }
 
 #[test]
