@@ -11,7 +11,7 @@ use api_client::{Client, DeleteOptions, Selection, resource::PODS};
 use api_types::{
     ApiObject,
     coordination::Lease,
-    core::{Node, PersistentVolume, Pod},
+    core::{Node, PersistentVolume, PersistentVolumeClaim, Pod},
 };
 use serde_json::json;
 use tokio::time::{Instant, timeout};
@@ -24,6 +24,8 @@ use super::{
     state::{Phase, Transfer, Volume, token},
 };
 
+/// A claim with the value `false` gets no scheduled backups.
+const BACKUP_ANNOTATION: &str = "rudder.io/backup";
 const TRANSFER_PERIOD: Duration = Duration::from_secs(1);
 const IDLE_PERIOD: Duration = Duration::from_secs(5);
 
@@ -49,12 +51,24 @@ struct Controller {
 impl Controller {
     async fn run(&mut self) -> Infallible {
         let (volumes, nodes) = (self.client.informer::<PersistentVolume>(), self.client.informer::<Node>());
-        tokio::join!(volumes.synced(), nodes.synced());
+        let claims = self.client.informer::<PersistentVolumeClaim>();
+        tokio::join!(volumes.synced(), nodes.synced(), claims.synced());
         let mut changes = volumes.subscribe();
         loop {
             while changes.try_recv().is_some() {}
             let stored = volumes.list("");
             let mut cluster = Cluster::new(&stored, nodes.list(""));
+            for claim in claims.list("") {
+                // A claim's author may name any volume, so the volume must name the claim too.
+                let volume = cluster.volumes.get(claim.spec.volume_name.as_str());
+                if claim.annotation(BACKUP_ANNOTATION) == Some("false")
+                    && let Some(volume) = volume
+                    && volume.namespace == claim.namespace()
+                    && volume.claim == claim.name()
+                {
+                    cluster.excluded.insert(volume.name.clone());
+                }
+            }
             let (mut errors, mut written) = (BTreeSet::new(), None);
             let unobserved = self.observe(&mut cluster).await.err();
             for stored in &stored {

@@ -47,7 +47,8 @@ impl Gauges {
     }
 
     fn add(&self, object: &PersistentVolume, interval: Option<Duration>, now: i64) {
-        let Some(volume) = Volume::read(object).ok().filter(|volume| volume.is_bound && volume.has_directory) else {
+        let is_copied = |volume: &Volume| volume.is_bound && volume.has_directory && !volume.backups.is_excluded;
+        let Some(volume) = Volume::read(object).ok().filter(is_copied) else {
             return;
         };
         let (claim, last) =

@@ -52,6 +52,8 @@ pub struct Cluster {
     pub pods: Vec<Arc<Pod>>,
     /// The resource version of each node's Lease.
     pub heartbeats: BTreeMap<String, i64>,
+    /// The names of the volumes whose claims have opted out of the schedule.
+    pub excluded: BTreeSet<String>,
 }
 
 impl Cluster {

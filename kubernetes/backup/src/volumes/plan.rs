@@ -46,6 +46,11 @@ pub fn plan(
     token: impl FnOnce() -> String,
 ) -> Plan {
     let mut plan = Plan { next: volume.clone(), evict: Vec::new(), delete: Vec::new() };
+    let backups = &mut plan.next.backups;
+    backups.is_excluded = cluster.excluded.contains(&volume.name);
+    if backups.is_excluded && backups.is_scheduled {
+        backups.request = None;
+    }
     match &volume.transfer {
         Some(transfer) => Step { volume, transfer, cluster, clock }.take(&mut plan, token),
         None if interval.is_some_and(|interval| is_backup_due(volume, cluster, interval, clock.now)) => {
@@ -71,6 +76,7 @@ fn is_backup_due(volume: &Volume, cluster: &Cluster, interval: Duration, now: i6
     let age = now.saturating_sub(backups.requested_at);
     volume.is_bound
         && volume.has_directory
+        && !cluster.excluded.contains(&volume.name)
         && backups.request.is_none()
         && (age < -CLOCK_SKEW_SECONDS || u64::try_from(age).is_ok_and(|age| age >= pause.as_secs()))
         && cluster.working_node(&volume.home.node).is_ok()

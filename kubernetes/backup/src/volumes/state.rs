@@ -114,6 +114,9 @@ pub struct Backups {
     /// The nodes on which a recovery has left a former directory. A later recovery would adopt it.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub stale_nodes: BTreeSet<String>,
+    /// Whether the claim has opted out of the schedule. The controller copies that from its annotation.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_excluded: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

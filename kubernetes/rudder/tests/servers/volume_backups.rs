@@ -36,6 +36,15 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     let log = format!("{VOLUMES}/{volume}/log");
     let written = grown(&worker, &log, "").await;
 
+    for (value, is_excluded) in [("false", true), ("true", false)] {
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {"rudder.io/backup": value}}}));
+        client.patch(&PERSISTENT_VOLUME_CLAIMS, "default", "data", &patch).await.unwrap();
+        until("the list follows the claim's annotation", async || {
+            server.must("rudder volume list").contains("excluded") == is_excluded
+        })
+        .await;
+    }
+
     // restic reads a copy without Rudder.
     server.must("rudder volume backup data");
     let copied = server.must(&format!(

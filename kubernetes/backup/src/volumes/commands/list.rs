@@ -63,7 +63,9 @@ fn state(volume: &Volume) -> String {
         state
     } else if !volume.is_bound {
         "not bound".into()
-    } else if let Some(error) = &volume.backups.error {
+    } else if let Some(error) = &volume.backups.error
+        && !(volume.backups.is_excluded && volume.backups.is_scheduled)
+    {
         format!("the last backup failed: {error}")
     } else if volume.backups.request.is_some() {
         "a backup is due".into()
@@ -71,6 +73,8 @@ fn state(volume: &Volume) -> String {
         format!("node {} still has a former directory", leftover.node)
     } else if let Some(failure) = &volume.failure {
         format!("the last move or restore was abandoned: {failure}")
+    } else if volume.backups.is_excluded {
+        "excluded from scheduled backups".into()
     } else {
         "ok".into()
     }

@@ -532,6 +532,23 @@ fn the_last_copy_has_its_own_moment_and_stays_the_newest_under_a_wrong_clock() {
 }
 
 #[test]
+fn an_excluded_claim_gets_no_scheduled_copy_but_can_be_moved() {
+    let (mut world, name) = (World::new(0), VOLUMES[0]);
+    world.cluster.excluded.insert(name.to_owned());
+    world.change(name, |volume| volume.request_backup("scheduled".into(), true, 0));
+    world.settle();
+    let backups = VOLUMES.map(|name| &world.cluster.volumes[name].backups);
+    assert_eq!(backups.map(|one| (one.is_excluded, one.last.is_some())), [(true, false), (false, true)]);
+
+    world.change(name, |volume| volume.request_backup("by hand".into(), false, 0));
+    world.settle();
+    assert!(world.cluster.volumes[name].backups.last.is_some());
+    world.start_move("b");
+    world.settle();
+    assert_eq!(world.cluster.volumes[name].home.node, "b");
+}
+
+#[test]
 fn a_target_that_the_pods_cannot_follow_to_is_refused() {
     let refusal = |change: fn(&mut Node, &mut Pod), follows: bool| {
         let mut world = World::new(0);

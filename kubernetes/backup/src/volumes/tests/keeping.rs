@@ -134,4 +134,6 @@ async fn verify_finds_a_damaged_pack_and_an_old_copy_is_overdue() {
     assert!(metrics().contains("rudder_volume_backup_interval_seconds 3600") && !metrics().contains("overdue"));
     one.change(|volume| volume.backups.last.as_mut().unwrap().time -= 3 * 3600).await;
     assert!(metrics().contains("rudder_volume_backup_overdue{claim=\"default/of-pvc-1\"} 1"));
+    one.change(|volume| volume.backups.is_excluded = true).await;
+    assert!(!metrics().contains("of-pvc-1"));
 }
