@@ -15,7 +15,7 @@ use crate::{Body, BoxError, websocket};
 const BINARY: &str = "binary.k8s.io";
 const BASE64: &str = "base64.binary.k8s.io";
 
-/// How a body is split into messages. A message never spans two body chunks.
+/// How a body is split into messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Framing {
     Lines,
@@ -45,6 +45,8 @@ async fn send(client: OnUpgrade, framing: Framing, is_base64: bool, mut body: Bo
         // Clients expect an empty message once the log stream is open.
         socket.send(take(&mut Bytes::new(), framing, is_base64)?).await?;
     }
+    // The start of a message that continues in the next chunk.
+    let mut begun = Vec::new();
     loop {
         tokio::select! {
             // Reading from the socket also replies to pings and to the client's close frame.
@@ -53,7 +55,7 @@ async fn send(client: OnUpgrade, framing: Framing, is_base64: bool, mut body: Bo
             },
             frame = body.frame() => {
                 let Some(frame) = frame else { break };
-                let mut chunk = frame?.into_data().unwrap_or_default();
+                let mut chunk = whole_messages(&mut begun, frame?.into_data().unwrap_or_default(), framing);
                 while !chunk.is_empty() {
                     socket.feed(take(&mut chunk, framing, is_base64)?).await?;
                 }
@@ -62,6 +64,30 @@ async fn send(client: OnUpgrade, framing: Framing, is_base64: bool, mut body: Bo
         }
     }
     websocket::close(socket).await
+}
+
+/// Returns the messages that `chunk` completes, and leaves the rest in `begun`.
+fn whole_messages(begun: &mut Vec<u8>, chunk: Bytes, framing: Framing) -> Bytes {
+    let known = begun.len();
+    begun.extend_from_slice(&chunk);
+    let end = match framing {
+        Framing::Lines => chunk.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| known + last + 1),
+        Framing::Lengths => {
+            let mut rest = begun.as_slice();
+            while let Some((length, after)) = rest.split_first_chunk::<4>()
+                && let Some(next) = after.get(u32::from_be_bytes(*length) as usize..)
+            {
+                rest = next;
+            }
+            begun.len() - rest.len()
+        }
+        Framing::Pieces => begun.len(),
+    };
+    if end == 0 {
+        return Bytes::new();
+    }
+    let rest = begun.split_off(end);
+    Bytes::from(std::mem::replace(begun, rest))
 }
 
 /// Removes the first message from a chunk.
@@ -78,4 +104,30 @@ fn take(chunk: &mut Bytes, framing: Framing, is_base64: bool) -> Result<Message,
         Framing::Pieces if is_base64 => Message::text(BASE64_STANDARD.encode(std::mem::take(chunk))),
         Framing::Pieces => Message::Binary(std::mem::take(chunk)),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_do_not_depend_on_the_chunks() {
+        let cases = [
+            (Framing::Lines, "a\näöü\nbc\n", ["a\n", "äöü\n", "bc\n"]),
+            (Framing::Lengths, "\0\0\0\x01a\0\0\0\x06äöü\0\0\0\x02bc", ["a", "äöü", "bc"]),
+        ];
+        for (framing, body, expected) in cases {
+            for size in 1..=body.len() {
+                let (mut begun, mut messages) = (Vec::new(), Vec::new());
+                for chunk in body.as_bytes().chunks(size) {
+                    let mut whole = whole_messages(&mut begun, Bytes::copy_from_slice(chunk), framing);
+                    while !whole.is_empty() {
+                        messages.push(take(&mut whole, framing, false).unwrap().into_data());
+                    }
+                }
+                assert_eq!(messages, expected.map(Bytes::from), "{framing:?} in chunks of {size}");
+                assert!(begun.is_empty());
+            }
+        }
+    }
 }

@@ -5,7 +5,7 @@ use std::{io, sync::Arc};
 use apiserver::{Config, Identity};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use futures::{SinkExt, StreamExt};
-use http::{Request, Response};
+use http::{Method, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::{
     ClientConfig, RootCertStore, SupportedProtocolVersion,
@@ -78,7 +78,7 @@ async fn a_watch_over_websocket_has_one_event_in_each_message() {
     for name in ["a", "b"] {
         listening.server.create(MAPS, &named(name)).await;
     }
-    for media in ["application/json", PROTOBUF] {
+    for (media, letter) in [("application/json", "x"), (PROTOBUF, "y")] {
         let request = ClientRequestBuilder::new(format!("wss://localhost{MAPS}?watch=1").parse().unwrap())
             .with_header("accept", media)
             .with_sub_protocol("base64url.bearer.authorization.k8s.io.YWRtaW4")
@@ -94,6 +94,11 @@ async fn a_watch_over_websocket_has_one_event_in_each_message() {
                 other => panic!("{other:?} for {media}"),
             }
         }
+        // The body has this event in several chunks.
+        let value = letter.repeat(200_000);
+        let large = json!({"metadata": {"name": "b"}, "data": {"a": value}}).to_string();
+        assert_eq!(listening.server.ask(Method::PUT, &format!("{MAPS}/b"), "application/json", &large).await.0, 200);
+        assert!(socket.next().await.unwrap().unwrap().len() > value.len());
         socket.send(Message::Ping("x".into())).await.unwrap();
         assert_eq!(socket.next().await.unwrap().unwrap(), Message::Pong("x".into()));
     }
