@@ -55,6 +55,12 @@ impl Bucket {
                 }
                 Ok(is_new)
             }
+            // `object_store` also takes every 409 for an object that exists, but a conflict stores nothing.
+            Ok(false) => {
+                let exists = self.read(name, Some(0..1), 1).await?.is_some();
+                ensure!(exists, "{} has refused {name} with a conflict", self.host);
+                Ok(false)
+            }
             created => created,
         }
     }

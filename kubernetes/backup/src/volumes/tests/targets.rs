@@ -53,6 +53,20 @@ async fn a_failing_bucket_keeps_its_repository_and_an_emptied_one_gets_a_new_one
 }
 
 #[tokio::test]
+async fn a_conflict_in_the_bucket_does_not_count_as_stored() {
+    let cluster = Cluster::new().await;
+    let (flags, s3) = bucket(&cluster).await;
+    let one = cluster.start("one", 1, &flags);
+    let task = one.task().await.unwrap();
+    let name = format!("prefix/volumes/pvc-1/{}", FileKind::Pack.path(Id::of(b"text")));
+    s3.lock().errors = vec![(409, "OperationAborted")];
+    for expected in [(503, false), (200, true), (200, true)] {
+        let code = one.put("a", &task, FileKind::Pack, b"text").await;
+        assert_eq!((code, s3.lock().objects.contains_key(&name)), expected);
+    }
+}
+
+#[tokio::test]
 async fn nothing_is_written_below_a_disk_that_is_not_mounted() {
     let cluster = Cluster::new().await;
     let flags = [cluster.directory("backups")];
