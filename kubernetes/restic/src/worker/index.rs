@@ -39,17 +39,33 @@ pub fn load_from_packs(backend: &Arc<Backend>, key: &MasterKey) -> Result<Indexe
     backend.with_listing(FileKind::Index, Vec::new(), || repository.to_indexed_checked()).map_err(damaged)
 }
 
-/// Fails unless the index has every blob below `root`.
-pub fn require_complete(repository: &Indexed, root: TreeId) -> Result<(), Error> {
-    let mut seen = HashSet::new();
+/// Fails unless the index has every blob below `root`. Returns the packs with the files' contents.
+pub fn require_complete(repository: &Indexed, root: TreeId) -> Result<HashSet<Id>, Error> {
+    let (mut seen, mut packs) = (HashSet::new(), HashSet::new());
     let mut trees = vec![root];
     while let Some(tree) = trees.pop() {
         for node in repository.get_tree(&tree).map_err(damaged)?.nodes {
             trees.extend(node.subtree.filter(|&subtree| seen.insert(subtree)));
-            if node.content.iter().flatten().any(|blob| repository.get_index_entry(blob).is_err()) {
-                return Err(Error::Damaged(format!("the index lacks a part of the file {:?}", node.name())));
+            for blob in node.content.iter().flatten() {
+                let Ok(entry) = repository.get_index_entry(blob) else {
+                    return Err(Error::Damaged(format!("the index lacks a part of the file {:?}", node.name())));
+                };
+                packs.insert(Id(*entry.pack));
             }
         }
     }
-    Ok(())
+    Ok(packs)
+}
+
+/// Fails unless the storage has these packs. rustic stores no blob again that the index has, even if its pack is gone.
+pub fn require_stored(mut packs: HashSet<Id>) -> Result<(), Error> {
+    for (id, _) in parent::list(FileKind::Pack) {
+        packs.remove(&id);
+    }
+    let Some(&lost) = packs.iter().min() else { return Ok(()) };
+    Err(Error::Failed(format!(
+        "the repository has lost {} ({} in all); bring that back, or move the rest away to begin anew",
+        FileKind::Pack.path(lost),
+        packs.len()
+    )))
 }

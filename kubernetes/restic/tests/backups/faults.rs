@@ -198,6 +198,22 @@ async fn a_lost_index_stops_neither_restores_nor_backups() {
 }
 
 #[tokio::test]
+async fn a_backup_that_needs_a_lost_pack_fails_until_that_is_back() {
+    let fixture = Fixture::new();
+    fixture.write("file", noise(1, MIB));
+    let first = fixture.back_up().await;
+    let (pack, _) = fixture.storage.files(FileKind::Pack).unwrap().into_iter().max_by_key(|pack| pack.1).unwrap();
+    let content = fixture.storage.get(FileKind::Pack, pack, None).unwrap();
+    fixture.storage.delete(FileKind::Pack, pack).unwrap();
+    let error = fixture.back_up_to(&fixture.repository()).await.unwrap_err().to_string();
+    assert!(error.contains(&format!("has lost {}", FileKind::Pack.path(pack))), "{error}");
+    assert_eq!(fixture.repository().snapshots().await.unwrap(), [first]);
+
+    fixture.storage.put(FileKind::Pack, pack, &content).unwrap();
+    assert_same(&fixture.restore(&fixture.back_up().await).await, &describe(&fixture.volume));
+}
+
+#[tokio::test]
 async fn a_flipped_bit_fails_the_check_and_the_restore() {
     let fixture = Fixture::new();
     fixture.write("file", noise(1, MIB));
