@@ -27,6 +27,7 @@ pub enum Command {
 pub enum Operation {
     Id,
     SetPassword { password: String },
+    AddPassword { password: String },
     Snapshots,
     Prune { forget: Vec<Id>, delay: Duration },
     Check { read_data: bool },

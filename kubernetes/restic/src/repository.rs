@@ -53,6 +53,11 @@ impl Repository {
         self.run(Operation::SetPassword { password: password.to_owned() }).await
     }
 
+    /// Like [`set_password`](Self::set_password), but the other passwords stay.
+    pub async fn add_password(&self, password: &str) -> Result<(), Error> {
+        self.run(Operation::AddPassword { password: password.to_owned() }).await
+    }
+
     /// All snapshots, the oldest first.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>, Error> {
         self.run(Operation::Snapshots).await

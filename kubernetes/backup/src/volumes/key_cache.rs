@@ -20,6 +20,9 @@ pub struct Opened {
     pub target: String,
     /// The [`fingerprint`] of the password that this server last used for it.
     pub password: Id,
+    /// The key files, sorted, as they were when this server last looked after its password.
+    #[serde(default)]
+    pub keys: Vec<Id>,
 }
 
 pub fn fingerprint(repository: Id, password: &str) -> Id {

@@ -194,7 +194,7 @@ impl Locked<'_> {
         } else {
             let _deriving = all.deriving.lock().await;
             let (id, key, password) = unlock(&all.target, self.volume, all.passphrase()?).await?;
-            Opened { id, key, config, target, password: fingerprint(id, &password) }
+            Opened { id, key, config, target, password: fingerprint(id, &password), keys: Vec::new() }
         };
         if cached.as_ref() != Some(&opened) {
             all.cache.save(self.volume, &opened).await;
@@ -249,15 +249,15 @@ impl Locked<'_> {
             restic::create(&worker(), files.storage(), &password).await?
         };
         let config = Id::of(&files.config().await?.context("it has vanished")?);
-        let opened =
-            Opened { id, key, config, target: all.target.place.to_string(), password: fingerprint(id, &password) };
+        let target = all.target.place.to_string();
+        let opened = Opened { id, key, config, target, password: fingerprint(id, &password), keys: Vec::new() };
         all.cache.save(self.volume, &opened).await;
         all.found.lock().insert(self.volume.to_owned(), id);
         Ok(opened)
     }
 
-    /// Returns whether the repository is the cluster's. A server acts once for each change of its own password, so
-    /// servers with different ones do not take turns, unless `is_forced`.
+    /// Returns whether the repository is the cluster's. A server removes other passwords once for each change of its
+    /// own, or if `is_forced`. Otherwise it only adds its passphrase, so that a wrong one elsewhere locks nobody out.
     async fn follow_password(&self, cluster: &str, is_forced: bool) -> anyhow::Result<bool> {
         if self.owner().await?.as_deref() != Some(cluster) {
             return Ok(self.files.config().await?.is_none());
@@ -265,11 +265,27 @@ impl Locked<'_> {
         let Some(opened) = self.find().await? else { return Ok(true) };
         let password = self.all.password().await?;
         let current = fingerprint(opened.id, &password);
-        if is_forced || opened.password != current || self.files.listed(FileKind::Key).await?.is_empty() {
-            let _deriving = self.all.deriving.lock().await;
-            Repository::new(&worker(), self.files.storage(), opened.key.clone()).set_password(&password).await?;
-            self.all.cache.save(self.volume, &Opened { password: current, ..opened }).await;
+        let mut keys: Vec<Id> = self.files.listed(FileKind::Key).await?.iter().map(|(id, _)| *id).collect();
+        keys.sort_unstable();
+        let replaces = is_forced || opened.password != current || keys.is_empty();
+        if !replaces && (keys == opened.keys || self.all.passphrase()?.is_none()) {
+            return Ok(true);
         }
+        let _deriving = self.all.deriving.lock().await;
+        let repository = Repository::new(&worker(), self.files.storage(), opened.key.clone());
+        if replaces {
+            repository.set_password(&password).await?;
+        } else {
+            match restic::unlock(&worker(), self.files.storage(), &password).await {
+                Ok(_) => {}
+                Err(restic::Error::WrongPassword) => {
+                    tracing::warn!(volume = self.volume, "another server has set another password; both now fit");
+                    repository.add_password(&password).await?;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        self.all.cache.save(self.volume, &Opened { password: current, keys, ..opened }).await;
         Ok(true)
     }
 }

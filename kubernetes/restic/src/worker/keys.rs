@@ -100,9 +100,13 @@ pub fn open(backend: &Arc<Backend>, key: &MasterKey) -> Result<Open, Error> {
 pub fn set_password(repository: &Open, password: &str) -> Result<(), Error> {
     // Listed first, so that two calls at the same time do not remove each other's new key.
     let old = parent::list(FileKind::Key);
-    repository.add_key(password, &KeyOptions::default()).map_err(damaged)?;
+    add_password(repository, password)?;
     remove_keys(old);
     Ok(())
+}
+
+pub fn add_password(repository: &Open, password: &str) -> Result<(), Error> {
+    repository.add_key(password, &KeyOptions::default()).map(drop).map_err(damaged)
 }
 
 fn remove_keys(keys: impl IntoIterator<Item = (Id, u64)>) {

@@ -79,6 +79,7 @@ fn run(
     match operation {
         Operation::Id => json(Id(*repository.config().id)),
         Operation::SetPassword { password } => json(keys::set_password(&repository, &password)?),
+        Operation::AddPassword { password } => json(keys::add_password(&repository, &password)?),
         Operation::Snapshots => json(maintenance::snapshots(&repository)?),
         Operation::Prune { forget, delay } => json(maintenance::prune(&repository, &forget, delay)?),
         Operation::Check { read_data } => json(maintenance::check(&repository, read_data)?),

@@ -58,8 +58,13 @@ async fn repositories_follow_the_passphrase_and_the_plain_password_goes() {
 
     let changed = start("one", "barley");
     assert_eq!(follow_password(&changed).await, 0);
+    // The new passphrase may be a mistake, so the former one fits until no server has it.
     assert_eq!(follow_password(&behind).await, 0);
-    assert_eq!(copies(&changed.flags).of(VOLUME).await.unwrap()[0].snapshot, snapshot);
+    for server in [&changed, &behind] {
+        assert_eq!(copies(&server.flags).of(VOLUME).await.unwrap()[0].snapshot, snapshot);
+    }
+    assert_eq!(follow_password(&start("two", "barley")).await, 0);
+    assert_eq!(follow_password(&changed).await, 0);
     assert_eq!(fs::read_dir(cluster.path("backups/volumes/pvc-1/keys")).unwrap().count(), 1);
     assert!(start("new", "sesame").repository_id().await.unwrap_err().contains("wrong passphrase"));
     assert!(copies(&changed.flags).of("pvc-2").await.unwrap().is_empty());
