@@ -145,5 +145,9 @@ pub async fn an_only_server_takes_no_other_keys_or_store(lab: Lab) {
     until("the new keys are saved", async || !server.run(&restore).0).await;
     let (_, printed) = server.run(&restore);
     let flag = printed.lines().find_map(|line| line.strip_prefix("To keep the rotation, add "));
-    server.must(&format!("{restore} {}", flag.expect(&printed)));
+    let flag = flag.expect(&printed);
+    server.must(&format!("{restore} {flag}"));
+    server.must(&format!("mkdir /var/lib/copy; cp -r {DATA}/backups/{former} /var/lib/copy"));
+    server.refused("rudder restore --dry-run --from /var/lib/copy", flag);
+    server.must(&format!("rudder restore --dry-run --from /var/lib/copy {flag}"));
 }
