@@ -37,7 +37,7 @@ use self::{
     state::Summary,
 };
 use crate::{
-    collection::{Collection, Coverage},
+    collection::{Collection, Coverage, Series},
     keys::{self, Keys},
     moment,
     scratch::{self, Scratch},
@@ -151,13 +151,16 @@ async fn build(
     backups.check_ran_alone(member.cluster)?;
     let all = rotation::all_backups(&options.source).await;
     let others = rotation::of_same_cluster(all.as_ref(), newest);
+    let mut known: Vec<&Series> = vec![newest];
+    known.extend(rotation::of_same_cluster(Some(backups), newest));
+    known.extend(others.iter().copied());
     let file = match &options.keys {
         Some(name) if !name.exists() => {
-            let mut paths = [newest].into_iter().chain(others.iter().copied()).map(|other| other.dir.join(name));
+            let mut paths = known.iter().map(|other| other.dir.join(name));
             paths.find(|path| path.exists()).unwrap_or_else(|| name.clone())
         }
         Some(path) => path.clone(),
-        None => newest.keys()?,
+        None => newest.keys().map_err(|error| anyhow!("{error:#}{}", other_keys(&known)))?,
     };
     let passphrase = keys::read_passphrase(options.source.storage.backup_passphrase_file.as_deref())?;
     let earlier_keys = earlier_keys(&newest.dir, &file)?;
@@ -212,6 +215,12 @@ fn earlier_keys(series: &Path, file: &Path) -> anyhow::Result<String> {
     let earlier = keys::versions(series)?.into_iter().rfind(|other| series::name(other) < series::name(file));
     Ok(earlier
         .map_or_else(String::new, |path| format!("\nTo try the keys before these, add --keys {}", series::name(&path))))
+}
+
+/// A line that names the newest keys of any series. One that began without its passphrase file has none of its own.
+fn other_keys(all: &[&Series]) -> String {
+    let newest = all.iter().filter_map(|other| other.keys().ok()).map(|path| series::name(&path).to_owned()).max();
+    newest.map_or_else(String::new, |name| format!("\nTo try the keys of another series, add --keys {name}"))
 }
 
 /// A revision above any that a client has seen. Clients may have seen more than the backups have, and also the revisions

@@ -133,6 +133,13 @@ pub async fn in_place(server: &Machine) {
     server.must(&format!("test -d /var/lib/rudder/backups/{former}"));
     server.must("rm /var/lib/rudder/pki/later.key");
 
+    // A series that began while the passphrase file was missing has no keys.
+    let current = server.must("echo /var/lib/rudder/backups/$(cat /var/lib/rudder/backup-series)");
+    server.must(&format!("mkdir /var/lib/unsaved; mv {current}/keys-* /var/lib/unsaved"));
+    let (_, printed) = server.run("rudder restore --dry-run 2>&1");
+    let flag = printed.lines().find_map(|line| line.strip_prefix("To try the keys of another series, add "));
+    server.must(&format!("rudder restore --dry-run {} && mv /var/lib/unsaved/* {current}", flag.expect(&printed)));
+
     // A new cluster after a reset leaves the old one's backups alone.
     assert!(server.must("rudder reset").contains("kept /var/lib/rudder/backups"));
     server.start("").await;
