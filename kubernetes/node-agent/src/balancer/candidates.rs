@@ -63,6 +63,12 @@ impl KnownServers {
         self.saved.is_joined_left_behind.then_some(Candidate::Joined)
     }
 
+    /// The candidate at an address that a server has sent. The server that was left behind sends its own too.
+    pub fn announced(&self, address: SocketAddr) -> Option<Candidate> {
+        let is_left_behind = self.saved.is_joined_left_behind && self.has_joined(&[address]);
+        (!is_left_behind).then_some(Candidate::Server(address))
+    }
+
     fn has_joined(&self, servers: &[SocketAddr]) -> bool {
         servers.iter().any(|server| Candidate::Server(*server).is_server_at(&self.saved.joined))
     }
@@ -110,8 +116,10 @@ mod tests {
         assert_eq!(after(&[c]), [server(c), server(a), server(b)]);
         assert_eq!(after(&[]), [server(c), server(a), server(b)]);
         let last_resort = || KnownServers::read(path.clone(), JOINED).last_resort();
-        assert_eq!(last_resort(), None);
+        let announced = |address: SocketAddr| KnownServers::read(path.clone(), JOINED).announced(address);
+        assert_eq!((last_resort(), announced(a)), (None, Some(server(a))));
         assert_eq!((after(&[d]), last_resort()), (vec![server(d)], Some(joined)));
+        assert_eq!((announced(a), announced(b)), (None, Some(server(b))));
         assert_eq!((after(&[d, b]), last_resort()), (vec![server(d), server(b)], Some(joined)));
         assert_eq!((after(&[a]), last_resort()), (vec![server(a)], None));
         assert_eq!(KnownServers::read(path.clone(), "https://other:6443").candidates(), [joined]);

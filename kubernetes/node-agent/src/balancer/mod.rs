@@ -183,7 +183,7 @@ impl Shared {
     async fn search(&self, current: &Link) -> Link {
         loop {
             let mut candidates = self.known.lock().candidates();
-            candidates.extend(self.announced().map(Candidate::Server));
+            candidates.extend(self.announced().and_then(|address| self.known.lock().announced(address)));
             if self.outage.lock().as_ref().is_some_and(|outage| outage.began.elapsed() >= LAST_RESORT_AFTER) {
                 candidates.extend(self.known.lock().last_resort());
             }
