@@ -16,10 +16,13 @@ use ring::{
 pub struct PrivateKey([u8; 32]);
 
 impl PrivateKey {
-    /// Reads the key, or generates it.
+    /// Reads the key, or generates it. A damaged one is replaced: the other servers seal their keys again for the new.
     pub fn open(path: &Path) -> anyhow::Result<Self> {
         if let Some(text) = files::read_if_exists(path)? {
-            return Ok(Self(decode(text.trim()).with_context(|| path.display().to_string())?));
+            match decode(text.trim()) {
+                Ok(key) => return Ok(Self(key)),
+                Err(error) => tracing::warn!(path = %path.display(), "{error}; generating a new one"),
+            }
         }
         let key = Self(rand::random());
         files::write(path, &BASE64_STANDARD.encode(key.0), 0o600)?;
@@ -72,6 +75,15 @@ fn decode(text: &str) -> anyhow::Result<[u8; 32]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_damaged_key_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("sealing.key");
+        files::write(&path, "", 0o600).unwrap();
+        let key = PrivateKey::open(&path).unwrap();
+        assert_eq!(PrivateKey::open(&path).unwrap().public_key(), key.public_key());
+    }
 
     #[test]
     fn only_the_recipient_unseals() {
