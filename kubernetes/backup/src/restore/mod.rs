@@ -14,7 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
 use cluster_config::data_dir::DataDir;
 use control_plane::membership::{self, state::State, survey};
@@ -231,12 +231,20 @@ fn first_revision(highest_backed_up: i64, now: Time) -> i64 {
 
 /// Puts the new keys and store in place, and returns where the old ones are.
 fn install(data_dir: &DataDir, pki: &Path, store: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let is_repeated = data_dir.restore_marker().exists();
     files::write(&data_dir.restore_marker(), "", 0o600)?;
     data_dir.save_node_name(&data_dir.node_name(None)?)?;
     let name = format!("{SET_ASIDE}{}", Time::now().to_string().replace(['-', ':'], ""));
     let (aside, on_store_disk) = (data_dir.path().join(&name), data_dir.store().join(&name));
     if data_dir.pki().symlink_metadata().is_ok() {
-        move_into(&data_dir.pki(), &aside).with_context(|| data_dir.pki().display().to_string())?;
+        let moved = move_into(&data_dir.pki(), &aside);
+        // A mount point cannot be renamed. The former store and keys are still in place, so the server may start.
+        if moved.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) && !is_repeated {
+            files::remove(&data_dir.restore_marker())?;
+            let _ = fs::remove_dir(&aside);
+            bail!("{} is a mount point: unmount it for the restore\nNothing was changed.", data_dir.pki().display());
+        }
+        moved.with_context(|| data_dir.pki().display().to_string())?;
     }
     for entry in series::entries(&data_dir.store())? {
         if scratch::is_scratch(&entry) || series::name(&entry).starts_with(SET_ASIDE) || entry.ends_with("lost+found") {

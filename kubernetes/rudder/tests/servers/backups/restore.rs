@@ -113,6 +113,9 @@ pub async fn in_place(server: &Machine) {
         without_key(&server.must("cat $(ls /var/lib/rudder/backups/*/keys-* | tail -1)"), "encryption.json"),
     );
     server.refused("rudder restore --keys /var/lib/keys.json", "the keys in the backup are incomplete");
+    server.must("mount --bind /var/lib/rudder/pki /var/lib/rudder/pki");
+    server.refused("rudder restore", "is a mount point: unmount it");
+    server.must("umount /var/lib/rudder/pki; test ! -e /var/lib/rudder/restoring");
     assert_eq!(server.must(fingerprint), untouched);
 
     // A restore that was interrupted while it replaced the files.
