@@ -91,7 +91,7 @@ pub async fn hooks_surround_a_capture(api: &Api, kubelet: &Kubelet) {
     let mut pod = Pod::new(api, "hooks", "true", of_pod);
     pod.object["metadata"]["annotations"] = json!({
         "pre.hook.backup.velero.io/command": r#"["sh", "-c", "cd /pvc-hooks; touch locked; test ! -e broken"]"#,
-        "post.hook.backup.velero.io/command": r#"["rm", "/pvc-hooks/locked"]"#,
+        "post.hook.backup.velero.io/command": r#"["sh", "-c", "rm /pvc-hooks/locked"]"#,
     });
     let pod = pod.create();
     pod.output().await;
