@@ -170,7 +170,7 @@ impl Requests {
         if labels.is_deprecated {
             let info = labels.info;
             self.deprecated
-                .with_label_values(&[&info.group, &info.version, &info.resource, &info.subresource, ""])
+                .with_label_values(&[info.group.as_str(), &info.version, &info.resource, &info.subresource, ""])
                 .set(1);
         }
     }
