@@ -69,6 +69,7 @@ pub async fn run_controllers(
             // A slow store is no reason to restart the controllers.
             while let Err(error) = reserved.changed(&store).await {
                 tracing::debug!("cannot follow the servers' records, retrying: {error:#}");
+                // Backoff: a store that fails sends no event when it works again.
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         };

@@ -87,6 +87,7 @@ async fn accept(listener: TcpListener, socket: PathBuf) {
     let mut connections = JoinSet::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
+            // Backoff: nothing signals that file descriptors are free again.
             tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };

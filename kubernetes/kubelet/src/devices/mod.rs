@@ -175,6 +175,7 @@ impl Devices {
                 warn!(%error, "cannot write a checkpoint, retrying");
             }
             failing = saved.is_err();
+            // The delay limits the rate of writes, and is the backoff after a failed one.
             tokio::time::sleep(SAVE_INTERVAL).await;
             if !failing {
                 let _ = changed.changed().await;

@@ -153,6 +153,7 @@ async fn wait_for_next_round(host: &Host) {
     let thresholds = &host.options.pressure;
     let end = Instant::now() + MONITORING_PERIOD;
     while Instant::now() < end {
+        // Poll, because /proc/meminfo has no notification of changes.
         tokio::time::sleep(POLL_PERIOD).await;
         if let Ok(Meminfo { mem_total, mem_available: Some(available), .. }) = Meminfo::current()
             && saturate(available) < thresholds.hard(Signal::MemoryAvailable, saturate(mem_total))
