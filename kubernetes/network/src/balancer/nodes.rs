@@ -38,10 +38,17 @@ pub fn share(
     reserved.extend(nodes.iter().any(|node| node.annotation(WIREGUARD_KEY).is_some()).then_some(WIREGUARD_PORT));
     for &service in services {
         let ports = || service.spec.ports.iter().map(|port| (objects::protocol_or_tcp(&port.protocol), port.port));
+        let mut candidates = eligible(nodes, service, &slices(service));
+        let had_candidates = !candidates.is_empty();
+        // A Service that had such a port of a node before the proxy keeps the proxy off, also while its pods restart.
+        if ports().any(is_ingress_port) {
+            candidates.retain(|node| !serves_ingresses(node));
+        }
+        let yields = (had_candidates && candidates.is_empty()) || yields_to_ingress(service, nodes);
         let conflict = ports().find_map(|(protocol, port)| {
             let reason = if reserved.iter().any(|reserved| i32::from(*reserved) == port) {
                 "is reserved for the nodes themselves".into()
-            } else if *protocol == Protocol::TCP && matches!(port, 80 | 443) && yields_to_ingress(service, nodes) {
+            } else if is_ingress_port((protocol, port)) && yields {
                 "belongs to the built-in Ingress".into()
             } else {
                 format!("belongs to {}", Key::from_object(*owners.get(&(protocol, port))?))
@@ -52,10 +59,7 @@ pub fn share(
         if let Some(message) = conflict {
             plan.refuse(service, "PortUnavailable", message);
         } else {
-            desired = eligible(nodes, service, &slices(service))
-                .into_iter()
-                .flat_map(|node| addresses(node, service))
-                .collect();
+            desired = candidates.into_iter().flat_map(|node| addresses(node, service)).collect();
             owners.extend(ports().map(|port| (port, &**service)));
         }
         if ingress(service).collect::<BTreeSet<_>>() != desired || pool::is_marked(service) {
@@ -67,12 +71,20 @@ pub fn share(
     }
 }
 
-/// Whether the Service would newly take the ports of a running Ingress proxy. With the policy `Local` it cannot be told
-/// from one whose pods are restarting, so then the proxy yields.
+fn is_ingress_port((protocol, port): (&Protocol, i32)) -> bool {
+    *protocol == Protocol::TCP && matches!(port, 80 | 443)
+}
+
+fn serves_ingresses(node: &Node) -> bool {
+    node.annotation("rudder.io/ingress") == Some("serving")
+}
+
+/// Whether the Service is new, and wants all nodes while one runs the Ingress proxy. With the policy `Local` it cannot
+/// be told from one whose pods are restarting, so it still gets the nodes without a proxy.
 fn yields_to_ingress(service: &Service, nodes: &[Arc<Node>]) -> bool {
     service.status.load_balancer.ingress.is_empty()
-        && service.spec.external_traffic_policy != ServiceExternalTrafficPolicy::Local
-        && nodes.iter().any(|node| node.annotation("rudder.io/ingress") == Some("serving"))
+        && !is_local(service)
+        && nodes.iter().any(|node| serves_ingresses(node))
 }
 
 /// The nodes to which the Service's clients may be sent.
@@ -151,6 +163,26 @@ mod tests {
                 .len()
         };
         assert_eq!([refused(80, &[]), refused(8080, &[]), refused(443, &["10.0.0.1"])], [1, 0, 0]);
+    }
+
+    #[test]
+    fn no_service_gets_the_ports_of_a_node_that_serves_ingresses() {
+        let outcome = |state: &str, service: Arc<Service>| {
+            let addresses = json!([{"type": "InternalIP", "address": "10.0.0.1"}]);
+            let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
+            let metadata = json!({"name": "a", "annotations": {"rudder.io/ingress": state}});
+            let nodes = [fixture(json!({"metadata": metadata, "status": status}))];
+            let slices = |_: &Service| vec![fixture(json!({"endpoints": [{"nodeName": "a"}]}))];
+            let mut plan = Plan::default();
+            share(&mut plan, &[&service], &nodes, slices, &Options::default());
+            let service = plan.changes.first().map_or(&*service, |(_, new)| new);
+            (ingress(service).count(), plan.refused.len())
+        };
+        assert_eq!(outcome("serving", service("a", 80, "Local", &[])), (0, 1));
+        // This one had another port until now.
+        assert_eq!(outcome("serving", service("a", 443, "Cluster", &["10.0.0.1"])), (0, 1));
+        assert_eq!(outcome("serving", service("a", 8080, "Local", &[])), (1, 0));
+        assert_eq!(outcome("the Service /a has port 80", service("a", 80, "Local", &[])), (1, 0));
     }
 
     #[test]
