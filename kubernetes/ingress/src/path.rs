@@ -1,4 +1,4 @@
-//! The form in which paths are compared. The path itself is forwarded unchanged.
+//! The form in which paths are compared. The path itself is forwarded unchanged, unless a filter rewrites it.
 
 use std::borrow::Cow;
 
@@ -30,6 +30,26 @@ pub fn canonical(path: &str) -> Result<Cow<'_, [u8]>, &'static str> {
     Ok(Cow::Owned(decoded))
 }
 
+/// Returns what follows, in the client's spelling, a prefix of whole segments that has this length in the canonical
+/// form. The slashes between the two are left out. Without any, the prefix is the whole path.
+pub fn after_prefix(path: &str, length: usize) -> Option<&str> {
+    fn skip_slashes(mut rest: &[u8]) -> &[u8] {
+        while let [b'/', after @ ..] | [b'%', b'2', b'f' | b'F', after @ ..] = rest {
+            rest = after;
+        }
+        rest
+    }
+    let mut rest = path.as_bytes();
+    for _ in 0..length {
+        rest = match (skip_slashes(rest), rest) {
+            (after, _) if after.len() < rest.len() => after,
+            (_, [b'%', _, _, after @ ..] | [_, after @ ..]) => after,
+            (_, []) => break,
+        };
+    }
+    path.get(path.len() - skip_slashes(rest).len()..).filter(|_| !rest.is_empty())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -45,6 +65,15 @@ mod tests {
             ["", "*", "/a/..", "/./a", "/a/%2e%2E/b", "/a%2f..%2fb", "/a\\..\\b", "/a/..;x/b", "/%", "/%0g", "/%00"]
         {
             assert!(canonical(path).is_err(), "{path}");
+        }
+    }
+
+    #[test]
+    fn the_rest_after_a_prefix_keeps_its_spelling() {
+        for (path, rest) in
+            [("/a/b", None), ("/a/b/", Some("")), ("//%61%2f/b%2F/c%2Fd//", Some("c%2Fd//")), ("/a/%62/é", Some("é"))]
+        {
+            assert_eq!(after_prefix(path, "/a/b".len()), rest, "{path}");
         }
     }
 }

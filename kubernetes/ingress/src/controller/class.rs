@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::{
     node::claims,
     objects::Ingresses,
-    plan::class::{CONTROLLER, DEFAULT, NAME, is_default, is_ours, name_in},
+    plan::ingress::class::{CONTROLLER, DEFAULT, NAME, is_default, is_ours, name_in},
 };
 
 /// Creates the class if it is missing. An existing one is the administrator's to change.

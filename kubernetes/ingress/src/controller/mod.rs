@@ -1,28 +1,34 @@
 //! The part that runs once in a cluster. Nodes compute their routes themselves, so traffic does not depend on it.
 
+mod acme;
 mod class;
+mod gateway;
 mod status;
 mod workers;
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
     convert::Infallible,
+    sync::Arc,
     time::Duration,
 };
 
 use api_client::{Client, DeleteOptions, Error, EventRecorder, Key, Kind, Patch, Selection};
 use api_types::{
     ApiObject as _, BuiltIn, Str, Time,
-    core::{ConfigMap, Node, Service},
+    core::{ConfigMap, Node, ObjectReference},
     networking::{Ingress, IngressClass},
 };
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    objects::{Ingresses, NODE_LABEL, NODE_STATE, RECORD, RECORD_KEY, SERVING, Sources, Watched, is_chosen},
-    plan::{self, Plan, Problem},
+    objects::{
+        CLOUD_KEY, NODE_LABEL, NODE_PORTS, NODE_STATE, Objects, RECORD, RECORD_KEY, SERVING, Sources, Used, Watched,
+        is_chosen,
+    },
+    plan::{self, Plan, Problem, Subject},
 };
 
 /// The field manager, and the source of events.
@@ -37,11 +43,14 @@ pub fn run(client: Client, started: Time) -> BoxFuture<'static, Result<Infallibl
         let client = client.with_user_agent(NAME);
         class::create(&client, started).await?;
         let mut controller = Controller {
-            ingresses: Ingresses::new(&client).await,
+            objects: Objects::new(&client, &client).await,
+            gateways: gateway::Writer::new(client.clone()),
+            issuer: acme::Issuer::new(&client),
             nodes: Watched::new(client.informer()).await,
             events: EventRecorder::new(client.clone(), NAME, ""),
             client,
-            active: None,
+            sources: None,
+            copies: None,
             workers: None,
             with_status: HashSet::new(),
             warned: HashMap::new(),
@@ -52,8 +61,9 @@ pub fn run(client: Client, started: Time) -> BoxFuture<'static, Result<Infallibl
                 tracing::warn!(%error, "the Ingress controller will try again");
             }
             let wait = if synced.is_ok() { WARN_EVERY } else { RETRY_AFTER };
+            // No event says that a write would succeed now, or that an event or a certificate has expired.
             let _ = tokio::time::timeout(wait, controller.changed()).await;
-            // A burst of changes is handled together.
+            // A burst of changes is handled together, and no event marks its end.
             sleep(Duration::from_millis(50)).await;
         }
     })
@@ -66,17 +76,23 @@ pub fn remove(client: Client) -> BoxFuture<'static, Result<(), Error>> {
         let classes: Vec<_> = client.api::<IngressClass>().list(&all).await?.into_iter().map(Into::into).collect();
         let has_address = |ingress: &Ingress| !ingress.status.load_balancer.ingress.is_empty();
         let ingresses = client.api().list_matching(&all, has_address).await?.into_iter().map(Into::into).collect();
-        for ingress in plan::class::select(ingresses, &classes) {
+        for ingress in plan::ingress::class::select(ingresses, &classes) {
             status::write(&client, &ingress, &BTreeSet::new()).await?;
         }
-        for node in client.api::<Node>().list(&all).await?.iter().filter(|node| node.annotation(NODE_STATE).is_some()) {
-            let patch = Patch::Merge(json!({"metadata": {"annotations": {NODE_STATE: null}}}));
+        gateway::remove(&client).await?;
+        acme::remove(&client).await?;
+        let has_state = |node: &Node| node.annotation(NODE_STATE).or(node.annotation(NODE_PORTS)).is_some();
+        for node in client.api().list_matching(&all, has_state).await? {
+            let patch = Patch::Merge(json!({"metadata": {"annotations": {NODE_STATE: null, NODE_PORTS: null}}}));
             client.api::<Node>().patch("", node.name(), &patch).await?;
         }
         workers::grant(&client, &[]).await?;
         delete::<ConfigMap>(&client, "kube-system", RECORD).await?;
-        if classes.iter().any(|class| class.name() == plan::class::NAME && plan::class::is_ours(class)) {
-            delete::<IngressClass>(&client, "", plan::class::NAME).await?;
+        if classes
+            .iter()
+            .any(|class| class.name() == plan::ingress::class::NAME && plan::ingress::class::is_ours(class))
+        {
+            delete::<IngressClass>(&client, "", plan::ingress::class::NAME).await?;
         }
         Ok(())
     })
@@ -85,93 +101,108 @@ pub fn remove(client: Client) -> BoxFuture<'static, Result<(), Error>> {
 struct Controller {
     client: Client,
     events: EventRecorder,
-    ingresses: Ingresses,
+    objects: Objects,
+    gateways: gateway::Writer,
+    issuer: acme::Issuer,
     nodes: Watched<Node>,
-    /// Present while an Ingress of ours exists.
-    active: Option<(Sources, Watched<Service>)>,
+    /// Present while an Ingress or a Gateway of ours exists.
+    sources: Option<Sources>,
+    /// Present while workers have access.
+    copies: Option<workers::Copies>,
     /// The workers that were last granted access.
     workers: Option<Vec<String>>,
     /// The UIDs of the Ingresses that were ours at the last sync, or have left and may still have our addresses.
     with_status: HashSet<Str>,
-    warned: HashMap<(Str, Problem), Instant>,
+    warned: HashMap<Problem, Instant>,
 }
 
 impl Controller {
     async fn changed(&mut self) {
-        let active = async {
-            let Some((sources, services)) = &mut self.active else { return std::future::pending().await };
-            tokio::select! {
-                () = sources.changed() => {}
-                () = services.changed() => {}
-            }
-        };
         tokio::select! {
-            () = self.ingresses.changed() => {}
+            () = self.objects.changed(true) => {}
+            () = self.gateways.changed() => {}
             () = self.nodes.changed_where(is_chosen) => {}
-            () = active => {}
+            Some(()) = OptionFuture::from(self.sources.as_mut().map(Sources::changed)) => {}
         }
     }
 
     /// A write that is rejected does not hold up the others. The first error is returned.
     async fn sync(&mut self) -> Result<(), Error> {
-        let is_needed = !self.ingresses.ours().is_empty();
-        if is_needed && self.active.is_none() {
-            self.active = Some(tokio::join!(Sources::new(&self.client, false), Watched::new(self.client.informer())));
+        let is_needed = self.objects.is_used();
+        if is_needed && self.sources.is_none() {
+            self.sources = Some(Sources::new(&self.client, self.client.informer(), false).await);
         }
-        let mut results = vec![class::yield_default(&self.client, &self.ingresses).await, self.grant().await];
-        let mut plan = Plan::default();
-        if let Some((sources, services)) = &self.active {
-            plan = sources.plan(&self.ingresses);
-            self.add_problems(&mut plan, services);
-            if sources.record().as_ref().and_then(|it| it.data.get_str(RECORD_KEY)).unwrap_or_default() != plan.record {
-                let data = json!({"data": {RECORD_KEY: plan.record}});
-                results.push(apply::<ConfigMap>(&self.client, "kube-system", RECORD, data).await);
-            }
-            if self.workers.as_ref().is_some_and(|workers| !workers.is_empty()) {
-                results.push(workers::copy_certificates(&self.client, &sources.secrets.cache, &plan).await);
-            }
+        let mut results = vec![class::yield_default(&self.client, &self.objects.ingresses).await, self.grant().await];
+        let plan = match &mut self.sources {
+            Some(sources) => sources.plan(&self.objects),
+            None => self.objects.gateways.is_loaded().then(Plan::default),
+        };
+        // What is not loaded yet wakes the controller when it is.
+        let Some(mut plan) = plan else { return results.into_iter().collect() };
+        let nodes = self.nodes.cache.list("");
+        results.push(self.write_record(&plan, &nodes).await);
+        if let Some(copies) = &self.copies {
+            results.push(
+                copies.write(&self.client, self.sources.as_ref().map_or_else(Used::default, Sources::used)).await,
+            );
         }
+        self.issuer.update(&plan, &nodes);
+        let gateways = &self.objects.gateways;
+        let cluster = gateway::Cluster { caches: gateways.caches(), objects: &gateways.objects, nodes: &nodes };
+        results.push(self.gateways.sync(cluster, std::mem::take(&mut plan.gateway)).await);
         results.push(self.write_status(&plan).await);
+        self.add_problems(&mut plan);
         self.warn(plan.problems);
         results.into_iter().collect::<Result<(), _>>()?;
         if !is_needed {
-            self.active = None;
+            self.sources = None;
         }
         Ok(())
+    }
+
+    async fn write_record(&self, plan: &Plan, nodes: &[Arc<Node>]) -> Result<(), Error> {
+        let Some(record) = self.sources.as_ref().map(Sources::record) else { return Ok(()) };
+        let recorded = |key| record.as_ref().and_then(|record| record.data.get_str(key));
+        let has_cloud = nodes.iter().any(|node| !node.spec.provider_id.is_empty());
+        if recorded(RECORD_KEY).unwrap_or_default() == plan.record && recorded(CLOUD_KEY).is_some() == has_cloud {
+            return Ok(());
+        }
+        let mut data = json!({RECORD_KEY: plan.record});
+        if has_cloud {
+            data[CLOUD_KEY] = "true".into();
+        }
+        apply::<ConfigMap>(&self.client, "kube-system", RECORD, json!({"data": data})).await
     }
 
     async fn grant(&mut self) -> Result<(), Error> {
         let chosen = workers::chosen(&self.nodes.cache);
         if self.workers.as_ref() != Some(&chosen) {
-            self.workers = None;
+            (self.workers, self.copies) = (None, None);
             workers::grant(&self.client, &chosen).await?;
-            if self.active.is_none() && !chosen.is_empty() {
-                workers::remove_certificates(&self.client).await?;
+            if !chosen.is_empty() {
+                self.copies = Some(workers::Copies::new(&self.client).await);
             }
             self.workers = Some(chosen);
         }
         Ok(())
     }
 
-    /// Adds the problems of Services and nodes.
-    fn add_problems(&self, plan: &mut Plan, services: &Watched<Service>) {
-        let mut add = |ingresses: &BTreeSet<Key>, reason, message: String| {
-            let problem = |key: &Key| Problem { ingress: key.clone(), reason, message: message.clone() };
-            plan.problems.extend(ingresses.iter().map(problem));
+    /// Adds the problems of nodes to the Ingresses. A Gateway has them in its status.
+    fn add_problems(&self, plan: &mut Plan) {
+        let mut add = |reason, message: String| {
+            let served = plan.served.iter().filter_map(|key| self.objects.ingresses.all.cache.by_key(key));
+            let problem =
+                |ingress: Arc<Ingress>| Problem { subject: (&*ingress).into(), reason, message: message.clone() };
+            plan.problems.extend(served.map(problem));
         };
-        for port in plan.ports.values() {
-            if let Err(message) = port.find(services.cache.by_key(&port.service).as_deref()) {
-                add(&port.ingresses, "InvalidBackend", message);
-            }
-        }
         let mut nodes = self.nodes.cache.list("");
         nodes.retain(|node| is_chosen(node));
         if nodes.is_empty() {
-            add(&plan.served, "NoNodes", format!("no node serves Ingresses: give one the label {NODE_LABEL}"));
+            add("NoNodes", format!("no node serves Ingresses: give one the label {NODE_LABEL}"));
         }
         for node in nodes {
             if let Some(cause) = node.annotation(NODE_STATE).filter(|state| *state != SERVING) {
-                add(&plan.served, "PortUnavailable", format!("the node {} cannot serve it: {cause}", node.name()));
+                add("PortUnavailable", format!("the node {} cannot serve it: {cause}", node.name()));
             }
         }
     }
@@ -179,10 +210,10 @@ impl Controller {
     async fn write_status(&mut self, plan: &Plan) -> Result<(), Error> {
         let nodes = self.nodes.cache.list("");
         let (addresses, none) = (status::addresses(&nodes), BTreeSet::new());
-        let ours = self.ingresses.ours().iter().map(|ingress| ingress.metadata.uid.clone()).collect();
+        let ours = self.objects.ingresses.ours().iter().map(|ingress| ingress.metadata.uid.clone()).collect();
         let before = std::mem::replace(&mut self.with_status, ours);
         let (mut results, mut versions) = (Vec::new(), Vec::new());
-        for ingress in self.ingresses.all.cache.list("") {
+        for ingress in self.objects.ingresses.all.cache.list("") {
             let uid = &ingress.metadata.uid;
             let is_ours = self.with_status.contains(uid);
             // An Ingress that has moved to another class loses our addresses, unless its new controller was quicker.
@@ -201,7 +232,7 @@ impl Controller {
         }
         // An Ingress that leaves is forgotten once the cache shows it without addresses, so the cache must show ours.
         for version in versions {
-            self.ingresses.all.cache.reached(&version).await;
+            self.objects.ingresses.all.cache.reached(&version).await;
         }
         results.into_iter().collect()
     }
@@ -209,16 +240,30 @@ impl Controller {
     fn warn(&mut self, problems: Vec<Problem>) {
         let earlier = std::mem::take(&mut self.warned);
         for problem in problems {
-            let Some(ingress) = self.ingresses.all.cache.by_key(&problem.ingress) else { continue };
-            let key = (ingress.metadata.uid.clone(), problem);
-            let recent = earlier.get(&key).copied().filter(|at| at.elapsed() < WARN_EVERY);
-            self.warned.entry(key).or_insert_with_key(|(_, problem)| {
+            let recent = earlier.get(&problem).copied().filter(|at| at.elapsed() < WARN_EVERY);
+            self.warned.entry(problem).or_insert_with_key(|problem| {
                 recent.unwrap_or_else(|| {
-                    self.events.record(&*ingress, Kind::Warning, problem.reason, problem.message.as_str());
+                    self.events.record_for(
+                        reference(&problem.subject),
+                        Kind::Warning,
+                        problem.reason,
+                        &*problem.message,
+                    );
                     Instant::now()
                 })
             });
         }
+    }
+}
+
+fn reference(subject: &Subject) -> ObjectReference {
+    ObjectReference {
+        api_version: subject.api_version.as_str().into(),
+        kind: subject.kind.as_str().into(),
+        namespace: subject.key.namespace.as_str().into(),
+        name: subject.key.name.as_str().into(),
+        uid: subject.uid.as_str().into(),
+        ..ObjectReference::default()
     }
 }
 

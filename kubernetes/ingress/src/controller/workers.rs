@@ -1,12 +1,13 @@
-//! What workers that run a proxy may read: Ingresses, and copies of the certificates in use. They get no access to any
-//! Secret outside the namespace of the copies, and other workers get nothing.
+//! What workers that run a proxy may read: Ingresses, the Gateway API's objects, and copies of the Secrets and
+//! ConfigMaps that those use. They get no access to any Secret outside the namespace of the copies, and other workers
+//! get nothing.
 
 use std::collections::BTreeMap;
 
-use api_client::{Client, DeleteOptions, Error, Informer, Key};
+use api_client::{Client, Error, Informer, Key, Selection};
 use api_types::{
     ApiObject as _, BuiltIn,
-    core::{Namespace, Node, Secret},
+    core::{ConfigMap, Namespace, Node, Secret, SecretType},
     meta::ObjectMeta,
     rbac::{ClusterRole, ClusterRoleBinding, Role, RoleBinding},
 };
@@ -14,10 +15,11 @@ use serde_json::{Value, json};
 
 use super::{apply, delete};
 use crate::{
-    objects::{COPIES, RECORD, copy_name, is_chosen, is_server},
-    plan::Plan,
+    objects::{COPIES, OWN_CONFIG_MAPS, Used, copy_name, data_copy_name, is_chosen, is_server},
+    plan::gateway::{GROUP, Kind},
 };
 
+const COPY_OF: &str = "rudder.io/copy-of";
 const NAME: &str = "rudder:ingress-nodes";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
@@ -55,48 +57,116 @@ pub async fn grant(client: &Client, workers: &[String]) -> Result<(), Error> {
     let user = |node: &String| json!({"apiGroup": RBAC, "kind": "User", "name": format!("system:node:{node}")});
     let subjects: Vec<Value> = workers.iter().map(user).collect();
     let binding = |kind: &str| json!({"roleRef": {"apiGroup": RBAC, "kind": kind, "name": NAME}, "subjects": subjects});
-    let rules =
-        [rule("networking.k8s.io", &["ingresses", "ingressclasses"], &[]), rule("", &["configmaps"], &[RECORD])];
+    let rules = [
+        rule("networking.k8s.io", &["ingresses", "ingressclasses"], &[]),
+        rule("", &["configmaps"], &OWN_CONFIG_MAPS),
+        rule("", &["namespaces"], &[]),
+        rule(GROUP, &Kind::ALL.map(Kind::plural), &[]),
+        rule("apiextensions.k8s.io", &["customresourcedefinitions"], &[]),
+    ];
     apply::<ClusterRole>(client, "", NAME, json!({"rules": rules})).await?;
     apply::<Namespace>(client, "", COPIES, json!({})).await?;
-    apply::<Role>(client, COPIES, NAME, json!({"rules": [rule("", &["secrets"], &[])]})).await?;
+    apply::<Role>(client, COPIES, NAME, json!({"rules": [rule("", &["secrets", "configmaps"], &[])]})).await?;
     apply::<RoleBinding>(client, COPIES, NAME, binding(Role::KIND)).await?;
     apply::<ClusterRoleBinding>(client, "", NAME, binding(ClusterRole::KIND)).await
 }
 
-/// Makes the copies equal to the plan's certificates. One that is rejected does not hold up the rest.
-pub async fn copy_certificates(client: &Client, secrets: &Informer<Secret>, plan: &Plan) -> Result<(), Error> {
-    let wanted: BTreeMap<String, &Key> = plan.secrets.iter().map(|key| (copy_name(key), key)).collect();
-    let mut results = Vec::new();
-    for (name, key) in &wanted {
-        let pem = &plan.routing.certificates[&key.to_string()];
-        let mut copy = Secret {
-            metadata: ObjectMeta::named(COPIES, name),
-            type_: api_types::core::SecretType::TLS,
-            data: [("tls.crt", pem.chain.as_str()), ("tls.key", pem.key.as_str())].into(),
-            ..Secret::default()
+/// The caches of the copies.
+pub struct Copies {
+    secrets: Informer<Secret>,
+    config_maps: Informer<ConfigMap>,
+}
+
+impl Copies {
+    pub async fn new(client: &Client) -> Self {
+        let all = || Selection::all().namespace(COPIES);
+        let copies = Self {
+            secrets: Informer::start(client.clone(), all()),
+            config_maps: Informer::start(client.clone(), all()),
         };
-        copy.metadata.annotations.insert("rudder.io/copy-of", key.to_string());
-        let written = match secrets.get(COPIES, name) {
-            Some(existing) if existing.data == copy.data => continue,
-            Some(_) => client.api().update(&copy).await,
-            None => client.api().create(&copy).await,
+        tokio::join!(copies.secrets.synced(), copies.config_maps.synced());
+        copies
+    }
+
+    /// Makes the copies equal to what a plan uses. One that is rejected does not hold up the rest.
+    pub async fn write(&self, client: &Client, used: Used) -> Result<(), Error> {
+        let (secrets, config_maps) = copies_of(used);
+        let secrets = write(client, &self.secrets, secrets, |a, b| a.data == b.data).await;
+        let is_same = |a: &ConfigMap, b: &ConfigMap| (&a.data, &a.binary_data) == (&b.data, &b.binary_data);
+        secrets.and(write(client, &self.config_maps, config_maps, is_same).await)
+    }
+}
+
+fn copies_of(used: Used) -> (Vec<Secret>, Vec<ConfigMap>) {
+    let metadata = |name: fn(&Key) -> String, key: &Key| {
+        let mut metadata = ObjectMeta::named(COPIES, &name(key));
+        metadata.annotations.insert(COPY_OF, key.to_string());
+        metadata
+    };
+    let certificates = used.certificates.iter().map(|(key, checked)| Secret {
+        metadata: metadata(copy_name, key),
+        type_: SecretType::TLS,
+        data: [("tls.crt", checked.pem.chain.as_str()), ("tls.key", checked.pem.key.as_str())].into(),
+        ..Secret::default()
+    });
+    let secrets = used.secrets.iter().map(|secret| {
+        let mut data = secret.data.clone();
+        // A Secret that is read for its `ca.crt` often has the authority's key too.
+        data.remove("tls.key");
+        Secret { metadata: metadata(data_copy_name, &Key::from_object(&**secret)), data, ..Secret::default() }
+    });
+    let config_maps = used.config_maps.iter().map(|map| ConfigMap {
+        metadata: metadata(data_copy_name, &Key::from_object(&**map)),
+        data: map.data.clone(),
+        binary_data: map.binary_data.clone(),
+        ..ConfigMap::default()
+    });
+    (certificates.chain(secrets).collect(), config_maps.collect())
+}
+
+async fn write<K: BuiltIn>(
+    client: &Client,
+    cache: &Informer<K>,
+    wanted: Vec<K>,
+    is_same: impl Fn(&K, &K) -> bool,
+) -> Result<(), Error> {
+    let wanted: BTreeMap<&str, &K> = wanted.iter().map(|copy| (copy.name(), copy)).collect();
+    let mut results = Vec::new();
+    for (name, copy) in &wanted {
+        let written = match cache.get(COPIES, name) {
+            Some(existing) if is_same(&existing, copy) => continue,
+            Some(_) => client.api().update(*copy).await,
+            None => client.api().create(*copy).await,
         };
         if let Ok(written) = &written {
-            secrets.reached(written.resource_version()).await;
+            cache.reached(written.resource_version()).await;
         }
         results.push(written.map(drop));
     }
-    for copy in secrets.list(COPIES).iter().filter(|copy| !wanted.contains_key(copy.name())) {
-        results.push(delete::<Secret>(client, COPIES, copy.name()).await);
+    // Every namespace also has the ConfigMap `kube-root-ca.crt`.
+    for copy in cache.list(COPIES) {
+        if copy.annotation(COPY_OF).is_some() && !wanted.contains_key(copy.name()) {
+            results.push(delete::<K>(client, COPIES, copy.name()).await);
+        }
     }
     results.into_iter().collect()
 }
 
-/// Deletes all copies.
-pub async fn remove_certificates(client: &Client) -> Result<(), Error> {
-    for copy in client.api::<Secret>().list(&api_client::Selection::all().namespace(COPIES)).await? {
-        client.api::<Secret>().delete(COPIES, copy.name(), &DeleteOptions::default()).await?;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_has_neither_an_authoritys_key_nor_the_originals_annotations() {
+        let mut secret = Secret {
+            metadata: ObjectMeta::named("a", "ca"),
+            type_: SecretType::TLS,
+            data: [("ca.crt", "public"), ("tls.key", "private")].into(),
+            ..Secret::default()
+        };
+        secret.metadata.annotations.insert("kubectl.kubernetes.io/last-applied-configuration", "private");
+        let (copies, _) = copies_of(Used { secrets: vec![secret.into()], ..Used::default() });
+        assert_eq!(copies[0].data, [("ca.crt", "public")].into());
+        assert_eq!((copies[0].metadata.annotations.len(), copies[0].annotation(COPY_OF)), (1, Some("a/ca")));
     }
-    Ok(())
 }

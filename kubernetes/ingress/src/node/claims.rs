@@ -1,12 +1,16 @@
 //! Services and pods that have port 80 or 443 of a node. The kernel redirects their traffic before it reaches a
 //! listener, so a successful `bind` does not show them.
 
+use api_client::Informer;
 use api_types::{
-    ApiObject as _,
+    ApiObject as _, Str,
     core::{Node, Pod, Protocol, Service, ServiceType},
 };
 
-use crate::{PORTS, objects::NODE_STATE};
+use crate::{
+    PORTS,
+    objects::{NODE_STATE, SERVING},
+};
 
 fn is_ours(protocol: &Protocol, port: i32) -> bool {
     *protocol == Protocol::TCP && PORTS.map(i32::from).contains(&port)
@@ -18,11 +22,28 @@ pub fn service_port(service: &Service) -> Option<i32> {
     service.spec.ports.iter().find(|port| is_external && is_ours(&port.protocol, port.port)).map(|port| port.port)
 }
 
-pub fn by_service(service: &Service, node: &Node) -> Option<String> {
+/// Describes a pod or Service that has one of the ports on this node.
+pub fn first(node: &Node, pods: &Informer<Pod>, services: &Informer<Service>) -> Option<String> {
+    const HAS_PORT: &str = "has-port";
+    fn index(service: &Service) -> Vec<Str> {
+        service_port(service).map(|_| HAS_PORT.into()).into_iter().collect()
+    }
+    let of_pod = pods.list("").iter().find_map(|pod| by_pod(pod));
+    of_pod.or_else(|| services.by_index(index, HAS_PORT).iter().find_map(|service| by_service(service, node)))
+}
+
+fn by_service(service: &Service, node: &Node) -> Option<String> {
     let port = service_port(service)?;
     let claim = format!("the Service {}/{} has port {port}", service.namespace(), service.name());
     let balanced = &service.status.load_balancer.ingress;
-    let mut addresses = balanced.iter().map(|it| &it.ip).chain(&service.spec.external_ips).filter_map(|ip| ip.addr());
+    // The built-in load balancer withdraws a serving node's address from a Service that has changed its port to ours.
+    let is_withdrawn = node.annotation(NODE_STATE) == Some(SERVING) && service.spec.load_balancer_class.is_none();
+    let mut addresses = balanced
+        .iter()
+        .filter(|_| !is_withdrawn)
+        .map(|it| &it.ip)
+        .chain(&service.spec.external_ips)
+        .filter_map(|ip| ip.addr());
     let is_on_node =
         addresses.any(|address| node.status.addresses.iter().any(|own| own.address.parse() == Ok(address)));
     // A load balancer has no address while its nodes or pods restart, and must get its port back afterwards.
@@ -34,4 +55,29 @@ pub fn by_pod(pod: &Pod) -> Option<String> {
     let mut ports = pod.spec.containers.iter().chain(&pod.spec.init_containers).flat_map(|container| &container.ports);
     let port = ports.find(|port| is_ours(&port.protocol, port.host_port)).filter(|_| !pod.is_terminal())?;
     Some(format!("the pod {}/{} has port {}", pod.namespace(), pod.name(), port.host_port))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::plan::fixture::decode;
+
+    #[test]
+    fn a_load_balancer_keeps_its_port_but_does_not_stop_a_serving_proxy() {
+        const CLAIM: &str = "the Service a/web has port 80";
+        let claims = |state: &str, addresses: &[&str]| {
+            let status = json!({"addresses": [{"type": "InternalIP", "address": "10.0.0.1"}]});
+            let node = decode(&json!({"metadata": {"annotations": {NODE_STATE: state}}, "status": status}));
+            let service = decode(&json!({
+                "metadata": {"namespace": "a", "name": "web"},
+                "spec": {"type": "LoadBalancer", "ports": [{"port": 80, "protocol": "TCP"}]},
+                "status": {"loadBalancer": {"ingress": Vec::from_iter(addresses.iter().map(|ip| json!({"ip": ip})))}},
+            }));
+            by_service(&service, &node).is_some_and(|claim| claim == CLAIM)
+        };
+        assert!(claims("", &["10.0.0.1"]) && claims(CLAIM, &[]));
+        assert!(!claims(SERVING, &["10.0.0.1"]) && !claims("", &[]) && !claims("", &["10.0.0.2"]));
+    }
 }

@@ -1,70 +1,164 @@
-//! `rudder`'s end of the connection to the proxy process.
+//! `rudder`'s end of the proxy process: it starts and ends it, and leaves ports 80 and 443 to whoever else has them.
 
-use std::{io, process::Stdio, time::Duration};
-
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::UnixStream,
-    process::Command,
-    time::timeout,
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    process::Stdio,
+    time::Duration,
 };
 
-use crate::{config::Update, process};
+use tokio::{
+    io::AsyncWriteExt as _,
+    net::UnixStream,
+    process::Command,
+    time::{Instant, sleep, timeout},
+};
+
+use super::backends::Backends;
+use crate::{
+    PORTS,
+    config::{Config, Frontend, Update},
+    objects::SERVING,
+    process::{self, Feed},
+};
 
 /// A process that takes longer is replaced.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the ports must stay free after another program had them. It may only be restarting.
+const FREE_FOR: Duration = Duration::from_secs(10);
+/// The same if it had them before this start. After a reboot it may start much later than we do.
+const FREE_FOR_AFTER_START: Duration = Duration::from_secs(300);
+
+/// What a node reports about its proxy.
+#[derive(Default)]
+pub struct State {
+    /// [`SERVING`], or why ports 80 and 443 are not served. `None` if nothing uses them.
+    pub summary: Option<String>,
+    pub ports: BTreeSet<u16>,
+    /// Whether a port is missing that may become free.
+    pub needs_retry: bool,
+}
 
 pub struct Link {
-    stream: UnixStream,
-    /// What the process has been told.
-    sent: Update,
+    /// The last plan's. Its backends are in [`Backends`], and its frontends are those that the process was told.
+    config: Config,
+    frontends: BTreeMap<u16, Frontend>,
+    feed: Option<Feed>,
+    /// Whether a process, if there is one, may have ports 80 and 443.
+    may_have_ports: bool,
+    /// Until when those ports are left to another program, and the error that said that it had them.
+    taken: Option<(Instant, String)>,
 }
 
 async fn in_time<T>(operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    // A process that hangs gives no sign.
     timeout(TIMEOUT, operation).await.map_err(|_| io::Error::other("the proxy process does not respond"))?
 }
 
 impl Link {
-    /// Whether a process of any release has the ports.
-    pub async fn has_process() -> io::Result<bool> {
-        Ok(UnixStream::connect(process::socket_path()?).await.is_ok())
-    }
-
-    /// Connects to the process if it runs this program, and otherwise starts one with this configuration.
-    pub async fn open(config: &Update) -> io::Result<Self> {
-        if let Ok(link) = in_time(Self::connect()).await {
-            return Ok(link);
+    /// `earlier` is the summary from before this start.
+    pub fn new(earlier: Option<&str>) -> Self {
+        let taken = earlier.filter(|state| state.starts_with(process::IN_USE));
+        Self {
+            config: Config::default(),
+            frontends: BTreeMap::new(),
+            feed: None,
+            may_have_ports: taken.is_none(),
+            taken: taken.map(|cause| (Instant::now() + FREE_FOR_AFTER_START, cause.to_owned())),
         }
-        in_time(start(config)).await?;
-        in_time(Self::connect()).await
     }
 
-    async fn connect() -> io::Result<Self> {
-        let mut stream = UnixStream::connect(process::socket_path()?).await?;
-        stream.write_all(process::feed_command()?.as_bytes()).await?;
-        stream.read_u8().await?;
-        Ok(Self { stream, sent: Update::default() })
+    /// Takes a new plan's configuration. The result must be passed to [`Self::apply`].
+    pub fn replace(&mut self, mut config: Config) -> Update {
+        self.frontends = std::mem::replace(&mut config.frontends, self.config.frontends.clone());
+        let update = Update::between(&self.config, &config);
+        self.config = config;
+        update
     }
 
-    /// Sends the parts of a whole configuration that have changed.
-    pub async fn send(&mut self, config: &Update) -> io::Result<()> {
-        let changed = Update {
-            routing: config.routing.as_ref().filter(|_| config.routing != self.sent.routing).cloned(),
-            backends: config.backends.as_ref().filter(|_| config.backends != self.sent.backends).cloned(),
+    /// Brings the process up to date. `claim` names a pod or Service that has port 80 or 443.
+    pub async fn apply(&mut self, update: Update, backends: &Backends, claim: Option<String>) -> State {
+        self.try_apply(update, backends, claim).await.unwrap_or_else(|error| {
+            self.feed = None;
+            State { summary: Some(error.to_string()), ports: BTreeSet::new(), needs_retry: true }
+        })
+    }
+
+    async fn try_apply(&mut self, mut update: Update, backends: &Backends, claim: Option<String>) -> io::Result<State> {
+        let wants_ports = self.frontends.contains_key(&PORTS[0]);
+        let taken = if wants_ports && claim.is_none() { self.check_ports().await? } else { None };
+        let mut state = State { needs_retry: taken.is_some(), summary: claim.or(taken), ..State::default() };
+        self.may_have_ports = wants_ports && state.summary.is_none();
+        state.summary = wants_ports.then(|| state.summary.unwrap_or_else(|| SERVING.to_owned()));
+
+        let mut frontends = self.frontends.clone();
+        frontends.retain(|port, _| self.may_have_ports || !PORTS.contains(port));
+        let closed =
+            self.config.frontends.keys().filter(|port| !frontends.contains_key(port)).map(|port| (*port, None));
+        let opened = frontends.iter().filter(|(port, frontend)| self.config.frontends.get(port) != Some(frontend));
+        update.frontends = closed.chain(opened.map(|(port, frontend)| (*port, Some(*frontend)))).collect();
+        self.config.frontends = frontends;
+        if self.config.frontends.is_empty() {
+            self.feed = None;
+            return super::remove().await.map(|()| state);
+        }
+
+        let feed = match &mut self.feed {
+            Some(feed) => feed,
+            none => {
+                update = Update::complete(&self.config);
+                update.backends = backends.resolved.iter().map(|(name, it)| (name.clone(), Some(it.clone()))).collect();
+                none.insert(open(&update).await?)
+            }
         };
-        if changed.routing.is_some() || changed.backends.is_some() {
-            let mut line = serde_json::to_vec(&changed)?;
-            line.push(b'\n');
-            in_time(self.stream.write_all(&line)).await?;
-            self.sent.routing = changed.routing.or(self.sent.routing.take());
-            self.sent.backends = changed.backends.or(self.sent.backends.take());
+        let unavailable = in_time(feed.update(&update)).await?;
+        state.ports = self.config.frontends.keys().copied().filter(|port| !unavailable.contains_key(port)).collect();
+        state.needs_retry |= !unavailable.is_empty();
+        if let Some(error) = PORTS.iter().find_map(|port| unavailable.get(port)) {
+            // The retry closes the other one of the two.
+            (self.may_have_ports, self.taken) = (false, Some((Instant::now() + FREE_FOR, error.to_string())));
+            state.summary = Some(error.to_string());
         }
-        Ok(())
+        Ok(state)
     }
 
-    pub async fn closed(&mut self) {
-        let _ = self.stream.read_u8().await;
+    /// Returns why ports 80 and 443 are left to another program.
+    async fn check_ports(&mut self) -> io::Result<Option<String>> {
+        // The process may be of any release.
+        if self.may_have_ports && (self.feed.is_some() || UnixStream::connect(process::socket_path()?).await.is_ok()) {
+            return Ok(None);
+        }
+        if let Err(error) = process::check_ports() {
+            self.taken = Some((Instant::now() + FREE_FOR, error.to_string()));
+        }
+        Ok(self.taken.clone().filter(|(until, _)| Instant::now() < *until).map(|(_, cause)| cause))
     }
+
+    /// Returns the process's metrics in Prometheus's text format.
+    pub async fn metrics(&mut self) -> io::Result<String> {
+        let mut feed = self.feed.take().ok_or_else(|| io::Error::other("no proxy process is running"))?;
+        let snapshot = in_time(feed.metrics()).await?;
+        self.feed = Some(feed);
+        Ok(snapshot.to_string())
+    }
+
+    /// Waits for the end of a running process.
+    pub async fn ended(&mut self) {
+        let Some(feed) = &mut self.feed else { return std::future::pending().await };
+        feed.closed().await;
+        // The kernel closes the process's ports a moment later, which gives no event.
+        sleep(Duration::from_millis(200)).await;
+        self.feed = None;
+    }
+}
+
+/// Connects to the process if it runs this program, and otherwise starts one with this configuration.
+async fn open(config: &Update) -> io::Result<Feed> {
+    if let Ok(feed) = in_time(Feed::connect()).await {
+        return Ok(feed);
+    }
+    in_time(start(config)).await?;
+    in_time(Feed::connect()).await
 }
 
 async fn start(config: &Update) -> io::Result<()> {

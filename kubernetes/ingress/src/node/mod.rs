@@ -1,12 +1,16 @@
-//! Keeps a node's proxy process running and up to date while the node is chosen, an Ingress of ours exists, and nothing
-//! else has the ports.
+//! Keeps a node's proxy process running and up to date while the node is chosen, and an Ingress or a Gateway of
+//! ours needs a port.
 
+mod backends;
 pub(crate) mod claims;
 mod link;
 
-use std::{collections::HashSet, convert::Infallible, io, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, io, sync::Arc, time::Duration};
 
-use api_client::{Client, Key, Patch, Selection};
+use api_client::{
+    Client, Delta, Key, Patch, Selection,
+    metrics::{Pages, Registration},
+};
 use api_types::{
     ApiObject as _, Str,
     core::{Node, Pod, Service},
@@ -14,29 +18,40 @@ use api_types::{
 };
 use futures::future::BoxFuture;
 use serde_json::json;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{sleep, timeout},
+};
 use tracing::{info, warn};
 
-use self::link::Link;
+use self::{
+    backends::Backends,
+    link::{Link, State},
+};
 use crate::{
     config::Update,
-    objects::{Ingresses, NODE_STATE, SERVING, Sources, Watched, is_chosen},
-    plan::{Plan, backends},
+    objects::{NODE_PORTS, NODE_STATE, Objects, SERVING, Sources, Watched, is_chosen},
     process,
 };
 
 /// No event says that a port has become free or that the API is back, so both are polled.
 const RETRY: Duration = Duration::from_secs(1);
-/// How long the ports must stay free after another program had them. It may only be restarting.
-const FREE_FOR: Duration = Duration::from_secs(10);
-/// The same if it had them before this start. After a reboot it may start much later than we do.
-const FREE_FOR_AFTER_START: Duration = Duration::from_secs(300);
 /// The state's patch must not hold up changes of endpoints for long.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs until it is dropped, which leaves the process running. `client` has the node's identity. On a server, `reader`
 /// may read all Secrets; a worker has none, and reads the controller's copies.
 pub fn run(client: Client, reader: Option<Client>, name: String) -> BoxFuture<'static, io::Result<Infallible>> {
+    run_with_metrics(client, reader, name, Pages::default())
+}
+
+/// Like [`run`], and adds the page `ingress` while a proxy is needed.
+pub fn run_with_metrics(
+    client: Client,
+    reader: Option<Client>,
+    name: String,
+    pages: Pages,
+) -> BoxFuture<'static, io::Result<Infallible>> {
     Box::pin(async move {
         let mut own = OwnNode::new(client, name).await;
         loop {
@@ -44,7 +59,7 @@ pub fn run(client: Client, reader: Option<Client>, name: String) -> BoxFuture<'s
             if own.is_chosen() {
                 // A worker's informers may never sync once it has lost its permissions.
                 tokio::select! {
-                    Err(error) = serve_when_needed(&mut own, reader.as_ref()) => return Err(error),
+                    Err(error) = serve_when_needed(&mut own, reader.as_ref(), &pages) => return Err(error),
                     () = until_chosen(&mut is_chosen, false) => {}
                 }
             }
@@ -98,18 +113,22 @@ impl OwnNode {
     }
 
     /// Returns whether the Node has this state now.
-    async fn report(&self, state: Option<&str>) -> bool {
-        if self.get().is_none_or(|node| node.annotation(NODE_STATE) == state) {
+    async fn report(&self, state: &State) -> bool {
+        let ports = Vec::from_iter(state.ports.iter().map(u16::to_string)).join(",");
+        let (state, ports) = (state.summary.as_deref(), Some(&*ports).filter(|ports| !ports.is_empty()));
+        let Some(node) = self.get() else { return true };
+        let is_new = node.annotation(NODE_STATE) != state;
+        if !is_new && node.annotation(NODE_PORTS) == ports {
             return true;
         }
-        let patch = Patch::Merge(json!({"metadata": {"annotations": {NODE_STATE: state}}}));
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {NODE_STATE: state, NODE_PORTS: ports}}}));
         let report = async {
             let node = self.client.api::<Node>().patch("", &self.name, &patch).await.ok()?;
             self.node.cache.reached(node.resource_version()).await;
             Some(())
         };
         let is_reported = matches!(timeout(REPORT_TIMEOUT, report).await, Ok(Some(())));
-        match state {
+        match state.filter(|_| is_new) {
             Some(SERVING) if is_reported => info!("serving Ingresses on ports 80 and 443"),
             Some(cause) if is_reported => warn!("cannot serve Ingresses: {cause}"),
             _ => {}
@@ -118,7 +137,8 @@ impl OwnNode {
     }
 
     async fn withdraw(&self) {
-        while !self.report(None).await {
+        while !self.report(&State::default()).await {
+            // No event says that the API server is back.
             sleep(RETRY).await;
         }
     }
@@ -130,116 +150,99 @@ impl OwnNode {
     }
 }
 
-async fn serve_when_needed(own: &mut OwnNode, reader: Option<&Client>) -> io::Result<Infallible> {
-    let mut ingresses = Ingresses::new(&own.client).await;
+async fn serve_when_needed(own: &mut OwnNode, reader: Option<&Client>, pages: &Pages) -> io::Result<Infallible> {
+    let (has_copies, reader) = (reader.is_none(), reader.unwrap_or(&own.client).clone());
+    let mut objects = Objects::new(&own.client, &reader).await;
     loop {
-        if ingresses.ours().is_empty() {
+        if objects.is_used() {
+            let sources = Sources::new(&reader, own.client.informer(), has_copies).await;
+            serve(own, &mut objects, sources, pages).await;
+        } else {
             tokio::select! {
                 Err(error) = own.stay_off() => return Err(error),
-                () = ingresses.changed() => {}
+                () = objects.changed(false) => {}
             }
-        } else {
-            let sources = Sources::new(reader.unwrap_or(&own.client), reader.is_none()).await;
-            serve(own, &mut ingresses, sources).await?;
         }
     }
 }
 
-/// Returns when no Ingress is left.
-async fn serve(own: &mut OwnNode, ingresses: &mut Ingresses, mut sources: Sources) -> io::Result<()> {
+/// Returns when no Ingress and no Gateway is left.
+async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, pages: &Pages) {
     let (mut services, mut slices, mut pods) = tokio::join!(
         Watched::<Service>::new(own.client.informer()),
         Watched::<EndpointSlice>::new(own.client.informer()),
         Watched::<Pod>::selected(&own.client, Selection::all().fields(format!("spec.nodeName={}", own.name))),
     );
-    let earlier = own.get().and_then(|node| node.annotation(NODE_STATE).map(str::to_owned));
-    let taken = earlier.filter(|state| state.starts_with(process::IN_USE));
-    let mut proxy = Proxy { link: None, taken: taken.map(|cause| (Instant::now() + FREE_FOR_AFTER_START, cause)) };
-    while !ingresses.ours().is_empty() {
-        let mut plan = sources.plan(ingresses);
-        let mut config = Update { routing: Some(std::mem::take(&mut plan.routing)), backends: None };
-        let used: HashSet<&Key> = plan.ports.values().map(|port| &port.service).collect();
-        let is_used = |slice: &EndpointSlice| service_of(slice).is_some_and(|service| used.contains(&service));
-        loop {
-            resolve(&plan, &services, &slices, &mut config);
-            let claim = pods.cache.list("").iter().find_map(|pod| claims::by_pod(pod)).or_else(|| {
-                let node = own.get()?;
-                services.cache.list("").iter().find_map(|service| claims::by_service(service, &node))
-            });
-            let state = match claim {
-                Some(claim) => proxy.stop().await.map(|()| claim)?,
-                None => proxy.apply(&config).await.map_or_else(|error| error.to_string(), |()| SERVING.to_owned()),
-            };
-            let is_settled = own.report(Some(&state)).await && state == SERVING;
-            tokio::select! {
-                () = ingresses.changed() => break,
-                () = sources.changed() => break,
-                () = slices.changed_where(is_used) => {}
-                () = services.changed() => {}
-                () = pods.changed_where(|pod| claims::by_pod(pod).is_some()) => {}
-                () = own.node.changed() => {}
-                () = proxy.ended() => {}
-                () = sleep(RETRY), if !is_settled => {}
+    let (service_cache, slice_cache) = (services.cache.clone(), slices.cache.clone());
+    let read = |key: &Key| (service_cache.by_key(key), slice_cache.by_index(by_service, &key.to_string()));
+    let (_page, mut scrapes) = register(pages);
+    let mut link = Link::new(own.get().as_ref().and_then(|node| node.annotation(NODE_STATE)));
+    let mut backends = Backends::default();
+    let (mut needs_plan, mut has_plan, mut changed) = (true, false, BTreeSet::new());
+    loop {
+        let mut update = Update::default();
+        if std::mem::take(&mut needs_plan) {
+            if !objects.is_used() {
+                return;
+            }
+            // Without a plan the last one stays, also one that the process has from before this start.
+            if let Some(plan) = sources.plan(objects) {
+                update = link.replace(plan.config);
+                update.backends = backends.replace(plan.backends, &read);
+                has_plan = true;
             }
         }
+        update.backends.extend(backends.refresh(std::mem::take(&mut changed), &read));
+        let mut needs_retry = false;
+        if has_plan {
+            let claim = own.get().and_then(|node| claims::first(&node, &pods.cache, &service_cache));
+            let state = link.apply(update, &backends, claim).await;
+            needs_retry = !own.report(&state).await || state.needs_retry;
+        }
+        let used_slices = async {
+            loop {
+                let deltas = slices.changes().await;
+                let owners = deltas.iter().flat_map(Delta::states).filter_map(service_of);
+                let used: Vec<Key> = owners.filter(|service| backends.uses(service)).collect();
+                if !used.is_empty() {
+                    return used;
+                }
+            }
+        };
+        tokio::select! {
+            () = objects.changed(false) => needs_plan = true,
+            () = sources.changed() => needs_plan = true,
+            used = used_slices => changed.extend(used),
+            deltas = services.changes() => changed.extend(deltas.iter().map(Delta::key).filter(|key| backends.uses(key))),
+            () = pods.changed_where(|pod| claims::by_pod(pod).is_some()) => {}
+            () = own.node.changed() => {}
+            () = link.ended() => {}
+            Some(scrape) = scrapes.recv() => drop(scrape.send(link.metrics().await)),
+            // No event says that a port has become free, or that the API server is back.
+            () = sleep(RETRY), if needs_retry => {}
+        }
     }
-    Ok(())
+}
+
+type Scrape = oneshot::Sender<io::Result<String>>;
+
+/// Registers the metrics page. Scrapes wait their turn, since they use the connection that carries the updates.
+fn register(pages: &Pages) -> (Registration, mpsc::Receiver<Scrape>) {
+    let (scrapes, receiver) = mpsc::channel(1);
+    let page = pages.register("ingress", move || {
+        let (scrapes, (scrape, text)) = (scrapes.clone(), oneshot::channel());
+        async move {
+            scrapes.send(scrape).await.map_err(|_| "no proxy process is running")?;
+            Ok(text.await??)
+        }
+    });
+    (page, receiver)
 }
 
 fn service_of(slice: &EndpointSlice) -> Option<Key> {
     Some(Key::new(slice.namespace(), slice.label("kubernetes.io/service-name")?))
 }
 
-fn resolve(plan: &Plan, services: &Watched<Service>, slices: &Watched<EndpointSlice>, config: &mut Update) {
-    fn by_service(slice: &EndpointSlice) -> Vec<Str> {
-        service_of(slice).iter().map(|service| service.to_string().into()).collect()
-    }
-    let read = |key: &Key| Some((services.cache.by_key(key)?, slices.cache.by_index(by_service, &key.to_string())));
-    config.backends = Some(backends::resolve(&plan.ports, read));
-}
-
-struct Proxy {
-    link: Option<Link>,
-    /// Until when the ports are left to another program, and the error that said that it had them.
-    taken: Option<(Instant, String)>,
-}
-
-impl Proxy {
-    async fn apply(&mut self, config: &Update) -> io::Result<()> {
-        let mut link = match self.link.take() {
-            Some(link) => link,
-            None => {
-                if !Link::has_process().await? {
-                    self.check_ports()?;
-                }
-                Link::open(config).await?
-            }
-        };
-        link.send(config).await?;
-        self.link = Some(link);
-        Ok(())
-    }
-
-    fn check_ports(&mut self) -> io::Result<()> {
-        if let Err(error) = process::check_ports() {
-            self.taken = Some((Instant::now() + FREE_FOR, error.to_string()));
-        }
-        match &self.taken {
-            Some((until, cause)) if Instant::now() < *until => Err(io::Error::other(cause.clone())),
-            _ => Ok(()),
-        }
-    }
-
-    async fn stop(&mut self) -> io::Result<()> {
-        self.link = None;
-        remove().await
-    }
-
-    /// Waits for the end of a running process, and a moment longer, in which the kernel closes its ports.
-    async fn ended(&mut self) {
-        let Some(link) = &mut self.link else { return std::future::pending().await };
-        link.closed().await;
-        sleep(Duration::from_millis(200)).await;
-        self.link = None;
-    }
+fn by_service(slice: &EndpointSlice) -> Vec<Str> {
+    service_of(slice).iter().map(|service| service.to_string().into()).collect()
 }

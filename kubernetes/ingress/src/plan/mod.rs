@@ -1,150 +1,171 @@
-//! Turns Ingresses into the proxy's routing. A part that is wrong becomes a [`Problem`] and affects nothing else.
+//! Turns Ingresses and Gateways into the proxy's configuration. A part that is wrong becomes a [`Problem`] and affects
+//! nothing else.
+//!
+//! The controller and every node run the same function. Endpoints are not part of it: a plan only names its
+//! [`backends`], so that a change of pods costs no new plan.
+//!
+//! | module | what [`plan`] uses of it |
+//! |---|---|
+//! | [`ingress`] | `claims` of hosts; `add`, which makes the sites on ports 80 and 443; `is_restricted(&Ingress)` |
+//! | [`gateway`] | `claims` of shared Gateways; `add`, which makes sites, the other frontends and the `Outcome` |
+//! | [`acme`] | `add`, which gives those sites certificates and challenges, and makes the `Outcome` |
 
+pub mod acme;
 pub mod backends;
-pub mod class;
+#[cfg(test)]
+pub mod fixture;
+pub mod gateway;
+pub mod ingress;
 mod limits;
 pub mod owners;
-mod routes;
-#[cfg(test)]
-mod tests;
-mod tls;
+pub mod settings;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
 use api_client::Key;
 use api_types::{
-    ApiObject as _,
-    networking::{Ingress, IngressClass},
+    ApiObject,
+    core::{ConfigMap, Secret, Service},
+    networking::Ingress,
 };
 
-use self::{
-    backends::ServicePort,
-    owners::{DEFAULT_CERTIFICATE, Owners},
-};
+use self::{backends::Wanted, owners::Owners, settings::Settings};
 use crate::{
+    PORTS,
     certificate::Checked,
-    config::{ANY_HOST, Match, Route, Routing, Site, wildcard_of},
+    config::{Config, Frontend, Transport},
 };
 
+/// The ConfigMap in `kube-system` with the load balancers' addresses.
+pub const POOL: &str = "rudder-load-balancer";
+
+/// Objects by key. What is asked for is watched, and Secrets and ConfigMaps are copied to the workers, so ask only for
+/// what the referring object may use. `None` means missing: a plan for which something was not loaded is discarded.
+pub trait Lookup {
+    /// A Secret of the type `kubernetes.io/tls`.
+    fn certificate(&self, key: &Key) -> Option<Arc<Checked>>;
+    /// A Secret of any type. A worker's copy has only `data`, without `tls.key`.
+    fn secret(&self, key: &Key) -> Option<Arc<Secret>>;
+    /// A worker's copy has only `data` and `binaryData`.
+    fn config_map(&self, key: &Key) -> Option<Arc<ConfigMap>>;
+    fn service(&self, key: &Key) -> Option<Arc<Service>>;
+    /// A Namespace's metadata, for its labels.
+    fn namespace(&self, name: &str) -> Option<Arc<dyn ApiObject>>;
+}
+
+#[derive(Clone, Copy)]
 pub struct Input<'a> {
     /// Those of our classes, the oldest first.
     pub ingresses: &'a [Arc<Ingress>],
-    /// The built-in IngressClass.
-    pub class: Option<&'a IngressClass>,
+    pub gateways: &'a gateway::Objects,
+    pub settings: &'a Settings,
     /// [`Owners::record`] of an earlier plan.
     pub record: &'a str,
-    pub secret: &'a dyn Fn(&Key) -> Option<Arc<Checked>>,
+    /// Whether a cloud provider manages the nodes.
+    pub has_cloud: bool,
+    pub lookup: &'a dyn Lookup,
+}
+
+impl Input<'_> {
+    /// Whether load balancers get addresses of their own, from the pool or a cloud.
+    pub fn has_balancer_addresses(&self) -> bool {
+        let pool = || self.lookup.config_map(&Key::new(settings::NAMESPACE, POOL));
+        self.has_cloud
+            || pool().is_some_and(|pool| pool.data.get_str("addresses").is_some_and(|it| !it.trim().is_empty()))
+    }
 }
 
 #[derive(Default)]
 pub struct Plan {
-    pub routing: Routing,
+    /// Without `backends`. The frontends of ports 80 and 443 are added last, both or none.
+    pub config: Config,
     /// By the name that routes use.
-    pub ports: BTreeMap<String, ServicePort>,
-    /// The Secrets of the certificates in `routing`.
-    pub secrets: BTreeSet<Key>,
+    pub backends: BTreeMap<String, Wanted>,
     /// The Ingresses that have a route.
     pub served: BTreeSet<Key>,
     pub record: String,
     pub problems: Vec<Problem>,
+    pub gateway: gateway::Outcome,
+    pub acme: acme::Outcome,
 }
 
-/// A Warning event for an Ingress.
+/// The object that an event is about.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Subject {
+    pub api_version: String,
+    pub kind: String,
+    pub key: Key,
+    pub uid: String,
+}
+
+impl<K: ApiObject> From<&K> for Subject {
+    fn from(object: &K) -> Self {
+        let (api_version, kind) = (object.api_version().into(), object.kind().into());
+        Self { api_version, kind, key: Key::from_object(object), uid: object.uid().into() }
+    }
+}
+
+/// A Warning event.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Problem {
-    pub ingress: Key,
+    pub subject: Subject,
     pub reason: &'static str,
     pub message: String,
 }
 
 impl Plan {
-    fn warn(&mut self, ingress: &Ingress, reason: &'static str, message: String) {
-        self.problems.push(Problem { ingress: Key::from_object(ingress), reason, message });
+    pub fn warn(&mut self, subject: impl Into<Subject>, reason: &'static str, message: String) {
+        self.problems.push(Problem { subject: subject.into(), reason, message });
+    }
+
+    /// Returns the name for a target. See [`Wanted::check`] for whether it can work.
+    pub fn backend(&mut self, wanted: Wanted) -> String {
+        let name = wanted.name();
+        if !self.backends.contains_key(&name) {
+            self.backends.insert(name.clone(), wanted);
+        }
+        name
+    }
+
+    /// Adds the certificate of a Secret, and returns its name.
+    pub fn certificate(&mut self, key: &Key, checked: &Checked) -> String {
+        let name = key.to_string();
+        self.config.certificates.entry(name.clone()).or_insert_with(|| checked.pem.clone());
+        name
+    }
+
+    /// Adds CA certificates under a name that says where they are from, and returns the name.
+    pub fn authority(&mut self, name: String, pem: &str) -> String {
+        self.config.authorities.entry(name.clone()).or_insert_with(|| pem.to_owned());
+        name
     }
 }
-
-/// What the Ingresses say about one host, each item with the Ingress that it is from.
-#[derive(Default)]
-struct Host<'a> {
-    routes: Vec<(&'a Ingress, Route)>,
-    /// The Ingress that has each path of `routes`.
-    paths: HashMap<Match, &'a Ingress>,
-    certificate: Option<(&'a Ingress, String)>,
-}
-
-type Hosts<'a> = BTreeMap<&'a str, Host<'a>>;
 
 pub fn plan(input: &Input<'_>) -> Plan {
     let mut plan = Plan::default();
-    let ingresses = limits::admit(input.ingresses, &mut plan);
-    let owners = Owners::new(&ingresses, input.record);
-    plan.record = owners.record();
-    // A host without a valid rule gets a site too, or its requests would go to another namespace's wildcard.
-    let mut hosts: Hosts<'_> = owners.hosts().map(|host| (host, Host::default())).collect();
-    // Owners come first, so that a namespace with which they share a host cannot displace their paths.
-    for is_owner in [true, false] {
-        for ingress in &ingresses {
-            for host in owners::hosts_of(ingress).chain([ANY_HOST]) {
-                if owners.owns(ingress, host) != is_owner {
-                    continue;
-                }
-                match owners.check(ingress, host) {
-                    Ok(()) => routes::add(ingress, host, hosts.entry(host).or_default(), &mut plan),
-                    Err(message) => plan.warn(ingress, "HostConflict", message),
-                }
-            }
-        }
-    }
-    for ingress in &ingresses {
-        routes::check_annotations(ingress, &mut plan);
-        tls::add(ingress, input, &owners, &mut hosts, &mut plan);
-    }
-    plan.routing.sites = hosts.keys().map(|host| (host.to_string(), site(host, &hosts, &owners))).collect();
+    plan.config.settings = input.settings.proxy.clone();
+    plan.problems.clone_from(&input.settings.problems);
+    let (admitted, refused) = limits::admit(input.ingresses, &mut plan);
 
-    let trusted = input.class.and_then(|class| class.annotation(class::TRUSTED_PROXIES)).unwrap_or_default();
-    for network in trusted.split([',', ' ', '\r', '\n']).filter(|network| !network.is_empty()) {
-        match network.parse::<ipnet::IpNet>().or_else(|_| network.parse::<std::net::IpAddr>().map(Into::into)) {
-            Ok(network) => plan.routing.trusted_proxies.push(network.to_string()),
-            Err(_) => input.ingresses.iter().for_each(|ingress| {
-                let message = format!("{} of the IngressClass: {network:?} is no network", class::TRUSTED_PROXIES);
-                plan.warn(ingress, "InvalidAnnotation", message);
-            }),
+    let mut claims = ingress::claims(&admitted);
+    claims.extend(ingress::claims(&refused).into_iter().map(|claim| owners::Claim { only_keeps: true, ..claim }));
+    claims.extend(gateway::claims(input));
+    let owners = Owners::new(claims, input.record);
+    plan.record = owners.record();
+
+    let input = &Input { ingresses: &admitted, ..*input };
+    ingress::add(input, &owners, &mut plan);
+    limits::guard(&refused, &mut plan);
+    gateway::add(input, &owners, &mut plan);
+    acme::add(input, &owners, &mut plan);
+
+    if !admitted.is_empty() || plan.config.sites.keys().any(|site| PORTS.contains(&site.port)) {
+        for (port, transport) in PORTS.into_iter().zip([Transport::Http, Transport::Tls]) {
+            plan.config.frontends.insert(port, Frontend { transport, public_port: port });
         }
     }
     plan
-}
-
-/// A host's own rules, then those of its wildcard and those without a host as far as its owner accepts them.
-fn site(name: &str, hosts: &Hosts<'_>, owners: &Owners<'_>) -> Site {
-    let wildcard = wildcard_of(name);
-    let names = [Some(name), wildcard.as_deref(), (name != ANY_HOST).then_some(ANY_HOST)];
-    let mut site = Site::default();
-    for (source, host) in names.into_iter().flatten().filter_map(|source| hosts.get_key_value(source)) {
-        let accepted = host.routes.iter().filter(|(ingress, _)| owners.check(ingress, name).is_ok());
-        let mut routes: Vec<Route> = accepted
-            .map(|(ingress, route)| {
-                let is_plain_only = name == ANY_HOST && owners.check(ingress, DEFAULT_CERTIFICATE).is_err();
-                Route { is_plain_only, ..route.clone() }
-            })
-            .collect();
-        routes.sort_by_key(|route| match &route.path {
-            Match::Exact(_) | Match::Default => 0,
-            Match::Prefix(prefix) | Match::Start(prefix) => usize::MAX - prefix.len(),
-        });
-        site.routes.extend(routes);
-        if let (None, Some((ingress, certificate))) = (&site.certificate, &host.certificate)
-            && (*source == name || owners.of(name).is_some_and(|owner| owners::shares(ingress, owner)))
-        {
-            site.certificate = Some(certificate.clone());
-        }
-    }
-    site.routes.sort_by_key(|route| route.path == Match::Default);
-    site
-}
-
-fn describe(ingress: &Ingress) -> String {
-    format!("the Ingress {}/{}", ingress.namespace(), ingress.name())
 }

@@ -1,14 +1,12 @@
-//! The namespace that each host belongs to.
+//! The namespace that each host on ports 80 and 443 belongs to.
 //!
-//! A free host goes to the oldest Ingress that names it. The result is recorded and holds for as long as the namespace
-//! names the host, since otherwise an older Ingress could take a host by an edit.
+//! A free host goes to the oldest Ingress or Gateway that names it. The result is recorded and holds for as long as the
+//! namespace names the host, since otherwise an older object could take a host by an edit.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, HashMap};
 
-use api_types::{ApiObject as _, networking::Ingress};
+use api_client::Key;
+use api_types::{ApiObject as _, Str, Time, networking::Ingress};
 
 use crate::config::{ANY_HOST, wildcard_of};
 
@@ -18,76 +16,153 @@ pub const SHARED_WITH: &str = "rudder.io/shared-with";
 /// Stands for the certificate of unknown hosts, which is owned like a host. No host has this name.
 pub const DEFAULT_CERTIFICATE: &str = "-";
 
-fn has_default_certificate(ingress: &Ingress) -> bool {
-    let rules = &ingress.spec.rules;
-    (rules.is_empty() || rules.iter().any(|rule| rule.host.is_empty()))
-        && ingress.spec.tls.iter().any(|tls| tls.hosts.is_empty() && !tls.secret_name.is_empty())
+/// An Ingress or a shared Gateway names a host.
+#[derive(Clone, Debug, Default)]
+pub struct Claim {
+    /// A name, a wildcard or [`DEFAULT_CERTIFICATE`].
+    pub host: String,
+    /// The Ingress or Gateway.
+    pub object: Key,
+    pub created: Option<Time>,
+    /// The value of [`SHARED_WITH`].
+    pub shared_with: Str,
+    /// A Gateway's wildcard stands for any number of labels.
+    pub is_gateway: bool,
+    /// Whether it keeps a recorded host for its namespace, but gets no new one.
+    pub only_keeps: bool,
 }
 
-/// The hosts in the rules and the TLS entries, each once.
-pub fn hosts_of(ingress: &Ingress) -> impl Iterator<Item = &str> {
-    let in_tls = ingress.spec.tls.iter().flat_map(|tls| &tls.hosts);
-    let hosts = ingress.spec.rules.iter().map(|rule| &rule.host).chain(in_tls);
-    hosts.filter_map(|host| host.non_empty()).collect::<BTreeSet<_>>().into_iter()
+impl Claim {
+    pub fn of_ingress(ingress: &Ingress, host: &str) -> Self {
+        Self {
+            host: host.to_owned(),
+            object: Key::from_object(ingress),
+            created: ingress.metadata.creation_timestamp,
+            shared_with: ingress.metadata.annotations.get(SHARED_WITH).cloned().unwrap_or_default(),
+            ..Self::default()
+        }
+    }
+}
+
+fn is_listed(guests: &str, namespace: &str) -> bool {
+    guests.split(',').map(str::trim).any(|guest| guest == "*" || guest == namespace)
 }
 
 pub fn shares(ingress: &Ingress, namespace: &str) -> bool {
-    let mut guests = ingress.annotation(SHARED_WITH).unwrap_or_default().split(',').map(str::trim);
-    ingress.namespace() == namespace || guests.any(|guest| guest == "*" || guest == namespace)
+    ingress.namespace() == namespace || ingress.annotation(SHARED_WITH).is_some_and(|it| is_listed(it, namespace))
 }
 
-/// For each host, the Ingresses of its owner that name it.
-pub struct Owners<'a>(BTreeMap<&'a str, Vec<&'a Ingress>>);
+/// What the claims of a host's namespace add up to.
+#[derive(Default)]
+struct Owner {
+    namespace: String,
+    /// The different values of [`SHARED_WITH`].
+    guests: Vec<Str>,
+    has_ingress: bool,
+    has_gateway: bool,
+}
 
-impl<'a> Owners<'a> {
-    pub fn new(ingresses: &'a [Arc<Ingress>], record: &str) -> Self {
+#[derive(Default)]
+pub struct Owners(BTreeMap<String, Owner>);
+
+impl Owners {
+    pub fn new(mut claims: Vec<Claim>, record: &str) -> Self {
         let recorded: HashMap<&str, &str> = record.lines().filter_map(|line| line.split_once(' ')).collect();
-        let claims = ingresses.iter().flat_map(|ingress| {
-            let default = has_default_certificate(ingress).then_some(DEFAULT_CERTIFICATE);
-            hosts_of(ingress).chain(default).map(move |host| (host, &**ingress))
-        });
+        claims.retain(|claim| claim.host != ANY_HOST);
+        claims.sort_by_key(|claim| claim.created);
         let (kept, new): (Vec<_>, Vec<_>) =
-            claims.partition(|(host, ingress)| recorded.get(host) == Some(&ingress.namespace()));
-        let mut owners = Self(BTreeMap::new());
-        for (host, ingress) in kept {
-            owners.0.entry(host).or_default().push(ingress);
-        }
-        for (host, ingress) in new {
-            if owners.of(host).map_or_else(|| owners.check(ingress, host).is_ok(), |it| it == ingress.namespace()) {
-                owners.0.entry(host).or_default().push(ingress);
+            claims.into_iter().partition(|claim| recorded.get(&*claim.host) == Some(&&*claim.object.namespace));
+        let mut owners = Self::default();
+        kept.into_iter().for_each(|claim| owners.grant(claim));
+        for claim in new {
+            let (namespace, host) = (&claim.object.namespace, &claim.host);
+            let is_free = || !claim.only_keeps && owners.check(namespace, host).is_ok();
+            if owners.of(host).map_or_else(is_free, |owner| owner == namespace) {
+                owners.grant(claim);
             }
         }
         owners
     }
 
+    fn grant(&mut self, claim: Claim) {
+        let owner = self.0.entry(claim.host).or_default();
+        owner.namespace = claim.object.namespace;
+        owner.has_gateway |= claim.is_gateway;
+        owner.has_ingress |= !claim.is_gateway;
+        // The annotation of an Ingress that is over a limit may be of any length.
+        if !claim.only_keeps && !claim.shared_with.is_empty() && !owner.guests.contains(&claim.shared_with) {
+            owner.guests.push(claim.shared_with);
+        }
+    }
+
     /// One line for each host, with its namespace.
     pub fn record(&self) -> String {
-        self.0.iter().map(|(host, ingresses)| format!("{host} {}\n", ingresses[0].namespace())).collect()
+        self.0.iter().flat_map(|(host, owner)| [host, " ", &owner.namespace, "\n"]).collect()
     }
 
-    pub fn hosts(&self) -> impl Iterator<Item = &'a str> {
-        self.0.keys().copied().filter(|host| *host != DEFAULT_CERTIFICATE)
+    /// The hosts that an Ingress of their owner names. No Gateway serves them.
+    pub fn ingress_hosts(&self) -> impl Iterator<Item = &str> {
+        let hosts = self.0.iter().filter(|(host, owner)| owner.has_ingress && *host != DEFAULT_CERTIFICATE);
+        hosts.map(|(host, _)| host.as_str())
     }
 
-    pub fn of(&self, host: &str) -> Option<&'a str> {
-        Some(self.0.get(host)?[0].namespace())
+    /// Whether the host is one of [`Self::ingress_hosts`].
+    pub fn has_ingress(&self, host: &str) -> bool {
+        self.0.get(host).is_some_and(|owner| owner.has_ingress)
+    }
+
+    pub fn of(&self, host: &str) -> Option<&str> {
+        Some(&self.0.get(host)?.namespace)
     }
 
     /// The rules without a host are everyone's.
-    pub fn owns(&self, ingress: &Ingress, host: &str) -> bool {
-        host == ANY_HOST || self.of(host) == Some(ingress.namespace())
+    pub fn owns(&self, namespace: &str, host: &str) -> bool {
+        host == ANY_HOST || self.of(host) == Some(namespace)
     }
 
-    /// Whether the Ingress may have requests for the host.
-    pub fn check(&self, ingress: &Ingress, host: &str) -> Result<(), String> {
-        let Some((taken, owner)) = self.0.get_key_value(host).or_else(|| self.0.get_key_value(&*wildcard_of(host)?))
-        else {
-            return Ok(());
-        };
-        if owner.iter().any(|owner| shares(owner, ingress.namespace())) {
+    /// Whether the namespace may have requests for the host. The error is the message of an event.
+    pub fn check(&self, namespace: &str, host: &str) -> Result<(), String> {
+        let Some((taken, owner)) = self.covering(host) else { return Ok(()) };
+        if owner.namespace == namespace || owner.guests.iter().any(|guests| is_listed(guests, namespace)) {
             return Ok(());
         }
-        let namespace = owner[0].namespace();
+        let namespace = &owner.namespace;
         Err(format!("{host} is not served: {taken} belongs to the namespace {namespace}, which can set {SHARED_WITH}"))
+    }
+
+    /// The host itself, else the longest wildcard that stands for it.
+    fn covering(&self, host: &str) -> Option<(&String, &Owner)> {
+        let deep = || {
+            let wildcards = host.match_indices('.').map(|(dot, _)| format!("*{}", &host[dot..]));
+            wildcards.filter_map(|wildcard| self.0.get_key_value(&wildcard)).find(|(_, owner)| owner.has_gateway)
+        };
+        self.0.get_key_value(host).or_else(|| self.0.get_key_value(&wildcard_of(host)?)).or_else(deep)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn claim(namespace: &str, host: &str) -> Claim {
+        Claim { host: host.into(), object: Key::new(namespace, "x"), ..Claim::default() }
+    }
+
+    #[test]
+    fn only_a_gateways_wildcard_keeps_deeper_hosts() {
+        let record = |is_gateway| {
+            let wildcard = Claim { is_gateway, ..claim("a", "*.test") };
+            let others = ["one.test", "two.deep.test", "*.deep2.test"].map(|host| claim("b", host));
+            Owners::new([&[wildcard], &others[..]].concat(), "").record()
+        };
+        assert_eq!(record(true), "*.test a\n");
+        assert_eq!(record(false), "*.deep2.test b\n*.test a\ntwo.deep.test b\n");
+    }
+
+    #[test]
+    fn a_host_stays_with_its_namespace_when_it_moves_to_a_gateway() {
+        let claims = vec![claim("thief", "a.test"), Claim { is_gateway: true, ..claim("owner", "a.test") }];
+        let owners = Owners::new(claims, "a.test owner\n");
+        assert_eq!((owners.of("a.test"), owners.has_ingress("a.test")), (Some("owner"), false));
     }
 }

@@ -13,27 +13,33 @@ use tokio::{
     time::timeout,
 };
 
+/// Asks for ports 80 and 443 in one message. All releases know it.
 pub const COMMAND: &str = "take-over\n";
+/// Asks for all ports, one in each message. A release that does not know it closes the connection.
+pub const COMMAND_FOR_ALL: &str = "take-over-all\n";
 /// A process that does not respond in this time is killed.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A control message with two descriptors. They need no padding before or after them.
+/// A control message with descriptors. They need no padding before them.
 #[repr(C)]
-struct Rights {
+struct Rights<const N: usize> {
     header: libc::cmsghdr,
-    descriptors: [RawFd; 2],
+    descriptors: [RawFd; N],
 }
 
 /// Calls `transfer` with a message of one byte and these descriptors. Returns the message's descriptors afterwards.
-fn with_message(descriptors: [RawFd; 2], transfer: impl FnOnce(&mut libc::msghdr) -> isize) -> io::Result<[RawFd; 2]> {
+fn with_message<const N: usize>(
+    descriptors: [RawFd; N],
+    transfer: impl FnOnce(&mut libc::msghdr) -> isize,
+) -> io::Result<[RawFd; N]> {
     // SAFETY: all zeroes are valid for both of these C structs.
     let (mut header, mut message): (libc::cmsghdr, libc::msghdr) = unsafe { std::mem::zeroed() };
     (header.cmsg_len, header.cmsg_level, header.cmsg_type) =
-        (size_of::<Rights>() as _, libc::SOL_SOCKET, libc::SCM_RIGHTS);
+        ((size_of::<libc::cmsghdr>() + size_of::<[RawFd; N]>()) as _, libc::SOL_SOCKET, libc::SCM_RIGHTS);
     let (mut rights, mut byte) = (Rights { header, descriptors }, 0_u8);
     let mut data = libc::iovec { iov_base: (&raw mut byte).cast(), iov_len: 1 };
     (message.msg_iov, message.msg_iovlen) = (&raw mut data, 1);
-    (message.msg_control, message.msg_controllen) = ((&raw mut rights).cast(), size_of::<Rights>() as _);
+    (message.msg_control, message.msg_controllen) = ((&raw mut rights).cast(), size_of::<Rights<N>>() as _);
     match transfer(&mut message) {
         -1 => Err(io::Error::last_os_error()),
         1 if !rights.descriptors.contains(&-1) => Ok(rights.descriptors),
@@ -41,29 +47,39 @@ fn with_message(descriptors: [RawFd; 2], transfer: impl FnOnce(&mut libc::msghdr
     }
 }
 
-pub fn give(stream: &UnixStream, listeners: &[TcpListener; 2]) -> io::Result<()> {
+pub async fn send<const N: usize>(stream: &UnixStream, listeners: [RawFd; N]) -> io::Result<()> {
     // SAFETY: the message points to buffers that outlive the call.
     let send = |message: &mut _| unsafe { libc::sendmsg(stream.as_raw_fd(), message, libc::MSG_NOSIGNAL) };
-    with_message(listeners.each_ref().map(TcpListener::as_raw_fd), send).map(drop)
+    stream.async_io(Interest::WRITABLE, || with_message(listeners, send)).await.map(drop)
 }
 
-/// Returns the listeners of the running process. If there is none or it does not respond, none is left running.
-pub async fn take(socket: &Path) -> Option<[TcpListener; 2]> {
-    let mut stream = UnixStream::connect(socket).await.ok()?;
+pub async fn receive<const N: usize>(stream: &UnixStream) -> io::Result<Vec<TcpListener>> {
+    // SAFETY: the message points to buffers that outlive the call.
+    let receive = |message: &mut _| unsafe { libc::recvmsg(stream.as_raw_fd(), message, libc::MSG_CMSG_CLOEXEC) };
+    let descriptors = stream.async_io(Interest::READABLE, || with_message([-1; N], receive)).await?;
+    // SAFETY: the kernel has just created the descriptors for this process.
+    let listeners = descriptors.map(|raw| unsafe { std::net::TcpListener::from_raw_fd(raw) });
+    listeners.into_iter().map(TcpListener::from_std).collect()
+}
+
+/// Returns the listeners of the running process. If it does not respond, it is not left running.
+pub async fn take(socket: &Path) -> Vec<TcpListener> {
+    let ask = async |command: &str| {
+        let mut stream = UnixStream::connect(socket).await?;
+        stream.write_all(command.as_bytes()).await.map(|()| stream)
+    };
     let request = async {
-        stream.write_all(COMMAND.as_bytes()).await?;
-        // SAFETY: the message points to buffers that outlive the call.
-        let receive = |message: &mut _| unsafe { libc::recvmsg(stream.as_raw_fd(), message, libc::MSG_CMSG_CLOEXEC) };
-        let descriptors = stream.async_io(Interest::READABLE, || with_message([-1; 2], receive)).await?;
-        // SAFETY: the kernel has just created the descriptors for this process.
-        let [http, https] = descriptors.map(|raw| unsafe { std::net::TcpListener::from_raw_fd(raw) });
-        io::Result::Ok([TcpListener::from_std(http)?, TcpListener::from_std(https)?])
+        let (stream, mut listeners) = (ask(COMMAND_FOR_ALL).await?, Vec::new());
+        while let Ok(received) = receive::<1>(&stream).await {
+            listeners.extend(received);
+        }
+        if listeners.is_empty() { receive::<2>(&ask(COMMAND).await?).await } else { Ok(listeners) }
     };
     if let Ok(Ok(listeners)) = timeout(TIMEOUT, request).await {
-        return Some(listeners);
+        return listeners;
     }
     let _ = kill(socket).await;
-    None
+    Vec::new()
 }
 
 /// Kills the process that has this control socket, if there is one.

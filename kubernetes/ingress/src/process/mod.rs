@@ -5,41 +5,51 @@
 //!
 //! | command | effect |
 //! |---|---|
-//! | `feed PROGRAM` | if that is its own program, it answers with one byte and reads updates, one on each line |
-//! | `take-over` | it sends its listening sockets, finishes the connections that it has, and exits |
+//! | `feed PROGRAM` | if that is its own program, it answers with one byte and serves a [`Feed`] |
+//! | `take-over-all` | it sends its listening sockets, finishes the connections that it has, and exits |
+//! | `take-over` | the same for ports 80 and 443 alone, if it has both |
 //!
-//! So a restart of `rudder` changes nothing, and an upgrade never closes the ports. Releases rely on `take-over` and on
-//! the socket's path to replace each other, so those must not change.
+//! So a restart of `rudder` changes nothing, and an upgrade never closes the ports. Releases rely on the last two and
+//! on the socket's path to replace each other, so those must not change.
 
+mod feed;
 mod handover;
 mod ports;
+#[cfg(test)]
+mod tests;
 
 use std::{
     fs::{self, Permissions},
     io,
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 
 use futures::future::BoxFuture;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
-    net::{TcpListener, UnixListener, UnixStream},
+    net::{UnixListener, UnixStream},
     time::{sleep, timeout},
 };
 
 pub(crate) use self::{
+    feed::Feed,
     handover::kill,
     ports::{IN_USE, check_ports},
 };
-use crate::{config::Update, proxy::Proxy};
+use self::{
+    feed::{Command, write_line},
+    ports::Listeners,
+};
+use crate::{PORTS, config::Update, proxy::Proxy};
 
 /// The name under which the program must call [`main`].
 pub const PROGRAM: &str = "rudder-ingress";
 /// The user and group of the process. Debian reserves this number and gives it to nobody.
 const ID: u32 = 65533;
+/// The process owns it, since it rotates the access log there.
+const LOG_DIRECTORY: &str = "/var/log/rudder-ingress";
 const MAX_THREADS: usize = 8;
 /// How long a process that was replaced keeps its WebSockets and streams.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -104,24 +114,21 @@ fn check(result: libc::c_int) -> io::Result<()> {
 }
 
 async fn serve() -> io::Result<()> {
-    let (proxy, path, feed_command) = (Proxy::new()?, socket_path()?, feed_command()?);
-    proxy.update(serde_json::from_reader(io::stdin().lock())?);
-    let listeners = match handover::take(&path).await {
-        Some(listeners) => listeners,
-        None => ports::listen()?,
-    };
+    let (path, feed_command) = (socket_path()?, feed_command()?);
+    // Requests are served also without a log, whose lost lines are counted.
+    let _ = create_log_directory();
+    let proxy = Proxy::new(Path::new(LOG_DIRECTORY).join("access.log"))?;
+    let mut listeners = Listeners::new(proxy.clone());
+    listeners.update(serde_json::from_reader(io::stdin().lock())?).await;
+    handover::take(&path).await.into_iter().try_for_each(|listener| listeners.add(listener))?;
+    listeners.open_missing()?;
     let control = listen_for_commands(&path)?;
     drop_privileges()?;
     // SAFETY: both descriptors are open. Standard error is `/dev/null`.
     check(unsafe { libc::dup2(libc::STDERR_FILENO, libc::STDOUT_FILENO) })?;
 
-    let (listeners, own) = (Arc::new(listeners), proxy.clone());
-    let shared = listeners.clone();
-    // As a task it goes on accepting while this thread loads an update.
-    let accepting = tokio::spawn(async move { own.serve(&shared).await });
-    take_commands(control, &proxy, &feed_command, &listeners).await;
-    accepting.abort();
-    drop((accepting.await, listeners));
+    take_commands(control, &feed_command, &mut listeners).await;
+    listeners.close(listeners.ports()).await;
 
     // `kill` finds only the successor, and then removes the socket.
     let removed = async {
@@ -136,6 +143,11 @@ async fn serve() -> io::Result<()> {
     Ok(())
 }
 
+fn create_log_directory() -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o750).create(LOG_DIRECTORY)?;
+    std::os::unix::fs::lchown(LOG_DIRECTORY, Some(ID), Some(ID))
+}
+
 /// Creates the control socket, which only root may use, in place of the predecessor's.
 fn listen_for_commands(path: &Path) -> io::Result<UnixListener> {
     let new = path.with_extension("new");
@@ -147,12 +159,12 @@ fn listen_for_commands(path: &Path) -> io::Result<UnixListener> {
 }
 
 /// Returns when a successor has the listeners. A new connection replaces the last one.
-async fn take_commands(control: UnixListener, proxy: &Proxy, feed_command: &str, listeners: &[TcpListener; 2]) {
+async fn take_commands(control: UnixListener, feed_command: &str, listeners: &mut Listeners) {
     let mut stream = accept(&control).await;
     loop {
         stream = tokio::select! {
             next = accept(&control) => next,
-            Ok(true) = take_command(stream, proxy, feed_command, listeners) => return,
+            Ok(true) = take_command(stream, feed_command, listeners) => return,
         };
     }
 }
@@ -168,23 +180,43 @@ async fn accept(control: &UnixListener) -> UnixStream {
 }
 
 /// Returns whether the listeners were handed over.
-async fn take_command(
-    stream: UnixStream,
-    proxy: &Proxy,
-    feed_command: &str,
-    listeners: &[TcpListener; 2],
-) -> io::Result<bool> {
+async fn take_command(stream: UnixStream, feed_command: &str, listeners: &mut Listeners) -> io::Result<bool> {
     let (mut stream, mut command) = (BufReader::new(stream), String::new());
     stream.read_line(&mut command).await?;
-    if command == handover::COMMAND {
-        return handover::give(stream.get_ref(), listeners).map(|()| true);
+    if command == handover::COMMAND_FOR_ALL {
+        for descriptor in listeners.ports().into_iter().filter_map(|port| listeners.descriptor(port)) {
+            handover::send(stream.get_ref(), [descriptor]).await?;
+        }
+        return Ok(true);
+    }
+    if command == handover::COMMAND
+        && let [Some(http), Some(https)] = PORTS.map(|port| listeners.descriptor(port))
+    {
+        return handover::send(stream.get_ref(), [http, https]).await.map(|()| true);
     }
     if command == feed_command {
         stream.write_all(b"\n").await?;
-        let mut lines = stream.lines();
-        while let Some(line) = lines.next_line().await? {
-            proxy.update(serde_json::from_str::<Update>(&line)?);
-        }
+        serve_feed(stream, listeners).await?;
     }
     Ok(false)
+}
+
+async fn serve_feed(stream: BufReader<UnixStream>, listeners: &mut Listeners) -> io::Result<()> {
+    let mut lines = stream.lines();
+    while let Some(line) = lines.next_line().await? {
+        let stream = lines.get_mut().get_mut();
+        match serde_json::from_str::<Command<Box<Update>>>(&line)? {
+            Command::Update(update) => {
+                listeners.update(*update).await;
+                write_line(stream, &listeners.ports()).await?;
+            }
+            Command::Listen => {
+                write_line(stream, &()).await?;
+                handover::receive::<1>(stream).await?.into_iter().try_for_each(|listener| listeners.add(listener))?;
+                write_line(stream, &()).await?;
+            }
+            Command::Metrics => write_line(stream, &listeners.proxy.metrics()).await?,
+        }
+    }
+    Ok(())
 }

@@ -1,14 +1,17 @@
-//! Ports 80 and 443, on all addresses of both IP families.
+//! The ports of the frontends, on all addresses of both IP families.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    os::fd::{AsRawFd as _, RawFd},
+    sync::Arc,
 };
 
 use socket2::{Domain, Socket, Type};
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, task::JoinHandle};
 
-use crate::PORTS;
+use crate::{PORTS, config::Update, proxy::Proxy};
 
 /// The start of the error for a port that is taken.
 pub const IN_USE: &str = "another program listens on port";
@@ -36,12 +39,76 @@ pub fn check_ports() -> io::Result<()> {
     PORTS.into_iter().try_for_each(|port| bind(port).map(drop))
 }
 
-pub fn listen() -> io::Result<[TcpListener; 2]> {
-    let [http, https] = PORTS.map(|port| {
-        let socket = bind(port)?;
-        socket.set_nonblocking(true)?;
-        socket.listen(BACKLOG)?;
-        TcpListener::from_std(socket.into())
-    });
-    Ok([http?, https?])
+pub fn listen(port: u16) -> io::Result<TcpListener> {
+    let socket = bind(port)?;
+    socket.set_nonblocking(true)?;
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into())
+}
+
+/// Applies an update to the set of the frontends' ports.
+pub fn track(ports: &mut BTreeSet<u16>, update: &Update) {
+    if update.is_complete {
+        ports.clear();
+    }
+    for (port, frontend) in &update.frontends {
+        match frontend {
+            Some(_) => ports.insert(*port),
+            None => ports.remove(port),
+        };
+    }
+}
+
+/// A proxy with the sockets from which it accepts connections.
+pub struct Listeners {
+    pub proxy: Arc<Proxy>,
+    wanted: BTreeSet<u16>,
+    /// As tasks they go on accepting while an update is loaded.
+    open: BTreeMap<u16, (Arc<TcpListener>, JoinHandle<()>)>,
+}
+
+impl Listeners {
+    pub fn new(proxy: Arc<Proxy>) -> Self {
+        Self { proxy, wanted: BTreeSet::new(), open: BTreeMap::new() }
+    }
+
+    /// Updates the proxy, and closes the ports that it no longer has. Their connections go on.
+    pub async fn update(&mut self, update: Update) {
+        track(&mut self.wanted, &update);
+        self.proxy.update(update);
+        self.close(&self.ports() - &self.wanted).await;
+    }
+
+    /// Accepts from the listener if its port is missing, and otherwise closes it.
+    pub fn add(&mut self, listener: TcpListener) -> io::Result<()> {
+        let port = listener.local_addr()?.port();
+        if self.wanted.contains(&port) && !self.open.contains_key(&port) {
+            let listener = Arc::new(listener);
+            let accepting = tokio::spawn(self.proxy.clone().accept(listener.clone(), port));
+            self.open.insert(port, (listener, accepting));
+        }
+        Ok(())
+    }
+
+    /// Opens those of the missing ports that are free. The feed reports the others.
+    pub fn open_missing(&mut self) -> io::Result<()> {
+        (&self.wanted - &self.ports()).into_iter().flat_map(listen).try_for_each(|listener| self.add(listener))
+    }
+
+    pub fn ports(&self) -> BTreeSet<u16> {
+        self.open.keys().copied().collect()
+    }
+
+    pub fn descriptor(&self, port: u16) -> Option<RawFd> {
+        Some(self.open.get(&port)?.0.as_raw_fd())
+    }
+
+    pub async fn close(&mut self, ports: BTreeSet<u16>) {
+        for port in ports {
+            if let Some((_, accepting)) = self.open.remove(&port) {
+                accepting.abort();
+                let _ = accepting.await;
+            }
+        }
+    }
 }

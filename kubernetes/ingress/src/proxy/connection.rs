@@ -1,4 +1,4 @@
-//! One client's connection: TLS, HTTP/1 or HTTP/2, and its end when it is idle.
+//! One client's connection: TLS, HTTP/1 or HTTP/2, and its end when it is idle or stalled.
 
 use std::{
     convert::Infallible,
@@ -7,12 +7,12 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
 };
 
-use http::{HeaderValue, Request, Version};
+use http::{HeaderValue, Request, Version, header::CONNECTION};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
@@ -21,25 +21,35 @@ use hyper_util::{
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
-    sync::OwnedSemaphorePermit,
     time::{Instant, sleep, timeout},
 };
-use tokio_rustls::TlsAcceptor;
 
-use super::{Proxy, forward, tune};
+use super::{
+    Proxy,
+    body::ResponseBody,
+    budget::Account,
+    forward,
+    query::{Escaping, Heads},
+    record::Record,
+    socket::{BUFFER, ClientSocket},
+    stream,
+    tls::{self, Accepted, ClientVerdict},
+};
+use crate::config::{ANY_HOST, Frontend, Transport};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Idleness is counted in ticks, so that a request sets no timer.
+/// Idleness is checked in ticks, so that a request sets no timer.
 const TICK: Duration = Duration::from_secs(5);
-/// A connection without a request is closed after this many ticks, also if a request's head trickles in. It is longer
-/// than the 60 s for which load balancers commonly keep theirs.
-const IDLE_TICKS: u32 = 15;
-/// The same while the proxy drains.
-const DRAINING_IDLE_TICKS: u32 = 2;
-const MAX_HEAD: usize = 64 * 1024;
-/// For each direction of an HTTP/1 connection.
-pub const BUFFER: usize = 128 * 1024;
+/// A connection without a request is closed after this time, also if a request's head trickles in. It is longer than
+/// the 60 s for which load balancers commonly keep theirs.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+const DRAINING_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a client may accept none of the data that waits for it.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+const MAX_HEAD: u32 = 64 * 1024;
 const MAX_STREAMS: u32 = 128;
+/// What an HTTP/2 stream queues beyond the chunk that it is sending.
+pub const SEND_BUFFER: usize = 16 * 1024;
 /// h2 closes a connection whose unread small frames take more memory than half of this window. This size lets a gRPC
 /// client fill one stream's window of 1 MiB with messages of 16 bytes.
 const CONNECTION_WINDOW: u32 = 32 << 20;
@@ -50,96 +60,107 @@ pub struct Connection {
     /// The same address as text.
     pub client_header: HeaderValue,
     pub local: SocketAddr,
+    /// The key of the frontend, and the port of its sites.
+    pub port: u16,
+    pub frontend: Frontend,
     pub is_tls: bool,
-    /// The name that the client gave in the TLS handshake.
+    /// The name that the client gave in the TLS handshake, in lower case.
     pub server_name: Option<String>,
+    /// Present if the handshake asked for a client certificate.
+    pub client_certificate: Option<Box<ClientVerdict>>,
+    pub account: Arc<Account>,
+    pub heads: Arc<Heads>,
     is_http2: AtomicBool,
-    requests: AtomicUsize,
-    idle_ticks: AtomicU32,
-    _permit: OwnedSemaphorePermit,
-}
-
-/// Marks a connection as busy, from a request's head to the end of its response.
-pub struct Busy(pub Arc<Connection>);
-
-impl Busy {
-    fn new(connection: Arc<Connection>) -> Self {
-        connection.requests.fetch_add(1, Relaxed);
-        Self(connection)
-    }
-}
-
-impl Drop for Busy {
-    fn drop(&mut self) {
-        self.0.idle_ticks.store(0, Relaxed);
-        self.0.requests.fetch_sub(1, Relaxed);
-    }
 }
 
 pub async fn serve(
     proxy: Arc<Proxy>,
     stream: TcpStream,
-    tls: Option<TlsAcceptor>,
-    permit: OwnedSemaphorePermit,
+    client: SocketAddr,
+    port: u16,
+    frontend: Frontend,
+    account: Arc<Account>,
 ) -> io::Result<()> {
-    tune(&stream)?;
-    let (client, local) = (stream.peer_addr()?.ip().to_canonical(), stream.local_addr()?);
-    let mut connection = Connection {
+    let (client, local) = (client.ip().to_canonical(), stream.local_addr()?);
+    let socket = ClientSocket::new(stream, account.clone())?;
+    let connection = Connection {
         proxy,
         client,
         client_header: client.to_string().try_into().map_err(io::Error::other)?,
         local: SocketAddr::new(local.ip().to_canonical(), local.port()),
-        is_tls: tls.is_some(),
+        port,
+        frontend,
+        is_tls: frontend.transport == Transport::Tls,
         server_name: None,
+        client_certificate: None,
+        account: account.clone(),
+        heads: Arc::default(),
         is_http2: AtomicBool::new(false),
-        requests: AtomicUsize::new(0),
-        idle_ticks: AtomicU32::new(0),
-        _permit: permit,
     };
     // The futures are boxed so that a plain connection does not have the size of one with TLS.
-    match tls {
-        None => Box::pin(serve_http(stream, Arc::new(connection))).await,
-        Some(tls) => {
-            let serving = async {
-                let stream = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??;
-                connection.server_name = stream.get_ref().1.server_name().map(str::to_owned);
-                serve_http(stream, Arc::new(connection)).await;
-                io::Result::Ok(())
-            };
-            Box::pin(serving).await?;
+    let serving: futures::future::BoxFuture<'_, _> = match frontend.transport {
+        Transport::Http => Box::pin(serve_http(socket, Arc::new(connection))),
+        Transport::Tls => Box::pin(serve_tls(socket, connection)),
+        Transport::Tcp => {
+            let site = connection.proxy.table().site(port, ANY_HOST).cloned();
+            Box::pin(stream::serve(socket, Vec::new(), site.ok_or(io::ErrorKind::NotFound)?, connection))
         }
-    }
-    Ok(())
+    };
+    account.unless_shed(serving).await.unwrap_or(Ok(()))
 }
 
-async fn serve_http(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, connection: Arc<Connection>) {
+async fn serve_tls(socket: ClientSocket, mut connection: Connection) -> io::Result<()> {
+    // A client that stops within the handshake causes no event.
+    match timeout(HANDSHAKE_TIMEOUT, Box::pin(tls::accept(socket, &mut connection))).await?? {
+        Accepted::Terminated(socket, None) => serve_http(socket, Arc::new(connection)).await,
+        Accepted::Terminated(socket, Some(site)) => stream::serve(socket, Vec::new(), site, connection).await,
+        Accepted::Passed(socket, hello, site) => stream::serve(socket, hello, site, connection).await,
+    }
+}
+
+async fn serve_http(
+    socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    connection: Arc<Connection>,
+) -> io::Result<()> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().max_buf_size(BUFFER).title_case_headers(true);
-    builder.http2().max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEAD as u32);
-    builder.http2().initial_connection_window_size(CONNECTION_WINDOW);
+    builder.http2().max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEAD);
+    builder.http2().initial_connection_window_size(CONNECTION_WINDOW).max_send_buf_size(SEND_BUFFER);
     let own = connection.clone();
     let service = service_fn(move |request: Request<Incoming>| {
         own.is_http2.store(request.version() == Version::HTTP_2, Relaxed);
-        let busy = Busy::new(own.clone());
-        async move { Ok::<_, Infallible>(forward::respond(request, busy).await) }
+        own.heads.begin(&request);
+        let (connection, mut record) = (own.clone(), Record::of_request(&request, own.clone()));
+        async move {
+            let mut response = forward::respond(request, &connection, &mut record).await;
+            if connection.proxy.is_draining.load(Relaxed) && !connection.is_http2.load(Relaxed) {
+                response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
+            }
+            Ok::<_, Infallible>(response.map(|content| ResponseBody::new(content, record)))
+        }
     });
-    let mut serving = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    let socket = TokioIo::new(Escaping::new(socket, connection.heads.clone()));
+    let mut serving = pin!(builder.serve_connection_with_upgrades(socket, service));
+    // Silence causes no event.
     let mut tick = pin!(sleep(TICK));
+    let (account, mut written) = (&connection.account, (0, Instant::now()));
     loop {
         tokio::select! {
             biased;
-            _ = &mut serving => return,
+            _ = &mut serving => return Ok(()),
             () = &mut tick => tick.as_mut().reset(Instant::now() + TICK),
         }
-        let is_idle = connection.requests.load(Relaxed) == 0;
-        let ticks = if is_idle { connection.idle_ticks.fetch_add(1, Relaxed) + 1 } else { 0 };
+        if !account.has_unsent_data() || account.sent() != written.0 {
+            written = (account.sent(), Instant::now());
+        }
+        let idle = account.idle_time();
+        if idle > IDLE_TIMEOUT + 2 * TICK || written.1.elapsed() > STALL_TIMEOUT {
+            return Ok(());
+        }
         // Closing an HTTP/1 connection could cross the client's next request, so a draining proxy prefers to say so in
         // a response. HTTP/2 has GOAWAY.
-        let is_draining = connection.proxy.is_draining.load(Relaxed);
-        if ticks > IDLE_TICKS {
-            return;
-        }
-        if ticks == IDLE_TICKS || (is_draining && (ticks >= DRAINING_IDLE_TICKS || connection.is_http2.load(Relaxed))) {
+        let may_drain = idle > DRAINING_IDLE_TIMEOUT || connection.is_http2.load(Relaxed);
+        if idle >= IDLE_TIMEOUT || (may_drain && connection.proxy.is_draining.load(Relaxed)) {
             serving.as_mut().graceful_shutdown();
         }
     }

@@ -1,18 +1,25 @@
 //! The headers that the proxy reads, removes and adds.
 
+use std::{
+    borrow::Cow,
+    net::{IpAddr, SocketAddr},
+};
+
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Version,
     header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, EXPECT, HOST, TE, TRANSFER_ENCODING, UPGRADE},
     request::Parts,
 };
 
-use super::connection::Connection;
+use super::{connection::Connection, table::Table};
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+/// A name in the DNS is no longer, with its last dot.
+const MAX_HOST: usize = 254;
 
 /// Returns the host and port that the request is for. Its target takes precedence over its `Host` header.
 pub fn authority(head: &Parts, connection: &Connection) -> Result<HeaderValue, &'static str> {
@@ -38,10 +45,29 @@ pub fn host(authority: &HeaderValue) -> Option<&str> {
         Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
         None => !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)),
     };
-    is_valid.then_some(host)
+    (is_valid && host.len() <= MAX_HOST).then_some(host)
 }
 
-fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+/// Returns a request's header, with the values of a repeated one as a list.
+pub fn value<'a>(head: &'a Parts, name: &HeaderName) -> Option<Cow<'a, [u8]>> {
+    if let Some(authority) = head.uri.authority().filter(|_| name == HOST) {
+        return Some(authority.as_str().as_bytes().into());
+    }
+    let values = head.headers.get_all(name).iter().map(|value| Cow::from(value.as_bytes()));
+    values.reduce(|mut list, value| {
+        list.to_mut().push(b',');
+        list.to_mut().extend_from_slice(&value);
+        list
+    })
+}
+
+pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a [u8]> {
+    let mut cookies =
+        headers.get_all(COOKIE).into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
+    cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))
+}
+
+fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl DoubleEndedIterator<Item = &'a [u8]> + use<'a> {
     let values = headers.get_all(name).into_iter();
     values.flat_map(|value| value.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
 }
@@ -89,11 +115,24 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     for name in named {
         headers.remove(name);
     }
-    remove_if(headers, |name| {
-        let name = name.as_str();
-        matches!(name, "connection" | "keep-alive" | "te" | "transfer-encoding" | "upgrade" | "http2-settings")
-            || matches!(name, "proxy-connection" | "proxy-authenticate" | "proxy-authorization")
-    });
+    remove_if(headers, is_hop_by_hop);
+}
+
+pub fn is_hop_by_hop(name: &HeaderName) -> bool {
+    let name = name.as_str();
+    matches!(name, "connection" | "keep-alive" | "te" | "transfer-encoding" | "upgrade" | "http2-settings")
+        || matches!(name, "proxy-connection" | "proxy-authenticate" | "proxy-authorization")
+}
+
+/// Removes these headers, also where `_` stands for `-`, which is the same to CGI.
+pub fn remove_spellings(headers: &mut HeaderMap, names: &[HeaderName]) {
+    for name in names {
+        headers.remove(name);
+    }
+    let is_same = |a: &str, b: &str| {
+        a.len() == b.len() && a.bytes().zip(b.bytes()).all(|(a, b)| a == b || (a, b) == (b'_', b'-'))
+    };
+    remove_if(headers, |name| names.iter().any(|other| is_same(name.as_str(), other.as_str())));
 }
 
 /// Whether a backend would believe that a proxy has set the header. CGI makes no difference between `-` and `_`.
@@ -102,8 +141,26 @@ fn is_forwarding(name: &str) -> bool {
     if name.contains('_') { is_known(&name.replace('_', "-")) } else { is_known(name) }
 }
 
-/// Turns the client's headers into the backend's, apart from `Host` and the framing.
-pub fn rewrite(headers: &mut HeaderMap, authority: &HeaderValue, connection: &Connection, is_trusted: bool) {
+/// Returns the nearest address in a trusted peer's `X-Forwarded-For` that is not a trusted proxy's. The client itself
+/// may have written those before it.
+fn forwarded_client(headers: &HeaderMap, table: &Table) -> Option<IpAddr> {
+    let parse = |token| {
+        let text = str::from_utf8(token).ok()?;
+        text.parse().or_else(|_| text.parse().map(|address: SocketAddr| address.ip())).ok()
+    };
+    let mut client = None;
+    for address in tokens(headers, &FORWARDED_FOR).rev().map_while(parse) {
+        if !table.trusts(*client.insert(address.to_canonical())) {
+            break;
+        }
+    }
+    client
+}
+
+/// Turns the client's headers into the backend's, apart from `Host` and the framing. Returns the client's address.
+pub fn rewrite(headers: &mut HeaderMap, authority: &HeaderValue, connection: &Connection, table: &Table) -> IpAddr {
+    let is_trusted = table.trusts(connection.client);
+    let forwarded = if is_trusted { forwarded_client(headers, table) } else { None };
     let accepts_trailers = has_token(headers, &TE, "trailers");
     remove_hop_by_hop(headers);
     // hyper answers `Expect` itself. CGI would make `Proxy` the variable `HTTP_PROXY`.
@@ -115,14 +172,22 @@ pub fn rewrite(headers: &mut HeaderMap, authority: &HeaderValue, connection: &Co
     join(headers, &COOKIE, b"; ");
     headers.append(FORWARDED_FOR, connection.client_header.clone());
     join(headers, &FORWARDED_FOR, b", ");
-    let (scheme, port) = if connection.is_tls { ("https", "443") } else { ("http", "80") };
+    if let Some(client) = forwarded.and_then(|client| client.to_string().try_into().ok()) {
+        remove_spellings(headers, &[REAL_IP]);
+        headers.insert(REAL_IP, client);
+    }
     headers.entry(REAL_IP).or_insert_with(|| connection.client_header.clone());
     headers.entry(FORWARDED_HOST).or_insert_with(|| authority.clone());
     // A trusted proxy's scheme would not fit our port.
     if !headers.contains_key(FORWARDED_PROTO) {
-        headers.insert(FORWARDED_PROTO, HeaderValue::from_static(scheme));
-        headers.entry(FORWARDED_PORT).or_insert(HeaderValue::from_static(port));
+        headers.insert(FORWARDED_PROTO, HeaderValue::from_static(if connection.is_tls { "https" } else { "http" }));
+        headers.entry(FORWARDED_PORT).or_insert_with(|| match connection.frontend.public_port {
+            80 => HeaderValue::from_static("80"),
+            443 => HeaderValue::from_static("443"),
+            port => port.into(),
+        });
     }
+    forwarded.unwrap_or(connection.client)
 }
 
 /// Whether the client has used TLS, with us or with a trusted proxy. The headers must have been rewritten.

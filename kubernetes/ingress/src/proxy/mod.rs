@@ -1,88 +1,106 @@
-//! The HTTP proxy. A request passes through `connection`, `forward` (with `table` and `headers`) and `backend`.
+//! The proxy. A connection passes through `connection` and `tls`. Its bytes then go through `stream`, or its requests
+//! through `forward`, to a `backend`. All that a connection holds is charged to its account in the `budget`.
 
+mod access_log;
 mod backend;
 mod body;
+mod budget;
 mod connection;
+pub mod filters;
 mod forward;
 mod headers;
+pub mod metrics;
+mod query;
+mod record;
+mod socket;
+mod stream;
 mod table;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 use std::{
+    collections::HashMap,
     io,
+    path::PathBuf,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use parking_lot::RwLock;
-use rustls::{
-    ServerConfig,
-    server::{ClientHello, ResolvesServerCert},
-    sign::CertifiedKey,
-};
-use tokio::{net::TcpListener, sync::Semaphore, time::sleep};
-use tokio_rustls::TlsAcceptor;
+use tokio::{net::TcpListener, time::sleep};
 
-use self::table::Table;
-use crate::{certificate, config::Update};
+use self::{access_log::AccessLog, backend::Backends, budget::Budget, table::Table, tls::Keys};
+use crate::config::{Changes, Update};
 
-/// Further clients wait in the kernel's queue.
-const MAX_CONNECTIONS: usize = 20_000;
-/// The pause after `accept` has failed, usually for lack of file descriptors.
+/// The pause after `accept` has failed.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 pub struct Proxy {
     table: RwLock<Arc<Table>>,
-    /// For hosts without a certificate.
-    self_signed: Arc<CertifiedKey>,
-    /// Each open connection has a permit.
-    connections: Arc<Semaphore>,
+    backends: Backends,
+    keys: Keys,
+    budget: Arc<Budget>,
+    log: AccessLog,
     is_draining: AtomicBool,
 }
 
 impl Proxy {
-    pub fn new() -> io::Result<Arc<Self>> {
-        let pem = certificate::self_signed("ingress.invalid").map_err(io::Error::other)?;
-        Ok(Arc::new(Self {
+    pub fn new(access_log: PathBuf) -> io::Result<Arc<Self>> {
+        let proxy = Arc::new(Self {
             table: RwLock::default(),
-            self_signed: Arc::new(pem.load().map_err(io::Error::other)?),
-            connections: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+            backends: Backends::default(),
+            keys: Keys::new()?,
+            budget: Budget::new(),
+            log: AccessLog::new(access_log),
             is_draining: AtomicBool::new(false),
-        }))
+        });
+        tokio::spawn(maintain(Arc::downgrade(&proxy)));
+        Ok(proxy)
     }
 
     /// Applies to the next request, also on open connections. Calls must not overlap.
-    pub fn update(&self, update: Update) {
-        let table = Arc::new(self.table().updated(update));
-        *self.table.write() = table;
+    pub fn update(&self, mut update: Update) {
+        if let Some(settings) = &update.settings {
+            self.budget.set_limit(settings.memory_limit);
+            self.log.is_default.store(settings.has_access_log, Relaxed);
+        }
+        // Backends and keys come before the routes that name them and go after those, so no request misses one.
+        let old_keys = self.keys.add(&update);
+        let old_backends = self.backends.add(&update, &self.keys);
+        let table = Arc::new(self.table().updated(&mut update));
+        let _old_table = std::mem::replace(&mut *self.table.write(), table);
+        self.backends.remove(&old_backends);
+        self.keys.remove(&old_keys);
+        if update.is_complete || !update.certificates.is_empty() || !update.authorities.is_empty() {
+            self.backends.reload_keys(&self.keys);
+        }
     }
 
     fn table(&self) -> Arc<Table> {
         self.table.read().clone()
     }
 
-    /// Accepts connections until it is dropped. Those that it has accepted go on.
-    pub async fn serve(self: &Arc<Self>, [http, https]: &[TcpListener; 2]) {
-        let mut tls = ServerConfig::builder().with_no_client_auth().with_cert_resolver(self.clone());
-        tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let close_idle = async {
-            loop {
-                sleep(backend::IDLE_TIMEOUT).await;
-                self.table().close_idle_connections();
-            }
-        };
-        tokio::join!(self.accept(http, None), self.accept(https, Some(Arc::new(tls).into())), close_idle);
-    }
-
-    async fn accept(self: &Arc<Self>, listener: &TcpListener, tls: Option<TlsAcceptor>) {
-        while let Ok(permit) = self.connections.clone().acquire_owned().await {
+    /// Accepts connections for the frontend on `port` until it is dropped. Those that it has accepted go on.
+    pub async fn accept(self: Arc<Self>, listener: Arc<TcpListener>, port: u16) {
+        loop {
             match listener.accept().await {
-                Ok((stream, _)) => drop(tokio::spawn(connection::serve(self.clone(), stream, tls.clone(), permit))),
-                Err(_) => sleep(ACCEPT_PAUSE).await,
+                Ok((stream, client)) => {
+                    let Some(frontend) = self.table().frontends.get(&port).copied() else { continue };
+                    let account = self.budget.open();
+                    tokio::spawn(connection::serve(self.clone(), stream, client, port, frontend, account));
+                }
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+                Err(error) => {
+                    if error.raw_os_error() == Some(libc::EMFILE) {
+                        self.budget.shed();
+                    }
+                    // Nothing announces that the kernel has descriptors or memory again.
+                    sleep(ACCEPT_PAUSE).await;
+                }
             }
         }
     }
@@ -90,28 +108,34 @@ impl Proxy {
     /// Asks clients to connect again, and waits until no connection is left.
     pub async fn drain(&self) {
         self.is_draining.store(true, Relaxed);
-        let _ = self.connections.acquire_many(MAX_CONNECTIONS as u32).await;
+        self.budget.emptied().await;
+    }
+
+    pub fn metrics(&self) -> metrics::Snapshot {
+        metrics::Snapshot::new(self.budget.usage(), self.log.lost_lines())
     }
 }
 
-impl ResolvesServerCert for Proxy {
-    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let table = self.table();
-        Some(table.certificate(hello.server_name().unwrap_or_default()).unwrap_or(&self.self_signed).clone())
+async fn maintain(proxy: Weak<Proxy>) {
+    loop {
+        // One timer saves each connection its own. Idleness, waiting data and a cgroup's new limit cause no event.
+        sleep(backend::IDLE_TIMEOUT).await;
+        let Some(proxy) = proxy.upgrade() else { return };
+        proxy.backends.close_idle_connections();
+        proxy.budget.tick();
     }
 }
 
-impl std::fmt::Debug for Proxy {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Proxy").finish_non_exhaustive()
+/// Returns the keys that an update removes from a map.
+fn removed<K: Clone + Eq + std::hash::Hash, A, B>(
+    map: &HashMap<K, A>,
+    changes: &Changes<K, B>,
+    is_complete: bool,
+) -> Vec<K> {
+    if !is_complete {
+        return changes.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| key.clone()).collect();
     }
-}
-
-/// Sends small writes at once, and lets the kernel end a connection whose peer is gone or has stopped reading.
-fn tune(stream: &tokio::net::TcpStream) -> io::Result<()> {
-    let socket = socket2::SockRef::from(stream);
-    let probes = socket2::TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15));
-    socket.set_tcp_keepalive(&probes)?;
-    socket.set_tcp_user_timeout(Some(Duration::from_secs(120)))?;
-    stream.set_nodelay(true)
+    let kept: std::collections::HashSet<&K> =
+        changes.iter().filter(|(_, value)| value.is_some()).map(|(key, _)| key).collect();
+    map.keys().filter(|key| !kept.contains(key)).cloned().collect()
 }

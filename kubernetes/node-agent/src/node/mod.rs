@@ -58,7 +58,7 @@ pub struct Clients {
     pub network: Client,
     /// The informer from which network policies read pods. A worker may not watch whole pods of other nodes.
     pub pods: PodSource,
-    /// On a server, the identity that reads the Secrets of Ingresses.
+    /// On a server, the identity that reads the Gateway API's objects, and the Secrets and ConfigMaps of routes.
     pub secrets: Option<Client>,
     /// On a server, the keys that issue the kubelet's certificate.
     pub credentials: Option<Credentials>,
@@ -157,6 +157,7 @@ impl Node {
             switches.unless_disabled(BuiltIn::Policies, gate.wait_for_pod(pod, addresses))
         }));
         let kubelet = kubelet::Options { network_gate, metrics_pages: pages.clone(), ..kubelet };
+        let ingress_pages = pages.clone();
         let run = move |stop| dns::run(network.clone(), dns.clone(), cluster_domain.clone(), pages.clone(), stop);
         let remove = || async { dns::remove().await.and(network::dns::remove().await) };
         supervisor.spawn("dns", built_ins.switch(BuiltIn::Dns, run, remove));
@@ -175,7 +176,8 @@ impl Node {
 
         let (client, name) = (node.clone(), self.name.clone());
         let run = move |stop: CancellationToken| {
-            let running = ingress::node::run(client.clone(), secrets.clone(), name.clone());
+            let running =
+                ingress::node::run_with_metrics(client.clone(), secrets.clone(), name.clone(), ingress_pages.clone());
             stop.run_until_cancelled_owned(running).map(|ended| ended.transpose().map(drop))
         };
         let (client, name) = (node.clone(), self.name.clone());

@@ -1,0 +1,117 @@
+//! The route table, into which Ingresses and Gateway routes are both compiled. A node sends it to its proxy. Both ends
+//! are the same program, so the format may change freely.
+
+mod backend;
+mod filter;
+mod route;
+mod update;
+
+use std::collections::BTreeMap;
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+pub use self::{backend::*, filter::*, route::*, update::*};
+
+#[derive(Clone, Default, PartialEq)]
+pub struct Config {
+    pub settings: Settings,
+    /// By the port on which the proxy listens: 80, 443, or a node port of a Gateway's Service.
+    pub frontends: BTreeMap<u16, Frontend>,
+    pub sites: BTreeMap<SiteKey, Site>,
+    /// Chains with their keys, by the name that sites and backends use.
+    pub certificates: BTreeMap<String, Pem>,
+    /// CA certificates in PEM, by the name that sites and backends use.
+    pub authorities: BTreeMap<String, String>,
+    /// By the name that routes use. Requests for one that is missing get 503.
+    pub backends: BTreeMap<String, Backend>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Settings {
+    /// The networks whose forwarding headers are kept, and say who the client is.
+    pub trusted_proxies: Vec<IpNet>,
+    pub has_access_log: bool,
+    /// In bytes. Without it, the proxy derives a limit from its cgroup's or the machine's memory.
+    pub memory_limit: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Frontend {
+    pub transport: Transport,
+    /// The port that clients connect to, for redirects and forwarding headers.
+    pub public_port: u16,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Transport {
+    Http,
+    /// The server name selects a site, whose [`Site::tls`] and [`Site::stream`] say what follows.
+    Tls,
+    /// Every connection goes to the [`Site::stream`] of [`ANY_HOST`].
+    Tcp,
+}
+
+/// A request goes to the site with its exact host, else the longest wildcard that covers it, else [`ANY_HOST`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct SiteKey {
+    pub port: u16,
+    /// In lower case: a name, a wildcard such as `*.example.com`, or [`ANY_HOST`].
+    pub host: String,
+}
+
+pub const ANY_HOST: &str = "";
+
+/// Returns the wildcard that stands for a host's first label.
+pub fn wildcard_of(host: &str) -> Option<String> {
+    let (label, domain) = host.split_once('.')?;
+    (!label.is_empty() && label != "*").then(|| format!("*.{domain}"))
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Site {
+    /// The first route that matches is taken.
+    pub routes: Vec<Route>,
+    /// The host of the site, on the same port, whose routes are tried if none of these matches. It is less specific.
+    pub fallback: Option<String>,
+    /// Whether a wildcard stands for any number of labels, as in a Gateway, or for one, as in an Ingress.
+    pub is_deep_wildcard: bool,
+    /// How TLS is terminated. Without it, a TLS connection is passed to `stream` unread, or else closed.
+    pub tls: Option<Tls>,
+    /// If present, connections are not read as HTTP, but copied to one of these.
+    pub stream: Option<Stream>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Tls {
+    /// The first that suits the client is presented, else the first. Without any, a self-signed one is.
+    pub certificates: Vec<String>,
+    pub client_auth: Option<ClientAuth>,
+    /// The Gateway's listener. A request gets 421 if its host and the connection's server name select sites with
+    /// different listeners or `client_auth`, or, with HTTP/2, different `certificates`.
+    pub listener: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ClientAuth {
+    /// A key of [`Config::authorities`]. If it is missing or unreadable, no client is valid.
+    pub authority: String,
+    /// Whether the handshake fails without a valid certificate. Otherwise [`Filter::ClientCertificate`] may decide.
+    pub is_required: bool,
+    /// Revocation lists in PEM.
+    pub revoked: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Stream {
+    pub source: Source,
+    /// Only [`Filter::Addresses`] applies.
+    pub filters: Vec<Filter>,
+    pub targets: Vec<Target>,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Pem {
+    pub chain: String,
+    pub key: String,
+}

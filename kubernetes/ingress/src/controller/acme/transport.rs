@@ -1,0 +1,150 @@
+//! The HTTP clients: for the authority, and for the check that the nodes answer a challenge.
+
+use std::{
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use api_client::BoxError;
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
+use http::{
+    Request, StatusCode,
+    header::{HOST, RETRY_AFTER},
+};
+use http_body_util::{BodyExt as _, Limited};
+use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
+use parking_lot::Mutex;
+use rustls::{
+    ClientConfig, RootCertStore,
+    pki_types::{CertificateDer, pem::PemObject as _},
+};
+use tokio::time::{Instant, sleep};
+
+use super::{Failure, backoff::HOUR};
+use crate::plan::acme::challenge_path;
+
+const RESPONSE_BYTES: usize = 256 * 1024;
+const AUTHORITY_TIMEOUT: Duration = Duration::from_secs(30);
+const NODE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A response with the status 429 or 503.
+#[derive(Clone, Copy)]
+pub struct Refusal {
+    pub seconds: i64,
+    /// A rate limit may be that of one domain, but an overload concerns all orders.
+    pub is_overload: bool,
+}
+
+/// It keeps the authority's last `Retry-After`, which the ACME library does not report with its errors.
+#[derive(Clone)]
+pub struct Transport {
+    client: reqwest::Client,
+    refusal: Arc<Mutex<Option<Refusal>>>,
+}
+
+impl Transport {
+    /// Trusts the CA certificates in `ca`, or else the machine's.
+    pub fn new(ca: Option<&str>) -> Result<Self, Failure> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(match ca {
+            Some(pem) => CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect(),
+            None => rustls_native_certs::load_native_certs().certs,
+        });
+        if roots.is_empty() {
+            return Err(Failure::NoRoots);
+        }
+        let client = builder(roots)?.https_only(true).timeout(AUTHORITY_TIMEOUT).build()?;
+        Ok(Self { client, refusal: Arc::default() })
+    }
+
+    /// Shares the connections, but not the refusals.
+    pub fn fork(&self) -> Self {
+        Self { client: self.client.clone(), refusal: Arc::default() }
+    }
+
+    pub fn refusal(&self) -> Option<Refusal> {
+        *self.refusal.lock()
+    }
+
+    async fn send(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, BoxError> {
+        let (head, body) = request.into_parts();
+        let request = Request::from_parts(head, body.collect().await?.to_bytes());
+        let response = self.client.execute(request.try_into()?).await?;
+        let is_overload = response.status() == StatusCode::SERVICE_UNAVAILABLE;
+        if is_overload || response.status() == StatusCode::TOO_MANY_REQUESTS {
+            let asked = response.headers().get(RETRY_AFTER).and_then(|value| seconds_in(value.to_str().ok()?));
+            let seconds = asked.unwrap_or(if is_overload { 60 } else { HOUR });
+            *self.refusal.lock() = Some(Refusal { seconds, is_overload });
+        }
+        let (parts, body) = read(response).await?;
+        Ok(BytesResponse { parts, body: Box::new(body) })
+    }
+}
+
+impl HttpClient for Transport {
+    fn request(
+        &self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> BoxFuture<'static, Result<BytesResponse, instant_acme::Error>> {
+        let sent = self.clone().send(request);
+        Box::pin(async { sent.await.map_err(|error| instant_acme::Error::Other(with_causes(&*error).into())) })
+    }
+}
+
+fn builder(roots: RootCertStore) -> Result<reqwest::ClientBuilder, Failure> {
+    let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    Ok(reqwest::Client::builder().tls_backend_preconfigured(tls).no_proxy().redirect(reqwest::redirect::Policy::none()))
+}
+
+async fn read(response: reqwest::Response) -> Result<(http::response::Parts, Bytes), BoxError> {
+    let (head, body) = http::Response::from(response).into_parts();
+    Ok((head, Limited::new(body, RESPONSE_BYTES).collect().await?.to_bytes()))
+}
+
+/// `Retry-After` is a number of seconds or a date.
+fn seconds_in(value: &str) -> Option<i64> {
+    value.parse().ok().or_else(|| {
+        let left = httpdate::parse_http_date(value).ok()?.duration_since(SystemTime::now()).unwrap_or_default();
+        i64::try_from(left.as_secs() + 1).ok()
+    })
+}
+
+fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}
+
+/// Waits until all nodes give the answer. After `patience`, those that cannot be reached are passed over, because a
+/// lost node stays Ready for a while.
+pub async fn await_answers(nodes: &[SocketAddr], host: &str, answer: &str, patience: Duration) -> Result<(), Failure> {
+    let client = builder(RootCertStore::empty())?.timeout(NODE_TIMEOUT).build()?;
+    let path = challenge_path(answer).ok_or(Failure::Challenge)?;
+    let is_right = |node: &SocketAddr| {
+        let sent = client.get(format!("http://{node}{path}")).header(HOST, host).send();
+        async {
+            let (head, body) = read(sent.await.ok()?).await.ok()?;
+            Some(head.status == StatusCode::OK && body == answer)
+        }
+    };
+    let deadline = Instant::now() + patience;
+    loop {
+        let results = join_all(nodes.iter().map(&is_right)).await;
+        if !results.is_empty() && results.iter().all(|result| *result == Some(true)) {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            return match results.iter().position(|result| *result == Some(false)) {
+                Some(wrong) => Err(Failure::WrongAnswer(nodes[wrong])),
+                None if results.contains(&Some(true)) => Ok(()),
+                None => Err(Failure::NoAnswer),
+            };
+        }
+        // Nodes do not report which table their proxy has, so only a request can tell.
+        sleep(Duration::from_millis(250)).await;
+    }
+}

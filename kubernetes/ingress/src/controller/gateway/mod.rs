@@ -1,0 +1,217 @@
+//! What the controller writes for Gateway API: the built-in class, each Gateway's Service and EndpointSlices, and all
+//! statuses.
+
+mod class;
+mod queue;
+mod service;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::HashMap, sync::Arc};
+
+use api_client::{Client, DeleteOptions, Error, Key, Patch, Selection};
+use api_types::{
+    ApiObject as _, BuiltIn, Str,
+    core::{Node, Service},
+    discovery::EndpointSlice,
+};
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use self::{
+    queue::{Caches, Statuses},
+    service::{MANAGER, SERVICE_MANAGER, SLICE_MANAGER},
+};
+use crate::{
+    objects::Watched,
+    plan::gateway::{CONTROLLER, GatewayOutcome, Kind, Objects, Outcome, owns, service_key},
+};
+
+pub struct Cluster<'a> {
+    /// One for each kind that is watched. All are loaded.
+    pub caches: Caches,
+    pub objects: &'a Objects,
+    pub nodes: &'a [Arc<Node>],
+}
+
+/// What was applied to each Service and slice, and the resource version that it gave.
+type Applied = HashMap<(&'static str, Key), (Value, Str)>;
+
+pub struct Writer {
+    client: Client,
+    /// The caches that the task of [`queue::run`] reads.
+    queue: Option<(Caches, watch::Sender<Arc<Statuses>>)>,
+    /// Present from the first Gateway on.
+    own: Option<(Watched<Service>, Watched<EndpointSlice>)>,
+    applied: Applied,
+}
+
+impl Writer {
+    pub fn new(client: Client) -> Self {
+        Self { client, queue: None, own: None, applied: HashMap::new() }
+    }
+
+    /// Waits for a change of a Gateway's Service or EndpointSlice.
+    pub async fn changed(&mut self) {
+        let Some((services, slices)) = &mut self.own else { return std::future::pending().await };
+        tokio::select! {
+            () = services.changed() => {}
+            () = slices.changed() => {}
+        }
+    }
+
+    /// A write that is rejected does not hold up the others. The first error is returned. Statuses follow later.
+    pub async fn sync(&mut self, cluster: Cluster<'_>, outcome: Outcome) -> Result<(), Error> {
+        let (objects, mut results) = (cluster.objects, Vec::new());
+        if let Some((_, resource, cache)) = cluster.caches.iter().find(|(kind, ..)| *kind == Kind::GatewayClass)
+            && cache.get("", class::NAME).is_none()
+        {
+            results.push(class::create(&self.client, resource).await);
+        }
+        if self.own.is_none() && !outcome.gateways.is_empty() {
+            let slices = Selection::all().labels(format!("{SLICE_MANAGER}={MANAGER}"));
+            self.own =
+                Some(tokio::join!(Watched::new(self.client.informer()), Watched::selected(&self.client, slices)));
+        }
+        let classes = objects.classes.values().filter(|class| class.spec.controller_name == CONTROLLER);
+        let mut statuses: Statuses = classes.map(|class| status::class(class)).collect();
+        let mut earlier = std::mem::take(&mut self.applied);
+        for gateway in &outcome.gateways {
+            let written = self.write_service(gateway, cluster.nodes, &mut earlier).await;
+            let service = written.as_ref().map(Option::as_deref).map_err(Error::to_string);
+            statuses.extend(status::gateway(gateway, &service::address(gateway, service, cluster.nodes)));
+            results.push(written.map(drop));
+        }
+        // A Gateway whose class is only missing keeps its address. That of a deleted one is garbage-collected.
+        for gateway in objects.gateways.values().filter(|gateway| objects.class_of(gateway).is_none()) {
+            let service = self.own.as_ref().and_then(|(services, _)| services.cache.by_key(&service_key(&gateway.key)));
+            if let Some(service) = service.filter(|it| owns(gateway, it) && it.label(SERVICE_MANAGER) == Some(MANAGER))
+                && objects.classes.contains_key(&Key::new("", &gateway.spec.gateway_class_name))
+            {
+                results.push(delete(&self.client, &service).await);
+            }
+        }
+        statuses.extend(outcome.routes.into_iter().map(|(route, parents)| status::route(&route, parents)));
+        statuses.extend(outcome.policies.into_values().map(status::policy));
+        self.publish(cluster.caches, Arc::new(statuses));
+        results.into_iter().collect()
+    }
+
+    fn publish(&mut self, caches: Caches, statuses: Arc<Statuses>) {
+        let addresses = |caches: &Caches| Vec::from_iter(caches.iter().map(|(.., cache)| Arc::as_ptr(cache)));
+        match &self.queue {
+            Some((known, updates)) if addresses(known) == addresses(&caches) => drop(updates.send_replace(statuses)),
+            _ if caches.is_empty() => self.queue = None,
+            _ => {
+                let (updates, receiver) = watch::channel(statuses);
+                tokio::spawn(queue::run(self.client.clone(), caches.clone(), receiver));
+                self.queue = Some((caches, updates));
+            }
+        }
+    }
+
+    /// Returns the Gateway's Service if it needs one.
+    async fn write_service(
+        &mut self,
+        outcome: &GatewayOutcome,
+        nodes: &[Arc<Node>],
+        earlier: &mut Applied,
+    ) -> Result<Option<Arc<Service>>, Error> {
+        let Some((services, slices)) = self.own.as_ref().map(|it| (it.0.cache.clone(), it.1.cache.clone())) else {
+            return Ok(None);
+        };
+        let (gateway, key) = (outcome.gateway(), service_key(&outcome.gateway().key));
+        let existing = services.by_key(&key);
+        if outcome.ports.is_empty() {
+            // A mistake in the Gateway does not cost it its address.
+            if let Some(service) = existing.filter(|it| outcome.uses_shared_ports && owns(gateway, it)) {
+                delete(&self.client, &service).await?;
+            }
+            return Ok(None);
+        }
+        if existing.as_ref().is_some_and(|service| !owns(gateway, service)) {
+            return Err(Error::Config(format!("the Service {key} exists and does not belong to the Gateway")));
+        }
+        if existing.is_none() {
+            // An apply would take over a Service that the cache does not show yet.
+            match self.client.api::<Service>().get(&key.namespace, &key.name).await {
+                Err(error) if error.is_not_found() => {}
+                Ok(service) if owns(gateway, &service) => {}
+                Ok(_) => return Err(Error::Config(format!("the Service {key} does not belong to the Gateway"))),
+                Err(error) => return Err(error),
+            }
+        }
+        let service = self.apply(existing, service::service(outcome), earlier).await?;
+        for slice in service::slices(outcome, &service, nodes) {
+            self.apply(slices.by_key(&Key::of(&slice)), slice, earlier).await?;
+        }
+        Ok(Some(service))
+    }
+
+    /// Applies an object unless neither it nor the stored one has changed since the last time.
+    async fn apply<K: BuiltIn>(
+        &mut self,
+        cached: Option<Arc<K>>,
+        object: Value,
+        earlier: &mut Applied,
+    ) -> Result<Arc<K>, Error> {
+        let id = (K::KIND, Key::of(&object));
+        let last = earlier.remove(&id).filter(|(last, _)| *last == object);
+        let stored = match cached.filter(|it| last.is_some_and(|(_, version)| version == it.resource_version())) {
+            Some(unchanged) => unchanged,
+            None => {
+                let patch = Patch::Apply { object: object.clone(), manager: MANAGER.into(), force: true };
+                Arc::new(self.client.api::<K>().patch(&id.1.namespace, &id.1.name, &patch).await?)
+            }
+        };
+        self.applied.insert(id, (object, stored.resource_version().into()));
+        Ok(stored)
+    }
+}
+
+async fn delete(client: &Client, service: &Service) -> Result<(), Error> {
+    let options = DeleteOptions { uid: Some(service.uid().into()), ..DeleteOptions::default() };
+    match client.api::<Service>().delete(service.namespace(), service.name(), &options).await {
+        Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Removes the Services, the built-in class, and all that our statuses say about traffic.
+pub async fn remove(client: &Client) -> Result<(), Error> {
+    let mut objects = Objects::default();
+    for kind in Kind::ALL.into_iter().filter(|kind| *kind != Kind::ReferenceGrant) {
+        let resource = kind.resource("v1");
+        let items = match client.list(&resource, &Selection::all()).await {
+            Err(error) if error.is_not_found() => continue,
+            list => list?.items,
+        };
+        for item in items {
+            let key = Key::of(&item);
+            objects.set(kind, key.clone(), Some(&item));
+            let gateway =
+                objects.gateways.get(&key).filter(|it| kind == Kind::Gateway && objects.class_of(it).is_some());
+            let status = match gateway {
+                Some(gateway) => {
+                    let key = service_key(&key);
+                    match client.api::<Service>().get(&key.namespace, &key.name).await {
+                        Ok(service) if owns(gateway, &service) => delete(client, &service).await?,
+                        Err(error) if !error.is_not_found() => return Err(error),
+                        _ => {}
+                    }
+                    // The CRD's default says that the Gateway waits for a controller.
+                    Some(json!({}))
+                }
+                None => status::merge(kind, &item, None, ""),
+            };
+            if let Some(status) = status {
+                queue::write(client, &resource, Arc::new(item), status).await?;
+            }
+        }
+    }
+    if objects.classes.get(&Key::new("", class::NAME)).is_some_and(|it| it.spec.controller_name == CONTROLLER) {
+        client.delete(&Kind::GatewayClass.resource("v1"), "", class::NAME, &DeleteOptions::default()).await?;
+    }
+    Ok(())
+}

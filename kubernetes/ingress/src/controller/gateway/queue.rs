@@ -1,0 +1,97 @@
+//! Writes statuses in a task of its own, the most recently changed object first, so that one edit does not wait for the
+//! statuses of thousands of other routes.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use api_client::{Cache, Client, Error, Key, Resource};
+use api_types::Time;
+use futures::{FutureExt as _, StreamExt as _, future::join_all, stream};
+use serde_json::Value;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
+
+use super::status::{self, Desired};
+use crate::plan::gateway::Kind;
+
+const AT_ONCE: usize = 8;
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+pub type Caches = Vec<(Kind, Resource, Arc<Cache>)>;
+type Id = (Kind, Key);
+pub type Statuses = HashMap<Id, Desired>;
+
+/// Runs until the sender is dropped.
+pub async fn run(client: Client, caches: Caches, mut updates: watch::Receiver<Arc<Statuses>>) {
+    let changes = caches.iter().filter(|(kind, ..)| *kind != Kind::ReferenceGrant).map(|(kind, _, cache)| {
+        let (kind, mut changes) = (*kind, cache.subscribe());
+        stream::poll_fn(move |context| changes.poll_recv(context)).map(move |change| (kind, change.key())).boxed()
+    });
+    let mut changes = stream::select_all(changes).chain(stream::pending());
+    let find = |(kind, key): &Id| {
+        let (_, resource, cache) = caches.iter().find(|(other, ..)| other == kind)?;
+        Some((resource, cache.by_key(key)?))
+    };
+    let mut statuses = updates.borrow_and_update().clone();
+    let mut queue = BTreeSet::new();
+    let (mut failed, mut retry_at) = (BTreeSet::new(), Instant::now());
+    loop {
+        let mut changed = Vec::new();
+        tokio::select! {
+            biased;
+            updated = updates.changed() => {
+                let Ok(()) = updated else { return };
+                let old = std::mem::replace(&mut statuses, updates.borrow_and_update().clone());
+                let is_changed = |id: &&Id| old.get(id) != statuses.get(id);
+                changed.extend(old.keys().chain(statuses.keys()).filter(is_changed).cloned());
+            }
+            Some(id) = changes.next() => changed.push(id),
+            // No event says when the API server will accept a write that it has rejected.
+            () = sleep_until(retry_at), if !failed.is_empty() => changed.extend(std::mem::take(&mut failed)),
+            () = std::future::ready(()), if !queue.is_empty() => {}
+        }
+        changed.extend(std::iter::from_fn(|| changes.next().now_or_never().flatten()));
+        for id in changed {
+            let Some((_, stored)) = find(&id) else { continue };
+            let version = stored["metadata"]["resourceVersion"].as_str().and_then(|it| it.parse::<u64>().ok());
+            queue.insert((id.0 <= Kind::ListenerSet, version, id));
+        }
+        let now = Time::from(time::OffsetDateTime::now_utc()).to_string();
+        let (mut writes, mut ids) = (Vec::new(), Vec::new());
+        while writes.len() < AT_ONCE
+            && let Some((.., id)) = queue.pop_last()
+        {
+            if let Some((resource, stored)) = find(&id).filter(|_| !ids.contains(&id))
+                && let Some(status) = status::merge(id.0, &stored, statuses.get(&id), &now)
+            {
+                writes.push(write(&client, resource, stored, status));
+                ids.push(id);
+            }
+        }
+        for (id, written) in ids.into_iter().zip(join_all(writes).await) {
+            if let Err(error) = written {
+                tracing::warn!(%error, kind = id.0.name(), object = %id.1, "a status will be written again");
+                if failed.is_empty() {
+                    retry_at = Instant::now() + RETRY_AFTER;
+                }
+                failed.insert(id);
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+pub async fn write(client: &Client, resource: &Resource, stored: Arc<Value>, status: Value) -> Result<(), Error> {
+    let mut object = Arc::unwrap_or_clone(stored);
+    object["status"] = status;
+    match client.update_status(resource, &object).await {
+        // The cache is about to report the change.
+        Err(error) if !error.is_conflict() && !error.is_not_found() => Err(error),
+        _ => Ok(()),
+    }
+}

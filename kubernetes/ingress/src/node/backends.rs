@@ -1,0 +1,147 @@
+//! The endpoints of a plan's backends. A change of a Service or its EndpointSlices costs only that Service's backends.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use api_client::Key;
+use api_types::{core::Service, discovery::EndpointSlice};
+use tracing::warn;
+
+use crate::{
+    config::{Backend, Changes},
+    plan::backends::Wanted,
+};
+
+/// The endpoints and ports of EndpointSlices that are read for one namespace. Each backend of a Service reads all its
+/// slices again.
+const MAX_ENTRIES: usize = 500_000;
+
+/// Returns a Service and its EndpointSlices.
+pub type Read<'a> = &'a dyn Fn(&Key) -> (Option<Arc<Service>>, Vec<Arc<EndpointSlice>>);
+
+#[derive(Default)]
+pub struct Backends {
+    pub resolved: BTreeMap<String, Backend>,
+    /// By Service. Those without one are under the empty key.
+    wanted: BTreeMap<Key, Vec<(String, Wanted)>>,
+    /// The entries that count for each Service, and for each namespace.
+    costs: HashMap<Key, usize>,
+    totals: HashMap<String, usize>,
+    /// The Services that do not fit.
+    refused: BTreeSet<Key>,
+}
+
+impl Backends {
+    pub fn uses(&self, service: &Key) -> bool {
+        self.wanted.contains_key(service)
+    }
+
+    /// Takes the backends of a new plan.
+    pub fn replace(&mut self, backends: BTreeMap<String, Wanted>, read: Read<'_>) -> Changes<String, Backend> {
+        let gone = self.resolved.extract_if(.., |name, _| !backends.contains_key(name));
+        let mut changes: Changes<_, _> = gone.map(|(name, _)| (name, None)).collect();
+        let earlier = std::mem::take(&mut self.wanted);
+        for (name, wanted) in backends {
+            self.wanted.entry(wanted.service_key().cloned().unwrap_or_default()).or_default().push((name, wanted));
+        }
+        let differing = earlier.keys().chain(self.wanted.keys()).filter(|key| earlier.get(key) != self.wanted.get(key));
+        changes.extend(self.refresh(differing.cloned().collect(), read));
+        changes
+    }
+
+    /// Reads these Services again.
+    pub fn refresh(&mut self, services: BTreeSet<Key>, read: Read<'_>) -> Changes<String, Backend> {
+        let (mut changes, mut relieved) = (Changes::new(), BTreeSet::new());
+        for key in &services {
+            if self.resolve(key, read, &mut changes) {
+                relieved.insert(&key.namespace);
+            }
+        }
+        for key in Vec::from_iter(self.refused.iter().filter(|key| relieved.contains(&key.namespace)).cloned()) {
+            self.resolve(&key, read, &mut changes);
+        }
+        changes
+    }
+
+    /// Returns whether the Service costs less than before.
+    fn resolve(&mut self, key: &Key, read: Read<'_>, changes: &mut Changes<String, Backend>) -> bool {
+        let (wanted, (service, slices)) = (self.wanted.get(key).map_or(&[][..], Vec::as_slice), read(key));
+        let cost = wanted.len() * slices.iter().map(|it| 1 + it.endpoints.len() + it.ports.len()).sum::<usize>();
+        let before = self.costs.remove(key).unwrap_or(0);
+        let others = self.totals.remove(&key.namespace).unwrap_or(0) - before;
+        let fits = others + cost <= MAX_ENTRIES;
+        if fits {
+            self.refused.remove(key);
+        } else if self.refused.insert(key.clone()) {
+            warn!(service = %key, limit = MAX_ENTRIES, "too many endpoints in a namespace: this Service gets 503");
+        }
+        let cost = if fits { cost } else { 0 };
+        self.costs.extend((cost > 0).then(|| (key.clone(), cost)));
+        self.totals.extend((others + cost > 0).then(|| (key.namespace.clone(), others + cost)));
+        for (name, wanted) in wanted {
+            let backend = fits.then(|| wanted.resolve(service.as_deref(), &slices).ok()).flatten();
+            if self.resolved.get(name) != backend.as_ref() {
+                self.resolved.remove(name);
+                self.resolved.extend(backend.clone().map(|backend| (name.clone(), backend)));
+                changes.push((name.clone(), backend));
+            }
+        }
+        cost < before
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::{Cell, RefCell};
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::plan::{Plan, backends::Port, fixture::decode};
+
+    fn wanted(services: &[(&str, &str)]) -> BTreeMap<String, Wanted> {
+        let mut plan = Plan::default();
+        for (namespace, name) in services {
+            plan.backend(Wanted::service(Key::new(*namespace, *name), Port::Number(80)));
+        }
+        plan.backends
+    }
+
+    fn service() -> Option<Arc<Service>> {
+        Some(decode(&json!({"spec": {"ports": [{"port": 80, "protocol": "TCP"}]}})))
+    }
+
+    fn names(changes: Changes<String, Backend>) -> Vec<String> {
+        changes.iter().map(|(name, backend)| format!("{}{name}", if backend.is_some() { '+' } else { '-' })).collect()
+    }
+
+    #[test]
+    fn a_change_reads_and_sends_only_its_own_service() {
+        let (address, reads) = (Cell::new("10.0.0.1"), RefCell::new(Vec::new()));
+        let read = |key: &Key| {
+            reads.borrow_mut().push(key.name.clone());
+            let slice = json!({"endpoints": [{"addresses": [address.get()]}], "ports": [{"name": "", "port": 8080}]});
+            (service(), vec![decode(&slice)])
+        };
+        let mut backends = Backends::default();
+        assert_eq!(names(backends.replace(wanted(&[("n", "a"), ("n", "b")]), &read)), ["+n/a:80", "+n/b:80"]);
+        assert_eq!(names(backends.refresh([Key::new("n", "a")].into(), &read)), [""; 0]);
+        address.set("10.0.0.2");
+        reads.take();
+        assert_eq!(names(backends.refresh([Key::new("n", "b")].into(), &read)), ["+n/b:80"]);
+        assert_eq!(names(backends.replace(wanted(&[("n", "b"), ("n", "c")]), &read)), ["-n/a:80", "+n/c:80"]);
+        assert_eq!(reads.take(), ["b", "a", "c"]);
+    }
+
+    #[test]
+    fn long_endpoint_lists_cost_only_their_namespace_and_only_while_they_are_used() {
+        let slice: Arc<EndpointSlice> = decode(&json!({"endpoints": vec![json!({}); 1000]}));
+        let read = |_: &Key| (service(), vec![slice.clone(); 250]);
+        let mut backends = Backends::default();
+        let all = [("big", "b"), ("big", "c"), ("small", "a")];
+        assert_eq!(names(backends.replace(wanted(&all), &read)), ["+big/b:80", "+small/a:80"]);
+        assert_eq!(names(backends.replace(wanted(&all[1..]), &read)), ["-big/b:80", "+big/c:80"]);
+    }
+}

@@ -1,0 +1,157 @@
+//! The caches of the Gateway API's kinds, each of which runs while its CRD is established.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use api_client::{Cache, Change, Client, Error, Resource, Selection, resource::CUSTOM_RESOURCE_DEFINITIONS};
+use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use serde_json::Value;
+use tokio::sync::{mpsc, watch};
+
+use super::{Task, Watched};
+use crate::plan::gateway::{GROUP, Kind, Objects};
+
+/// The first that a CRD serves is used.
+const VERSIONS: [&str; 4] = ["v1", "v1beta1", "v1alpha3", "v1alpha2"];
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+type Served = BTreeMap<Kind, Resource>;
+
+pub struct Gateways {
+    pub objects: Objects,
+    client: Client,
+    served: watch::Receiver<Served>,
+    kinds: BTreeMap<Kind, Running>,
+    _definitions: Task,
+}
+
+struct Running {
+    resource: Resource,
+    cache: Arc<Cache>,
+    /// Present once the cache is loaded. Until then, the objects of the kind's last version stay.
+    changes: Option<mpsc::UnboundedReceiver<Change>>,
+}
+
+impl Gateways {
+    /// Returns when all kinds that exist are loaded.
+    pub async fn new(client: &Client) -> Self {
+        let (sender, served) = watch::channel(Served::new());
+        let _definitions = Task::spawn(follow_definitions(client.clone(), sender));
+        let mut gateways =
+            Self { objects: Objects::default(), client: client.clone(), served, kinds: BTreeMap::new(), _definitions };
+        // The first change is the first list of the CRDs.
+        gateways.changed().await;
+        while !gateways.is_loaded() {
+            gateways.changed().await;
+        }
+        gateways
+    }
+
+    pub fn is_loaded(&self) -> bool {
+        self.kinds.values().all(|running| running.changes.is_some())
+    }
+
+    /// The whole objects of each kind that is watched.
+    pub fn caches(&self) -> Vec<(Kind, Resource, Arc<Cache>)> {
+        self.kinds.iter().map(|(kind, running)| (*kind, running.resource.clone(), running.cache.clone())).collect()
+    }
+
+    /// Applies changes to the objects until one may give another plan. A new status does not.
+    pub async fn changed(&mut self) {
+        loop {
+            let next = self.kinds.iter_mut().map(|(kind, running)| running.next().map(|change| (*kind, change)));
+            let mut next: FuturesUnordered<_> = next.collect();
+            let event = tokio::select! {
+                Ok(()) = self.served.changed() => None,
+                Some(event) = next.next() => Some(event),
+            };
+            drop(next);
+            let Some((kind, change)) = event else { return self.start_and_stop() };
+            if self.apply(kind, change) {
+                return;
+            }
+        }
+    }
+
+    /// Applies this change, or the first list, and all changes that wait. Returns whether a plan may change.
+    fn apply(&mut self, kind: Kind, change: Option<Change>) -> bool {
+        let mut matters = change.is_none();
+        if let Some(change) = change {
+            matters = self.objects.set(kind, change.key(), change.new.as_deref());
+        } else if let Some(running) = self.kinds.get_mut(&kind) {
+            self.objects.clear(kind);
+            running.changes = Some(running.cache.subscribe());
+        }
+        for (kind, running) in &mut self.kinds {
+            while let Some(change) = running.changes.as_mut().and_then(|changes| changes.try_recv().ok()) {
+                matters |= self.objects.set(*kind, change.key(), change.new.as_deref());
+            }
+        }
+        matters
+    }
+
+    fn start_and_stop(&mut self) {
+        let served = self.served.borrow_and_update().clone();
+        for kind in Kind::ALL {
+            let Some(resource) = served.get(&kind) else {
+                self.kinds.remove(&kind);
+                self.objects.clear(kind);
+                continue;
+            };
+            if self.kinds.get(&kind).is_none_or(|running| running.resource != *resource) {
+                let cache = Arc::new(Cache::start(self.client.clone(), resource.clone(), Selection::all()));
+                self.kinds.insert(kind, Running { resource: resource.clone(), cache, changes: None });
+            }
+        }
+    }
+}
+
+impl Running {
+    /// Returns the next change, or `None` when the cache has been loaded.
+    async fn next(&mut self) -> Option<Change> {
+        match &mut self.changes {
+            Some(changes) => changes.recv().await,
+            None => self.cache.synced().map(|()| None).await,
+        }
+    }
+}
+
+/// CRDs are large, so only their metadata is cached, and ours are read when they change.
+async fn follow_definitions(client: Client, sender: watch::Sender<Served>) {
+    let mut definitions = Watched::new(client.metadata_informer(&CUSTOM_RESOURCE_DEFINITIONS)).await;
+    let mut known: BTreeMap<Kind, (String, Option<Resource>)> = BTreeMap::new();
+    loop {
+        for kind in Kind::ALL {
+            let name = format!("{}.{GROUP}", kind.plural());
+            let Some(version) = definitions.cache.get("", &name).map(|it| it.resource_version().to_owned()) else {
+                known.remove(&kind);
+                continue;
+            };
+            while known.get(&kind).is_none_or(|(read, _)| *read != version) {
+                match served_version(&client, &name).await {
+                    Ok(served) => drop(known.insert(kind, (version.clone(), served.map(|it| kind.resource(it))))),
+                    Err(error) => {
+                        tracing::warn!(%error, name, "cannot read a CRD, trying again");
+                        // No event says that the API server answers again.
+                        tokio::time::sleep(RETRY_AFTER).await;
+                    }
+                }
+            }
+        }
+        sender
+            .send_replace(known.iter().filter_map(|(kind, (_, resource))| Some((*kind, resource.clone()?))).collect());
+        definitions.changed_where(|definition| definition.name().ends_with(GROUP)).await;
+    }
+}
+
+async fn served_version(client: &Client, name: &str) -> Result<Option<&'static str>, Error> {
+    // A server's reader may list and watch everything, but not get it.
+    let selection = Selection::all().fields(format!("metadata.name={name}"));
+    let list = client.list(&CUSTOM_RESOURCE_DEFINITIONS, &selection).await?;
+    let Some(definition) = list.items.iter().find(|it| it["metadata"]["name"] == name) else { return Ok(None) };
+    let has = |list: &Value, test: &dyn Fn(&Value) -> bool| list.as_array().is_some_and(|list| list.iter().any(test));
+    let is_established =
+        has(&definition["status"]["conditions"], &|it| it["type"] == "Established" && it["status"] == "True");
+    let is_served =
+        |version: &&str| has(&definition["spec"]["versions"], &|it| it["name"] == *version && it["served"] == true);
+    Ok(VERSIONS.into_iter().find(is_served).filter(|_| is_established))
+}

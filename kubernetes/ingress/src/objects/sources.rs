@@ -1,0 +1,228 @@
+//! What a plan needs besides the Ingresses and Gateways. It is watched only while there is one of ours.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use api_client::{Client, Informer, Key, Selection, resource::NAMESPACES};
+use api_types::{
+    ApiObject, BuiltIn,
+    core::{ConfigMap, Secret, Service},
+};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep_until},
+};
+
+use super::{
+    CLOUD_KEY, COPIES, OWN_CONFIG_MAPS, Objects, RECORD, RECORD_KEY, Watched, copy_name, data_copy_name,
+    references::{self, MAX_PER_NAMESPACE, Notifying, References},
+};
+use crate::{
+    certificate::Checked,
+    plan::{
+        self, Input, Lookup, Plan, Subject,
+        ingress::class,
+        settings::{self, Settings},
+    },
+};
+
+/// How long a worker waits for the controller's copy before it takes an object for missing.
+const COPY_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub struct Sources {
+    client: Client,
+    has_copies: bool,
+    record: Watched<ConfigMap>,
+    settings: Watched<ConfigMap>,
+    certificates: Watched<Secret>,
+    pub services: Watched<Service>,
+    asked: Asked,
+    /// Notified by the watches in `asked`.
+    notify: Arc<Notify>,
+    /// Until when plans wait for copies. It does not move while they do, or a tenant could hold up all changes.
+    copies_due: Option<Instant>,
+}
+
+/// What the last plan has asked for.
+#[derive(Default)]
+struct Asked {
+    /// By the key under which they are in the cache.
+    certificates: BTreeMap<Key, Option<(Arc<Secret>, Arc<Checked>)>>,
+    secrets: References<Secret>,
+    config_maps: References<ConfigMap>,
+    services: HashSet<Key>,
+    namespaces: Option<Notifying<dyn ApiObject>>,
+}
+
+/// The objects of the last plan that workers need a copy of.
+#[derive(Default)]
+pub struct Used {
+    pub certificates: Vec<(Key, Arc<Checked>)>,
+    pub secrets: Vec<Arc<Secret>>,
+    pub config_maps: Vec<Arc<ConfigMap>>,
+}
+
+fn is_own(config_map: &Key) -> bool {
+    config_map.namespace == settings::NAMESPACE && OWN_CONFIG_MAPS.contains(&&*config_map.name)
+}
+
+impl Sources {
+    /// A worker reads copies of the Secrets and ConfigMaps. `services` is the process's shared informer.
+    pub async fn new(client: &Client, services: Informer<Service>, has_copies: bool) -> Self {
+        let own = |name| Selection::all().namespace(settings::NAMESPACE).fields(format!("metadata.name={name}"));
+        let secrets = Selection::all().namespace(if has_copies { COPIES } else { "" }).fields("type=kubernetes.io/tls");
+        let (record, settings, certificates, services) = tokio::join!(
+            Watched::selected(client, own(RECORD)),
+            Watched::selected(client, own(settings::NAME)),
+            Watched::selected(client, secrets),
+            Watched::new(services),
+        );
+        let (client, asked, notify) = (client.clone(), Asked::default(), Arc::default());
+        Self { client, has_copies, record, settings, certificates, services, asked, notify, copies_due: None }
+    }
+
+    pub fn record(&self) -> Option<Arc<ConfigMap>> {
+        self.record.cache.get(settings::NAMESPACE, RECORD)
+    }
+
+    /// Returns `None` while something is not loaded. [`Self::changed`] returns when it is.
+    pub fn plan(&mut self, objects: &Objects) -> Option<Plan> {
+        let record = self.record();
+        let recorded = |key| record.as_ref().and_then(|record| record.data.get_str(key));
+        let has_cloud = recorded(CLOUD_KEY).is_some();
+        let classes = &objects.ingresses.classes.cache;
+        let settings = self.settings.cache.get(settings::NAMESPACE, settings::NAME);
+        let settings = Settings::parse(settings.as_deref(), classes.get("", class::NAME).as_deref());
+        let plan = self.with_lookup(|lookup| {
+            plan::plan(&Input {
+                ingresses: &objects.ingresses.ours(),
+                gateways: &objects.gateways.objects,
+                settings: &settings,
+                record: recorded(RECORD_KEY).unwrap_or_default(),
+                has_cloud,
+                lookup,
+            })
+        });
+        let mut plan = plan.filter(|_| objects.gateways.is_loaded())?;
+        for namespace in self.asked.secrets.over_limit().chain(self.asked.config_maps.over_limit()) {
+            let key = Key::new(namespace, namespace);
+            let subject = Subject { api_version: "v1".into(), kind: "Namespace".into(), key, uid: String::new() };
+            let message =
+                format!("routes may use {MAX_PER_NAMESPACE} Secrets besides certificates, and as many ConfigMaps");
+            plan.warn(subject, "LimitExceeded", format!("{message}: further ones count as missing"));
+        }
+        Some(plan)
+    }
+
+    /// Returns `None` if `plan` has asked for something that is not loaded.
+    pub(super) fn with_lookup<T>(&mut self, plan: impl FnOnce(&dyn Lookup) -> T) -> Option<T> {
+        let mut asked = std::mem::take(&mut self.asked);
+        let earlier = std::mem::take(&mut asked.certificates);
+        asked.services.clear();
+        asked.secrets.begin_plan();
+        asked.config_maps.begin_plan();
+        let reader =
+            Reader { sources: self, earlier, asked: asked.into(), is_loading: false.into(), lacks_copy: false.into() };
+        let result = plan(&reader);
+        let Reader { asked, is_loading, lacks_copy, .. } = reader;
+        self.asked = asked.into_inner();
+        self.asked.secrets.end_plan();
+        self.asked.config_maps.end_plan();
+
+        let due = self.copies_due.unwrap_or_else(|| Instant::now() + COPY_TIMEOUT);
+        let waits = lacks_copy.get() && Instant::now() < due;
+        self.copies_due = waits.then_some(due);
+        (!waits && !is_loading.get()).then_some(result)
+    }
+
+    pub fn used(&self) -> Used {
+        let Asked { certificates, secrets, config_maps, .. } = &self.asked;
+        let certificates =
+            certificates.iter().filter_map(|(key, found)| Some((key.clone(), found.as_ref()?.1.clone())));
+        let config_maps = config_maps.asked.iter().filter(|(key, _)| !is_own(key));
+        Used {
+            certificates: certificates.collect(),
+            secrets: secrets.asked.iter().filter_map(|(key, watch)| watch.cache.by_key(key)).collect(),
+            config_maps: config_maps.filter_map(|(key, watch)| watch.cache.by_key(key)).collect(),
+        }
+    }
+
+    /// Waits for a change of something that the last plan has asked for.
+    pub async fn changed(&mut self) {
+        let Asked { certificates, services, .. } = &self.asked;
+        tokio::select! {
+            () = self.record.changed() => {}
+            () = self.settings.changed() => {}
+            () = self.certificates.changed_where(|it| certificates.contains_key(&Key::from_object(it))) => {}
+            () = self.services.changed_where(|it| services.contains(&Key::from_object(it))) => {}
+            () = self.notify.notified() => {}
+            // No event says that the controller makes no copy, because the object is missing.
+            () = sleep_until(self.copies_due.unwrap_or_else(Instant::now)), if self.copies_due.is_some() => {}
+        }
+    }
+}
+
+/// The lookups of one plan.
+struct Reader<'a> {
+    sources: &'a Sources,
+    earlier: BTreeMap<Key, Option<(Arc<Secret>, Arc<Checked>)>>,
+    asked: RefCell<Asked>,
+    is_loading: Cell<bool>,
+    lacks_copy: Cell<bool>,
+}
+
+impl Reader<'_> {
+    fn single<K: BuiltIn>(&self, references: &mut References<K>, key: &Key, is_copy: bool) -> Option<Arc<K>> {
+        if !references::is_valid(key) {
+            return None;
+        }
+        let place = if is_copy { Key::new(COPIES, data_copy_name(key)) } else { key.clone() };
+        let watch = references.watch(key, &place, &self.sources.client, &self.sources.notify)?;
+        // In this order, an object that arrives in between is not taken for missing.
+        let (is_loaded, found) = (watch.cache.has_synced(), watch.cache.by_key(&place));
+        self.is_loading.set(self.is_loading.get() || !is_loaded);
+        self.lacks_copy
+            .set(self.lacks_copy.get() || (is_copy && found.is_none() && watch.started.elapsed() < COPY_TIMEOUT));
+        found.filter(|object| !object.is_unreadable())
+    }
+}
+
+impl Lookup for Reader<'_> {
+    fn certificate(&self, key: &Key) -> Option<Arc<Checked>> {
+        let place = if self.sources.has_copies { Key::new(COPIES, copy_name(key)) } else { key.clone() };
+        let mut asked = self.asked.borrow_mut();
+        let found = asked.certificates.entry(place).or_insert_with_key(|place| {
+            let secret = self.sources.certificates.cache.by_key(place)?;
+            let known =
+                self.earlier.get(place).and_then(Option::as_ref).filter(|(known, _)| Arc::ptr_eq(known, &secret));
+            let checked = known.map_or_else(|| Arc::new(Checked::new(&secret)), |(_, checked)| checked.clone());
+            Some((secret, checked))
+        });
+        Some(found.as_ref()?.1.clone())
+    }
+
+    fn secret(&self, key: &Key) -> Option<Arc<Secret>> {
+        self.single(&mut self.asked.borrow_mut().secrets, key, self.sources.has_copies)
+    }
+
+    fn config_map(&self, key: &Key) -> Option<Arc<ConfigMap>> {
+        self.single(&mut self.asked.borrow_mut().config_maps, key, self.sources.has_copies && !is_own(key))
+    }
+
+    fn service(&self, key: &Key) -> Option<Arc<Service>> {
+        self.asked.borrow_mut().services.insert(key.clone());
+        self.sources.services.cache.by_key(key)
+    }
+
+    fn namespace(&self, name: &str) -> Option<Arc<dyn ApiObject>> {
+        let start = || Notifying::new(self.sources.client.metadata_informer(&NAMESPACES), &self.sources.notify);
+        let mut asked = self.asked.borrow_mut();
+        let namespaces = &asked.namespaces.get_or_insert_with(start).cache;
+        self.is_loading.set(self.is_loading.get() || !namespaces.has_synced());
+        namespaces.get("", name)
+    }
+}

@@ -1,0 +1,134 @@
+//! The informers against an API server in memory.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use api_client::{Body, BoxError, Service, body};
+use futures::FutureExt as _;
+use http::{Request, Response};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use super::{references::MAX_PER_NAMESPACE, *};
+use crate::plan::gateway::{CONTROLLER, GROUP};
+
+/// Lists are empty unless `documents` has their path. Watches never answer.
+#[derive(Clone, Default)]
+struct Server {
+    documents: Arc<Mutex<BTreeMap<String, Value>>>,
+    paths: Arc<Mutex<Vec<String>>>,
+}
+
+impl Server {
+    fn list(&self, path: &str, items: &[Value]) {
+        self.documents.lock().insert(path.into(), json!({"metadata": {"resourceVersion": "1"}, "items": items}));
+    }
+
+    fn client(&self) -> Client {
+        let server = self.clone();
+        Client::over(Service::new(tower::service_fn(move |request: Request<Body>| {
+            server.paths.lock().push(request.uri().path().to_owned());
+            let document = server.documents.lock().get(request.uri().path()).cloned();
+            let is_watch = request.uri().query().is_some_and(|query| query.contains("watch="));
+            async move {
+                if is_watch {
+                    std::future::pending::<()>().await;
+                }
+                let document = document.unwrap_or(json!({"metadata": {"resourceVersion": "1"}, "items": []}));
+                Ok::<_, BoxError>(Response::new(body(document.to_string())))
+            }
+        })))
+    }
+
+    async fn sources(&self, has_copies: bool) -> Sources {
+        let client = self.client();
+        Sources::new(&client, client.informer(), has_copies).await
+    }
+}
+
+/// Returns whether the Secret exists, once that is known.
+async fn has_secret(sources: &mut Sources, key: &Key) -> bool {
+    let known = async {
+        loop {
+            match sources.with_lookup(|lookup| lookup.secret(key)) {
+                Some(found) => return found.is_some(),
+                None => sources.changed().await,
+            }
+        }
+    };
+    // The limit only ends a test that would hang.
+    tokio::time::timeout(Duration::from_secs(60), known).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_secret_that_is_not_loaded_is_not_taken_for_missing() {
+    let server = Server::default();
+    server.list("/api/v1/namespaces/a/secrets", &[json!({"metadata": {"namespace": "a", "name": "users"}})]);
+    let (mut sources, key) = (server.sources(false).await, Key::new("a", "users"));
+    assert!(sources.with_lookup(|lookup| lookup.secret(&key)).is_none());
+    assert!(has_secret(&mut sources, &key).await);
+    assert_eq!(sources.used().secrets.len(), 1);
+    assert!(!has_secret(&mut sources, &Key::new("b", "users")).await);
+    assert_eq!(sources.used().secrets.len(), 0);
+}
+
+#[tokio::test]
+async fn a_name_that_no_object_can_have_holds_up_no_plan() {
+    let mut sources = Server::default().sources(false).await;
+    for (namespace, name) in [("a", "x,type=y"), ("", "x"), ("a", ""), ("..", "x"), ("a", "x=y")] {
+        assert_eq!(sources.with_lookup(|lookup| lookup.secret(&Key::new(namespace, name))), Some(None));
+    }
+}
+
+#[tokio::test]
+async fn a_namespace_with_too_many_references_leaves_the_others_theirs() {
+    let server = Server::default();
+    let secret = |namespace, name| json!({"metadata": {"namespace": namespace, "name": name}});
+    server.list("/api/v1/namespaces/big/secrets", &[secret("big", "last")]);
+    server.list("/api/v1/namespaces/small/secrets", &[secret("small", "last")]);
+    let mut sources = server.sources(false).await;
+    let plan = |lookup: &dyn plan::Lookup| {
+        (0..MAX_PER_NAMESPACE).for_each(|index| drop(lookup.secret(&Key::new("big", index.to_string()))));
+        ["big", "small"].map(|namespace| lookup.secret(&Key::new(namespace, "last")).is_some())
+    };
+    while sources.with_lookup(plan).is_none() {
+        sources.changed().await;
+    }
+    assert_eq!(sources.with_lookup(plan), Some([false, true]));
+}
+
+#[tokio::test]
+async fn a_worker_reads_only_copies_and_does_not_wait_for_ever() {
+    let (server, key) = (Server::default(), Key::new("a", "users"));
+    let copy = json!({"metadata": {"namespace": COPIES, "name": data_copy_name(&key)}});
+    server.list(&format!("/api/v1/namespaces/{COPIES}/secrets"), &[copy]);
+    let mut sources = server.sources(true).await;
+    assert!(has_secret(&mut sources, &key).await);
+    assert!(!has_secret(&mut sources, &Key::new("a", "missing")).await);
+    assert!(server.paths.lock().iter().all(|path| !path.ends_with("secrets") || path.contains(COPIES)));
+}
+
+#[tokio::test]
+async fn only_kinds_with_an_established_definition_are_watched() {
+    const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let server = Server::default();
+    let kinds = [("gatewayclasses", "v1", "True"), ("gateways", "v1beta1", "True"), ("httproutes", "v1", "False")];
+    let definitions = kinds.map(|(plural, version, is_established)| {
+        let name = format!("{plural}.{GROUP}");
+        json!({
+            "metadata": {"name": name, "resourceVersion": "1"},
+            "spec": {"versions": [{"name": version, "served": true}, {"name": "v1alpha2", "served": true}]},
+            "status": {"conditions": [{"type": "Established", "status": is_established}]},
+        })
+    });
+    server.list(DEFINITIONS, &definitions);
+    let class = json!({"metadata": {"name": "ours"}, "spec": {"controllerName": CONTROLLER}});
+    let gateway = json!({"metadata": {"namespace": "a", "name": "b"}, "spec": {"gatewayClassName": "ours"}});
+    server.list(&format!("/apis/{GROUP}/v1/gatewayclasses"), &[class]);
+    server.list(&format!("/apis/{GROUP}/v1beta1/gateways"), &[gateway]);
+
+    let mut gateways = Gateways::new(&server.client()).await;
+    assert!(gateways.objects.is_used());
+    assert_eq!(gateways.caches().len(), 2);
+    assert!(gateways.changed().now_or_never().is_none());
+    assert!(server.paths.lock().iter().all(|path| !path.ends_with("/httproutes")));
+}

@@ -1,0 +1,164 @@
+use std::sync::Arc;
+
+use api_types::core::Secret;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::{
+    config::Tls,
+    plan::{
+        fixture::{Cluster, decode},
+        gateway::{CONTROLLER, Kind},
+    },
+};
+
+const HOST: &str = "web.example.com";
+
+fn cluster() -> Cluster {
+    let mut cluster = Cluster::default();
+    let directory = "https://127.0.0.1:1/dir".into();
+    cluster.settings.acme = Some(Authority { email: "a@example.com".into(), directory, ..Authority::default() });
+    cluster
+}
+
+/// Its certificate is the Secret `own`.
+fn ingress(namespace: &str, host: &str, annotations: Value) -> Arc<Ingress> {
+    let path =
+        json!({"path": "/", "pathType": "Prefix", "backend": {"service": {"name": "web", "port": {"number": 80}}}});
+    let spec =
+        json!({"rules": [{"host": host, "http": {"paths": [path]}}], "tls": [{"hosts": [host], "secretName": "own"}]});
+    decode(&json!({"metadata": {"namespace": namespace, "name": host, "annotations": annotations}, "spec": spec}))
+}
+
+fn store(cluster: &mut Cluster, key: Key, host: &str) -> String {
+    let pem = certificate::self_signed(host).unwrap();
+    let data = [("tls.crt", pem.chain.as_str()), ("tls.key", pem.key.as_str())].into();
+    cluster.secrets.insert(key.clone(), Arc::new(Secret { data, ..Secret::default() }));
+    key.to_string()
+}
+
+fn issue(cluster: &mut Cluster, namespace: &str) -> String {
+    store(cluster, Key::new(NAMESPACE, secret_name(namespace, HOST)), HOST)
+}
+
+fn challenge(cluster: &mut Cluster, namespace: &str, answer: &str) {
+    let pending = decode(&json!({"data": {secret_name(namespace, HOST): answer}}));
+    cluster.config_maps.insert(Key::new(NAMESPACE, CHALLENGES), pending);
+}
+
+fn wanted(plan: &Plan) -> Vec<String> {
+    plan.acme.wanted.iter().map(|wanted| format!("{} {} {}", wanted.namespace, wanted.host, wanted.port)).collect()
+}
+
+fn key(port: u16, host: &str) -> SiteKey {
+    SiteKey { port, host: host.into() }
+}
+
+fn presented(plan: &Plan, port: u16) -> Vec<String> {
+    plan.config.sites[&key(port, HOST)].tls.clone().unwrap().certificates
+}
+
+fn answers(plan: &Plan, port: u16) -> bool {
+    plan.config.sites.get(&key(port, HOST)).and_then(|site| site.routes.first()).is_some_and(|first| {
+        first.path == PathMatch::Exact(b"/.well-known/acme-challenge/t".into())
+            && first.filters == [Filter::Respond { status: 200, body: "t.k".into() }]
+    })
+}
+
+#[test]
+fn only_public_names_or_those_of_the_listed_domains_are_covered() {
+    let hosts = ["a.org", "x.a.org", "xa.org", "*.a.org", "", "web", "x.lan", "x.cluster.local", "192.0.2.1"];
+    let covered = |domains: &[String]| hosts.into_iter().filter(|host| is_covered(host, domains)).collect::<Vec<_>>();
+    assert_eq!(covered(&[]), ["a.org", "x.a.org", "xa.org"]);
+    assert_eq!(covered(&["a.org".into(), "lan".into()]), ["a.org", "x.a.org", "x.lan"]);
+}
+
+#[test]
+fn only_the_owner_of_a_host_causes_or_prevents_an_order() {
+    let mut cluster = cluster();
+    let managed = json!({"cert-manager.io/cluster-issuer": "x"});
+    cluster.ingresses = vec![
+        ingress("owner", HOST, json!({"rudder.io/shared-with": "guest"})),
+        ingress("guest", HOST, managed.clone()),
+        ingress("stranger", HOST, json!({})),
+        ingress("owner", "managed.example.com", json!({})),
+        ingress("owner", "managed.example.com", managed),
+        ingress("owner", "hidden.example.com", json!({SWITCH: "false"})),
+    ];
+    issue(&mut cluster, "stranger");
+    challenge(&mut cluster, "stranger", "t.k");
+    let plan = cluster.plan();
+    assert_eq!(wanted(&plan), ["owner web.example.com 80"]);
+    assert!(presented(&plan, 443).is_empty() && !answers(&plan, 80));
+    cluster.settings.acme = None;
+    assert_eq!(cluster.plan().acme.wanted, []);
+}
+
+#[test]
+fn a_usable_certificate_of_its_own_comes_first_and_invalid_settings_keep_the_issued_one() {
+    let mut cluster = Cluster { ingresses: vec![ingress("a", HOST, json!({}))], ..cluster() };
+    let issued = issue(&mut cluster, "a");
+    let own = store(&mut cluster, Key::new("a", "own"), "*.example.com");
+    assert_eq!((presented(&cluster.plan(), 443), cluster.plan().acme.wanted), (vec![own], vec![]));
+    store(&mut cluster, Key::new("a", "own"), "other.example.com");
+    assert_eq!((presented(&cluster.plan(), 443), cluster.plan().acme.wanted.len()), (vec![issued.clone()], 1));
+    (cluster.settings.acme, cluster.settings.is_acme_paused) = (None, true);
+    assert_eq!((presented(&cluster.plan(), 443), cluster.plan().acme.authority), (vec![issued], None));
+}
+
+#[test]
+fn a_valid_challenge_is_answered_ahead_of_redirects_and_restrictions() {
+    let annotations = json!({"rudder.io/ssl-redirect": "true", "nginx.ingress.kubernetes.io/auth-type": "digest"});
+    let mut cluster = Cluster { ingresses: vec![ingress("a", HOST, annotations)], ..cluster() };
+    let before = cluster.plan().config;
+    challenge(&mut cluster, "a", "t.k");
+    assert!(answers(&cluster.plan(), 80));
+    for answer in ["", "t", ".k", "a/b.k", "t.<script>"] {
+        challenge(&mut cluster, "a", answer);
+        assert!(cluster.plan().config == before, "{answer}");
+    }
+}
+
+#[test]
+fn a_shared_gateway_needs_neither_a_secret_nor_an_http_listener() {
+    let mut cluster = cluster();
+    let class = json!({"metadata": {"name": "rudder"}, "spec": {"controllerName": CONTROLLER}});
+    let listener = json!({"name": "https", "protocol": "HTTPS", "port": 443, "hostname": HOST});
+    let spec = json!({"gatewayClassName": "rudder", "listeners": [listener]});
+    let gateway = json!({"metadata": {"namespace": "a", "name": "site"}, "spec": spec});
+    for (kind, object) in [(Kind::GatewayClass, class), (Kind::Gateway, gateway)] {
+        cluster.gateways.set(kind, Key::of(&object), Some(&object));
+    }
+    let issued = issue(&mut cluster, "a");
+    challenge(&mut cluster, "a", "t.k");
+    let plan = cluster.plan();
+    assert_eq!((wanted(&plan), presented(&plan, 443)), (vec!["a web.example.com 80".to_owned()], vec![issued]));
+    assert!(answers(&plan, 80) && plan.config.frontends.contains_key(&80));
+}
+
+#[test]
+fn a_gateway_with_its_own_address_answers_there_and_keeps_a_name_that_it_has_proved() {
+    let mut cluster = cluster();
+    challenge(&mut cluster, "a", "t.k");
+    let plan_with = |cluster: &Cluster, owner: Option<&str>, http_port| {
+        let mut plan = Plan::default();
+        let tls = Some(Tls { listener: Some("https".into()), ..Tls::default() });
+        plan.config.sites.insert(key(30443, HOST), Site { tls, ..Site::default() });
+        plan.config.sites.insert(key(30080, "*.com"), Site { is_deep_wildcard: true, ..Site::default() });
+        let subject = (&*ingress("a", HOST, json!({}))).into();
+        plan.acme.listeners.insert("https".into(), Listener { subject, namespace: "a".into(), http_port });
+        let claim = |owner| crate::plan::owners::Claim::of_ingress(&ingress(owner, HOST, json!({})), HOST);
+        add(&cluster.input(), &Owners::new(owner.map(claim).into_iter().collect(), ""), &mut plan);
+        plan
+    };
+    let plan = plan_with(&cluster, None, Some(30080));
+    assert_eq!(wanted(&plan), ["a web.example.com 30080"]);
+    assert!(answers(&plan, 30080) && !answers(&plan, 80));
+    assert_eq!(plan.config.sites[&key(30080, HOST)].fallback.as_deref(), Some("*.com"));
+    for refused in [plan_with(&cluster, None, None), plan_with(&cluster, Some("b"), Some(30080))] {
+        assert_eq!((refused.acme.wanted.len(), refused.problems.len()), (0, 1));
+    }
+    let issued = issue(&mut cluster, "a");
+    let plan = plan_with(&cluster, Some("b"), Some(30080));
+    assert_eq!((plan.acme.wanted.len(), presented(&plan, 30443)), (1, vec![issued]));
+}

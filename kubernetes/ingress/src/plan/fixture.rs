@@ -1,0 +1,65 @@
+//! A cluster's objects in memory, for the planners' tests.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use api_client::Key;
+use api_types::{
+    ApiObject, Json,
+    core::{ConfigMap, Namespace, Secret, Service},
+    networking::Ingress,
+};
+use serde_json::Value;
+
+use super::{Input, Lookup, Plan, gateway, settings::Settings};
+use crate::certificate::Checked;
+
+pub fn decode<K: Json + Default>(json: &Value) -> Arc<K> {
+    Arc::new(K::from_json(json).unwrap())
+}
+
+#[derive(Default)]
+pub struct Cluster {
+    pub ingresses: Vec<Arc<Ingress>>,
+    pub gateways: gateway::Objects,
+    pub settings: Settings,
+    pub record: String,
+    pub has_cloud: bool,
+    /// All count as certificates, whatever their type.
+    pub secrets: BTreeMap<Key, Arc<Secret>>,
+    pub config_maps: BTreeMap<Key, Arc<ConfigMap>>,
+    pub services: BTreeMap<Key, Arc<Service>>,
+    pub namespaces: BTreeMap<String, Arc<Namespace>>,
+}
+
+impl Cluster {
+    pub fn input(&self) -> Input<'_> {
+        let Self { ingresses, gateways, settings, record, .. } = self;
+        Input { ingresses, gateways, settings, record, has_cloud: self.has_cloud, lookup: self }
+    }
+
+    pub fn plan(&self) -> Plan {
+        super::plan(&self.input())
+    }
+}
+
+impl Lookup for Cluster {
+    fn certificate(&self, key: &Key) -> Option<Arc<Checked>> {
+        Some(Arc::new(Checked::new(self.secrets.get(key)?)))
+    }
+
+    fn secret(&self, key: &Key) -> Option<Arc<Secret>> {
+        self.secrets.get(key).cloned()
+    }
+
+    fn config_map(&self, key: &Key) -> Option<Arc<ConfigMap>> {
+        self.config_maps.get(key).cloned()
+    }
+
+    fn service(&self, key: &Key) -> Option<Arc<Service>> {
+        self.services.get(key).cloned()
+    }
+
+    fn namespace(&self, name: &str) -> Option<Arc<dyn ApiObject>> {
+        Some(self.namespaces.get(name)?.clone())
+    }
+}

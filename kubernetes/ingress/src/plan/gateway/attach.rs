@@ -1,0 +1,115 @@
+//! Which listeners each route is attached to, and for which hosts.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
+
+use super::{
+    Fault, Route, hosts,
+    limits::{Limit, Usage},
+    listeners::{self, Entry, Listener, Parent},
+    types::Reference,
+};
+use crate::plan::Input;
+
+pub struct Attached<'a> {
+    pub gateways: Vec<Entry<'a>>,
+    /// The routes with a parent of ours, by precedence.
+    pub routes: Vec<(&'a Arc<Route>, Vec<Attachment<'a>>)>,
+}
+
+/// Indexes of a Gateway, of one of its parents, and of a listener of that.
+pub type ListenerId = (usize, usize, usize);
+
+/// One of a route's `parentRefs`.
+pub struct Attachment<'a> {
+    pub index: usize,
+    pub gateway: usize,
+    /// Without those that an earlier reference of the route has.
+    pub listeners: Result<Vec<(ListenerId, Vec<&'a str>)>, Fault>,
+}
+
+impl<'a> Attached<'a> {
+    pub fn new(input: &Input<'a>) -> Self {
+        let mut usage = Usage::default();
+        let mut gateways = listeners::select(input, &mut usage);
+        let mut parents = HashMap::new();
+        for (gateway, entry) in gateways.iter().enumerate() {
+            for (parent, &Parent { object, .. }) in entry.parents.iter().enumerate() {
+                parents
+                    .insert((object.kind, object.key.namespace.as_str(), object.key.name.as_str()), (gateway, parent));
+            }
+        }
+        let mut all: Vec<_> = input.gateways.routes.values().flat_map(|routes| routes.values()).collect();
+        all.sort_by_key(|route| route.precedence());
+        let (mut routes, mut counted_hosts) = (Vec::new(), HashSet::new());
+        for route in all {
+            let (namespace, mut attachments, mut seen) = (route.key.namespace.as_str(), Vec::new(), Vec::new());
+            for (index, to) in route.spec.parent_refs.iter().enumerate() {
+                let key = |kind| (kind, to.namespace.as_deref().unwrap_or(namespace), to.name.as_str());
+                let Some(&(gateway, parent)) = to.parent_kind().and_then(|kind| parents.get(&key(kind))) else {
+                    continue;
+                };
+                let owner = gateways[gateway].gateway().key.namespace.len();
+                let object = &mut gateways[gateway].parents[parent];
+                let listeners = select(input, route, to, object).and_then(|mut found| {
+                    found.retain(|(listener, _)| !seen.contains(&(gateway, parent, *listener)));
+                    let shared = found.iter().filter(|(listener, _)| object.listeners[*listener].is_shared);
+                    for host in shared.flat_map(|(_, hosts)| hosts) {
+                        if !counted_hosts.contains(host) {
+                            usage.take(namespace, Limit::HostBytes, host.len() + owner)?;
+                            counted_hosts.insert(*host);
+                        }
+                    }
+                    let copies: usize = found.iter().map(|(_, hosts)| hosts.len()).sum();
+                    usage.take(namespace, Limit::RouteBytes, copies * route.bytes)?;
+                    for (listener, hosts) in &found {
+                        seen.push((gateway, parent, *listener));
+                        object.listeners[*listener].outcome.attached_routes += 1;
+                        object.listeners[*listener].hosts.extend(hosts);
+                    }
+                    Ok(found.into_iter().map(|(listener, hosts)| ((gateway, parent, listener), hosts)).collect())
+                });
+                attachments.push(Attachment { index, gateway, listeners });
+            }
+            if !attachments.is_empty() {
+                routes.push((route, attachments));
+            }
+        }
+        Self { gateways, routes }
+    }
+}
+
+/// Returns the indexes of the listeners that take the route, each with the hosts.
+fn select<'a>(
+    input: &Input<'_>,
+    route: &'a Route,
+    to: &Reference,
+    parent: &Parent<'a>,
+) -> Result<Vec<(usize, Vec<&'a str>)>, Fault> {
+    if let Some(cause) = &route.unreadable {
+        return Err(Fault::new("UnsupportedValue", cause));
+    }
+    let is_named = |it: &Listener<'_>| {
+        to.section_name.as_ref().is_none_or(|name| *name == it.spec.name)
+            && to.port.is_none_or(|port| port == it.spec.port)
+    };
+    let (mut has_named, mut has_allowed, mut found) = (false, false, Vec::new());
+    for (index, listener) in parent.listeners.iter().enumerate().filter(|(_, it)| is_named(it)) {
+        has_named = true;
+        if listener.outcome.kinds.contains(&route.kind) && listener.namespaces.admits(input, &route.key.namespace) {
+            has_allowed = true;
+            let hosts = hosts::intersect(&listener.spec.hostname, &route.spec.hostnames);
+            found.extend((!hosts.is_empty()).then_some((index, hosts)));
+        }
+    }
+    let (reason, message) = match () {
+        () if !found.is_empty() => return Ok(found),
+        () if has_allowed => ("NoMatchingListenerHostname", "no listener has one of its hostnames"),
+        () if has_named => ("NotAllowedByListeners", "no listener allows its kind and namespace"),
+        () if parent.rejected.is_some() => ("NoMatchingParent", "the parent is not accepted"),
+        () => ("NoMatchingParent", "no listener has this sectionName and port"),
+    };
+    Err(Fault::new(reason, message))
+}

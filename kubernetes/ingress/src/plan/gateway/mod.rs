@@ -1,0 +1,91 @@
+//! Compiles Gateways and their routes into the route table.
+//!
+//! | step | modules |
+//! |---|---|
+//! | decode the objects | `types`, `objects` |
+//! | accept listeners, and attach routes to them | `listeners`, `attach`, `hosts`, `limits` |
+//! | make a site for each host of a listener | `sites`, `tls`, `service`, and for ports 80 and 443 of the nodes `shared` |
+//! | compile the routes into those sites | `rules`, `matches`, `filters`, `backends`, `references` |
+//! | tell the controller | `outcome` |
+
+mod attach;
+mod backends;
+mod filters;
+mod hosts;
+mod limits;
+mod listeners;
+mod matches;
+mod objects;
+mod outcome;
+mod references;
+mod rules;
+mod service;
+mod shared;
+mod sites;
+#[cfg(test)]
+pub mod tests;
+mod tls;
+pub mod types;
+
+use self::{
+    attach::Attached,
+    backends::{Backends, Via},
+    rules::Compiled,
+    shared::Shared,
+    sites::Sites,
+};
+pub use self::{objects::*, outcome::*, service::*, shared::claims};
+use super::{Input, Plan, owners::Owners};
+
+pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
+    if !input.gateways.is_used() {
+        return;
+    }
+    let Attached { mut gateways, routes } = Attached::new(input);
+    let (mut sites, mut backends) = (Sites::new(Shared::new(input, owners)), Backends::new(input));
+    let mut certificates = Vec::new();
+    for (index, entry) in gateways.iter_mut().enumerate() {
+        sites.add_gateway(input, index, entry, plan);
+        certificates.push(sites::client_certificate(input, entry, plan));
+    }
+    for (route, attachments) in routes {
+        let mut parents = Vec::new();
+        for attach::Attachment { index, gateway, listeners } in attachments {
+            let (entry, client_certificate) = (&gateways[gateway], &certificates[gateway]);
+            // With and without passthrough.
+            let mut versions: [Option<Compiled>; 2] = [None, None];
+            let (mut conflict, mut has_host) = (None, false);
+            for (id @ (_, parent, listener), hosts) in listeners.iter().flatten() {
+                let is_passthrough = entry.parents[*parent].listeners[*listener].spec.is_passthrough();
+                let via = Via { gateway: &entry.gateway().key, client_certificate, is_passthrough };
+                let compiled = versions[usize::from(is_passthrough)]
+                    .get_or_insert_with(|| rules::compile(route, Some(via), &mut backends, plan));
+                for host in hosts {
+                    match sites.add_route(*id, host, compiled, plan) {
+                        Ok(()) => has_host = true,
+                        Err(message) => conflict = Some(Fault::new("HostConflict", message)),
+                    }
+                }
+            }
+            let compiled = versions.into_iter().flatten().next();
+            let compiled = compiled.unwrap_or_else(|| rules::compile(route, None, &mut backends, plan));
+            let invalid = compiled.invalid.map(|message| Fault::new("UnsupportedValue", message));
+            let (mut rejected, mut dropped) = (listeners.err(), None);
+            for (fault, is_partial) in [(conflict, has_host), (invalid, compiled.has_valid_rule)] {
+                let slot = if is_partial { &mut dropped } else { &mut rejected };
+                *slot = slot.take().or(fault);
+            }
+            let is_notable = |it: &&Fault| matches!(it.reason, "UnsupportedValue" | "LimitExceeded");
+            if let Some(fault) = rejected.iter().chain(&dropped).find(is_notable) {
+                plan.warn(route.subject(), fault.reason, fault.message.clone());
+            }
+            let dropped = dropped.filter(|_| rejected.is_none());
+            parents.push(ParentOutcome { index, rejected, unresolved: compiled.unresolved, dropped });
+        }
+        plan.gateway.routes.push((route.clone(), parents));
+    }
+    sites.finish(plan);
+    plan.gateway.policies = backends.policies;
+    let outcomes = gateways.into_iter().zip(certificates).map(|(entry, it)| sites::outcome(entry, it.err()));
+    plan.gateway.gateways = outcomes.collect();
+}

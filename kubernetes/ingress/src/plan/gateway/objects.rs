@@ -1,0 +1,185 @@
+//! The Gateway API objects of a cluster, each decoded once.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use api_client::{Key, Resource};
+use api_types::{Json as _, Time, meta::ObjectMeta};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{
+    limits,
+    types::{ClassSpec, GatewaySpec, GrantSpec, PolicySpec, RouteSpec},
+};
+use crate::{config::Source, plan::Subject};
+
+pub const GROUP: &str = "gateway.networking.k8s.io";
+pub const CONTROLLER: &str = "rudder.io/gateway";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Kind {
+    GatewayClass,
+    Gateway,
+    ListenerSet,
+    HttpRoute,
+    GrpcRoute,
+    TlsRoute,
+    TcpRoute,
+    ReferenceGrant,
+    BackendTlsPolicy,
+}
+
+impl Kind {
+    pub const ALL: [Self; 9] = [
+        Self::GatewayClass,
+        Self::Gateway,
+        Self::ListenerSet,
+        Self::HttpRoute,
+        Self::GrpcRoute,
+        Self::TlsRoute,
+        Self::TcpRoute,
+        Self::ReferenceGrant,
+        Self::BackendTlsPolicy,
+    ];
+
+    fn names(self) -> (&'static str, &'static str) {
+        match self {
+            Self::GatewayClass => ("GatewayClass", "gatewayclasses"),
+            Self::Gateway => ("Gateway", "gateways"),
+            Self::ListenerSet => ("ListenerSet", "listenersets"),
+            Self::HttpRoute => ("HTTPRoute", "httproutes"),
+            Self::GrpcRoute => ("GRPCRoute", "grpcroutes"),
+            Self::TlsRoute => ("TLSRoute", "tlsroutes"),
+            Self::TcpRoute => ("TCPRoute", "tcproutes"),
+            Self::ReferenceGrant => ("ReferenceGrant", "referencegrants"),
+            Self::BackendTlsPolicy => ("BackendTLSPolicy", "backendtlspolicies"),
+        }
+    }
+
+    pub fn name(self) -> &'static str {
+        self.names().0
+    }
+
+    /// Its CRD is named `{plural}.{GROUP}`.
+    pub fn plural(self) -> &'static str {
+        self.names().1
+    }
+
+    pub fn resource(self, version: &str) -> Resource {
+        Resource {
+            group: GROUP.into(),
+            version: version.to_owned().into(),
+            plural: self.plural().into(),
+            kind: self.name().into(),
+            namespaced: self != Self::GatewayClass,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct Object<S> {
+    pub kind: Kind,
+    pub key: Key,
+    pub metadata: ObjectMeta,
+    pub spec: S,
+    /// Why the spec could not be decoded. It then has only the fields that say what the object applies to.
+    pub unreadable: Option<String>,
+    /// What a route counts for each of its hosts against its namespace's limit.
+    pub bytes: usize,
+}
+
+impl<S: DeserializeOwned + Default> Object<S> {
+    fn new(kind: Kind, json: &Value) -> Self {
+        let metadata = ObjectMeta::from_slice(json["metadata"].to_string().as_bytes()).unwrap_or_default();
+        let (spec, unreadable) = match S::deserialize(&json["spec"]) {
+            Ok(spec) => (spec, None),
+            Err(error) => {
+                let scope =
+                    ["controllerName", "gatewayClassName", "parentRef", "parentRefs", "hostnames", "targetRefs"];
+                let scope = scope.into_iter().filter_map(|name| Some((name, json["spec"].get(name)?.clone())));
+                (S::deserialize(Value::from_iter(scope)).unwrap_or_default(), Some(format!("its spec: {error}")))
+            }
+        };
+        Self { kind, key: Key::of(json), metadata, spec, unreadable, bytes: limits::bytes_of(&json["spec"]) }
+    }
+}
+
+impl<S> Object<S> {
+    /// Conflicts go to the older object, and then to the first by name.
+    pub fn precedence(&self) -> (Option<Time>, &Key) {
+        (self.metadata.creation_timestamp, &self.key)
+    }
+
+    pub fn source(&self, rule: String) -> Source {
+        let Key { namespace, name } = self.key.clone();
+        Source { kind: self.kind.name().into(), namespace, name, rule }
+    }
+
+    pub fn subject(&self) -> Subject {
+        let (api_version, kind) = (format!("{GROUP}/v1"), self.kind.name().into());
+        Subject { api_version, kind, key: self.key.clone(), uid: self.metadata.uid.to_string() }
+    }
+}
+
+pub type Gateway = Object<GatewaySpec>;
+pub type Route = Object<RouteSpec>;
+pub type Policy = Object<PolicySpec>;
+type ByKey<S> = BTreeMap<Key, Arc<Object<S>>>;
+
+#[derive(Clone, Default)]
+pub struct Objects {
+    pub classes: ByKey<ClassSpec>,
+    pub gateways: ByKey<GatewaySpec>,
+    pub listener_sets: ByKey<GatewaySpec>,
+    pub routes: BTreeMap<Kind, ByKey<RouteSpec>>,
+    pub grants: ByKey<GrantSpec>,
+    pub policies: ByKey<PolicySpec>,
+}
+
+impl Objects {
+    /// Stores or removes an object. Returns whether a plan may change, which it does not for a new status.
+    pub fn set(&mut self, kind: Kind, key: Key, json: Option<&Value>) -> bool {
+        fn set<S: DeserializeOwned + Default>(all: &mut ByKey<S>, kind: Kind, key: Key, json: Option<&Value>) -> bool {
+            let Some(json) = json else { return all.remove(&key).is_some() };
+            let object = Object::new(kind, json);
+            let is_same = all.get(&key).map(|old| (&old.metadata, &object.metadata)).is_some_and(|(old, new)| {
+                (&old.uid, old.generation, &old.annotations) == (&new.uid, new.generation, &new.annotations)
+            });
+            if !is_same {
+                all.insert(key, Arc::new(object));
+            }
+            !is_same
+        }
+        match kind {
+            Kind::GatewayClass => set(&mut self.classes, kind, key, json),
+            Kind::Gateway => set(&mut self.gateways, kind, key, json),
+            Kind::ListenerSet => set(&mut self.listener_sets, kind, key, json),
+            Kind::ReferenceGrant => set(&mut self.grants, kind, key, json),
+            Kind::BackendTlsPolicy => set(&mut self.policies, kind, key, json),
+            _ => set(self.routes.entry(kind).or_default(), kind, key, json),
+        }
+    }
+
+    /// Removes all objects of a kind.
+    pub fn clear(&mut self, kind: Kind) {
+        match kind {
+            Kind::GatewayClass => self.classes.clear(),
+            Kind::Gateway => self.gateways.clear(),
+            Kind::ListenerSet => self.listener_sets.clear(),
+            Kind::ReferenceGrant => self.grants.clear(),
+            Kind::BackendTlsPolicy => self.policies.clear(),
+            _ => drop(self.routes.remove(&kind)),
+        }
+    }
+
+    /// The class of the Gateway, if it is one of ours.
+    pub fn class_of(&self, gateway: &Gateway) -> Option<&Object<ClassSpec>> {
+        let class = self.classes.get(&Key::new("", &gateway.spec.gateway_class_name))?;
+        (class.spec.controller_name == CONTROLLER).then_some(class)
+    }
+
+    /// Whether a Gateway of ours exists.
+    pub fn is_used(&self) -> bool {
+        self.gateways.values().any(|gateway| self.class_of(gateway).is_some())
+    }
+}

@@ -1,0 +1,103 @@
+//! Compiles the rules of one route for one Gateway.
+
+use super::{
+    Fault, Kind, Route,
+    backends::{Backends, Via},
+    filters,
+    matches::{self, Rank},
+    types::{Match, Reference, Rule},
+};
+use crate::{
+    config::{self, Filter, Source, Stream, Target},
+    plan::Plan,
+};
+
+#[derive(Default)]
+pub struct Compiled {
+    pub routes: Vec<(Rank, config::Route)>,
+    /// In place of `routes`, for a TLSRoute or a TCPRoute.
+    pub stream: Option<Stream>,
+    pub unresolved: Option<Fault>,
+    /// Why the first invalid rule is not served.
+    pub invalid: Option<String>,
+    pub has_valid_rule: bool,
+}
+
+pub fn compile(route: &Route, via: Option<Via<'_>>, backends: &mut Backends<'_>, plan: &mut Plan) -> Compiled {
+    let (mut compiled, mut unresolved) = (Compiled::default(), None);
+    let mut backend = |to: &Reference| {
+        backends.resolve(route, to, via, plan).unwrap_or_else(|fault| {
+            unresolved.get_or_insert(fault);
+            None
+        })
+    };
+    for (index, rule) in route.spec.rules.iter().enumerate() {
+        let source = route.source(rule.name.clone().unwrap_or_else(|| index.to_string()));
+        let action = action(rule, &mut backend);
+        if let Kind::TlsRoute | Kind::TcpRoute = route.kind {
+            let stream = compiled.stream.get_or_insert(Stream { source, filters: Vec::new(), targets: Vec::new() });
+            stream.targets.extend(action.into_iter().flat_map(|action| action.targets));
+            compiled.has_valid_rule = true;
+        } else if let Err(cause) = add_matches(rule, source, action, &mut compiled.routes) {
+            compiled.invalid.get_or_insert(format!("Dropped Rule {index}: {cause}"));
+        } else {
+            compiled.has_valid_rule = true;
+        }
+    }
+    let mut filters = route
+        .spec
+        .rules
+        .iter()
+        .flat_map(|rule| rule.filters.iter().chain(rule.backend_refs.iter().flat_map(|backend| &backend.filters)));
+    let extension = filters.find(|filter| filter.r#type == "ExtensionRef");
+    compiled.unresolved = unresolved.or(extension.map(|_| Fault::new("InvalidKind", "no ExtensionRef is supported")));
+    compiled
+}
+
+/// What a rule does with the requests that it matches.
+fn action(rule: &Rule, backend: &mut dyn FnMut(&Reference) -> Option<String>) -> Result<config::Route, String> {
+    let mut targets = Vec::new();
+    for it in &rule.backend_refs {
+        let (name, filters) = (backend(&it.to), filters::compile(&it.filters, backend)?);
+        targets.push(Target { backend: name, weight: it.weight.unwrap_or(1), filters });
+    }
+    if rule.session_persistence.is_some() {
+        return Err("sessionPersistence is not supported".into());
+    }
+    Ok(config::Route {
+        filters: filters::compile(&rule.filters, backend)?,
+        targets,
+        timeouts: filters::timeouts(&rule.timeouts)?,
+        retry: rule.retry.as_ref().map(filters::retry).transpose()?,
+        ..config::Route::default()
+    })
+}
+
+/// A rule that cannot be honoured keeps its requests and refuses them: its filter may be one that restricts access.
+fn add_matches(
+    rule: &Rule,
+    source: Source,
+    action: Result<config::Route, String>,
+    routes: &mut Vec<(Rank, config::Route)>,
+) -> Result<(), String> {
+    let mut result = action.as_ref().map(drop).map_err(String::clone);
+    let is_closed = result.is_err();
+    let action = action.unwrap_or_else(|_| config::Route {
+        filters: vec![Filter::Respond { status: 503, body: "the route has a rule that is not supported\n".into() }],
+        ..config::Route::default()
+    });
+    let everything = [Match::default()];
+    for spec in if rule.matches.is_empty() { &everything[..] } else { &rule.matches } {
+        let (rank, path, conditions) = match matches::compile(spec) {
+            Ok(compiled) => compiled,
+            // What it would have matched is unknown, so the closed rule comes first for every request.
+            Err(_) if is_closed => (matches::FIRST, config::PathMatch::Any, Vec::new()),
+            Err(cause) => {
+                result = Err(cause);
+                continue;
+            }
+        };
+        routes.push((rank, config::Route { source: source.clone(), path, conditions, ..action.clone() }));
+    }
+    result
+}

@@ -1,0 +1,31 @@
+//! The Service that gives a Gateway its addresses, and the proxy a node port for each of the Gateway's ports.
+
+use api_client::Key;
+use api_types::core::Service;
+
+use super::{GROUP, Gateway};
+use crate::{PORTS, plan::backends::Port};
+
+/// The annotation with which a Service requests addresses of the pool, or with `nodes` those of the nodes.
+pub const ADDRESSES: &str = "rudder.io/load-balancer-addresses";
+
+/// A Gateway's name, unlike a Service's, may be long, have dots or start with a digit. Then a hash stands for it.
+pub fn service_key(gateway: &Key) -> Key {
+    let name = &gateway.name;
+    if name.len() <= 55 && name.starts_with(|it: char| it.is_ascii_lowercase()) && !name.contains('.') {
+        return Key::new(&gateway.namespace, format!("{name}-gateway"));
+    }
+    let digest = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
+    let hash: String = digest.as_ref()[..10].iter().map(|byte| format!("{byte:02x}")).collect();
+    Key::new(&gateway.namespace, format!("gateway-{hash}"))
+}
+
+pub fn owns(gateway: &Gateway, service: &Service) -> bool {
+    let mut owners = service.metadata.owner_references.iter();
+    owners.any(|it| it.uid == gateway.metadata.uid && it.kind == "Gateway" && it.api_version.starts_with(GROUP))
+}
+
+pub fn node_port(service: &Service, port: u16) -> Option<u16> {
+    let number = u16::try_from(Port::Number(port.into()).find(service)?.node_port).ok()?;
+    (number != 0 && !PORTS.contains(&number)).then_some(number)
+}

@@ -1,0 +1,139 @@
+//! Which hosts a Gateway gets on ports 80 and 443 of the nodes, where Ingresses and other Gateways are served too.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use api_types::{ApiObject as _, networking::Ingress};
+
+use super::{Gateway, attach::Attached, hosts, limits::Usage, listeners};
+use crate::{
+    PORTS,
+    config::{ANY_HOST, PathMatch, Route, Site, SiteKey, wildcard_of},
+    plan::{
+        Input, Plan,
+        owners::{Claim, DEFAULT_CERTIFICATE, Owners, SHARED_WITH},
+    },
+};
+
+const CHALLENGES: &str = "/.well-known/acme-challenge/";
+
+/// The hostnames of shared listeners and of their routes, each for its Gateway's namespace.
+pub fn claims(input: &Input<'_>) -> Vec<Claim> {
+    let mut claims = Vec::new();
+    // Attaching thousands of routes is slow, and only shared Gateways need it here.
+    if !listeners::select(input, &mut Usage::default()).iter().any(|entry| entry.is_shared) {
+        return claims;
+    }
+    for entry in Attached::new(input).gateways {
+        let (gateway, mut named) = (entry.gateway(), BTreeSet::new());
+        for listener in entry.listeners().filter(|listener| listener.is_shared) {
+            let is_default = listener.spec.hostname == ANY_HOST && listener.spec.port == PORTS[1];
+            named.insert(if is_default { DEFAULT_CERTIFICATE } else { &listener.spec.hostname });
+            named.extend(&listener.hosts);
+        }
+        claims.extend(named.into_iter().map(|host| Claim {
+            host: host.to_owned(),
+            object: gateway.key.clone(),
+            created: gateway.metadata.creation_timestamp,
+            shared_with: gateway.metadata.annotations.get(SHARED_WITH).cloned().unwrap_or_default(),
+            is_gateway: true,
+            only_keeps: false,
+        }));
+    }
+    claims
+}
+
+pub struct Shared<'a> {
+    owners: &'a Owners,
+    /// The Ingresses that only answer ACME challenges, as cert-manager's do, by namespace and name.
+    solvers: HashSet<(&'a str, &'a str)>,
+    /// The hosts that no other Ingress of their owner names. A solver does not take them from a Gateway.
+    pub solved: BTreeSet<&'a str>,
+    taken: HashMap<SiteKey, &'a Gateway>,
+}
+
+impl<'a> Shared<'a> {
+    pub fn new(input: &Input<'a>, owners: &'a Owners) -> Self {
+        let is_solver = |ingress: &&Ingress| {
+            let mut paths =
+                ingress.spec.rules.iter().filter_map(|it| it.http.as_ref()).flat_map(|it| &it.paths).peekable();
+            paths.peek().is_some() && paths.all(|it| it.path.starts_with(CHALLENGES))
+        };
+        let owned = |ingress: &'a Ingress| {
+            let in_tls = ingress.spec.tls.iter().flat_map(|tls| &tls.hosts);
+            let hosts = ingress.spec.rules.iter().map(|rule| &rule.host).chain(in_tls).map(|host| &**host);
+            hosts.filter(move |host| owners.of(host) == Some(ingress.namespace()))
+        };
+        let (solvers, others): (Vec<_>, Vec<_>) = input.ingresses.iter().map(|it| &**it).partition(is_solver);
+        let mut solved: BTreeSet<_> = solvers.iter().copied().flat_map(owned).collect();
+        for host in others.into_iter().flat_map(owned) {
+            solved.remove(host);
+        }
+        let solvers = solvers.into_iter().map(|it| (it.namespace(), it.name())).collect();
+        Self { owners, solvers, solved, taken: HashMap::new() }
+    }
+
+    /// Gives the Gateway a site, or says why not. One that it has no use for stays free for a later Gateway.
+    pub fn take(&mut self, gateway: &'a Gateway, key: &SiteKey, is_used: bool, plan: &Plan) -> Result<(), String> {
+        let (namespace, is_named) = (gateway.key.namespace.as_str(), key.host != ANY_HOST);
+        let name = if is_named { &key.host } else { "a request for an unknown host" };
+        let owned =
+            if is_named { Some(key.host.as_str()) } else { (key.port == PORTS[1]).then_some(DEFAULT_CERTIFICATE) };
+        if let Some(host) = owned.filter(|host| !self.owners.owns(namespace, host)) {
+            let Some(owner) = self.owners.of(host) else {
+                return self.owners.check(namespace, host).and(Err(format!("{name} belongs to another namespace")));
+            };
+            return Err(format!("{name} belongs to the namespace {owner}"));
+        }
+        if let Some(other) = self.taken.get(key) {
+            return Err(format!("{name} is served on port {} by the Gateway {}", key.port, other.key));
+        }
+        let has_routes = || plan.config.sites.get(key).is_some_and(|site| !site.routes.is_empty());
+        if owned.is_some_and(|host| self.owners.has_ingress(host) && !self.solved.contains(host))
+            || !is_named && has_routes()
+        {
+            return Err(format!("{name} is served by an Ingress"));
+        }
+        if is_used || owned.is_some() {
+            self.taken.insert(key.clone(), gateway);
+        }
+        Ok(())
+    }
+
+    /// The routes of the owner's solvers in the site that a Gateway replaces.
+    pub fn challenges(&self, key: &SiteKey, replaced: Site) -> Vec<Route> {
+        let is_kept = |route: &Route| {
+            let source = &route.source;
+            self.owners.of(&key.host) == Some(&source.namespace)
+                && self.solvers.contains(&(&source.namespace, &source.name))
+        };
+        replaced.routes.into_iter().filter(is_kept).collect()
+    }
+
+    /// Adds an HTTPRoute's challenge to a host that its namespace serves by Ingresses. Returns whether it is one.
+    pub fn add_challenge(&self, key: &SiteKey, route: &Route, plan: &mut Plan) -> bool {
+        let is_challenge = matches!(&route.path, PathMatch::Exact(path) if path.starts_with(CHALLENGES.as_bytes()));
+        let is_allowed = is_challenge && self.owners.of(&key.host) == Some(&route.source.namespace);
+        let site = plan.config.sites.get_mut(key).filter(|_| is_allowed);
+        site.map(|site| site.routes.insert(0, route.clone())).is_some()
+    }
+
+    /// A host that a Gateway serves on one port must not reach another namespace on the other.
+    pub fn close_other_ports(&self, plan: &mut Plan) {
+        for (key, gateway) in self.taken.iter().filter(|(key, _)| key.host != ANY_HOST) {
+            let port = if key.port == PORTS[0] { PORTS[1] } else { PORTS[0] };
+            let (sites, namespace) = (&mut plan.config.sites, &gateway.key.namespace);
+            let mut names =
+                [key.host.clone()].into_iter().chain(hosts::wider(&key.host)).map(|host| SiteKey { port, host });
+            let selects = |it: &SiteKey| {
+                let is_near =
+                    it.host == key.host || it.host == ANY_HOST || wildcard_of(&key.host).as_ref() == Some(&it.host);
+                sites.get(it).is_some_and(|site| is_near || site.is_deep_wildcard)
+            };
+            let is_own = |it: &SiteKey| self.taken.get(it).is_some_and(|other| other.key.namespace == *namespace);
+            if names.find(selects).is_some_and(|it| !is_own(&it) && self.owners.of(&it.host) != Some(namespace)) {
+                let closed = Site { is_deep_wildcard: true, ..Site::default() };
+                sites.entry(SiteKey { port, host: key.host.clone() }).or_insert(closed);
+            }
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The sites of listeners, and the routes in them. Every host of a port belongs to its most specific listener, also if
+//! that cannot serve: otherwise a broken listener's requests would reach one with weaker TLS settings.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+
+use super::{
+    Fault, GatewayOutcome, Listeners, attach::ListenerId, hosts, listeners::Entry, matches::Rank, node_port, owns,
+    references, rules::Compiled, service_key, shared::Shared, tls,
+};
+use crate::{
+    PORTS,
+    config::{ANY_HOST, Frontend, Route, Site, SiteKey},
+    plan::{Input, Plan},
+};
+
+struct Draft {
+    site: Site,
+    routes: Vec<(Rank, Route)>,
+}
+
+/// The sites of one listener, by host.
+struct Hosts<'a> {
+    /// Of the frontend.
+    port: u16,
+    /// An error says who else has the host.
+    sites: BTreeMap<&'a str, Result<Draft, String>>,
+    is_closed: bool,
+    is_http: bool,
+}
+
+pub struct Sites<'a> {
+    pub shared: Shared<'a>,
+    listeners: HashMap<ListenerId, Hosts<'a>>,
+}
+
+impl<'a> Sites<'a> {
+    pub fn new(shared: Shared<'a>) -> Self {
+        Self { shared, listeners: HashMap::new() }
+    }
+
+    /// Makes the frontends and the empty sites of a Gateway.
+    pub fn add_gateway(&mut self, input: &Input<'_>, index: usize, entry: &mut Entry<'a>, plan: &mut Plan) {
+        let gateway = entry.gateway();
+        let service = (!entry.ports.is_empty()).then(|| input.lookup.service(&service_key(&gateway.key))).flatten();
+        let service = service.filter(|service| owns(gateway, service));
+        let own_port = |port| node_port(service.as_ref()?, port);
+        let http_port = if entry.is_shared { Some(PORTS[0]) } else { own_port(PORTS[0]) };
+        let names: HashSet<_> = entry.listeners().map(|it| it.spec).map(|it| (it.port, it.hostname.as_str())).collect();
+        let solved = self.shared.solved.clone();
+        for (parent_index, parent) in entry.parents.iter_mut().enumerate() {
+            for (listener_index, listener) in parent.listeners.iter_mut().enumerate() {
+                let (spec, Some(transport)) = (listener.spec, listener.transport) else { continue };
+                let tls = tls::terminate(input, (gateway, parent.object), listener, http_port, plan);
+                let Some(port) = (if listener.is_shared { Some(spec.port) } else { own_port(spec.port) }) else {
+                    listener.outcome.is_pending = true;
+                    continue;
+                };
+                if !listener.is_shared {
+                    plan.config.frontends.insert(port, Frontend { transport, public_port: spec.port });
+                }
+                let is_own = |host: &&str| {
+                    let mut covering = [host.to_string()].into_iter().chain(hosts::wider(host));
+                    covering.find(|name| names.contains(&(spec.port, name.as_str()))).as_ref() == Some(&spec.hostname)
+                };
+                let named: BTreeSet<_> = listener.hosts.iter().copied().chain([spec.hostname.as_str()]).collect();
+                // A solver's site would hide the routes of a wildcard.
+                let is_hidden = |host: &&str| {
+                    listener.is_shared
+                        && !named.contains(host)
+                        && hosts::wider(host).any(|it| listener.hosts.contains(&*it))
+                };
+                let mut sites = BTreeMap::new();
+                for host in named.iter().copied().chain(solved.iter().copied().filter(is_hidden)).filter(is_own) {
+                    let (key, is_used) = (SiteKey { port, host: host.to_owned() }, listener.hosts.contains(host));
+                    let taken =
+                        if listener.is_shared { self.shared.take(gateway, &key, is_used, plan) } else { Ok(()) };
+                    if let Some(message) =
+                        taken.as_ref().err().filter(|_| is_used || host == spec.hostname && host != ANY_HOST)
+                    {
+                        plan.warn(parent.object.subject(), "HostConflict", message.clone());
+                    }
+                    let site = Site { tls: tls.clone(), is_deep_wildcard: true, ..Site::default() };
+                    sites.insert(host, taken.map(|()| Draft { site, routes: Vec::new() }));
+                }
+                let outcome = &mut listener.outcome;
+                let is_closed = outcome.rejected.is_some() || outcome.unusable.is_some();
+                if let Some(Err(message)) = sites.get(spec.hostname.as_str())
+                    && spec.hostname != ANY_HOST
+                    && sites.values().all(Result::is_err)
+                {
+                    outcome.rejected = Some(Fault::new("HostnameConflict", message));
+                }
+                let is_http = spec.protocol.starts_with("HTTP");
+                self.listeners.insert((index, parent_index, listener_index), Hosts { port, sites, is_closed, is_http });
+            }
+        }
+    }
+
+    /// Adds a route to a host, after those with precedence. The error says who else has the host.
+    pub fn add_route(
+        &mut self,
+        id: ListenerId,
+        host: &str,
+        compiled: &Compiled,
+        plan: &mut Plan,
+    ) -> Result<(), String> {
+        let Some(listener) = self.listeners.get_mut(&id).filter(|it| !it.is_closed) else { return Ok(()) };
+        match listener.sites.get_mut(host) {
+            Some(Ok(draft)) => {
+                draft.routes.extend_from_slice(&compiled.routes);
+                draft.site.stream = draft.site.stream.take().or_else(|| compiled.stream.clone());
+            }
+            Some(Err(message)) => {
+                let key = SiteKey { port: listener.port, host: host.to_owned() };
+                let mut routes = compiled.routes.iter();
+                if compiled.routes.is_empty() || !routes.all(|(_, route)| self.shared.add_challenge(&key, route, plan))
+                {
+                    return Err(message.clone());
+                }
+            }
+            // A more specific listener has the host.
+            None => {}
+        }
+        Ok(())
+    }
+
+    pub fn finish(self, plan: &mut Plan) {
+        let mut listeners: Vec<_> = self.listeners.into_iter().collect();
+        // Of two Gateways that were given the site of unknown hosts, the earlier had no use for it.
+        listeners.sort_by_key(|(id, _)| *id);
+        for (_, Hosts { port, sites, is_http, .. }) in listeners {
+            let served: HashSet<_> = sites.iter().filter(|(_, it)| it.is_ok()).map(|(host, _)| *host).collect();
+            for (host, draft) in sites {
+                let Ok(Draft { mut site, mut routes }) = draft else { continue };
+                let key = SiteKey { port, host: host.to_owned() };
+                if is_http {
+                    let replaced = plan.config.sites.remove(&key).unwrap_or_default();
+                    routes.sort_by_cached_key(|(rank, _)| *rank);
+                    site.routes = self.shared.challenges(&key, replaced);
+                    site.routes.extend(routes.into_iter().map(|(_, route)| route));
+                    site.fallback = hosts::wider(host).find(|name| served.contains(name.as_str()));
+                } else if site.stream.is_none() {
+                    site.tls = None;
+                }
+                plan.config.sites.insert(key, site);
+            }
+        }
+        self.shared.close_other_ports(plan);
+    }
+}
+
+/// The certificate that a Gateway presents to backends.
+pub fn client_certificate(input: &Input<'_>, entry: &Entry<'_>, plan: &mut Plan) -> Result<Option<String>, Fault> {
+    let gateway = entry.gateway();
+    let reference = gateway.spec.tls.backend.client_certificate_ref.as_ref();
+    reference.map(|it| references::certificate(input, gateway, it, "InvalidClientCertificateRef", plan)).transpose()
+}
+
+pub fn outcome(entry: Entry<'_>, unresolved: Option<Fault>) -> GatewayOutcome {
+    let uses_shared_ports = entry.listeners().any(|it| it.is_shared);
+    let allows_insecure_clients =
+        entry.listeners().filter_map(|it| tls::validation(entry.gateway(), it)).any(|it| it.is_insecure());
+    let parents = entry.parents.into_iter().map(|parent| Listeners {
+        object: parent.object.clone(),
+        rejected: parent.rejected,
+        listeners: parent.listeners.into_iter().map(|listener| listener.outcome).collect(),
+    });
+    GatewayOutcome {
+        parents: parents.collect(),
+        uses_shared_ports,
+        ports: entry.ports,
+        requested_addresses: entry.addresses,
+        unresolved,
+        allows_insecure_clients,
+    }
+}

@@ -1,0 +1,338 @@
+use api_client::Key;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde_json::{Value, json};
+
+use super::*;
+use crate::{
+    certificate::self_signed,
+    config::{Filter, PathMatch, Site, SiteKey, Trust},
+    plan::fixture::{Cluster, decode},
+};
+
+fn key(name: &str) -> Key {
+    name.split_once('/').map_or_else(|| Key::new("", name), |(namespace, name)| Key::new(namespace, name))
+}
+
+pub fn object(name: &str, spec: Value) -> Value {
+    let Key { namespace, name } = key(name);
+    json!({"metadata": {"uid": format!("{namespace}-{name}"), "namespace": namespace, "name": name, "generation": 1}, "spec": spec})
+}
+
+/// Objects are equally old, so their names give the precedence.
+pub fn put(cluster: &mut Cluster, kind: Kind, name: &str, spec: Value) {
+    cluster.gateways.set(kind, key(name), None);
+    cluster.gateways.set(kind, key(name), Some(&object(name, spec)));
+}
+
+/// Has our class, and in the namespaces `a` and `b` the Service `web`, the Secret `tls` and the ConfigMap `ca`.
+pub fn cluster() -> Cluster {
+    let (mut cluster, pem) = (Cluster::default(), self_signed("a.test").unwrap());
+    put(&mut cluster, Kind::GatewayClass, "rudder", json!({"controllerName": CONTROLLER}));
+    for namespace in ["a", "b"] {
+        let ports = json!([
+            {"name": "http", "port": 80, "protocol": "TCP"},
+            {"name": "https", "port": 443, "protocol": "TCP", "appProtocol": "https"},
+        ]);
+        cluster.services.insert(Key::new(namespace, "web"), decode(&json!({"spec": {"ports": ports}})));
+        let data = json!({"tls.crt": STANDARD.encode(&pem.chain), "tls.key": STANDARD.encode(&pem.key)});
+        cluster.secrets.insert(Key::new(namespace, "tls"), decode(&json!({"data": data})));
+        cluster.config_maps.insert(Key::new(namespace, "ca"), decode(&json!({"data": {"ca.crt": pem.chain}})));
+    }
+    cluster
+}
+
+pub fn listener(protocol: &str, port: u16, host: &str) -> Value {
+    json!({
+        "name": format!("{protocol}-{port}-{host}"), "protocol": protocol, "port": port, "hostname": host,
+        "allowedRoutes": {"namespaces": {"from": "All"}}, "tls": {"certificateRefs": [{"name": "tls"}]},
+    })
+}
+
+pub fn gateway(cluster: &mut Cluster, name: &str, listeners: &[Value]) {
+    let allowed = json!({"namespaces": {"from": "Same"}});
+    put(
+        cluster,
+        Kind::Gateway,
+        name,
+        json!({"gatewayClassName": "rudder", "listeners": listeners, "allowedListeners": allowed}),
+    );
+}
+
+fn route_of(cluster: &mut Cluster, kind: Kind, name: &str, parent: &str, hosts: &[&str], rules: Value) {
+    let parent = json!({"namespace": key(parent).namespace, "name": key(parent).name});
+    put(cluster, kind, name, json!({"parentRefs": [parent], "hostnames": hosts, "rules": rules}));
+}
+
+pub fn route(cluster: &mut Cluster, name: &str, parent: &str, hosts: &[&str]) {
+    route_of(cluster, Kind::HttpRoute, name, parent, hosts, json!([{"backendRefs": [{"name": "web", "port": 80}]}]));
+}
+
+fn ingress(cluster: &mut Cluster, name: &str, host: &str, path: &str) {
+    let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+    let paths = json!([{"path": path, "pathType": "Exact", "backend": backend}]);
+    cluster.ingresses.push(decode(&object(name, json!({"rules": [{"host": host, "http": {"paths": paths}}]}))));
+}
+
+fn site<'a>(plan: &'a Plan, port: u16, host: &str) -> &'a Site {
+    &plan.config.sites[&SiteKey { port, host: host.into() }]
+}
+
+/// The objects whose routes a request for the host is tried on, in order.
+fn tried(plan: &Plan, port: u16, host: &str) -> Vec<String> {
+    let mut names = [host.to_owned()].into_iter().chain(hosts::wider(host));
+    let first = names.find_map(|host| plan.config.sites.get(&SiteKey { port, host }));
+    let sites = std::iter::successors(first, |it| Some(site(plan, port, it.fallback.as_ref()?)));
+    sites.flat_map(|it| &it.routes).map(|it| format!("{}/{}", it.source.namespace, it.source.name)).collect()
+}
+
+fn reason(fault: &Option<Fault>) -> &str {
+    fault.as_ref().map_or("", |fault| fault.reason)
+}
+
+fn parent<'a>(plan: &'a Plan, name: &str) -> &'a ParentOutcome {
+    &plan.gateway.routes.iter().find(|(route, _)| route.key == key(name)).unwrap().1[0]
+}
+
+#[test]
+fn a_request_is_tried_on_exactly_the_routes_of_its_most_specific_listener() {
+    let names = ["", "*.test", "*.b.test", "a.b.test"];
+    let covers =
+        |name: &str, host: &str| name.is_empty() || name == host || name.starts_with('*') && host.ends_with(&name[1..]);
+    for chosen in 1..16 {
+        let listeners: Vec<_> = (0..4).filter(|index| chosen >> index & 1 == 1).collect();
+        let mut cluster = cluster();
+        gateway(
+            &mut cluster,
+            "a/g",
+            &Vec::from_iter(listeners.iter().map(|index| listener("HTTP", 80, names[*index]))),
+        );
+        for (listener, route) in listeners.iter().flat_map(|listener| (0..4).map(move |route| (*listener, route))) {
+            let parents = json!([{"name": "g", "sectionName": format!("HTTP-80-{}", names[listener])}]);
+            let hosts = Vec::from_iter((route > 0).then_some(names[route]));
+            let spec = json!({"parentRefs": parents, "hostnames": hosts, "rules": [{}]});
+            put(&mut cluster, Kind::HttpRoute, &format!("a/{listener}-{route}"), spec);
+        }
+        let plan = cluster.plan();
+        for host in ["other", "test", "b.test", "x.y.test", "x.b.test", "a.b.test", "x.a.b.test"] {
+            let listener = listeners.iter().rfind(|index| covers(names[**index], host));
+            let routes = (0..4).filter(|route| covers(names[*route], host));
+            let expected: Vec<_> = routes.filter_map(|route| Some(format!("a/{}-{route}", listener?))).collect();
+            let mut found = tried(&plan, 80, host);
+            found.sort();
+            assert_eq!(found, expected, "{host} with the listeners {listeners:?}");
+        }
+    }
+}
+
+#[test]
+fn matches_are_ordered_by_path_method_headers_and_query() {
+    let path = |kind: &str, value: &str| json!({"path": {"type": kind, "value": value}});
+    let pair = json!([{"name": "a", "value": "1"}]);
+    let best_first = [
+        path("Exact", "/a"),
+        path("RegularExpression", "/a.*"),
+        path("PathPrefix", "/a/b/"),
+        path("PathPrefix", "/a"),
+        json!({"method": "GET"}),
+        json!({"headers": pair}),
+        json!({"queryParams": pair}),
+        json!({}),
+    ];
+    let rules =
+        best_first.iter().enumerate().rev().map(|(index, it)| json!({"name": index.to_string(), "matches": [it]}));
+    let mut cluster = cluster();
+    gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "")]);
+    route_of(&mut cluster, Kind::HttpRoute, "a/r", "a/g", &[], rules.collect());
+    let plan = cluster.plan();
+    let routes = &site(&plan, 80, "").routes;
+    assert_eq!(String::from_iter(routes.iter().map(|it| it.source.rule.as_str())), "01234567");
+    assert_eq!(routes[2].path, PathMatch::Prefix(b"/a/b".into()));
+}
+
+#[test]
+fn a_backend_in_another_namespace_needs_a_grant_that_fits_in_every_field() {
+    let mut cluster = cluster();
+    gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "")]);
+    let rules = json!([{"backendRefs": [{"namespace": "b", "name": "web", "port": 80}]}]);
+    route_of(&mut cluster, Kind::HttpRoute, "a/r", "a/g", &[], rules);
+    let grant = json!({
+        "from": [{"group": GROUP, "kind": "HTTPRoute", "namespace": "a"}],
+        "to": [{"group": "", "kind": "Service", "name": "web"}],
+    });
+    put(&mut cluster, Kind::ReferenceGrant, "a/misplaced", grant.clone());
+    for field in ["/from/0/group", "/from/0/kind", "/from/0/namespace", "/to/0/group", "/to/0/kind", "/to/0/name"] {
+        let mut wrong = grant.clone();
+        *wrong.pointer_mut(field).unwrap() = "other".into();
+        put(&mut cluster, Kind::ReferenceGrant, "b/grant", wrong);
+        let plan = cluster.plan();
+        assert_eq!(reason(&parent(&plan, "a/r").unresolved), "RefNotPermitted", "{field}");
+        assert!(plan.backends.is_empty() && site(&plan, 80, "").routes[0].targets[0].backend.is_none());
+    }
+    put(&mut cluster, Kind::ReferenceGrant, "b/grant", grant);
+    assert_eq!(Vec::from_iter(cluster.plan().backends.into_keys()), ["b/web:80"]);
+}
+
+#[test]
+fn a_rule_with_an_unknown_filter_refuses_its_requests() {
+    let mut cluster = cluster();
+    gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "")]);
+    let web = json!([{"name": "web", "port": 80}]);
+    for path in [json!({"value": "/admin"}), json!({"type": "RegularExpression", "value": "/admin("})] {
+        let guarded = json!({"matches": [{"path": path}], "filters": [{"type": "ExternalAuth"}], "backendRefs": web});
+        route_of(&mut cluster, Kind::HttpRoute, "a/r", "a/g", &[], json!([{"backendRefs": web}, guarded]));
+        let plan = cluster.plan();
+        assert!(matches!(site(&plan, 80, "").routes[0].filters[..], [Filter::Respond { status: 503, .. }]));
+        assert!(parent(&plan, "a/r").dropped.as_ref().unwrap().message.starts_with("Dropped Rule 1"));
+    }
+}
+
+#[test]
+fn a_listener_without_its_client_ca_keeps_its_host_closed() {
+    let mut cluster = cluster();
+    let frontend = |name| json!({"frontend": {"default": {"validation": {"caCertificateRefs": [{"name": name}]}}}});
+    route(&mut cluster, "a/r", "a/g", &[]);
+    for (name, is_served) in [("ca", true), ("missing", false)] {
+        let listeners = [listener("HTTPS", 443, "a.test")];
+        put(
+            &mut cluster,
+            Kind::Gateway,
+            "a/g",
+            json!({"gatewayClassName": "rudder", "listeners": listeners, "tls": frontend(name)}),
+        );
+        let plan = cluster.plan();
+        let site = site(&plan, 443, "a.test");
+        assert_eq!(site.tls.as_ref().map(|it| it.client_auth.as_ref().unwrap().is_required), is_served.then_some(true));
+        assert_eq!(site.routes.len(), usize::from(is_served));
+    }
+}
+
+#[test]
+fn a_backend_tls_policy_applies_by_precedence_and_never_falls_back_to_plain_text() {
+    let mut cluster = cluster();
+    gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "")]);
+    route(&mut cluster, "a/r", "a/g", &[]);
+    let policy = |section: Option<&str>, ca: &str, host: &str| {
+        let validation = json!({"caCertificateRefs": [{"kind": "ConfigMap", "name": ca}], "hostname": host});
+        json!({"targetRefs": [{"kind": "Service", "name": "web", "sectionName": section}], "validation": validation})
+    };
+    put(&mut cluster, Kind::BackendTlsPolicy, "a/1", policy(None, "ca", "whole"));
+    put(&mut cluster, Kind::BackendTlsPolicy, "a/2", policy(Some("http"), "ca", "port"));
+    put(&mut cluster, Kind::BackendTlsPolicy, "a/3", policy(Some("http"), "ca", "late"));
+    let plan = cluster.plan();
+    let tls = plan.backends.values().next().unwrap().tls.as_ref().unwrap();
+    assert_eq!((tls.server_name.as_deref(), matches!(tls.trust, Trust::Authority(_))), (Some("port"), true));
+    assert_eq!(Vec::from_iter(plan.gateway.policies.values().map(|it| reason(&it.rejected))), ["", "", "Conflicted"]);
+
+    let mut unreadable = policy(Some("http"), "ca", "port");
+    unreadable["validation"] = 1.into();
+    for (spec, expected) in [(policy(Some("http"), "missing", "port"), "NoValidCACertificate"), (unreadable, "Invalid")]
+    {
+        put(&mut cluster, Kind::BackendTlsPolicy, "a/2", spec);
+        let plan = cluster.plan();
+        assert!(plan.backends.is_empty());
+        assert_eq!(reason(&plan.gateway.policies[&key("a/2")].rejected), expected);
+    }
+}
+
+#[test]
+fn passthrough_adds_no_tls_of_its_own() {
+    let (mut cluster, mut listener) = (cluster(), listener("TLS", 443, "*.test"));
+    listener["tls"] = json!({"mode": "Passthrough"});
+    gateway(&mut cluster, "a/g", &[listener]);
+    route_of(
+        &mut cluster,
+        Kind::TlsRoute,
+        "a/r",
+        "a/g",
+        &["a.test"],
+        json!([{"backendRefs": [{"name": "web", "port": 443}]}]),
+    );
+    let plan = cluster.plan();
+    let (served, other) = (site(&plan, 443, "a.test"), site(&plan, 443, "*.test"));
+    assert!(served.tls.is_none() && other.tls.is_none() && other.stream.is_none());
+    let backend = &plan.backends[served.stream.as_ref().unwrap().targets[0].backend.as_ref().unwrap()];
+    assert_eq!(backend.resolve(Some(&cluster.services[&key("a/web")]), &[]).unwrap().tls, None);
+}
+
+#[test]
+fn only_its_own_service_gives_a_gateway_a_port() {
+    let mut cluster = cluster();
+    gateway(&mut cluster, "a/g", &[listener("HTTP", 8080, "")]);
+    for (uid, expected) in [("a-g", vec![(30001, 8080)]), ("other", vec![])] {
+        let owners = json!([{"apiVersion": format!("{GROUP}/v1"), "kind": "Gateway", "uid": uid}]);
+        let ports = json!([{"port": 8080, "nodePort": 30001, "protocol": "TCP"}]);
+        let service = json!({"metadata": {"ownerReferences": owners}, "spec": {"ports": ports}});
+        cluster.services.insert(service_key(&key("a/g")), decode(&service));
+        assert_eq!(
+            Vec::from_iter(cluster.plan().config.frontends.iter().map(|(port, it)| (*port, it.public_port))),
+            expected
+        );
+    }
+}
+
+#[test]
+fn another_namespace_gets_no_request_for_a_host_on_either_shared_port() {
+    let mut cluster = cluster();
+    gateway(&mut cluster, "b/g", &[listener("HTTPS", 443, "b.test")]);
+    route(&mut cluster, "b/r", "b/g", &[]);
+    gateway(&mut cluster, "a/g", &[listener("HTTP", 80, ""), listener("HTTPS", 443, "")]);
+    route(&mut cluster, "a/all", "a/g", &[]);
+    route(&mut cluster, "a/thief", "a/g", &["b.test"]);
+    cluster.record = "b.test b\n".into();
+    let plan = cluster.plan();
+    assert_eq!((tried(&plan, 443, "b.test"), tried(&plan, 80, "b.test")), (vec!["b/r".to_owned()], vec![]));
+    assert_eq!(tried(&plan, 80, "other.test"), ["a/all"]);
+    assert_eq!(reason(&parent(&plan, "a/thief").rejected), "HostConflict");
+}
+
+#[test]
+fn an_ingress_keeps_its_host_but_challenges_pass_both_ways() {
+    let challenge = "/.well-known/acme-challenge/token";
+    let mut cluster = cluster();
+    gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "*.test")]);
+    route(&mut cluster, "a/r", "a/g", &[]);
+    ingress(&mut cluster, "a/old", "old.test", "/");
+    ingress(&mut cluster, "a/solver", "new.test", challenge);
+    let rules = json!([{"matches": [{"path": {"type": "Exact", "value": challenge}}]}]);
+    route_of(&mut cluster, Kind::HttpRoute, "a/solver-route", "a/g", &["old.test"], rules.clone());
+    route_of(&mut cluster, Kind::HttpRoute, "b/foreign", "a/g", &["old.test"], rules);
+    let plan = cluster.plan();
+    let distinct = |host| {
+        let mut names = tried(&plan, 80, host);
+        names.dedup();
+        names
+    };
+    assert_eq!(distinct("old.test"), ["a/solver-route", "a/old"]);
+    assert_eq!(distinct("new.test"), ["a/solver", "a/r"]);
+}
+
+#[test]
+fn a_namespace_over_its_limit_leaves_the_others_alone() {
+    let mut cluster = cluster();
+    gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "")]);
+    let headers = json!({"set": [{"name": "a", "value": "x".repeat(100_000)}]});
+    let rule = json!({"matches": vec![json!({}); 64], "filters": [{"type": "RequestHeaderModifier", "requestHeaderModifier": headers}]});
+    let hosts: Vec<_> = (0..16).map(|index| format!("{index}.test")).collect();
+    route_of(
+        &mut cluster,
+        Kind::HttpRoute,
+        "a/huge",
+        "a/g",
+        &Vec::from_iter(hosts.iter().map(String::as_str)),
+        json!([rule]),
+    );
+    route(&mut cluster, "b/r", "a/g", &[]);
+    let plan = cluster.plan();
+    assert_eq!(reason(&parent(&plan, "a/huge").rejected), "LimitExceeded");
+    assert_eq!(tried(&plan, 80, "0.test"), ["b/r"]);
+}
+
+#[test]
+fn another_controllers_gateway_is_left_alone() {
+    let mut cluster = cluster();
+    gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "a.test")]);
+    route(&mut cluster, "a/r", "a/g", &[]);
+    put(&mut cluster, Kind::GatewayClass, "rudder", json!({"controllerName": "example.org/other"}));
+    let plan = cluster.plan();
+    assert!(plan.config.frontends.is_empty() && plan.record.is_empty() && plan.gateway.routes.is_empty());
+}

@@ -1,0 +1,293 @@
+//! Collects what the Ingresses say about each host.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+
+use api_client::Key;
+use api_types::{
+    ApiObject as _,
+    networking::{HTTPIngressPath, Ingress, IngressBackend},
+};
+
+use super::{
+    annotations::{INVALID, NGINX, Reach},
+    describe, nginx,
+    paths::{self, Location, Role, Tier},
+    policy::Policy,
+};
+use crate::{
+    config::{ANY_HOST, BackendTls, Filter, PathMatch, Piece, Trust},
+    plan::{
+        Lookup, Plan,
+        backends::Wanted,
+        owners::{self, Owners},
+    },
+};
+
+pub type Hosts<'a> = BTreeMap<&'a str, Host<'a>>;
+/// The names of a backend for requests without and with TLS.
+pub type Backends = [String; 2];
+
+#[derive(Default)]
+pub struct Host<'a> {
+    pub entries: Vec<Entry<'a>>,
+    pub certificate: Option<(&'a Ingress, String)>,
+    /// Whether a TLS entry names it, even one without a usable certificate.
+    pub has_tls: bool,
+    /// It asks all clients of the host for a certificate.
+    pub client: Option<&'a Policy<'a>>,
+    /// The namespaces whose paths are closed. If the owner is one, all are.
+    pub closed: BTreeSet<&'a str>,
+    /// The host that it is an alias of.
+    pub original: Option<&'a str>,
+}
+
+pub struct Entry<'a> {
+    pub policy: &'a Policy<'a>,
+    pub host: &'a str,
+    /// Absent for what is no path of a rule.
+    pub path: Option<&'a HTTPIngressPath>,
+    pub location: Location,
+    pub action: Action<'a>,
+}
+
+pub enum Action<'a> {
+    Forward(Backends, Option<(&'a Policy<'a>, Backends)>),
+    Redirect(Filter),
+    Close,
+}
+
+pub struct Collector<'a, 'p> {
+    pub lookup: &'p dyn Lookup,
+    pub owners: &'a Owners,
+    pub plan: &'p mut Plan,
+}
+
+fn paths_of<'a>(ingress: &'a Ingress, host: &str) -> impl Iterator<Item = &'a HTTPIngressPath> {
+    let rules = ingress.spec.rules.iter().filter(move |rule| rule.host == host);
+    rules.filter_map(|rule| rule.http.as_ref()).flat_map(|http| &http.paths)
+}
+
+impl<'a> Collector<'a, '_> {
+    /// `policies` are those that may use the host, the oldest first.
+    pub fn fill(&mut self, name: &'a str, host: &mut Host<'a>, mut policies: Vec<&'a Policy<'a>>) {
+        let owner = self.owners.of(name);
+        let is_guest = |policy: &Policy<'_>| owner != Some(policy.namespace());
+        // Owners come first, so that a namespace with which they share a host cannot displace their paths.
+        policies.sort_by_key(|policy| is_guest(policy));
+        let (canaries, policies): (Vec<_>, Vec<_>) =
+            policies.into_iter().partition(|policy| policy.nginx().is_some_and(|nginx| nginx.canary.is_some()));
+        let needs_patterns = |it: &&&Policy<'_>| paths_of(it.ingress, name).any(|path| paths::needs_patterns(path, it));
+        let with_patterns: HashSet<&str> = policies.iter().filter(needs_patterns).map(|it| it.namespace()).collect();
+        let mut taken = HashMap::new();
+        for policy in policies {
+            let has_patterns = [Some(policy.namespace()), owner].iter().flatten().any(|it| with_patterns.contains(it));
+            let count = host.entries.len();
+            self.add_paths(name, host, policy, has_patterns, &mut taken);
+            self.add_default(name, host, policy, &mut taken);
+            if policy.ingress.spec.rules.iter().any(|rule| rule.host == name) || host.entries.len() > count {
+                self.add_host_options(name, host, policy);
+            }
+            if host.entries.len() > count {
+                self.plan.served.insert(Key::from_object(policy.ingress));
+            }
+        }
+        for canary in canaries.into_iter().filter(|canary| canary.closes.is_none()) {
+            self.add_canary(name, host, canary);
+        }
+        host.entries
+            .sort_by_cached_key(|entry| entry.location.rank(is_guest(entry.policy), entry.policy.is_restricted));
+    }
+
+    fn add_paths(
+        &mut self,
+        name: &'a str,
+        host: &mut Host<'a>,
+        policy: &'a Policy<'a>,
+        has_patterns: bool,
+        taken: &mut HashMap<PathMatch, &'a Ingress>,
+    ) {
+        let (ingress, is_owner) = (policy.ingress, self.owners.of(name) == Some(policy.namespace()));
+        for path in paths_of(ingress, name) {
+            let (text, (mut locations, error)) = (paths::text_of(path), paths::locate(path, policy, has_patterns));
+            if let Some(cause) = error {
+                self.plan.warn(ingress, "InvalidPath", format!("{name}{text} is not served: {cause}"));
+            }
+            if let Some(main) = locations.iter().find(|location| location.role == Role::Main) {
+                match taken.get(&main.path) {
+                    None => _ = taken.insert(main.path.clone(), ingress),
+                    Some(first) => {
+                        let message = format!("{name}{text} is not served: {} has it", describe(first));
+                        self.plan.warn(ingress, "PathConflict", message);
+                        // A closed path stays closed, also where an older Ingress leaves it open.
+                        if policy.closes.is_none() || first.namespace() != policy.namespace() {
+                            locations.retain(|location| location.role == Role::Guard);
+                        }
+                    }
+                }
+            }
+            let backends = (!locations.is_empty()).then(|| self.backends(policy, ingress, &path.backend)).flatten();
+            for mut location in locations {
+                let action = match (location.role, &backends) {
+                    (Role::Guard, _) => {
+                        let message = format!(
+                            "{name}{text} is restricted and may be a pattern, so all that it may cover gets 503"
+                        );
+                        self.plan.warn(ingress, "InvalidPath", message);
+                        // A guest must not close the paths of others.
+                        if !is_owner {
+                            location.tier = Tier::ByLength;
+                            host.closed.insert(policy.namespace());
+                        }
+                        Action::Close
+                    }
+                    (Role::Slash, _) => redirect(301, vec![Piece::Text(text.into()), Piece::QueryMark, Piece::Query]),
+                    (_, Some(backends)) => Action::Forward(backends.clone(), None),
+                    // A route that cannot work still has its requests, which would otherwise go to a shorter prefix.
+                    (_, None) => Action::Close,
+                };
+                host.entries.push(Entry { policy, host: name, path: Some(path), location, action });
+            }
+        }
+    }
+
+    fn add_default(
+        &mut self,
+        name: &'a str,
+        host: &mut Host<'a>,
+        policy: &'a Policy<'a>,
+        taken: &mut HashMap<PathMatch, &'a Ingress>,
+    ) {
+        let ingress = policy.ingress;
+        let Some(backend) = &ingress.spec.default_backend else { return };
+        if let Some(first) = taken.get(&PathMatch::Any) {
+            // For an Ingress with hosts, the requests for unknown hosts are only a side line of its default backend.
+            if name != ANY_HOST || ingress.spec.rules.is_empty() {
+                self.plan.warn(
+                    ingress,
+                    "PathConflict",
+                    format!("the default backend of {} comes first", describe(first)),
+                );
+            }
+            return;
+        }
+        taken.insert(PathMatch::Any, ingress);
+        let action = self.backends(policy, ingress, backend).map_or(Action::Close, |it| Action::Forward(it, None));
+        let location = Location::new(PathMatch::Any, Tier::Default, b"", Role::Main);
+        host.entries.push(Entry { policy, host: name, path: None, location, action });
+    }
+
+    fn add_host_options(&mut self, name: &'a str, host: &mut Host<'a>, policy: &'a Policy<'a>) {
+        let (ingress, is_owner) = (policy.ingress, self.owners.of(name) == Some(policy.namespace()));
+        if name == ANY_HOST && !ingress.spec.rules.is_empty() && ingress.spec.rules.iter().all(|rule| rule.host != name)
+        {
+            return;
+        }
+        // Some controllers apply the annotations of an Ingress without paths to the other Ingresses of its host.
+        let is_bare = || paths_of(ingress, name).next().is_none() && ingress.spec.default_backend.is_none();
+        if policy.closes == Some(Reach::Hosts) || (policy.closes.is_some() && is_bare()) {
+            host.closed.insert(policy.namespace());
+            self.plan.served.insert(Key::from_object(ingress));
+        }
+        if let Some((wanted, _)) = &policy.resolved.client {
+            let first = host.client.and_then(|first| first.resolved.client.as_ref());
+            if is_owner && first.is_none() {
+                host.client = Some(policy);
+            } else if first.is_none_or(|(first, _)| first != wanted) {
+                let cause = "only the oldest such Ingress of a named host's owner chooses the authority";
+                self.plan.warn(
+                    ingress,
+                    INVALID,
+                    format!("{NGINX}auth-tls-secret refuses clients of {name:?}: {cause}"),
+                );
+            }
+        }
+        if let Some(root) = policy.nginx().and_then(|nginx| nginx.edits.app_root.clone()) {
+            let tier = if is_owner { Tier::Host } else { Tier::Exact };
+            let location = Location::new(PathMatch::Exact(b"/".into()), tier, b"/", Role::Extra);
+            host.entries.push(Entry { policy, host: name, path: None, location, action: redirect(302, root) });
+        }
+    }
+
+    fn add_canary(&mut self, name: &str, host: &mut Host<'a>, canary: &'a Policy<'a>) {
+        let ingress = canary.ingress;
+        let paths = paths_of(ingress, name).map(|path| (Some(path), &path.backend));
+        for (path, backend) in paths.chain(ingress.spec.default_backend.as_deref().map(|backend| (None, backend))) {
+            let identity = |path: Option<&'a HTTPIngressPath>| path.map(|path| (paths::text_of(path), &path.path_type));
+            let mut is_attached = false;
+            for entry in host.entries.iter_mut().filter(|entry| identity(entry.path) == identity(path)) {
+                if let Action::Forward(_, slot @ None) = &mut entry.action
+                    && owners::shares(entry.policy.ingress, canary.namespace())
+                {
+                    *slot = self.backends(entry.policy, ingress, backend).map(|backends| (canary, backends));
+                    is_attached = true;
+                }
+            }
+            if is_attached {
+                self.plan.served.insert(Key::from_object(ingress));
+            } else if let Some(path) = path {
+                let cause = "no Ingress serves the same path and type, or that one has a canary already";
+                let message = format!("the canary for {name}{} is not served: {cause}", paths::text_of(path));
+                self.plan.warn(ingress, "PathConflict", message);
+            }
+        }
+    }
+
+    /// The Service is in the namespace of `ingress`, and `policy` says how to reach it.
+    fn backends(&mut self, policy: &Policy<'_>, ingress: &Ingress, backend: &IngressBackend) -> Option<Backends> {
+        let Some(service) = &backend.service else {
+            self.plan.warn(ingress, "InvalidBackend", "a backend must be a Service, not a resource".into());
+            return None;
+        };
+        let mut wanted = Wanted::service(Key::new(ingress.namespace(), service.name.as_str()), (&service.port).into());
+        if let Err(cause) = wanted.check(self.lookup) {
+            self.plan.warn(ingress, "InvalidBackend", cause);
+        }
+        if policy.closes.is_some() {
+            return None;
+        }
+        let upstream = policy.nginx().map(|nginx| &nginx.upstream);
+        wanted.is_http2 = upstream.and_then(|upstream| upstream.is_http2.then_some(true));
+        let plain = upstream.is_some_and(|upstream| upstream.follows_scheme).then(|| self.plan.backend(wanted.clone()));
+        wanted.tls = policy.resolved.backend_tls.clone().map(|tls| {
+            if tls.trust == Trust::Unverified || !tls.names.is_empty() {
+                return tls;
+            }
+            let name = format!("{}.{}.svc", service.name, ingress.namespace());
+            BackendTls { names: vec![format!("{name}.cluster.local"), name], ..tls }
+        });
+        let secure = self.plan.backend(wanted);
+        Some([plain.unwrap_or_else(|| secure.clone()), secure])
+    }
+
+    /// Gives aliases their original, and `www` twins their redirect. A host with paths of its own is left alone.
+    pub fn add_further_hosts(&mut self, policy: &'a Policy<'a>, hosts: &mut Hosts<'a>) {
+        let Some(nginx) = policy.nginx() else { return };
+        for (annotation, further, original) in nginx.further_hosts(policy.ingress) {
+            let is_owned = [&*further, original].iter().all(|host| self.owners.of(host) == Some(policy.namespace()));
+            let name = hosts.get_key_value(&*further).map(|(name, _)| *name).filter(|_| is_owned);
+            let Some((name, host)) = name.and_then(|name| Some((name, hosts.get_mut(name)?))) else {
+                let message = format!("{NGINX}{annotation} has no effect for {further}: another namespace has a host");
+                self.plan.warn(policy.ingress, "HostConflict", message);
+                continue;
+            };
+            // A TLS entry may have brought it the default backend, and a solver its challenge.
+            let is_own = |entry: &Entry<'_>| entry.location.tier != Tier::Default && !entry.location.is_challenge();
+            if host.original.is_some() || host.entries.iter().any(is_own) {
+                continue;
+            }
+            host.entries.retain(|entry| entry.location.is_challenge());
+            if annotation == nginx::ALIAS {
+                host.original = Some(original);
+            } else {
+                let action =
+                    redirect(308, vec![Piece::Scheme, Piece::Text(format!("://{original}")), Piece::RequestUri]);
+                let location = Location::new(PathMatch::Any, Tier::Host, b"", Role::Main);
+                host.entries.push(Entry { policy, host: name, path: None, location, action });
+            }
+        }
+    }
+}
+
+fn redirect<'a>(status: u16, location: Vec<Piece>) -> Action<'a> {
+    Action::Redirect(Filter::RedirectTo { status, location })
+}

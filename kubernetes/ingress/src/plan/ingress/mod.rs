@@ -1,0 +1,117 @@
+//! Turns Ingresses into the sites on ports 80 and 443.
+//!
+//! | step | modules | result |
+//! |---|---|---|
+//! | annotations | `options`, `annotations`, `nginx`, `foreign` | what an Ingress asks for, and what is not honoured |
+//! | Secrets and ConfigMaps | `policy`, `tls` | its filters and certificates |
+//! | rules | `hosts`, `paths` | each host's paths, in the order in which they are tried |
+//! | sites | `sites`, `routes` | those and the paths that the host inherits, as routes |
+
+mod annotations;
+pub mod class;
+mod foreign;
+mod hosts;
+mod nginx;
+mod options;
+mod paths;
+mod policy;
+mod routes;
+mod sites;
+#[cfg(test)]
+mod tests;
+mod tls;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use api_types::{ApiObject as _, networking::Ingress};
+
+pub use self::options::unhonoured_annotations;
+use self::{
+    hosts::{Collector, Host, Hosts},
+    options::Options,
+    policy::{Budget, Policy},
+    tls::Wildcards,
+};
+use super::{
+    Input, Plan,
+    owners::{Claim, DEFAULT_CERTIFICATE, Owners, SHARED_WITH},
+};
+use crate::config::ANY_HOST;
+
+pub fn claims(ingresses: &[Arc<Ingress>]) -> Vec<Claim> {
+    let mut claims = Vec::new();
+    for ingress in ingresses {
+        let rules = &ingress.spec.rules;
+        let has_default_certificate = (rules.is_empty() || rules.iter().any(|rule| rule.host.is_empty()))
+            && ingress.spec.tls.iter().any(|tls| tls.hosts.is_empty() && !tls.secret_name.is_empty());
+        let further = further_hosts(ingress);
+        let hosts = hosts_of(ingress).into_iter().chain(further.iter().map(String::as_str));
+        let hosts = hosts.chain(has_default_certificate.then_some(DEFAULT_CERTIFICATE));
+        claims.extend(hosts.map(|host| Claim::of_ingress(ingress, host)));
+    }
+    claims
+}
+
+/// The hosts in the rules and the TLS entries. A wildcard in a TLS entry counts only if the Ingress serves or shares
+/// all its hosts, since many namespaces may have a copy of one certificate.
+fn hosts_of(ingress: &Ingress) -> BTreeSet<&str> {
+    let (spec, is_shared) = (&ingress.spec, ingress.annotation(SHARED_WITH).is_some());
+    let takes_all = is_shared
+        || spec.rules.iter().any(|rule| rule.host.is_empty())
+        || (spec.rules.is_empty() && spec.default_backend.is_some());
+    let in_tls = spec.tls.iter().flat_map(|tls| &tls.hosts).filter(|host| takes_all || !host.starts_with('*'));
+    spec.rules.iter().map(|rule| &rule.host).chain(in_tls).filter_map(|host| host.non_empty()).collect()
+}
+
+/// The aliases and `www` twins that annotations add.
+pub fn further_hosts(ingress: &Ingress) -> Vec<String> {
+    let is_asked = |key: &str| matches!(key.strip_prefix(annotations::NGINX), Some(nginx::ALIAS | nginx::WWW));
+    if !ingress.metadata.annotations.keys().any(|key| is_asked(key)) {
+        return Vec::new();
+    }
+    let further = Options::read(ingress).nginx.map(|nginx| nginx.further_hosts(ingress));
+    further.into_iter().flatten().map(|(_, host, _)| host).collect()
+}
+
+/// Whether an annotation keeps some clients out, or may.
+pub fn is_restricted(ingress: &Ingress) -> bool {
+    Options::read(ingress).restricts()
+}
+
+pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
+    let (lookup, mut budget) = (input.lookup, Budget::default());
+    let policies: Vec<_> =
+        input.ingresses.iter().map(|it| Policy::new(it, lookup, owners, &mut budget, plan)).collect();
+    // A host without a valid rule gets a site too, or its requests would go to another namespace's wildcard.
+    let mut hosts: Hosts<'_> = owners.ingress_hosts().map(|host| (host, Host::default())).collect();
+    let mut users: BTreeMap<&str, Vec<&Policy<'_>>> = BTreeMap::new();
+    for policy in &policies {
+        for host in hosts_of(policy.ingress).into_iter().chain([ANY_HOST]) {
+            match owners.check(policy.namespace(), host) {
+                Ok(()) if owners.of(host).is_some() && !owners.has_ingress(host) => {
+                    plan.warn(policy.ingress, "HostConflict", format!("{host} is not served: a Gateway has it"));
+                }
+                Ok(()) => users.entry(host).or_default().push(policy),
+                Err(message) => plan.warn(policy.ingress, "HostConflict", message),
+            }
+        }
+    }
+    let mut collector = Collector { lookup, owners, plan };
+    for (name, policies) in users {
+        collector.fill(name, hosts.entry(name).or_default(), policies);
+    }
+    policies.iter().for_each(|policy| collector.add_further_hosts(policy, &mut hosts));
+
+    let mut wildcards = Wildcards::new();
+    policies.iter().for_each(|policy| tls::add(policy.ingress, lookup, owners, (&mut hosts, &mut wildcards), plan));
+    policies.iter().for_each(|policy| tls::add_by_names(policy, lookup, owners, &mut hosts, plan));
+    let mut builder = sites::Builder { hosts: &hosts, wildcards: &wildcards, owners, budget };
+    hosts.iter().for_each(|(name, host)| builder.add(name, host, plan));
+}
+
+fn describe(ingress: &Ingress) -> String {
+    format!("the Ingress {}/{}", ingress.namespace(), ingress.name())
+}

@@ -1,0 +1,147 @@
+//! The annotations of ingress-nginx. Each is honoured, harmless, reported as without effect, or closes.
+
+pub mod access;
+pub mod edits;
+pub mod template;
+pub mod upstream;
+
+use api_client::Key;
+use api_types::{ApiObject as _, networking::Ingress};
+
+use self::{
+    access::Access,
+    edits::Edits,
+    upstream::{Canary, Upstream},
+};
+use super::{
+    annotations::{NGINX, Parsed, Reach, Reader, UNSUPPORTED, boolean, is_dns_name, list},
+    foreign,
+};
+
+pub const ALIAS: &str = "server-alias";
+pub const WWW: &str = "from-to-www-redirect";
+const MAX_ALIASES: usize = 20;
+/// They tune nginx itself, or ask for what the proxy does anyway.
+const HARMLESS: &str = "affinity-canary-behavior affinity-mode auth-keepalive auth-keepalive-requests \
+    auth-keepalive-share-vars auth-keepalive-timeout client-body-buffer-size disable-proxy-intercept-errors \
+    http2-push-preload preserve-trailing-slash proxy-buffer-size proxy-buffering proxy-buffers-number \
+    proxy-busy-buffers-size proxy-max-temp-file-size proxy-request-buffering relative-redirects \
+    session-cookie-change-on-failure ssl-prefer-server-ciphers use-port-in-redirects";
+/// The values that ask for what the proxy does.
+const DEFAULTS: [(&str, &str); 7] = [
+    ("auth-tls-verify-client", "off"),
+    ("connection-proxy-header", "keep-alive"),
+    ("limit-rate", "0"),
+    ("limit-rate-after", "0"),
+    ("load-balance", "round_robin"),
+    ("proxy-http-version", "1.1"),
+    ("proxy-next-upstream-timeout", "0"),
+];
+const MISSING: &str = "auth-cache-duration auth-cache-key connection-proxy-header custom-http-errors default-backend \
+    enable-opentelemetry enable-rewrite-log fastcgi-index fastcgi-params-configmap limit-rate limit-rate-after \
+    load-balance mirror-host mirror-request-body mirror-target modsecurity-transaction-id \
+    opentelemetry-operation-name opentelemetry-trust-incoming-span proxy-http-version proxy-next-upstream-timeout \
+    proxy-ssl-ciphers proxy-ssl-protocols proxy-ssl-verify-depth service-upstream \
+    session-cookie-conditional-samesite-none ssl-ciphers stream-snippet upstream-hash-by-subset \
+    upstream-hash-by-subset-size";
+/// Their names suggest a restriction, but they only qualify one.
+const QUALIFIERS: &str = "auth-always-set-cookie auth-method auth-request-redirect auth-secret-type \
+    auth-signin-redirect-param auth-tls-error-page auth-tls-pass-certificate-to-upstream auth-tls-verify-depth \
+    limit-allowlist limit-whitelist";
+
+#[derive(Default)]
+pub struct Nginx<'a> {
+    pub access: Access<'a>,
+    pub upstream: Upstream<'a>,
+    pub edits: Edits<'a>,
+    pub canary: Option<Canary>,
+    pub uses_regex: bool,
+    /// Whether HTTP is redirected on a host with a TLS entry.
+    pub prefers_https: bool,
+    pub requires_https: bool,
+    pub redirects_www: bool,
+    pub aliases: Vec<&'a str>,
+    pub has_access_log: Option<bool>,
+}
+
+impl<'a> Nginx<'a> {
+    pub fn read(reader: &mut Reader<'a>, ingress: &Ingress) -> Self {
+        // A canary that is taken for an ordinary Ingress could get all requests, without the other's restrictions.
+        if reader.restriction("canary", Reach::Paths, boolean) == Some(true) {
+            let canary = Some(Canary::read(reader));
+            for name in std::mem::take(&mut reader.unread).into_keys().filter(|name| !has(HARMLESS, name)) {
+                reader.note(UNSUPPORTED, name, "is on a canary, which has the main Ingress's annotations", None);
+            }
+            return Self { canary, ..Self::default() };
+        }
+        let nginx = Self {
+            access: Access::read(reader, &Key::from_object(ingress)),
+            upstream: Upstream::read(reader, ingress.namespace()),
+            edits: Edits::read(reader, ingress.namespace()),
+            canary: None,
+            uses_regex: reader.is_on("use-regex"),
+            prefers_https: reader.get("ssl-redirect", boolean).unwrap_or(true),
+            requires_https: reader.is_on("force-ssl-redirect"),
+            redirects_www: reader.is_on(WWW),
+            aliases: reader.get(ALIAS, aliases).unwrap_or_default(),
+            has_access_log: reader.get("enable-access-log", boolean),
+        };
+        for (name, value) in std::mem::take(&mut reader.unread) {
+            if let Some((cause, closes)) = unhonoured(name, value) {
+                reader.note(UNSUPPORTED, name, cause, closes);
+            }
+        }
+        nginx
+    }
+
+    /// Returns the hosts that annotations add, each with the annotation's name and the rule's host that it stands for.
+    pub fn further_hosts(&self, ingress: &'a Ingress) -> Vec<(&'static str, String, &'a str)> {
+        let named = || ingress.spec.rules.iter().filter_map(|rule| rule.host.non_empty());
+        let aliases = named().take(1).flat_map(|host| self.aliases.iter().map(move |it| (ALIAS, it.to_string(), host)));
+        let twins = named().filter(|_| self.redirects_www).filter_map(|host| Some((WWW, www_twin(host)?, host)));
+        aliases.chain(twins).collect()
+    }
+}
+
+fn has(names: &str, name: &str) -> bool {
+    names.split(' ').any(|known| known == name)
+}
+
+/// Judges an annotation that no parser has taken.
+fn unhonoured(name: &str, value: &str) -> Option<(&'static str, Option<Reach>)> {
+    if has(HARMLESS, name) || DEFAULTS.contains(&(name, value)) || value.is_empty() || value == "false" {
+        return None;
+    }
+    Some(match name {
+        _ if has(MISSING, name) => ("is not supported", None),
+        "server-snippet" => ("is never run and may restrict access", Some(Reach::Hosts)),
+        _ if name.ends_with("-snippet") => ("is never run and may restrict access", Some(Reach::Paths)),
+        "enable-modsecurity" | "enable-owasp-core-rules" | "enable-global-auth" => {
+            ("asks for a protection that Rudder lacks", Some(Reach::Paths))
+        }
+        _ => (
+            "is unknown, or lacks the annotation that it belongs to",
+            foreign::reach(name, value).filter(|_| !has(QUALIFIERS, name)),
+        ),
+    })
+}
+
+fn aliases(value: &str) -> Parsed<Vec<&str>> {
+    let aliases: Vec<&str> = list(value).flat_map(str::split_whitespace).take(MAX_ALIASES + 1).collect();
+    let is_host = |alias: &&str| *alias != "-" && is_dns_name(alias.strip_prefix("*.").unwrap_or(alias));
+    if aliases.len() <= MAX_ALIASES && aliases.iter().all(is_host) {
+        Ok(aliases)
+    } else {
+        Err(format!("must be at most {MAX_ALIASES} host names in lower case, without patterns"))
+    }
+}
+
+/// Returns the host that `from-to-www-redirect` redirects to this one.
+fn www_twin(host: &str) -> Option<String> {
+    let twin = host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), Into::into);
+    (twin != "-" && is_dns_name(&twin)).then_some(twin)
+}
+
+pub fn has_annotation(ingress: &Ingress) -> bool {
+    ingress.metadata.annotations.keys().any(|key| key.as_str().starts_with(NGINX))
+}

@@ -1,0 +1,155 @@
+//! The two sites of a host, on ports 80 and 443.
+
+use api_types::ApiObject as _;
+
+use super::{
+    annotations::{INVALID, NGINX},
+    hosts::{Action, Entry, Host, Hosts},
+    paths::{self, Tier},
+    policy::Budget,
+    routes::{self, Context},
+    tls::Wildcards,
+};
+use crate::{
+    PORTS,
+    config::{ANY_HOST, PathMatch, Route, Site, SiteKey, Source, Stream, Tls, wildcard_of},
+    plan::{
+        Plan,
+        owners::{self, DEFAULT_CERTIFICATE, Owners},
+    },
+};
+
+/// What a route without filters is charged in an alias. The limits on paths do not count such copies.
+const ROUTE_SIZE: usize = 512;
+
+pub struct Builder<'a> {
+    pub hosts: &'a Hosts<'a>,
+    pub wildcards: &'a Wildcards<'a>,
+    pub owners: &'a Owners,
+    pub budget: Budget<'a>,
+}
+
+impl<'a> Builder<'a> {
+    pub fn add(&mut self, name: &'a str, own: &'a Host<'a>, plan: &mut Plan) {
+        let (owner, wildcard) = (self.owners.of(name), wildcard_of(name));
+        let original = own.original.and_then(|original| self.hosts.get(original));
+        let broader = [wildcard.as_deref(), (name != ANY_HOST).then_some(ANY_HOST)];
+        let [wildcard, any] = broader.map(|name| self.hosts.get(name?));
+        let (certificate, has_tls_entry) = self.certificate(name, [Some(own), original, wildcard, any]);
+        let client = original.unwrap_or(own).client;
+        let (client_auth, client_filter) =
+            client.and_then(|it| it.resolved.client.as_ref()).map(|both| (&both.0, &both.1)).unzip();
+
+        // A host's own rules, then those of its wildcard and those without a host as far as its owner accepts them.
+        let sources = [Some(own), original, wildcard, any].into_iter().flatten();
+        let mut entries: Vec<_> =
+            sources.flat_map(|host| host.entries.iter().map(move |entry| (host, entry))).collect();
+        entries.retain(|(_, entry)| entry.host == name || self.owners.check(entry.policy.namespace(), name).is_ok());
+        entries.sort_by_key(|(_, entry)| entry.location.tier == Tier::Default);
+        let is_affordable =
+            original.is_none() || self.budget.charge(owner.unwrap_or_default(), entries.len() * ROUTE_SIZE);
+        if let Some((_, entry)) = entries.first().filter(|_| !is_affordable) {
+            Budget::warn(entry.policy.ingress, plan);
+        }
+        let is_closed = !is_affordable || owner.is_some_and(|owner| original.unwrap_or(own).closed.contains(owner));
+        entries.retain(|(_, entry)| !is_closed || (entry.location.is_challenge() && entry.host == name));
+
+        let mut routes = [Vec::new(), Vec::new()];
+        for (host, entry) in &entries {
+            let namespace = entry.policy.namespace();
+            let payer = if entry.host == name { namespace } else { owner.unwrap_or(namespace) };
+            let fits = self.budget.charge(payer, size(entry, client.map_or(0, |client| client.size)));
+            if !fits && payer == namespace {
+                Budget::warn(entry.policy.ingress, plan);
+            }
+            let closes =
+                [Some(namespace), self.owners.of(entry.host)].iter().flatten().any(|it| host.closed.contains(it));
+            let is_open = fits && (!closes || entry.location.is_challenge());
+            // The default certificate vouches only for the namespaces that it is shared with.
+            let is_plain_only = name == ANY_HOST && self.owners.check(namespace, DEFAULT_CERTIFICATE).is_err();
+            // A wildcard's client certificates also protect its paths in other hosts.
+            let inherited = host.client.and_then(|client| client.resolved.client.as_ref()).map(|(_, filter)| filter);
+            for (is_tls, routes) in [false, true].into_iter().zip(&mut routes).take(2 - usize::from(is_plain_only)) {
+                if is_open {
+                    routes::add(entry, &Context { is_tls, has_tls_entry, client: inherited.or(client_filter) }, routes);
+                } else {
+                    routes.push(routes::closed(routes::source(entry), entry.location.path.clone()));
+                }
+            }
+        }
+        if is_closed {
+            let namespace = owner.unwrap_or_default().into();
+            let source = Source { kind: "Ingress".into(), namespace, rule: name.into(), ..Source::default() };
+            routes.iter_mut().for_each(|routes| routes.push(routes::closed(source.clone(), PathMatch::Any)));
+        }
+
+        let [plain, secure]: [Vec<Route>; 2] = routes;
+        let tls = Tls { certificates: Vec::from_iter(certificate), client_auth: client_auth.cloned(), listener: None };
+        let secure = match passthrough(original.unwrap_or(own), owner, plan).filter(|_| !is_closed) {
+            Some(stream) => Site { stream: Some(stream), ..Site::default() },
+            None => Site { routes: secure, tls: Some(tls), ..Site::default() },
+        };
+        for (port, site) in PORTS.into_iter().zip([Site { routes: plain, ..Site::default() }, secure]) {
+            plan.config.sites.insert(SiteKey { port, host: name.into() }, site);
+        }
+    }
+
+    /// Returns the host's certificate, and whether a TLS entry stands for the host.
+    fn certificate(
+        &self,
+        name: &str,
+        [own, original, wildcard, any]: [Option<&Host<'_>>; 4],
+    ) -> (Option<String>, bool) {
+        let owner = self.owners.of(name);
+        let of = |host: Option<&Host<'_>>| Some(host?.certificate.as_ref()?.1.clone());
+        let shared = |host: Option<&Host<'_>>| {
+            let (ingress, certificate) = host?.certificate.as_ref()?;
+            owners::shares(ingress, owner?).then(|| certificate.clone())
+        };
+        let unclaimed = owner.zip(wildcard_of(name)).and_then(|key| self.wildcards.get(&key)).cloned();
+        let named = of(own).or(unclaimed).or_else(|| shared(wildcard)).or_else(|| of(original));
+        let has_entry = name != ANY_HOST && (named.is_some() || original.or(own).is_some_and(|host| host.has_tls));
+        (named.or_else(|| shared(any)), has_entry)
+    }
+}
+
+/// What the entry's routes on both ports are charged.
+fn size(entry: &Entry<'_>, client: usize) -> usize {
+    2 * match &entry.action {
+        Action::Forward(_, Some((canary, _))) => 5 * (entry.policy.size + canary.size + client + ROUTE_SIZE),
+        Action::Forward(_, None) => entry.policy.size + client,
+        Action::Redirect(_) => entry.policy.size,
+        Action::Close => 0,
+    }
+}
+
+fn passthrough(host: &Host<'_>, owner: Option<&str>, plan: &mut Plan) -> Option<Stream> {
+    let asks = |entry: &&Entry<'_>| entry.policy.nginx().is_some_and(|nginx| nginx.upstream.is_passthrough);
+    let is_root = |entry: &&Entry<'_>| entry.path.is_none_or(|path| paths::text_of(path) == "/");
+    let forwards = |entry: &&Entry<'_>| matches!(entry.action, Action::Forward(..));
+    let mut asking = host.entries.iter().filter(asks).filter(forwards);
+    let first = asking.clone().next()?;
+    let entry = asking.find(is_root).unwrap_or(first);
+    let (policy, nginx) = (entry.policy, entry.policy.nginx()?);
+    let is_bypassed = |other: &Entry<'_>| other.policy.is_restricted && !std::ptr::eq(other.policy, policy);
+    let cause = match &entry.action {
+        _ if owner != Some(policy.ingress.namespace()) => "needs a host that the namespace owns",
+        _ if nginx.access.has_authentication() || host.client.is_some() || host.entries.iter().any(is_bypassed) => {
+            "would bypass a restriction of the host"
+        }
+        Action::Forward([_, backend], _) if is_root(&entry) => {
+            // The client's own TLS is passed on, so the backend must not add any.
+            let mut wanted = plan.backends.get(backend)?.clone();
+            (wanted.tls, wanted.is_http2, wanted.is_opaque) = (None, None, true);
+            let targets = vec![routes::target(&plan.backend(wanted), 1)];
+            return Some(Stream {
+                source: routes::source(entry),
+                filters: Vec::from_iter(routes::addresses(nginx)),
+                targets,
+            });
+        }
+        _ => "needs the path /",
+    };
+    plan.warn(policy.ingress, INVALID, format!("{NGINX}ssl-passthrough {cause}, so it has no effect"));
+    None
+}

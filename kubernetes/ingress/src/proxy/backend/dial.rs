@@ -1,0 +1,56 @@
+//! Opens connections to one server.
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use tokio::{net::TcpStream, time::timeout};
+
+use super::external::Resolver;
+use crate::proxy::{
+    socket::{BackendSocket, tune},
+    tls::{Connector, Protocol},
+};
+
+/// It allows for one lost SYN.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(PartialEq, Eq, Hash)]
+pub enum Address {
+    Endpoint(SocketAddr),
+    External(String, u16),
+}
+
+pub struct Dialer {
+    pub address: Address,
+    tls: Option<Arc<Connector>>,
+    resolver: Resolver,
+}
+
+impl Dialer {
+    pub fn new(address: Address, tls: Option<Arc<Connector>>) -> Self {
+        Self { address, tls, resolver: Resolver::default() }
+    }
+
+    /// `limit` is for each address, and again for the TLS handshake.
+    pub async fn dial(&self, protocol: Protocol, limit: Option<Duration>) -> io::Result<BackendSocket> {
+        let stream = match &self.address {
+            Address::Endpoint(address) => connect(&[*address], limit).await?,
+            Address::External(name, port) => connect(&self.resolver.resolve(name, *port).await, limit).await?,
+        };
+        tune(&stream)?;
+        let Some(tls) = &self.tls else { return Ok(BackendSocket::new(stream)) };
+        // A server that stops within the handshake causes no event.
+        let stream = timeout(limit.unwrap_or(HANDSHAKE_TIMEOUT), Box::pin(tls.connect(stream, protocol))).await??;
+        Ok(BackendSocket::new(stream))
+    }
+}
+
+async fn connect(addresses: &[SocketAddr], limit: Option<Duration>) -> io::Result<TcpStream> {
+    for address in addresses {
+        // An address that drops packets causes no event.
+        if let Ok(Ok(stream)) = timeout(limit.unwrap_or(CONNECT_TIMEOUT), TcpStream::connect(address)).await {
+            return Ok(stream);
+        }
+    }
+    Err(io::ErrorKind::NotConnected.into())
+}

@@ -1,0 +1,10 @@
+//! Bodies on their way through the proxy. Both kinds are streamed, and charged to the client's account while they wait.
+
+mod chunk;
+mod request;
+mod response;
+
+pub use self::{
+    request::{RequestBody, Upload, UploadFault},
+    response::{Content, ResponseBody},
+};

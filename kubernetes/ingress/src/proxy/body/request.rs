@@ -1,0 +1,269 @@
+//! A request's body: its limits, its replay for another attempt, and its copies for mirrors.
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame, Incoming};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    time::{Instant, Sleep, sleep},
+};
+
+use super::chunk::{Backlog, Chunk};
+use crate::proxy::{
+    budget::{Account, Charge, Use},
+    connection::Connection,
+    query::Heads,
+};
+
+/// How much of a request's body is kept for another attempt.
+const REPLAY_LIMIT: usize = 64 * 1024;
+/// A mirror that falls further behind loses its request, so that it never slows the real one.
+const MIRROR_LIMIT: usize = 256 * 1024;
+/// How long a client may pause within a body.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// What a client can send ahead of a backend: with HTTP/1 into buffers, and with HTTP/2 into a stream's window.
+const HTTP1_BUFFERS: usize = 384 * 1024;
+const HTTP2_BUFFERS: usize = 1 << 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, thiserror::Error)]
+pub enum UploadFault {
+    #[error("the request's body is too large")]
+    TooLarge,
+    #[error("the client has stopped sending")]
+    Stalled,
+    #[error("the request's body is incomplete")]
+    Aborted,
+}
+
+/// A request's body, which can be sent again while little of it has been read. The default is an empty one.
+#[derive(Clone, Default)]
+pub struct Upload(Option<Arc<Mutex<Source>>>);
+
+struct Source {
+    body: Incoming,
+    /// What has been read, or `None` if that was too much to keep.
+    kept: Option<Vec<Bytes>>,
+    kept_size: usize,
+    /// Only the latest attempt may read.
+    attempt: u32,
+    is_http2: bool,
+    may_stall: bool,
+    stall: Option<Pin<Box<Sleep>>>,
+    size: u64,
+    limit: u64,
+    fault: Option<UploadFault>,
+    /// When the backend last took data, or `None` while it waits for the client.
+    taken_at: Option<Instant>,
+    is_complete: bool,
+    mirrors: Vec<(mpsc::UnboundedSender<Copied>, Arc<Semaphore>)>,
+    account: Arc<Account>,
+    backlog: Backlog,
+    /// With the number of this request on its connection.
+    heads: (Arc<Heads>, u64),
+    _replay: Charge,
+}
+
+/// A chunk with its share of [`MIRROR_LIMIT`], or `None` for the body's end.
+type Copied = Option<(Bytes, OwnedSemaphorePermit)>;
+
+impl Upload {
+    /// `may_stall` is for gRPC, whose streams are bodies that can be silent for long.
+    pub fn new(body: Incoming, connection: &Connection, is_http2: bool, may_stall: bool) -> Self {
+        if body.is_end_stream() {
+            return Self(None);
+        }
+        let replay = body.size_hint().exact().map_or(0, |size| size.min(REPLAY_LIMIT as u64) as usize);
+        Self(Some(Arc::new(Mutex::new(Source {
+            body,
+            kept: Some(Vec::new()),
+            kept_size: 0,
+            attempt: 0,
+            is_http2,
+            may_stall,
+            stall: None,
+            size: 0,
+            limit: u64::MAX,
+            fault: None,
+            taken_at: None,
+            is_complete: false,
+            mirrors: Vec::new(),
+            account: connection.account.clone(),
+            backlog: Backlog::default(),
+            heads: (connection.heads.clone(), connection.heads.current()),
+            _replay: connection.account.charge(Use::Upload, replay),
+        }))))
+    }
+
+    /// A body that grows beyond this fails with [`UploadFault::TooLarge`]. The lowest limit counts.
+    pub fn limit(&self, bytes: u64) {
+        if let Some(mut source) = self.0.as_ref().map(|shared| shared.lock()) {
+            source.limit = source.limit.min(bytes);
+        }
+    }
+
+    /// Returns a body that gets what the attempts read. It must be called before the first of them.
+    pub fn mirror(&self) -> RequestBody {
+        let Some(shared) = &self.0 else { return RequestBody::default() };
+        let ((sender, receiver), mut source) = (mpsc::unbounded_channel(), shared.lock());
+        source.mirrors.push((sender, Arc::new(Semaphore::new(MIRROR_LIMIT))));
+        RequestBody(Reader::Mirror(receiver))
+    }
+
+    /// Returns the body from its start, unless that is lost.
+    pub fn attempt(&self) -> Option<RequestBody> {
+        let Some(shared) = &self.0 else { return Some(RequestBody::default()) };
+        let mut source = shared.lock();
+        source.kept.as_ref()?;
+        source.attempt += 1;
+        Some(RequestBody(Reader::Attempt { source: shared.clone(), attempt: source.attempt, position: 0 }))
+    }
+
+    pub fn fault(&self) -> Option<UploadFault> {
+        self.0.as_ref()?.lock().fault
+    }
+
+    /// Returns since when the proxy waits for the backend, at the earliest `start`, and whether the body has been sent.
+    pub fn waiting_since(&self, start: Instant) -> (Instant, bool) {
+        let Some(source) = self.0.as_ref().map(|shared| shared.lock()) else { return (start, true) };
+        (source.taken_at.map_or_else(Instant::now, |at| at.max(start)), source.is_complete)
+    }
+}
+
+impl Source {
+    fn poll_client(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, UploadFault>> {
+        let Poll::Ready(frame) = poll_nonempty(&mut self.body, context) else {
+            self.taken_at = None;
+            if self.may_stall {
+                return Poll::Pending;
+            }
+            // A client that stops causes no event.
+            ready!(self.stall.get_or_insert_with(|| Box::pin(sleep(STALL_TIMEOUT))).as_mut().poll(context));
+            return Poll::Ready(Err(UploadFault::Stalled));
+        };
+        (self.stall, self.taken_at) = (None, Some(Instant::now()));
+        let frame = frame.transpose().or(Err(UploadFault::Aborted))?;
+        match frame.as_ref().map(Frame::data_ref) {
+            // hyper reports a stream that was reset without an error code as ended.
+            None if self.is_http2 && !self.body.is_end_stream() => return Poll::Ready(Err(UploadFault::Aborted)),
+            None => self.complete(),
+            Some(None) => {
+                self.kept = None;
+                self.complete();
+            }
+            Some(Some(data)) => self.note(data)?,
+        }
+        Poll::Ready(Ok(frame))
+    }
+
+    fn note(&mut self, data: &Bytes) -> Result<(), UploadFault> {
+        self.size += data.len() as u64;
+        if self.size > self.limit {
+            return Err(UploadFault::TooLarge);
+        }
+        let cost = data.len().max(size_of::<Bytes>());
+        self.kept_size = self.kept_size.saturating_add(cost);
+        self.kept.take_if(|_| self.kept_size > REPLAY_LIMIT);
+        if let Some(kept) = &mut self.kept {
+            kept.push(data.clone());
+        }
+        self.mirrors.retain(|(sender, room)| {
+            let permit = room.clone().try_acquire_many_owned(cost as u32);
+            permit.is_ok_and(|permit| sender.send(Some((data.clone(), permit))).is_ok())
+        });
+        // hyper does not ask for the end of a body whose length it knows.
+        if self.body.size_hint().exact() == Some(0) {
+            self.complete();
+        }
+        Ok(())
+    }
+
+    fn complete(&mut self) {
+        self.is_complete = true;
+        self.mirrors.drain(..).for_each(|(sender, _)| drop(sender.send(None)));
+        if !self.is_http2 {
+            self.heads.0.end(self.heads.1);
+        }
+    }
+
+    fn chunk(&mut self, data: Bytes) -> Chunk {
+        let buffers = if self.is_http2 { HTTP2_BUFFERS } else { HTTP1_BUFFERS };
+        self.backlog.chunk(data, self.body.size_hint().exact(), buffers, &self.account, Use::Upload)
+    }
+}
+
+/// The default is an empty body.
+#[derive(Default)]
+pub struct RequestBody(Reader);
+
+#[derive(Default)]
+enum Reader {
+    #[default]
+    Empty,
+    /// `position` is the number of chunks that this attempt has read.
+    Attempt {
+        source: Arc<Mutex<Source>>,
+        attempt: u32,
+        position: usize,
+    },
+    Mirror(mpsc::UnboundedReceiver<Copied>),
+}
+
+impl RequestBody {
+    /// The upload that this body is an attempt of.
+    pub fn upload(&self) -> Upload {
+        match &self.0 {
+            Reader::Attempt { source, .. } => Upload(Some(source.clone())),
+            Reader::Empty | Reader::Mirror(_) => Upload(None),
+        }
+    }
+}
+
+impl Body for RequestBody {
+    type Data = Chunk;
+    type Error = UploadFault;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Chunk>, UploadFault>>> {
+        let (source, attempt, position) = match &mut self.get_mut().0 {
+            Reader::Empty => return Poll::Ready(None),
+            Reader::Mirror(receiver) => {
+                let copied = ready!(receiver.poll_recv(context)).ok_or(UploadFault::Aborted)?;
+                return Poll::Ready(copied.map(|(data, _)| Ok(Frame::data(data.into()))));
+            }
+            Reader::Attempt { source, attempt, position } => (&mut *source.lock(), *attempt, position),
+        };
+        if source.attempt != attempt {
+            return Poll::Ready(Some(Err(UploadFault::Aborted)));
+        }
+        let frame = match source.kept.as_ref().and_then(|kept| kept.get(*position)) {
+            Some(data) => Some(Frame::data(data.clone())),
+            None => ready!(source.poll_client(context)).inspect_err(|fault| {
+                (source.fault, source.kept) = (Some(*fault), None);
+                source.mirrors.clear();
+            })?,
+        };
+        *position += 1;
+        Poll::Ready(frame.map(|frame| Ok(frame.map_data(|data| source.chunk(data)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        matches!(self.0, Reader::Empty)
+    }
+}
+
+/// Skips the empty frame with which gRPC clients end a stream. hyper would forward it without its END_STREAM flag, and
+/// some backends allow only a few such frames on a connection.
+fn poll_nonempty(body: &mut Incoming, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+    loop {
+        match ready!(Pin::new(&mut *body).poll_frame(context)) {
+            Some(Ok(frame)) if frame.data_ref().is_some_and(Bytes::is_empty) => {}
+            other => return Poll::Ready(other),
+        }
+    }
+}

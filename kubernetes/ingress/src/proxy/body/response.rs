@@ -1,0 +1,125 @@
+//! A response's body and its timeouts.
+
+use std::{
+    pin::Pin,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use api_client::BoxError;
+use bytes::Bytes;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use super::chunk::{Backlog, Chunk};
+use crate::proxy::{backend::Lease, budget::Use, record::Record};
+
+/// What piles up between a backend and a client that does not read, in the proxy and in the kernel.
+const BUFFERS: usize = 320 * 1024;
+
+pub enum Content {
+    /// The proxy's own response.
+    Text(Option<Bytes>),
+    Backend(Download),
+}
+
+/// A backend's response. Its connection is free again when this is dropped.
+pub struct Download {
+    body: Incoming,
+    deadline: Option<Instant>,
+    read_timeout: Option<Duration>,
+    /// It exists while the body waits for the backend under a limit.
+    timer: Option<Pin<Box<Sleep>>>,
+    _lease: Lease,
+}
+
+impl Content {
+    pub fn of_backend(body: Incoming, lease: Lease, read_timeout: Option<Duration>) -> Self {
+        Self::Backend(Download { body, deadline: None, read_timeout, timer: None, _lease: lease })
+    }
+
+    /// The body fails if it has not ended by then.
+    pub fn set_deadline(&mut self, deadline: Option<Instant>) {
+        if let Self::Backend(download) = self {
+            download.deadline = deadline;
+        }
+    }
+}
+
+impl Download {
+    fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        if self.deadline.is_none_or(|deadline| Instant::now() < deadline) {
+            if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) {
+                self.timer = None;
+                return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
+            }
+            let silence = self.read_timeout.and_then(|limit| Instant::now().checked_add(limit));
+            let Some(end) = silence.into_iter().chain(self.deadline).min() else { return Poll::Pending };
+            // A backend that stops causes no event.
+            ready!(self.timer.get_or_insert_with(|| Box::pin(sleep_until(end))).as_mut().poll(context));
+        }
+        Poll::Ready(Some(Err("the backend's response has timed out".into())))
+    }
+}
+
+impl Body for Content {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        match self.get_mut() {
+            Self::Text(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
+            Self::Backend(download) => download.poll_frame(context),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Text(text) => text.is_none(),
+            Self::Backend(download) => download.body.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Text(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
+            Self::Backend(download) => download.body.size_hint(),
+        }
+    }
+}
+
+/// The content as the client gets it. The request's record ends with it.
+pub struct ResponseBody {
+    content: Content,
+    backlog: Backlog,
+    record: Record,
+}
+
+impl ResponseBody {
+    pub fn new(content: Content, record: Record) -> Self {
+        Self { content, backlog: Backlog::default(), record }
+    }
+}
+
+impl Body for ResponseBody {
+    type Data = Chunk;
+    type Error = BoxError;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Chunk>, BoxError>>> {
+        let Self { content, backlog, record } = self.get_mut();
+        let frame = ready!(Pin::new(&mut *content).poll_frame(context)).transpose()?;
+        let chunk = |data: Bytes| {
+            record.sent += data.len() as u64;
+            backlog.chunk(data, content.size_hint().exact(), BUFFERS, &record.connection.account, Use::Download)
+        };
+        Poll::Ready(frame.map(|frame| Ok(frame.map_data(chunk))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.content.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.content.size_hint()
+    }
+}

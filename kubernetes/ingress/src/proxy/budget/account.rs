@@ -1,0 +1,248 @@
+//! What one client's connection holds, and when it last made progress.
+
+use std::{
+    pin::pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    task::{Poll, Waker},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{Budget, Standing};
+
+/// A connection's task, buffers and socket.
+const CONNECTION: usize = 24 * 1024;
+/// A request's state, and its connection to the backend.
+const REQUEST: usize = 32 * 1024;
+/// Moving this many bytes counts as progress, so that a trickle does not.
+const PROGRESS: u64 = 64 * 1024;
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Use {
+    /// A request or stream, from its head to its end.
+    Request,
+    /// Data that waits for the client. It keeps the connection from being idle, and must move.
+    Download,
+    /// Other data.
+    Upload,
+}
+
+pub struct Account {
+    budget: Arc<Budget>,
+    id: u64,
+    state: Mutex<State>,
+}
+
+struct State {
+    group: u64,
+    held: usize,
+    /// The parts of charges that are not due yet, by the number of ticks that they have lasted.
+    deferred: [usize; 2],
+    ticks: u64,
+    requests: usize,
+    downloads: usize,
+    /// The bytes of downloads, and of all data.
+    sent: u64,
+    moved: u64,
+    progressed_at: Instant,
+    is_reading_head: bool,
+    is_shed: bool,
+    /// The task that serves the connection.
+    waker: Option<Waker>,
+}
+
+pub struct Charge {
+    account: Arc<Account>,
+    use_: Use,
+    bytes: usize,
+    deferred: usize,
+    /// The account's ticks when the charge began.
+    began: u64,
+}
+
+impl Account {
+    pub(super) fn new(budget: Arc<Budget>, id: u64) -> Arc<Self> {
+        let progressed_at = Instant::now();
+        let state = State {
+            group: 0,
+            held: 0,
+            deferred: [0; 2],
+            ticks: 0,
+            requests: 0,
+            downloads: 0,
+            sent: 0,
+            moved: 0,
+            progressed_at,
+            is_reading_head: false,
+            is_shed: false,
+            waker: None,
+        };
+        let account = Arc::new(Self { budget, id, state: Mutex::new(state) });
+        account.grow(CONNECTION);
+        account
+    }
+
+    /// Charges memory that the connection keeps until it ends.
+    pub fn grow(&self, bytes: usize) {
+        self.add(|_| bytes);
+    }
+
+    pub fn charge(self: &Arc<Self>, use_: Use, bytes: usize) -> Charge {
+        self.charge_waiting(use_, bytes, 0)
+    }
+
+    /// `deferred` is added if the charge lasts for a whole tick. It is for buffers that fill only if data keeps waiting.
+    pub fn charge_waiting(self: &Arc<Self>, use_: Use, bytes: usize, deferred: usize) -> Charge {
+        let bytes = bytes + if use_ == Use::Request { REQUEST } else { 0 };
+        let mut began = 0;
+        self.add(|state| {
+            match use_ {
+                Use::Request => {
+                    state.requests += 1;
+                    (state.progressed_at, state.is_reading_head) = (Instant::now(), false);
+                }
+                Use::Download => state.downloads += 1,
+                Use::Upload => {}
+            }
+            state.deferred[0] += deferred;
+            began = state.ticks;
+            bytes
+        });
+        Charge { account: self.clone(), use_, bytes, deferred, began }
+    }
+
+    pub(super) fn tick(&self) {
+        self.add(|state| {
+            let [new, due] = state.deferred;
+            (state.deferred, state.ticks) = ([0, new], state.ticks + 1);
+            due
+        });
+    }
+
+    /// `change` returns the bytes to add.
+    fn add(&self, change: impl FnOnce(&mut State) -> usize) {
+        let mut state = self.state.lock();
+        let bytes = change(&mut state);
+        state.held += bytes;
+        if state.is_shed {
+            self.budget.leaving.fetch_add(bytes, Relaxed);
+        }
+        drop(state);
+        self.budget.take(bytes);
+    }
+
+    fn release(&self, state: &mut State, bytes: usize) {
+        state.held -= bytes;
+        self.budget.used.fetch_sub(bytes, Relaxed);
+        if state.is_shed {
+            self.budget.leaving.fetch_sub(bytes, Relaxed);
+        }
+    }
+
+    pub fn set_group(&self, group: u64) {
+        self.state.lock().group = group;
+    }
+
+    /// Returns whether the connection was idle both at the last read and since, so that the bytes of both are one head.
+    pub fn note_read(&self) -> bool {
+        let mut state = self.state.lock();
+        let is_idle = state.requests == 0;
+        std::mem::replace(&mut state.is_reading_head, is_idle)
+    }
+
+    pub fn sent(&self) -> u64 {
+        self.state.lock().sent
+    }
+
+    pub fn has_unsent_data(&self) -> bool {
+        self.state.lock().downloads > 0
+    }
+
+    /// How long the connection has had neither a request nor data to send.
+    pub fn idle_time(&self) -> Duration {
+        let state = self.state.lock();
+        if state.requests + state.downloads == 0 { state.progressed_at.elapsed() } else { Duration::ZERO }
+    }
+
+    /// Whether the budget has closed the connection.
+    pub fn is_shed(&self) -> bool {
+        self.state.lock().is_shed
+    }
+
+    /// Runs the future unless the budget closes the connection. One task at a time may wait here.
+    pub async fn unless_shed<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+        let mut future = pin!(future);
+        std::future::poll_fn(|context| {
+            if let Poll::Ready(output) = future.as_mut().poll(context) {
+                return Poll::Ready(Some(output));
+            }
+            let mut state = self.state.lock();
+            state.waker.get_or_insert_with(|| context.waker().clone()).clone_from(context.waker());
+            if state.is_shed { Poll::Ready(None) } else { Poll::Pending }
+        })
+        .await
+    }
+
+    pub(super) fn standing(&self) -> Option<Standing> {
+        let state = self.state.lock();
+        (!state.is_shed).then(|| Standing {
+            group: state.group,
+            held: state.held,
+            stalled: state.progressed_at.elapsed(),
+        })
+    }
+
+    pub(super) fn shed(&self) {
+        let mut state = self.state.lock();
+        state.is_shed = true;
+        self.budget.leaving.fetch_add(state.held, Relaxed);
+        let waker = state.waker.take();
+        drop(state);
+        waker.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        let mut state = self.state.lock();
+        let held = state.held;
+        self.release(&mut state, held);
+        self.budget.close(self.id);
+    }
+}
+
+impl Charge {
+    pub fn note_written(&self, bytes: usize) {
+        let mut state = self.account.state.lock();
+        let before = state.moved;
+        state.moved += bytes as u64;
+        if self.use_ == Use::Download {
+            state.sent += bytes as u64;
+        }
+        if state.moved / PROGRESS != before / PROGRESS {
+            state.progressed_at = Instant::now();
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        let mut state = self.account.state.lock();
+        let age = (state.ticks - self.began) as usize;
+        match state.deferred.get_mut(age) {
+            Some(deferred) => *deferred -= self.deferred,
+            None => self.bytes += self.deferred,
+        }
+        self.account.release(&mut state, self.bytes);
+        match self.use_ {
+            Use::Request => state.requests -= 1,
+            Use::Download => state.downloads -= 1,
+            Use::Upload => return,
+        }
+        if state.requests + state.downloads == 0 {
+            state.progressed_at = Instant::now();
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! The memory of all connections. Each has an account, to which its requests and waiting data are charged by estimate.
+//!
+//! Nobody is refused: when the sum passes the limit, connections are closed instead. They are taken from the namespace
+//! whose routes hold the most, and there by size times the time without progress. So stalled clients make room for fast
+//! ones, and one namespace's hung backends cost only its own requests.
+
+mod account;
+mod memory;
+
+use std::{
+    collections::{BinaryHeap, HashMap},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+pub use self::account::{Account, Charge, Use};
+
+const MAX_CONNECTIONS: usize = 20_000;
+/// A lower setting would leave no room for a few downloads.
+const MIN_MEMORY: u64 = 16 << 20;
+
+pub struct Budget {
+    accounts: Mutex<HashMap<u64, Weak<Account>>>,
+    next_id: AtomicU64,
+    used: AtomicUsize,
+    /// What the accounts hold that have been shed and are about to end.
+    leaving: AtomicUsize,
+    limit: AtomicUsize,
+    configured: Mutex<Option<u64>>,
+    is_shedding: AtomicBool,
+    shed: AtomicU64,
+    emptied: Notify,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Usage {
+    pub connections: u64,
+    pub used: u64,
+    pub limit: u64,
+    pub shed: u64,
+}
+
+impl Budget {
+    pub fn new() -> Arc<Self> {
+        let budget = Arc::new(Self {
+            accounts: Mutex::default(),
+            next_id: AtomicU64::new(0),
+            used: AtomicUsize::new(0),
+            leaving: AtomicUsize::new(0),
+            limit: AtomicUsize::new(0),
+            configured: Mutex::default(),
+            is_shedding: AtomicBool::new(false),
+            shed: AtomicU64::new(0),
+            emptied: Notify::new(),
+        });
+        budget.set_limit(None);
+        budget
+    }
+
+    /// `memory` is for the whole process.
+    pub fn set_limit(&self, memory: Option<u64>) {
+        *self.configured.lock() = memory;
+        self.read_limit();
+    }
+
+    /// Charges for data that keeps waiting, and follows a change of the cgroup's limit once that can matter.
+    pub fn tick(&self) {
+        self.accounts().iter().for_each(|account| account.tick());
+        if self.used.load(Relaxed) as u64 > MIN_MEMORY / 2 {
+            self.read_limit();
+        }
+    }
+
+    fn accounts(&self) -> Vec<Arc<Account>> {
+        self.accounts.lock().values().filter_map(Weak::upgrade).collect()
+    }
+
+    fn read_limit(&self) {
+        let configured = self.configured.lock();
+        let memory = configured.unwrap_or_else(memory::available).max(MIN_MEMORY);
+        // The rest is for the table, the allocator's slack, and errors in the estimates.
+        self.limit.store(usize::try_from(memory / 8 * 5).unwrap_or(usize::MAX), Relaxed);
+    }
+
+    pub fn open(self: &Arc<Self>) -> Arc<Account> {
+        let id = self.next_id.fetch_add(1, Relaxed);
+        let account = Account::new(self.clone(), id);
+        let mut accounts = self.accounts.lock();
+        accounts.insert(id, Arc::downgrade(&account));
+        let is_crowded = accounts.len() > MAX_CONNECTIONS;
+        drop(accounts);
+        if is_crowded {
+            self.shed();
+        }
+        account
+    }
+
+    fn close(&self, id: u64) {
+        let mut accounts = self.accounts.lock();
+        accounts.remove(&id);
+        if accounts.is_empty() {
+            self.emptied.notify_waiters();
+        }
+    }
+
+    fn take(&self, bytes: usize) {
+        let used = self.used.fetch_add(bytes, Relaxed) + bytes;
+        if used.saturating_sub(self.leaving.load(Relaxed)) > self.limit.load(Relaxed) {
+            self.shed();
+        }
+    }
+
+    /// Closes the connections that hold a sixteenth of the memory in use, so that the search is rare. It does nothing
+    /// while earlier ones are still closing and the rest fits.
+    pub fn shed(&self) {
+        if self.is_shedding.swap(true, std::sync::atomic::Ordering::Acquire) {
+            return;
+        }
+        let (used, leaving) = (self.used.load(Relaxed), self.leaving.load(Relaxed));
+        let (staying, limit) = (used.saturating_sub(leaving), self.limit.load(Relaxed));
+        if leaving <= staying / 32 || staying > limit {
+            let accounts = self.accounts();
+            let candidates = accounts.iter().filter_map(|account| Some((account.standing()?, account)));
+            for account in victims(candidates, staying - staying.min(limit) / 16 * 15) {
+                account.shed();
+                self.shed.fetch_add(1, Relaxed);
+            }
+        }
+        self.is_shedding.store(false, std::sync::atomic::Ordering::Release);
+    }
+
+    /// Returns when no connection is open.
+    pub async fn emptied(&self) {
+        let emptied = self.emptied.notified();
+        if !self.accounts.lock().is_empty() {
+            emptied.await;
+        }
+    }
+
+    pub fn usage(&self) -> Usage {
+        Usage {
+            connections: self.accounts.lock().len() as u64,
+            used: self.used.load(Relaxed) as u64,
+            limit: self.limit.load(Relaxed) as u64,
+            shed: self.shed.load(Relaxed),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Standing {
+    group: u64,
+    held: usize,
+    stalled: Duration,
+}
+
+impl Standing {
+    /// Beyond a few seconds, only the size counts. Otherwise silent WebSockets would go before stalled downloads.
+    fn badness(&self) -> u128 {
+        self.held as u128 * self.stalled.as_millis().clamp(10, 5000)
+    }
+}
+
+/// Chooses the connections to close in order to free `excess` bytes.
+fn victims<T>(candidates: impl Iterator<Item = (Standing, T)>, mut excess: usize) -> Vec<T> {
+    let mut groups: HashMap<u64, Vec<(Standing, T)>> = HashMap::new();
+    candidates.for_each(|candidate| groups.entry(candidate.0.group).or_default().push(candidate));
+    let mut groups: Vec<_> = groups.into_values().collect();
+    groups.iter_mut().for_each(|members| members.sort_unstable_by_key(|(standing, _)| standing.badness()));
+    let sizes = groups.iter().map(|members| members.iter().map(|(standing, _)| standing.held).sum::<usize>());
+    let (mut largest, mut victims): (BinaryHeap<_>, _) = (sizes.zip(0_usize..).collect(), Vec::new());
+    while excess > 0
+        && let Some((size, index)) = largest.pop()
+    {
+        if let Some((standing, victim)) = groups[index].pop() {
+            excess = excess.saturating_sub(standing.held);
+            largest.push((size - standing.held, index));
+            victims.push(victim);
+        }
+    }
+    victims
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_largest_group_loses_its_stalled_connections_first() {
+        let all = [(1, 300, 0, "fast"), (1, 300, 2, "slow"), (1, 50, 900, "silent"), (2, 400, 900, "other")];
+        let all = all.map(|(group, held, seconds, name)| {
+            (Standing { group, held, stalled: Duration::from_secs(seconds) }, name)
+        });
+        assert_eq!(victims(all.into_iter(), 0), [""; 0]);
+        assert_eq!(victims(all.into_iter(), 300), ["slow"]);
+        assert_eq!(victims(all.into_iter(), usize::MAX), ["slow", "other", "silent", "fast"]);
+    }
+
+    #[test]
+    fn only_data_that_keeps_waiting_is_charged_in_full() {
+        let budget = Budget::new();
+        let (account, base) = (budget.open(), budget.usage().used);
+        for (ticks, expected) in [(0, 10), (1, 10), (2, 1010), (3, 1010)] {
+            let charge = account.charge_waiting(Use::Download, 10, 1000);
+            (0..ticks).for_each(|_| budget.tick());
+            assert_eq!(budget.usage().used - base, expected);
+            drop(charge);
+            (0..2).for_each(|_| budget.tick());
+            assert_eq!(budget.usage().used, base);
+        }
+    }
+
+    #[tokio::test]
+    async fn what_stays_open_fits_the_limit_and_all_is_given_back() {
+        let budget = Budget::new();
+        budget.set_limit(Some(MIN_MEMORY));
+        let accounts: Vec<_> = (0..300).map(|_| budget.open()).collect();
+        let charges: Vec<_> = (0..).zip(&accounts).map(|(n, account)| account.charge(Use::Download, n * 997)).collect();
+        let staying: usize = accounts.iter().filter_map(|account| account.standing()).map(|it| it.held).sum();
+        let limit = budget.usage().limit as usize;
+        assert!((limit * 3 / 4..=limit).contains(&staying), "{staying} of {limit}");
+        drop((accounts, charges));
+        budget.emptied().await;
+        assert_eq!((budget.usage().used, budget.leaving.load(Relaxed)), (0, 0));
+    }
+}

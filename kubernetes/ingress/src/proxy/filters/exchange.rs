@@ -1,0 +1,97 @@
+//! A request on its way through the filters, and what they have noted for its response.
+
+use std::net::IpAddr;
+
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header::SET_COOKIE, request::Parts, uri::PathAndQuery};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::{
+    Permit, Reply,
+    changes::{self, HeaderChanges},
+    cors::Cors,
+};
+use crate::{
+    pattern::Groups,
+    proxy::{body::UploadFault, connection::Connection, headers, table::Route},
+};
+
+pub struct Exchange<'a> {
+    pub connection: &'a Connection,
+    pub route: &'a Route,
+    /// The connection's peer, or the client that a trusted proxy names.
+    pub client: IpAddr,
+    /// Whether the client has used TLS, with us or with a trusted proxy.
+    pub is_https: bool,
+    /// Whether it is a question to an authentication server, which must not lead to another.
+    pub is_subrequest: bool,
+    /// As the client sent it.
+    pub authority: &'a HeaderValue,
+    /// As the client sent it.
+    pub target: &'a PathAndQuery,
+    /// The canonical form of the target's path.
+    pub path: &'a [u8],
+    /// The length of the body, if the client has stated it.
+    pub body_size: Option<u64>,
+    /// What the backend gets.
+    pub head: Parts,
+    pub notes: Notes<'a>,
+}
+
+#[derive(Default)]
+pub struct Notes<'a> {
+    pub body_limit: Option<u64>,
+    /// Backends, each with its share of the namespace's copies in progress.
+    pub mirrors: Vec<(&'a str, OwnedSemaphorePermit)>,
+    /// They must last until the response ends.
+    pub permits: Vec<Permit>,
+    pub effects: Vec<Effect<'a>>,
+    /// Those of a rewrite's pattern.
+    pub(super) groups: Option<Box<Groups>>,
+}
+
+/// A change to the response, whether that is the backend's or the proxy's own.
+pub enum Effect<'a> {
+    Headers(&'a HeaderChanges, Vec<(HeaderName, HeaderValue)>),
+    Cors { cors: &'a Cors, origin: Option<HeaderValue>, is_preflight: bool },
+    Location { from: Vec<u8>, to: Vec<u8> },
+    CookieAttribute { attribute: &'a str, from: &'a str, to: &'a str },
+    SetCookie { cookie: HeaderValue, is_for_errors: bool },
+}
+
+impl Exchange<'_> {
+    pub fn scheme(&self) -> &'static str {
+        if self.is_https { "https" } else { "http" }
+    }
+
+    pub fn host(&self) -> &str {
+        headers::host(self.authority).unwrap_or_default()
+    }
+
+    pub(super) fn limit_body(&mut self, bytes: u64) -> Result<(), Reply> {
+        self.notes.body_limit = Some(self.notes.body_limit.map_or(bytes, |limit| limit.min(bytes)));
+        if self.body_size > Some(bytes) { Err(UploadFault::TooLarge.into()) } else { Ok(()) }
+    }
+
+    /// Applies the effects in the order of their filters.
+    pub fn finish(&mut self, status: StatusCode, headers: &mut HeaderMap) {
+        let mut cookies = Vec::new();
+        for effect in self.notes.effects.drain(..) {
+            match effect {
+                Effect::Headers(changes, values) => changes.apply(values, headers),
+                Effect::Cors { cors, origin, is_preflight } => cors.finish(origin, is_preflight, &self.head, headers),
+                Effect::Location { from, to } => changes::rewrite_location(headers, &from, &to),
+                Effect::CookieAttribute { attribute, from, to } => {
+                    changes::rewrite_cookies(headers, attribute, from, to)
+                }
+                Effect::SetCookie { cookie, is_for_errors } if is_for_errors || status.as_u16() < 400 => {
+                    cookies.push(cookie)
+                }
+                Effect::SetCookie { .. } => {}
+            }
+        }
+        // These come last, since the rules for cookies are meant for the backend's.
+        for cookie in cookies {
+            headers.append(SET_COOKIE, cookie);
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! One request: its site and route, the filters, and the response. `attempts` takes it to the backend.
+
+mod affinity;
+mod attempts;
+mod subrequest;
+#[cfg(test)]
+mod tests;
+
+use std::{net::SocketAddr, sync::Arc};
+
+use http::{
+    HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
+    header::{CONNECTION, HOST, SERVER},
+    request::Parts,
+};
+use hyper::{
+    body::{Body as _, Incoming},
+    upgrade::OnUpgrade,
+};
+
+pub use self::subrequest::ask;
+use self::{affinity::Destination, attempts::Attempts};
+use super::{
+    backend::Backend,
+    body::{Content, Upload},
+    connection::Connection,
+    filters::{Exchange, Notes, Reply},
+    headers,
+    record::Record,
+    stream,
+    table::{Site, Table},
+};
+use crate::{config::Tls, path};
+
+/// What decides the protocol in which a backend gets a request.
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Plain,
+    Grpc,
+    WebSocket,
+}
+
+fn bad_gateway(cause: &str) -> Reply {
+    Reply::error(StatusCode::BAD_GATEWAY, cause)
+}
+
+pub async fn respond(
+    request: Request<Incoming>,
+    connection: &Arc<Connection>,
+    record: &mut Record,
+) -> Response<Content> {
+    let (head, body) = request.into_parts();
+    let (is_grpc, is_head) = (headers::is_grpc(&head), head.method == Method::HEAD);
+    let own = move |reply: Reply| {
+        let status = reply.status;
+        let mut response =
+            reply.into_response(is_grpc).map(|text| Content::Text((!is_head && !text.is_empty()).then_some(text)));
+        response.extensions_mut().insert(status);
+        response
+    };
+    let mut response = forward(head, body, connection, record, own).await.unwrap_or_else(own);
+    // gRPC's errors have the status 200, which would hide them from the log and the metrics.
+    record.status = response.extensions().get().copied().unwrap_or(response.status()).as_u16();
+    response.headers_mut().entry(SERVER).or_insert(HeaderValue::from_static("rudder"));
+    response
+}
+
+/// Fails if the request gets no route. `own` turns a route's reply into a response.
+async fn forward(
+    mut head: Parts,
+    body: Incoming,
+    connection: &Arc<Connection>,
+    record: &mut Record,
+    own: impl Fn(Reply) -> Response<Content>,
+) -> Result<Response<Content>, Reply> {
+    if head.method == Method::CONNECT {
+        return Err(Reply::error(StatusCode::METHOD_NOT_ALLOWED, "this is not a forward proxy"));
+    }
+    if headers::has_unknown_coding(&head.headers) {
+        return Err(Reply::error(StatusCode::NOT_IMPLEMENTED, "the only transfer coding is chunked"));
+    }
+    let is_websocket = head.method == Method::GET && headers::is_websocket(&head.headers);
+    let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| is_websocket);
+    let kind = match upgrade {
+        Some(_) => Kind::WebSocket,
+        None if headers::is_grpc(&head) => Kind::Grpc,
+        None => Kind::Plain,
+    };
+    let authority = headers::authority(&head, connection).map_err(Reply::bad_request)?;
+    let target = head.uri.path_and_query().cloned().ok_or_else(|| Reply::bad_request("the request has no path"))?;
+    let path = path::canonical(target.path()).map_err(Reply::bad_request)?;
+    // The table is let go at once, since a slow request would keep all of an outdated one in memory.
+    let (route, client) = {
+        let table = connection.proxy.table();
+        let route = match site(&table, &authority, head.version, connection)? {
+            Some(site) => table.route(site, &path, &head)?.cloned(),
+            None => None,
+        };
+        (route, headers::rewrite(&mut head.headers, &authority, connection, &table))
+    };
+    record.client = client;
+    let route = route.ok_or_else(|| Reply::error(StatusCode::NOT_FOUND, "no route has this host and path"))?;
+    record.set_route(&route.counters, route.config.has_access_log);
+    head.headers.insert(HOST, authority.clone());
+
+    let body_size = body.size_hint().exact();
+    let upload = Upload::new(body, connection, head.version == Version::HTTP_2, kind == Kind::Grpc);
+    let mut exchange = Exchange {
+        connection,
+        route: &route,
+        client,
+        is_https: connection.is_tls || headers::is_https(&head.headers),
+        is_subrequest: false,
+        authority: &authority,
+        target: &target,
+        path: &path,
+        body_size,
+        head,
+        notes: Notes::default(),
+    };
+    let handled = handle(&mut exchange, upload, kind, &mut record.endpoint).await;
+    record.permits = std::mem::take(&mut exchange.notes.permits);
+    let mut response = handled.and_then(|response| pass_on(response, upgrade, record, &exchange)).unwrap_or_else(own);
+    exchange.finish(response.status(), response.headers_mut());
+    Ok(response)
+}
+
+/// Returns the site for a request's host, unless the connection's handshake does not fit it.
+fn site<'a>(
+    table: &'a Table,
+    authority: &HeaderValue,
+    version: Version,
+    connection: &Connection,
+) -> Result<Option<&'a Site>, Reply> {
+    const NO_TLS: &Tls = &Tls { certificates: Vec::new(), client_auth: None, listener: None };
+    let host = headers::host(authority).ok_or_else(|| Reply::bad_request("the host is invalid"))?;
+    let site = table.site(connection.port, host).map(Arc::as_ref);
+    if !connection.is_tls {
+        return Ok(site);
+    }
+    let name = connection.server_name.as_deref();
+    let first =
+        if name == Some(host) { site } else { table.site(connection.port, name.unwrap_or_default()).map(Arc::as_ref) };
+    let [wanted, given] = [site, first].map(|site| site.and_then(|site| site.tls.as_ref()).unwrap_or(NO_TLS));
+    // The site may have asked for something else when the connection was opened.
+    let asked = connection.client_certificate.as_ref().map(|verdict| &verdict.config);
+    let is_misdirected = site.is_some_and(|site| site.stream.is_some() || wanted.listener != given.listener)
+        || (wanted.client_auth.is_some() && wanted.client_auth.as_ref() != asked)
+        || (site.is_some() && wanted.client_auth != given.client_auth)
+        // Browsers reuse an HTTP/2 connection for all names in its certificate, which may not be this host's to use.
+        || (version == Version::HTTP_2 && name.is_some() && given.listener.is_none() && wanted.certificates != given.certificates);
+    if !is_misdirected {
+        return Ok(site);
+    }
+    let reply = Reply::error(StatusCode::MISDIRECTED_REQUEST, "this connection is for another host");
+    Err(if version == Version::HTTP_2 { reply } else { reply.with(CONNECTION, HeaderValue::from_static("close")) })
+}
+
+/// Runs the filters, and sends the request to a target. `endpoint` gets the address of the last attempt.
+async fn handle(
+    exchange: &mut Exchange<'_>,
+    upload: Upload,
+    kind: Kind,
+    endpoint: &mut Option<SocketAddr>,
+) -> Result<Response<Content>, Reply> {
+    let (route, backends) = (exchange.route, &exchange.connection.proxy.backends);
+    let deadline = attempts::after(route.config.timeouts.request);
+    route.filters.run(exchange).await?;
+    let invalid = || Reply::error(StatusCode::INTERNAL_SERVER_ERROR, "the route has no valid backend");
+    let destination = Destination::choose(exchange)?.ok_or_else(invalid)?;
+    destination.target.filters.run(exchange).await?;
+    let backend = backends.get(destination.target.backend.as_ref().ok_or_else(invalid)?);
+    let backend =
+        backend.ok_or_else(|| Reply::error(StatusCode::SERVICE_UNAVAILABLE, "see the events of the route"))?;
+    if let Some(bytes) = exchange.notes.body_limit {
+        upload.limit(bytes);
+    }
+    subrequest::mirror(exchange, &upload, kind);
+    let attempts = Attempts {
+        backend: &backend,
+        choice: destination.choice,
+        route: &route.config,
+        deadline,
+        kind,
+        body_size: exchange.body_size,
+    };
+    let (response, endpoint_id) = attempts.run(&exchange.head, &upload, endpoint).await?;
+    destination.remember(endpoint_id, exchange);
+    Ok(response)
+}
+
+/// Returns a copy of the head in the backend's protocol, which decides the framing and the place of the authority.
+fn head_for(backend: &Backend, head: &Parts, kind: Kind, body_size: Option<u64>) -> Result<Parts, Reply> {
+    let invalid = || Reply::bad_request("the request's target is invalid");
+    let (mut head, is_http2) = (head.clone(), kind == Kind::Grpc || (kind == Kind::Plain && backend.is_http2()));
+    let path = head.uri.path_and_query().ok_or_else(invalid)?.clone();
+    headers::set_framing(&mut head.headers, body_size, is_http2);
+    if is_http2 {
+        let authority = head.headers.remove(HOST).ok_or_else(invalid)?;
+        let uri =
+            Uri::builder().scheme(if backend.is_tls() { "https" } else { "http" }).authority(authority.as_bytes());
+        (head.uri, head.version) = (uri.path_and_query(path).build().map_err(|_| invalid())?, Version::HTTP_2);
+    } else {
+        (head.uri, head.version) = (path.into(), Version::HTTP_11);
+    }
+    if kind == Kind::WebSocket {
+        headers::add_websocket(&mut head.headers);
+    }
+    Ok(head)
+}
+
+/// Turns the backend's response into the client's, and begins a WebSocket.
+fn pass_on(
+    mut response: Response<Content>,
+    upgrade: Option<OnUpgrade>,
+    record: &mut Record,
+    exchange: &Exchange<'_>,
+) -> Result<Response<Content>, Reply> {
+    let upgrade = upgrade.filter(|_| headers::is_websocket(response.headers()));
+    headers::remove_hop_by_hop(response.headers_mut());
+    // A backend with HTTP/1.0 must not end the client's connection.
+    *response.version_mut() = Version::HTTP_11;
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let client = upgrade.ok_or_else(|| bad_gateway("the backend switched to a protocol that was not asked for"))?;
+        headers::add_websocket(response.headers_mut());
+        let (backend, permits) = (hyper::upgrade::on(&mut response), std::mem::take(&mut record.permits));
+        let tunnel = stream::tunnel(client, backend, record.connection.clone(), exchange.route.config.timeouts.read);
+        tokio::spawn(async move {
+            let _permits = permits;
+            tunnel.await;
+        });
+    }
+    Ok(response)
+}

@@ -1,0 +1,105 @@
+//! Requests that the proxy makes beside the client's: questions to authentication servers, and mirrored copies.
+
+use std::{future::poll_fn, pin::Pin, time::Duration};
+
+use futures::future::BoxFuture;
+use http::{Request, Response, header::HOST, request::Parts, response};
+use hyper::body::Body as _;
+use tokio::time::timeout;
+
+use super::{Kind, attempts::Attempts, handle, head_for};
+use crate::{
+    PORTS,
+    config::{AuthServer, Route, Timeouts},
+    path,
+    proxy::{
+        backend::Choice,
+        body::{Content, Upload},
+        filters::{Exchange, Notes},
+        headers,
+    },
+};
+
+/// nginx's default.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Sends a head that has a `Host` header, without a body. The future is boxed since it runs filters, which call this.
+pub fn ask<'a>(
+    asking: &'a Exchange<'_>,
+    server: &'a AuthServer,
+    head: Parts,
+) -> BoxFuture<'a, Option<response::Parts>> {
+    let answer = async move {
+        match server {
+            AuthServer::Own { is_tls } => ask_own_route(asking, *is_tls, head).await,
+            AuthServer::Backend(name) => {
+                let attempts = Attempts {
+                    backend: &*asking.connection.proxy.backends.get(name)?,
+                    choice: Choice::Client(asking.client),
+                    route: &Route::default(),
+                    deadline: None,
+                    kind: Kind::Plain,
+                    body_size: Some(0),
+                };
+                Some(attempts.run(&head, &Upload::default(), &mut None).await.ok()?.0)
+            }
+        }
+    };
+    // A server that stops causes no event.
+    Box::pin(async { Some(timeout(ANSWER_TIMEOUT, answer).await.ok()??.into_parts().0) })
+}
+
+async fn ask_own_route(asking: &Exchange<'_>, is_tls: bool, head: Parts) -> Option<Response<Content>> {
+    let (authority, target) = (head.headers.get(HOST)?.clone(), head.uri.path_and_query()?.clone());
+    let path = path::canonical(target.path()).ok()?;
+    let route = {
+        let table = asking.connection.proxy.table();
+        let site = table.site(PORTS[usize::from(is_tls)], headers::host(&authority)?)?;
+        // No handshake has taken place for this site.
+        if site.tls.as_ref().is_some_and(|tls| tls.client_auth.as_ref().is_some_and(|auth| auth.is_required)) {
+            return None;
+        }
+        table.route(site, &path, &head).ok()??.clone()
+    };
+    let mut exchange = Exchange {
+        connection: asking.connection,
+        route: &route,
+        client: asking.client,
+        is_https: is_tls,
+        is_subrequest: true,
+        authority: &authority,
+        target: &target,
+        path: &path,
+        body_size: Some(0),
+        head,
+        notes: Notes::default(),
+    };
+    let mut response = match handle(&mut exchange, Upload::default(), Kind::Plain, &mut None).await {
+        Ok(response) => response,
+        // Only a server can let a request pass, not a filter's own answer to a preflight or a challenge.
+        Err(reply) if reply.status.is_success() => return None,
+        Err(reply) => reply.into_response(false).map(|_| Content::Text(None)),
+    };
+    exchange.finish(response.status(), response.headers_mut());
+    Some(response)
+}
+
+/// Starts the copies that the filters have asked for. Nothing that happens to them reaches the client.
+pub fn mirror(exchange: &mut Exchange<'_>, upload: &Upload, kind: Kind) {
+    for (name, permit) in exchange.notes.mirrors.drain(..).filter(|_| kind != Kind::WebSocket) {
+        let Some(backend) = exchange.connection.proxy.backends.get(name) else { continue };
+        let Some(endpoint) = backend.choose(Choice::Client(exchange.client), &[]) else { continue };
+        let Ok(head) = head_for(&backend, &exchange.head, kind, exchange.body_size) else { continue };
+        let request = Request::from_parts(head, upload.mirror());
+        let copy = async move {
+            let _permit = permit;
+            let Ok(response) = endpoint.send(request, &Timeouts::default()).await else { return };
+            // The connection can be used again only after the whole response.
+            let mut body = response.into_body();
+            while let Some(Ok(_)) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {}
+        };
+        // A mirror that stops causes no event.
+        tokio::spawn(timeout(MIRROR_TIMEOUT, copy));
+    }
+}

@@ -1,0 +1,117 @@
+//! Connections whose bytes are copied unread: those of TCP and TLS routes, and WebSockets.
+
+use std::{io, sync::Arc, time::Duration};
+
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    time::timeout,
+};
+
+use super::{
+    backend::Choice,
+    budget::{Account, Use},
+    connection::Connection,
+    record::Record,
+    table::Site,
+    tls::Protocol,
+};
+
+const MAX_ATTEMPTS: usize = 8;
+const SMALL_BUFFER: usize = 2 * 1024;
+const LARGE_BUFFER: usize = 32 * 1024;
+/// What the kernel holds for a sender whose receiver is behind.
+const KERNEL_BUFFERS: usize = 192 * 1024;
+
+/// Connects a client to a target of the site's stream route, which first gets the bytes that were `read` already.
+pub async fn serve(
+    client: impl AsyncRead + AsyncWrite,
+    read: Vec<u8>,
+    site: Arc<Site>,
+    connection: Connection,
+) -> io::Result<()> {
+    let Some(route) = &site.stream else { return Ok(()) };
+    let connection = Arc::new(connection);
+    let mut record = Record::of_stream(connection.clone());
+    record.set_route(&route.counters, None);
+    record.status = 503;
+    let backend = route.backend(connection.client).and_then(|name| connection.proxy.backends.get(name));
+    let Some(backend) = backend else { return Ok(()) };
+    drop(site);
+    let mut tried = Vec::new();
+    while tried.len() < MAX_ATTEMPTS && !backend.has_only(&tried) {
+        let Some(endpoint) = backend.choose(Choice::Client(connection.client), &tried) else { break };
+        (record.status, record.endpoint) = (502, endpoint.address());
+        if let Ok(mut server) = Box::pin(endpoint.connect(Protocol::Opaque, None)).await {
+            record.status = 200;
+            server.write_all(&read).await?;
+            drop(read);
+            return join(client, server, None, &connection.account, &mut record.sent).await;
+        }
+        tried.push(endpoint.id);
+    }
+    Ok(())
+}
+
+/// Copies a WebSocket's bytes. It counts as the client's connection until it ends, or until the backend has sent nothing
+/// for `read_timeout`.
+pub async fn tunnel(
+    client: OnUpgrade,
+    backend: OnUpgrade,
+    connection: Arc<Connection>,
+    read_timeout: Option<Duration>,
+) {
+    let account = &connection.account;
+    let _charge = account.charge(Use::Request, 0);
+    let copying = async {
+        let (client, backend) = tokio::try_join!(client, backend).map_err(io::Error::other)?;
+        join(TokioIo::new(client), TokioIo::new(backend), read_timeout, account, &mut 0).await
+    };
+    account.unless_shed(copying).await;
+}
+
+/// Copies in both directions until both have ended or one fails. `sent` counts the bytes for the client.
+async fn join(
+    client: impl AsyncRead + AsyncWrite,
+    server: impl AsyncRead + AsyncWrite,
+    read_timeout: Option<Duration>,
+    account: &Arc<Account>,
+    sent: &mut u64,
+) -> io::Result<()> {
+    let ((from_client, to_client), (from_server, to_server)) = (tokio::io::split(client), tokio::io::split(server));
+    let received = &mut 0;
+    let up = copy(from_client, to_server, None, account, received);
+    tokio::try_join!(up, copy(from_server, to_client, read_timeout, account, sent)).map(drop)
+}
+
+async fn copy(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    read_timeout: Option<Duration>,
+    account: &Arc<Account>,
+    total: &mut u64,
+) -> io::Result<()> {
+    let mut buffer = Vec::with_capacity(SMALL_BUFFER);
+    loop {
+        let size = match read_timeout {
+            // A backend that stops causes no event.
+            Some(limit) => timeout(limit, from.read_buf(&mut buffer)).await??,
+            None => from.read_buf(&mut buffer).await?,
+        };
+        if size == 0 {
+            return to.shutdown().await;
+        }
+        let charge = account.charge(Use::Upload, size + KERNEL_BUFFERS);
+        to.write_all(&buffer).await?;
+        to.flush().await?;
+        charge.note_written(size);
+        *total += size as u64;
+        // Most of these connections are silent most of the time, and keep only the small buffer then.
+        let wanted = if size < SMALL_BUFFER { SMALL_BUFFER } else { LARGE_BUFFER };
+        if buffer.capacity() != wanted {
+            buffer = Vec::with_capacity(wanted);
+        }
+        buffer.clear();
+    }
+}

@@ -1,0 +1,139 @@
+//! One route: which requests it takes, and which of its targets gets each.
+
+use std::sync::Arc;
+
+use http::{HeaderName, request::Parts};
+
+use crate::{
+    config::{self, PathMatch, Source},
+    pattern::{Groups, Pattern, TooCostly},
+    proxy::{
+        backend::hash,
+        filters::{Filters, Shared, TextMatch, Turns},
+        headers,
+        metrics::Counters,
+    },
+};
+
+pub struct Route {
+    pub config: config::Route,
+    pub filters: Filters,
+    pub targets: Targets,
+    pub counters: Arc<Counters>,
+    pattern: Option<Pattern>,
+    conditions: Vec<Condition>,
+}
+
+enum Condition {
+    Method(String),
+    Header(HeaderName, TextMatch),
+    Query(String, TextMatch),
+    Cookie(String, TextMatch),
+}
+
+impl Route {
+    /// The plan has checked all patterns and names. If one is invalid all the same, the route refuses all that it may
+    /// have covered.
+    pub fn new(config: config::Route, shared: &Shared) -> Self {
+        let pattern = match &config.path {
+            PathMatch::Pattern(text) => Pattern::new(text).ok().map(Some),
+            _ => Some(None),
+        };
+        let conditions: Option<Vec<_>> = config.conditions.iter().map(Condition::new).collect();
+        let is_valid = pattern.is_some() && conditions.is_some();
+        Self {
+            filters: if is_valid { Filters::new(&config.filters, &config.source, shared) } else { Filters::closed() },
+            targets: Targets::new(&config.targets, &config.source, shared),
+            counters: Counters::of(&config.source),
+            pattern: pattern.flatten(),
+            conditions: conditions.unwrap_or_default(),
+            config,
+        }
+    }
+
+    pub fn matches(&self, path: &[u8], head: &Parts) -> Result<bool, TooCostly> {
+        let mut holds = match &self.config.path {
+            PathMatch::Any => true,
+            PathMatch::Exact(exact) => path == exact,
+            PathMatch::Prefix(prefix) => matches!(path.strip_prefix(&prefix[..]), Some([] | [b'/', ..])),
+            PathMatch::Start(start) => path.starts_with(start),
+            PathMatch::Pattern(_) => self.pattern.as_ref().map_or(Ok(true), |pattern| pattern.is_match(path))?,
+        };
+        for condition in &self.conditions {
+            holds = holds && condition.holds(head)?;
+        }
+        Ok(holds)
+    }
+
+    pub fn groups(&self, path: &[u8]) -> Result<Option<Groups>, TooCostly> {
+        self.pattern.as_ref().map_or(Ok(None), |pattern| pattern.groups(path))
+    }
+}
+
+impl Condition {
+    fn new(config: &config::Condition) -> Option<Self> {
+        Some(match config {
+            config::Condition::Method(method) => Self::Method(method.clone()),
+            config::Condition::Header(name, value) => Self::Header(name.parse().ok()?, TextMatch::new(value)?),
+            config::Condition::Query(name, value) => Self::Query(name.clone(), TextMatch::new(value)?),
+            config::Condition::Cookie(name, value) => Self::Cookie(name.clone(), TextMatch::new(value)?),
+        })
+    }
+
+    /// A repeated header counts as the list of its values. Of a repeated parameter or cookie, the first counts.
+    fn holds(&self, head: &Parts) -> Result<bool, TooCostly> {
+        let (found, expected) = match self {
+            Self::Method(method) => return Ok(head.method == **method),
+            Self::Header(name, value) => (headers::value(head, name), value),
+            Self::Cookie(name, value) => (headers::cookie(&head.headers, name).map(Into::into), value),
+            Self::Query(name, value) => {
+                let mut pairs = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes());
+                return pairs
+                    .find(|(key, _)| key == name)
+                    .map_or(Ok(false), |(_, found)| value.holds(found.as_bytes()));
+            }
+        };
+        found.map_or(Ok(false), |found| expected.holds(&found))
+    }
+}
+
+pub struct Targets {
+    /// Those that have a weight.
+    all: Vec<Target>,
+    turns: Turns,
+}
+
+pub struct Target {
+    pub backend: Option<String>,
+    pub filters: Filters,
+    /// Stands for the backend in an affinity cookie, on all nodes.
+    pub id: u64,
+    /// The sum of the weights up to this one.
+    weight_end: u64,
+}
+
+impl Targets {
+    pub fn new(targets: &[config::Target], source: &Source, shared: &Shared) -> Self {
+        let mut weight_end = 0;
+        let all = targets.iter().filter(|target| target.weight > 0).map(|target| {
+            weight_end += u64::from(target.weight);
+            let filters = Filters::new(&target.filters, source, shared);
+            Target { backend: target.backend.clone(), filters, id: hash(&target.backend), weight_end }
+        });
+        Self { all: all.collect(), turns: Turns::default() }
+    }
+
+    pub fn next(&self) -> Option<&Target> {
+        if let [only] = &self.all[..] { Some(only) } else { self.by_hash(self.turns.next()) }
+    }
+
+    /// Each target has its weight's share of all hashes.
+    pub fn by_hash(&self, hash: u64) -> Option<&Target> {
+        let point = Turns::scale(hash, self.all.last()?.weight_end);
+        self.all.iter().find(|target| point < target.weight_end)
+    }
+
+    pub fn by_id(&self, id: u64) -> Option<&Target> {
+        self.all.iter().find(|target| target.id == id)
+    }
+}
