@@ -1,4 +1,5 @@
-//! Ingresses that no controller serves, or whose backends or certificates are missing.
+//! Ingresses that no controller serves, whose backends or certificates are missing, or whose annotations
+//! have no effect.
 
 use api_types::{
     ApiObject,
@@ -16,6 +17,9 @@ use crate::{
 };
 
 const BACKEND: &str = "IngressBackend";
+const CONTROLLER: &str = "rudder.io/ingress";
+/// Creates the class `nginx` for Rudder's controller, or replaces it, since a class's controller cannot be changed.
+const TAKE_NGINX_CLASS: &str = r#"echo '{"apiVersion":"networking.k8s.io/v1","kind":"IngressClass","metadata":{"name":"nginx"},"spec":{"controller":"rudder.io/ingress"}}' | kubectl replace --force -f -"#;
 
 pub async fn diagnose(reader: &mut Reader<'_>, ingress: &Ingress) -> Diagnosis {
     let (namespace, spec, mut findings) = (ingress.namespace(), &ingress.spec, Vec::new());
@@ -42,7 +46,16 @@ pub async fn diagnose(reader: &mut Reader<'_>, ingress: &Ingress) -> Diagnosis {
     let events = Events::of(reader, &ingress.metadata).await;
     // An event stays after its problem is solved, so those about what was just checked are left out.
     let mut warnings = events.warnings();
+    let is_ours =
+        warnings.iter().any(|event| event.reason == "UnsupportedAnnotation") || is_ours(reader, ingress).await;
+    let unhonoured = if is_ours { ::ingress::unhonoured_annotations(ingress) } else { Vec::new() };
+    findings.extend(unhonoured.iter().map(|sentence| {
+        let next = "Correct or remove the annotation. docs/rudder/ingress-nginx.md lists those that are honoured.";
+        Finding::new("IngressAnnotation", format!("The annotation {sentence}."), next)
+    }));
     warnings.retain(|event| match event.reason.as_str() {
+        "UnsupportedAnnotation" => false,
+        "InvalidAnnotation" => !unhonoured.iter().any(|sentence| event.message == sentence.as_str()),
         "InvalidBackend" => event.message.contains("not a resource"),
         "NoNodes" | "PortUnavailable" => !has_address,
         _ => !(has_read_secrets && event.message.starts_with("there is no Secret")),
@@ -58,6 +71,24 @@ pub async fn diagnose(reader: &mut Reader<'_>, ingress: &Ingress) -> Diagnosis {
         text::count(backends.len(), "backend")
     );
     Diagnosis { state, findings }
+}
+
+/// The deprecated annotation takes precedence.
+fn class_name(ingress: &Ingress) -> Option<&str> {
+    ingress.annotation("kubernetes.io/ingress.class").or(ingress.spec.ingress_class_name.as_deref())
+}
+
+/// Whether the Ingress is for the built-in controller.
+async fn is_ours(reader: &mut Reader<'_>, ingress: &Ingress) -> bool {
+    let name = class_name(ingress);
+    match reader.get::<IngressClass>("", name.unwrap_or("rudder")).await {
+        Lookup::Found(class) => {
+            let is_default = class.annotation("ingressclass.kubernetes.io/is-default-class") == Some("true");
+            class.spec.controller == CONTROLLER && (name.is_some() || is_default)
+        }
+        Lookup::Missing => false,
+        Lookup::Unknown => name == Some("rudder"),
+    }
 }
 
 /// Each backend once.
@@ -105,11 +136,19 @@ async fn backend_findings(reader: &mut Reader<'_>, namespace: &str, backend: &In
 async fn not_served(reader: &mut Reader<'_>, ingress: &Ingress) -> Finding {
     const NOT_SERVED: &str = "IngressNotServed";
     const CHOOSE: &str = "Set spec.ingressClassName to a class that `kubectl get ingressclass` lists.";
-    let name = ingress.spec.ingress_class_name.as_deref().or(ingress.annotation("kubernetes.io/ingress.class"));
-    let Some(name) = name else {
+    let Some(name) = class_name(ingress) else {
         return Finding::new(NOT_SERVED, "It has no class, and no controller has taken it.", CHOOSE);
     };
     let finding = match reader.get::<IngressClass>("", name).await {
+        Lookup::Missing if name == "nginx" => {
+            let next = format!("Let Rudder serve that class: `{TAKE_NGINX_CLASS}`.");
+            Finding::new(NOT_SERVED, "Its class nginx does not exist.", next)
+        }
+        Lookup::Found(class) if name == "nginx" && class.spec.controller != CONTROLLER => {
+            let cause = format!("Its class nginx is for {}, which has not given it an address.", class.spec.controller);
+            let next = format!("If that controller is gone, let Rudder serve the class: `{TAKE_NGINX_CLASS}`.");
+            Finding::new(NOT_SERVED, cause, next)
+        }
         Lookup::Missing => Finding::new(NOT_SERVED, format!("Its class {name} does not exist."), CHOOSE),
         _ => {
             let cause = format!("The controller of the class {name} has not given it an address.");

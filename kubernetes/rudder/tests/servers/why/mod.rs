@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use api_client::{
     Client, DeleteOptions, Patch,
     resource::{
-        CRON_JOBS, DEPLOYMENTS, JOBS, NAMESPACES, NETWORK_POLICIES, NODES, PODS, SERVICE_ACCOUNTS, SERVICES,
-        STATEFUL_SETS,
+        CRON_JOBS, DEPLOYMENTS, INGRESS_CLASSES, INGRESSES, JOBS, NAMESPACES, NETWORK_POLICIES, NODES, PODS,
+        SERVICE_ACCOUNTS, SERVICES, STATEFUL_SETS,
     },
 };
 use schema::{Object, ObjectExt as _};
@@ -89,6 +89,7 @@ pub async fn each_fault_is_explained(lab: Lab) {
     kubeconfigs_are_found_as_by_kubectl(&server).await;
 
     later_changes_are_explained(&server, &client).await;
+    the_printed_command_takes_the_class_nginx(&server, &client).await;
 
     for (arguments, error) in [
         ("pod/absent", "Pod default/absent does not exist"),
@@ -115,6 +116,17 @@ async fn expect(server: &Machine, command: &str, code: i32, parts: &[&str]) -> S
         assert!(began.elapsed() < TIMEOUT, "{command}: expected exit code {code} and {parts:?}:\n{printed}");
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
+}
+
+async fn the_printed_command_takes_the_class_nginx(server: &Machine, client: &Client) {
+    let printed = expect(server, "rudder why ing/site", 1, &["Let Rudder serve that class"]).await;
+    let command = printed.split('`').find(|part| part.starts_with("echo ")).unwrap();
+    let class: Object = serde_json::from_str(&server.run(&format!("kubectl() {{ cat; }}; {command}")).1).unwrap();
+    client.create(&INGRESS_CLASSES, &class).await.unwrap();
+    let patch = json!({"metadata": {"annotations": {"nginx.ingress.kubernetes.io/custom-http-errors": "404"}}});
+    client.patch(&INGRESSES, "default", "site", &Patch::Merge(patch)).await.unwrap();
+    let parts = ["IngressAnnotation:", "custom-http-errors is not supported, so it has no effect"];
+    expect(server, "rudder why ing/site", 1, &parts).await;
 }
 
 async fn json_has_the_documented_fields(server: &Machine) {
