@@ -63,8 +63,10 @@ pub async fn an_ingress_is_served_through_updates_and_restarts(lab: Lab) {
     let second = write_certificate(&client).await;
     until("both have the new one", async || presents(&server, &second).await && presents(&worker, &second).await).await;
     assert!(!may_list_secrets(&client, &worker, "default").await);
+    a_password_file_reaches_both(&client, [&server, &worker]).await;
 
     let load = Load::start(server.address());
+    a_local_load_balancer_does_not_get_the_ports(&client).await;
     client.patch(&DEPLOYMENTS, "default", "web", &Patch::Merge(deployment("new"))).await.unwrap();
     workloads::gone(&client, &PODS, &Selection::all().namespace("default").labels("page=old")).await;
     assert!(get(server.address()).await.unwrap().ends_with("new\n"));
@@ -107,6 +109,52 @@ pub async fn an_ingress_is_served_through_updates_and_restarts(lab: Lab) {
     client.patch(&NODES, "", worker.name(), &label("".into())).await.unwrap();
     has_addresses(&client, &[&server, &worker]).await;
     disabling_frees_the_ports(&server, &worker).await;
+}
+
+/// The server watches the Secret by name, and the worker its copy.
+async fn a_password_file_reaches_both(client: &Client, nodes: [&Machine; 2]) {
+    let annotate = async |kind: Object, secret: Object| {
+        let annotations = json!({
+            "nginx.ingress.kubernetes.io/auth-type": kind, "nginx.ingress.kubernetes.io/auth-secret": secret,
+            "nginx.ingress.kubernetes.io/ssl-redirect": kind.as_str().map(|_| "false"),
+        });
+        let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+        client.patch(&INGRESSES, "default", "web", &patch).await.unwrap();
+    };
+    let all_answer = async |status: &str| {
+        for node in nodes {
+            let response = async || get(node.address()).await.unwrap_or_else(|error| error.to_string());
+            until(status, async || response().await.starts_with(&format!("HTTP/1.1 {status}"))).await;
+        }
+    };
+    annotate("basic".into(), "users".into()).await;
+    all_answer("503").await;
+    let users = json!({"auth": "user:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g="});
+    let secret = json!({"metadata": {"namespace": "default", "name": "users"}, "stringData": users});
+    client.create(&SECRETS, &secret).await.unwrap();
+    all_answer("401").await;
+    annotate(Object::Null, Object::Null).await;
+    all_answer("200").await;
+    let copies = async || client.list(&SECRETS, &Selection::all().namespace(COPIES)).await.unwrap().items.len();
+    until("only the certificate's copy is left", async || copies().await == 1).await;
+
+    let page = format!("/api/v1/nodes/{}/proxy/metrics/ingress", nodes[1].name());
+    let page = client.request_bytes(http::Method::GET, &page, None).await.unwrap();
+    assert!(String::from_utf8_lossy(&page).contains("rudder_ingress_"));
+}
+
+async fn a_local_load_balancer_does_not_get_the_ports(client: &Client) {
+    let mut local = workloads::service("web");
+    local["metadata"]["name"] = "local".into();
+    local["spec"]["type"] = "LoadBalancer".into();
+    local["spec"]["externalTrafficPolicy"] = "Local".into();
+    client.create(&SERVICES, &local).await.unwrap();
+    until("the Service is refused", async || {
+        let events = client.list(&EVENTS, &Selection::all().fields("involvedObject.name=local")).await.unwrap();
+        events.items.iter().any(|event| event.text("/message").contains("belongs to the built-in Ingress"))
+    })
+    .await;
+    client.delete(&SERVICES, "default", "local", &DeleteOptions::default()).await.unwrap();
 }
 
 /// Both nodes serve at first. The worker learns of the change after the controller has cleaned up.
