@@ -21,6 +21,7 @@ mod clock;
 mod pool;
 #[cfg(test)]
 mod tests;
+pub mod unsent;
 
 use std::{
     future::poll_fn,
@@ -49,6 +50,7 @@ pub use self::{
 use self::{
     clock::{Stopwatch, thread_cpu_time},
     pool::{Flow, Permit},
+    unsent::Owner,
 };
 use crate::api::Status;
 
@@ -163,6 +165,22 @@ impl Budget {
         if self.pool.requests(self.queue().id) < REQUESTS_PER_FLOW_MAX { Ok(()) } else { Err(too_many_requests()) }
     }
 
+    /// Rejects a request while too many responses of its flow wait to be read.
+    pub fn check_unsent(&self) -> Result<(), Status> {
+        let why = "too many responses wait for this client to read them, please try again later";
+        let has_room = self.pool.unsent.has_room(self.queue().id);
+        if has_room { Ok(()) } else { Err(Status::new(429, "TooManyRequests", why).retry_after(1)) }
+    }
+
+    /// To whom the response is charged.
+    pub fn owner(&self) -> Owner {
+        Owner { flow: self.queue().id, has_reservation: self.has_reservation() }
+    }
+
+    fn has_reservation(&self) -> bool {
+        self.page.lock().is_some() || !self.kept.lock().is_empty()
+    }
+
     fn flow(&self) -> &Flow {
         self.flow.join(&self.pool)
     }
@@ -260,7 +278,7 @@ impl Budget {
         let permit = match flow.memory.try_take(bytes) {
             Some(permit) => permit,
             None if Arc::strong_count(&self.reservations) > 1 => flow.overdrafts.take(1).await,
-            None => flow.memory.take(bytes).await,
+            None => self.pool.unsent.reclaim_for(self.flow.id, flow.memory.take(bytes)).await,
         };
         Reservation { permit: Some(permit), _counted: Some(self.reservations.clone()) }
     }
@@ -375,7 +393,8 @@ pub async fn read_list<T>(
     if bytes > PAGE_BYTES {
         Box::pin(budget.reserve(bytes.min(LIST_RESERVATION_MAX))).await.keep();
     } else if bytes > UNRESERVED_MAX {
-        let page = Box::pin(budget.flow().pages.clone().acquire_many_owned(bytes as u32)).await;
+        let page = budget.flow().pages.clone().acquire_many_owned(bytes as u32);
+        let page = Box::pin(budget.pool.unsent.reclaim_for(budget.flow.id, page)).await;
         *budget.page.lock() = Some(page.expect("it is never closed"));
     }
     Ok(list)
@@ -383,7 +402,7 @@ pub async fn read_list<T>(
 
 /// The current request's budget if it has reserved memory, which stays reserved until the last clone is dropped.
 pub fn with_reservation() -> Option<Arc<Budget>> {
-    current().filter(|budget| budget.page.lock().is_some() || !budget.kept.lock().is_empty())
+    current().filter(|budget| budget.has_reservation())
 }
 
 /// Accounts for more bytes of the current request's body. It fails instead of waiting, because unread HTTP/2 streams

@@ -11,7 +11,7 @@ use parking_lot::{Mutex, RwLock};
 use schema::codec::footprint;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::backlog::Backlogs;
+use super::{backlog::Backlogs, unsent::Unsent};
 use crate::api::User;
 
 /// How long all requests of a flow count as costly after one of them was unexpectedly slow.
@@ -38,6 +38,7 @@ pub struct Pool {
     bodies: Arc<Semaphore>,
     spare_bodies: Arc<Semaphore>,
     pub(super) backlogs: Backlogs,
+    pub unsent: Arc<Unsent>,
 }
 
 pub(super) struct Flow {
@@ -111,6 +112,7 @@ impl Pool {
             bodies: Arc::new(Semaphore::new(3 * BODY_BYTES_PER_FLOW)),
             spare_bodies: Arc::new(Semaphore::new(16 * SPARE_BODY_BYTES_PER_FLOW)),
             backlogs: Backlogs::default(),
+            unsent: Arc::default(),
         }
     }
 
@@ -130,7 +132,7 @@ impl Pool {
         self.id((owner, node))
     }
 
-    pub(super) fn id(&self, key: impl Hash) -> FlowId {
+    pub fn id(&self, key: impl Hash) -> FlowId {
         FlowId(self.hasher.hash_one(key))
     }
 

@@ -50,7 +50,7 @@ use self::{
 use crate::{
     api::{Status, User, Verb},
     authorization::{Action, node::node_name},
-    budget::Budget,
+    budget::{self, Budget, unsent::Owner},
     metrics::{self, Labels},
     registry::{RequestState, loopback::LoopbackClient, metadata::new_uid, patch::APPLY},
     storage::Fence,
@@ -144,8 +144,15 @@ async fn authenticated(server: &Arc<Server>, id: &HeaderValue, mut parts: Parts,
             let upgrade = streams::wants_websocket(&parts.headers).then(|| parts.clone());
             let response = with_audit(server, id, &accepted, (parts, target, query, user), body).await;
             match upgrade.zip(response.extensions().get::<streams::Framing>().copied()) {
-                Some((request, framing)) => streams::as_messages(request, framing, response.into_body())
-                    .unwrap_or_else(|error| refusal(&Status::bad_request(error.to_string()), &accepted)),
+                Some((request, framing)) => {
+                    let owner = response.extensions().get::<Owner>().copied();
+                    let mut upgraded = streams::as_messages(request, framing, response.into_body())
+                        .unwrap_or_else(|error| refusal(&Status::bad_request(error.to_string()), &accepted));
+                    if let Some(owner) = owner {
+                        upgraded.extensions_mut().insert(owner);
+                    }
+                    upgraded
+                }
                 None => response,
             }
         }
@@ -222,6 +229,7 @@ pub async fn serve(
                 return answer.await;
             }
             budget.admit()?;
+            budget.check_unsent()?;
             let body = audit_context.record_body(body, &context.parts.headers, &budget, || early_seat = None).await?;
             if let Some(remote) = server.registry.remote(&info.group, &info.version) {
                 let loopback = LoopbackClient(server.registry.clone());
@@ -229,7 +237,14 @@ pub async fn serve(
             }
             serve_resource(server, &context, body, &budget, || early_seat = None).await
         };
-        let mut response = answer.await.unwrap_or_else(|status| {
+        // Many reads may have begun before the first of their responses was counted.
+        let answer = answer.await.and_then(|response| {
+            if is_large_read(&context, &response) {
+                budget.check_unsent()?;
+            }
+            Ok(response)
+        });
+        let mut response = answer.unwrap_or_else(|status| {
             refusal(&status, &context.accepted(EndpointRestrictions::PLAIN).unwrap_or_else(|_| Negotiated::json()))
         });
         for warning in warnings::headers(&context.notes.warnings.lock()) {
@@ -278,6 +293,7 @@ pub async fn serve(
         }
         response = response.map(|body| body::within(budget.clone(), body));
     }
+    response.extensions_mut().insert(budget.owner());
     match context.target.info.verb {
         Verb::List if !long_running => response = response.map(|body| seat::hold_for_list(seat, body, limit)),
         Verb::Watch => response = seat::hold_for_initial_events(seat, response, began, limit),
@@ -296,6 +312,13 @@ async fn serve_resource(
     let (server, context) = (server.clone(), context.clone());
     let work = Fence::inherited(async move { resources::serve(&server, &context, body).await });
     budget.run(work, on_offload).await?
+}
+
+/// Whether the response may be large, and can be dropped because its request has had no effect.
+fn is_large_read(context: &RequestContext, response: &Response<Body>) -> bool {
+    context.parts.method == http::Method::GET
+        && context.target.info.subresource != "proxy"
+        && response.body().size_hint().upper().is_none_or(|bytes| bytes > budget::SHARED_BYTES_MAX as u64)
 }
 
 /// Whether the request is a watch that first sends the current objects, which is as much work as a list.

@@ -79,6 +79,10 @@ pub struct InitialEvents {
     pub has_reservation: bool,
 }
 
+/// A response extension of a body that keeps nothing but what it has reserved, or counted as a [`Backlog`].
+#[derive(Clone, Copy)]
+pub struct CountsItself;
+
 /// The objects that a watch has still to send as `Added` events.
 struct Initial {
     first: Option<Vec<Stored>>,
@@ -159,6 +163,7 @@ pub fn response(
 ) -> Response<Body> {
     let (registry, request) = (&server.registry, &context.parts.extensions);
     let mut response = body::response(200, &encoder.accepted.content_type(true), Bytes::new());
+    response.extensions_mut().insert(CountsItself);
     let revision = match &start {
         Start::Everything(_, cursor) => cursor.revision(),
         Start::After(revision) => *revision,
@@ -211,13 +216,15 @@ impl hyper::body::Body for Stream {
             if let Some(bytes) = self.take() {
                 return Poll::Ready(Some(Ok(Frame::data(bytes))));
             }
-            if let Some(unread) = &mut self.terms.unread {
+            let terms = &mut *self.terms;
+            if let Some(unread) = &mut terms.unread {
+                ready!(terms.pool.unsent.poll_room(terms.flow, cx));
                 // The client may have a part of a frame, so the response cannot end in order.
                 let Some(chunk) = unread.next_chunk(CHUNK_BYTES) else {
                     return Poll::Ready(Some(Err(TOO_SLOW.into())));
                 };
                 if unread.is_sent() {
-                    self.terms.unread = None;
+                    terms.unread = None;
                 }
                 return Poll::Ready(Some(Ok(Frame::data(chunk))));
             }
@@ -254,6 +261,7 @@ impl Stream {
         } else if self.timer.poll_unpin(cx).is_ready() {
             self.on_timer();
         } else {
+            ready!(self.terms.pool.unsent.poll_room(self.terms.flow, cx));
             match ready!(self.follower.poll_next(cx)) {
                 Ok(events) => self.enqueue(events),
                 Err(status) => self.fail(&status),
@@ -274,10 +282,14 @@ impl Stream {
         }
     }
 
-    /// Takes queued frames as one chunk.
+    /// Takes queued frames as one chunk. Without a reservation it takes all, because only chunks are counted.
     fn take(&mut self) -> Option<Bytes> {
+        if self.ready.len() < 2 {
+            return self.ready.pop_front();
+        }
+        let bytes_max = if self.terms.reserved.is_some() { CHUNK_BYTES } else { usize::MAX };
         let (mut count, mut bytes) = (0, 0);
-        while let Some(next) = self.ready.get(count).filter(|next| bytes + next.len() <= CHUNK_BYTES) {
+        while let Some(next) = self.ready.get(count).filter(|next| bytes + next.len() <= bytes_max) {
             (count, bytes) = (count + 1, bytes + next.len());
         }
         if count < 2 {

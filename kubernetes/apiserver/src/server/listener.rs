@@ -8,10 +8,9 @@ use std::{
 };
 
 use http::{HeaderMap, HeaderValue, Request, Response, header};
-use http_body_util::BodyExt;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
-    rt::{TokioExecutor, TokioIo, TokioTimer},
+    rt::{TokioIo, TokioTimer},
     server::conn::auto::Builder,
 };
 use parking_lot::Mutex;
@@ -23,7 +22,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::debug;
 
-use super::{Error, cut_off, drain};
+use super::{Error, cut_off, drain, edge::Edge};
 use crate::{
     api::{PeerAddress, PeerCertificates},
     http::{AUDIT_ID, body::Body, state::Server, watch::BookmarkPhase},
@@ -39,13 +38,18 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 /// The listen backlog. It is large because all kubelets reconnect at once after a restart.
 const BACKLOG: u32 = 4096;
+/// The kernel would otherwise queue up to 4 MiB for each client that does not read, and report a slow client's progress
+/// only in steps of a third of that. Bytes in flight do not count, so this does not limit the throughput.
+const KERNEL_UNSENT_BYTES: u32 = 128 << 10;
 
 /// Binds `address` and serves in the background until the server stops. Returns the bound address.
 pub async fn listen(address: SocketAddr, server: &Arc<Server>, tasks: &TaskTracker) -> Result<SocketAddr, Error> {
     let listener =
         bind(address, server.registry.config.shares_port).map_err(|source| Error::Listen { address, source })?;
     let bound = listener.local_addr().map_err(|source| Error::Listen { address, source })?;
-    let (server, all) = (server.clone(), tasks.clone());
+    let (unsent, all) = (server.pool.unsent.clone(), tasks.clone());
+    tasks.spawn(server.registry.stopping.clone().run_until_cancelled_owned(async move { unsent.enforce().await }));
+    let server = server.clone();
     tasks.spawn(async move {
         loop {
             let accepted = tokio::select! {
@@ -80,6 +84,7 @@ fn bind(address: SocketAddr, is_shared: bool) -> io::Result<TcpListener> {
 async fn serve(stream: TcpStream, server: Arc<Server>) {
     let Some(acceptor) = server.serving.read().clone().map(TlsAcceptor::from) else { return };
     let _ = stream.set_nodelay(true);
+    let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(KERNEL_UNSENT_BYTES);
     let stream = match Box::pin(tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream))).await {
         // Unboxed, the connection's future would have room for several copies of the TLS state.
         Ok(Ok(stream)) => Box::new(stream),
@@ -94,6 +99,7 @@ async fn serve(stream: TcpStream, server: Arc<Server>) {
     let (limits, close) = (server.registry.config.limits.clone(), closing.clone());
     let streams = limits.streams;
     let revoked = revoked(server.clone(), certificates.clone());
+    let edge = Edge::new(server.pool.unsent.clone(), server.pool.id(address.map(|address| address.0)));
     let phase = BookmarkPhase::random();
     let handle = move |mut request: Request<Incoming>| {
         let server = server.clone();
@@ -113,7 +119,7 @@ async fn serve(stream: TcpStream, server: Arc<Server>) {
         Box::pin(cut_off::answer(server, drain::when_dropped(request), close.clone()))
     };
     tokio::select! {
-        () = serve_http(stream, streams, closing, handle) => {}
+        () = serve_http(stream, edge, streams, closing, handle) => {}
         () = revoked => debug!("closed a connection whose client CA was removed"),
     }
 }
@@ -155,17 +161,6 @@ impl Activity {
     }
 }
 
-impl InProgress {
-    fn until_end_of(self, body: Body) -> Body {
-        // Unlike `map_frame`, `map_err` keeps the body's length known.
-        let hold = move |error| {
-            let _ = &self;
-            error
-        };
-        body.map_err(hold).boxed_unsync()
-    }
-}
-
 impl Drop for InProgress {
     fn drop(&mut self) {
         let mut state = self.0.0.lock();
@@ -185,22 +180,24 @@ fn keep_out_of_header_table(headers: &mut HeaderMap) {
 
 /// Serves until the client disconnects or the connection is idle. hyper has no timeout for the first byte, or for an
 /// HTTP/2 connection without requests, so unauthenticated clients could otherwise exhaust the file descriptors.
-async fn serve_http<F: Future<Output = Response<Body>> + Send + 'static>(
+pub(super) async fn serve_http<F: Future<Output = Response<Body>> + Send + 'static>(
     stream: impl Stream + 'static,
+    edge: Edge,
     streams: u32,
     closing: CancellationToken,
     handle: impl Fn(Request<Incoming>) -> F,
 ) {
     let activity = Arc::new(Activity(Mutex::new((0, Instant::now() + HEADER_TIMEOUT))));
-    let service = service_fn(|request| {
+    let service = service_fn(|request: Request<Incoming>| {
+        let (edge, version) = (edge.clone(), request.version());
         let (in_progress, response) = (activity.begin(), handle(request));
         async move {
-            let mut response = response.await.map(|body| in_progress.until_end_of(body));
+            let mut response = edge.response(response.await, version, in_progress);
             keep_out_of_header_table(response.headers_mut());
             Ok::<_, std::convert::Infallible>(response)
         }
     });
-    let mut builder = Builder::new(TokioExecutor::new());
+    let mut builder = Builder::new(edge.clone());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     builder
         .http2()
@@ -209,7 +206,7 @@ async fn serve_http<F: Future<Output = Response<Body>> + Send + 'static>(
         .keep_alive_interval(Duration::from_secs(30))
         .initial_stream_window_size(256 * 1024)
         .initial_connection_window_size(4 * 1024 * 1024);
-    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+    let connection = builder.serve_connection_with_upgrades(TokioIo::new(edge.socket(stream)), service);
     tokio::pin!(connection);
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
@@ -233,16 +230,22 @@ async fn serve_http<F: Future<Output = Response<Body>> + Send + 'static>(
 
 #[cfg(test)]
 mod tests {
-    use http_body_util::StreamBody;
+    use http_body_util::{BodyExt, StreamBody};
+    use hyper_util::rt::TokioExecutor;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
     use super::*;
+    use crate::budget::{CPU_TIME_MAX, Pool};
+
+    fn edge() -> Edge {
+        Edge::new(Arc::default(), Pool::new(2, CPU_TIME_MAX).id(()))
+    }
 
     /// Serves responses that never end, like watches.
     fn served() -> (DuplexStream, tokio::task::JoinHandle<()>) {
         let (client, server) = tokio::io::duplex(1 << 16);
         let endless = |_| async { Response::new(StreamBody::new(futures::stream::pending()).boxed_unsync()) };
-        (client, tokio::spawn(serve_http(server, 100, CancellationToken::new(), endless)))
+        (client, tokio::spawn(serve_http(server, edge(), 100, CancellationToken::new(), endless)))
     }
 
     #[tokio::test(start_paused = true)]
@@ -262,7 +265,7 @@ mod tests {
             drop(drain::when_dropped(request));
             async { crate::http::body::response(403, "text/plain", "") }
         };
-        tokio::spawn(serve_http(server, 100, CancellationToken::new(), refuse));
+        tokio::spawn(serve_http(server, edge(), 100, CancellationToken::new(), refuse));
         let head = format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {BYTES}\r\n\r\n");
         // The second body never ends, which must not keep the connection open.
         for sent in [BYTES, BYTES / 2] {

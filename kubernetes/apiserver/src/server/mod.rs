@@ -2,6 +2,7 @@
 
 mod cut_off;
 mod drain;
+mod edge;
 mod listener;
 mod tls;
 

@@ -179,3 +179,35 @@ async fn a_client_gets_its_response_before_goaway() {
     assert_eq!(sender.send_request(request()).await.unwrap().status(), 200);
     soon(async || sender.clone().send_request(request()).await.is_err()).await;
 }
+
+#[tokio::test]
+async fn a_user_who_leaves_many_responses_unread_is_refused_and_others_are_served() {
+    let listening = Listening::start(|config| {
+        config.token_file = Some("a,a,1,system:masters\nb,b,2,system:masters".to_owned());
+        config.limits.streams = 1000;
+    });
+    let listening = listening.await;
+    listening.server.create(MAPS, &json!({"metadata": {"name": "large"}, "data": {"a": "x".repeat(1_000_000)}})).await;
+    let mut builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
+    builder.initial_stream_window_size(0);
+    let (mut sender, connection) = builder.handshake(TokioIo::new(listening.connect().await)).await.unwrap();
+    tokio::spawn(connection);
+    let mut get = async |user: &str, path: &str| {
+        let request =
+            Request::get(format!("https://localhost{path}")).header("authorization", format!("Bearer {user}"));
+        sender.send_request(request.body(String::new()).unwrap()).await.unwrap()
+    };
+    let (path, mut unread) = (format!("{MAPS}/large"), Vec::new());
+    while let response = get("a", &path).await
+        && response.status() != 429
+    {
+        assert!(response.status() == 200 && unread.len() < 500, "{}", response.status());
+        unread.push(response);
+    }
+    assert!(unread.len() > 128, "{}", unread.len());
+    assert_eq!(get("b", &path).await.status(), 200);
+    assert_eq!(get("a", "/version").await.status(), 200);
+    drop(unread);
+    let recovery = async { while get("a", &path).await.status() != 200 {} };
+    tokio::time::timeout(std::time::Duration::from_secs(60), recovery).await.expect("the resets free the memory");
+}

@@ -1,0 +1,170 @@
+use std::time::Duration;
+
+use futures::stream;
+use http::Request;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::{body::Incoming, client::conn::http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, DuplexStream},
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::*;
+use crate::{
+    budget::{
+        Budget, CPU_TIME_MAX, Pool,
+        unsent::{BYTES_MAX, STALLED_AFTER},
+    },
+    http::body,
+    server::listener::serve_http,
+};
+
+const OBJECT_BYTES: usize = 4 << 20;
+/// Enough responses to exceed the limit.
+const MANY: usize = BYTES_MAX / OBJECT_BYTES + 8;
+
+/// Answers `/USER/KIND` with a large object. The tests' clock is paused, so their sleeps take no time.
+struct Fixture {
+    pool: Arc<Pool>,
+    object: Bytes,
+}
+
+impl Fixture {
+    fn start() -> Fixture {
+        let pool = Arc::new(Pool::new(2, CPU_TIME_MAX));
+        let unsent = pool.unsent.clone();
+        tokio::spawn(async move { unsent.enforce().await });
+        Fixture { pool, object: vec![b'x'; OBJECT_BYTES].into() }
+    }
+
+    fn connect(&self) -> DuplexStream {
+        let (client, server) = tokio::io::duplex(1 << 16);
+        let (pool, object) = (self.pool.clone(), self.object.clone());
+        let handle = move |mut request: Request<Incoming>| {
+            let path = request.uri().path().to_owned();
+            let ((user, kind), object) = (path[1..].split_once('/').unwrap(), object.clone());
+            let mut response = match kind {
+                "upgrade" => {
+                    let upgrade = hyper::upgrade::on(&mut request);
+                    tokio::spawn(async move { TokioIo::new(upgrade.await.unwrap()).write_all(&object).await });
+                    body::response(101, "text/plain", "")
+                }
+                "stream" => Response::new(StreamBody::new(stream::iter([Ok(Frame::data(object))])).boxed_unsync()),
+                _ => body::response(200, "text/plain", object),
+            };
+            response.extensions_mut().insert(Owner { flow: pool.id(user), has_reservation: kind == "reserved" });
+            async { response }
+        };
+        let edge = Edge::new(self.pool.unsent.clone(), self.pool.id(()));
+        tokio::spawn(serve_http(server, edge, 1000, CancellationToken::new(), handle));
+        client
+    }
+
+    async fn http1(&self, path: &str) -> DuplexStream {
+        let mut client = self.connect();
+        let headers = if path.ends_with("upgrade") { "Connection: upgrade\r\nUpgrade: a" } else { "Connection: close" };
+        client.write_all(format!("GET {path} HTTP/1.1\r\nHost: a\r\n{headers}\r\n\r\n").as_bytes()).await.unwrap();
+        client
+    }
+
+    fn has_room(&self, user: &str) -> bool {
+        self.pool.unsent.has_room(self.pool.id(user))
+    }
+}
+
+/// Whether the rest of the connection has the whole object, of which `read` bytes are gone.
+async fn is_whole(mut client: DuplexStream, read: usize) -> bool {
+    read + tokio::io::copy(&mut client, &mut tokio::io::sink()).await.unwrap() as usize > OBJECT_BYTES
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_stalled_connections_of_the_largest_flow_are_closed() {
+    for kind in ["object", "stream", "upgrade"] {
+        let (fixture, path) = (Fixture::start(), format!("/alice/{kind}"));
+        let (paused, mut reader) = (fixture.http1(&format!("/bob/{kind}")).await, fixture.http1(&path).await);
+        let mut unread = Vec::new();
+        for _ in 0..MANY {
+            unread.push(fixture.http1(&path).await);
+        }
+        for second in 0..8 {
+            sleep(STALLED_AFTER / 5).await;
+            reader.read_exact(&mut [0; 1000]).await.unwrap();
+            assert!(second > 3 || !fixture.has_room("alice"), "{kind}");
+            assert!(fixture.has_room("bob"), "{kind}");
+        }
+        assert!(fixture.has_room("alice"), "{kind}");
+        assert!(is_whole(reader, 8000).await && is_whole(paused, 0).await, "{kind}");
+        let mut kept = 0;
+        for client in unread {
+            kept += usize::from(is_whole(client, 0).await);
+        }
+        assert!((1..BYTES_MAX / 2 / OBJECT_BYTES).contains(&kept), "{kind}: {kept}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_http2_streams_are_reset_and_their_connection_goes_on() {
+    // A window of 0 keeps a chunk in hyper, and any other in h2.
+    for (kind, window) in [("object", 0), ("object", 1 << 16), ("stream", 1 << 16)] {
+        let (fixture, mut builder) = (Fixture::start(), http2::Builder::new(TokioExecutor::new()));
+        builder.initial_stream_window_size(window).initial_connection_window_size(1 << 30);
+        let (mut sender, connection) = builder.handshake(TokioIo::new(fixture.connect())).await.unwrap();
+        tokio::spawn(connection);
+        let request = || Request::get(format!("https://a/alice/{kind}")).body(String::new()).unwrap();
+        let mut responses = Vec::new();
+        for _ in 0..=MANY {
+            responses.push(sender.send_request(request()).await.unwrap());
+        }
+        let (mut reader, mut read) = (responses.remove(0), 0);
+        for second in 0..8 {
+            sleep(STALLED_AFTER / 5).await;
+            assert!(second > 3 || !fixture.has_room("alice"), "{kind} {window}");
+            while read < (second + 1) * window as usize {
+                read += reader.frame().await.unwrap().unwrap().into_data().unwrap().len();
+            }
+        }
+        assert!(fixture.has_room("alice"), "{kind} {window}");
+        assert_eq!(sender.send_request(request()).await.unwrap().status(), 200);
+        if window > 0 {
+            assert_eq!(read + reader.collect().await.unwrap().to_bytes().len(), OBJECT_BYTES);
+            let mut kept = 0;
+            for response in responses {
+                kept += usize::from(response.collect().await.is_ok());
+            }
+            assert!((1..=BYTES_MAX / 2 / OBJECT_BYTES).contains(&kept), "{kind}: {kept}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_watch_resumes_when_the_responses_are_read() {
+    let (fixture, mut clients) = (Fixture::start(), Vec::new());
+    for _ in 0..MANY {
+        clients.push(fixture.http1("/alice/object").await);
+    }
+    sleep(Duration::from_millis(1)).await;
+    let (unsent, flow, began) = (fixture.pool.unsent.clone(), fixture.pool.id("alice"), Instant::now());
+    assert_eq!(Budget::new(&fixture.pool, flow).check_unsent().unwrap_err().code, 429);
+    Budget::for_lease(&fixture.pool, flow).check_unsent().unwrap();
+    let mut watch = tokio::spawn(poll_fn(move |cx| unsent.poll_room(flow, cx)));
+    assert!(timeout(Duration::from_millis(1), &mut watch).await.is_err());
+    for client in clients {
+        assert!(is_whole(client, 0).await);
+    }
+    watch.await.unwrap();
+    assert!(began.elapsed() < Duration::from_millis(100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_waits_for_memory_closes_the_stalled_lists_of_its_flow() {
+    let (fixture, mut clients) = (Fixture::start(), Vec::new());
+    for path in ["/alice/reserved", "/alice/object", "/bob/reserved"] {
+        clients.push(fixture.http1(path).await);
+    }
+    fixture.pool.unsent.reclaim_for(fixture.pool.id("alice"), sleep(2 * STALLED_AFTER)).await;
+    for (client, is_kept) in clients.into_iter().zip([false, true, true]) {
+        assert_eq!(is_whole(client, 0).await, is_kept);
+    }
+}
