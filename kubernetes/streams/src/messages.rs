@@ -7,13 +7,25 @@ use futures::{SinkExt, StreamExt};
 use http::{Response, request::Parts};
 use http_body_util::BodyExt;
 use hyper::upgrade::OnUpgrade;
-use tokio_tungstenite::tungstenite::Message;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio_tungstenite::{
+    WebSocketStream,
+    tungstenite::{
+        Message,
+        protocol::frame::{
+            FrameHeader,
+            coding::{Data, OpCode},
+        },
+    },
+};
 use tracing::debug;
 
 use crate::{Body, BoxError, websocket};
 
 const BINARY: &str = "binary.k8s.io";
 const BASE64: &str = "base64.binary.k8s.io";
+/// A socket's write buffer never shrinks, so a larger message bypasses it.
+const BUFFERED_BYTES_MAX: usize = 32 << 10;
 
 /// How a body is split into messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,13 +69,29 @@ async fn send(client: OnUpgrade, framing: Framing, is_base64: bool, mut body: Bo
                 let Some(frame) = frame else { break };
                 let mut chunk = whole_messages(&mut begun, frame?.into_data().unwrap_or_default(), framing);
                 while !chunk.is_empty() {
-                    socket.feed(take(&mut chunk, framing, is_base64)?).await?;
+                    feed(&mut socket, take(&mut chunk, framing, is_base64)?).await?;
                 }
                 socket.flush().await?;
             }
         }
     }
     websocket::close(socket).await
+}
+
+async fn feed<S>(socket: &mut WebSocketStream<S>, message: Message) -> Result<(), BoxError>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    if message.len() <= BUFFERED_BYTES_MAX {
+        return Ok(socket.feed(message).await?);
+    }
+    let opcode = OpCode::Data(if message.is_text() { Data::Text } else { Data::Binary });
+    let mut header = Vec::new();
+    FrameHeader { is_final: true, opcode, ..FrameHeader::default() }.format(message.len() as u64, &mut header)?;
+    socket.flush().await?;
+    socket.get_mut().write_all(&header).await?;
+    socket.get_mut().write_all(&message.into_data()).await?;
+    Ok(socket.get_mut().flush().await?)
 }
 
 /// Returns the messages that `chunk` completes, and leaves the rest in `begun`.
@@ -108,7 +136,26 @@ fn take(chunk: &mut Bytes, framing: Framing, is_base64: bool) -> Result<Message,
 
 #[cfg(test)]
 mod tests {
+    use tokio_tungstenite::tungstenite::protocol::Role;
+
     use super::*;
+
+    #[tokio::test]
+    async fn large_and_small_messages_arrive_in_order() {
+        let (client, server) = tokio::io::duplex(4096);
+        let client = WebSocketStream::from_raw_socket(client, Role::Client, None).await;
+        let mut server = WebSocketStream::from_raw_socket(server, Role::Server, None).await;
+        let sizes = [1, BUFFERED_BYTES_MAX + 1, BUFFERED_BYTES_MAX, 1 << 17, 2];
+        let messages = sizes.map(|size| [Message::text("a".repeat(size)), Message::binary(vec![0xff; size])]).concat();
+        let send = async {
+            for message in messages.clone() {
+                feed(&mut server, message).await.unwrap();
+            }
+            server.flush().await.unwrap();
+        };
+        let ((), received) = tokio::join!(send, client.take(messages.len()).map(Result::unwrap).collect::<Vec<_>>());
+        assert!(received == messages);
+    }
 
     #[test]
     fn messages_do_not_depend_on_the_chunks() {
