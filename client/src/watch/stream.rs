@@ -27,6 +27,8 @@ use crate::{Error, LocalStream, LocalWatch, connection::Route, endpoint::Member,
 
 /// How many responses wait for a watcher that is slow.
 const QUEUE: usize = 32;
+/// On a shared stream, a watcher is also slow if more than this many bytes wait for it.
+const QUEUE_BYTES: usize = 16 << 20;
 /// On a stream with one watcher, a response needs a free place in the queue for each this many bytes.
 const PLACE_BYTES: usize = 16 << 10;
 
@@ -61,12 +63,32 @@ pub(super) struct Stream {
 struct Watchers {
     /// Not bounded: a watcher has at most one request of each kind on its way.
     requests: mpsc::UnboundedSender<WatchRequest>,
-    queues: HashMap<i64, mpsc::Sender<WatchResponse>>,
+    queues: HashMap<i64, Queue>,
     /// Those that the server has not answered yet, in the order of their requests.
     pending: VecDeque<i64>,
     next_id: i64,
     /// Progress requests without a response so far. A server need not answer them all.
     progress_requests: u64,
+}
+
+#[derive(Debug)]
+struct Queue {
+    sender: mpsc::Sender<WatchResponse>,
+    /// The sizes of the responses that were waiting at the last push, oldest first.
+    sizes: VecDeque<usize>,
+}
+
+impl Queue {
+    /// Returns false if the queue is full.
+    fn push(&mut self, response: WatchResponse) -> bool {
+        let waiting = QUEUE - self.sender.capacity();
+        self.sizes.drain(..self.sizes.len().saturating_sub(waiting));
+        if self.sizes.iter().sum::<usize>() > QUEUE_BYTES {
+            return false;
+        }
+        self.sizes.push_back(response.encoded_len());
+        !matches!(self.sender.try_send(response), Err(TrySendError::Full(_)))
+    }
 }
 
 /// A watcher's place on a stream. Dropping it takes the watcher off.
@@ -134,7 +156,7 @@ impl Stream {
         let (queue, responses) = mpsc::channel(QUEUE);
         let create = WatchCreateRequest { watch_id: id, ..create.clone() };
         watchers.requests.send(message(RequestUnion::CreateRequest(create))).ok()?;
-        watchers.queues.insert(id, queue);
+        watchers.queues.insert(id, Queue { sender: queue, sizes: VecDeque::new() });
         watchers.pending.push_back(id);
         Some(Subscription { stream: self.clone(), id, responses })
     }
@@ -167,7 +189,10 @@ impl Stream {
 
     fn only_queue(&self) -> Option<mpsc::Sender<WatchResponse>> {
         let watchers = self.watchers.lock();
-        watchers.as_ref().filter(|_| self.is_alone).and_then(|watchers| watchers.queues.values().next().cloned())
+        watchers
+            .as_ref()
+            .filter(|_| self.is_alone)
+            .and_then(|watchers| Some(watchers.queues.values().next()?.sender.clone()))
     }
 
     /// Hands a response to those whom it is for.
@@ -198,8 +223,8 @@ impl Stream {
 
 impl Watchers {
     fn hand_over(&mut self, id: i64, response: WatchResponse) {
-        let Some(queue) = self.queues.get(&id) else { return };
-        if let Err(TrySendError::Full(_)) = queue.try_send(response) {
+        let Some(queue) = self.queues.get_mut(&id) else { return };
+        if !queue.push(response) {
             tracing::debug!(id, "a watcher is slow, and comes back later");
             self.remove(id);
         }
@@ -320,6 +345,18 @@ mod tests {
             let queued = (0..=QUEUE).take_while(fits).count();
             assert!(queued >= 1 && queued * size <= 5 << 20, "{queued} responses of {size} bytes");
             assert!(size >= PLACE_BYTES || queued == QUEUE, "{queued} responses of {size} bytes");
+        }
+    }
+
+    #[test]
+    fn the_queue_of_a_shared_stream_is_bounded_by_bytes() {
+        for (size, expected) in [(100, QUEUE), (1 << 20, 16), (2 * QUEUE_BYTES, 1)] {
+            let (sender, mut responses) = mpsc::channel(QUEUE);
+            let mut queue = Queue { sender, sizes: VecDeque::new() };
+            let response = WatchResponse { cancel_reason: "x".repeat(size), ..WatchResponse::default() };
+            assert_eq!((0..=QUEUE).take_while(|_| queue.push(response.clone())).count(), expected);
+            responses.try_recv().unwrap();
+            assert!(queue.push(response));
         }
     }
 
