@@ -28,6 +28,9 @@ const SCHEDULED: &str = "PodGroupScheduled";
 /// How long the first pod with a group waits for the list of PodGroups. Their API may not be served.
 const FIRST_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// No further member is tried after this long. Each has limits of its own, but no other pod is scheduled meanwhile.
+const CYCLE_MAX: Duration = Duration::from_secs(10);
+
 /// One pod's result in its gang's cycle.
 enum Trial {
     /// The pod has a node once the victims have left it.
@@ -36,7 +39,7 @@ enum Trial {
         victims: Vec<Arc<PodInfo>>,
     },
     Failed(ScheduleError),
-    /// Too many others had failed already.
+    /// Too many others had failed already, or the time was over.
     Skipped,
 }
 
@@ -96,9 +99,9 @@ impl Scheduler {
         // The members must not be counted twice, as nominated and as assumed.
         let nominations: Vec<_> =
             members.iter().filter_map(|member| self.cache.remove_nomination(&member.pod.key())).collect();
-        let (mut trials, mut placed) = (Vec::new(), 0);
+        let (mut trials, mut placed, began) = (Vec::new(), 0, Instant::now());
         for (index, member) in members.iter().enumerate() {
-            let trial = if placed + members.len() - index < needed {
+            let trial = if placed + members.len() - index < needed || began.elapsed() > CYCLE_MAX {
                 Trial::Skipped
             } else {
                 self.try_member(&member.pod, profile, placed < needed).await
@@ -203,7 +206,10 @@ impl Scheduler {
                 retries = true;
             }
         }
-        let message = format!("pod group {} is unschedulable: {}", group.name(), cause.unwrap_or_default());
+        // If no member has failed, the time was over. No event would retry the gang then.
+        retries |= cause.is_none();
+        let cause = cause.unwrap_or_else(|| format!("placing its pods takes more than {CYCLE_MAX:?}"));
+        let message = format!("pod group {} is unschedulable: {cause}", group.name());
         self.set_group_condition(group, Some(&message));
         // The nominations end before any member is queued, or freeing their places would retry the gang at once.
         if !awaits_victims {
