@@ -95,7 +95,8 @@ impl<'a> Allocator<'a> {
         let usable: Vec<_> = pools.iter().copied().filter(|pool| pool.state == PoolState::Usable).collect();
         let devices: Vec<_> = usable.iter().flat_map(|pool| self.devices_for(pool, node)).collect();
         // Each request is first compared with each device, and keeps those that match.
-        let comparisons = claims.iter().map(|claim| requests::count(claim)).sum::<usize>() * devices.len().max(1);
+        let comparisons =
+            claims.iter().map(|claim| requests::steps_per_device(claim)).sum::<usize>() * devices.len().max(1);
         let steps = (STEPS_PER_NODE + self.spare_steps.get()).checked_sub(comparisons);
         let mut steps = steps.ok_or(AllocationError::StepLimit)?;
         self.spare_steps.set(self.spare_steps.get().min(steps));

@@ -12,6 +12,9 @@ use resource_claims::tolerates;
 use super::{AllocationError, Allocator, NodeDevice, RESULTS_MAX, capacity};
 use crate::framework::ObjectKey;
 
+/// A selector's cached result is found by its expression, so even that takes longer for a long one.
+const SELECTOR_BYTES_PER_STEP: usize = 512;
+
 pub struct Request<'a> {
     /// The index of its claim.
     pub claim: usize,
@@ -49,9 +52,17 @@ pub fn class_names(claim: &ResourceClaim) -> impl Iterator<Item = (Str, Str)> {
     claim.spec.devices.requests.iter().flat_map(alternatives).map(|own| (own.name, own.device_class_name))
 }
 
-/// The number of a claim's exact requests and subrequests.
-pub fn count(claim: &ResourceClaim) -> usize {
-    claim.spec.devices.requests.iter().map(|request| request.first_available.len().max(1)).sum()
+/// The steps for comparing one device with a claim's exact requests and subrequests.
+pub fn steps_per_device(claim: &ResourceClaim) -> usize {
+    let steps = |selectors: &[DeviceSelector]| {
+        let bytes = selectors.iter().flat_map(|selector| &selector.cel).map(|cel| cel.expression.len());
+        1 + selectors.len() / 4 + bytes.sum::<usize>() / SELECTOR_BYTES_PER_STEP
+    };
+    let of_request = |request: &DeviceRequest| {
+        let exact = request.exactly.iter().map(|exact| steps(&exact.selectors));
+        exact.chain(request.first_available.iter().map(|own| steps(&own.selectors))).sum::<usize>()
+    };
+    claim.spec.devices.requests.iter().map(of_request).sum()
 }
 
 /// An exact request is treated as the only subrequest. All get their full names.

@@ -18,6 +18,9 @@ use super::{
 };
 use crate::cache::{Devices, Pool, consumed_counters};
 
+/// Checking this many of a claim's constraints, or of the request names in them, costs as much as a step.
+const CONSTRAINT_ITEMS_PER_STEP: usize = 8;
+
 /// A device that was chosen for a request.
 pub struct Pick<'a> {
     pub claim: usize,
@@ -128,14 +131,15 @@ impl<'a> Search<'a> {
         if missing > RESULTS_MAX - self.picks_of(claim).count() {
             return Ok(None);
         }
+        let constraints = &self.claims[claim].spec.devices.constraints;
+        let items: usize = constraints.iter().map(|constraint| 1 + constraint.requests.len()).sum();
         for (index, candidate) in request.candidates.iter().enumerate().skip(cursor.candidate) {
             let candidate = candidate.as_ref().map_err(AllocationError::clone)?;
             if request.candidates.len() - index < missing {
                 continue;
             }
-            spend(1 + self.picks.len())?;
+            spend((1 + self.picks.len()) * (1 + items / CONSTRAINT_ITEMS_PER_STEP))?;
             let pick = Pick { claim, request, candidate, cursor: Cursor { candidate: index, ..cursor } };
-            let constraints = &self.claims[claim].spec.devices.constraints;
             if self.is_free(&pick) && constraints.iter().all(|constraint| self.satisfies(&pick, constraint)) {
                 return Ok(Some(pick));
             }

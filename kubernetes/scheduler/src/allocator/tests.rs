@@ -209,3 +209,23 @@ fn hopeless_searches_end() {
     let mut cluster = Cluster::with(on_numa_nodes((0..62).map(|device| device % 2)));
     assert_eq!(cluster.names(claim), "timed out trying to allocate devices");
 }
+
+#[test]
+fn constraints_and_long_selectors_count_as_steps() {
+    const TOO_COSTLY: &str = "timed out trying to allocate devices";
+    // No device has the last request's attribute, which the search learns anew for each choice of the others.
+    let search = |constraints: usize| {
+        let mut all = vec![json!({"requests": vec!["z"; 32], "matchAttribute": "d.io/numa"}); constraints];
+        all.insert(0, json!({"requests": ["c"], "matchAttribute": "d.io/missing"}));
+        let requests = ["a", "b", "c"].map(|name| exactly(name, json!({"count": 1})));
+        Cluster::with(on_numa_nodes([0; 32])).names(json!({"requests": requests, "constraints": all}))
+    };
+    assert_eq!([search(0), search(31)], [NO_FIT, TOO_COSTLY]);
+
+    let select = |padding: usize| {
+        let selector = json!({"cel": {"expression": format!("false{}", " ".repeat(padding))}});
+        let request = |name: usize| exactly(&name.to_string(), json!({"count": 1, "selectors": vec![&selector; 32]}));
+        Cluster::with(on_numa_nodes([0; 300])).names(json!({"requests": (0..32).map(request).collect::<Vec<_>>()}))
+    };
+    assert_eq!([select(0), select(10_000)], [NO_FIT, TOO_COSTLY]);
+}
