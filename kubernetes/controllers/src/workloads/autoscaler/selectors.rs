@@ -12,6 +12,9 @@ use schema::LabelSelector;
 
 use crate::{objects::label_index, runner::View};
 
+/// Each autoscaler's status and events name the others, which would grow with the square of their number.
+const NAMES_MAX: usize = 10;
+
 /// The pod selector of each autoscaler's target, as last read from its scale.
 #[derive(Default)]
 pub struct Selectors(Mutex<State>);
@@ -40,7 +43,7 @@ impl Selectors {
         }
     }
 
-    /// The names of the other autoscalers that control one of `pods`.
+    /// The first names of the other autoscalers that control one of `pods`.
     pub fn overlapping(&self, hpa: &HorizontalPodAutoscaler, pods: &[Arc<Pod>], view: &View) -> Vec<Str> {
         let State { selectors, index } = &*self.0.lock();
         let mut others = BTreeSet::new();
@@ -54,8 +57,8 @@ impl Selectors {
         let mut unread = view.by_index(by_target, &target_of(hpa));
         unread.retain(|other| other.spec.scale_target_ref == hpa.spec.scale_target_ref);
         others.extend(unread.iter().map(|other| Key::from_object(&**other)).filter(|key| !selectors.contains_key(key)));
-        others.retain(|other| other.name != hpa.name() && view.by_key::<HorizontalPodAutoscaler>(other).is_some());
-        others.into_iter().map(|other| other.name.into()).collect()
+        let exists = |other: &Key| other.name != hpa.name() && view.by_key::<HorizontalPodAutoscaler>(other).is_some();
+        others.into_iter().filter(exists).take(NAMES_MAX).map(|other| other.name.into()).collect()
     }
 }
 

@@ -84,3 +84,15 @@ fn the_series_of_an_external_metric_are_summed() {
     assert_eq!(proposal.replicas, 7);
     assert_eq!(proposal.status.to_json()["external"]["current"], json!({"averageValue": "30500m"}));
 }
+
+#[test]
+fn only_the_first_of_many_overlapping_autoscalers_are_named() {
+    let hpa = |number: usize| {
+        let metadata = json!({"namespace": "ns", "name": format!("h{number:02}")});
+        HorizontalPodAutoscaler::from_json(&json!({"metadata": metadata, "spec": {"scaleTargetRef": {"name": "web"}}}))
+            .unwrap()
+    };
+    let view = (0..50).map(hpa).fold(View::fixed(), View::with);
+    let expected: Vec<Str> = (1..=10).map(|number| hpa(number).name().into()).collect();
+    assert_eq!(Selectors::default().overlapping(&hpa(0), &[], &view), expected);
+}
