@@ -1,7 +1,7 @@
 //! The past templates of a StatefulSet or DaemonSet, stored as ControllerRevisions (`pkg/controller/history/`).
 //! `kubectl rollout undo` goes back to one of them.
 
-use std::sync::Arc;
+use std::{cell::LazyCell, sync::Arc};
 
 use api_types::{
     ApiObject, DecodeError, Json,
@@ -14,13 +14,15 @@ use serde_json::{Value, json};
 use crate::{
     objects::controller_ref::{Claimed, ControllerRefManager, Owner},
     runner::{Plan, Stop, View, Write},
-    workloads::template::{compute_hash, equal_as_json, equal_ignore_hash, fnv_1},
+    workloads::template::{compute_hash, equal_ignore_hash, fnv_1, without_hash},
 };
 
 /// The label of a pod that names its revision.
 pub const REVISION_HASH_LABEL: &str = "controller-revision-hash";
 /// The part of a revision's name that comes from its owner. The rest of 253 characters is for a dash and the hash.
 const NAME_PREFIX_MAX: usize = 223;
+/// How many taken names one sync skips. Each costs a hash of the template, and a user can take any number of them.
+const COLLISIONS_MAX: i32 = 16;
 
 /// A kind that keeps its templates in ControllerRevisions.
 pub trait Revisioned: Owner {
@@ -107,7 +109,8 @@ impl History {
     /// Finds the newest revision with the owner's template and gives it the highest number, or creates one.
     pub fn update_revision(&self, owner: &impl Revisioned, view: &View) -> UpdateRevision {
         let next = self.revisions.last().map_or(0, |last| last.revision).saturating_add(1);
-        let Some(at) = self.revisions.iter().rposition(|revision| has_template(revision, owner.template())) else {
+        let has_template = matcher(owner.template());
+        let Some(at) = self.revisions.iter().rposition(|revision| has_template(revision)) else {
             return new_revision(owner, next, view);
         };
         let (mut revision, mut write) = (self.revisions[at].clone(), None);
@@ -137,9 +140,14 @@ pub fn template_of(revision: &ControllerRevision) -> Result<PodTemplateSpec, Dec
     Ok(template)
 }
 
-fn has_template(revision: &ControllerRevision, template: &PodTemplateSpec) -> bool {
+/// Tells whether a revision has this template, which is encoded at most once for any number of revisions.
+fn matcher(template: &PodTemplateSpec) -> impl Fn(&ControllerRevision) -> bool {
     // Unknown fields are compared as text, and a revision has their keys sorted while its owner may not.
-    template_of(revision).is_ok_and(|stored| equal_ignore_hash(&stored, template) || equal_as_json(&stored, template))
+    let json = LazyCell::new(|| without_hash(template).to_json());
+    move |revision| {
+        template_of(revision)
+            .is_ok_and(|stored| equal_ignore_hash(&stored, template) || without_hash(&stored).to_json() == *json)
+    }
 }
 
 fn new_revision<O: Revisioned>(owner: &O, number: i64, view: &View) -> UpdateRevision {
@@ -148,6 +156,7 @@ fn new_revision<O: Revisioned>(owner: &O, number: i64, view: &View) -> UpdateRev
     let data = json!({"spec": {"template": template.to_json()}});
     let prefix = &owner.name()[..owner.name().len().min(NAME_PREFIX_MAX)];
     let mut collision_count = owner.collision_count().unwrap_or(0);
+    let (has_template, last_count) = (matcher(owner.template()), collision_count.wrapping_add(COLLISIONS_MAX));
     let (name, hash) = loop {
         let hash = owner.hash(&data, collision_count);
         let name = format!("{prefix}-{hash}");
@@ -155,9 +164,11 @@ fn new_revision<O: Revisioned>(owner: &O, number: i64, view: &View) -> UpdateRev
             None => break (name, hash),
             // A predecessor of the owner left it, and it is about to be adopted or deleted. Another name would make
             // the pods look outdated.
-            Some(revision) if has_template(&revision, owner.template()) => {
+            Some(revision) if has_template(&revision) => {
                 return UpdateRevision { revision, write: None, collision_count };
             }
+            // The create is then refused.
+            Some(_) if collision_count == last_count => break (name, hash),
             Some(_) => collision_count = collision_count.wrapping_add(1),
         }
     };
@@ -218,6 +229,18 @@ mod tests {
         assert_eq!(update.revision.data.to_json(), served_data());
         assert_eq!(update.revision.name(), "db-7ffc65c6bd");
         assert_eq!(update.revision.label("controller.kubernetes.io/hash"), Some("7ffc65c6bd"));
+    }
+
+    #[test]
+    fn one_sync_skips_a_limited_number_of_taken_names() {
+        let set = owner::<StatefulSet>();
+        for (taken, expected) in [(3, 3), (100, COLLISIONS_MAX)] {
+            let view = (0..taken).fold(View::fixed(), |view, count| {
+                let metadata = ObjectMeta::named("a", &format!("db-{}", set.hash(&served_data(), count)));
+                view.with(ControllerRevision { metadata, ..Default::default() })
+            });
+            assert_eq!(update_revision(&set, &view).collision_count, expected);
+        }
     }
 
     /// A document with every struct and list of the type, and no scalar.

@@ -11,7 +11,7 @@ mod manage;
 mod nodes;
 mod update;
 
-use std::sync::Arc;
+use std::{cell::LazyCell, collections::HashSet, sync::Arc};
 
 use api_client::{Delta, Key};
 use api_types::{
@@ -80,9 +80,9 @@ impl Controller for DaemonSets {
             status.collision_count = Some(update.collision_count);
         }
         let mut plan = sync.finish();
+        let in_use = LazyCell::new(|| owned.iter().map(|pod| pod.label(REVISION_HASH_LABEL)).collect::<HashSet<_>>());
         let is_live = |revision: &ControllerRevision| {
-            let hash = revision.label(REVISION_HASH_LABEL);
-            revision.name() == update.revision.name() || owned.iter().any(|pod| pod.label(REVISION_HASH_LABEL) == hash)
+            revision.name() == update.revision.name() || in_use.contains(&revision.label(REVISION_HASH_LABEL))
         };
         plan.regardless(Step::Parallel(history.truncate(&*set, is_live)));
         if status.number_ready != status.number_available {

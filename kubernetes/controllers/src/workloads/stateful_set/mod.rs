@@ -11,7 +11,7 @@ mod control;
 mod identity;
 mod storage;
 
-use std::sync::Arc;
+use std::{cell::LazyCell, collections::HashSet, sync::Arc};
 
 use api_client::Key;
 use api_types::{
@@ -70,11 +70,11 @@ impl Controller for StatefulSets {
                 status.current_replicas = (status.current_replicas - 1).max(0);
             }
         }
-        let is_live = |revision: &ControllerRevision| {
-            let mut used =
-                [current.name(), update.revision.name()].into_iter().chain(pods.iter().map(|pod| revision_of(pod)));
-            used.any(|name| name == revision.name())
-        };
+        let in_use = LazyCell::new(|| {
+            let of_pods = pods.iter().map(|pod| revision_of(pod));
+            of_pods.chain([current.name(), update.revision.name()]).collect::<HashSet<_>>()
+        });
+        let is_live = |revision: &ControllerRevision| in_use.contains(revision.name());
         plan.regardless(Step::Parallel(history.truncate(&*set, is_live)));
         if status.ready_replicas != status.available_replicas {
             pods::requeue_when_available(&mut plan, &pods, set.spec.min_ready_seconds, now);
