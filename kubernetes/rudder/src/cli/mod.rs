@@ -205,7 +205,9 @@ pub fn run() -> ExitCode {
         }
         Some(Command::Member(command)) => process::run("warn", |stop| member::run(command, stop)),
         Some(Command::Reset(options)) => {
-            process::run(&options.cluster.node.log.clone(), |stop| async move { reset::run(&options, &stop).await })
+            // The default level is a server's. A command says what it does in its output.
+            let log = if options.cluster.node.log == "info" { "warn".into() } else { options.cluster.node.log.clone() };
+            process::run(&log, |stop| async move { reset::run(&options, &stop).await })
         }
         Some(Command::ReplaceAuthority { data, yes }) => process::run("warn", |stop| async move {
             replace_authority::run(&DataDir::at(&data.data_dir), yes, &stop).await

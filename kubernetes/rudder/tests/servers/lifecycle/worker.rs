@@ -129,7 +129,8 @@ impl Worker {
 
     pub async fn resets(&mut self) {
         self.stop().await;
-        self.must(&format!("{PROGRAM} reset"));
+        let printed = self.must(&format!("{PROGRAM} reset 2>&1"));
+        assert!(!printed.contains("INFO"), "{printed}");
         assert_eq!(self.must("ls /var/lib/rudder"), "");
         assert_eq!(self.must("grep -ls httpd /proc/[0-9]*/comm || true; ip -o link show type bridge"), "");
     }
