@@ -77,6 +77,17 @@ pub(crate) fn is_from_store(error: &anyhow::Error) -> bool {
     })
 }
 
+/// Takes a write that a start can do without. A full store is no error: only a running server lets its objects be deleted.
+pub(crate) fn unless_full(written: anyhow::Result<()>, what: &str) -> anyhow::Result<()> {
+    match written {
+        Err(error) if matches!(error.downcast_ref(), Some(client::Error::Etcd(EtcdError::NoSpace))) => {
+            tracing::warn!("the store is full, so {what}");
+            Ok(())
+        }
+        written => written,
+    }
+}
+
 fn is_passing(error: &client::Error) -> bool {
     error.is_transient() || matches!(error, client::Error::Etcd(EtcdError::NotLeader | EtcdError::LearnerNotReady))
 }

@@ -153,7 +153,11 @@ pub async fn configure(config: &mut apiserver::Config, store: &Client, pki: &Pat
         format!("the stored Secrets need a key that is not in {shown}: restore that file, or your own configuration")
     })?;
     if path.exists() {
-        mark(store).await?;
+        // etcd refuses a transaction with a put while it is full, whichever branch that is in.
+        if !is_marked && let Err(error) = mark(store).await {
+            let is_full = matches!(error.downcast_ref(), Some(client::Error::Etcd(client::EtcdError::NoSpace)));
+            ensure!(is_full, error);
+        }
         config.encryption = Some((path, false));
     }
     Ok(())

@@ -31,7 +31,7 @@ use super::{
     servers::{self, Roster, Server},
     state::{ExternalStore, Stage, State},
 };
-use crate::halt::{Halt, Removed};
+use crate::halt::{Halt, Removed, unless_full};
 
 /// How often the other servers are asked whether the cluster has gone on without this one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -261,7 +261,7 @@ impl LocalMember {
             }
         }
         if roster.server(&own.name) != Some(&own) {
-            servers::put(store, &own).await?;
+            unless_full(servers::put(store, &own).await, "this server's record is written at a later start")?;
         }
         self.data_dir().save_node_name(&own.name)?;
         peer::authority(self.data_dir())?;

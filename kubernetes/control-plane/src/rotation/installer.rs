@@ -15,6 +15,7 @@ use super::{
     records::{self, Records, Server},
     sealing::PrivateKey,
 };
+use crate::halt::unless_full;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a start waits for another server to seal the current keys for this one.
@@ -25,6 +26,8 @@ pub struct KeyInstaller {
     pki: PathBuf,
     key: PrivateKey,
     record: Server,
+    /// The generation that is in use. A full store keeps `record` behind it.
+    applied: u64,
 }
 
 impl KeyInstaller {
@@ -38,7 +41,7 @@ impl KeyInstaller {
         let header = store.get(client::Get::key(records::PREFIX)).await?.header;
         let member = header.map(|header| header.member_id).filter(|_| is_embedded);
         let record = Server { name: name.to_owned(), member, public_key: key.public_key(), ..Server::default() };
-        let installer = Self { store, pki: data_dir.pki(), key, record };
+        let installer = Self { store, pki: data_dir.pki(), key, record, applied: 0 };
         installer.receive(&Records::read(&installer.store).await?)?;
         Ok(installer)
     }
@@ -46,7 +49,7 @@ impl KeyInstaller {
     /// Asks for the current keys, which replace those in `pki/`. Call it before the keys are read, but only once this
     /// machine is known to belong to the cluster.
     pub async fn register(&self) -> anyhow::Result<()> {
-        self.record.register(&self.store).await?;
+        unless_full(self.record.register(&self.store).await, "rotations wait for this server until it has room")?;
         timeout(CATCH_UP_TIMEOUT, self.catch_up()).await.ok().with_context(|| {
             let pki = self.pki.display();
             format!("the cluster has newer keys than {pki}: start another server, or copy its pki directory")
@@ -122,8 +125,9 @@ impl KeyInstaller {
             }
             let generation = State::read(&self.pki)?.generation;
             if self.record.generation != Some(generation) {
-                if generation > 0 {
+                if generation != self.applied {
                     apply(KeyGeneration::open(&self.pki)?).await?;
+                    self.applied = generation;
                     tracing::info!(generation, "the cluster's keys are loaded");
                 }
                 let record = Server { generation: Some(generation), ..self.record.clone() };

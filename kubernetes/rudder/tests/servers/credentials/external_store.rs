@@ -17,6 +17,27 @@ pub async fn keys_of_an_external_store_reach_only_its_servers_and_outlive_a_rese
     a.start(&external).await;
     create_secret(&a.client(), "first").await.unwrap();
 
+    // A start needs no write, not even with a changed record.
+    let etcd = client::Client::with_options(vec![url.clone()], client::Options::default()).unwrap();
+    let member = etcd.status(&url).await.unwrap().header.unwrap().member_id;
+    let alarm = async |action: &str| {
+        let body = serde_json::json!({"action": action, "memberID": member.to_string(), "alarm": "NOSPACE"});
+        let gateway = api_client::Client::connect(&url, &api_client::Trust::default(), None).unwrap();
+        gateway.ask(http::Method::POST, "/v3/maintenance/alarm", Some(&body)).await.unwrap();
+    };
+    a.stop().await;
+    alarm("ACTIVATE").await;
+    a.spawn(&format!("{external} --tls-san full.test"));
+    until("the server answers from the full store", async || {
+        assert!(a.is_running(), "{}", a.log());
+        a.client().get(&api_client::resource::NODES, "", a.name()).await.is_ok()
+    })
+    .await;
+    assert!(a.log().contains("the store is full"));
+    assert_readable(&a.client(), "first").await;
+    alarm("DEACTIVATE").await;
+    a.ready().await;
+
     // A server joins in the middle of a rotation.
     a.must("rudder rotate authority --keep-old");
     b.join_server(&a, &external).await;
