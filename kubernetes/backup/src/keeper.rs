@@ -16,7 +16,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use client::Get;
 use cluster_config::{data_dir::DataDir, options::backup::Options};
-use control_plane::membership;
+use control_plane::membership::{self, state::State};
 use host::files;
 use offline::backup::room;
 use prometheus::{IntCounterVec, IntGauge, IntGaugeVec};
@@ -256,6 +256,12 @@ impl Work {
         retention.filter(|_| self.is_current.load(Ordering::Relaxed))
     }
 
+    /// Whether other series in a place that clusters can share may be removed. A trial leaves the original's alone.
+    fn may_expire_shared(&self) -> bool {
+        let lineage = State::read(&self.settings.data_dir).ok().flatten().and_then(|state| state.lineage);
+        lineage.is_some_and(|lineage| lineage.branch().is_none())
+    }
+
     async fn keep_directory(self: Arc<Self>, first_save: CancellationToken) {
         let (mut report, began) = (Report::new("directory"), SystemTime::now());
         let mut state = Directory::default();
@@ -294,7 +300,9 @@ impl Work {
         if state.expired.is_none_or(|time| time.elapsed() > EXPIRY_INTERVAL) {
             state.expired = Some(Instant::now());
             SIZE.set(room::size(series) as i64);
-            series::expire(series, &self.info, self.retention(), backup.backup_max_size)?;
+            if backup.storage.backup_dir.is_none() || self.may_expire_shared() {
+                series::expire(series, &self.info, self.retention(), backup.backup_max_size)?;
+            }
         }
         let age = state.written.unwrap_or(began).max(began).elapsed().unwrap_or_default();
         ensure!(age < STALE, "the store adds nothing to {}; its own messages say why", series.display());
@@ -341,7 +349,8 @@ impl Work {
                 self.check_is_sealed()?;
                 // The credentials are read each time, so they can be replaced without a restart.
                 let bucket = Bucket::new(location, &backup.storage)?;
-                let cluster = self.is_current.load(Ordering::Relaxed).then_some(&*self.info.cluster);
+                let may_expire = self.is_current.load(Ordering::Relaxed) && self.may_expire_shared();
+                let cluster = may_expire.then_some(&*self.info.cluster);
                 let retention = Retention { age: DAY * u32::from(backup.backup_keep), cluster };
                 mirror.update(&bucket, &retention).await.with_context(|| location.to_string())
             };

@@ -10,6 +10,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`restore`], [`inspect`] | `rudder restore`; `rudder backup list` and `verify` |
+//! | [`replacement`] | the statement that a restored cluster has replaced its original |
 //! | [`on_disk`] | the backups on this machine, for `rudder status` and `rudder reset` |
 //! | [`keeper`] | what a running server does besides its store |
 //! | [`history`] | the past of objects: `rudder history` and `rudder undelete` |
@@ -26,6 +27,7 @@ pub mod keeper;
 mod keys;
 mod moment;
 pub mod on_disk;
+pub mod replacement;
 pub mod restore;
 mod s3;
 mod scratch;

@@ -75,7 +75,7 @@ pub async fn run(
         rebuild(data_dir, &snapshot, &new).await?;
         rename(&new.join("member"), &member)?;
     }
-    membership::begin_alone(data_dir)?;
+    membership::begin_alone(data_dir, None)?;
     data_dir.keep_as_former_store(&old.join("member"))?;
     kubelet::remove_tree(&work)?;
     drop(lock);

@@ -1,6 +1,6 @@
 //! What a machine finds on its disks.
 
-use crate::machine::Owner;
+use crate::{lineage::Lineage, machine::Owner};
 
 #[derive(Debug, Clone, Default)]
 pub struct Disk {
@@ -46,6 +46,7 @@ pub struct Record {
     pub has_peer_port: bool,
     /// The id of the last token that this server was a member with.
     pub token: Option<String>,
+    pub lineage: Lineage,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

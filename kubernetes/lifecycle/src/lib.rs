@@ -6,6 +6,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`disk`] | the identity record and the store, as a machine finds them |
+//! | [`lineage`] | tells a cluster from its trials and its successors |
 //! | [`machine`] | tells a machine from a copy of it |
 //! | [`plan`] | one function for each decision |
 //! | [`refusal`] | causes and cures |
@@ -13,6 +14,7 @@
 //! `tests/operators` runs the plans in a model of machines, with commands and accidents that follow from a seed.
 
 pub mod disk;
+pub mod lineage;
 pub mod machine;
 pub mod plan;
 pub mod refusal;

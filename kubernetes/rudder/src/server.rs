@@ -19,6 +19,8 @@ use std::{
 
 use api_client::{Client, Patch};
 use api_types::core;
+#[cfg(feature = "embedded-store")]
+use backup::replacement::Lookout;
 use cluster_config::{data_dir::DataDir, options::ClusterOptions, preflight};
 use control_plane::{
     api_server,
@@ -189,9 +191,13 @@ async fn serve(
     let startup = Startup::now();
     let prepared = async {
         local.check_external_store().await?;
-        transient::wait_for_store(|| prepare(options, data_dir, local)).await
+        let lineage = transient::wait_for_store(|| local.lineage()).await?;
+        #[cfg(feature = "embedded-store")]
+        Lookout::new(options, local.store(), &lineage).check_at_start().await?;
+        Ok::<_, Halt>((transient::wait_for_store(|| prepare(options, data_dir, local)).await?, lineage))
     };
-    let Prepared { node, current, installer, config, has_own_encryption } = tokio::select! {
+    #[cfg_attr(not(feature = "embedded-store"), expect(unused_variables))]
+    let (Prepared { node, current, installer, config, has_own_encryption }, lineage) = tokio::select! {
         prepared = prepared => prepared?,
         () = stop.cancelled() => return Ok(()),
         failure = store.failed() => return Err(after_store_exit(failure)),
@@ -204,7 +210,7 @@ async fn serve(
     let endpoint = membership::endpoint::service(local.clone(), node.clone(), client.clone(), &version::RUDDER);
     server.serve_prefix(membership::protocol::PREFIX, endpoint);
     #[cfg(feature = "embedded-store")]
-    let volumes = backup::volumes::service::Service::new(options, &server, &client, local.store());
+    let volumes = backup::volumes::service::Service::new(options, &server, &client, local.store(), &lineage);
     node.built_ins.settle(&client, |stored| options.disabled(stored)).await?;
     wireguard::settle(options.parts.wireguard.wireguard, &client, data_dir).await?;
     local.confirm()?;
@@ -244,6 +250,10 @@ async fn serve(
     let reloader =
         key_reloader::Reloader { options, data_dir, store: local.store(), server: &server, setup, components };
     let admin_conf = data_dir.admin_conf();
+    #[cfg(feature = "embedded-store")]
+    let replaced = async { Lookout::new(options, local.store(), &lineage).wait().await };
+    #[cfg(not(feature = "embedded-store"))]
+    let replaced = std::future::pending::<control_plane::halt::Removed>();
     let result = tokio::select! {
         () = stop.cancelled() => {
             tracing::info!("stopping; containers keep running");
@@ -251,6 +261,7 @@ async fn serve(
         }
         failure = store.failed() => Err(after_store_exit(failure)),
         removed = local.monitor() => Err(removed.into()),
+        removed = replaced => Err(removed.into()),
         Err(removed) = local.check_first_start(node.address) => Err(removed.into()),
         address = node.address_changed() => Err(Halt::NewAddress(address)),
         never = installer.run(has_own_encryption, async |current| reloader.apply(current).await) => match never {},

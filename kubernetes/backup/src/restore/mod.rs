@@ -4,6 +4,7 @@
 mod recovery;
 mod rotation;
 mod state;
+mod succession;
 mod volumes;
 
 use std::{
@@ -20,6 +21,7 @@ use cluster_config::data_dir::DataDir;
 use control_plane::membership::{self, state::State, survey};
 use credentials::{certificates, encryption::Decryptor, key_files};
 use host::files;
+use lifecycle::plan::{Intent, Purpose};
 use offline::{
     backup::{
         Time,
@@ -35,6 +37,7 @@ use tokio_util::sync::CancellationToken;
 use self::{
     recovery::{Grace, Recovery},
     state::Summary,
+    succession::{Request, Succession},
 };
 use crate::{
     collection::{Collection, Coverage, Series},
@@ -72,6 +75,11 @@ pub struct Options {
     #[arg(long)]
     dry_run: bool,
 
+    /// Replaces the original cluster: its servers stop for good, and its backups are continued. Without it, a restore
+    /// anywhere but on the cluster's only server is a trial, which leaves the original and its backups alone.
+    #[arg(long)]
+    replace: bool,
+
     /// Restores although the cluster still runs on other servers.
     #[arg(long)]
     force: bool,
@@ -95,20 +103,24 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     data_dir.check_is_free()?;
     let mut backups = Collection::open(&options.source, true).await?;
     backups.select_cluster(options.cluster.as_deref().unwrap_or_default())?;
-    let recovery = Recovery { copies: Copies::open(&options.source)?, goal: options.to, grace: options.wait_for_nodes };
+    let cluster = backups.series.iter().find_map(|series| Some(series.info.as_ref()?.cluster.clone()));
+    let intent = Intent { replaces: options.replace, is_forced: options.force };
+    let request = Request::new(&options.source, intent, cluster.unwrap_or_default()).await;
     // A dry run may go on beside the server.
     let _lock = (!options.dry_run).then(|| data_dir.lock()).transpose()?;
     // Each is built on the file system that it will be on.
     let (new_keys, new_store) = (Scratch::new(data_dir.path())?, Scratch::new(&data_dir.store())?);
     let (pki, store) = (new_keys.join("pki"), new_store.join("store"));
-    let built = build(options, &backups, &recovery, &pki, &store, stop).await;
-    let (restored, summary) = built.map_err(|error| anyhow!("{error:#}\nNothing was changed."))?;
+    let built = build(options, &backups, &request, &pki, &store, stop).await;
+    let (restored, Prepared { summary, recovery, succession }) =
+        built.map_err(|error| anyhow!("{error:#}\nNothing was changed."))?;
     println!(
         "The backup holds the cluster as of {} (revision {}): {} objects, {} nodes.",
         restored.time, summary.revision, summary.objects, summary.nodes
     );
     summary.volumes.print();
     recovery.print(&summary.volumes.copies, restored.time);
+    println!("{}", succession.describe());
     if options.dry_run {
         println!("It can be restored. Nothing was changed.");
         return Ok(());
@@ -123,8 +135,17 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
                             Volumes that still have their data keep it as it is.";
         confirm::ask(consequences, stop).await?;
     }
-    for dir in install(&data_dir, &pki, &store)? {
+    for dir in install(&data_dir, &pki, &store, &succession)? {
         println!("What was here before is in {}.", dir.display());
+    }
+    request.record(&succession).await?;
+    if succession.purpose == Purpose::Trial {
+        println!(
+            "The trial is restored, with this machine as its only server.\n\
+             Start it: `systemctl enable --now rudder`, or `rudder` with your flags. Workers that have no server follow\n\
+             it, so keep it on a separate network while the original is in use."
+        );
+        return Ok(());
     }
     println!(
         "The cluster is restored, with this machine as its only server.\n\
@@ -136,14 +157,34 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     Ok(())
 }
 
+/// What is decided from the restored state.
+struct Prepared {
+    summary: Summary,
+    recovery: Recovery,
+    succession: Succession,
+}
+
+fn prepare(
+    options: &Options,
+    request: &Request<'_>,
+    store: &storage::Store,
+    decryptor: &Decryptor,
+) -> anyhow::Result<Prepared> {
+    let succession = request.decide(store)?;
+    let copies = Copies::of_lineage(request.source, &succession.former)?;
+    let recovery = Recovery { copies, goal: options.to, grace: options.wait_for_nodes };
+    let summary = state::prepare(store, decryptor, &recovery, &succession.lineage)?;
+    Ok(Prepared { summary, recovery, succession })
+}
+
 async fn build(
     options: &Options,
     backups: &Collection,
-    recovery: &Recovery,
+    request: &Request<'_>,
     pki: &Path,
     store: &Path,
     stop: &CancellationToken,
-) -> anyhow::Result<(Restored, Summary)> {
+) -> anyhow::Result<(Restored, Prepared)> {
     let (series, choice) = backups.choose(options.to).await?;
     // The newest keys read all older Secrets, and running workers have certificates that only they accept.
     let Coverage { series: newest, member, .. } = backups.newest().expect("a backup was chosen");
@@ -183,22 +224,23 @@ async fn build(
     })?;
     let highest = backups.coverage().map(|covered| covered.span.last.revision).max().unwrap_or_default();
     let bump = first_revision(highest, Time::now()) - choice.base.manifest.revision;
-    let (progress, mut summary) = (Progress::on_terminal(stop.clone()), Summary::default());
+    let (progress, mut decided) = (Progress::on_terminal(stop.clone()), None);
     progress::line(&format!("Rebuilding the store from the full backup of revision {}", choice.base.manifest.revision));
     let mut advice = "";
     let restored = block_in_place(|| {
         restore_into(&target, &choice, options.to, Some(bump), &progress, |store| {
             progress::line("Checking the restored objects");
             progress.wait("checking the restored objects");
-            let prepared = state::prepare(store, &decryptor, recovery);
+            let prepared = prepare(options, request, store, &decryptor);
             if prepared.as_ref().is_err_and(anyhow::Error::is::<state::IncompleteKeys>) {
                 advice = &earlier_keys;
             }
-            prepared.map(|found| summary = found)
+            prepared.map(|found| decided = Some(found))
         })
     });
     progress.end();
-    Ok((restored.map_err(|error| anyhow!("{}{advice}", series.explain(&error)))?, summary))
+    let restored = restored.map_err(|error| anyhow!("{}{advice}", series.explain(&error)))?;
+    Ok((restored, decided.context("the restored state was not checked")?))
 }
 
 /// Unpacks saved keys into the new directory `pki`, and checks that a server can use them.
@@ -230,7 +272,7 @@ fn first_revision(highest_backed_up: i64, now: Time) -> i64 {
 }
 
 /// Puts the new keys and store in place, and returns where the old ones are.
-fn install(data_dir: &DataDir, pki: &Path, store: &Path) -> anyhow::Result<Vec<PathBuf>> {
+fn install(data_dir: &DataDir, pki: &Path, store: &Path, succession: &Succession) -> anyhow::Result<Vec<PathBuf>> {
     let is_repeated = data_dir.restore_marker().exists();
     files::write(&data_dir.restore_marker(), "", 0o600)?;
     data_dir.save_node_name(&data_dir.node_name(None)?)?;
@@ -259,7 +301,7 @@ fn install(data_dir: &DataDir, pki: &Path, store: &Path) -> anyhow::Result<Vec<P
     }
     move_into(pki, data_dir.path())?;
     series::entries(store)?.iter().try_for_each(|entry| move_into(entry, &data_dir.store()))?;
-    membership::begin_alone(data_dir)?;
+    membership::begin_alone(data_dir, Some((succession.cluster.clone(), succession.lineage.clone())))?;
     files::remove(&data_dir.restore_marker())?;
     Ok([aside, on_store_disk].into_iter().filter(|dir| dir.exists()).collect())
 }

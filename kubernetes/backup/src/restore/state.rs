@@ -2,12 +2,13 @@
 
 use anyhow::{Context as _, ensure};
 use client::Keys;
-use control_plane::membership::{servers, token};
+use control_plane::membership::{identity::LINEAGE_KEY, servers, token};
 use credentials::encryption::{self, Decryptor};
+use lifecycle::lineage::Lineage;
 use prost::Message as _;
 use proto::{
     command::{Command, command::Op},
-    etcdserverpb::{AlarmRequest, DeleteRangeRequest, alarm_request::AlarmAction},
+    etcdserverpb::{AlarmRequest, DeleteRangeRequest, PutRequest, alarm_request::AlarmAction},
 };
 use storage::{LogEntry, Payload, Store};
 use tokio::runtime::Handle;
@@ -46,7 +47,12 @@ pub struct Summary {
 }
 
 /// It blocks.
-pub fn prepare(store: &Store, decryptor: &Decryptor, recovery: &Recovery) -> anyhow::Result<Summary> {
+pub fn prepare(
+    store: &Store,
+    decryptor: &Decryptor,
+    recovery: &Recovery,
+    lineage: &Lineage,
+) -> anyhow::Result<Summary> {
     let mut summary = Summary { revision: store.revision(), ..Summary::default() };
     let mut has_cluster = false;
     each_key(store, "/registry/", |key, value| {
@@ -81,7 +87,9 @@ pub fn prepare(store: &Store, decryptor: &Decryptor, recovery: &Recovery) -> any
     let (retains, report) = volumes::protect(store, decryptor, recovery)?;
     summary.volumes = report;
     let applied = store.applied();
-    let entries = disarms.chain(deletes).chain(retains).zip(applied.index + 1..).map(|(op, index)| {
+    let value = serde_json::to_vec(lineage)?.into();
+    let put = Op::Put(PutRequest { key: LINEAGE_KEY.into(), value, ..PutRequest::default() });
+    let entries = disarms.chain(deletes).chain(retains).chain([put]).zip(applied.index + 1..).map(|(op, index)| {
         let payload = Payload::Command(Command { op: Some(op), auth: None }.encode_to_vec().into());
         LogEntry { index, term: applied.term, payload }
     });

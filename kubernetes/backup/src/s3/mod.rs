@@ -33,7 +33,7 @@ use object_store::{
 use self::connector::Connector;
 pub use self::{expiry::Retention, files::TooLarge};
 
-/// The directory beside the series that has the repositories of volumes.
+/// The directory beside the series that has the repositories of volumes. Those of trials begin like it.
 pub const VOLUMES: &str = "volumes";
 
 const RETRY: RetryConfig = RetryConfig {
@@ -175,7 +175,7 @@ impl Objects for Bucket {
 
     async fn list(&self) -> anyhow::Result<Vec<Listed>> {
         let (dirs, mut objects) = self.children("").await?;
-        for dir in dirs.iter().filter(|dir| *dir != VOLUMES && is_plain_name(dir)) {
+        for dir in dirs.iter().filter(|dir| !dir.starts_with(VOLUMES) && is_plain_name(dir)) {
             objects.extend(self.list_below(&format!("{dir}/")).await?);
         }
         Ok(objects)

@@ -7,6 +7,8 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow, ensure};
+use control_plane::membership::state::State;
+use lifecycle::lineage::Lineage;
 use restic::{FileKind, Repository};
 use schema::time::{Time, format};
 use terminal::{output::print, progress};
@@ -16,7 +18,8 @@ use crate::{keys, series, source::SourceOptions};
 
 /// The places that a command reads: `--from`, or else the target.
 pub struct Copies {
-    targets: Vec<Target>,
+    /// With the second up to which its copies count. What an original copies after a trial began is not the trial's.
+    targets: Vec<(Target, i64)>,
     passphrase_file: Option<PathBuf>,
 }
 
@@ -37,27 +40,54 @@ pub struct VolumeCopy {
     pub node: Option<String>,
 }
 
+/// The id of a trial that begins now.
+pub fn new_trial() -> String {
+    format!("{}-{:08x}", schema::time::now().unix_timestamp(), rand::random::<u32>())
+}
+
+fn trial_began(id: &str) -> i64 {
+    id.split('-').next().and_then(|seconds| seconds.parse().ok()).unwrap_or(i64::MAX)
+}
+
+/// A branch in `--backup-s3` and in `--backup-dir`. The first is the servers' target.
+pub fn configured(options: &SourceOptions, branch: Option<&str>) -> Vec<Target> {
+    let flags = &options.storage;
+    let bucket = flags.backup_s3.iter().map(|location| Target::in_bucket(location, flags, branch));
+    bucket.chain(flags.backup_dir.iter().map(|dir| Target::in_directory(dir, branch))).collect()
+}
+
+/// A branch in each place of `--from`.
+pub fn named(options: &SourceOptions, branch: Option<&str>) -> anyhow::Result<Vec<Target>> {
+    let target = |place: &String| {
+        // The repositories lie beside a series that is named by itself.
+        let (parent, last) = place.trim_end_matches('/').rsplit_once('/').unwrap_or((".", place.as_str()));
+        let place = if series::is_name(last) { parent } else { place.as_str() };
+        if place.starts_with("s3://") {
+            let location = place.parse().map_err(|why| anyhow!("--from: {why}"))?;
+            return Ok(Target::in_bucket(&location, &options.storage, branch));
+        }
+        ensure!(Path::new(place).is_dir(), "--from {place}: no such directory");
+        Ok(Target::in_directory(&std::path::absolute(place)?, branch))
+    };
+    options.from.iter().map(target).collect()
+}
+
 impl Copies {
-    /// Checks the flags. It reads no repository.
+    /// Those of this machine's cluster, or else an original's. It checks the flags, and reads no repository.
     pub fn open(options: &SourceOptions) -> anyhow::Result<Self> {
-        let flags = &options.storage;
+        let state = State::read(&options.data_dir()).ok().flatten();
+        Self::of_lineage(options, &state.and_then(|state| state.lineage).unwrap_or_default())
+    }
+
+    pub fn of_lineage(options: &SourceOptions, lineage: &Lineage) -> anyhow::Result<Self> {
         let mut targets = Vec::new();
-        for place in &options.from {
-            // The repositories lie beside a series that is named by itself.
-            let (parent, last) = place.trim_end_matches('/').rsplit_once('/').unwrap_or((".", place.as_str()));
-            let place = if series::is_name(last) { parent } else { place.as_str() };
-            targets.push(if place.starts_with("s3://") {
-                Target::in_bucket(&place.parse().map_err(|why| anyhow!("--from: {why}"))?, flags)
-            } else {
-                ensure!(Path::new(place).is_dir(), "--from {place}: no such directory");
-                Target::in_directory(&std::path::absolute(place)?)
-            });
+        let ends = lineage.trials.iter().rev().map(|trial| trial_began(trial));
+        for (branch, until) in lineage.inherited().zip(ends).chain([(lineage.branch(), i64::MAX)]) {
+            let places = if options.from.is_empty() { configured(options, branch) } else { named(options, branch)? };
+            targets.extend(places.into_iter().take(options.from.len().max(1)).map(|target| (target, until)));
         }
-        if options.from.is_empty() {
-            let bucket = flags.backup_s3.as_ref().map(|location| Target::in_bucket(location, flags));
-            targets.extend(bucket.or_else(|| flags.backup_dir.as_deref().map(Target::in_directory)));
-        }
-        Ok(Self { targets, passphrase_file: flags.backup_passphrase_file.clone() })
+        let passphrase_file = options.storage.backup_passphrase_file.clone();
+        Ok(Self { targets, passphrase_file })
     }
 
     /// Whether there is any place to read.
@@ -69,9 +99,10 @@ impl Copies {
     /// Each call derives a key, which takes about half a second.
     pub async fn of(&self, volume: &str) -> anyhow::Result<Vec<VolumeCopy>> {
         let mut all = Vec::new();
-        for target in &self.targets {
+        for (target, until) in &self.targets {
             let found = self.read(target, volume).await.with_context(|| format!("{}/{volume}", target.place))?;
-            all.extend(found.into_iter().flat_map(|(_, copies)| copies));
+            let copies = found.into_iter().flat_map(|(_, copies)| copies);
+            all.extend(copies.filter(|copy| copy.time.unix_timestamp() <= *until));
         }
         all.sort_by_key(|copy| copy.time);
         Ok(all)
@@ -80,7 +111,7 @@ impl Copies {
     /// For `rudder backup list` and `verify`: prints each repository, and returns how many have a problem.
     pub async fn inspect(&self, verifies: bool) -> anyhow::Result<usize> {
         let mut problems = 0;
-        for target in &self.targets {
+        for (target, _) in &self.targets {
             let (mut volumes, _) = target.children("").await.with_context(|| target.place.to_string())?;
             volumes.sort();
             for volume in volumes {

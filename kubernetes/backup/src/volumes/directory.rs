@@ -58,8 +58,7 @@ impl Directory {
         Ok(exists)
     }
 
-    /// Creates the directory of a repository. No other function creates one at this level or above.
-    pub fn add_repository(&self, volume: &str) -> anyhow::Result<()> {
+    pub fn create(&self) -> anyhow::Result<()> {
         if !self.exists()? {
             if let Some(parent) = self.root.parent().filter(|_| self.record.is_none()) {
                 make(parent)?;
@@ -67,6 +66,12 @@ impl Directory {
             make(&self.root)?;
             self.exists()?;
         }
+        Ok(())
+    }
+
+    /// Creates the directory of a repository, which no write does.
+    pub fn add_repository(&self, volume: &str) -> anyhow::Result<()> {
+        self.create()?;
         let (dirs, files) = self.children(&format!("{volume}/"))?;
         let names = files.iter().filter_map(|file| file.name.rsplit('/').next());
         if let Some(name) = dirs.iter().map(String::as_str).chain(names).find(|name| !ENTRIES.contains(name)) {

@@ -7,11 +7,13 @@ use std::{
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use cluster_config::{data_dir::DataDir, options::backup::StorageOptions};
+use lifecycle::lineage::Lineage;
 use restic::{FileKind, Id, MasterKey, Repository};
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::{
     key_cache::{KeyCache, Opened, fingerprint},
+    settings::has_target,
     storage::RepositoryFiles,
     target::Target,
     worker,
@@ -27,6 +29,8 @@ pub const DELETED: &str = "deleted";
 
 pub struct Repositories {
     pub target: Target,
+    /// In a trial, those of the clusters that it descends from. They are only read.
+    inherited: Vec<Self>,
     cache: KeyCache,
     /// As of the start. One that cannot be read is not taken for none.
     passphrase: Result<Option<String>, String>,
@@ -84,10 +88,17 @@ pub fn not_shared(target: &Target, volume: &str) -> String {
 }
 
 impl Repositories {
-    pub fn new(flags: &StorageOptions, data_dir: &DataDir) -> Self {
+    pub fn new(flags: &StorageOptions, data_dir: &DataDir, lineage: &Lineage) -> Self {
+        let inherited = lineage.inherited().filter(|_| has_target(flags));
+        let inherited = inherited.map(|branch| Self::of_branch(flags, data_dir, branch)).collect();
+        Self { inherited, ..Self::of_branch(flags, data_dir, lineage.branch()) }
+    }
+
+    fn of_branch(flags: &StorageOptions, data_dir: &DataDir, branch: Option<&str>) -> Self {
         let passphrase = keys::read_passphrase(flags.backup_passphrase_file.as_deref());
         Self {
-            target: Target::of_server(flags, data_dir),
+            target: Target::of_server(flags, data_dir, branch),
+            inherited: Vec::new(),
             cache: KeyCache(data_dir.volume_keys()),
             passphrase: passphrase.map_err(|error| format!("{error:#}")),
             deriving: Mutex::default(),
@@ -108,6 +119,16 @@ impl Repositories {
             return Ok(true);
         }
         Ok(self.lock(volume).await.find().await?.is_some_and(|found| found.id == id))
+    }
+
+    /// The inherited target that has this repository of the volume.
+    pub async fn inherited(&self, volume: &str, id: Id) -> anyhow::Result<Option<&Self>> {
+        for other in &self.inherited {
+            if other.has(volume, id, false).await.with_context(|| other.target.place.to_string())? {
+                return Ok(Some(other));
+            }
+        }
+        Ok(None)
     }
 
     /// Gives the cluster's repositories this server's password, as far as they had its former one, and removes the

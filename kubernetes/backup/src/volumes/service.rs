@@ -12,6 +12,7 @@ use cluster_config::{data_dir::DataDir, options::ClusterOptions};
 use control_plane::{components::Leadership, membership::servers};
 use futures::FutureExt as _;
 use host::supervisor::Supervisor;
+use lifecycle::lineage::Lineage;
 use node_agent::volumes::protocol::PREFIX;
 use prometheus::IntCounter;
 use tokio::time::{sleep, timeout};
@@ -51,9 +52,10 @@ impl Service {
         api_server: &apiserver::Handle,
         client: &Client,
         store: &client::Client,
+        lineage: &Lineage,
     ) -> Self {
         let (flags, store) = (&options.backup, store.clone());
-        let repositories = Repositories::new(&flags.storage, &DataDir::at(&options.node.data.data_dir));
+        let repositories = Repositories::new(&flags.storage, &DataDir::at(&options.node.data.data_dir), lineage);
         let count_servers: CountServers = Box::new(move || {
             let store = store.clone();
             async move { servers::list(&store).await.map(|servers| servers.len()) }.boxed()

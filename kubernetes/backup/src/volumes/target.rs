@@ -79,24 +79,31 @@ impl Remote {
     }
 }
 
+/// The directory of a [branch](lifecycle::lineage::Lineage::branch), beside the series.
+fn directory_of(branch: Option<&str>) -> String {
+    branch.map_or(VOLUMES.into(), |trial| format!("{VOLUMES}-trial-{trial}"))
+}
+
 impl Target {
-    pub fn of_server(flags: &StorageOptions, data_dir: &DataDir) -> Self {
+    pub fn of_server(flags: &StorageOptions, data_dir: &DataDir, branch: Option<&str>) -> Self {
+        let record = branch.map_or("directory".into(), |trial| format!("directory-{trial}"));
         let (root, record) = match (&flags.backup_s3, &flags.backup_dir) {
-            (Some(location), _) => return Self::in_bucket(location, flags),
-            (None, Some(dir)) => (dir.join(VOLUMES), Some(data_dir.volume_keys().join("directory"))),
+            (Some(location), _) => return Self::in_bucket(location, flags, branch),
+            (None, Some(dir)) => (dir.join(directory_of(branch)), Some(data_dir.volume_keys().join(record))),
             (None, None) => (data_dir.backups().join(MOVES), None),
         };
         Self::on_disk(Directory { root, record })
     }
 
     /// The target in a backup directory, for reading.
-    pub fn in_directory(dir: &Path) -> Self {
-        Self::on_disk(Directory { root: dir.join(VOLUMES), record: None })
+    pub fn in_directory(dir: &Path, branch: Option<&str>) -> Self {
+        Self::on_disk(Directory { root: dir.join(directory_of(branch)), record: None })
     }
 
-    pub fn in_bucket(location: &Location, flags: &StorageOptions) -> Self {
-        let (place, mut location) = (format!("{location}/{VOLUMES}").into(), location.clone());
-        location.prefix += &format!("{VOLUMES}/");
+    pub fn in_bucket(location: &Location, flags: &StorageOptions, branch: Option<&str>) -> Self {
+        let directory = directory_of(branch);
+        let (place, mut location) = (format!("{location}/{directory}").into(), location.clone());
+        location.prefix += &format!("{directory}/");
         Self {
             place,
             kind: Kind::Bucket(Arc::new(Remote { location, flags: flags.clone(), client: Mutex::default() })),
@@ -116,6 +123,12 @@ impl Target {
         let is_same = disk.run(move |target| Ok(target.is(&root))).await?;
         ensure!(!is_same, "{} has the volumes themselves; choose another --backup-dir", self.place);
         Ok(())
+    }
+
+    /// Call it before the first write of a file that is in no repository.
+    pub async fn create(&self) -> anyhow::Result<()> {
+        let Kind::Directory(disk) = &self.kind else { return Ok(()) };
+        disk.run(Directory::create).await
     }
 
     /// Call it before the first write to a repository.

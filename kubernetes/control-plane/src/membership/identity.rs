@@ -3,6 +3,7 @@
 //! | part | on the disk | in the store |
 //! |---|---|---|
 //! | cluster | `server.json` | `/rudder/cluster-id`, and `member/rudder-cluster` in its files |
+//! | lineage | `server.json` | `/rudder/lineage` |
 //! | kind of store | `server.json` | |
 //! | member | `server.json` | its own files, and the server's record |
 //! | machine | `machine.json` | the address in the server's record |
@@ -15,6 +16,7 @@ use cluster_config::{data_dir::DataDir, options::StoreOptions};
 use host::files;
 use lifecycle::{
     disk::{self, Disk, Record, Role, StoreFiles, StoreKind},
+    lineage::Lineage,
     plan::{self, Adoption, Start, Stored},
 };
 use node_agent::{machine, removal};
@@ -29,7 +31,9 @@ use super::{
 };
 use crate::halt::{Halt, Removed};
 
-const CLUSTER_KEY: &str = "/rudder/cluster-id";
+pub const CLUSTER_KEY: &str = "/rudder/cluster-id";
+/// Only a restore writes it.
+pub const LINEAGE_KEY: &str = "/rudder/lineage";
 /// How long the other servers may delay a command with the question where this server is.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -73,6 +77,7 @@ fn record(state: State) -> Record {
         has_had_others: state.has_had_others,
         has_peer_port: state.peer.is_some(),
         token: state.token,
+        lineage: state.lineage.unwrap_or_default(),
     }
 }
 
@@ -118,6 +123,12 @@ pub(super) async fn check_store(disk: &Disk, state: &State, store: &Client) -> a
 async fn cluster_id(store: &Client) -> anyhow::Result<Option<String>> {
     let found = store.get(Get::key(CLUSTER_KEY)).await.context("store")?;
     Ok(found.kvs.first().map(|pair| String::from_utf8_lossy(&pair.value).into_owned()))
+}
+
+pub(super) async fn lineage(store: &Client) -> anyhow::Result<Lineage> {
+    let found = store.get(Get::key(LINEAGE_KEY)).await.context("store")?;
+    let parsed = found.kvs.first().map(|pair| serde_json::from_slice(&pair.value)).transpose();
+    Ok(parsed.context(LINEAGE_KEY)?.unwrap_or_default())
 }
 
 /// Returns the cluster's id. A store without one gets the `recorded` id or a new one, unless it is full.

@@ -18,7 +18,7 @@ use cluster_config::{
 };
 use futures::future::join_all;
 use host::systemd;
-use lifecycle::disk::Disk;
+use lifecycle::{disk::Disk, lineage::Lineage};
 use node_agent::{machine, node::Node};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -173,6 +173,12 @@ impl LocalMember {
         identity::check_store(&self.0.disk, &state, self.store()).await
     }
 
+    /// Waits for the store, and reads which of the restored copies of the cluster this is.
+    pub async fn lineage(&self) -> Result<Lineage, Halt> {
+        self.wait_for_store().await?;
+        Ok(identity::lineage(self.store()).await?)
+    }
+
     async fn wait_for_vote(&self, state: &State) -> anyhow::Result<()> {
         if state.is_joining() {
             self.catch_up().await?;
@@ -266,7 +272,8 @@ impl LocalMember {
         self.data_dir().save_node_name(&own.name)?;
         peer::authority(self.data_dir())?;
         machine::record(self.data_dir(), node);
-        self.remember(|state| (state.cluster, state.ranges) = (cluster, Some(node.ranges.to_string())));
+        let (ranges, lineage) = (Some(node.ranges.to_string()), Some(identity::lineage(store).await?));
+        self.remember(|state| (state.cluster, state.ranges, state.lineage) = (cluster, ranges, lineage));
         Ok(())
     }
 

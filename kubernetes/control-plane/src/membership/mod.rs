@@ -58,13 +58,19 @@ pub(crate) fn has_other_servers(data_dir: &DataDir) -> anyhow::Result<bool> {
 }
 
 /// Records that the store was rebuilt with this server as its only member. Former servers that reach it will stop.
+/// `restored` has the id and the lineage of a restored cluster.
 #[cfg(feature = "embedded-store")]
-pub fn begin_alone(data_dir: &DataDir) -> anyhow::Result<()> {
+pub fn begin_alone(
+    data_dir: &DataDir,
+    restored: Option<(Option<String>, lifecycle::lineage::Lineage)>,
+) -> anyhow::Result<()> {
     host::files::remove(&data_dir.backup_series())?;
     // A restore replaces a damaged record too.
     let former = State::read(data_dir).ok().flatten().unwrap_or_default();
     // After a restore on a new machine the former generation is unknown, but the time is larger.
     let generation = time::OffsetDateTime::now_utc().unix_timestamp().max(former.generation + 1);
     node_agent::machine::claim(data_dir)?;
-    State { generation, has_had_others: former.has_had_others, token: former.token, ..State::default() }.write(data_dir)
+    let (cluster, lineage) = restored.map_or((None, former.lineage), |(cluster, lineage)| (cluster, Some(lineage)));
+    let (has_had_others, token) = (former.has_had_others, former.token);
+    State { generation, cluster, lineage, has_had_others, token, ..State::default() }.write(data_dir)
 }

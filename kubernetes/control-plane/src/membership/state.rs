@@ -5,6 +5,7 @@ use std::{net::SocketAddr, path::PathBuf};
 use anyhow::Context as _;
 use cluster_config::{data_dir::DataDir, options::StoreOptions};
 use host::files;
+use lifecycle::lineage::Lineage;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -27,6 +28,8 @@ pub struct State {
     pub others: Vec<String>,
     /// Grows with each recovery and restore. A server that meets a larger one has been left behind.
     pub generation: i64,
+    /// A copy of the store's, for commands. `None` until a start has read it.
+    pub lineage: Option<Lineage>,
     pub external: Option<ExternalStore>,
 }
 

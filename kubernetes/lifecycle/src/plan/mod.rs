@@ -6,7 +6,7 @@ mod start;
 
 pub use self::{
     join::{Join, Reply, Token, has_new_token, join_server, join_worker, keeps_store},
-    rebuild::{Answer, recover, restore},
+    rebuild::{Answer, Intent, Purpose, recover, restore, succession},
     start::{Start, Stored, open_store, start},
 };
 use crate::{

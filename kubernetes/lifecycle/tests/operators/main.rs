@@ -4,6 +4,7 @@
 //! identity. Each cure that a refusal names must end that refusal, and the cures alone bring the cluster back.
 
 mod commands;
+mod successions;
 mod world;
 
 use lifecycle::{

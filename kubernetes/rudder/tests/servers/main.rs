@@ -63,6 +63,7 @@ fn main() -> ExitCode {
             backups::one_server_has_history_undelete_and_restore,
             backups::a_restore_keeps_volumes_and_undelete_follows_it,
             backups::a_lost_cluster_returns_from_s3_and_its_worker_follows,
+            backups::replacement::only_a_replacement_stops_the_former_server,
             membership::a_lost_majority_is_recovered,
             membership::servers_share_an_external_store,
             identity::copies_and_removed_servers_leave_the_cluster_alone,

@@ -116,7 +116,9 @@ impl Endpoint {
     ) -> Result<Bytes, Refusal> {
         let access = if matches!(call, Call::Add(..)) { Access::Append } else { Access::Read };
         self.authorize(&node.name, volume, repository, access).await?;
-        let (repositories, id) = (&self.server.repositories, repository.parse::<Id>().map_err(Refusal::bad_request)?);
+        let (own, id) = (&self.server.repositories, repository.parse::<Id>().map_err(Refusal::bad_request)?);
+        let is_elsewhere = access == Access::Read && !own.has(volume, id, false).await?;
+        let repositories = if is_elsewhere { own.inherited(volume, id).await?.unwrap_or(own) } else { own };
         let (target, files) = (&repositories.target, RepositoryFiles::new(&repositories.target, volume));
         // A backup must not succeed in a repository that has vanished meanwhile.
         let is_last = matches!(call, Call::Add(FileKind::Snapshot, _));

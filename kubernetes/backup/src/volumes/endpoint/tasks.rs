@@ -177,13 +177,27 @@ impl Endpoint {
              --backup-dir"
         );
         server.repositories.target.check_is_apart(volume.directory.as_ref()).await?;
-        let wanted = Wanted {
+        let mut wanted = Wanted {
             cluster: server.cluster().await?,
             recorded: volume.backups.repository.as_deref(),
             is_backup: matches!(due.action, Action::Backup { .. }),
             is_only_server,
         };
-        let opened = locked.open(&wanted).await?;
+        let inherited = match wanted.recorded.and_then(|id| id.parse().ok()) {
+            Some(id) if !locked.find().await?.is_some_and(|own| own.id == id) => {
+                server.repositories.inherited(name, id).await?
+            }
+            _ => None,
+        };
+        let opened = match inherited {
+            Some(original) if !wanted.is_backup => original.lock(name).await.open(&wanted).await?,
+            Some(_) => {
+                // A trial's copies go to a repository of its own, and the former ones are not lost.
+                wanted.recorded = None;
+                locked.open(&wanted).await?
+            }
+            None => locked.open(&wanted).await?,
+        };
         let id = opened.id.to_string();
         if wanted.recorded != Some(id.as_str()) {
             server.change(name, |volume| volume.set_repository(Some(id.clone()))).await?;

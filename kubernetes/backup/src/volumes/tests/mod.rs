@@ -3,6 +3,7 @@
 mod access;
 mod keeping;
 mod targets;
+mod trials;
 
 use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
@@ -18,6 +19,7 @@ use cluster_config::{
 use futures::FutureExt as _;
 use http::{Method, Request};
 use http_body_util::BodyExt as _;
+use lifecycle::lineage::Lineage;
 use node_agent::volumes::protocol::{Consistency, Outcome, Poll, Report, Route, Task, Tasks};
 use restic::{FileKind, Id, Repository, Worker};
 use serde_json::json;
@@ -106,9 +108,13 @@ impl Cluster {
 
     /// Starts one of `servers`. The same name has the same data directory.
     fn start(&self, name: &str, servers: usize, flags: &[String]) -> Running {
+        self.start_as(&Lineage::default(), name, servers, flags)
+    }
+
+    fn start_as(&self, lineage: &Lineage, name: &str, servers: usize, flags: &[String]) -> Running {
         fs::create_dir_all(self.path(name)).unwrap();
         let options = options(flags);
-        let repositories = Repositories::new(&options.storage, &DataDir::at(&self.path(name)));
+        let repositories = Repositories::new(&options.storage, &DataDir::at(&self.path(name)), lineage);
         let count: CountServers = Box::new(move || std::future::ready(Ok(servers)).boxed());
         let server = Server::new(self.api.client(), repositories, Settings::new(&options), Duration::ZERO, count);
         let endpoint = Endpoint::new(server.clone());

@@ -2,6 +2,7 @@
 
 mod after_restore;
 mod history;
+pub mod replacement;
 mod restore;
 #[allow(dead_code, reason = "the unit tests of the S3 client use the rest")]
 pub mod s3_mock;
