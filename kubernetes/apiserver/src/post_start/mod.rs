@@ -38,7 +38,7 @@ pub async fn start(registry: &Arc<Registry>, port: Option<u16>, tasks: &TaskTrac
     tasks.spawn(repair::follow_deleted_addresses(loopback.clone()));
     let mut repair = Repair::default();
     if let Err(status) = repair.run(registry).await {
-        if !is_leader_change(&status) {
+        if !is_leader_change(&status) && !is_full(&status) {
             return Err(status);
         }
         warn!(%status, "failed to repair the Services' allocations; retrying");
@@ -84,14 +84,24 @@ pub async fn start(registry: &Arc<Registry>, port: Option<u16>, tasks: &TaskTrac
 }
 
 /// Repeats an idempotent step of the start if an election in the store interrupts it, as when servers start together.
+/// A full store ends the step, but not the start: only a running server lets objects be deleted.
 pub async fn across_elections<F: Future<Output = Result<(), Status>>>(step: impl Fn() -> F) -> Result<(), Status> {
     for _ in 0..ELECTIONS_MAX {
         match step().await {
             Err(status) if is_leader_change(&status) => warn!(%status, "a step of the start was interrupted; retrying"),
+            Err(status) if is_full(&status) => {
+                warn!(%status, "a step of the start is left out, because the store is full");
+                return Ok(());
+            }
             done => return done,
         }
     }
     step().await
+}
+
+/// The store's errors reach a status as their text.
+fn is_full(status: &Status) -> bool {
+    status.message.contains(&client::EtcdError::NoSpace.to_string())
 }
 
 /// The ConfigMap that records when legacy token tracking began. Unused tokens may be cleaned up a year later.
