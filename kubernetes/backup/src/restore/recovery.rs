@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
+use anyhow::Context as _;
 use api_types::{
     Json as _,
-    core::{Node, Pod},
+    core::{Node, PersistentVolume, Pod},
 };
 use cluster_config::options::parse_duration;
 use offline::backup::{Time, catalog::Goal};
@@ -70,7 +71,8 @@ impl Recovery {
                 Handle::current().block_on(self.copies.of(&volume.name))
             });
             let former = volume.home.node.clone();
-            let finding = self.decide(volume, listed, store.revision(), |node| place_of(node, store, read));
+            let shared = self.shared_copy(volume, store, read);
+            let finding = self.decide(volume, listed, shared, store.revision(), |node| place_of(node, store, read));
             if volume.home.node != former {
                 writes.extend(stranded_pods(volume, store, read)?);
             }
@@ -79,11 +81,38 @@ impl Recovery {
         Ok(marked.transpose()?.flatten())
     }
 
+    /// The second up to which copies count.
+    fn moment<'a>(&self, volumes: impl IntoIterator<Item = &'a Volume>) -> i64 {
+        match self.goal {
+            Goal::Newest => i64::MAX,
+            Goal::Time(time) => time.unix_ms.div_euclid(1000),
+            Goal::Revision(_) => {
+                let reported = volumes.into_iter().filter_map(|volume| Some(volume.backups.last.as_ref()?.time));
+                reported.max().unwrap_or(i64::MIN)
+            }
+        }
+    }
+
+    /// The copy that the volume has in common with the others of its pods, or why there is none. `None` if it is alone.
+    fn shared_copy(&self, volume: &Volume, store: &Store, read: Read<'_>) -> Option<anyhow::Result<Chosen>> {
+        let stored = |name: &String| {
+            let stored = find(&format!("/registry/persistentvolumes/{name}"), store, read)?;
+            Volume::read(&PersistentVolume::from_json(&stored).ok()?).ok().filter(|partner| partner.is_bound)
+        };
+        let partners: Vec<Volume> = volume.partners().filter_map(stored).collect();
+        (volume.is_bound && !partners.is_empty()).then(|| {
+            let names: Vec<String> = partners.iter().map(|partner| partner.name.clone()).collect();
+            let found = self.copies.together(&volume.name, &names, self.moment(partners.iter().chain([volume])));
+            Handle::current().block_on(found)?.context("they have no copies of one moment")
+        })
+    }
+
     /// `listed` is `None` if the command has no target to read.
     fn decide(
         &self,
         volume: &mut Volume,
         listed: Option<anyhow::Result<Vec<VolumeCopy>>>,
+        shared: Option<anyhow::Result<Chosen>>,
         revision: i64,
         place_of: impl FnOnce(&str) -> Place,
     ) -> Option<Finding> {
@@ -92,16 +121,24 @@ impl Recovery {
         if !volume.is_bound {
             return None;
         }
-        let moment = match self.goal {
-            Goal::Newest => i64::MAX,
-            Goal::Time(time) => time.unix_ms.div_euclid(1000),
-            Goal::Revision(_) => volume.backups.last.as_ref().map_or(i64::MIN, |last| last.time),
-        };
+        let moment = self.moment([&*volume]);
         let (mut notes, directory) = (Vec::new(), volume.directory.clone());
-        let copy = match &listed {
+        let mut copy = match &listed {
             Some(Ok(all)) => choice::choose(all, choice::recorded(volume), moment),
             None | Some(Err(_)) => choice::recorded(volume),
         };
+        match shared {
+            Some(Ok(shared)) => {
+                if copy.as_ref().is_some_and(|newest| newest.snapshot != shared.snapshot) {
+                    notes.push("it has a later one, but not together with the other claims of its pod".into());
+                }
+                copy = Some(shared);
+            }
+            Some(Err(why)) if copy.is_some() => {
+                notes.push(format!("WARNING: it may not fit the other claims of its pod: {why:#}"));
+            }
+            _ => {}
+        }
         match &listed {
             Some(Err(error)) => notes.push(format!("WARNING: its copies cannot be read: {error:#}")),
             None if copy.is_some() => notes.push("not checked, since no place with copies of volumes was given".into()),
@@ -167,14 +204,20 @@ impl Finding {
 
 /// A node that joined after the restored moment has the usual hostname label when it joins again.
 fn place_of(name: &str, store: &Store, read: Read<'_>) -> Place {
-    let (own_key, mut place) = (format!("/registry/minions/{name}"), None);
-    let _ = each_key(store, &own_key, |key, value| {
+    let node = find(&format!("/registry/minions/{name}"), store, read).and_then(|node| Node::from_json(&node).ok());
+    node.map_or_else(|| Place { node: name.to_owned(), hostname: name.to_owned() }, |node| placement::place(&node))
+}
+
+/// `None` also if the object cannot be read.
+fn find(own_key: &str, store: &Store, read: Read<'_>) -> Option<Object> {
+    let mut found = None;
+    let _ = each_key(store, own_key, |key, value| {
         if key == own_key.as_bytes() {
-            place = Some(placement::place(&Node::from_json(&read(key, value)?)?));
+            found = Some(read(key, value)?);
         }
         Ok(())
     });
-    place.unwrap_or_else(|| Place { node: name.to_owned(), hostname: name.to_owned() })
+    found
 }
 
 /// Deletes the volume's pods on other nodes than its own. The move has evicted them, and they could never start again.
@@ -221,9 +264,10 @@ mod tests {
             time: time::Time::from_unix_timestamp(seconds).unwrap(),
             bytes: 1,
             node: Some(node.into()),
+            moment: None,
         };
         let listed = listed.map(|all| all.into_iter().map(copy).collect());
-        let finding = recovery.decide(&mut volume, Some(listed), 7, place).unwrap();
+        let finding = recovery.decide(&mut volume, Some(listed), None, 7, place).unwrap();
         assert!(volume.leftovers.is_empty() && volume.transfer.as_ref().is_none_or(Transfer::is_recovery));
         (volume, finding.line(moment))
     }

@@ -70,13 +70,14 @@ impl Controller {
                 }
             }
             let (mut errors, mut written) = (BTreeSet::new(), None);
-            let unobserved = self.observe(&mut cluster).await.err();
+            let now = schema::time::now().unix_timestamp();
+            let unobserved = self.observe(&mut cluster, now).await.err();
             for stored in &stored {
                 let Some(volume) = cluster.volumes.get(stored.name()).cloned() else { continue };
-                if unobserved.is_some() && volume.transfer.is_some() {
+                if unobserved.is_some() && self.needs_pods(&volume, &cluster, now) {
                     continue;
                 }
-                match self.sync(stored, &volume, &mut cluster).await {
+                match self.sync(stored, &volume, &mut cluster, now).await {
                     Ok(version) => written = version.or(written),
                     Err(error) if error.is_conflict() || error.is_not_found() => {}
                     Err(error) => errors.extend([format!("{}: {error}", volume.name)]),
@@ -98,10 +99,19 @@ impl Controller {
         }
     }
 
-    /// Reads what transfers depend on. The pods come from the API server and after the volumes, so the list has every
+    /// Whether the next step depends on which pods use the volume. A backup does if it may be part of a set.
+    fn needs_pods(&self, volume: &Volume, cluster: &Cluster, now: i64) -> bool {
+        let is_due = self.settings.interval.is_some_and(|interval| plan::is_backup_due(volume, cluster, interval, now));
+        let is_neighbour = |other: &Volume| {
+            other.name != volume.name && other.namespace == volume.namespace && other.home.node == volume.home.node
+        };
+        volume.transfer.is_some() || (is_due && cluster.volumes.values().any(is_neighbour))
+    }
+
+    /// Reads what transfers and sets depend on. The pods come from the API server and after the volumes, so the list has every
     /// pod that got a volume before it was held.
-    async fn observe(&self, cluster: &mut Cluster) -> Result<(), api_client::Error> {
-        let active = cluster.volumes.values().filter(|volume| volume.transfer.is_some());
+    async fn observe(&self, cluster: &mut Cluster, now: i64) -> Result<(), api_client::Error> {
+        let active = cluster.volumes.values().filter(|volume| self.needs_pods(volume, cluster, now));
         let namespaces: BTreeSet<String> = active.map(|volume| volume.namespace.clone()).collect();
         for namespace in namespaces {
             cluster.read_pods(&self.client, &namespace).await?;
@@ -120,8 +130,9 @@ impl Controller {
         stored: &Arc<PersistentVolume>,
         volume: &Volume,
         cluster: &mut Cluster,
+        now: i64,
     ) -> Result<Option<String>, api_client::Error> {
-        let clock = Clock { now: schema::time::now().unix_timestamp(), waited: self.waited(volume) };
+        let clock = Clock { now, waited: self.waited(volume) };
         let Plan { mut next, evict, delete } = plan::plan(volume, cluster, self.settings.interval, clock, token);
         for pod in delete {
             let uid = Some(pod.uid().to_owned());

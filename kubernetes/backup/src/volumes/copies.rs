@@ -9,11 +9,19 @@ use std::{
 use anyhow::{Context as _, anyhow, ensure};
 use control_plane::membership::state::State;
 use lifecycle::lineage::Lineage;
+use node_agent::volumes::protocol::MOMENT_TAG;
+use parking_lot::Mutex;
 use restic::{FileKind, Repository};
 use schema::time::{Time, format};
 use terminal::{output::print, progress};
 
-use super::{repositories, storage::RepositoryFiles, target::Target, worker};
+use super::{
+    choice::{self, Chosen},
+    repositories,
+    storage::RepositoryFiles,
+    target::Target,
+    worker,
+};
 use crate::{keys, series, source::SourceOptions};
 
 /// The places that a command reads: `--from`, or else the target.
@@ -21,6 +29,8 @@ pub struct Copies {
     /// With the second up to which its copies count. What an original copies after a trial began is not the trial's.
     targets: Vec<(Target, i64)>,
     passphrase_file: Option<PathBuf>,
+    /// What [`Self::of`] has found. Each volume of a set asks for all the others.
+    known: Mutex<BTreeMap<String, Vec<VolumeCopy>>>,
 }
 
 /// One snapshot of a volume.
@@ -38,6 +48,8 @@ pub struct VolumeCopy {
     pub bytes: u64,
     /// The node that made it.
     pub node: Option<String>,
+    /// What it has in common with the copies of other volumes that show the same moment.
+    pub moment: Option<String>,
 }
 
 /// The id of a trial that begins now.
@@ -87,7 +99,7 @@ impl Copies {
             targets.extend(places.into_iter().take(options.from.len().max(1)).map(|target| (target, until)));
         }
         let passphrase_file = options.storage.backup_passphrase_file.clone();
-        Ok(Self { targets, passphrase_file })
+        Ok(Self { targets, passphrase_file, known: Mutex::default() })
     }
 
     /// Whether there is any place to read.
@@ -96,8 +108,11 @@ impl Copies {
     }
 
     /// The copies of a PersistentVolume, oldest first. Empty only if it has none: what cannot be read is an error.
-    /// Each call derives a key, which takes about half a second.
+    /// The first call derives a key, which takes about half a second.
     pub async fn of(&self, volume: &str) -> anyhow::Result<Vec<VolumeCopy>> {
+        if let Some(known) = self.known.lock().get(volume) {
+            return Ok(known.clone());
+        }
         let mut all = Vec::new();
         for (target, until) in &self.targets {
             let found = self.read(target, volume).await.with_context(|| format!("{}/{volume}", target.place))?;
@@ -105,7 +120,17 @@ impl Copies {
             all.extend(copies.filter(|copy| copy.time.unix_timestamp() <= *until));
         }
         all.sort_by_key(|copy| copy.time);
+        self.known.lock().insert(volume.to_owned(), all.clone());
         Ok(all)
+    }
+
+    /// The volume's copy of the newest moment up to `limit` of which all `partners` have one too.
+    pub async fn together(&self, volume: &str, partners: &[String], limit: i64) -> anyhow::Result<Option<Chosen>> {
+        let mut others = Vec::new();
+        for partner in partners {
+            others.push(self.of(partner).await?);
+        }
+        Ok(choice::together(&self.of(volume).await?, &others, limit))
     }
 
     /// For `rudder backup list` and `verify`: prints each repository, and returns how many have a problem.
@@ -160,13 +185,15 @@ impl Copies {
             let claimed = snapshot.time.duration_since(UNIX_EPOCH).unwrap_or_default();
             // The target's times have whole seconds.
             let latest = i128::from(stored.get(&snapshot.id)?.modified + 1) * 1_000_000_000;
+            let tag = |name: &str| snapshot.tags.iter().find_map(|tag| tag.strip_prefix(name)).map(str::to_owned);
             Some(VolumeCopy {
                 snapshot: snapshot.id.to_string(),
                 repository: id.to_string(),
                 place: files.place(),
                 time: Time::from_unix_timestamp_nanos(latest.min(claimed.as_nanos() as i128)).ok()?,
                 bytes: snapshot.bytes,
-                node: snapshot.tags.iter().find_map(|tag| tag.strip_prefix("node=")).map(str::to_owned),
+                node: tag("node="),
+                moment: tag(MOMENT_TAG),
             })
         });
         let copies = copies.collect();

@@ -21,6 +21,7 @@
 //! | [`service`], [`server`] | starts the parts of a server; what they share |
 //! | [`state`] | a volume's annotations, and a node's task, access and report |
 //! | [`controller`], [`plan`], [`placement`] | schedules backups, and takes moves and restores from step to step |
+//! | [`sets`] | copies the volumes of one pod at one moment |
 //! | [`commands`], [`choice`] | `rudder volume`; which copy is restored |
 
 pub(crate) mod choice;
@@ -38,6 +39,7 @@ mod repositories;
 mod retention;
 mod server;
 pub mod service;
+mod sets;
 pub mod settings;
 pub(crate) mod state;
 mod storage;

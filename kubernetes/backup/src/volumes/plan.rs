@@ -9,6 +9,7 @@ use api_types::{ApiObject, core::Pod};
 
 use super::{
     placement::{Cluster, destination},
+    sets,
     state::{Kind, Phase, Place, Transfer, Volume},
 };
 
@@ -54,15 +55,19 @@ pub fn plan(
     match &volume.transfer {
         Some(transfer) => Step { volume, transfer, cluster, clock }.take(&mut plan, token),
         None if interval.is_some_and(|interval| is_backup_due(volume, cluster, interval, clock.now)) => {
-            plan.next.request_backup(token(), true, clock.now);
+            let members = sets::members(volume, cluster);
+            if members.iter().all(|member| member.backups.request.is_none()) {
+                sets::request(&mut plan.next, &members, token(), true, clock.now);
+            }
         }
         None => {}
     }
+    sets::follow(&mut plan.next, cluster);
     plan.next.leftovers.retain(|leftover| cluster.nodes.contains_key(&leftover.node));
     plan
 }
 
-fn is_backup_due(volume: &Volume, cluster: &Cluster, interval: Duration, now: i64) -> bool {
+pub fn is_backup_due(volume: &Volume, cluster: &Cluster, interval: Duration, now: i64) -> bool {
     let backups = &volume.backups;
     let pause = match &backups.last {
         // The newest copy would otherwise stay the data that was rolled back.

@@ -98,6 +98,9 @@ pub struct Backups {
     /// The token of the backup that is due.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
+    /// The volumes of the latest request, if it was for several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub set: Option<Set>,
     /// Whether the schedule made that request.
     pub is_scheduled: bool,
     /// When the latest backup was requested or the volume came to its node, in seconds since the epoch.
@@ -117,6 +120,13 @@ pub struct Backups {
     /// Whether the claim has opted out of the schedule. The controller copies that from its annotation.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_excluded: bool,
+}
+
+/// Volumes that are [copied at one moment](super::sets).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Set {
+    pub request: String,
+    pub volumes: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -317,6 +327,11 @@ impl Volume {
         if self.backups.repository != id {
             (self.backups.repository, self.backups.last) = (id, None);
         }
+    }
+
+    /// The names of the other volumes that it was last to be copied with.
+    pub fn partners(&self) -> impl Iterator<Item = &String> {
+        self.backups.set.iter().flat_map(|set| &set.volumes).filter(|name| **name != self.name)
     }
 
     /// Whether a transfer depends on the repository, so that a temporary one must stay.

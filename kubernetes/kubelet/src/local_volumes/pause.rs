@@ -6,10 +6,10 @@
 //!
 //! The thaw and the post hooks also follow an error, and a caller that drops the future.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{convert::Infallible, future::pending, io, sync::Arc, time::Duration};
 
 use api_types::ApiObject;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use tokio::{sync::oneshot, time::timeout};
 
 use super::{
@@ -43,15 +43,34 @@ impl LocalVolume {
         &self,
         capture: impl FnOnce(Duration) -> F,
     ) -> Result<(Protection, Option<F::Output>), VolumeError> {
-        let (host, least_space) = (self.kubelet.host().await, self.least_space().await?);
-        let settled = timeout(SETTLE_TIMEOUT, self.settle(&host)).await;
+        self.paused_with(&[], capture).await
+    }
+
+    /// Like [`Self::paused`], with one pause of the pods of all these volumes. Each pod's hooks run once.
+    pub async fn paused_with<F: Future>(
+        &self,
+        others: &[&Self],
+        capture: impl FnOnce(Duration) -> F,
+    ) -> Result<(Protection, Option<F::Output>), VolumeError> {
+        let (host, volumes) = (self.kubelet.host().await, [&[self], others].concat());
+        let mut space_checks = Vec::new();
+        for volume in &volumes {
+            space_checks.push(volume.while_space_lasts(volume.least_space().await?, pending::<Infallible>()));
+        }
+        let capture = |limit| async move {
+            tokio::select! {
+                output = capture(limit) => Ok(output),
+                Err(error) = try_join_all(space_checks) => Err(error),
+            }
+        };
+        let settled = timeout(SETTLE_TIMEOUT, Self::settle(&volumes, &host)).await;
         let (guards, uids, pods) = settled.map_err(|_| VolumeError::Busy(SETTLE_TIMEOUT))??;
 
         // The task outlives this future, and goes on when the sender is dropped.
         let (captured, is_captured) = oneshot::channel::<()>();
         let post_hooks = tokio::spawn(resume(host.clone(), uids.clone(), guards, is_captured));
         let result = tokio::select! {
-            result = protect(&host, &pods, |limit| self.while_space_lasts(least_space, capture(limit))) => result,
+            result = protect(&host, &pods, capture) => result,
             () = gate::stop_requested(&uids) => Err(VolumeError::Interrupted),
         };
         drop(captured);
@@ -61,25 +80,33 @@ impl LocalVolume {
         Ok((protection, output.transpose()?))
     }
 
-    /// Waits until the set of containers with the volume cannot grow. Returns the pods that have it, and those that run.
-    async fn settle(&self, host: &Host) -> Result<([gate::Guard; 2], Vec<String>, Vec<RunningPod>), VolumeError> {
+    /// Waits until the set of containers with the volumes cannot grow. Returns the pods that have one, and those that run.
+    async fn settle(
+        volumes: &[&Self],
+        host: &Host,
+    ) -> Result<(Vec<gate::Guard>, Vec<String>, Vec<RunningPod>), VolumeError> {
         // The pods' annotations are not known before that.
         host.pods.synced().await;
-        let hold = gate::hold(&self.place.volume).await;
-        let uids = self.users().await?;
-        let pause = gate::pause(&uids).await;
+        let (mut guards, mut uids) = (Vec::new(), Vec::new());
+        for volume in volumes {
+            guards.push(gate::hold(&volume.place.volume).await);
+            uids.extend(volume.users().await?);
+        }
+        uids.sort_unstable();
+        uids.dedup();
+        guards.push(gate::pause(&uids).await);
         let mut pods = Vec::new();
         for uid in &uids {
             pods.extend(RunningPod::find(host, uid).await?);
         }
-        Ok(([hold, pause], uids, pods))
+        Ok((guards, uids, pods))
     }
 }
 
 async fn resume(
     host: Arc<Host>,
     uids: Vec<String>,
-    _guards: [gate::Guard; 2],
+    _guards: Vec<gate::Guard>,
     is_captured: oneshot::Receiver<()>,
 ) -> Result<(), VolumeError> {
     let _ = is_captured.await;

@@ -38,11 +38,11 @@ const TASK_LIFETIME: Duration = Duration::from_secs(180);
 pub(crate) async fn run(client: Client, volumes: LocalVolumes) -> Infallible {
     let server = Server::new(client);
     let runner = Arc::new(Runner::new(server.clone(), volumes));
-    follow(&server, |task| runner.clone().run(task)).await
+    follow(&server, |task, set| runner.clone().run(task, set)).await
 }
 
-/// Keeps one call of `start` running for each task that the server lists.
-async fn follow<F>(server: &Server, start: impl Fn(Task) -> F) -> Infallible
+/// Keeps one call of `start` running for each task that the server lists. It also gets all tasks with that request.
+async fn follow<F>(server: &Server, start: impl Fn(Task, Vec<Task>) -> F) -> Infallible
 where
     F: Future<Output = ()> + Send + 'static,
 {
@@ -56,8 +56,11 @@ where
                 let is_unchanged = poll.is_current(tasks.iter().map(|task| (&*task.volume, &*task.request)));
                 // A task ends only by a panic.
                 running.retain(|known, handle| !handle.is_finished() && tasks.iter().any(|task| key(task) == *known));
-                for task in tasks {
-                    running.entry(key(&task)).or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(start(task))));
+                for task in &tasks {
+                    running.entry(key(task)).or_insert_with(|| {
+                        let set = tasks.iter().filter(|other| other.request == task.request).cloned().collect();
+                        AbortOnDropHandle::new(tokio::spawn(start(task.clone(), set)))
+                    });
                 }
                 (backoff, confirmed) = (BACKOFF_MIN, Instant::now());
                 if is_unchanged { BACKOFF_MIN.saturating_sub(asked.elapsed()) } else { Duration::ZERO }
@@ -103,7 +106,7 @@ mod tests {
     async fn a_server_without_the_endpoint_is_asked_rarely() {
         for code in [403, 404] {
             let (server, requests) = fake(vec![(code, String::new())]);
-            timeout(HOUR, follow(&server, |_| async {})).await.unwrap_err();
+            timeout(HOUR, follow(&server, |_, _| async {})).await.unwrap_err();
             assert_eq!(requests.lock().len(), 20);
         }
     }
@@ -119,7 +122,7 @@ mod tests {
         let away = || (503, String::new());
         let (server, _) = fake(vec![listing(&["a"]), away(), listing(&["a"]), listing(&["b"]), away()]);
         let ended = Arc::new(Mutex::new(Vec::new()));
-        let start = |task: Task| {
+        let start = |task: Task, _| {
             let running = Running(task.request, Instant::now(), ended.clone());
             async move {
                 let _running = running;

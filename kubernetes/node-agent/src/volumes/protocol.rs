@@ -24,6 +24,8 @@ use serde::{Deserialize, Serialize};
 pub const PREFIX: &str = "/rudder/volumes/v1/";
 /// The longest time for which a server holds a poll. It is below the API server's timeout for requests.
 pub const POLL_TIME: Duration = Duration::from_secs(45);
+/// How the tag begins that the snapshots of one capture of several volumes have in common.
+pub const MOMENT_TAG: &str = "moment=";
 pub const REPEAT_DELAY: Duration = Duration::from_secs(30);
 
 /// While a PersistentVolume has this annotation, no kubelet sets it up for a pod that has not started yet. The value
@@ -105,7 +107,8 @@ pub struct Task {
     pub claim: String,
     /// `None` only for [`Action::Discard`].
     pub repository: Option<Repository>,
-    /// An opaque token. A node never carries out two restores of a volume with the same one.
+    /// An opaque token. A node never carries out two restores of a volume with the same one. Backups in one list
+    /// that have the same one, and are not final, are captured at one moment.
     pub request: String,
     pub action: Action,
     /// Whether only the schedule asks for it. Such backups take turns, and hold up no other task.

@@ -8,9 +8,13 @@ use std::{
 };
 
 use anyhow::Context as _;
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, WeakShared, try_join_all},
+};
 use kubelet::{LocalVolume, LocalVolumes, Protection, Unused, VolumeError};
 use parking_lot::Mutex;
-use restic::Repository;
+use restic::{Backup, Repository};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::sleep,
@@ -18,7 +22,7 @@ use tokio::{
 use tracing::{debug, info, warn};
 
 use super::{
-    protocol::{Action, Consistency, Existing, Outcome, REPEAT_DELAY, Report, Task},
+    protocol::{Action, Consistency, Existing, MOMENT_TAG, Outcome, REPEAT_DELAY, Report, Task},
     server::Server,
     worker,
 };
@@ -33,7 +37,12 @@ pub struct Runner {
     server: Server,
     volumes: LocalVolumes,
     lanes: Lanes,
+    /// The backups that are under way, by their request.
+    sets: Mutex<HashMap<String, WeakShared<BoxFuture<'static, Outcomes>>>>,
 }
+
+/// By the volume's name.
+type Outcomes = HashMap<String, Outcome>;
 
 /// Limits the number of workers. Each parent directory has its own limits, so a disk that hangs holds up no other.
 #[derive(Default)]
@@ -93,20 +102,36 @@ fn uploaded(error: &anyhow::Error) -> Outcome {
     Outcome::Uploaded { error: describe(error), has_stalled }
 }
 
+fn failed(error: &anyhow::Error) -> Outcome {
+    Outcome::Failed { error: describe(error) }
+}
+
+async fn finish(backup: Backup, protection: Protection) -> anyhow::Result<Outcome> {
+    let snapshot = backup.finish().await?;
+    let time = snapshot.time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs().try_into()?;
+    let consistency = match protection {
+        Protection::Unused => Consistency::Unused,
+        Protection::Frozen => Consistency::Frozen,
+        Protection::Hooks => Consistency::Hooks,
+        _ => Consistency::None,
+    };
+    Ok(Outcome::BackedUp { snapshot: snapshot.id.to_string(), time, bytes: snapshot.bytes, consistency })
+}
+
 impl Runner {
     pub fn new(server: Server, volumes: LocalVolumes) -> Self {
-        Self { server, volumes, lanes: Lanes::default() }
+        Self { server, volumes, lanes: Lanes::default(), sets: Mutex::default() }
     }
 
     /// Runs until the future is dropped, which happens when the server has recorded the report.
-    pub async fn run(self: Arc<Self>, task: Task) {
+    pub async fn run(self: Arc<Self>, task: Task, set: Vec<Task>) {
         // The volume's hold annotation goes together with the task.
         let _wake = matches!(task.action, Action::Restore { .. }).then(|| WakePods(self.volumes.clone()));
         let (volume, claim, mut last) = (&task.volume, format!("{}/{}", task.namespace, task.claim), None);
         loop {
             let mut unused = None;
-            let outcome = self.carry_out(&task, &mut unused).await;
-            let outcome = outcome.unwrap_or_else(|error| Outcome::Failed { error: describe(&error) });
+            let outcome = self.carry_out(&task, &set, &mut unused).await;
+            let outcome = outcome.unwrap_or_else(|error| failed(&error));
             match &outcome {
                 _ if last.as_ref() == Some(&outcome) => {}
                 Outcome::Failed { error } | Outcome::Uploaded { error, .. } => {
@@ -128,15 +153,19 @@ impl Runner {
     }
 
     /// A final backup leaves its hold on the volume in `unused`.
-    async fn carry_out(&self, task: &Task, unused: &mut Option<Unused>) -> anyhow::Result<Outcome> {
+    async fn carry_out(
+        self: &Arc<Self>,
+        task: &Task,
+        set: &[Task],
+        unused: &mut Option<Unused>,
+    ) -> anyhow::Result<Outcome> {
         let volume = self.volumes.volume(&task.volume, &task.directory).await?;
         match &task.action {
-            Action::Backup { is_final } => {
-                if *is_final {
-                    *unused = Some(volume.unused().await?);
-                    volume.mark_as_source().await;
-                }
-                self.back_up(task, &volume, *is_final).await
+            Action::Backup { is_final: false } => Ok(self.back_up_in_set(task, set).await),
+            Action::Backup { is_final: true } => {
+                *unused = Some(volume.unused().await?);
+                volume.mark_as_source().await;
+                Ok(self.back_up_alone(task, true).await)
             }
             Action::Restore { snapshot, existing } => {
                 let outcome = self.restore(task, &volume, snapshot, *existing).await?;
@@ -156,32 +185,94 @@ impl Runner {
         Ok(Repository::new(&worker::command(), Arc::new(files), repository.key.clone()))
     }
 
-    async fn back_up(&self, task: &Task, volume: &LocalVolume, is_unused: bool) -> anyhow::Result<Outcome> {
-        let _turn = self.lanes.turn(volume.root(), task.is_scheduled.then_some(task.namespace.as_str())).await?;
-        volume.check_exists().await?;
-        let tags = [("namespace", &*task.namespace), ("claim", &*task.claim), ("node", volume.node())];
-        let tags = tags.map(|(name, value)| format!("{name}={value}"));
-        // The staged files have no names, so they need no directory of their own, and go with the worker.
-        let mut backup = self.repository(task)?.begin_backup(&volume.directory(), volume.root(), &tags).await?;
+    /// Backs up the volumes of `set` together. The first of their tasks begins the work, and the last one cancels it.
+    async fn back_up_in_set(self: &Arc<Self>, task: &Task, set: &[Task]) -> Outcome {
+        let shared = {
+            let mut sets = self.sets.lock();
+            sets.retain(|_, work| work.upgrade().is_some());
+            sets.get(&task.request).and_then(WeakShared::upgrade).unwrap_or_else(|| {
+                let (runner, mut set) = (self.clone(), set.to_vec());
+                set.retain(|other| other.action == task.action);
+                let work = async move { runner.back_up(&set, false).await }.boxed().shared();
+                sets.extend(work.downgrade().map(|weak| (task.request.clone(), weak)));
+                work
+            })
+        };
+        match shared.await.remove(&task.volume) {
+            Some(outcome) => outcome,
+            // It was listed after the others had begun.
+            None => self.back_up_alone(task, false).await,
+        }
+    }
+
+    async fn back_up_alone(&self, task: &Task, is_unused: bool) -> Outcome {
+        let outcomes = self.back_up(std::slice::from_ref(task), is_unused).await;
+        outcomes.into_values().next().expect("each task has an outcome")
+    }
+
+    /// A volume whose first pass fails does not keep the others from their copies.
+    async fn back_up(&self, tasks: &[Task], is_unused: bool) -> Outcomes {
+        let (mut outcomes, mut volumes, mut backups) = (Outcomes::new(), Vec::new(), Vec::new());
+        // The tag comes from here and not from the request, which may be carried out again for some of the volumes.
+        let moment = (tasks.len() > 1).then(|| format!("{MOMENT_TAG}{:016x}", rand::random::<u64>()));
+        let mut turn = None;
+        for task in tasks {
+            match self.first_pass(task, moment.as_deref(), &mut turn).await {
+                Ok((volume, backup)) => {
+                    volumes.push(volume);
+                    backups.push((task.volume.clone(), backup));
+                }
+                Err(error) => drop(outcomes.insert(task.volume.clone(), failed(&error))),
+            }
+        }
+        let volumes: Vec<&LocalVolume> = volumes.iter().collect();
+        let Some((first, others)) = volumes.split_first() else { return outcomes };
         let protection = if is_unused {
-            Protection::Unused
+            Ok(Protection::Unused)
         } else {
             // The pause keeps the limit itself, and its error names the cure.
-            match volume.paused(|limit| backup.capture(2 * limit)).await {
-                Ok((_, Some(Err(error)))) => return Ok(uploaded(&error.into())),
-                Ok((protection, _)) => protection,
-                Err(error) => return Ok(uploaded(&error.into())),
+            let all = backups.iter_mut();
+            let capture = |limit: Duration| {
+                let mut captures = Vec::new();
+                for (_, backup) in all {
+                    captures.push(backup.capture(2 * limit));
+                }
+                try_join_all(captures)
+            };
+            match first.paused_with(others, capture).await {
+                Ok((_, Some(Err(error)))) => Err(uploaded(&error.into())),
+                Ok((protection, _)) => Ok(protection),
+                Err(error) => Err(uploaded(&error.into())),
             }
         };
-        let snapshot = backup.finish().await?;
-        let time = snapshot.time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs().try_into()?;
-        let consistency = match protection {
-            Protection::Unused => Consistency::Unused,
-            Protection::Frozen => Consistency::Frozen,
-            Protection::Hooks => Consistency::Hooks,
-            _ => Consistency::None,
-        };
-        Ok(Outcome::BackedUp { snapshot: snapshot.id.to_string(), time, bytes: snapshot.bytes, consistency })
+        for (volume, backup) in backups {
+            let outcome = match &protection {
+                Ok(protection) => finish(backup, *protection).await.unwrap_or_else(|error| failed(&error)),
+                Err(outcome) => outcome.clone(),
+            };
+            outcomes.insert(volume, outcome);
+        }
+        outcomes
+    }
+
+    /// Volumes that are captured together share one `turn`, since each waits for the others.
+    async fn first_pass(
+        &self,
+        task: &Task,
+        moment: Option<&str>,
+        turn: &mut Option<Vec<OwnedSemaphorePermit>>,
+    ) -> anyhow::Result<(LocalVolume, Backup)> {
+        let volume = self.volumes.volume(&task.volume, &task.directory).await?;
+        if turn.is_none() {
+            *turn = Some(self.lanes.turn(volume.root(), task.is_scheduled.then_some(task.namespace.as_str())).await?);
+        }
+        volume.check_exists().await?;
+        let tags = [("namespace", &*task.namespace), ("claim", &*task.claim), ("node", volume.node())];
+        let mut tags = tags.map(|(name, value)| format!("{name}={value}")).to_vec();
+        tags.extend(moment.map(str::to_owned));
+        // The staged files have no names, so they need no directory of their own, and go with the worker.
+        let backup = self.repository(task)?.begin_backup(&volume.directory(), volume.root(), &tags).await?;
+        Ok((volume, backup))
     }
 
     async fn restore(
@@ -212,8 +303,6 @@ impl Runner {
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt as _;
-
     use super::*;
 
     #[test]

@@ -31,6 +31,8 @@ mod upgrade;
 #[cfg(feature = "embedded-store")]
 mod volume_backups;
 #[cfg(feature = "embedded-store")]
+mod volume_sets;
+#[cfg(feature = "embedded-store")]
 mod volumes;
 mod why;
 
@@ -64,6 +66,7 @@ fn main() -> ExitCode {
             backups::a_restore_keeps_volumes_and_undelete_follows_it,
             backups::a_lost_cluster_returns_from_s3_and_its_worker_follows,
             backups::replacement::only_a_replacement_stops_the_former_server,
+            volume_sets::the_claims_of_one_pod_are_copied_and_restored_together,
             membership::a_lost_majority_is_recovered,
             membership::servers_share_an_external_store,
             identity::copies_and_removed_servers_leave_the_cluster_alone,

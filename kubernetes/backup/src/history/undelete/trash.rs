@@ -114,7 +114,9 @@ async fn restore_copy(client: &Client, past: &Past, stored: &Object) -> anyhow::
     let copies = Copies::open(&past.source)?;
     // The servers restore from their own target, which the command need not be given, and which `--from` need not be.
     let copy = if copies.has_target() && past.source.from.is_empty() {
-        choice::choose(&copies.of(stored.name()).await?, recorded_copy(stored), i64::MAX)
+        let partners = state::edit(&mut stored.clone(), |volume| volume.partners().cloned().collect::<Vec<_>>());
+        let shared = copies.together(stored.name(), &partners.unwrap_or_default(), i64::MAX).await?;
+        shared.or(choice::choose(&copies.of(stored.name()).await?, recorded_copy(stored), i64::MAX))
     } else {
         recorded_copy(stored)
     };

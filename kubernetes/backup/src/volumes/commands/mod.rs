@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     placement::Cluster,
+    sets,
     state::{Volume, token},
 };
 
@@ -30,11 +31,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 pub enum Command {
     /// Shows each claim's node, its last copy, and what is under way.
     List(list::Options),
-    /// Copies a claim's data to the backups now, and waits for that.
+    /// Copies a claim's data to the backups now, with the other claims of its pods, and waits for that.
     Backup(BackupOptions),
     /// Replaces a claim's data with a copy from the backups.
     ///
-    /// Its pods are evicted, and the present data goes to the trash.
+    /// The claims that were copied with it go back to the same moment. The pods are evicted, and the present data goes
+    /// to the trash.
     Restore(restore::Options),
     /// Moves claims with their data to another node.
     ///
@@ -79,22 +81,39 @@ async fn back_up(options: &BackupOptions) -> anyhow::Result<()> {
     let client = connect(&options.scope.data)?;
     let found = find(&client, &options.scope.namespace, &options.claim).await?;
     ensure!(found.has_directory, "no pod has used the claim {} yet, so it has no data", found.claim);
-    read_cluster(&client, &found.namespace).await?.working_node(&found.home.node)?;
+    let cluster = read_cluster(&client, &found.namespace).await?;
+    cluster.working_node(&found.home.node)?;
+    let members = sets::members(&found, &cluster);
     let asked = update(&client, &found.name, |volume| {
         ensure_idle(volume)?;
-        volume.request_backup(token(), false, schema::time::now().unix_timestamp());
+        sets::request(volume, &members, token(), false, schema::time::now().unix_timestamp());
         volume.backups.error = None;
         Ok(())
     })
     .await?;
-    let _step = Step::begin(&format!("Copying {} on node {}", asked.claim, asked.home.node));
+    await_copy(&client, &asked, &asked).await?;
+    for partner in members.iter().filter(|member| member.name != asked.name) {
+        await_copy(&client, partner, &asked).await?;
+    }
+    Ok(())
+}
+
+/// Waits until a volume, given as it was before, has answered the request that `asked` has got.
+async fn await_copy(client: &Client, before: &Volume, asked: &Volume) -> anyhow::Result<()> {
+    let _step = Step::begin(&format!("Copying {} on node {}", before.claim, before.home.node));
     loop {
-        let volume = poll(&client, &asked.name).await?;
+        let volume = poll(client, &before.name).await?;
         ensure!(volume.is_bound, "the claim {} was deleted", volume.claim);
-        if let Some(error) = volume.backups.error {
+        let is_due = volume.backups.request == asked.backups.request;
+        if let Some(error) = volume.backups.error.filter(|_| !is_due) {
             bail!("{} was not copied: {error}", volume.claim);
         }
-        let is_answered = volume.backups.request != asked.backups.request && volume.backups.last != asked.backups.last;
+        let is_answered = !is_due && volume.backups.last != before.backups.last;
+        ensure!(
+            is_answered || volume.name == asked.name || volume.backups.request.is_some(),
+            "{} has left the backup, as for a move",
+            volume.claim
+        );
         if let Some(last) = volume.backups.last.filter(|_| is_answered) {
             let (id, size) = (short_id(&last.snapshot), list::size(last.bytes));
             println!("{} is copied: snapshot {id}, {size}, consistency: {}", volume.claim, last.consistency.as_str());

@@ -33,6 +33,10 @@ pub struct Options {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
 
+    /// Restores only this claim, and not those that share a pod with it.
+    #[arg(long)]
+    alone: bool,
+
     /// Does not ask for confirmation.
     #[arg(long, short)]
     yes: bool,
@@ -47,43 +51,65 @@ pub struct Options {
 pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<()> {
     let client = connect(&options.scope.data)?;
     let found = find(&client, &options.scope.namespace, &options.claim).await?;
-    let (claim, node) = (&found.claim, options.node.as_deref().unwrap_or(&found.home.node));
-    let copy = choose(options, &found).await?;
-    let is_repeated = |transfer: &Transfer| {
-        transfer.kind == Kind::Restore && transfer.to.node == node && transfer.snapshot.as_ref() == Some(&copy.snapshot)
-    };
-    if found.transfer.as_ref().is_some_and(is_repeated) {
-        return progress::finish(&client, vec![found.clone()], "restored").await;
-    }
-    ensure_free(&found)?;
     let cluster = read_cluster(&client, &found.namespace).await?;
-    let to = if node == found.home.node {
-        cluster.working_node(node).context("--node restores the claim on another node")?;
-        found.home.clone()
-    } else {
-        for pod in cluster.users(&found) {
-            ensure_unpinned(&client, pod).await?;
-        }
-        // The claims of a lost node are restored one after the other.
-        cluster.check_target(&found, node, |other| cluster.working_node(&other.home.node).is_err())?
-    };
-    cluster.check_controllers(&found)?;
+    let partners = found.partners().filter_map(|name| cluster.volumes.get(name));
+    let partners = partners.filter(|other| !options.alone && other.is_bound && other.namespace == found.namespace);
+    let volumes: Vec<&Volume> = [&found].into_iter().chain(partners).collect();
+    let copies = choose(options, &volumes).await?;
 
-    let age = human_duration(time::now().unix_timestamp().saturating_sub(copy.time));
-    println!("The copy of {claim} is {age} old: snapshot {}.", short_id(&copy.snapshot));
-    if !options.yes {
-        confirm::ask("Its pods are stopped, and its present data goes to the trash.", stop).await?;
-    }
-    let transfer = Transfer::new(token(), Kind::Restore, to, Some(copy.snapshot.clone()));
-    let begin = |volume: &mut Volume| {
+    let (mut begun, mut transfers) = (Vec::new(), Vec::new());
+    for (volume, copy) in volumes.iter().copied().zip(copies) {
+        let node = options.node.as_deref().unwrap_or(&volume.home.node);
+        let is_repeated = |transfer: &Transfer| {
+            transfer.kind == Kind::Restore
+                && transfer.to.node == node
+                && transfer.snapshot.as_ref() == Some(&copy.snapshot)
+        };
+        if volume.transfer.as_ref().is_some_and(is_repeated) {
+            begun.push(volume.clone());
+            continue;
+        }
         ensure_free(volume)?;
-        ensure!(volume.home == found.home, "{claim} was moved meanwhile");
-        volume.set_repository(Some(copy.repository.clone()));
-        volume.begin(transfer.clone());
-        Ok(())
-    };
-    let begun = update(&client, &found.name, begin).await?;
-    progress::finish(&client, vec![begun], "restored").await
+        let to = if node == volume.home.node {
+            cluster.working_node(node).context("--node restores the claim on another node")?;
+            volume.home.clone()
+        } else {
+            for pod in cluster.users(volume) {
+                ensure_unpinned(&client, pod).await?;
+            }
+            // The other claims of a lost node are restored one after the other.
+            let follows = |other: &Volume| {
+                volumes.iter().any(|member| member.name == other.name)
+                    || cluster.working_node(&other.home.node).is_err()
+            };
+            cluster.check_target(volume, node, follows)?
+        };
+        cluster.check_controllers(volume)?;
+        let age = human_duration(time::now().unix_timestamp().saturating_sub(copy.time));
+        println!("The copy of {} is {age} old: snapshot {}.", volume.claim, short_id(&copy.snapshot));
+        transfers.push((volume, copy.repository, Transfer::new(token(), Kind::Restore, to, Some(copy.snapshot))));
+    }
+    if volumes.len() > 1 {
+        println!("These claims share a pod, and go back to one moment; --alone restores only {}.", found.claim);
+    }
+    if !options.yes && !transfers.is_empty() {
+        confirm::ask("The pods are stopped, and the present data goes to the trash.", stop).await?;
+    }
+    for (before, repository, transfer) in transfers {
+        let begin = |volume: &mut Volume| {
+            ensure_free(volume)?;
+            ensure!(volume.home == before.home, "{} was moved meanwhile", volume.claim);
+            volume.set_repository(Some(repository.clone()));
+            volume.begin(transfer.clone());
+            Ok(())
+        };
+        begun.push(update(&client, &before.name, begin).await?);
+    }
+    let finished = progress::finish(&client, begun, "restored").await;
+    if finished.is_err() && volumes.len() > 1 {
+        eprintln!("The claims may be of different moments now: repeat the command, with --to for the same copies.");
+    }
+    finished
 }
 
 /// A restore takes the place of the recovery after `rudder restore`.
@@ -91,7 +117,8 @@ fn ensure_free(volume: &Volume) -> anyhow::Result<()> {
     if volume.transfer.as_ref().is_some_and(Transfer::is_recovery) { Ok(()) } else { ensure_idle(volume) }
 }
 
-async fn choose(options: &Options, volume: &Volume) -> anyhow::Result<Chosen> {
+/// A copy for each volume, all of one moment.
+async fn choose(options: &Options, volumes: &[&Volume]) -> anyhow::Result<Vec<Chosen>> {
     let (data, storage) = (options.scope.data.clone(), options.storage.clone());
     let copies = Copies::open(&SourceOptions { data, storage, from: Vec::new(), from_server: None })?;
     let moment = match options.to {
@@ -99,6 +126,37 @@ async fn choose(options: &Options, volume: &Volume) -> anyhow::Result<Chosen> {
         Goal::Time(time) => time.unix_ms.div_euclid(1000),
         Goal::Revision(_) => bail!("--to takes a time, not a revision"),
     };
+    if let [volume] = volumes {
+        return Ok(vec![choose_alone(&copies, volume, moment).await?]);
+    }
+    // Without the target, the volumes' records show whether their last copies answer one request.
+    let is_answered = |volume: &&Volume| {
+        let backups = &volume.backups;
+        backups.set == volumes[0].backups.set && backups.request.is_none() && backups.error.is_none()
+    };
+    let recorded = volumes.iter().map(|volume| choice::recorded(volume).filter(|copy| copy.time <= moment));
+    if !copies.has_target()
+        && volumes.iter().all(is_answered)
+        && let Some(recorded) = recorded.collect()
+    {
+        return Ok(recorded);
+    }
+    let claims = volumes.iter().map(|volume| volume.claim.as_str()).collect::<Vec<_>>().join(", ");
+    let cure =
+        if copies.has_target() { "--alone restores one claim" } else { "give --backup-dir or --backup-s3, or --alone" };
+    let mut chosen = Vec::new();
+    for volume in volumes {
+        let partners: Vec<String> =
+            volumes.iter().map(|other| other.name.clone()).filter(|name| *name != volume.name).collect();
+        let copy = copies.together(&volume.name, &partners, moment).await?;
+        chosen.push(
+            copy.with_context(|| format!("{claims} share a pod, but no copies of one moment are known: {cure}"))?,
+        );
+    }
+    Ok(chosen)
+}
+
+async fn choose_alone(copies: &Copies, volume: &Volume, moment: i64) -> anyhow::Result<Chosen> {
     let claim = &volume.claim;
     if !copies.has_target() {
         let recorded = choice::recorded(volume).filter(|copy| copy.time <= moment);

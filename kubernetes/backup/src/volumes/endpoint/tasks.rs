@@ -17,6 +17,7 @@ use tokio::{
 use super::{Endpoint, Node};
 use crate::volumes::{
     repositories::Wanted,
+    sets,
     state::{Due, Volume},
 };
 
@@ -94,10 +95,22 @@ impl Endpoint {
         all.sort_by_cached_key(|(due, volume)| (due.is_scheduled, volume.backups.requested_at, volume.name.clone()));
         all.truncate(TASKS_MAX);
         let (mut tasks, mut lacks_known) = (Vec::new(), false);
+        // The requests of sets that are not complete yet.
+        let mut incomplete = Vec::new();
+        let listed: Vec<String> = all.iter().map(|(_, volume)| volume.name.clone()).collect();
         for (due, volume) in all {
+            // A partner may have got the request since the index was read.
+            let is_awaited = |partner: Volume| {
+                sets::is_awaited(&partner, &volume)
+                    || (is_due(&partner, node, &due.request) && !listed.contains(&partner.name))
+            };
+            if volume.partners().filter_map(|name| self.server.cached(name)).any(is_awaited) {
+                incomplete.push(due.request.clone());
+            }
             let needs_repository = !matches!(due.action, Action::Discard { .. });
             let repository = if needs_repository { self.prepared(node, &volume.name, &due) } else { None };
             if needs_repository && repository.is_none() {
+                incomplete.push(due.request.clone());
                 lacks_known |= poll.known.contains(&(volume.name, due.request));
                 continue;
             }
@@ -119,6 +132,10 @@ impl Endpoint {
                 is_scheduled: due.is_scheduled,
             });
         }
+        tasks.retain(|task| {
+            let is_known = || poll.known.contains(&(task.volume.clone(), task.request.clone()));
+            task.action != (Action::Backup { is_final: false }) || !incomplete.contains(&task.request) || is_known()
+        });
         Ok((tasks, lacks_known))
     }
 
@@ -184,8 +201,10 @@ impl Endpoint {
             is_only_server,
         };
         let inherited = match wanted.recorded.and_then(|id| id.parse().ok()) {
-            Some(id) if !locked.find().await?.is_some_and(|own| own.id == id) => {
-                server.repositories.inherited(name, id).await?
+            Some(id) if locked.find().await?.is_none_or(|own| own.id != id) => {
+                // A backup does not need the original's repository, so one that cannot be opened does not stop it.
+                let found = server.repositories.inherited(name, id).await;
+                if wanted.is_backup { found.unwrap_or(None) } else { found? }
             }
             _ => None,
         };

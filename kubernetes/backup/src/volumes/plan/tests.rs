@@ -513,6 +513,7 @@ fn the_last_copy_has_its_own_moment_and_stays_the_newest_under_a_wrong_clock() {
         time: schema::time::Time::from_unix_timestamp(seconds).unwrap(),
         bytes: 1,
         node: None,
+        moment: None,
     };
     for (time, expected) in [(5, 1000), (1010, 1010), (9000, 1060)] {
         let mut volume = Volume::read(&stored(VOLUMES[0])).unwrap();
@@ -575,4 +576,31 @@ fn a_target_that_the_pods_cannot_follow_to_is_refused() {
         true,
     );
     assert!(matches!(tainted, Some(Refusal::Taint { .. })));
+}
+
+#[test]
+fn the_volumes_of_one_pod_get_one_request_also_after_two_commands() {
+    let all = VOLUMES.map(|name| Arc::new(stored(name)));
+    let mut cluster = Cluster::new(&all, vec![node("a", true)]);
+    cluster.pods.push(pod("db", "a"));
+    let settle = |cluster: &mut Cluster| {
+        for name in VOLUMES.iter().cycle().take(4) {
+            let clock = Clock { now: 100, waited: Duration::ZERO };
+            let next = plan(&cluster.volumes[*name], cluster, Some(HOUR), clock, || format!("of {name}")).next;
+            cluster.volumes.insert(next.name.clone(), next);
+        }
+        VOLUMES.map(|name| cluster.volumes[name].backups.request.clone().unwrap_or_default())
+    };
+    assert_eq!(settle(&mut cluster), ["of pvc-0"; 2]);
+    for (name, token) in VOLUMES.into_iter().zip(["x", "y"]) {
+        let mut volume = cluster.volumes[name].clone();
+        sets::request(&mut volume, &sets::members(&cluster.volumes[name], &cluster), token.into(), false, 100);
+        cluster.volumes.insert(name.into(), volume);
+    }
+    assert_eq!(settle(&mut cluster), ["y"; 2]);
+
+    // A volume that is done does not take the request again from one that is not.
+    let failed = Outcome::Failed { error: "no".into() };
+    assert!(cluster.volumes.get_mut(VOLUMES[0]).unwrap().report("a", "y", &failed, 100));
+    assert_eq!(settle(&mut cluster), ["", "y"]);
 }
