@@ -272,19 +272,30 @@ fn record_stale_entries(before: Option<&ServicePort>, port: &ServicePort, update
         old.iter().any(|address| !new.contains(address))
     };
     // A flow that began before the first endpoint existed was not translated, so it is stale too.
-    let has_stale_flows =
-        |old: &ServicePort| old.serving_endpoints.is_empty() || lost(&old.serving_endpoints, &port.serving_endpoints);
-    if !port.serving_endpoints.is_empty() && before.is_none_or(has_stale_flows) {
+    let with_valid_flows = before
+        .filter(|old| !old.serving_endpoints.is_empty() && !lost(&old.serving_endpoints, &port.serving_endpoints));
+    if !port.serving_endpoints.is_empty() {
         let serving = || port.serving_endpoints.iter().copied().collect();
-        update.stale_flows.extend(port.frontends().map(|frontend| (*frontend, serving())));
+        update.stale_flows.extend(new_frontends(with_valid_flows, port).map(|frontend| (frontend, serving())));
     }
-    let has_stale_sessions = |old: &ServicePort| {
-        lost(&old.cluster_endpoints, &port.cluster_endpoints) || lost(&old.local_endpoints, &port.local_endpoints)
-    };
-    if port.affinity.is_some() && port.cluster.address.is_ipv4() && before.is_none_or(has_stale_sessions) {
+    if port.affinity.is_some() && port.cluster.address.is_ipv4() {
+        let with_valid_sessions = before.filter(|old| {
+            old.affinity.is_some()
+                && !lost(&old.cluster_endpoints, &port.cluster_endpoints)
+                && !lost(&old.local_endpoints, &port.local_endpoints)
+        });
         let usable = || port.cluster_endpoints.iter().chain(&port.local_endpoints).copied().collect();
-        update.stale_sessions.extend(port.frontends().map(|frontend| (*frontend, usable())));
+        update.stale_sessions.extend(new_frontends(with_valid_sessions, port).map(|frontend| (frontend, usable())));
     }
+}
+
+/// The frontends of a port that `old` lacks. Their entries date from a time without this Service, or from before the
+/// frontend left it, and no change of endpoints since then has cleaned them.
+fn new_frontends(old: Option<&ServicePort>, port: &ServicePort) -> impl Iterator<Item = Frontend> {
+    let is_new = move |frontend: &Frontend| {
+        old.is_none_or(|old| old.cluster != *frontend && old.external.binary_search(frontend).is_err())
+    };
+    port.frontends().copied().filter(is_new)
 }
 
 #[cfg(test)]
@@ -501,5 +512,49 @@ add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 
         let update = change(&mut applied, "web", service(sticky, &[11, 13]));
         let left: Vec<_> = update.stale_sessions.values().next().unwrap().iter().map(SocketAddr::to_string).collect();
         assert_eq!(left, ["10.1.0.11:8080", "10.1.0.13:8080"]);
+    }
+
+    #[test]
+    fn no_flow_or_session_stays_stale_after_any_changes() {
+        let (mut random, mut applied) = (StdRng::seed_from_u64(1), AppliedServices::default());
+        // The kernel's entries: a frontend and the responder. An untranslated flow has the frontend as its responder.
+        let (mut flows, mut sessions) = (BTreeSet::<(Frontend, SocketAddr)>::new(), BTreeSet::new());
+        let frontends = [("10.96.0.1", 80), ("192.168.0.1", 30080), ("192.0.2.1", 80), ("192.0.2.2", 80)]
+            .map(|(address, port)| Frontend { address: address.parse().unwrap(), protocol: Protocol::Udp, port });
+        let mut has = [false; 6];
+        for _ in 0..1000 {
+            has[random.random_range(0..has.len())] ^= true;
+            let [node_port, balancer, external_ip, affinity, first, second] = has;
+            let spec = json!({
+                "clusterIPs": ["10.96.0.1"],
+                "ports": [{"port": 80, "protocol": "UDP", "nodePort": if node_port { 30080 } else { 0 }}],
+                "externalIPs": Vec::from_iter(external_ip.then_some("192.0.2.2")),
+                "sessionAffinity": if affinity { "ClientIP" } else { "None" },
+            });
+            let ingress = Vec::from_iter(balancer.then(|| json!({"ip": "192.0.2.1"})));
+            let endpoints = [first.then_some("10.1.0.1"), second.then_some("10.1.0.2")];
+            let endpoints: Vec<Json> = endpoints.iter().flatten().map(|ip| json!({"addresses": [ip]})).collect();
+            let slice = json!({"ports": [{"name": "", "port": 8080, "protocol": "UDP"}], "endpoints": endpoints});
+            let service = json!({"spec": spec, "status": {"loadBalancer": {"ingress": ingress}}});
+            let planned = ports(&fixture(service), &[fixture(slice)], &node());
+            let (port, update) = (planned[0].clone(), change(&mut applied, "web", planned.clone()));
+            assert_eq!(port.serving_endpoints.len(), endpoints.len());
+            assert_eq!(change(&mut applied, "web", planned), Update::default(), "a repetition cleans nothing");
+
+            for (entries, stale, is_used) in
+                [(&mut flows, update.stale_flows, true), (&mut sessions, update.stale_sessions, affinity)]
+            {
+                entries.retain(|(frontend, to)| stale.get(frontend).is_none_or(|valid| valid.contains(to)));
+                if is_used && !endpoints.is_empty() {
+                    let mut served = entries.iter().filter(|(frontend, _)| port.frontends().any(|it| it == frontend));
+                    assert!(served.all(|(_, to)| port.serving_endpoints.contains(to)), "{has:?}: {entries:?}");
+                    for frontend in port.frontends() {
+                        entries.extend(port.serving_endpoints.iter().map(|to| (*frontend, *to)));
+                    }
+                }
+            }
+            let unserved = frontends.iter().filter(|frontend| port.frontends().all(|it| it != *frontend));
+            flows.extend(unserved.map(|frontend| (*frontend, SocketAddr::new(frontend.address, frontend.port))));
+        }
     }
 }

@@ -2,7 +2,7 @@ use std::{collections::BTreeSet, net::UdpSocket, time::Duration};
 
 use serde_json::json;
 
-use crate::world::{World, expect, request, serve};
+use crate::world::{World, datagram, eventually, expect, request, serve};
 
 #[test]
 fn services_are_reached_from_pods_the_node_and_outside() {
@@ -262,6 +262,34 @@ fn a_udp_flow_moves_when_its_endpoint_is_removed() {
 }
 
 #[test]
+fn a_udp_flow_follows_an_address_that_comes_and_returns() {
+    let world = World::new();
+    serve(&world.first, "first");
+    serve(&world.second, "second");
+    world.proxy();
+    let ports = json!([{"port": 80}, {"name": "udp", "port": 80, "protocol": "UDP"}]);
+    let spec = |external: &[&str]| json!({"clusterIPs": ["10.96.0.1"], "externalIPs": external, "ports": ports});
+    let socket = world.outside.run(|| UdpSocket::bind("0.0.0.0:0").unwrap());
+    socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+    let send = || socket.send_to(b"?", "192.168.7.1:80").unwrap();
+    for (endpoint, name) in [("10.1.0.2", "first"), ("10.1.0.3", "second")] {
+        world.service(spec(&[]), &[endpoint]);
+        expect(&world.outside, "192.168.7.1:80", "refused");
+        expect(&world.outside, "10.96.0.1:80", &format!("{name} 10.1.0.1"));
+        send();
+        world.service(spec(&["192.168.7.1"]), &[endpoint]);
+        eventually(|| {
+            send();
+            let answer = datagram(&socket).map_err(|error| error.to_string())?;
+            if answer.starts_with(name.as_bytes()) { Ok(()) } else { Err(format!("{name} does not answer")) }
+        });
+        // The address leaves before the endpoint does.
+        world.service(spec(&[]), &[endpoint]);
+        expect(&world.outside, "192.168.7.1:80", "refused");
+    }
+}
+
+#[test]
 fn a_table_whose_sets_have_other_types_is_replaced() {
     let world = World::new();
     serve(&world.first, "first");
@@ -299,7 +327,7 @@ fn a_new_process_takes_over_the_tables_without_breaking_or_refusing_a_connection
     world.api.put("pods", crate::world::pod("late", &["10.1.0.77"]));
     world.proxy();
     world.policies();
-    crate::world::eventually(|| {
+    eventually(|| {
         (0..20).for_each(|_| assert_eq!(request(&world.second, "10.96.0.1:80"), "first 10.1.0.3"));
         let script =
             "nft list set ip rudder-services cluster-ips | grep 0.77; nft list set ip rudder-policies pods | grep 0.77";
