@@ -7,7 +7,7 @@ use std::{
 };
 
 use api_types::{
-    ApiObject,
+    ApiObject, Cidr,
     core::{
         self, LoadBalancerIPMode, Service, ServiceAffinity, ServiceExternalTrafficPolicy, ServiceInternalTrafficPolicy,
         ServiceType,
@@ -26,6 +26,8 @@ use crate::{
 const DEFAULT_AFFINITY_SECONDS: u32 = 10800;
 /// What a rule costs, in elements. Rules are written with `nft`, which needs far more memory than netlink.
 const NFT_COST: usize = 10;
+/// A list with commas that counts if `spec.loadBalancerSourceRanges` is empty.
+const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
 /// An address, protocol and port that clients of a Service connect to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -125,10 +127,10 @@ pub fn cost(service: &Service, slices: &[Arc<EndpointSlice>]) -> usize {
     let (balancers, families) = (service.status.load_balancer.ingress.len(), objects::cluster_ips(service).count());
     let has_rules =
         spec.session_affinity == ServiceAffinity::ClientIP && objects::cluster_ips(service).any(|ip| ip.is_ipv6());
+    let ranges = source_ranges(service).map_or(0, |ranges| ranges.len()).saturating_mul(balancers.max(1));
     let of_port = |port: &core::ServicePort| {
         let frontends = 1 + usize::from(port.node_port != 0) + spec.external_ips.len() + balancers;
         let entries = families + targets.of(port).iter().map(|(_, endpoints)| endpoints.len()).sum::<usize>();
-        let ranges = spec.load_balancer_source_ranges.len().saturating_mul(balancers.max(1));
         let rules = if has_rules { entries.saturating_mul(NFT_COST) } else { 0 };
         frontends.saturating_mul(entries).saturating_add(ranges).saturating_add(rules)
     };
@@ -141,12 +143,24 @@ pub fn ports(service: &Service, slices: &[Arc<EndpointSlice>], node: &NodeInfo) 
         return Vec::new();
     }
     let (mut ports, targets) = (Vec::new(), Targets::new(slices));
+    let ranges = source_ranges(service);
     for address in objects::cluster_ips(service) {
-        ports.extend(
-            service.spec.ports.iter().filter_map(|port| service_port(service, port, address, targets.of(port), node)),
-        );
+        let plan = |port| service_port(service, port, address, targets.of(port), ranges.as_deref(), node);
+        ports.extend(service.spec.ports.iter().filter_map(plan));
     }
     ports
+}
+
+/// The clients that may use the Service's load balancer, of both families. `None` stands for all.
+fn source_ranges(service: &Service) -> Option<Vec<IpNet>> {
+    let mut ranges: Vec<Option<IpNet>> = service.spec.load_balancer_source_ranges.iter().map(Cidr::net).collect();
+    if ranges.is_empty() {
+        let list = service.annotation(SOURCE_RANGES_ANNOTATION).filter(|list| !list.trim().is_empty())?;
+        ranges.extend(list.split(',').map(|range| Cidr::from(range).net()));
+    }
+    // `0.0.0.0/0` alone is upstream's default, and that of many charts, for no restriction.
+    let is_default = matches!(ranges[..], [Some(IpNet::V4(range))] if range.prefix_len() == 0);
+    (!is_default).then(|| ranges.into_iter().flatten().collect())
 }
 
 fn service_port(
@@ -154,6 +168,7 @@ fn service_port(
     port: &core::ServicePort,
     address: IpAddr,
     targets: &[Target<'_>],
+    allowed: Option<&[IpNet]>,
     node: &NodeInfo,
 ) -> Option<ServicePort> {
     let spec = &service.spec;
@@ -181,12 +196,14 @@ fn service_port(
     external.sort_unstable();
     external.dedup();
 
-    let source_ranges = spec.load_balancer_source_ranges.iter().filter_map(|range| range.net());
-    let mut source_ranges: Vec<IpNet> = source_ranges.filter(|range| of_family(&range.addr())).collect();
-    if source_ranges.iter().any(|range| range.prefix_len() == 0) {
+    let mut source_ranges: Vec<IpNet> =
+        allowed.into_iter().flatten().copied().filter(|range| of_family(&range.addr())).collect();
+    // Unlike in kube-proxy, a family without a range is closed: no provider's firewall may stand before the node.
+    let is_open = allowed.is_none() || source_ranges.iter().any(|range| range.prefix_len() == 0);
+    if is_open {
         source_ranges.clear();
     }
-    let firewalled = if source_ranges.is_empty() { Vec::new() } else { load_balancer };
+    let firewalled = if is_open { Vec::new() } else { load_balancer };
     if node.node_port_addresses.iter().any(|address| source_ranges.iter().any(|range| range.contains(address))) {
         // If a load balancer IP is also an address of the node, the node's own connections have it as their source.
         source_ranges.extend(firewalled.iter().map(|frontend| IpNet::from(frontend.address)));
@@ -268,5 +285,36 @@ mod tests {
                 (elements(&super::ports(&service, &slices, &NodeInfo::default())).len(), cost(&service, &slices));
             assert!((cost / NFT_COST..=2 * cost).contains(&count), "{long:05b}: {count} elements for the cost {cost}");
         }
+    }
+
+    #[test]
+    fn source_ranges_of_the_field_or_the_annotation_hold_for_both_families() {
+        let allowed = |field: &[&str], annotation: &str| {
+            let service: Arc<Service> = objects::fixture(json!({
+                "metadata": {"annotations": {SOURCE_RANGES_ANNOTATION: annotation}},
+                "spec": {
+                    "clusterIPs": ["10.96.0.1", "fd00:96::1"], "ports": [{"port": 80}],
+                    "loadBalancerSourceRanges": field,
+                },
+                "status": {"loadBalancer": {"ingress": [{"ip": "198.51.100.1"}, {"ip": "2001:db8::1"}]}},
+            }));
+            let describe = |port: &ServicePort| {
+                if port.firewalled.is_empty() { "all".to_owned() } else { format!("{:?}", port.source_ranges) }
+            };
+            ports(&service, &[], &NodeInfo::default()).iter().map(describe).collect::<Vec<_>>()
+        };
+        for (list, expected) in [
+            (&[][..], ["all", "all"]),
+            (&["0.0.0.0/0"], ["all", "all"]),
+            (&["0.0.0.0/0", "::/0"], ["all", "all"]),
+            (&["0.0.0.0/0", " fd00::/8 "], ["all", "[fd00::/8]"]),
+            (&["192.0.2.0/24"], ["[192.0.2.0/24]", "[]"]),
+            (&["::/0"], ["[]", "all"]),
+            (&["office"], ["[]", "[]"]),
+        ] {
+            assert_eq!(allowed(list, " "), expected, "{list:?}");
+            assert_eq!(allowed(&[], &list.join(",")), expected, "{list:?}");
+        }
+        assert_eq!(allowed(&["192.0.2.0/24"], "0.0.0.0/0"), ["[192.0.2.0/24]", "[]"], "the field comes first");
     }
 }

@@ -153,6 +153,11 @@ fn a_source_range_of_any_length_admits_only_its_addresses() {
             allow(outside);
             expect(&world.second, &frontend, "nothing");
         }
+        allow(inside[0]);
+        expect(&world.second, &frontend, &format!("first {gateway}"));
+        // A range of only the other family.
+        allow(if balancer.contains(':') { "10.0.0.0/8" } else { "fd00::/8" });
+        expect(&world.second, &frontend, "nothing");
     }
 }
 
