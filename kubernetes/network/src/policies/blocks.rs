@@ -42,6 +42,14 @@ impl Blocks {
         Self { family, intervals }
     }
 
+    pub fn remove(&mut self, addresses: &[IpAddr]) {
+        let addresses = addresses.iter().filter(|address| Family::of(**address) == self.family);
+        let except: Vec<Interval> = addresses.map(|address| (number(*address), number(*address))).collect();
+        for interval in std::mem::take(&mut self.intervals) {
+            subtract(interval, except.clone(), &mut self.intervals);
+        }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.intervals.is_empty()
     }
@@ -109,14 +117,16 @@ mod tests {
             let mut cidr =
                 |least: u8| format!("0.0.0.{}/{}", random.random_range(0..32), random.random_range(least..=32));
             let peers = [(); 3].map(|()| peer(&json!({"cidr": cidr(26), "except": [cidr(28), cidr(29), cidr(31)]})));
-            let blocks = Blocks::new(&peers, Family::V4);
+            let mut blocks = Blocks::new(&peers, Family::V4);
+            let removed = IpAddr::from([0, 0, 0, random.random_range(0..32)]);
+            blocks.remove(&[removed, Ipv6Addr::LOCALHOST.into()]);
             assert!(blocks.intervals.iter().all(|(first, last)| first <= last));
             assert!(blocks.intervals.windows(2).all(|pair| pair[0].1 + 1 < pair[1].0), "{blocks}");
             for address in (0..70).map(|last| IpAddr::from([0, 0, 0, last])) {
                 let has = |cidr: &Cidr| cidr.net().unwrap().contains(&address);
                 let mut all = peers.iter().filter_map(|peer| peer.ip_block.as_deref());
                 let is_selected = all.any(|block| has(&block.cidr) && !block.except.iter().any(has));
-                assert_eq!(blocks.contains(address), is_selected, "{address} in {blocks}");
+                assert_eq!(blocks.contains(address), is_selected && address != removed, "{address} in {blocks}");
             }
         }
     }

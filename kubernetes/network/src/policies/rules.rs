@@ -142,9 +142,11 @@ impl PolicyRules {
             for rule in direction.rules(policy) {
                 let selectors: Vec<PodSelector> =
                     rule.peers.iter().filter_map(|peer| PodSelector::of_peer(policy, peer)).collect();
-                let ranges = Blocks::new(rule.peers, context.family);
+                let mut ranges = Blocks::new(rule.peers, context.family);
                 if direction == Direction::Egress {
                     rules.extend(dns_rules(&rule, &selectors, &ranges, context));
+                    // The rules above are all that a block allows at these addresses.
+                    ranges.remove(context.dns_servers);
                 }
                 rules.extend(translated.translate(&rule, selectors, &ranges, direction, context.family));
             }

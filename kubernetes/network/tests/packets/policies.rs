@@ -215,13 +215,14 @@ fn an_isolated_pod_reaches_dns_only_by_a_rule() {
         allow(other);
         expect_dns(&world.first, false);
     }
-    allow(json!({"to": [{"namespaceSelector": system}]}));
-    expect_dns(&world.first, true);
-    assert_eq!(
-        request(&world.first, "10.96.0.10:8080"),
-        "nothing",
-        "the address leads to no other program of the node"
-    );
+    let block = |cidr: &str| json!({"ipBlock": {"cidr": cidr}});
+    for peer in [json!({"namespaceSelector": system}), block("10.96.0.10/32"), block("10.96.0.0/16")] {
+        allow(json!({"to": [peer]}));
+        expect_dns(&world.first, true);
+        assert_eq!(request(&world.first, "10.96.0.10:8080"), "nothing", "{peer} opens another program of the node");
+        allow(json!({"to": [block("192.0.2.0/24")]}));
+        expect_dns(&world.first, false);
+    }
 }
 
 #[test]
