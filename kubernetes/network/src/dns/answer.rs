@@ -65,19 +65,22 @@ pub fn answer(cluster: &impl Cluster, zone: &Zone, name: &Name, kind: RecordType
     match resolve(cluster, zone, &labels) {
         Resolved::NxDomain => Answer::NxDomain,
         Resolved::Cname(target) => follow_cname(cluster, zone, name, kind, target),
-        Resolved::Backends(backends) if kind == RecordType::SRV => srv_records(name, zone, &labels, &backends),
-        Resolved::Backends(backends) => {
-            address_records(name, kind, zone.ttl, backends.iter().map(|backend| backend.address))
-        }
+        Resolved::Backends(backends) => backend_records(name, kind, zone, &labels, &backends),
     }
 }
 
+fn backend_records(name: &Name, kind: RecordType, zone: &Zone, labels: &[&str], backends: &[Backend]) -> Answer {
+    if kind == RecordType::SRV {
+        return srv_records(name, zone, labels, backends);
+    }
+    address_records(name, kind, zone.ttl, backends.iter().map(|backend| backend.address))
+}
+
+/// An alias stands for its target in queries of every type (RFC 1034, 3.6.2).
 fn follow_cname(cluster: &impl Cluster, zone: &Zone, name: &Name, kind: RecordType, target: Name) -> Answer {
     let mut answers = vec![Record::from_rdata(name.clone(), zone.ttl, RData::CNAME(CNAME(target.clone())))];
-    match kind {
-        RecordType::CNAME => return Answer::found(answers),
-        RecordType::A | RecordType::AAAA => {}
-        _ => return Answer::found(Vec::new()),
+    if kind == RecordType::CNAME {
+        return Answer::found(answers);
     }
     let mut target = target;
     while answers.len() <= MAX_CNAME_CHAIN && zone.domain.zone_of(&target) {
@@ -89,13 +92,13 @@ fn follow_cname(cluster: &impl Cluster, zone: &Zone, name: &Name, kind: RecordTy
                 target = next;
             }
             Resolved::Backends(backends) => {
-                let found = address_records(&target, kind, zone.ttl, backends.iter().map(|backend| backend.address));
-                let Answer::Found { answers: last, .. } = found else { return Answer::found(Vec::new()) };
+                let found = backend_records(&target, kind, zone, &labels, &backends);
+                let Answer::Found { answers: last, additionals } = found else { return Answer::found(Vec::new()) };
                 if last.is_empty() {
                     return Answer::found(Vec::new());
                 }
                 answers.extend(last);
-                return Answer::found(answers);
+                return Answer::Found { answers, additionals };
             }
             Resolved::NxDomain => return Answer::found(Vec::new()),
         }
@@ -331,6 +334,14 @@ pub mod tests {
             ("out.a.svc.cluster.local.", A, "CNAME example.org. -> example.org."),
             ("out.a.svc.cluster.local.", CNAME, "CNAME example.org."),
             ("in.a.svc.cluster.local.", A, "CNAME web.a.svc.cluster.local., A 10.96.0.1"),
+            ("out.a.svc.cluster.local.", TXT, "CNAME example.org. -> example.org."),
+            ("out.a.svc.cluster.local.", SRV, "CNAME example.org. -> example.org."),
+            (
+                "in.a.svc.cluster.local.",
+                SRV,
+                "CNAME web.a.svc.cluster.local., SRV 0 50 80 web.a.svc.cluster.local. + A 10.96.0.1, AAAA fd00::1",
+            ),
+            ("in.a.svc.cluster.local.", TXT, ""),
             ("loop.a.svc.cluster.local.", A, ""),
             ("dns-version.cluster.local.", TXT, "TXT 1.1.0"),
             ("example.org.", A, "not ours"),
