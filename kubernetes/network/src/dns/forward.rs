@@ -23,6 +23,7 @@ use super::{
     exchange,
     health::Health,
     metrics,
+    server::MAX_EDNS_SIZE,
 };
 
 /// The number of concurrent queries to the upstream resolvers, and to one stub domain. Further ones are refused.
@@ -130,6 +131,9 @@ impl Forwarder {
         upstream_query.metadata.checking_disabled = request.metadata.checking_disabled;
         upstream_query.metadata.authentic_data = request.metadata.authentic_data;
         upstream_query.edns.clone_from(&request.edns);
+        if let Some(edns) = &mut upstream_query.edns {
+            edns.set_max_payload(edns.max_payload().min(MAX_EDNS_SIZE));
+        }
         upstream_query.add_query(query.clone());
 
         let mut last = None;
