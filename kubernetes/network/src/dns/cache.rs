@@ -1,4 +1,5 @@
-//! A bounded cache of upstream DNS responses.
+//! A cache of upstream DNS responses that is bounded in bytes. It keeps them encoded: a decoded record can take twenty
+//! times its size on the wire.
 
 use std::{
     collections::HashMap,
@@ -12,8 +13,12 @@ use hickory_proto::{
 
 use super::metrics::CacheEntry;
 
-/// The number of responses in each of the two generations.
-const GENERATION_SIZE: usize = 5000;
+/// The size of each of the two generations.
+const GENERATION_BYTES: usize = 4 << 20;
+/// What an entry takes besides its response: its key, and its share of the table.
+const ENTRY_OVERHEAD_BYTES: usize = 640;
+/// Larger responses are not cached, so that a few of them cannot evict all others.
+const MAX_RESPONSE_BYTES: usize = 16 << 10;
 /// Longer TTLs are reduced to this many seconds.
 const MAX_TTL: u32 = 30;
 
@@ -42,13 +47,20 @@ impl Dnssec {
 pub struct ResponseCache {
     young: HashMap<CacheKey, Entry>,
     old: HashMap<CacheKey, Entry>,
+    young_bytes: usize,
 }
 
 struct Entry {
-    response: Message,
+    response: Box<[u8]>,
     since: Instant,
     until: Instant,
     counted: CacheEntry,
+}
+
+impl Entry {
+    fn bytes(&self) -> usize {
+        self.response.len() + ENTRY_OVERHEAD_BYTES
+    }
 }
 
 fn cache_key(query: &Query, dnssec: Dnssec) -> CacheKey {
@@ -59,12 +71,12 @@ impl ResponseCache {
     /// Returns the cached response, with its TTLs reduced by its age.
     pub fn get(&mut self, query: &Query, dnssec: Dnssec, now: Instant) -> Option<Message> {
         let cache_key = cache_key(query, dnssec);
-        if let Some(entry) = self.old.remove(&cache_key) {
+        if let Some(entry) = self.old.remove(&cache_key).filter(|entry| entry.until > now) {
             self.insert_young(cache_key.clone(), entry);
         }
         let entry = self.young.get(&cache_key).filter(|entry| entry.until > now)?;
+        let mut response = Message::from_vec(&entry.response).ok()?;
         entry.counted.hit();
-        let mut response = entry.response.clone();
         let age = u32::try_from(now.duration_since(entry.since).as_secs()).unwrap_or(u32::MAX);
         records(&mut response).for_each(|record| record.ttl = record.ttl.saturating_sub(age));
         Some(response)
@@ -73,19 +85,28 @@ impl ResponseCache {
     pub fn insert(&mut self, query: &Query, dnssec: Dnssec, response: &mut Message, now: Instant) {
         records(response).for_each(|record| record.ttl = record.ttl.min(MAX_TTL));
         let seconds = cache_ttl(response);
-        if seconds > 0 {
+        if seconds > 0
+            && let Ok(encoded) = response.to_vec()
+            && encoded.len() <= MAX_RESPONSE_BYTES
+        {
             let until = now + Duration::from_secs(seconds.into());
             let counted = CacheEntry::new(response.answers.is_empty());
-            let entry = Entry { response: response.clone(), since: now, until, counted };
-            self.insert_young(cache_key(query, dnssec), entry);
+            let entry = Entry { response: encoded.as_slice().into(), since: now, until, counted };
+            let cache_key = cache_key(query, dnssec);
+            self.old.remove(&cache_key);
+            self.insert_young(cache_key, entry);
         }
     }
 
     fn insert_young(&mut self, cache_key: CacheKey, entry: Entry) {
-        if self.young.len() >= GENERATION_SIZE {
+        if self.young_bytes + entry.bytes() > GENERATION_BYTES {
             self.old = std::mem::take(&mut self.young);
+            self.young_bytes = 0;
         }
-        self.young.insert(cache_key, entry);
+        self.young_bytes += entry.bytes();
+        if let Some(replaced) = self.young.insert(cache_key, entry) {
+            self.young_bytes -= replaced.bytes();
+        }
     }
 }
 
@@ -112,7 +133,7 @@ fn cache_ttl(response: &Message) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use hickory_proto::op::OpCode;
+    use hickory_proto::{op::OpCode, rr::rdata::TXT};
 
     use super::*;
 
@@ -146,5 +167,26 @@ mod tests {
         message.metadata.response_code = ResponseCode::ServFail;
         cache.insert(&query, Dnssec { records_wanted: true, ..Dnssec::default() }, &mut message, now);
         assert!(cache.get(&query, Dnssec { records_wanted: true, ..Dnssec::default() }, now).is_none());
+    }
+
+    #[test]
+    fn responses_of_any_size_stay_within_the_budget_and_an_entry_in_use_stays() {
+        let (mut cache, now) = (ResponseCache::default(), Instant::now());
+        let (used, mut message) = response(20);
+        cache.insert(&used, Dnssec::default(), &mut message, now);
+        for number in 0..3000 {
+            let name = Name::from_ascii(format!("n{}.example.", number % 2500)).unwrap();
+            let strings = [1, 60, 60, 200][number % 4];
+            let text = RData::TXT(TXT::new(vec!["x".repeat(250); strings]));
+            let mut message = Message::response(1, OpCode::Query);
+            message.add_answer(Record::from_rdata(name.clone(), 20, text));
+            let query = Query::query(name, RecordType::TXT);
+            cache.insert(&query, Dnssec::default(), &mut message, now);
+            let cached = cache.get(&query, Dnssec::default(), now).map(|cached| cached.answers);
+            assert_eq!(cached, (strings < 200).then_some(message.answers));
+            assert!(cache.get(&used, Dnssec::default(), now).is_some());
+            let [young, old] = [&cache.young, &cache.old].map(|map| map.values().map(Entry::bytes).sum::<usize>());
+            assert!(young == cache.young_bytes && young.max(old) <= GENERATION_BYTES, "{young} and {old} bytes");
+        }
     }
 }

@@ -153,10 +153,12 @@ impl Forwarder {
                 };
                 health.responded(*resolver);
                 // Another resolver may know what this one refuses or fails to find.
-                let code = last.insert(response).metadata.response_code;
-                if !matches!(code, ResponseCode::ServFail | ResponseCode::Refused) {
+                let response = last.insert(response);
+                if !matches!(response.metadata.response_code, ResponseCode::ServFail | ResponseCode::Refused) {
                     return;
                 }
+                // Of a failure only the code is kept during the next attempt, since its records may take megabytes.
+                *response = Message::error_msg(response.metadata.id, OpCode::Query, response.metadata.response_code);
             }
         };
         let _ = timeout(TOTAL_TIMEOUT, attempts).await;

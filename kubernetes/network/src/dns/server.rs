@@ -30,6 +30,8 @@ use super::{
 /// The maximum size of a UDP response without EDNS, and with it.
 pub const MAX_UDP_SIZE: u16 = 512;
 pub const MAX_EDNS_SIZE: u16 = 4096;
+/// A larger query is invalid. One with the longest name, a cookie and padding has less than half of this.
+const MAX_QUERY_SIZE: usize = 1232;
 const MAX_CONNECTIONS: usize = 1000;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of queries that may wait for the thread that builds large answers. Further ones are dropped.
@@ -77,7 +79,7 @@ impl<C: Cluster + Send + Sync + 'static> Server<C> {
     }
 
     pub async fn serve_udp(self: Arc<Self>, socket: Arc<UdpSocket>) {
-        let (mut buffer, mut response) = (vec![0; 65535], Vec::new());
+        let (mut buffer, mut response) = (vec![0; MAX_QUERY_SIZE + 1], Vec::new());
         loop {
             let (length, client) = match socket.recv_from(&mut buffer).await {
                 Ok(received) => received,
@@ -103,7 +105,8 @@ impl<C: Cluster + Send + Sync + 'static> Server<C> {
                     tokio::spawn(async move {
                         if let Some(response) = server.complete(progress, false).await {
                             received.answered(&response);
-                            let _ = socket.send_to(&response, client).await;
+                            // Nothing would bound the tasks that wait for room in the socket.
+                            let _ = socket.try_send_to(&response, client);
                         }
                     });
                 }
@@ -134,6 +137,9 @@ impl<C: Cluster + Send + Sync + 'static> Server<C> {
 
     async fn serve_connection(self: &Arc<Self>, mut stream: TcpStream, client: SocketAddr) {
         while let Ok(Ok(length)) = timeout(IDLE_TIMEOUT, stream.read_u16()).await {
+            if usize::from(length) > MAX_QUERY_SIZE {
+                return;
+            }
             let mut request = vec![0; length.into()];
             if !matches!(timeout(IDLE_TIMEOUT, stream.read_exact(&mut request)).await, Ok(Ok(_))) {
                 return;
@@ -151,10 +157,10 @@ impl<C: Cluster + Send + Sync + 'static> Server<C> {
 
     /// Responds at once to a query that is cheap and needs no upstream resolver.
     pub fn begin(&self, bytes: &[u8], is_tcp: bool) -> Progress {
-        let request = match Message::from_vec(bytes) {
-            Ok(request) => request,
+        let mut request = match (bytes.len() <= MAX_QUERY_SIZE).then(|| Message::from_vec(bytes)) {
+            Some(Ok(request)) => request,
             // If the header is that of a query, its ID is enough for a FORMERR response.
-            Err(_) => match bytes {
+            _ => match bytes {
                 [high, low, flags, ..] if bytes.len() >= 12 && flags & 0x80 == 0 => {
                     let id = u16::from_be_bytes([*high, *low]);
                     return Progress::Response(encode_truncated(
@@ -168,6 +174,8 @@ impl<C: Cluster + Send + Sync + 'static> Server<C> {
         if request.metadata.message_type == MessageType::Response {
             return Progress::Ignored;
         }
+        // A query may wait for seconds, and nothing reads its records.
+        (request.answers, request.authorities, request.additionals) = Default::default();
         if request
             .queries
             .first()

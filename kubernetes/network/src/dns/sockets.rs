@@ -22,6 +22,8 @@ use super::{
 use crate::Error;
 
 const BACKLOG: i32 = 1024;
+/// For each direction of a connection. The kernel would let a client that does not read fill megabytes.
+const TCP_BUFFER_BYTES: usize = 16 << 10;
 
 /// Bound sockets. Queries wait in them until they are served.
 pub struct Sockets(Vec<(UdpSocket, TcpListener)>);
@@ -94,6 +96,8 @@ fn listen(at: SocketAddr, is_shared: bool) -> Result<(UdpSocket, TcpListener), E
     };
     let both = || {
         let (udp, tcp) = (bind(Type::DGRAM)?, bind(Type::STREAM)?);
+        tcp.set_send_buffer_size(TCP_BUFFER_BYTES)?;
+        tcp.set_recv_buffer_size(TCP_BUFFER_BYTES)?;
         tcp.listen(BACKLOG)?;
         Ok((UdpSocket::from_std(udp.into())?, TcpListener::from_std(tcp.into())?))
     };

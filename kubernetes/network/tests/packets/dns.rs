@@ -1,4 +1,9 @@
-use std::{net::UdpSocket, thread, time::Duration};
+use std::{
+    io::{ErrorKind, Read as _, Write as _},
+    net::{TcpStream, UdpSocket},
+    thread,
+    time::Duration,
+};
 
 use hickory_proto::{
     op::{Edns, Message, Query, ResponseCode},
@@ -157,6 +162,24 @@ fn a_response_keeps_to_the_clients_size() {
         assert!(length <= most, "{length} bytes for {size:?}");
         assert_eq!((response.metadata.truncation, response.answers.len() < 100), (truncated, truncated), "{size:?}");
     }
+}
+
+#[test]
+fn an_oversized_query_is_refused() {
+    let world = World::new();
+    world.dns();
+    let mut query = query("dns-version.cluster.local.", RecordType::TXT, None);
+    query_until_answered(&world.first, &query);
+    let socket = client(&world.first, Duration::from_secs(60));
+    for (size, code) in [(1232, ResponseCode::NoError), (1233, ResponseCode::FormErr), (1400, ResponseCode::FormErr)] {
+        query.resize(size, 0);
+        socket.send(&query).unwrap();
+        assert_eq!(receive(&socket).unwrap().0.metadata.response_code, code, "{size}");
+    }
+    let mut stream = world.first.run(|| TcpStream::connect("10.96.0.10:53").unwrap());
+    stream.write_all(&[&1400_u16.to_be_bytes()[..], &query].concat()).unwrap();
+    let end = stream.read_exact(&mut [0]).unwrap_err().kind();
+    assert!(matches!(end, ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset), "{end}");
 }
 
 #[test]
