@@ -3,10 +3,14 @@
 //!
 //! Each start of the main process starts a new server. That one waits until it has all objects, binds the same ports
 //! with `SO_REUSEPORT`, and only then ends its predecessor, which it finds as the holder of a lock file.
+//!
+//! With [`serve_confined`] the server gives up its privileges after that, and before it reads a query. Its sockets
+//! still belong to root, so a successor of any release can share the ports, and no other user can.
 
 use std::{
     fs::File,
     io,
+    net::SocketAddr,
     os::{
         fd::AsRawFd,
         unix::fs::{MetadataExt, OpenOptionsExt},
@@ -18,12 +22,13 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::AsyncRead,
+    sync::oneshot,
     time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
-pub use super::mirror::feed;
 use super::{Options, PodNames, cluster::Cluster, mirror::Mirror, new_server, sockets::Sockets};
+pub use super::{host::Host, mirror::feed};
 use crate::Error;
 
 /// How long queries wait in the sockets for the first objects, if no predecessor answers them. Resolvers wait 5 s.
@@ -36,6 +41,8 @@ const SUCCESSOR_WAIT: Duration = Duration::from_millis(500);
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// A lock that is released wakes nobody who waits asynchronously, so it is polled.
 const LOCK_POLL: Duration = Duration::from_millis(100);
+/// The same during a handover, while queries wait in the new sockets.
+const HANDOVER_POLL: Duration = Duration::from_millis(5);
 
 /// Serves DNS from the objects in `pipe` until `stop`, which SIGTERM must cancel. The address stays in the kernel.
 pub async fn serve(
@@ -43,6 +50,36 @@ pub async fn serve(
     pipe: impl AsyncRead + Send + Unpin + 'static,
     path: &Path,
     stop: CancellationToken,
+) -> Result<(), Error> {
+    let (mut host, (sender, redirected)) = (Host::new(&options.addresses).await?, oneshot::channel());
+    let report = |addresses| {
+        let _ = sender.send(addresses);
+        Ok(())
+    };
+    let redirected = async {
+        match redirected.await {
+            Ok(addresses) => addresses,
+            Err(_) => std::future::pending().await,
+        }
+    };
+    let maintain = stop.run_until_cancelled(host.maintain(redirected));
+    let mut serve = std::pin::pin!(serve_confined(options, pipe, path, stop.clone(), report));
+    tokio::select! {
+        result = &mut serve => result,
+        _ = maintain => serve.await,
+    }
+}
+
+/// Like [`serve`], but it leaves the kernel's state to a [`Host`] in another process, which must exist first.
+///
+/// `confine` gets the addresses for [`Host::maintain`]. It is called before the first query is read, and nothing after
+/// it needs a privilege.
+pub async fn serve_confined(
+    options: Options,
+    pipe: impl AsyncRead + Send + Unpin + 'static,
+    path: &Path,
+    stop: CancellationToken,
+    confine: impl FnOnce(Vec<SocketAddr>) -> io::Result<()>,
 ) -> Result<(), Error> {
     if options.pods == PodNames::Verified {
         return Err(Error::Option("a detached DNS server cannot verify the names of pods".into()));
@@ -59,26 +96,24 @@ pub async fn serve(
         let _ = timeout(LOCK_POLL, mirror.synced()).await;
     }
 
-    let (mut host, sockets) = Sockets::bind(&options, true).await?;
+    let (sockets, redirected) = Sockets::bind(&options, true)?;
     let _ = timeout(FIRST_SYNC, mirror.synced()).await;
     // The feeder may have left because DNS was disabled, and `kill` does not find a server that has no lock yet.
     if following.is_finished() {
         return Ok(());
     }
+    // Only root can signal a predecessor that runs as root.
+    lock.take(Signal::TERM).await.map_err(failed)?;
+    server.read_resolvers();
+    confine(redirected).map_err(|error| Error::Option(format!("cannot give up privileges: {error}")))?;
     let serving = sockets.serve(&server);
-    let take_over = async {
-        lock.take(Signal::TERM).await.map_err(failed)?;
-        stop.cancelled().await;
-        Ok::<_, Error>(())
-    };
-    tokio::select! {
-        result = take_over => result?,
-        () = host.maintain() => {}
-    }
+    stop.cancelled().await;
     let _draining = serving.drain().await;
-    drop(lock);
+    // The file stays open, because only root can open it.
+    lock.control(libc::F_SETLK, libc::F_UNLCK).map_err(failed)?;
+    // A lock that is taken sends no event.
     sleep(SUCCESSOR_WAIT).await;
-    if Lock::open(path).and_then(|lock| lock.holder()).map_err(failed)?.is_some() {
+    if lock.holder().map_err(failed)?.is_some() {
         sleep(DRAIN).await;
     }
     Ok(())
@@ -107,10 +142,10 @@ impl Lock {
         Ok(Self { file: options.open(path)?, byte: std::fs::metadata("/proc/thread-self/ns/net")?.ino() })
     }
 
-    fn control(&self, command: libc::c_int) -> io::Result<libc::flock> {
+    fn control(&self, command: libc::c_int, kind: libc::c_int) -> io::Result<libc::flock> {
         // SAFETY: all zeroes are a valid `flock`.
         let mut lock: libc::flock = unsafe { std::mem::zeroed() };
-        (lock.l_type, lock.l_start, lock.l_len) = (libc::F_WRLCK as _, self.byte as _, 1);
+        (lock.l_type, lock.l_start, lock.l_len) = (kind as _, self.byte as _, 1);
         // SAFETY: the file is open, and the pointer is to a `flock`.
         match unsafe { libc::fcntl(self.file.as_raw_fd(), command, &raw mut lock) } {
             0 => Ok(lock),
@@ -119,7 +154,7 @@ impl Lock {
     }
 
     fn holder(&self) -> io::Result<Option<libc::pid_t>> {
-        let lock = self.control(libc::F_GETLK)?;
+        let lock = self.control(libc::F_GETLK, libc::F_WRLCK)?;
         Ok((libc::c_int::from(lock.l_type) != libc::F_UNLCK).then_some(lock.l_pid))
     }
 
@@ -127,7 +162,7 @@ impl Lock {
     async fn take(&self, signal: Signal) -> io::Result<()> {
         let began = Instant::now();
         loop {
-            match self.control(libc::F_SETLK) {
+            match self.control(libc::F_SETLK, libc::F_WRLCK) {
                 Err(error) if matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::EACCES)) => {}
                 result => return result.map(drop),
             }
@@ -137,7 +172,8 @@ impl Lock {
                 // It may have ended by now.
                 let _ = kill_process(holder, if began.elapsed() < HANDOVER_TIMEOUT { signal } else { Signal::KILL });
             }
-            sleep(LOCK_POLL).await;
+            // A lock that is released sends no event.
+            sleep(HANDOVER_POLL).await;
         }
     }
 }

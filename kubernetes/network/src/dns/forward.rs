@@ -6,7 +6,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
     sync::Arc,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
 use hickory_proto::{
@@ -97,7 +97,8 @@ impl Routes {
 #[derive(Default)]
 struct ResolverFile {
     checked_at: Option<Instant>,
-    modified: Option<SystemTime>,
+    /// Whether the last check has warned. A lasting fault is logged once.
+    has_warned: bool,
     resolvers: Vec<SocketAddr>,
 }
 
@@ -167,7 +168,7 @@ impl Forwarder {
         Ok(response)
     }
 
-    fn resolvers(&self) -> Vec<SocketAddr> {
+    pub fn resolvers(&self) -> Vec<SocketAddr> {
         let file = match &self.resolvers {
             Resolvers::These(resolvers) => return resolvers.clone(),
             Resolvers::File(file) => file,
@@ -177,19 +178,19 @@ impl Forwarder {
             return resolver_file.resolvers.clone();
         }
         resolver_file.checked_at = Some(Instant::now());
-        let modified = fs::metadata(file).and_then(|data| data.modified()).ok();
-        if modified.is_none() || modified != resolver_file.modified {
-            match fs::read_to_string(file) {
-                Ok(text) => {
-                    resolver_file.resolvers = name_servers(&text);
-                    resolver_file.resolvers.retain(|resolver| !self.own.contains(&resolver.ip()));
-                    if resolver_file.resolvers.is_empty() {
-                        warn!(file = %file.display(), "no resolver for names outside the cluster");
-                    }
-                }
-                Err(error) => warn!(file = %file.display(), %error, "the node's resolvers cannot be read"),
+        // The time of modification would miss a change of permissions, or of a link's target.
+        let fault = match fs::read_to_string(file) {
+            Ok(text) => {
+                resolver_file.resolvers = name_servers(&text);
+                resolver_file.resolvers.retain(|resolver| !self.own.contains(&resolver.ip()));
+                resolver_file.resolvers.is_empty().then(|| "no resolver for names outside the cluster".to_owned())
             }
-            resolver_file.modified = modified;
+            Err(error) => Some(format!("the node's resolvers cannot be read, so the last ones stay in use: {error}")),
+        };
+        if !std::mem::replace(&mut resolver_file.has_warned, fault.is_some())
+            && let Some(fault) = fault
+        {
+            warn!(file = %file.display(), "{fault}");
         }
         resolver_file.resolvers.clone()
     }
@@ -219,5 +220,23 @@ mod tests {
                     nameserver fe80::1%lo\nnameserver fe80::2%missing\n";
         let servers: Vec<String> = name_servers(text).iter().map(SocketAddr::to_string).collect();
         assert_eq!(servers, ["10.0.0.1:53", "[fd00::1]:53", "[fe80::1%1]:53"]);
+    }
+
+    #[test]
+    fn the_resolvers_follow_the_content_of_their_file_and_stay_while_it_is_unreadable() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("resolv.conf");
+        let forwarder = Forwarder::new(Resolvers::File(path.clone()), Vec::new());
+        let check = || {
+            forwarder.resolver_file.lock().checked_at = None;
+            forwarder.resolvers()[0].ip().to_string()
+        };
+        for address in ["192.0.2.1", "192.0.2.2"] {
+            fs::write(&path, format!("nameserver {address}\n")).unwrap();
+            fs::File::open(&path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+            assert_eq!(check(), address);
+        }
+        fs::remove_file(&path).unwrap();
+        assert_eq!(check(), "192.0.2.2");
     }
 }

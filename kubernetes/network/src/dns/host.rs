@@ -1,7 +1,10 @@
 //! The DNS server's kernel state: its addresses on the loopback interface, and a redirect if another program has its
 //! port.
 
-use std::{fmt::Write as _, net::IpAddr};
+use std::{
+    fmt::Write as _,
+    net::{IpAddr, SocketAddr},
+};
 
 use ipnet::IpNet;
 use schema::ObjectExt;
@@ -18,12 +21,12 @@ const METRIC: i64 = 177;
 /// The port that the server uses if another program listens on its port on all addresses.
 pub const FALLBACK_PORT: u16 = 10053;
 
+/// The DNS server's addresses and redirect in the kernel. They stay when this is dropped.
 pub struct Host {
     /// The server's addresses that no other interface has.
     addresses: Vec<IpAddr>,
     events: RouteEvents,
-    table: Table,
-    redirects: String,
+    has_redirects: bool,
 }
 
 impl Host {
@@ -35,16 +38,51 @@ impl Host {
         let own = |address: &IpAddr| !address.is_loopback() && !address.is_unspecified() && !elsewhere(address);
         let addresses: Vec<IpAddr> = wanted.iter().copied().filter(own).collect();
         add(&addresses).await?;
-        Ok(Self { addresses, events, table: Table::new(TABLE), redirects: String::new() })
+        Ok(Self { addresses, events, has_redirects: false })
     }
 
-    /// Redirects queries for this address and port to [`FALLBACK_PORT`].
-    pub fn redirect(&mut self, address: IpAddr, port: u16) {
-        let (ip, target) = (Family::of(address).name(), std::net::SocketAddr::new(address, FALLBACK_PORT));
+    /// Restores the addresses whenever another program removes them. Once the server has said which of its addresses
+    /// need a redirect, it writes and restores that too. Never returns.
+    pub async fn maintain(&mut self, redirected: impl Future<Output = Vec<SocketAddr>>) {
+        let addresses = async {
+            let (mut checks, mut retry, mut is_stale) = (kernel::checks(), Retry::default(), false);
+            loop {
+                is_stale |= self.events.any(&[]);
+                if is_stale {
+                    is_stale = retry.run("the DNS address may be missing", add(&self.addresses)).await.is_none();
+                }
+                checks.tick().await;
+            }
+        };
+        let redirect = async {
+            let definition = redirects(&redirected.await);
+            self.has_redirects = !definition.is_empty();
+            let (mut checks, mut retry, mut table) = (kernel::checks(), Retry::default(), Table::new(TABLE));
+            loop {
+                retry.run("the DNS redirect is not as it should be", table.ensure(&definition)).await;
+                checks.tick().await;
+            }
+        };
+        tokio::join!(addresses, redirect);
+    }
+
+    pub(super) async fn remove(self) -> Result<(), Error> {
+        if self.has_redirects {
+            nft::apply(&nft::delete_table(TABLE)).await?;
+        }
+        delete(marked_addresses().await?.into_iter().filter(|address| self.addresses.contains(address))).await
+    }
+}
+
+/// Returns the table that redirects queries for these addresses to [`FALLBACK_PORT`].
+fn redirects(redirected: &[SocketAddr]) -> String {
+    let mut definition = String::new();
+    for (address, port) in redirected.iter().map(|at| (at.ip(), at.port())) {
+        let (ip, target) = (Family::of(address).name(), SocketAddr::new(address, FALLBACK_PORT));
         for hook in ["prerouting", "output"] {
             // The chain runs after the service proxy's, so that a Service with this address takes precedence.
             let _ = writeln!(
-                self.redirects,
+                definition,
                 "table {ip} {TABLE} {{
     chain {hook} {{
         type nat hook {hook} priority -99;
@@ -54,27 +92,7 @@ impl Host {
             );
         }
     }
-
-    /// Restores the addresses and the redirect whenever another program removes them. Never returns.
-    pub async fn maintain(&mut self) {
-        let (mut checks, mut adding, mut redirecting) = (kernel::checks(), Retry::default(), Retry::default());
-        let mut is_stale = false;
-        loop {
-            redirecting.run("the DNS redirect is not as it should be", self.table.ensure(&self.redirects)).await;
-            is_stale |= self.events.any(&[]);
-            if is_stale {
-                is_stale = adding.run("the DNS address may be missing", add(&self.addresses)).await.is_none();
-            }
-            checks.tick().await;
-        }
-    }
-
-    pub async fn remove(self) -> Result<(), Error> {
-        if !self.redirects.is_empty() {
-            nft::apply(&nft::delete_table(TABLE)).await?;
-        }
-        delete(marked_addresses().await?.into_iter().filter(|address| self.addresses.contains(address))).await
-    }
+    definition
 }
 
 /// Returns our addresses on the loopback interface.

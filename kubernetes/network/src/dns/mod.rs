@@ -42,6 +42,7 @@ use self::{
     cluster::{Cluster, Informers},
     custom::Custom,
     forward::Forwarder,
+    host::Host,
     server::Server,
     sockets::Sockets,
     zone::Zone,
@@ -96,7 +97,8 @@ impl Options {
 pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         let server = new_server(&options, Informers::new(&client, options.pods))?;
-        let (mut host, sockets) = Sockets::bind(&options, false).await?;
+        let mut host = Host::new(&options.addresses).await?;
+        let (sockets, redirected) = Sockets::bind(&options, false)?;
         let serving = sockets.serve(&server);
         let mut changes = settings::watch(&client, CONFIG_MAP).subscribe();
         let follow_settings = async {
@@ -104,7 +106,7 @@ pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFutu
                 server.configure(&changes.recv().await.new.unwrap_or_default());
             }
         };
-        stop.run_until_cancelled(futures::future::join(host.maintain(), follow_settings)).await;
+        stop.run_until_cancelled(futures::future::join(host.maintain(async { redirected }), follow_settings)).await;
         serving.shutdown().await;
         host.remove().await
     })

@@ -78,6 +78,11 @@ impl<C: Cluster + Send + Sync + 'static> Server<C> {
         self.forwarder.configure(Custom::parse(map, &self.zone));
     }
 
+    /// Reads the node's resolvers now. They stay in use if their file cannot be read later.
+    pub fn read_resolvers(&self) {
+        self.forwarder.resolvers();
+    }
+
     pub async fn serve_udp(self: Arc<Self>, socket: Arc<UdpSocket>) {
         let (mut buffer, mut response) = (vec![0; MAX_QUERY_SIZE + 1], Vec::new());
         loop {

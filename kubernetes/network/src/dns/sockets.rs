@@ -13,12 +13,7 @@ use tokio::{
 };
 use tracing::info;
 
-use super::{
-    Options,
-    cluster::Cluster,
-    host::{FALLBACK_PORT, Host},
-    server::Server,
-};
+use super::{Options, cluster::Cluster, host::FALLBACK_PORT, server::Server};
 use crate::Error;
 
 const BACKLOG: i32 = 1024;
@@ -35,23 +30,23 @@ pub struct Serving {
 }
 
 impl Sockets {
-    /// Gives the node the server's addresses, and binds them. With `is_shared`, another server may have them too.
-    pub async fn bind(options: &Options, is_shared: bool) -> Result<(Host, Self), Error> {
-        let mut host = Host::new(&options.addresses).await?;
-        let mut sockets = Vec::new();
+    /// Binds the server's addresses, which the node must have. With `is_shared`, another server may have them too. Also
+    /// returns those that need a redirect, because another program has their port.
+    pub fn bind(options: &Options, is_shared: bool) -> Result<(Self, Vec<SocketAddr>), Error> {
+        let (mut sockets, mut redirected) = (Vec::new(), Vec::new());
         for address in &options.addresses {
             let at = SocketAddr::new(*address, options.port);
             sockets.push(match listen(at, is_shared) {
                 Err(Error::Listen { source, .. }) if source.kind() == ErrorKind::AddrInUse => {
                     info!(address = %at, "the port is in use, redirecting cluster DNS to port {FALLBACK_PORT}");
-                    host.redirect(*address, options.port);
+                    redirected.push(at);
                     listen(SocketAddr::new(*address, FALLBACK_PORT), is_shared)?
                 }
                 other => other?,
             });
             info!(address = %at, domain = %options.domain, "serving DNS");
         }
-        Ok((host, Self(sockets)))
+        Ok((Self(sockets), redirected))
     }
 
     pub fn serve<C: Cluster + Send + Sync + 'static>(self, server: &Arc<Server<C>>) -> Serving {

@@ -1,9 +1,12 @@
 //! The process `rudder-dns`, which serves cluster DNS and outlives `rudder` as the containers do. It is this program
 //! under another name; [`network::dns::detached`] has the protocol.
+//!
+//! It parses messages from pods and the internet, so it serves without privileges. `rudder` does what needs them later:
+//! it keeps the DNS addresses and their redirect in the kernel.
 
 use std::{
     io,
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     os::fd::{AsFd as _, OwnedFd},
     path::Path,
     process::{ExitCode, Stdio},
@@ -11,13 +14,14 @@ use std::{
 
 use anyhow::{Context as _, bail};
 use api_client::{Client, metrics::Pages};
-use host::families::PerFamily;
+use host::{families::PerFamily, privileges};
 use network::dns::{Options, detached};
 use tokio::{
-    io::{AsyncBufReadExt as _, BufReader},
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
     net::{UnixStream, unix::pipe},
     process::Command,
     signal::unix::{SignalKind, signal},
+    sync::oneshot,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -25,6 +29,12 @@ use super::dns_metrics;
 
 pub const PROGRAM: &str = "rudder-dns";
 const LOCK: &str = "/run/rudder-dns.lock";
+/// The user and group of the process. Debian reserves this number. `rudder-ingress` has 65533, and many images 65532.
+const ID: u32 = 65531;
+/// Begins the line in the log by which the process says that it serves. The addresses that need a redirect follow.
+const SERVING: &str = "SERVING";
+/// Longer lines of the log are split.
+const MAX_LINE_BYTES: u64 = 4096;
 
 /// Starts a DNS process, feeds it until `stop`, and leaves it running. Its end is an error.
 pub async fn run(
@@ -34,8 +44,10 @@ pub async fn run(
     pages: Pages,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
+    let mut host = detached::Host::new(&addresses).await?;
     let mut command = Command::new("/proc/self/exe");
-    command.arg0(PROGRAM).args([PerFamily::new(addresses)?.to_string(), domain]);
+    // The environment may have the credentials for backups.
+    command.arg0(PROGRAM).env_clear().args([PerFamily::new(addresses.clone())?.to_string(), domain]);
     // The process gets none of our streams, whose readers would otherwise wait for its end.
     let (metrics, its_end) = UnixStream::pair()?;
     let its_end = OwnedFd::from(its_end.into_std()?);
@@ -44,12 +56,21 @@ pub async fn run(
     drop(command);
     let _page = dns_metrics::register(&pages, metrics);
     let (input, log) = child.stdin.take().zip(child.stderr.take()).context("the streams are piped")?;
+    let (report, redirected) = oneshot::channel();
     let relay_log = async {
         // The child exits as soon as it has forked.
         child.wait().await?;
-        let (mut lines, mut cause) = (BufReader::new(log).lines(), String::from("it was killed or replaced"));
-        while let Some(line) = lines.next_line().await? {
+        let (mut log, mut report) = (BufReader::new(log), Some(report));
+        let (mut bytes, mut cause) = (Vec::new(), String::from("it was killed or replaced"));
+        while (&mut log).take(MAX_LINE_BYTES).read_until(b'\n', &mut bytes).await? > 0 {
+            let line = String::from_utf8_lossy(&std::mem::take(&mut bytes)).trim_end_matches('\n').to_owned();
             match line.trim_start().split_once(' ') {
+                Some((SERVING, list)) => {
+                    let listed = list.split(' ').filter_map(|at| at.parse::<SocketAddr>().ok());
+                    if let Some(report) = report.take() {
+                        let _ = report.send(listed.filter(|at| addresses.contains(&at.ip())).collect());
+                    }
+                }
                 Some(("INFO", message)) => tracing::info!("{message}"),
                 Some(("WARN", message)) => tracing::warn!("{message}"),
                 _ => cause = line,
@@ -62,7 +83,15 @@ pub async fn run(
         let _ = detached::feed(&client, input).await;
         std::future::pending().await
     };
+    let redirected = async {
+        match redirected.await {
+            Ok(redirected) => redirected,
+            // The process has ended, so its predecessor's redirect must stay.
+            Err(_) => std::future::pending().await,
+        }
+    };
     tokio::select! {
+        () = host.maintain(redirected) => Ok(()),
         ended = relay_log => ended,
         ended = feed => ended,
         () = stop.cancelled() => Ok(()),
@@ -79,16 +108,11 @@ pub async fn remove() -> Result<(), network::Error> {
 /// # Safety
 /// It forks, so the process must have one thread.
 pub unsafe fn main(arguments: &[String], background: impl Future<Output = ()> + Send + 'static) -> ExitCode {
-    // In a session of its own the process gets no Ctrl-C, and as an orphan it never becomes a zombie of `rudder`.
-    // SAFETY: the caller guarantees that there is one thread.
-    if unsafe { libc::daemon(0, 1) } != 0 {
-        eprintln!("{}", io::Error::last_os_error());
+    // SAFETY: the caller guarantees that there is one thread, and nothing in this process owns a descriptor yet.
+    if let Err(error) = unsafe { privileges::detach(c"rudder-dns") } {
+        eprintln!("{error}");
         return ExitCode::FAILURE;
     }
-    // What `rudder` has inherited, such as the lock of a `flock` around it, must be released when `rudder` ends.
-    // SAFETY: nothing in this process owns a further descriptor.
-    unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0) };
-    host::process::set_name(c"rudder-dns");
     // Log lines are dropped while `rudder` does not read them.
     let _ = rustix::fs::fcntl_setfl(io::stderr(), rustix::fs::OFlags::NONBLOCK);
     let log = tracing_subscriber::fmt().without_time().with_target(false).with_ansi(false);
@@ -118,5 +142,11 @@ async fn serve(arguments: &[String], background: impl Future<Output = ()> + Send
     let metrics = UnixStream::from_std(io::stdout().as_fd().try_clone_to_owned()?.into())?;
     tokio::spawn(dns_metrics::answer(metrics));
     tokio::spawn(background);
-    Ok(detached::serve(options, input, Path::new(LOCK), stop).await?)
+    let confine = |redirected: Vec<SocketAddr>| {
+        let list: Vec<String> = redirected.iter().map(SocketAddr::to_string).collect();
+        // If `rudder` has gone by now, the next one starts another process.
+        let _ = io::Write::write_all(&mut io::stderr(), format!("{SERVING} {}\n", list.join(" ")).as_bytes());
+        privileges::drop_to(ID)
+    };
+    Ok(detached::serve_confined(options, input, Path::new(LOCK), stop, confine).await?)
 }

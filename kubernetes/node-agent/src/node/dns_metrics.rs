@@ -12,6 +12,8 @@ use tokio::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// The DNS process is less trusted than `rudder`. Its page has a few kilobytes.
+const MAX_PAGE_BYTES: u32 = 1 << 20;
 
 /// In `rudder`: serves the page until the result is dropped.
 pub fn register(pages: &Pages, socket: UnixStream) -> Registration {
@@ -31,7 +33,11 @@ pub fn register(pages: &Pages, socket: UnixStream) -> Registration {
 
 async fn ask(socket: &mut UnixStream) -> io::Result<String> {
     socket.write_u8(0).await?;
-    let mut text = vec![0; socket.read_u32().await? as usize];
+    let length = socket.read_u32().await?;
+    if length > MAX_PAGE_BYTES {
+        return Err(io::Error::other("the page of the DNS process is too large"));
+    }
+    let mut text = vec![0; length as usize];
     socket.read_exact(&mut text).await?;
     String::from_utf8(text).map_err(io::Error::other)
 }

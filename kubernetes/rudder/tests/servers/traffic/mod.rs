@@ -71,6 +71,8 @@ pub async fn pods_do_not_notice_that_rudder_is_away(lab: Lab) {
     let client = Client::from_kubeconfig(&server.path("/var/lib/rudder/admin.conf")).unwrap();
     follows_changes(&client, &remote, "after-move").await;
 
+    dns_is_confined_and_follows_the_node(&worker).await;
+
     worker.stop().await;
     worker.must("rudder reset --yes");
     assert_eq!(dns_processes(&worker), [""; 0]);
@@ -151,6 +153,30 @@ async fn carries_on(servers: &[Machine], lost: &Machine, load: &Load, fault: &st
     let (is_answered, output) = load.run(&format!("for i in 1 2 3 4 5 6 7 8; do {ask} || exit; done"));
     assert!(is_answered, "{fault}: {output}");
     load.goes_on(fault).await;
+}
+
+/// The node's DNS server must be behind a redirect.
+async fn dns_is_confined_and_follows_the_node(node: &Machine) {
+    until("one DNS process is left", async || dns_processes(node).len() == 1).await;
+    let process = format!("/proc/{}", dns_processes(node)[0]);
+    let status = node.must(&format!("cat {process}/status"));
+    for line in
+        ["Uid:\t65531\t65531\t65531", "Gid:\t65531\t65531\t65531", "CapPrm:\t0000000000000000", "NoNewPrivs:\t1"]
+    {
+        assert!(status.contains(line), "{line} is not in {status}");
+    }
+    assert_eq!(node.must(&format!("cat {process}/environ {process}/oom_score_adj")).trim(), "0");
+
+    node.must("ip address delete 10.96.0.10/32 dev lo && nft delete table ip rudder-dns");
+    let ask = |name: &str| node.run(&format!("busybox timeout 5 busybox nslookup -type=a {name} 10.96.0.10")).0;
+    until("the DNS address and its redirect are back", async || ask("kubernetes.default.svc.cluster.local")).await;
+
+    // Nothing listens at this address of the node, which the log reports.
+    node.must("echo nameserver 127.0.0.77 >/etc/resolv.conf && chmod 644 /etc/resolv.conf");
+    until("the new resolver is asked", async || {
+        !ask("outside.example") && node.log().contains("the DNS server 127.0.0.77:53 does not respond")
+    })
+    .await;
 }
 
 /// Creates a Service, and waits until the pod's node has learnt of it.
