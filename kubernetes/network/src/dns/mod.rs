@@ -11,6 +11,7 @@
 mod answer;
 mod cache;
 mod cluster;
+mod connections;
 mod custom;
 pub mod detached;
 mod exchange;

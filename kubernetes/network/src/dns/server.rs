@@ -19,6 +19,7 @@ use tracing::warn;
 use super::{
     answer::{Answer, answer, soa_record},
     cluster::Cluster,
+    connections::Connections,
     custom::Custom,
     forward::Forwarder,
     lookup::{LARGE_ANSWER, answer_size},
@@ -44,7 +45,7 @@ pub struct Server<C> {
     cluster: C,
     forwarder: Forwarder,
     large_waiting: Semaphore,
-    large_thread: Semaphore,
+    large_thread: Arc<Semaphore>,
 }
 
 /// The result of a lookup: a response, or a query for the upstream resolvers.
@@ -69,7 +70,7 @@ impl<C: Cluster + Send + Sync + 'static> Server<C> {
             cluster,
             forwarder,
             large_waiting: Semaphore::new(MAX_LARGE_WAITING),
-            large_thread: Semaphore::new(1),
+            large_thread: Arc::new(Semaphore::new(1)),
         }
     }
 
@@ -120,16 +121,12 @@ impl<C: Cluster + Send + Sync + 'static> Server<C> {
     }
 
     pub async fn serve_tcp(self: Arc<Self>, listener: TcpListener) {
-        let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        let mut connections = Connections::<MAX_CONNECTIONS>::default();
         loop {
-            let Ok(permit) = connections.clone().acquire_owned().await else { return };
             match listener.accept().await {
                 Ok((stream, client)) => {
                     let server = self.clone();
-                    tokio::spawn(async move {
-                        server.serve_connection(stream, client).await;
-                        drop(permit);
-                    });
+                    connections.spawn(client.ip(), async move { server.serve_connection(stream, client).await }).await;
                 }
                 Err(error) => {
                     // The process is most likely out of file descriptors, so other connections must close first.
@@ -210,9 +207,14 @@ impl<C: Cluster + Send + Sync + 'static> Server<C> {
                 }
                 Progress::Large(request) => {
                     let _waiting = self.large_waiting.try_acquire().ok()?;
-                    let _thread = self.large_thread.acquire().await.ok()?;
+                    let thread = self.large_thread.clone().acquire_owned().await.ok()?;
                     let server = self.clone();
-                    progress = tokio::task::spawn_blocking(move || server.respond(request, is_tcp)).await.ok()?;
+                    let respond = move || {
+                        // The thread goes on if this task is aborted.
+                        let _thread = thread;
+                        server.respond(request, is_tcp)
+                    };
+                    progress = tokio::task::spawn_blocking(respond).await.ok()?;
                 }
             }
         }
