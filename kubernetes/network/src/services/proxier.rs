@@ -75,6 +75,7 @@ pub struct Proxier {
     table: Table,
     route_events: RouteEvents,
     conntrack_retry: Retry,
+    cleanup: stale::Cleanup,
 }
 
 impl Proxier {
@@ -95,6 +96,7 @@ impl Proxier {
             table: Table::new(TABLE),
             route_events,
             conntrack_retry: Retry::default(),
+            cleanup: stale::Cleanup::default(),
             options,
         }
     }
@@ -144,6 +146,9 @@ impl Proxier {
                 next_full_sync = Instant::now() + RETRY_AFTER;
                 tokio::time::sleep_until(next_full_sync).await;
                 continue;
+            }
+            if let Some(pause) = self.cleanup.retry_after {
+                next_full_sync = next_full_sync.min(Instant::now() + pause);
             }
             if !changed.is_empty() {
                 continue;
@@ -243,7 +248,7 @@ impl Proxier {
         {
             warn!(%error, "kube-proxy's rules are still there and may send traffic to old endpoints");
         }
-        delete_stale_entries(update.stale_flows, update.stale_sessions).await;
+        self.cleanup.after_full_sync(stale::delete(update.stale_flows, update.stale_sessions).await);
         self.ensure_service_routes().await;
         Ok(())
     }
@@ -304,7 +309,7 @@ impl Proxier {
         if !self.table.update(&update.transaction).await? {
             return Ok(false);
         }
-        delete_stale_entries(update.stale_flows, update.stale_sessions).await;
+        self.cleanup.after_partial_sync(stale::delete(update.stale_flows, update.stale_sessions).await);
         changed.extend(update.requeue);
         Ok(true)
     }
@@ -384,19 +389,6 @@ impl Proxier {
 /// A slice whose label has changed affects the Service that it left, too.
 fn affected_services(delta: &Delta<EndpointSlice>) -> impl Iterator<Item = Key> {
     delta.states().filter_map(objects::service_key)
-}
-
-async fn delete_stale_entries(flows: stale::Endpoints, sessions: stale::Endpoints) {
-    if !flows.is_empty()
-        && let Err(error) = stale::delete_flows(flows).await
-    {
-        warn!(%error, "cannot delete stale conntrack entries: UDP clients may keep sending to removed endpoints");
-    }
-    if !sessions.is_empty()
-        && let Err(error) = stale::delete_sessions(sessions).await
-    {
-        warn!(%error, "cannot delete stale affinity entries: clients may keep using removed endpoints");
-    }
 }
 
 /// Returns the addresses of the node's interfaces that are in these ranges, except those of the loopback interface.

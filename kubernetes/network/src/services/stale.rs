@@ -4,7 +4,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     sync::Arc,
+    time::Duration,
 };
+
+use tracing::warn;
 
 use super::{port::Frontend, table::TABLE};
 use crate::{
@@ -19,8 +22,41 @@ use crate::{
 /// The endpoints to which the entries of each frontend may lead.
 pub type Endpoints = BTreeMap<Frontend, BTreeSet<SocketAddr>>;
 
+const FIRST_RETRY: Duration = Duration::from_secs(1);
+
+/// Asks for a full sync after a deletion has failed. The deletion itself is not repeated, since its endpoints may have
+/// changed by then.
+#[derive(Default)]
+pub struct Cleanup {
+    /// It doubles while deletions fail, as they always do on a kernel without conntrack's netlink interface.
+    pub retry_after: Option<Duration>,
+}
+
+impl Cleanup {
+    pub fn after_partial_sync(&mut self, is_deleted: bool) {
+        self.retry_after = self.retry_after.or((!is_deleted).then_some(FIRST_RETRY));
+    }
+
+    pub fn after_full_sync(&mut self, is_deleted: bool) {
+        const LAST_RETRY: Duration = Duration::from_secs(3600);
+        self.retry_after = (!is_deleted).then(|| self.retry_after.map_or(FIRST_RETRY, |it| LAST_RETRY.min(it * 2)));
+    }
+}
+
+/// Returns whether all is deleted. A failure is logged.
+pub async fn delete(flows: Endpoints, sessions: Endpoints) -> bool {
+    let flows = delete_flows(flows).await.inspect_err(|error| {
+        warn!(%error, "cannot delete stale conntrack entries, trying again: UDP clients may use removed endpoints");
+    });
+    let sessions = if sessions.is_empty() { Ok(()) } else { delete_sessions(sessions).await };
+    if let Err(error) = &sessions {
+        warn!(%error, "cannot delete stale affinity entries, trying again: clients may use removed endpoints");
+    }
+    flows.is_ok() && sessions.is_ok()
+}
+
 /// Deletes the UDP flows to these frontends that do not lead to a listed endpoint. TCP connections end by themselves.
-pub async fn delete_flows(endpoints: Endpoints) -> Result<(), Error> {
+async fn delete_flows(endpoints: Endpoints) -> Result<(), Error> {
     let endpoints = Arc::new(endpoints);
     for family in Family::ALL {
         if endpoints.keys().any(|frontend| Family::of(frontend.address) == family) {
@@ -37,7 +73,7 @@ fn is_stale_flow(flow: &Flow, endpoints: &Endpoints) -> bool {
 }
 
 /// Deletes the affinity entries of these frontends that do not lead to a listed endpoint. Only IPv4 has such entries.
-pub async fn delete_sessions(endpoints: Endpoints) -> Result<(), Error> {
+async fn delete_sessions(endpoints: Endpoints) -> Result<(), Error> {
     let is_stale = move |key: &[u8], value: &[u8]| is_stale_session(key, value, &endpoints);
     ruleset::delete_elements(Family::V4, TABLE, "affinity", is_stale).await
 }
@@ -76,6 +112,19 @@ mod tests {
         assert!(is_stale("10.96.0.10:53", "10.1.0.6:5353"));
         assert!(is_stale("10.96.0.10:53", "10.96.0.10:53"));
         assert!(!is_stale("10.96.0.11:53", "10.1.0.6:5353"));
+    }
+
+    #[test]
+    fn a_failed_deletion_is_retried_ever_less_often_until_a_full_sync_succeeds() {
+        let mut cleanup = Cleanup::default();
+        let syncs =
+            [(false, true), (false, false), (false, true), (true, false), (false, false), (true, false), (true, true)];
+        let pauses = syncs.map(|(is_full, is_deleted)| {
+            let record = if is_full { Cleanup::after_full_sync } else { Cleanup::after_partial_sync };
+            record(&mut cleanup, is_deleted);
+            cleanup.retry_after.map_or(0, |pause| pause.as_secs())
+        });
+        assert_eq!(pauses, [0, 1, 1, 2, 2, 4, 0]);
     }
 
     #[test]
