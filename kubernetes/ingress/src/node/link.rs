@@ -11,8 +11,10 @@ use tokio::{
     io::AsyncWriteExt as _,
     net::UnixStream,
     process::Command,
+    task::spawn_blocking,
     time::{Instant, sleep, timeout},
 };
+use tracing::warn;
 
 use super::backends::Backends;
 use crate::{
@@ -24,6 +26,8 @@ use crate::{
 
 /// A process that takes longer is replaced.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an update waits for the directory of the access log.
+const LOG_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the ports must stay free after another program had them. It may only be restarting.
 const FREE_FOR: Duration = Duration::from_secs(10);
 /// The same if it had them before this start. After a reboot it may start much later than we do.
@@ -85,6 +89,12 @@ impl Link {
     }
 
     async fn try_apply(&mut self, mut update: Update, backends: &Backends, claim: Option<String>) -> io::Result<State> {
+        if process::log::is_needed(&update) {
+            // Requests are served also without a log. A disk that hangs gives no sign.
+            if let Ok(Ok(Err(error))) = timeout(LOG_TIMEOUT, spawn_blocking(process::log::create)).await {
+                warn!(%error, directory = process::log::DIRECTORY, "the access log's lines are lost");
+            }
+        }
         let wants_ports = self.frontends.contains_key(&PORTS[0]);
         let taken = if wants_ports && claim.is_none() { self.check_ports().await? } else { None };
         let mut state = State { needs_retry: taken.is_some(), summary: claim.or(taken), ..State::default() };

@@ -14,6 +14,7 @@
 
 mod feed;
 mod handover;
+pub(crate) mod log;
 mod ports;
 #[cfg(test)]
 mod tests;
@@ -21,12 +22,13 @@ mod tests;
 use std::{
     fs::{self, Permissions},
     io,
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use futures::future::BoxFuture;
+use host::privileges;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
     net::{UnixListener, UnixStream},
@@ -48,8 +50,6 @@ use crate::{PORTS, config::Update, proxy::Proxy};
 pub const PROGRAM: &str = "rudder-ingress";
 /// The user and group of the process. Debian reserves this number and gives it to nobody.
 const ID: u32 = 65533;
-/// The process owns it, since it rotates the access log there.
-const LOG_DIRECTORY: &str = "/var/log/rudder-ingress";
 const MAX_THREADS: usize = 8;
 /// How long a process that was replaced keeps its WebSockets and streams.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -70,8 +70,8 @@ pub(crate) fn feed_command() -> io::Result<String> {
 /// # Safety
 /// It forks, so the process must have one thread.
 pub unsafe fn main(background: BoxFuture<'static, ()>) -> std::process::ExitCode {
-    // SAFETY: the caller guarantees that there is one thread.
-    let served = unsafe { detach() }.and_then(|()| {
+    // SAFETY: the caller guarantees that there is one thread, and nothing in this process owns a descriptor yet.
+    let served = unsafe { privileges::detach(c"rudder-ingress") }.and_then(|()| {
         let threads = std::thread::available_parallelism()?.get().min(MAX_THREADS);
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(threads).thread_name(PROGRAM).enable_all().build()?;
@@ -83,49 +83,19 @@ pub unsafe fn main(background: BoxFuture<'static, ()>) -> std::process::ExitCode
     std::process::ExitCode::FAILURE
 }
 
-/// Makes the process an orphan in a session of its own, so that it gets no Ctrl-C and never becomes `rudder`'s zombie.
-unsafe fn detach() -> io::Result<()> {
-    // SAFETY: there is one thread, the name is a C string, and nothing in this process owns a further descriptor.
-    unsafe {
-        check(libc::daemon(0, 1))?;
-        // What `rudder` has inherited, such as the lock of a `flock` around it, must be released when `rudder` ends.
-        libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0);
-        libc::prctl(libc::PR_SET_NAME, c"rudder-ingress".as_ptr());
-        check(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1_u64, 0_u64, 0_u64, 0_u64))?;
-    }
-    // Clients decide how much memory this process uses, so it does not inherit `rudder`'s protection.
-    let _ = fs::write("/proc/self/oom_score_adj", "0");
-    Ok(())
-}
-
-fn drop_privileges() -> io::Result<()> {
-    // SAFETY: the list of groups is empty, so its pointer is not read. libc changes the IDs of all threads.
-    unsafe {
-        check(libc::setgroups(0, std::ptr::null()))?;
-        check(libc::setgid(ID))?;
-        check(libc::setuid(ID))?;
-        // The memory has private keys.
-        check(libc::prctl(libc::PR_SET_DUMPABLE, 0_u64))
-    }
-}
-
-fn check(result: libc::c_int) -> io::Result<()> {
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
-}
-
 async fn serve() -> io::Result<()> {
     let (path, feed_command) = (socket_path()?, feed_command()?);
-    // Requests are served also without a log, whose lost lines are counted.
-    let _ = create_log_directory();
-    let proxy = Proxy::new(Path::new(LOG_DIRECTORY).join("access.log"))?;
+    let proxy = Proxy::new(log::path())?;
     let mut listeners = Listeners::new(proxy.clone());
     listeners.update(serde_json::from_reader(io::stdin().lock())?).await;
     handover::take(&path).await.into_iter().try_for_each(|listener| listeners.add(listener))?;
     listeners.open_missing()?;
     let control = listen_for_commands(&path)?;
-    drop_privileges()?;
+    privileges::drop_to(ID)?;
     // SAFETY: both descriptors are open. Standard error is `/dev/null`.
-    check(unsafe { libc::dup2(libc::STDERR_FILENO, libc::STDOUT_FILENO) })?;
+    if unsafe { libc::dup2(libc::STDERR_FILENO, libc::STDOUT_FILENO) } < 0 {
+        return Err(io::Error::last_os_error());
+    }
 
     take_commands(control, &feed_command, &mut listeners).await;
     listeners.close(listeners.ports()).await;
@@ -141,11 +111,6 @@ async fn serve() -> io::Result<()> {
         () = removed => {}
     }
     Ok(())
-}
-
-fn create_log_directory() -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o750).create(LOG_DIRECTORY)?;
-    std::os::unix::fs::lchown(LOG_DIRECTORY, Some(ID), Some(ID))
 }
 
 /// Creates the control socket, which only root may use, in place of the predecessor's.
