@@ -34,6 +34,7 @@ pub struct Settings {
     pub has_access_log: bool,
     /// In bytes. Without it, the proxy derives a limit from its cgroup's or the machine's memory.
     pub memory_limit: Option<u64>,
+    pub reach: Reach,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

@@ -5,7 +5,7 @@ mod backends;
 pub(crate) mod claims;
 mod link;
 
-use std::{collections::BTreeSet, convert::Infallible, io, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, io, net::IpAddr, sync::Arc, time::Duration};
 
 use api_client::{
     Client, Delta, Key, Patch, Selection,
@@ -17,6 +17,7 @@ use api_types::{
     discovery::EndpointSlice,
 };
 use futures::future::BoxFuture;
+use ipnet::IpNet;
 use serde_json::json;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -42,15 +43,25 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs until it is dropped, which leaves the process running. `client` has the node's identity. On a server, `reader`
 /// may read all Secrets; a worker has none, and reads the controller's copies.
 pub fn run(client: Client, reader: Option<Client>, name: String) -> BoxFuture<'static, io::Result<Infallible>> {
-    run_with_metrics(client, reader, name, Pages::default())
+    run_with(client, reader, name, Extras::default())
 }
 
-/// Like [`run`], and adds the page `ingress` while a proxy is needed.
-pub fn run_with_metrics(
+/// What a node adds to [`run`].
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct Extras {
+    /// They get the page `ingress` while a proxy is needed.
+    pub pages: Pages,
+    /// The ranges of pods and Services, to which no external name may lead.
+    pub ranges: Vec<IpNet>,
+}
+
+/// Like [`run`], with metrics and the cluster's ranges.
+pub fn run_with(
     client: Client,
     reader: Option<Client>,
     name: String,
-    pages: Pages,
+    extras: Extras,
 ) -> BoxFuture<'static, io::Result<Infallible>> {
     Box::pin(async move {
         let mut own = OwnNode::new(client, name).await;
@@ -59,7 +70,7 @@ pub fn run_with_metrics(
             if own.is_chosen() {
                 // A worker's informers may never sync once it has lost its permissions.
                 tokio::select! {
-                    Err(error) = serve_when_needed(&mut own, reader.as_ref(), &pages) => return Err(error),
+                    Err(error) = serve_when_needed(&mut own, reader.as_ref(), &extras) => return Err(error),
                     () = until_chosen(&mut is_chosen, false) => {}
                 }
             }
@@ -74,6 +85,12 @@ pub fn run_with_metrics(
 /// Ends the proxy process of this machine.
 pub async fn remove() -> io::Result<()> {
     process::kill(&process::socket_path()?).await
+}
+
+/// Like [`remove`], and deletes the access log.
+pub async fn reset() -> io::Result<()> {
+    remove().await?;
+    process::log::remove(process::log::DIRECTORY.as_ref())
 }
 
 /// Like [`remove`], and withdraws the Node's state: while that says `serving`, no new Service gets ports 80 and 443.
@@ -150,13 +167,13 @@ impl OwnNode {
     }
 }
 
-async fn serve_when_needed(own: &mut OwnNode, reader: Option<&Client>, pages: &Pages) -> io::Result<Infallible> {
+async fn serve_when_needed(own: &mut OwnNode, reader: Option<&Client>, extras: &Extras) -> io::Result<Infallible> {
     let (has_copies, reader) = (reader.is_none(), reader.unwrap_or(&own.client).clone());
     let mut objects = Objects::new(&own.client, &reader).await;
     loop {
         if objects.is_used() {
             let sources = Sources::new(&reader, own.client.informer(), has_copies).await;
-            serve(own, &mut objects, sources, pages).await;
+            serve(own, &mut objects, sources, extras).await;
         } else {
             tokio::select! {
                 Err(error) = own.stay_off() => return Err(error),
@@ -167,15 +184,16 @@ async fn serve_when_needed(own: &mut OwnNode, reader: Option<&Client>, pages: &P
 }
 
 /// Returns when no Ingress and no Gateway is left.
-async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, pages: &Pages) {
-    let (mut services, mut slices, mut pods) = tokio::join!(
+async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, extras: &Extras) {
+    let (mut services, mut slices, mut nodes, mut pods) = tokio::join!(
         Watched::<Service>::new(own.client.informer()),
         Watched::<EndpointSlice>::new(own.client.informer()),
+        Watched::<Node>::new(own.client.informer()),
         Watched::<Pod>::selected(&own.client, Selection::all().fields(format!("spec.nodeName={}", own.name))),
     );
     let (service_cache, slice_cache) = (services.cache.clone(), slices.cache.clone());
     let read = |key: &Key| (service_cache.by_key(key), slice_cache.by_index(by_service, &key.to_string()));
-    let (_page, mut scrapes) = register(pages);
+    let (_page, mut scrapes) = register(&extras.pages);
     let mut link = Link::new(own.get().as_ref().and_then(|node| node.annotation(NODE_STATE)));
     let mut backends = Backends::default();
     let (mut needs_plan, mut has_plan, mut changed) = (true, false, BTreeSet::new());
@@ -186,7 +204,9 @@ async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, p
                 return;
             }
             // Without a plan the last one stays, also one that the process has from before this start.
-            if let Some(plan) = sources.plan(objects) {
+            if let Some(mut plan) = sources.plan(objects) {
+                let reach = &mut plan.config.settings.reach;
+                (reach.cluster, reach.nodes) = (extras.ranges.clone(), addresses(&nodes.cache.list("")));
                 update = link.replace(plan.config);
                 update.backends = backends.replace(plan.backends, &read);
                 has_plan = true;
@@ -215,6 +235,7 @@ async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, p
             used = used_slices => changed.extend(used),
             deltas = services.changes() => changed.extend(deltas.iter().map(Delta::key).filter(|key| backends.uses(key))),
             () = pods.changed_where(|pod| claims::by_pod(pod).is_some()) => {}
+            () = nodes.changed_unless(|a, b| a.status.addresses == b.status.addresses) => needs_plan = true,
             () = own.node.changed() => {}
             () = link.ended() => {}
             Some(scrape) = scrapes.recv() => drop(scrape.send(link.metrics().await)),
@@ -237,6 +258,10 @@ fn register(pages: &Pages) -> (Registration, mpsc::Receiver<Scrape>) {
         }
     });
     (page, receiver)
+}
+
+fn addresses(nodes: &[Arc<Node>]) -> BTreeSet<IpAddr> {
+    nodes.iter().flat_map(|node| &node.status.addresses).filter_map(|it| it.address.parse().ok()).collect()
 }
 
 fn service_of(slice: &EndpointSlice) -> Option<Key> {

@@ -45,7 +45,8 @@ impl Settings {
             settings.read(map);
         }
         if let Some(class) = class
-            && let Err(cause) = settings.trust(class.annotation(TRUSTED_PROXIES).unwrap_or_default())
+            && let Err(cause) =
+                add_networks(&mut settings.proxy.trusted_proxies, class.annotation(TRUSTED_PROXIES).unwrap_or_default())
         {
             settings.warn(class.into(), "InvalidAnnotation", format!("{TRUSTED_PROXIES} {cause}"));
         }
@@ -78,7 +79,8 @@ impl Settings {
                 self.proxy.memory_limit = bytes(value).filter(|limit| *limit >= MIN_MEMORY_LIMIT);
                 require(self.proxy.memory_limit.is_some(), "a size such as 256Mi, and at least 64Mi")
             }
-            "trusted-proxies" => self.trust(value),
+            "trusted-proxies" => add_networks(&mut self.proxy.trusted_proxies, value),
+            "private-backends" => add_networks(&mut self.proxy.reach.allowed, value),
             "acme-email" => {
                 value.clone_into(&mut acme.email);
                 let is_address =
@@ -102,21 +104,21 @@ impl Settings {
         }
     }
 
-    /// Adds the valid networks of a list.
-    fn trust(&mut self, list: &str) -> Result<(), String> {
-        let mut result = Ok(());
-        for word in words(list) {
-            match word.parse::<IpNet>().or_else(|_| word.parse::<IpAddr>().map(Into::into)) {
-                Ok(network) => self.proxy.trusted_proxies.push(network),
-                Err(_) => result = Err(format!("has {word:?}, which is no network")),
-            }
-        }
-        result
-    }
-
     fn warn(&mut self, subject: Subject, reason: &'static str, message: String) {
         self.problems.push(Problem { subject, reason, message });
     }
+}
+
+/// Adds the valid networks of a list.
+fn add_networks(networks: &mut Vec<IpNet>, list: &str) -> Result<(), String> {
+    let mut result = Ok(());
+    for word in words(list) {
+        match word.parse::<IpNet>().or_else(|_| word.parse::<IpAddr>().map(Into::into)) {
+            Ok(network) => networks.push(network),
+            Err(_) => result = Err(format!("has {word:?}, which is no network")),
+        }
+    }
+    result
 }
 
 fn words(list: &str) -> impl Iterator<Item = &str> {
@@ -167,5 +169,10 @@ mod tests {
         let settings = parsed(json!({"memory-limit": "99999999999Gi", "trusted-proxies": "all"}));
         assert_eq!((settings.proxy.memory_limit, settings.proxy.trusted_proxies.len()), (None, 1));
         assert_eq!(settings.problems.len(), 2);
+        let settings = parsed(json!({"private-backends": "true, 10.1.0.0/16"}));
+        assert_eq!(
+            (format!("{:?}", settings.proxy.reach.allowed), settings.problems.len()),
+            ("[10.1.0.0/16]".into(), 1)
+        );
     }
 }

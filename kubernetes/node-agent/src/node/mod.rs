@@ -157,7 +157,8 @@ impl Node {
             switches.unless_disabled(BuiltIn::Policies, gate.wait_for_pod(pod, addresses))
         }));
         let kubelet = kubelet::Options { network_gate, metrics_pages: pages.clone(), ..kubelet };
-        let ingress_pages = pages.clone();
+        let mut extras = ingress::node::Extras::default();
+        (extras.pages, extras.ranges) = (pages.clone(), [cluster_cidr.to_vec(), service_cidr.to_vec()].concat());
         let run = move |stop| dns::run(network.clone(), dns.clone(), cluster_domain.clone(), pages.clone(), stop);
         let remove = || async { dns::remove().await.and(network::dns::remove().await) };
         supervisor.spawn("dns", built_ins.switch(BuiltIn::Dns, run, remove));
@@ -176,8 +177,7 @@ impl Node {
 
         let (client, name) = (node.clone(), self.name.clone());
         let run = move |stop: CancellationToken| {
-            let running =
-                ingress::node::run_with_metrics(client.clone(), secrets.clone(), name.clone(), ingress_pages.clone());
+            let running = ingress::node::run_with(client.clone(), secrets.clone(), name.clone(), extras.clone());
             stop.run_until_cancelled_owned(running).map(|ended| ended.transpose().map(drop))
         };
         let (client, name) = (node.clone(), self.name.clone());

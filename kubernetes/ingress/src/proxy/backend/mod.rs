@@ -22,41 +22,52 @@ use super::{
     removed,
     tls::{Connector, Keys},
 };
-use crate::config::{self, Update};
+use crate::config::{self, Reach, Update};
 
 #[derive(Default)]
-pub struct Backends(RwLock<HashMap<String, Arc<Backend>>>);
+pub struct Backends {
+    by_name: RwLock<HashMap<String, Arc<Backend>>>,
+    reach: RwLock<Arc<Reach>>,
+}
 
 impl Backends {
     pub fn get(&self, name: &str) -> Option<Arc<Backend>> {
-        self.0.read().get(name).cloned()
+        self.by_name.read().get(name).cloned()
     }
 
     /// Applies an update apart from its removals, which it returns. The keys must have been added.
     pub fn add(&self, update: &Update, keys: &Keys) -> Vec<String> {
+        if let Some(settings) = update.settings.as_ref().filter(|it| it.reach != **self.reach.read()) {
+            *self.reach.write() = Arc::new(settings.reach.clone());
+            self.reload(|backend| backend.state.read().config.external.is_some(), keys);
+        }
         for (name, config) in update.backends.iter().filter_map(|(name, config)| Some((name, config.as_ref()?))) {
             let backend = self.get(name).unwrap_or_default();
-            backend.update(config.clone(), keys);
-            self.0.write().insert(name.clone(), backend);
+            backend.update(config.clone(), keys, &self.reach.read());
+            self.by_name.write().insert(name.clone(), backend);
         }
-        removed(&self.0.read(), &update.backends, update.is_complete)
+        removed(&self.by_name.read(), &update.backends, update.is_complete)
     }
 
     /// Follows changes of the certificates and authorities that backends name.
     pub fn reload_keys(&self, keys: &Keys) {
-        let all: Vec<_> = self.0.read().values().filter(|backend| backend.is_tls()).cloned().collect();
+        self.reload(Backend::is_tls, keys);
+    }
+
+    fn reload(&self, is_affected: fn(&Backend) -> bool, keys: &Keys) {
+        let all: Vec<_> = self.by_name.read().values().filter(|backend| is_affected(backend)).cloned().collect();
         for backend in all {
             let config = backend.state.read().config.clone();
-            backend.update(config, keys);
+            backend.update(config, keys, &self.reach.read());
         }
     }
 
     pub fn remove(&self, names: &[String]) {
-        names.iter().for_each(|name| drop(self.0.write().remove(name)));
+        names.iter().for_each(|name| drop(self.by_name.write().remove(name)));
     }
 
     pub fn close_idle_connections(&self) {
-        let all: Vec<_> = self.0.read().values().cloned().collect();
+        let all: Vec<_> = self.by_name.read().values().cloned().collect();
         for backend in all {
             backend.state.read().endpoints.iter().for_each(|endpoint| endpoint.close_idle_connections());
         }
@@ -98,7 +109,7 @@ pub fn hash(value: impl Hash) -> u64 {
 
 impl Backend {
     /// Endpoints keep their connections unless TLS has changed.
-    fn update(&self, config: config::Backend, keys: &Keys) {
+    fn update(&self, config: config::Backend, keys: &Keys, reach: &Arc<Reach>) {
         let (old_tls, old) = {
             let state = self.state.read();
             (state.tls.clone(), state.endpoints.clone())
@@ -107,7 +118,7 @@ impl Backend {
         let is_same_tls = tls.as_ref().map(Arc::as_ptr) == old_tls.as_ref().map(Arc::as_ptr);
         let known: HashMap<_, _> = old.iter().filter(|_| is_same_tls).map(|it| (it.configured(), it)).collect();
         let addresses: Vec<_> = match &config.external {
-            Some((name, port)) => vec![Address::External(name.clone(), *port)],
+            Some((name, port)) => vec![Address::External(name.clone(), *port, reach.clone())],
             None => config.endpoints.iter().copied().map(Address::Endpoint).collect(),
         };
         let endpoints = addresses.into_iter().map(|address| match known.get(&address) {
@@ -151,5 +162,25 @@ impl Backend {
 
     pub fn has_only(&self, ids: &[u64]) -> bool {
         self.state.read().endpoints.iter().all(|endpoint| ids.contains(&endpoint.id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_reach_replaces_an_external_endpoint_with_its_connections() {
+        let (backends, keys) = (Backends::default(), Keys::new().unwrap());
+        let external = config::Backend { external: Some(("a.test".into(), 80)), ..config::Backend::default() };
+        backends.add(&Update { backends: vec![("a".into(), Some(external))], ..Update::default() }, &keys);
+        let with_allowed = |networks: &[&str]| {
+            let mut settings = config::Settings::default();
+            settings.reach.allowed = networks.iter().map(|it| it.parse().unwrap()).collect();
+            backends.add(&Update { settings: Some(settings), ..Update::default() }, &keys);
+            backends.get("a").unwrap().choose(Choice::Hash(0), &[]).unwrap()
+        };
+        let [wide, same, narrow] = [&["10.0.0.0/8"][..], &["10.0.0.0/8"], &[]].map(with_allowed);
+        assert!(Arc::ptr_eq(&wide, &same) && !Arc::ptr_eq(&wide, &narrow));
     }
 }
