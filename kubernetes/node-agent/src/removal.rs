@@ -42,7 +42,7 @@ pub async fn remove_node(options: &NodeOptions, kubelet: &kubelet::Options) -> a
     }
     let conf_dir = removed?.cni_conf_dir.unwrap_or_else(|| "/etc/cni/net.d".into());
     node::dns::remove().await?;
-    ingress::node::remove().await?;
+    ingress::node::reset().await?;
     hosts::uninstall()?;
     network::remove_all(&conf_dir).await?;
     // The runtime may have another directory by now, and these files keep a new cluster from being founded.
