@@ -13,7 +13,7 @@ use api_client::Key;
 use api_types::{ApiObject as _, core::ObjectReference, meta::ObjectMeta, networking::Ingress};
 
 pub use super::settings::{Acme as Authority, NAMESPACE};
-use super::{Input, Plan, Subject, gateway::Gateway, owners::Owners};
+use super::{Input, Plan, Subject, gateway::Gateway, ingress::further_hosts, owners::Owners};
 use crate::{
     PORTS, certificate,
     config::{ANY_HOST, Filter, PathMatch, Route, Site, SiteKey, Source, wildcard_of},
@@ -56,7 +56,7 @@ pub struct Listener {
     pub subject: Subject,
     /// The Gateway's.
     pub namespace: String,
-    /// The port of the frontend that has the Gateway's port 80. For a shared Gateway it is always 80.
+    /// The port of the frontend that has the Gateway's port 80, once it has an address. For a shared Gateway it is always 80.
     pub http_port: Option<u16>,
 }
 
@@ -131,6 +131,8 @@ struct Need {
     subject: Subject,
     namespace: String,
     http_port: Option<u16>,
+    /// Nothing is ordered, but an issued certificate bridges the time until the site has its own.
+    is_declined: bool,
 }
 
 pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
@@ -139,7 +141,7 @@ pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
     }
     let challenges = input.lookup.config_map(&Key::new(NAMESPACE, CHALLENGES));
     let mut all = BTreeMap::new();
-    for Need { site, subject, namespace, http_port } in needs(input, owners, plan) {
+    for Need { site, subject, namespace, http_port, is_declined } in needs(input, owners, plan) {
         let key = Key::new(NAMESPACE, secret_name(&namespace, &site.host));
         let stored = input.lookup.certificate(&key).filter(|stored| stored.leaf.is_ok());
         if let Some(stored) = &stored {
@@ -147,6 +149,9 @@ pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
             if let Some(tls) = plan.config.sites.get_mut(&site).and_then(|site| site.tls.as_mut()) {
                 tls.certificates = vec![name];
             }
+        }
+        if is_declined {
+            continue;
         }
         let host = &site.host;
         // A Gateway with its own address is not in the record of owners. Once it has passed a challenge, a namespace
@@ -158,7 +163,8 @@ pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
             continue;
         }
         let Some(port) = http_port else {
-            let message = format!("no certificate is ordered for {host}: the Gateway has no HTTP listener on port 80");
+            let cause = "the Gateway has no address yet, or no HTTP listener on port 80";
+            let message = format!("no certificate is ordered for {host}: {cause}");
             plan.warn(subject, "CertificateNotIssued", message);
             continue;
         };
@@ -173,9 +179,11 @@ pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
 
 fn needs(input: &Input<'_>, owners: &Owners, plan: &Plan) -> Vec<Need> {
     let (mut ingresses, mut declined) = (HashMap::<&str, &Ingress>::new(), HashSet::new());
-    for ingress in input.ingresses {
+    let further: Vec<_> = input.ingresses.iter().map(|ingress| further_hosts(ingress)).collect();
+    for (ingress, further) in input.ingresses.iter().zip(&further) {
         let in_tls = ingress.spec.tls.iter().flat_map(|tls| &tls.hosts);
         let hosts = ingress.spec.rules.iter().map(|rule| &rule.host).chain(in_tls).map(|host| host.as_str());
+        let hosts = hosts.chain(further.iter().map(String::as_str));
         for host in hosts.filter(|host| owners.of(host) == Some(ingress.namespace())) {
             ingresses.entry(host).or_insert(ingress);
             declined.extend(declines(&ingress.metadata).then_some(host));
@@ -197,10 +205,11 @@ fn needs(input: &Input<'_>, owners: &Owners, plan: &Plan) -> Vec<Need> {
             let listener = plan.acme.listeners.get(id)?;
             (listener.subject.clone(), listener.namespace.clone(), listener.http_port)
         } else {
-            let ingress = *ingresses.get(host).filter(|_| !declined.contains(host))?;
+            let ingress = *ingresses.get(host)?;
             (ingress.into(), ingress.namespace().into(), Some(PORTS[0]))
         };
-        Some(Need { site: key.clone(), subject, namespace, http_port })
+        let is_declined = tls.listener.is_none() && declined.contains(host);
+        Some(Need { site: key.clone(), subject, namespace, http_port, is_declined })
     };
     plan.config.sites.iter().filter_map(need).collect()
 }

@@ -107,6 +107,33 @@ fn a_usable_certificate_of_its_own_comes_first_and_invalid_settings_keep_the_iss
 }
 
 #[test]
+fn an_issued_certificate_stays_in_use_until_cert_manager_has_one() {
+    let managed = ingress("a", HOST, json!({"cert-manager.io/issuer": "x"}));
+    let mut cluster = Cluster { ingresses: vec![managed], ..cluster() };
+    let issued = issue(&mut cluster, "a");
+    assert_eq!((presented(&cluster.plan(), 443), cluster.plan().acme.wanted), (vec![issued], vec![]));
+    let own = store(&mut cluster, Key::new("a", "own"), HOST);
+    assert_eq!(presented(&cluster.plan(), 443), [own]);
+}
+
+#[test]
+fn aliases_and_www_twins_get_certificates_unless_another_namespace_has_them() {
+    let alias = json!({"nginx.ingress.kubernetes.io/server-alias": format!("{HOST}, taken.example.com")});
+    let twin = json!({"nginx.ingress.kubernetes.io/from-to-www-redirect": "true"});
+    for (original, annotations) in [("example.com", alias), ("www.web.example.com", twin)] {
+        let taken = ingress("b", "taken.example.com", json!({}));
+        let mut cluster = Cluster { ingresses: vec![taken, ingress("a", original, annotations)], ..cluster() };
+        store(&mut cluster, Key::new("a", "own"), original);
+        store(&mut cluster, Key::new("b", "own"), "taken.example.com");
+        let issued = issue(&mut cluster, "a");
+        challenge(&mut cluster, "a", "t.k");
+        let plan = cluster.plan();
+        assert_eq!((wanted(&plan), presented(&plan, 443)), (vec!["a web.example.com 80".to_owned()], vec![issued]));
+        assert!(answers(&plan, 80));
+    }
+}
+
+#[test]
 fn a_valid_challenge_is_answered_ahead_of_redirects_and_restrictions() {
     let annotations = json!({"rudder.io/ssl-redirect": "true", "nginx.ingress.kubernetes.io/auth-type": "digest"});
     let mut cluster = Cluster { ingresses: vec![ingress("a", HOST, annotations)], ..cluster() };
@@ -134,6 +161,29 @@ fn a_shared_gateway_needs_neither_a_secret_nor_an_http_listener() {
     let plan = cluster.plan();
     assert_eq!((wanted(&plan), presented(&plan, 443)), (vec!["a web.example.com 80".to_owned()], vec![issued]));
     assert!(answers(&plan, 80) && plan.config.frontends.contains_key(&80));
+}
+
+#[test]
+fn nothing_is_ordered_before_a_gateway_has_its_own_address() {
+    let mut cluster = cluster();
+    let class = json!({"metadata": {"name": "rudder"}, "spec": {"controllerName": CONTROLLER}});
+    let listeners = json!([
+        {"name": "http", "protocol": "HTTP", "port": 80},
+        {"name": "https", "protocol": "HTTPS", "port": 443, "hostname": HOST},
+    ]);
+    let spec = json!({"gatewayClassName": "rudder", "listeners": listeners, "addresses": [{"value": "192.0.2.1"}]});
+    let gateway = json!({"metadata": {"namespace": "a", "name": "site", "uid": "u"}, "spec": spec});
+    for (kind, object) in [(Kind::GatewayClass, class), (Kind::Gateway, gateway)] {
+        cluster.gateways.set(kind, Key::of(&object), Some(&object));
+    }
+    for (addresses, count) in [(json!([]), 0), (json!([{"ip": "192.0.2.1"}]), 1)] {
+        let owner = json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway", "uid": "u"});
+        let ports = [80, 443].map(|port| json!({"port": port, "nodePort": 30000 + port, "protocol": "TCP"}));
+        let status = json!({"loadBalancer": {"ingress": addresses}});
+        let service = json!({"metadata": {"ownerReferences": [owner]}, "spec": {"ports": ports}, "status": status});
+        cluster.services.insert(Key::new("a", "site-gateway"), decode(&service));
+        assert_eq!(cluster.plan().acme.wanted.len(), count);
+    }
 }
 
 #[test]

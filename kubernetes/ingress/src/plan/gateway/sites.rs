@@ -44,7 +44,9 @@ impl<'a> Sites<'a> {
         let service = (!entry.ports.is_empty()).then(|| input.lookup.service(&service_key(&gateway.key))).flatten();
         let service = service.filter(|service| owns(gateway, service));
         let own_port = |port| node_port(service.as_ref()?, port);
-        let http_port = if entry.is_shared { Some(PORTS[0]) } else { own_port(PORTS[0]) };
+        // A cloud takes minutes to give an address, and an ACME order before that would fail.
+        let has_address = service.as_ref().is_some_and(|it| !it.status.load_balancer.ingress.is_empty());
+        let http_port = if entry.is_shared { Some(PORTS[0]) } else { own_port(PORTS[0]).filter(|_| has_address) };
         let names: HashSet<_> = entry.listeners().map(|it| it.spec).map(|it| (it.port, it.hostname.as_str())).collect();
         let solved = self.shared.solved.clone();
         for (parent_index, parent) in entry.parents.iter_mut().enumerate() {
