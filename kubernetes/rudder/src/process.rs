@@ -109,7 +109,7 @@ pub fn parse_log(log: &str) -> anyhow::Result<EnvFilter> {
 /// A bare level applies to Rudder's components. Libraries and the store log only warnings unless they are named.
 fn log_filter(log: &str) -> String {
     // A filter matches the beginning of a target, so `rudder` includes the crates `rudder-*`.
-    let components = ["rudder", "host", "apiserver", "controllers", "scheduler", "kubelet", "network"];
+    let components = ["rudder", "host", "apiserver", "controllers", "scheduler", "kubelet", "network", "ingress"];
     // openraft warns several times a second while a member is down. The store says so once.
     let mut filter = "warn,openraft=error,openraft::raft::stream_append=off".to_owned();
     for directive in log.split(',').map(str::trim).filter(|directive| !directive.is_empty()) {
