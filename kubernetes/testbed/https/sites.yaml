@@ -7,7 +7,7 @@ spec:
   template:
     metadata: {labels: {app: echo}}
     spec:
-      nodeName: h4
+      nodeSelector: {kubernetes.io/hostname: h4}
       containers: [{name: echo, image: "example.com/echo-basic:test"}]
 ---
 apiVersion: v1
@@ -21,7 +21,7 @@ apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: web
-  annotations: {rudder.io/ssl-redirect: "true"}
+  annotations: {rudder.io/ssl-redirect: "true", nginx.ingress.kubernetes.io/from-to-www-redirect: "true"}
 spec:
   ingressClassName: rudder
   rules:
