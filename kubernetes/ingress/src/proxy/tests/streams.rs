@@ -165,3 +165,15 @@ async fn a_request_is_counted_and_logged_for_its_route() {
         &["token", "unlogged"],
     );
 }
+
+#[tokio::test]
+async fn only_the_shared_port_answers_an_unknown_server_name() {
+    let (fixture, pem) = secured().await;
+    let own = Fixture::open(&fixture.proxy, 30443, Transport::Tls).await;
+    for (address, is_closed) in [(fixture.https, false), (own, true)] {
+        let (connector, stream) = (tokio_rustls::TlsConnector::from(client(&pem, None)), TcpStream::connect(address));
+        let error = connector.connect("unknown.test".try_into().unwrap(), stream.await.unwrap()).await.unwrap_err();
+        // The other error is that the self-signed certificate is not trusted.
+        assert_eq!(error.kind() != std::io::ErrorKind::InvalidData, is_closed, "{error}");
+    }
+}

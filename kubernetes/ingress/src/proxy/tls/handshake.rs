@@ -12,6 +12,7 @@ use tokio_rustls::server::{StartHandshake, TlsStream};
 
 use super::Keys;
 use crate::{
+    PORTS,
     config::Tls,
     proxy::{connection::Connection, socket::ClientSocket, table::Site},
 };
@@ -37,10 +38,11 @@ pub async fn accept(mut socket: ClientSocket, connection: &mut Connection) -> io
         connection.proxy.table().site(connection.port, connection.server_name.as_deref().unwrap_or_default()).cloned();
     let unknown = Tls::default();
     let tls = match site.as_ref().map(|site| (site, &site.tls)) {
-        None => &unknown,
+        // Ingresses answer unknown hosts with 404. A Gateway's own port must reject them.
+        None if PORTS.contains(&connection.port) => &unknown,
         Some((_, Some(tls))) => tls,
         Some((site, None)) if site.stream.is_some() => return Ok(Accepted::Passed(socket, read, site.clone())),
-        Some((_, None)) => return Err(io::ErrorKind::ConnectionRefused.into()),
+        _ => return Err(io::ErrorKind::ConnectionRefused.into()),
     };
     drop(read);
     connection.account.grow(SESSION_MEMORY);
