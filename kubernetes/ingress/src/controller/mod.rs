@@ -135,7 +135,7 @@ impl Controller {
         let mut results = vec![class::yield_default(&self.client, &self.objects.ingresses).await, self.grant().await];
         let plan = match &mut self.sources {
             Some(sources) => sources.plan(&self.objects),
-            None => self.objects.gateways.is_loaded().then(Plan::default),
+            None => self.objects.gateways.is_settled().then(Plan::default),
         };
         // What is not loaded yet wakes the controller when it is.
         let Some(mut plan) = plan else { return results.into_iter().collect() };

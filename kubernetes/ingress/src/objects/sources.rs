@@ -107,7 +107,7 @@ impl Sources {
                 lookup,
             })
         });
-        let mut plan = plan.filter(|_| objects.gateways.is_loaded())?;
+        let mut plan = plan.filter(|_| objects.gateways.is_settled())?;
         for namespace in self.asked.secrets.over_limit().chain(self.asked.config_maps.over_limit()) {
             let key = Key::new(namespace, namespace);
             let subject = Subject { api_version: "v1".into(), kind: "Namespace".into(), key, uid: String::new() };

@@ -9,9 +9,11 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{references::MAX_PER_NAMESPACE, *};
-use crate::plan::gateway::{CONTROLLER, GROUP};
+use crate::plan::gateway::{CONTROLLER, GROUP, Kind};
 
-/// Lists are empty unless `documents` has their path. Watches never answer.
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+
+/// Lists are empty unless `documents` has their path. Watches never answer, nor do lists whose document is null.
 #[derive(Clone, Default)]
 struct Server {
     documents: Arc<Mutex<BTreeMap<String, Value>>>,
@@ -30,7 +32,7 @@ impl Server {
             let document = server.documents.lock().get(request.uri().path()).cloned();
             let is_watch = request.uri().query().is_some_and(|query| query.contains("watch="));
             async move {
-                if is_watch {
+                if is_watch || document == Some(Value::Null) {
                     std::future::pending::<()>().await;
                 }
                 let document = document.unwrap_or(json!({"metadata": {"resourceVersion": "1"}, "items": []}));
@@ -109,7 +111,6 @@ async fn a_worker_reads_only_copies_and_does_not_wait_for_ever() {
 
 #[tokio::test]
 async fn only_kinds_with_an_established_definition_are_watched() {
-    const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let server = Server::default();
     let kinds = [("gatewayclasses", "v1", "True"), ("gateways", "v1beta1", "True"), ("httproutes", "v1", "False")];
     let definitions = kinds.map(|(plural, version, is_established)| {
@@ -131,4 +132,20 @@ async fn only_kinds_with_an_established_definition_are_watched() {
     assert_eq!(gateways.caches().len(), 2);
     assert!(gateways.changed().now_or_never().is_none());
     assert!(server.paths.lock().iter().all(|path| !path.ends_with("/httproutes")));
+}
+
+#[tokio::test]
+async fn a_kind_whose_list_never_arrives_is_not_waited_for() {
+    let server = Server::default();
+    let definition = json!({
+        "metadata": {"name": format!("tcproutes.{GROUP}"), "annotations": {format!("{GROUP}/bundle-version"): "v1.6.1"}},
+        "spec": {"versions": [{"name": "v1", "served": true}]},
+        "status": {"conditions": [{"type": "Established", "status": "True"}]},
+    });
+    server.list(DEFINITIONS, &[definition]);
+    server.documents.lock().insert(format!("/apis/{GROUP}/v1/tcproutes"), Value::Null);
+    let gateways = Gateways::with_timeout(&server.client(), Duration::ZERO).await;
+    assert_eq!(gateways.objects.unloaded, [Kind::TcpRoute].into());
+    assert_eq!(gateways.objects.releases, ["v1.6.1".to_owned()].into());
+    assert!(gateways.caches().is_empty());
 }

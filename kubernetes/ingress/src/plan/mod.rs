@@ -153,6 +153,9 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let mut claims = ingress::claims(&admitted);
     claims.extend(ingress::claims(&refused).into_iter().map(|claim| owners::Claim { only_keeps: true, ..claim }));
     claims.extend(gateway::claims(input));
+    if !input.gateways.unloaded.is_empty() {
+        owners::keep_recorded(&mut claims, input.record);
+    }
     let owners = Owners::new(claims, input.record);
     plan.record = owners.record();
 

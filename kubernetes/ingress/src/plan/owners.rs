@@ -3,7 +3,7 @@
 //! A free host goes to the oldest Ingress or Gateway that names it. The result is recorded and holds for as long as the
 //! namespace names the host, since otherwise an older object could take a host by an edit.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use api_client::Key;
 use api_types::{ApiObject as _, Str, Time, networking::Ingress};
@@ -16,10 +16,13 @@ pub const SHARED_WITH: &str = "rudder.io/shared-with";
 /// Stands for the certificate of unknown hosts, which is owned like a host. No host has this name.
 pub const DEFAULT_CERTIFICATE: &str = "-";
 
+/// Stands for the requests for unknown hosts. Only a Gateway claims them: Ingresses of all namespaces share them.
+pub const UNKNOWN_HOSTS: &str = "_";
+
 /// An Ingress or a shared Gateway names a host.
 #[derive(Clone, Debug, Default)]
 pub struct Claim {
-    /// A name, a wildcard or [`DEFAULT_CERTIFICATE`].
+    /// A name, a wildcard, [`DEFAULT_CERTIFICATE`] or [`UNKNOWN_HOSTS`].
     pub host: String,
     /// The Ingress or Gateway.
     pub object: Key,
@@ -42,6 +45,22 @@ impl Claim {
             ..Self::default()
         }
     }
+}
+
+/// Keeps the recorded hosts that their namespace does not claim, while objects that may name them cannot be listed.
+/// They count as an Ingress's, which gives them empty sites.
+pub fn keep_recorded(claims: &mut Vec<Claim>, record: &str) {
+    let claimed: HashSet<_> = claims.iter().map(|claim| (&*claim.host, &*claim.object.namespace)).collect();
+    let lost = record.lines().filter_map(|line| line.split_once(' ')).filter(|entry| !claimed.contains(entry));
+    let keep = |(host, namespace): (&str, &str)| Claim {
+        host: host.to_owned(),
+        object: Key::new(namespace, ""),
+        is_gateway: host == UNKNOWN_HOSTS,
+        only_keeps: true,
+        ..Claim::default()
+    };
+    let kept: Vec<_> = lost.map(keep).collect();
+    claims.extend(kept);
 }
 
 fn is_listed(guests: &str, namespace: &str) -> bool {

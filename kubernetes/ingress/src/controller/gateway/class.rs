@@ -6,6 +6,8 @@ use serde_json::json;
 use crate::plan::gateway::CONTROLLER;
 
 pub const NAME: &str = "rudder";
+/// The release of Gateway API whose conformance suite is run.
+pub const RELEASE: &str = "v1.6";
 
 /// In the order that the API asks for. The conformance suite runs the tests of these.
 pub const FEATURES: &str = "

@@ -10,13 +10,13 @@ mod tests;
 
 use std::{collections::HashMap, sync::Arc};
 
-use api_client::{Client, DeleteOptions, Error, Key, Patch, Selection};
+use api_client::{Client, DeleteOptions, Error, Key, Patch, Selection, resource::CUSTOM_RESOURCE_DEFINITIONS};
 use api_types::{
     ApiObject as _, BuiltIn, Str,
     core::{Node, Service},
     discovery::EndpointSlice,
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::sync::watch;
 
 use self::{
@@ -25,11 +25,11 @@ use self::{
 };
 use crate::{
     objects::Watched,
-    plan::gateway::{CONTROLLER, GatewayOutcome, Kind, Objects, Outcome, owns, service_key},
+    plan::gateway::{CONTROLLER, GROUP, GatewayOutcome, Kind, Objects, Outcome, owns, service_key},
 };
 
 pub struct Cluster<'a> {
-    /// One for each kind that is watched. All are loaded.
+    /// One for each kind that is loaded.
     pub caches: Caches,
     pub objects: &'a Objects,
     pub nodes: &'a [Arc<Node>],
@@ -64,6 +64,10 @@ impl Writer {
     /// A write that is rejected does not hold up the others. The first error is returned. Statuses follow later.
     pub async fn sync(&mut self, cluster: Cluster<'_>, outcome: Outcome) -> Result<(), Error> {
         let (objects, mut results) = (cluster.objects, Vec::new());
+        // Without these, the Services would lose ports and the statuses their entries.
+        if objects.unloaded.iter().any(|kind| *kind <= Kind::ListenerSet) {
+            return Ok(());
+        }
         if let Some((_, resource, cache)) = cluster.caches.iter().find(|(kind, ..)| *kind == Kind::GatewayClass)
             && cache.get("", class::NAME).is_none()
         {
@@ -75,7 +79,7 @@ impl Writer {
                 Some(tokio::join!(Watched::new(self.client.informer()), Watched::selected(&self.client, slices)));
         }
         let classes = objects.classes.values().filter(|class| class.spec.controller_name == CONTROLLER);
-        let mut statuses: Statuses = classes.map(|class| status::class(class)).collect();
+        let mut statuses: Statuses = classes.map(|class| status::class(class, &objects.releases)).collect();
         let mut earlier = std::mem::take(&mut self.applied);
         for gateway in &outcome.gateways {
             let written = self.write_service(gateway, cluster.nodes, &mut earlier).await;
@@ -92,10 +96,33 @@ impl Writer {
                 results.push(delete(&self.client, &service).await);
             }
         }
+        if !cluster.caches.iter().any(|(kind, ..)| *kind == Kind::Gateway) {
+            results.push(self.delete_orphans().await);
+        }
         statuses.extend(outcome.routes.into_iter().map(|(route, parents)| status::route(&route, parents)));
         statuses.extend(outcome.policies.into_values().map(status::policy));
         self.publish(cluster.caches, Arc::new(statuses));
         results.into_iter().collect()
+    }
+
+    /// Deletes the Services once the Gateways' CRD is gone. The garbage collector cannot look up their owners then.
+    async fn delete_orphans(&self) -> Result<(), Error> {
+        let mut services = self.own.as_ref().map_or_else(Vec::new, |(services, _)| services.cache.list(""));
+        services.retain(|service| {
+            let mut owners = service.metadata.owner_references.iter();
+            service.label(SERVICE_MANAGER) == Some(MANAGER) && owners.any(|owner| owner.kind == "Gateway")
+        });
+        if services.is_empty() {
+            return Ok(());
+        }
+        // A CRD that only serves no version still has its objects.
+        let selection = Selection::all().fields(format!("metadata.name={}.{GROUP}", Kind::Gateway.plural()));
+        if self.client.list(&CUSTOM_RESOURCE_DEFINITIONS, &selection).await?.items.is_empty() {
+            for service in services {
+                delete(&self.client, &service).await?;
+            }
+        }
+        Ok(())
     }
 
     fn publish(&mut self, caches: Caches, statuses: Arc<Statuses>) {
@@ -192,20 +219,15 @@ pub async fn remove(client: &Client) -> Result<(), Error> {
             objects.set(kind, key.clone(), Some(&item));
             let gateway =
                 objects.gateways.get(&key).filter(|it| kind == Kind::Gateway && objects.class_of(it).is_some());
-            let status = match gateway {
-                Some(gateway) => {
-                    let key = service_key(&key);
-                    match client.api::<Service>().get(&key.namespace, &key.name).await {
-                        Ok(service) if owns(gateway, &service) => delete(client, &service).await?,
-                        Err(error) if !error.is_not_found() => return Err(error),
-                        _ => {}
-                    }
-                    // The CRD's default says that the Gateway waits for a controller.
-                    Some(json!({}))
+            if let Some(gateway) = gateway {
+                let key = service_key(&key);
+                match client.api::<Service>().get(&key.namespace, &key.name).await {
+                    Ok(service) if owns(gateway, &service) => delete(client, &service).await?,
+                    Err(error) if !error.is_not_found() => return Err(error),
+                    _ => {}
                 }
-                None => status::merge(kind, &item, None, ""),
-            };
-            if let Some(status) = status {
+            }
+            if let Some(status) = status::merge(kind, &item, None, "") {
                 queue::write(client, &resource, Arc::new(item), status).await?;
             }
         }

@@ -60,10 +60,16 @@ fn unless(kind: &str, fault: Option<&Fault>) -> Value {
     fault.map_or_else(|| condition(kind, true, kind, ""), |fault| condition(kind, false, fault.reason, &fault.message))
 }
 
-pub fn class(class: &Object<ClassSpec>) -> Entry {
+pub fn class(class: &Object<ClassSpec>, releases: &BTreeSet<String>) -> Entry {
     let fault = class.spec.parameters_ref.map(|_| Fault::new("InvalidParameters", "no parametersRef is supported"));
     let features: Vec<_> = class::FEATURES.split_whitespace().map(|name| json!({"name": name})).collect();
-    let status = json!({"conditions": [unless("Accepted", fault.as_ref())], "supportedFeatures": features});
+    let other = releases.iter().find(|it| it.rsplit_once('.').is_none_or(|(minor, _)| minor != class::RELEASE));
+    let untested = other.map(|release| {
+        let message = format!("a CRD has the version {release}: it is served, but only {} is tested", class::RELEASE);
+        Fault::new("UnsupportedVersion", message)
+    });
+    let conditions = [unless("Accepted", fault.as_ref()), unless("SupportedVersion", untested.as_ref())];
+    let status = json!({"conditions": conditions, "supportedFeatures": features});
     Desired::new(class, Part::Whole(status.into()))
 }
 
@@ -92,11 +98,11 @@ pub fn gateway(outcome: &GatewayOutcome, address: &Address) -> Vec<Entry> {
     let rejection = |parent: &Listeners, has_listener: bool| {
         parent.rejected.clone().or_else(|| (!has_listener).then(|| invalid_listeners(parent)))
     };
-    let accepted = |parent: &Listeners, rejected: Option<&Fault>| match rejected {
-        None if !parent.listeners.iter().all(is_valid) => {
-            condition("Accepted", true, "ListenersNotValid", &invalid_listeners(parent).message)
-        }
-        _ => unless("Accepted", rejected),
+    let accepted = |parent: &Listeners, rejected: Option<&Fault>| {
+        let fault = rejected.cloned();
+        let fault = fault.or_else(|| (!parent.listeners.iter().all(is_valid)).then(|| invalid_listeners(parent)));
+        let Fault { reason, message } = fault.unwrap_or_else(|| Fault::new("Accepted", "accepted"));
+        condition("Accepted", rejected.is_none(), reason, &format!("{CONTROLLER}: {message}"))
     };
     let listeners = |parent: &Listeners| Vec::from_iter(parent.listeners.iter().map(|it| listener(it, address)));
     let (mut entries, mut attached) = (Vec::new(), 0);
@@ -199,6 +205,13 @@ pub fn merge(kind: Kind, stored: &Value, desired: Option<&Desired>, now: &str) -
         Some(Part::Ancestors(gateways, conditions)) => {
             let to = |it: &Key| json!({"group": GROUP, "kind": "Gateway", "namespace": it.namespace, "name": it.name});
             gateways.iter().map(|gateway| (to(gateway), conditions.clone())).collect()
+        }
+        // These have no `controllerName`, so the message of `Accepted` starts with it.
+        None if matches!(kind, Kind::Gateway | Kind::ListenerSet) => {
+            let is_ours =
+                |it: &Value| it["message"].as_str().is_some_and(|it| it.split(':').next() == Some(CONTROLLER));
+            // The CRD's default says that the object waits for a controller.
+            return items(&old["conditions"]).iter().any(is_ours).then(|| json!({}));
         }
         None => Vec::new(),
     };

@@ -1,14 +1,12 @@
 use std::time::Duration;
 
 use api_client::Cache;
+use serde_json::json;
 
 use super::{service::Address, *};
 use crate::plan::{
     fixture::decode,
-    gateway::{
-        GROUP,
-        tests::{cluster, gateway, listener, object, put, route},
-    },
+    gateway::tests::{cluster, gateway, listener, object, put, route},
 };
 
 fn conditions(entry: &Value) -> String {
@@ -56,6 +54,10 @@ fn a_listener_set_loses_conflicts_to_its_gateway_and_earlier_sets() {
         let mut stored = object(&key.to_string(), json!({}));
         stored["status"] = status::merge(*kind, &stored, Some(desired), "1").unwrap();
         assert_eq!(status::merge(*kind, &stored, Some(desired), "2"), None);
+        assert_eq!(status::merge(*kind, &stored, None, "2"), Some(json!({})), "it is no longer ours");
+        let mut foreign = stored.clone();
+        foreign["status"]["conditions"][0]["message"] = "another controller's".into();
+        assert_eq!(status::merge(*kind, &foreign, None, "2"), None);
         stored["status"].take()
     });
     let [first, second, foreign, gateway] = &Vec::from_iter(written)[..] else { panic!("expected four statuses") };
@@ -149,4 +151,51 @@ async fn the_status_of_the_route_that_changed_last_is_written_first() {
 fn the_features_are_sorted_and_fit_into_the_status() {
     let features = Vec::from_iter(class::FEATURES.split_whitespace());
     assert!(features.is_sorted() && features.len() <= 64);
+}
+
+#[test]
+fn a_class_is_accepted_with_any_release_and_says_whether_that_is_supported() {
+    let class = cluster().gateways.classes.into_values().next().unwrap();
+    let (yes, no) = ("True:SupportedVersion", "False:UnsupportedVersion");
+    for (release, expected) in [("v1.6.1", yes), ("v1.5.0", no), ("v1.60.0", no), ("unknown", no)] {
+        let ((kind, _), desired) = status::class(&class, &["v1.6.0".to_owned(), release.to_owned()].into());
+        let status = status::merge(kind, &object("rudder", json!({})), Some(&desired), "1").unwrap();
+        assert_eq!(conditions(&status), format!("Accepted:True:Accepted SupportedVersion:{expected}"));
+    }
+}
+
+#[tokio::test]
+async fn only_the_gateways_services_go_with_their_definition() {
+    for definitions in [vec![], vec![json!({"metadata": {"name": "unserved"}})]] {
+        let expected = if definitions.is_empty() { vec!["/api/v1/namespaces/a/services/ours"] } else { vec![] };
+        let services = [("ours", MANAGER), ("theirs", "other")].map(|(name, manager)| {
+            let (labels, owners) = (json!({SERVICE_MANAGER: manager}), json!([{"kind": "Gateway"}]));
+            json!({"metadata": {"namespace": "a", "name": name, "labels": labels, "ownerReferences": owners}})
+        });
+        let (sender, deleted) = std::sync::mpsc::channel();
+        let client = Client::over(api_client::Service::new(tower::service_fn(move |request: http::Request<_>| {
+            let path = request.uri().path();
+            if request.method() == http::Method::DELETE {
+                sender.send(path.to_owned()).unwrap();
+            }
+            let items = match path.rsplit('/').next() {
+                Some("services") => &services[..],
+                Some("customresourcedefinitions") => &definitions[..],
+                _ => &[],
+            };
+            let list = json!({"metadata": {"resourceVersion": "1"}, "items": items}).to_string();
+            let is_watch = request.uri().query().is_some_and(|query| query.contains("watch="));
+            async move {
+                if is_watch {
+                    std::future::pending::<()>().await;
+                }
+                Ok::<_, api_client::BoxError>(http::Response::new(api_client::body(list)))
+            }
+        })));
+        let mut writer = Writer::new(client.clone());
+        writer.own = Some(tokio::join!(Watched::new(client.informer()), Watched::new(client.informer())));
+        let cluster = Cluster { caches: Vec::new(), objects: &Objects::default(), nodes: &[] };
+        writer.sync(cluster, Outcome::default()).await.unwrap();
+        assert_eq!(Vec::from_iter(deleted.try_iter()), expected);
+    }
 }

@@ -66,6 +66,9 @@ impl<'a> Backends<'a> {
         let (Some(via), Some(service)) = (via, service) else { return Ok(None) };
         wanted.is_http2 = (route.kind == Kind::GrpcRoute).then_some(true);
         wanted.is_opaque = matches!(route.kind, Kind::TlsRoute | Kind::TcpRoute);
+        if !via.is_passthrough && self.input.gateways.unloaded.contains(&Kind::BackendTlsPolicy) {
+            return Err(missing(format!("{key} may need TLS, but BackendTLSPolicies cannot be listed")));
+        }
         let policies = self.targets.get(&key).filter(|_| !via.is_passthrough).cloned().unwrap_or_default();
         for &(section, policy) in &policies {
             let has_port = section.is_none_or(|name| Port::Name(name.into()).find(&service).is_some());

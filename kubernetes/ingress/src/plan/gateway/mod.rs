@@ -84,6 +84,7 @@ pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
         }
         plan.gateway.routes.push((route.clone(), parents));
     }
+    sites.shared.warn_ingresses(input, plan);
     sites.finish(plan);
     plan.gateway.policies = backends.policies;
     let outcomes = gateways.into_iter().zip(certificates).map(|(entry, it)| sites::outcome(entry, it.err()));

@@ -1,6 +1,9 @@
 //! The Gateway API objects of a cluster, each decoded once.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use api_client::{Key, Resource};
 use api_types::{Json as _, Time, meta::ObjectMeta};
@@ -134,6 +137,10 @@ pub struct Objects {
     pub routes: BTreeMap<Kind, ByKey<RouteSpec>>,
     pub grants: ByKey<GrantSpec>,
     pub policies: ByKey<PolicySpec>,
+    /// The kinds that exist but cannot be listed, so that any object of them may be missing here.
+    pub unloaded: BTreeSet<Kind>,
+    /// The releases of Gateway API that the CRDs are from.
+    pub releases: BTreeSet<String>,
 }
 
 impl Objects {
@@ -162,6 +169,7 @@ impl Objects {
 
     /// Removes all objects of a kind.
     pub fn clear(&mut self, kind: Kind) {
+        self.unloaded.remove(&kind);
         match kind {
             Kind::GatewayClass => self.classes.clear(),
             Kind::Gateway => self.gateways.clear(),

@@ -10,7 +10,7 @@ use crate::{
     config::{ANY_HOST, PathMatch, Route, Site, SiteKey, wildcard_of},
     plan::{
         Input, Plan,
-        owners::{Claim, DEFAULT_CERTIFICATE, Owners, SHARED_WITH},
+        owners::{Claim, DEFAULT_CERTIFICATE, Owners, SHARED_WITH, UNKNOWN_HOSTS},
     },
 };
 
@@ -23,12 +23,13 @@ pub fn claims(input: &Input<'_>) -> Vec<Claim> {
     if !listeners::select(input, &mut Usage::default()).iter().any(|entry| entry.is_shared) {
         return claims;
     }
+    let has_hostless_rule = input.ingresses.iter().any(|ingress| takes_unknown_hosts(ingress));
     for entry in Attached::new(input).gateways {
         let (gateway, mut named) = (entry.gateway(), BTreeSet::new());
         for listener in entry.listeners().filter(|listener| listener.is_shared) {
             let is_default = listener.spec.hostname == ANY_HOST && listener.spec.port == PORTS[1];
             named.insert(if is_default { DEFAULT_CERTIFICATE } else { &listener.spec.hostname });
-            named.extend(&listener.hosts);
+            named.extend(listener.hosts.iter().map(|&host| if host == ANY_HOST { UNKNOWN_HOSTS } else { host }));
         }
         claims.extend(named.into_iter().map(|host| Claim {
             host: host.to_owned(),
@@ -36,10 +37,14 @@ pub fn claims(input: &Input<'_>) -> Vec<Claim> {
             created: gateway.metadata.creation_timestamp,
             shared_with: gateway.metadata.annotations.get(SHARED_WITH).cloned().unwrap_or_default(),
             is_gateway: true,
-            only_keeps: false,
+            only_keeps: host == UNKNOWN_HOSTS && has_hostless_rule,
         }));
     }
     claims
+}
+
+fn takes_unknown_hosts(ingress: &Ingress) -> bool {
+    ingress.spec.rules.is_empty() || ingress.spec.rules.iter().any(|rule| rule.host.is_empty())
 }
 
 pub struct Shared<'a> {
@@ -84,10 +89,15 @@ impl<'a> Shared<'a> {
             };
             return Err(format!("{name} belongs to the namespace {owner}"));
         }
+        let catch_all = self.owners.of(UNKNOWN_HOSTS).filter(|_| !is_named);
+        if let Some(owner) = catch_all.filter(|owner| *owner != namespace) {
+            return Err(format!("{name} belongs to the namespace {owner}"));
+        }
         if let Some(other) = self.taken.get(key) {
             return Err(format!("{name} is served on port {} by the Gateway {}", key.port, other.key));
         }
-        let has_routes = || plan.config.sites.get(key).is_some_and(|site| !site.routes.is_empty());
+        let comes_first = |route: &Route| catch_all.is_none_or(|owner| route.source.namespace == owner);
+        let has_routes = || plan.config.sites.get(key).is_some_and(|site| site.routes.iter().any(comes_first));
         if owned.is_some_and(|host| self.owners.has_ingress(host) && !self.solved.contains(host))
             || !is_named && has_routes()
         {
@@ -97,6 +107,15 @@ impl<'a> Shared<'a> {
             self.taken.insert(key.clone(), gateway);
         }
         Ok(())
+    }
+
+    /// Tells the Ingresses with rules without a host that a Gateway of another namespace has the unknown hosts.
+    pub fn warn_ingresses(&self, input: &Input<'_>, plan: &mut Plan) {
+        let Some(owner) = self.owners.of(UNKNOWN_HOSTS) else { return };
+        for ingress in input.ingresses.iter().filter(|it| it.namespace() != owner && takes_unknown_hosts(it)) {
+            let message = format!("requests for unknown hosts belong to a Gateway in the namespace {owner}");
+            plan.warn(&**ingress, "HostConflict", message);
+        }
     }
 
     /// The routes of the owner's solvers in the site that a Gateway replaces.

@@ -336,3 +336,47 @@ fn another_controllers_gateway_is_left_alone() {
     let plan = cluster.plan();
     assert!(plan.config.frontends.is_empty() && plan.record.is_empty() && plan.gateway.routes.is_empty());
 }
+
+#[test]
+fn unknown_hosts_stay_with_the_namespace_that_had_them_first() {
+    let add_gateway = |cluster: &mut Cluster, namespace: &str| {
+        gateway(cluster, &format!("{namespace}/g"), &[listener("HTTP", 80, "")]);
+        route(cluster, &format!("{namespace}/r"), &format!("{namespace}/g"), &[]);
+    };
+    let served = |cluster: &mut Cluster| {
+        let plan = cluster.plan();
+        cluster.record.clone_from(&plan.record);
+        tried(&plan, 80, "x.test")[0].clone()
+    };
+    let mut cluster = cluster();
+    ingress(&mut cluster, "a/i", "", "/");
+    add_gateway(&mut cluster, "b");
+    assert_eq!(served(&mut cluster), "a/i");
+    cluster.ingresses.clear();
+    assert_eq!(served(&mut cluster), "b/r");
+    ingress(&mut cluster, "a/i", "", "/");
+    add_gateway(&mut cluster, "a");
+    assert_eq!(served(&mut cluster), "b/r");
+    assert!(cluster.plan().problems.iter().any(|it| it.subject.key == key("a/i") && it.reason == "HostConflict"));
+    cluster.ingresses.clear();
+    ingress(&mut cluster, "b/i", "", "/");
+    assert_eq!(served(&mut cluster), "b/i");
+}
+
+#[test]
+fn a_kind_that_cannot_be_listed_opens_nothing() {
+    let mut cluster = cluster();
+    gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "")]);
+    route(&mut cluster, "a/r", "a/g", &["a.test"]);
+    cluster.record = cluster.plan().record;
+    cluster.gateways.unloaded.insert(Kind::BackendTlsPolicy);
+    assert!(cluster.plan().backends.is_empty());
+
+    cluster.gateways.clear(Kind::HttpRoute);
+    cluster.gateways.unloaded.insert(Kind::HttpRoute);
+    ingress(&mut cluster, "b/thief", "a.test", "/");
+    ingress(&mut cluster, "b/all", "", "/");
+    let plan = cluster.plan();
+    assert_eq!((&plan.record, tried(&plan, 80, "a.test")), (&cluster.record, vec![]));
+    assert_eq!(tried(&plan, 80, "other.test")[0], "b/all");
+}
