@@ -11,11 +11,14 @@ use std::{
     time::Duration,
 };
 
-use http::{Request, Response, Version};
+use http::{Request, Response, StatusCode, Version};
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::{
+    task::AbortHandle,
+    time::{Instant, timeout},
+};
 
 use super::{
     dial::{Address, Dialer},
@@ -47,12 +50,24 @@ pub struct Endpoint {
     pub id: u64,
     dialer: Dialer,
     /// HTTP/1 connections, the most recently used one last.
-    idle: Mutex<Vec<(http1::SendRequest<RequestBody>, Instant)>>,
+    idle: Mutex<Vec<(Exclusive, Instant)>>,
     /// HTTP/2 connections. Each further reference to one is a stream on it.
     shared: Mutex<Vec<Arc<Shared>>>,
     /// Held while an HTTP/2 connection is being opened.
     opening: tokio::sync::Mutex<()>,
     failed_at: Mutex<Option<Instant>>,
+}
+
+/// An HTTP/1 connection, which ends when this is dropped. hyper alone would first wait for the backend to read an upload.
+struct Exclusive {
+    sender: http1::SendRequest<RequestBody>,
+    task: Option<AbortHandle>,
+}
+
+impl Drop for Exclusive {
+    fn drop(&mut self) {
+        self.task.iter().for_each(AbortHandle::abort);
+    }
 }
 
 struct Shared {
@@ -133,31 +148,34 @@ impl Endpoint {
             }
             (response, Lease { http1: None, _stream: Some(shared) })
         } else {
-            let mut sender = match self.take_idle() {
-                Some(sender) => sender,
+            let mut connection = match self.take_idle() {
+                Some(connection) => connection,
                 None => Box::pin(self.connect_http1(timeouts.connect)).await?,
             };
-            let response = in_time(sender.try_send_request(request), &upload, timeouts).await?;
-            let http1 = response.is_ok().then_some((sender, self));
+            let response = in_time(connection.sender.try_send_request(request), &upload, timeouts).await?;
+            // The task has yet to hand over the socket of a WebSocket.
+            connection
+                .task
+                .take_if(|_| response.as_ref().is_ok_and(|it| it.status() == StatusCode::SWITCHING_PROTOCOLS));
+            let http1 = response.is_ok().then_some((connection, self));
             (response, Lease { http1, _stream: None })
         };
         let response = response.map_err(|error| upload.fault().map_or_else(|| error.into(), Failure::Upload))?;
         Ok(response.map(|body| Content::of_backend(body, lease, timeouts.read)))
     }
 
-    fn take_idle(&self) -> Option<http1::SendRequest<RequestBody>> {
+    fn take_idle(&self) -> Option<Exclusive> {
         let mut idle = self.idle.lock();
         let mut latest_first = std::iter::from_fn(|| idle.pop());
-        latest_first.find(|(sender, since)| sender.is_ready() && since.elapsed() < IDLE_TIMEOUT).map(|found| found.0)
+        latest_first.find(|(it, since)| it.sender.is_ready() && since.elapsed() < IDLE_TIMEOUT).map(|found| found.0)
     }
 
-    async fn connect_http1(&self, limit: Option<Duration>) -> Result<http1::SendRequest<RequestBody>, Failure> {
+    async fn connect_http1(&self, limit: Option<Duration>) -> Result<Exclusive, Failure> {
         let socket = TokioIo::new(self.connect(Protocol::Http1, limit).await?);
         let mut builder = http1::Builder::new();
         builder.max_buf_size(BUFFER).title_case_headers(true);
         let (sender, connection) = builder.handshake(socket).await.or(Err(Failure::NotProcessed))?;
-        tokio::spawn(connection.with_upgrades());
-        Ok(sender)
+        Ok(Exclusive { sender, task: Some(tokio::spawn(connection.with_upgrades()).abort_handle()) })
     }
 
     /// A server limits the streams of each connection (RFC 9113, section 5.1.2), and further ones would wait.
@@ -230,19 +248,19 @@ impl From<TrySendError<Request<RequestBody>>> for Failure {
 
 /// A connection or stream in use. An HTTP/1 connection goes back to its endpoint once both bodies have been transferred.
 pub struct Lease {
-    http1: Option<(http1::SendRequest<RequestBody>, Arc<Endpoint>)>,
+    http1: Option<(Exclusive, Arc<Endpoint>)>,
     _stream: Option<Arc<Shared>>,
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let Some((mut sender, endpoint)) = self.http1.take() else { return };
-        if sender.is_ready() {
-            endpoint.idle.lock().push((sender, Instant::now()));
-        } else if !sender.is_closed() {
+        let Some((mut connection, endpoint)) = self.http1.take() else { return };
+        if connection.sender.is_ready() {
+            endpoint.idle.lock().push((connection, Instant::now()));
+        } else if !connection.sender.is_closed() {
             tokio::spawn(async move {
-                if sender.ready().await.is_ok() {
-                    endpoint.idle.lock().push((sender, Instant::now()));
+                if connection.sender.ready().await.is_ok() {
+                    endpoint.idle.lock().push((connection, Instant::now()));
                 }
             });
         }
