@@ -114,6 +114,10 @@ impl<T: AsyncRead + Unpin> AsyncRead for Escaping<T> {
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for Escaping<T> {
     write_through!();
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_shutdown(context)
+    }
 }
 
 #[cfg(test)]

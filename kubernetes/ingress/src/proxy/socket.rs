@@ -2,20 +2,23 @@
 
 use std::{
     io::{self, IoSlice},
+    net::Shutdown,
+    os::fd::{AsRawFd, BorrowedFd, RawFd},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
 
-use socket2::{SockRef, TcpKeepalive};
+use socket2::{SockRef, Socket, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
     sync::oneshot,
+    time::{sleep, timeout},
 };
 
-use super::budget::Account;
+use super::budget::{Account, Queues};
 
 /// For each direction of an HTTP/1 connection. A head must fit.
 pub const BUFFER: usize = 128 * 1024;
@@ -25,6 +28,10 @@ const MAX_BACKEND_READ: usize = 32 * 1024 - 1;
 const MAX_UNSENT: u32 = 64 * 1024;
 /// hyper's first buffer, which every connection is charged for.
 const FIRST_BUFFER: usize = 8 * 1024;
+/// What may be written to a client before the kernel is asked how much it holds.
+const MAX_UNMEASURED: usize = 8 * 1024;
+/// How long a peer may acknowledge nothing.
+const PEER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Sends small writes at once, and lets the kernel end a connection whose peer is gone or has stopped reading.
 pub fn tune(stream: &TcpStream) -> io::Result<()> {
@@ -32,12 +39,12 @@ pub fn tune(stream: &TcpStream) -> io::Result<()> {
     socket.set_tcp_keepalive(
         &TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15)),
     )?;
-    socket.set_tcp_user_timeout(Some(Duration::from_secs(120)))?;
+    socket.set_tcp_user_timeout(Some(PEER_TIMEOUT))?;
     socket.set_tcp_notsent_lowat(MAX_UNSENT)?;
     stream.set_nodelay(true)
 }
 
-/// Implements `AsyncWrite` by that of the field `inner`.
+/// Implements `AsyncWrite`, apart from `poll_shutdown`, by that of the field `inner`.
 macro_rules! write_through {
     () => {
         fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
@@ -59,10 +66,6 @@ macro_rules! write_through {
         fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
             Pin::new(&mut self.inner).poll_flush(context)
         }
-
-        fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Pin::new(&mut self.inner).poll_shutdown(context)
-        }
     };
 }
 pub(super) use write_through;
@@ -74,11 +77,23 @@ pub struct ClientSocket {
     read: usize,
     /// The size of the read buffer that has been charged.
     charged: usize,
+    unmeasured: usize,
 }
 
 impl ClientSocket {
     pub fn new(inner: TcpStream, account: Arc<Account>) -> io::Result<Self> {
-        tune(&inner).map(|()| Self { inner, account, read: 0, charged: FIRST_BUFFER })
+        tune(&inner)?;
+        account.set_socket(Some(inner.as_raw_fd()));
+        Ok(Self { inner, account, read: 0, charged: FIRST_BUFFER, unmeasured: 0 })
+    }
+
+    fn note_written(&mut self, size: usize) -> Poll<io::Result<usize>> {
+        self.unmeasured += size;
+        if self.unmeasured > MAX_UNMEASURED {
+            self.unmeasured = 0;
+            self.account.measure_socket();
+        }
+        Poll::Ready(Ok(size))
     }
 }
 
@@ -102,16 +117,69 @@ impl AsyncRead for ClientSocket {
 }
 
 impl AsyncWrite for ClientSocket {
-    write_through!();
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        let size = ready!(Pin::new(&mut self.inner).poll_write(context, data))?;
+        self.note_written(size)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let size = ready!(Pin::new(&mut self.inner).poll_write_vectored(context, data))?;
+        self.note_written(size)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_shutdown(context)
+    }
 }
 
 impl Drop for ClientSocket {
     fn drop(&mut self) {
-        // A reset frees the data that the kernel would go on offering to a client that does not read.
+        let socket = SockRef::from(&self.inner);
+        self.account.set_socket(None);
         if self.account.is_shed() {
-            let _ = SockRef::from(&self.inner).set_linger(Some(Duration::ZERO));
+            reset_on_close(&socket);
+        } else if self.account.has_queued_data()
+            && Queues::of(socket.as_raw_fd()).sending > 0
+            && let Ok(socket) = socket.try_clone()
+        {
+            tokio::spawn(linger(socket, self.account.clone()));
         }
     }
+}
+
+/// A reset frees the data that the kernel would go on offering to a peer that does not read.
+fn reset_on_close(socket: &Socket) {
+    let _ = socket.set_linger(Some(Duration::ZERO));
+}
+
+/// Keeps a finished connection in the budget until the client has got all its data.
+async fn linger(socket: Socket, account: Arc<Account>) {
+    let _ = socket.shutdown(Shutdown::Write);
+    account.set_socket(Some(socket.as_raw_fd()));
+    account.measure_socket();
+    let delivered = async {
+        while Queues::of(socket.as_raw_fd()).sending > 0 {
+            // The kernel does not announce that a queue is empty.
+            sleep(Duration::from_secs(1)).await;
+        }
+    };
+    // A client that reads very slowly causes no event. The kernel then takes over.
+    if account.unless_shed(timeout(PEER_TIMEOUT, delivered)).await.is_none() {
+        reset_on_close(&socket);
+    }
+    account.set_socket(None);
 }
 
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -121,11 +189,13 @@ pub struct BackendSocket {
     inner: Box<dyn Duplex>,
     has_read: bool,
     processed: Option<oneshot::Sender<()>>,
+    /// That of `inner`, until that has been shut down.
+    descriptor: Option<RawFd>,
 }
 
 impl BackendSocket {
-    pub fn new(inner: impl Duplex + 'static) -> Self {
-        Self { inner: Box::new(inner), has_read: false, processed: None }
+    pub fn new(inner: impl Duplex + AsRawFd + 'static) -> Self {
+        Self { descriptor: Some(inner.as_raw_fd()), inner: Box::new(inner), has_read: false, processed: None }
     }
 
     /// The receiver ends when the reader has got data and comes back for more, or has dropped the socket.
@@ -154,4 +224,19 @@ impl AsyncRead for BackendSocket {
 
 impl AsyncWrite for BackendSocket {
     write_through!();
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut self.inner).poll_shutdown(context))?;
+        self.descriptor = None;
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Drop for BackendSocket {
+    fn drop(&mut self) {
+        if let Some(descriptor) = self.descriptor.filter(|descriptor| Queues::of(*descriptor).sending > 0) {
+            // SAFETY: `inner` owns the descriptor, and is dropped after this.
+            reset_on_close(&SockRef::from(&unsafe { BorrowedFd::borrow_raw(descriptor) }));
+        }
+    }
 }

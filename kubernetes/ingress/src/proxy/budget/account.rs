@@ -1,8 +1,12 @@
 //! What one client's connection holds, and when it last made progress.
 
 use std::{
+    os::fd::RawFd,
     pin::pin,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     task::{Poll, Waker},
     time::Duration,
 };
@@ -10,7 +14,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Budget, Standing};
+use super::{Budget, Queues, Standing};
 
 /// A connection's task, buffers and socket.
 const CONNECTION: usize = 24 * 1024;
@@ -41,6 +45,9 @@ struct State {
     /// The parts of charges that are not due yet, by the number of ticks that they have lasted.
     deferred: [usize; 2],
     ticks: u64,
+    /// The client's socket while it is open, and its last measurement, which is part of `held`.
+    socket: Option<RawFd>,
+    queues: Queues,
     requests: usize,
     downloads: usize,
     /// The bytes of downloads, and of all data.
@@ -60,6 +67,7 @@ pub struct Charge {
     deferred: usize,
     /// The account's ticks when the charge began.
     began: u64,
+    written: AtomicU64,
 }
 
 impl Account {
@@ -70,6 +78,8 @@ impl Account {
             held: 0,
             deferred: [0; 2],
             ticks: 0,
+            socket: None,
+            queues: Queues::default(),
             requests: 0,
             downloads: 0,
             sent: 0,
@@ -110,15 +120,41 @@ impl Account {
             began = state.ticks;
             bytes
         });
-        Charge { account: self.clone(), use_, bytes, deferred, began }
+        if use_ == Use::Request {
+            self.budget.take_descriptor();
+        }
+        Charge { account: self.clone(), use_, bytes, deferred, began, written: AtomicU64::new(0) }
     }
 
     pub(super) fn tick(&self) {
         self.add(|state| {
             let [new, due] = state.deferred;
             (state.deferred, state.ticks) = ([0, new], state.ticks + 1);
-            due
+            due + if state.requests + state.queues.total() > 0 { self.measure(state) } else { 0 }
         });
+    }
+
+    /// The socket must be replaced before it is closed.
+    pub fn set_socket(&self, socket: Option<RawFd>) {
+        self.state.lock().socket = socket;
+    }
+
+    /// Charges what the kernel holds for the socket now. Ticks do so too, until that is nothing.
+    pub fn measure_socket(&self) {
+        self.add(|state| self.measure(state));
+    }
+
+    /// Releases the last measurement, and returns the new one.
+    fn measure(&self, state: &mut State) -> usize {
+        let queues = state.socket.map(Queues::of).unwrap_or_default();
+        let earlier = std::mem::replace(&mut state.queues, queues);
+        self.release(state, earlier.total());
+        queues.total()
+    }
+
+    /// Whether the kernel had data for the client at the last measurement.
+    pub fn has_queued_data(&self) -> bool {
+        self.state.lock().queues.sending > 0
     }
 
     /// `change` returns the bytes to add.
@@ -214,7 +250,12 @@ impl Drop for Account {
 }
 
 impl Charge {
+    pub fn written(&self) -> u64 {
+        self.written.load(Relaxed)
+    }
+
     pub fn note_written(&self, bytes: usize) {
+        self.written.fetch_add(bytes as u64, Relaxed);
         let mut state = self.account.state.lock();
         let before = state.moved;
         state.moved += bytes as u64;
@@ -237,7 +278,10 @@ impl Drop for Charge {
         }
         self.account.release(&mut state, self.bytes);
         match self.use_ {
-            Use::Request => state.requests -= 1,
+            Use::Request => {
+                state.requests -= 1;
+                self.account.budget.descriptors.fetch_sub(1, Relaxed);
+            }
             Use::Download => state.downloads -= 1,
             Use::Upload => return,
         }

@@ -5,6 +5,7 @@
 //! ones, and one namespace's hung backends cost only its own requests.
 
 mod account;
+mod kernel;
 mod memory;
 
 use std::{
@@ -20,7 +21,10 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-pub use self::account::{Account, Charge, Use};
+pub use self::{
+    account::{Account, Charge, Use},
+    kernel::Queues,
+};
 
 const MAX_CONNECTIONS: usize = 20_000;
 /// A lower setting would leave no room for a few downloads.
@@ -34,6 +38,9 @@ pub struct Budget {
     leaving: AtomicUsize,
     limit: AtomicUsize,
     configured: Mutex<Option<u64>>,
+    /// One for each connection, and one for each request's connection to its backend.
+    descriptors: AtomicUsize,
+    max_descriptors: AtomicUsize,
     is_shedding: AtomicBool,
     shed: AtomicU64,
     emptied: Notify,
@@ -56,6 +63,9 @@ impl Budget {
             leaving: AtomicUsize::new(0),
             limit: AtomicUsize::new(0),
             configured: Mutex::default(),
+            descriptors: AtomicUsize::new(0),
+            // The rest is for idle connections to backends, and for those that are closing.
+            max_descriptors: AtomicUsize::new(kernel::max_descriptors() / 4 * 3),
             is_shedding: AtomicBool::new(false),
             shed: AtomicU64::new(0),
             emptied: Notify::new(),
@@ -99,10 +109,18 @@ impl Budget {
         if is_crowded {
             self.shed();
         }
+        self.take_descriptor();
         account
     }
 
+    fn take_descriptor(&self) {
+        if self.descriptors.fetch_add(1, Relaxed) >= self.max_descriptors.load(Relaxed) {
+            self.shed();
+        }
+    }
+
     fn close(&self, id: u64) {
+        self.descriptors.fetch_sub(1, Relaxed);
         let mut accounts = self.accounts.lock();
         accounts.remove(&id);
         if accounts.is_empty() {
@@ -215,6 +233,21 @@ mod tests {
             (0..2).for_each(|_| budget.tick());
             assert_eq!(budget.usage().used, base);
         }
+    }
+
+    #[test]
+    fn connections_and_their_requests_leave_descriptors_free() {
+        let budget = Budget::new();
+        budget.max_descriptors.store(100, Relaxed);
+        let mut open = Vec::new();
+        for _ in 0..200 {
+            let account = budget.open();
+            open.push((account.charge(Use::Request, 0), account));
+            open.retain(|(_, account)| !account.is_shed());
+        }
+        assert!((40..=50).contains(&open.len()), "{}", open.len());
+        drop(open);
+        assert_eq!(budget.descriptors.load(Relaxed), 0);
     }
 
     #[tokio::test]

@@ -64,6 +64,38 @@ async fn a_connection_is_busy_until_its_response_is_written() {
 }
 
 #[tokio::test]
+async fn a_response_in_the_kernel_is_charged_also_after_the_close() {
+    let response = [&b"HTTP/1.1 200 \r\nContent-Length: 50000\r\n\r\n"[..], &[b'x'; 50_000]].concat();
+    let fixture = Fixture::new(&[scripted(response.leak()).await]).await;
+    let client = TcpSocket::new_v4().unwrap();
+    client.set_recv_buffer_size(2048).unwrap();
+    let mut client = client.connect(fixture.http).await.unwrap();
+    client.write_all(b"GET /app HTTP/1.1\r\nHost: a.test\r\nConnection: close\r\n\r\n").await.unwrap();
+    client.readable().await.unwrap();
+    fixture.proxy.budget.tick();
+    // The connection alone is 24 KiB, and with its request 56 KiB.
+    until(|| fixture.proxy.budget.usage().used > 57 * 1024).await;
+    let mut response = Vec::new();
+    client.read_to_end(&mut response).await.unwrap();
+    assert!(response.ends_with(&[b'x'; 50_000]));
+    until(|| fixture.proxy.budget.usage().used == 0).await;
+}
+
+#[tokio::test]
+async fn an_upload_that_the_backend_does_not_read_ends_with_its_client() {
+    let (_unread, address) = listener().await;
+    let fixture = Fixture::new(&[address]).await;
+    let mut sender = connect(&fixture, 65_535).await;
+    let upload = Request::post("http://a.test/app").body(vec![0; 16 << 20].into()).unwrap();
+    let response = sender.send_request(upload);
+    // The whole window is charged only for data that has waited for a tick.
+    until(|| fixture.proxy.budget.usage().used > 1 << 20).await;
+    fixture.proxy.budget.shed();
+    assert!(response.await.is_err());
+    until(|| fixture.proxy.budget.usage().used == 0).await;
+}
+
+#[tokio::test]
 async fn stalled_downloads_and_hung_backends_make_room_for_others() {
     for (path, streams) in [("1000", 5), ("0", 40)] {
         let fixture = Fixture::new(&[echo().await]).await;
