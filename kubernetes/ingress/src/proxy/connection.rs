@@ -14,10 +14,7 @@ use std::{
 
 use http::{HeaderValue, Request, Version, header::CONNECTION};
 use hyper::{body::Incoming, service::service_fn};
-use hyper_util::{
-    rt::{TokioExecutor, TokioIo},
-    server::conn::auto,
-};
+use hyper_util::{rt::TokioIo, server::conn::auto};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -26,7 +23,7 @@ use tokio::{
 
 use super::{
     Proxy,
-    body::ResponseBody,
+    body::{ResponseBody, StallLimit},
     budget::Account,
     forward,
     query::{Escaping, Heads},
@@ -122,7 +119,7 @@ async fn serve_http(
     socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     connection: Arc<Connection>,
 ) -> io::Result<()> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+    let mut builder = auto::Builder::new(StallLimit(STALL_TIMEOUT));
     builder.http1().max_buf_size(BUFFER).title_case_headers(true);
     builder.http2().max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEAD);
     builder.http2().initial_connection_window_size(CONNECTION_WINDOW).max_send_buf_size(SEND_BUFFER);

@@ -56,6 +56,9 @@ impl Backlog {
             let likely = behind.min(8 * data.len());
             let charge = Arc::new(account.charge_waiting(use_, data.len() + likely, behind - likely));
             self.0 = Arc::downgrade(&charge);
+            if use_ == Use::Download {
+                super::stall::watch(&charge);
+            }
             charge
         });
         Chunk { data, charge: Some(charge) }

@@ -3,8 +3,10 @@
 mod chunk;
 mod request;
 mod response;
+mod stall;
 
 pub use self::{
     request::{RequestBody, Upload, UploadFault},
     response::{Content, ResponseBody},
+    stall::StallLimit,
 };
