@@ -5,13 +5,14 @@ use std::sync::Arc;
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
     client::danger::HandshakeSignatureValid,
-    crypto::{WebPkiSupportedAlgorithms, ring::default_provider, verify_tls12_signature, verify_tls13_signature},
+    crypto::{WebPkiSupportedAlgorithms, ring::default_provider},
     pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime, pem::PemObject as _},
     server::{
         WebPkiClientVerifier,
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
+use trust::{Authorities, Shown, Use, verify_tls12_signature, verify_tls13_signature};
 
 use crate::config::ClientAuth;
 
@@ -29,12 +30,15 @@ pub struct ClientVerdict {
 pub struct Verifier {
     /// Without it, the authority or its revocation lists are unusable, and no client is valid.
     inner: Option<Arc<dyn ClientCertVerifier>>,
+    /// For certificates of version 1 and those marked as an authority's, which nginx accepts and webpki does not. It is
+    /// empty if there are revocation lists, since only webpki checks those.
+    lenient: Authorities,
     is_required: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Verifier {
-    pub fn new(config: &ClientAuth, roots: Option<Arc<RootCertStore>>) -> Self {
+    pub fn new(config: &ClientAuth, roots: Option<Arc<RootCertStore>>, pem: &str) -> Self {
         let build = || {
             let lists = match &config.revoked {
                 None => Vec::new(),
@@ -47,7 +51,8 @@ impl Verifier {
             WebPkiClientVerifier::builder(roots?).with_crls(lists).build().ok()
         };
         let algorithms = default_provider().signature_verification_algorithms;
-        Self { inner: build(), is_required: config.is_required, algorithms }
+        let lenient = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().filter(|_| config.revoked.is_none());
+        Self { inner: build(), lenient: lenient.collect(), is_required: config.is_required, algorithms }
     }
 
     fn verify(
@@ -56,7 +61,11 @@ impl Verifier {
         rest: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.inner.as_ref().ok_or(CertificateError::UnknownIssuer)?.verify_client_cert(leaf, rest, now)
+        let inner = self.inner.as_ref().ok_or(CertificateError::UnknownIssuer)?;
+        inner.verify_client_cert(leaf, rest, now).or_else(|refused| {
+            let shown = Shown { certificate: leaf, intermediates: rest, wanted: Use::Client, now };
+            self.lenient.reconsider(refused, shown, &self.algorithms).map(|()| ClientCertVerified::assertion())
+        })
     }
 
     /// Judges the chain of a handshake that has succeeded with this verifier.
@@ -104,5 +113,27 @@ impl ClientCertVerifier for Verifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
+
+    use super::*;
+
+    #[test]
+    fn a_self_signed_client_is_valid_only_if_it_is_the_authority() {
+        let [own, other] = [(); 2].map(|()| {
+            let mut params = CertificateParams::default();
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            params.self_signed(&KeyPair::generate().unwrap()).unwrap()
+        });
+        let mut roots = RootCertStore::empty();
+        roots.add(own.der().clone()).unwrap();
+        let config = ClientAuth { authority: String::new(), is_required: false, revoked: None };
+        let verifier = Verifier::new(&config, Some(roots.into()), &own.pem());
+        let verdicts = [own, other].map(|it| verifier.verdict(config.clone(), &[it.der().clone()]).is_valid);
+        assert_eq!(verdicts, [true, false]);
     }
 }

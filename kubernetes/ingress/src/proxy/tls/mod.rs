@@ -87,7 +87,8 @@ impl Keys {
         if let Some((_, known)) = verifiers.iter().find(|(known, _)| known == config) {
             return known.clone();
         }
-        let verifier = Arc::new(Verifier::new(config, self.authorities.get(&config.authority)));
+        let (pem, roots) = self.authorities.0.read().get(&config.authority).cloned().unwrap_or_default();
+        let verifier = Arc::new(Verifier::new(config, roots, &pem));
         verifiers.push((config.clone(), verifier.clone()));
         verifier
     }
