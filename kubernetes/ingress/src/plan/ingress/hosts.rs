@@ -104,7 +104,7 @@ impl<'a> Collector<'a, '_> {
         host: &mut Host<'a>,
         policy: &'a Policy<'a>,
         has_patterns: bool,
-        taken: &mut HashMap<PathMatch, &'a Ingress>,
+        taken: &mut HashMap<PathMatch, &'a Policy<'a>>,
     ) {
         let (ingress, is_owner) = (policy.ingress, self.owners.of(name) == Some(policy.namespace()));
         for path in paths_of(ingress, name) {
@@ -113,12 +113,20 @@ impl<'a> Collector<'a, '_> {
                 self.plan.warn(ingress, "InvalidPath", format!("{name}{text} is not served: {cause}"));
             }
             if let Some(main) = locations.iter().find(|location| location.role == Role::Main) {
-                match taken.get(&main.path) {
-                    None => _ = taken.insert(main.path.clone(), ingress),
+                match taken.get(&main.path).copied() {
+                    None => _ = taken.insert(main.path.clone(), policy),
+                    // It is also ranked first. An older open rule must not cancel a restriction of its namespace.
+                    Some(first)
+                        if policy.is_restricted && !first.is_restricted && first.namespace() == policy.namespace() =>
+                    {
+                        let message = format!("{name}{text} is not served: {} restricts it", describe(ingress));
+                        self.plan.warn(first.ingress, "PathConflict", message);
+                        taken.insert(main.path.clone(), policy);
+                    }
                     Some(first) => {
-                        let message = format!("{name}{text} is not served: {} has it", describe(first));
+                        let message = format!("{name}{text} is not served: {} has it", describe(first.ingress));
                         self.plan.warn(ingress, "PathConflict", message);
-                        // A closed path stays closed, also where an older Ingress leaves it open.
+                        // A closed path stays closed, also where an older Ingress has other restrictions.
                         if policy.closes.is_none() || first.namespace() != policy.namespace() {
                             locations.retain(|location| location.role == Role::Guard);
                         }
@@ -155,7 +163,7 @@ impl<'a> Collector<'a, '_> {
         name: &'a str,
         host: &mut Host<'a>,
         policy: &'a Policy<'a>,
-        taken: &mut HashMap<PathMatch, &'a Ingress>,
+        taken: &mut HashMap<PathMatch, &'a Policy<'a>>,
     ) {
         let ingress = policy.ingress;
         let Some(backend) = &ingress.spec.default_backend else { return };
@@ -165,12 +173,12 @@ impl<'a> Collector<'a, '_> {
                 self.plan.warn(
                     ingress,
                     "PathConflict",
-                    format!("the default backend of {} comes first", describe(first)),
+                    format!("the default backend of {} comes first", describe(first.ingress)),
                 );
             }
             return;
         }
-        taken.insert(PathMatch::Any, ingress);
+        taken.insert(PathMatch::Any, policy);
         let action = self.backends(policy, ingress, backend).map_or(Action::Close, |it| Action::Forward(it, None));
         let location = Location::new(PathMatch::Any, Tier::Default, b"", Role::Main);
         host.entries.push(Entry { policy, host: name, path: None, location, action });
