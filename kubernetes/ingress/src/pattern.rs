@@ -3,7 +3,12 @@
 //! `regex` runs those that it can, in linear time. Look-around, back-references, atomic groups and possessive
 //! quantifiers need `fancy-regex`, which backtracks up to a limit.
 
-use std::{collections::HashMap, ops::Range, sync::LazyLock};
+use std::{
+    collections::HashMap,
+    ops::Range,
+    sync::{Arc, LazyLock, Weak},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 
@@ -15,12 +20,18 @@ const SIZE_PER_BYTE: usize = 64;
 const MAX_BACKTRACKS: usize = 20_000;
 /// The longest subject for a pattern that backtracks. It is nginx's limit for a request line.
 const MAX_BACKTRACKING_SUBJECT: usize = 8 * 1024;
+/// The CPU time that the search for one request's route may spend on routes that backtrack.
+const ALLOWANCE: Duration = Duration::from_millis(50);
 const MAX_VERDICTS: usize = 20_000;
 /// PCRE's `$` also matches before a final line feed.
 const END: &str = r"(?:\n?\z)";
 
+/// Equal texts share one compiled form, however many routes have them.
 #[derive(Debug)]
-pub enum Pattern {
+pub struct Pattern(Arc<Engine>);
+
+#[derive(Debug)]
+enum Engine {
     Linear(regex::bytes::Regex),
     Backtracking(Box<fancy_regex::Regex>),
 }
@@ -38,7 +49,7 @@ pub fn check(text: &str) -> Result<(), String> {
     if let Some(verdict) = VERDICTS.lock().get(text) {
         return verdict.clone();
     }
-    let verdict = Pattern::new(text).map(drop);
+    let verdict = Engine::new(text).map(drop);
     let mut verdicts = VERDICTS.lock();
     if verdicts.len() == MAX_VERDICTS {
         verdicts.clear();
@@ -49,12 +60,39 @@ pub fn check(text: &str) -> Result<(), String> {
     verdict
 }
 
-impl Pattern {
-    pub fn new(text: &str) -> Result<Self, String> {
+/// The most bytes that a pattern's compiled form may take.
+pub fn max_size(text: &str) -> usize {
+    BASE_SIZE + SIZE_PER_BYTE * text.len()
+}
+
+/// Bounds the backtracking of many patterns together. It counts CPU time, which a busy machine does not inflate.
+#[derive(Default)]
+pub struct Allowance(Duration);
+
+impl Allowance {
+    pub fn spend(&mut self, matching: impl FnOnce() -> Result<bool, TooCostly>) -> Result<bool, TooCostly> {
+        if self.0 > ALLOWANCE {
+            return Err(TooCostly);
+        }
+        let (start, verdict) = (thread_cpu_time(), matching());
+        self.0 += thread_cpu_time().saturating_sub(start);
+        verdict
+    }
+}
+
+fn thread_cpu_time() -> Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the pointer is valid for the call. Linux always has this clock.
+    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
+impl Engine {
+    fn new(text: &str) -> Result<Self, String> {
         if text.len() > MAX_TEXT {
             return Err(format!("the pattern is longer than {MAX_TEXT} bytes"));
         }
-        let size = BASE_SIZE + SIZE_PER_BYTE * text.len();
+        let size = max_size(text);
         let Translation { text, backtracks, .. } = Translation::of(text.as_bytes())?;
         // The lines before the last show the translated pattern, which the user has not written.
         let cause = |error: String| error.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned();
@@ -71,28 +109,66 @@ impl Pattern {
             builder.build().map(Self::Linear).map_err(|error| cause(error.to_string()))
         }
     }
+}
+
+impl Pattern {
+    pub fn new(text: &str) -> Result<Self, String> {
+        static IN_USE: LazyLock<Mutex<HashMap<String, Weak<Engine>>>> = LazyLock::new(Mutex::default);
+        if let Some(engine) = IN_USE.lock().get(text).and_then(Weak::upgrade) {
+            return Ok(Self(engine));
+        }
+        let (engine, mut in_use) = (Arc::new(Engine::new(text)?), IN_USE.lock());
+        if in_use.len() == in_use.capacity() {
+            in_use.retain(|_, engine| engine.strong_count() > 0);
+        }
+        in_use.insert(text.to_owned(), Arc::downgrade(&engine));
+        Ok(Self(engine))
+    }
+
+    pub fn backtracks(&self) -> bool {
+        matches!(*self.0, Engine::Backtracking(_))
+    }
 
     pub fn is_match(&self, subject: &[u8]) -> Result<bool, TooCostly> {
-        match self {
-            Self::Linear(regex) => Ok(regex.is_match(subject)),
-            Self::Backtracking(_) if subject.len() > MAX_BACKTRACKING_SUBJECT => Err(TooCostly),
-            Self::Backtracking(regex) => regex.is_match(subject).or(Err(TooCostly)),
+        match &*self.0 {
+            Engine::Linear(regex) => Ok(regex.is_match(subject)),
+            Engine::Backtracking(_) if subject.len() > MAX_BACKTRACKING_SUBJECT => Err(TooCostly),
+            Engine::Backtracking(regex) => regex.is_match(subject).or(Err(TooCostly)),
         }
     }
 
     pub fn groups(&self, subject: &[u8]) -> Result<Option<Groups>, TooCostly> {
         use std::array::from_fn;
-        Ok(match self {
-            Self::Linear(regex) => {
+        Ok(match &*self.0 {
+            Engine::Linear(regex) => {
                 regex.captures(subject).map(|found| from_fn(|index| found.get(index).map_or(0..0, |at| at.range())))
             }
-            Self::Backtracking(_) if subject.len() > MAX_BACKTRACKING_SUBJECT => return Err(TooCostly),
-            Self::Backtracking(regex) => {
+            Engine::Backtracking(_) if subject.len() > MAX_BACKTRACKING_SUBJECT => return Err(TooCostly),
+            Engine::Backtracking(regex) => {
                 let found = regex.captures(subject).or(Err(TooCostly))?;
                 found.map(|found| from_fn(|index| found.get(index).map_or(0..0, |at| at.start()..at.end())))
             }
         })
     }
+}
+
+/// A start of all paths that the text may stand for, as a prefix or as a pattern. It has no character that needs an
+/// escape.
+pub fn literal_start(text: &str) -> &str {
+    // An escape or a class may hide a parenthesis.
+    let (mut depth, has_quoting) = (0, text.contains(['\\', '[']));
+    let is_alternative = |it: char| {
+        depth += i32::from(it == '(') - i32::from(it == ')');
+        it == '|' && (depth <= 0 || has_quoting)
+    };
+    if text.chars().any(is_alternative) || !text.starts_with('/') {
+        return "";
+    }
+    let end = text.find(|it: char| !it.is_ascii_alphanumeric() && !"/-_".contains(it)).unwrap_or(text.len());
+    // These make the character before them optional.
+    let end = end.saturating_sub(usize::from(text[end..].starts_with(['?', '*', '{'])));
+    // Requests are compared with their slashes merged.
+    &text[..text[..end].find("//").map_or(end, |at| at + 1)]
 }
 
 /// A pattern in the libraries' syntax. What they would read differently from PCRE is rewritten or refused.
@@ -308,6 +384,18 @@ mod tests {
         for pattern in [&long, "/[^/]{1,255}/(.*)", r"/\w{1,64}/\w{1,64}", &format!("/(?!admin){uuid}/{uuid}")] {
             assert_eq!(check(&format!("(?i)^{pattern}")), Ok(()), "{pattern}");
         }
+    }
+
+    #[test]
+    fn a_literal_start_covers_all_that_a_pattern_matches() {
+        let paths = ["/admin(/|$)(.*)", "/api/v[0-9]+", "/files?", "/a|/b", "/a\\(|/b", "/a//b", "/a/", "/é"];
+        assert_eq!(paths.map(literal_start), ["/admin", "/api/v", "/file", "", "", "/a/", "/a/", "/"]);
+    }
+
+    #[test]
+    fn equal_patterns_are_compiled_once() {
+        let [first, second] = ["^/shared"; 2].map(|text| Pattern::new(text).unwrap());
+        assert!(Arc::ptr_eq(&first.0, &second.0));
     }
 
     #[test]

@@ -17,6 +17,8 @@ pub struct Route {
     pub filters: Vec<Filter>,
     /// Without one that has a weight, requests get 500.
     pub targets: Vec<Target>,
+    /// The first of these that has an endpoint replaces a target without any. Their weights are ignored.
+    pub standbys: Vec<Target>,
     pub timeouts: Timeouts,
     /// Without it, only requests that no endpoint has processed, or idempotent ones without a response, are repeated.
     pub retry: Option<Retry>,
@@ -132,6 +134,8 @@ pub enum Piece {
     EscapedRequestUri,
     Method,
     ClientAddress,
+    /// The request's `X-Request-ID`, or else a random one.
+    RequestId,
     Header(String),
     Cookie(String),
     QueryValue(String),

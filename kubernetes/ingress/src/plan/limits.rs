@@ -2,7 +2,7 @@
 //! the memory of all servers.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -11,10 +11,15 @@ use api_types::{
     networking::{Ingress, IngressRule},
 };
 
-use super::{Plan, ingress::is_restricted, owners::SHARED_WITH};
+use super::{
+    Plan,
+    ingress::{aliases, patterns, restricted_starts},
+    owners::SHARED_WITH,
+};
 use crate::{
     PORTS,
     config::{ANY_HOST, Filter, PathMatch, Route, Site, SiteKey, Source, wildcard_of},
+    pattern,
 };
 
 const LIMITS: [(usize, &str); 3] =
@@ -22,6 +27,8 @@ const LIMITS: [(usize, &str); 3] =
 /// Hosts times broad paths.
 const MAX_COPIES: usize = 200_000;
 const MAX_PATH_LENGTH: usize = 512;
+/// For the different patterns of a namespace, each at its largest.
+const MAX_PATTERN_BYTES: usize = 64 << 20;
 /// The annotations are read again for each host.
 const MAX_ANNOTATIONS: usize = 500;
 const MAX_SHARED_WITH_LENGTH: usize = 8192;
@@ -32,11 +39,15 @@ const MAX_START_LENGTH: usize = 32;
 /// Returns the Ingresses that fit and those that do not, in their order.
 pub(super) fn admit(ingresses: &[Arc<Ingress>], plan: &mut Plan) -> (Vec<Arc<Ingress>>, Vec<Arc<Ingress>>) {
     let mut used: HashMap<&str, [usize; 3]> = HashMap::new();
+    let mut compiled: HashMap<&str, (HashSet<&str>, usize)> = HashMap::new();
     let (mut admitted, mut refused) = (Vec::new(), Vec::new());
     for ingress in ingresses {
         let (used, own) = (used.entry(ingress.namespace()).or_default(), usage(ingress));
         let total: [usize; 3] = std::array::from_fn(|index| used[index] + own[index]);
         let mut paths = ingress.spec.rules.iter().filter_map(|rule| rule.http.as_ref()).flat_map(|http| &http.paths);
+        let (known, known_bytes) = compiled.entry(ingress.namespace()).or_default();
+        let new: HashSet<&str> = patterns(ingress).filter(|text| !known.contains(text)).collect();
+        let bytes = *known_bytes + new.iter().copied().map(pattern::max_size).sum::<usize>();
         let cause =
             if let Some((_, (limit, what))) = total.iter().zip(LIMITS).find(|(total, (limit, _))| *total > limit) {
                 format!("a namespace may have {limit} {what}")
@@ -44,12 +55,15 @@ pub(super) fn admit(ingresses: &[Arc<Ingress>], plan: &mut Plan) -> (Vec<Arc<Ing
                 format!("a namespace's hosts times its paths without a host or with a wildcard may be {MAX_COPIES}")
             } else if paths.any(|path| path.path.len() > MAX_PATH_LENGTH) {
                 format!("a path may have {MAX_PATH_LENGTH} bytes")
+            } else if bytes > MAX_PATTERN_BYTES {
+                format!("a namespace's patterns may take {} MiB, which is about 1,900", MAX_PATTERN_BYTES >> 20)
             } else if ingress.metadata.annotations.len() > MAX_ANNOTATIONS {
                 format!("it may have {MAX_ANNOTATIONS} annotations")
             } else if ingress.annotation(SHARED_WITH).is_some_and(|guests| guests.len() > MAX_SHARED_WITH_LENGTH) {
                 format!("{SHARED_WITH} may have {MAX_SHARED_WITH_LENGTH} bytes")
             } else {
-                *used = total;
+                (*used, *known_bytes) = (total, bytes);
+                known.extend(new);
                 admitted.push(ingress.clone());
                 continue;
             };
@@ -74,21 +88,23 @@ fn usage(ingress: &Ingress) -> [usize; 3] {
 
 /// Gives 503 to what the refused Ingresses restrict, where it would otherwise reach an open route of their namespace.
 /// Only those routes can lead to the same Services. The paths of a host share one guard, so guards are bounded too.
-pub(super) fn guard(refused: &[Arc<Ingress>], plan: &mut Plan) {
+pub(super) fn guard(admitted: &[Arc<Ingress>], refused: &[Arc<Ingress>], plan: &mut Plan) {
     let mut guards: BTreeMap<(&str, String), (&Ingress, BTreeSet<&str>)> = BTreeMap::new();
-    for ingress in refused.iter().filter(|ingress| is_restricted(ingress)) {
-        let everything = ingress.spec.default_backend.is_some().then_some("");
-        let of_rules = ingress.spec.rules.iter().map(|rule| {
-            let paths = rule.http.iter().flat_map(|http| &http.paths).map(|path| literal_start(&path.path));
-            (rule.host.as_str(), paths.chain(everything).collect::<Vec<_>>())
-        });
-        for (host, starts) in of_rules {
+    for ingress in refused {
+        for (host, starts) in restricted_starts(ingress) {
             let has_site =
                 |host: &String| plan.config.sites.contains_key(&SiteKey { port: PORTS[0], host: host.clone() });
-            let site = [Some(host.to_owned()), wildcard_of(host)].into_iter().flatten().find(has_site);
+            let site = [Some(host.clone()), wildcard_of(&host)].into_iter().flatten().find(has_site);
             let key = (ingress.namespace(), site.unwrap_or_else(|| ANY_HOST.to_owned()));
+            // A prefix also stands for itself without the last slash.
+            let starts =
+                starts.into_iter().map(|start| start[..start.len().min(MAX_START_LENGTH)].trim_end_matches('/'));
             guards.entry(key).or_insert_with(|| (ingress, BTreeSet::new())).1.extend(starts);
         }
+    }
+    let mut aliases_of: HashMap<&str, BTreeSet<String>> = HashMap::new();
+    for (alias, host) in admitted.iter().filter(|_| !guards.is_empty()).flat_map(|ingress| aliases(ingress)) {
+        aliases_of.entry(host).or_default().insert(alias);
     }
     for ((namespace, host), (ingress, starts)) in guards.into_iter().filter(|(_, (_, starts))| !starts.is_empty()) {
         let path = match starts.len() {
@@ -104,13 +120,14 @@ pub(super) fn guard(refused: &[Arc<Ingress>], plan: &mut Plan) {
         let filters = vec![Filter::Respond { status: 503, body: "Service Unavailable\n".into() }];
         let guard = Route { source, path, filters, ..Route::default() };
         for port in PORTS {
-            insert_guard(&guard, &SiteKey { port, host: host.clone() }, &mut plan.config.sites);
+            insert_guard(&guard, &SiteKey { port, host: host.clone() }, aliases_of.get(&*host), &mut plan.config.sites);
         }
     }
 }
 
-/// Puts the guard before its namespace's routes in the site, and before their copies in the hosts below a broad one.
-fn insert_guard(guard: &Route, key: &SiteKey, sites: &mut BTreeMap<SiteKey, Site>) {
+/// Puts the guard before its namespace's routes in the site, and before their copies in its aliases and in the hosts
+/// below a broad one.
+fn insert_guard(guard: &Route, key: &SiteKey, aliases: Option<&BTreeSet<String>>, sites: &mut BTreeMap<SiteKey, Site>) {
     let sources = sites.get(key).into_iter().flat_map(|site| &site.routes).map(|route| &route.source);
     let open: BTreeSet<Source> = sources.filter(|source| source.namespace == guard.source.namespace).cloned().collect();
     let insert = |site: &mut Site| {
@@ -118,6 +135,9 @@ fn insert_guard(guard: &Route, key: &SiteKey, sites: &mut BTreeMap<SiteKey, Site
             site.routes.insert(first, guard.clone());
         }
     };
+    for alias in aliases.into_iter().flatten() {
+        sites.get_mut(&SiteKey { port: key.port, host: alias.clone() }).into_iter().for_each(insert);
+    }
     if !open.is_empty() && (key.host == ANY_HOST || key.host.starts_with('*')) {
         let is_below =
             |other: &SiteKey| other.port == key.port && other.host.ends_with(key.host.trim_start_matches('*'));
@@ -125,23 +145,6 @@ fn insert_guard(guard: &Route, key: &SiteKey, sites: &mut BTreeMap<SiteKey, Site
     } else if let Some(site) = sites.get_mut(key) {
         insert(site);
     }
-}
-
-/// A start of all that a path may stand for, as a prefix or as a pattern. It has no character that needs an escape.
-fn literal_start(path: &str) -> &str {
-    let (mut depth, has_quoting) = (0, path.contains(['\\', '[']));
-    let is_alternative = |it: char| {
-        depth += i32::from(it == '(') - i32::from(it == ')');
-        it == '|' && (depth <= 0 || has_quoting)
-    };
-    if path.chars().any(is_alternative) {
-        return "";
-    }
-    let end = path.find(|it: char| !it.is_ascii_alphanumeric() && !"/-_".contains(it)).unwrap_or(path.len());
-    // These make the character before them optional.
-    let end = end.saturating_sub(usize::from(path[end..].starts_with(['?', '*', '{'])));
-    // Requests are compared with their slashes merged, and a prefix also stands for itself without the last one.
-    path[..end.min(MAX_START_LENGTH)].split("//").next().unwrap_or_default().trim_end_matches('/')
 }
 
 #[cfg(test)]
@@ -226,8 +229,28 @@ mod tests {
     }
 
     #[test]
-    fn a_literal_start_covers_all_that_a_pattern_matches() {
-        let paths = ["/admin(/|$)(.*)", "/api/v[0-9]+", "/files?", "/a|/b", "/a\\(|/b", "/a//b", "/a/", "/é"];
-        assert_eq!(paths.map(literal_start), ["/admin", "/api/v", "/file", "", "", "/a", "/a", ""]);
+    fn a_guard_covers_aliases_and_all_of_a_host_with_client_certificates() {
+        let long = format!("/{}", "x".repeat(MAX_PATH_LENGTH));
+        let alias = "nginx.ingress.kubernetes.io/server-alias";
+        let restricted = json!({"nginx.ingress.kubernetes.io/auth-tls-secret": "site/ca", alias: "c.test"});
+        let ingresses = vec![
+            ingress("site", "open", "a.test", &["/"], json!({alias: "b.test"})),
+            ingress("site", "own", "c.test", &["/"], json!({})),
+            ingress("site", "admin", "a.test", &[&long], restricted),
+        ];
+        let plan = Cluster { ingresses, ..Cluster::default() }.plan();
+        for host in ["a.test", "b.test", "c.test"] {
+            let first = &plan.config.sites[&SiteKey { port: 443, host: host.into() }].routes[0];
+            let PathMatch::Pattern(text) = &first.path else { panic!("{host}: {first:?}") };
+            assert_eq!(pattern::Pattern::new(text).unwrap().is_match(b"/other"), Ok(true), "{host}");
+        }
+    }
+
+    #[test]
+    fn only_different_patterns_count_against_a_namespace() {
+        let of = |namespace, index: usize| ingress(namespace, "web", "a.test", &[&format!("/{index}/(.*)")], json!({}));
+        let ingresses: Vec<_> = (0..2100).flat_map(|index| [of("many", index), of("same", 0)]).collect();
+        let (_, refused) = admit(&ingresses, &mut Plan::default());
+        assert!((1..200).contains(&refused.len()) && refused.iter().all(|it| it.namespace() == "many"));
     }
 }

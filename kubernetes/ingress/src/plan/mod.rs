@@ -6,7 +6,7 @@
 //!
 //! | module | what [`plan`] uses of it |
 //! |---|---|
-//! | [`ingress`] | `claims` of hosts; `add`, which makes the sites on ports 80 and 443; `is_restricted(&Ingress)` |
+//! | [`ingress`] | `claims` of hosts; `add`, which makes the sites on ports 80 and 443 |
 //! | [`gateway`] | `claims` of shared Gateways; `add`, which makes sites, the other frontends and the `Outcome` |
 //! | [`acme`] | `add`, which gives those sites certificates and challenges, and makes the `Outcome` |
 
@@ -161,7 +161,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
 
     let input = &Input { ingresses: &admitted, ..*input };
     ingress::add(input, &owners, &mut plan);
-    limits::guard(&refused, &mut plan);
+    limits::guard(&admitted, &refused, &mut plan);
     gateway::add(input, &owners, &mut plan);
     acme::add(input, &owners, &mut plan);
 

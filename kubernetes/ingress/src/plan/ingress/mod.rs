@@ -30,6 +30,7 @@ use api_types::{ApiObject as _, networking::Ingress};
 
 pub use self::options::unhonoured_annotations;
 use self::{
+    annotations::Reach,
     hosts::{Collector, Host, Hosts},
     options::Options,
     policy::{Budget, Policy},
@@ -39,7 +40,7 @@ use super::{
     Input, Plan,
     owners::{Claim, DEFAULT_CERTIFICATE, Owners, SHARED_WITH},
 };
-use crate::config::ANY_HOST;
+use crate::{config::ANY_HOST, pattern::literal_start};
 
 pub fn claims(ingresses: &[Arc<Ingress>]) -> Vec<Claim> {
     let mut claims = Vec::new();
@@ -76,9 +77,39 @@ pub fn further_hosts(ingress: &Ingress) -> Vec<String> {
     further.into_iter().flatten().map(|(_, host, _)| host).collect()
 }
 
-/// Whether an annotation keeps some clients out, or may.
-pub fn is_restricted(ingress: &Ingress) -> bool {
-    Options::read(ingress).restricts()
+/// Returns the texts that may be compiled as patterns and that may be large for their length.
+pub fn patterns(ingress: &Ingress) -> impl Iterator<Item = &str> {
+    let paths = ingress.spec.rules.iter().flat_map(|rule| &rule.http).flat_map(|http| &http.paths);
+    let in_annotations = (&ingress.metadata.annotations).into_iter().flat_map(|(key, value)| {
+        let (name, value) = (key.as_str().strip_prefix(annotations::NGINX), value.as_str());
+        let whole = matches!(name, Some("canary-by-header-pattern" | "auth-tls-match-cn")).then_some(value);
+        let origins = annotations::list(if name == Some("cors-allow-origin") { value } else { "" });
+        origins.filter(|origin| origin.contains("://*.")).chain(whole)
+    });
+    paths.map(paths::text_of).filter(|text| paths::may_be_pattern(text)).chain(in_annotations)
+}
+
+/// Returns the hosts in which an annotation keeps some clients out, or may, each with the starts of those paths.
+pub fn restricted_starts(ingress: &Ingress) -> Vec<(String, Vec<&str>)> {
+    let options = Options::read(ingress);
+    if !options.restricts() {
+        return Vec::new();
+    }
+    let has_client = options.nginx.as_ref().is_some_and(|nginx| nginx.access.client.is_some());
+    let takes_all = has_client || options.closes() == Some(Reach::Hosts) || ingress.spec.default_backend.is_some();
+    let mut starts: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for rule in &ingress.spec.rules {
+        let paths = rule.http.iter().flat_map(|http| &http.paths).map(|path| literal_start(&path.path));
+        starts.entry(&rule.host).or_default().extend(paths.chain(takes_all.then_some("")));
+    }
+    let aliases = aliases(ingress).into_iter().map(|(alias, host)| (alias, starts[host].iter().copied().collect()));
+    starts.iter().map(|(host, starts)| (host.to_string(), starts.iter().copied().collect())).chain(aliases).collect()
+}
+
+/// Returns each name in `server-alias` with the host that it stands for.
+pub fn aliases(ingress: &Ingress) -> Vec<(String, &str)> {
+    let further = Options::read(ingress).nginx.map(|nginx| nginx.further_hosts(ingress)).unwrap_or_default();
+    further.into_iter().filter(|(name, ..)| *name == nginx::ALIAS).map(|(_, alias, host)| (alias, host)).collect()
 }
 
 pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {

@@ -91,7 +91,7 @@ pub fn locate(path: &HTTPIngressPath, policy: &Policy<'_>, has_patterns: bool) -
     }
     let is_understood = error.is_none() && (!is_odd || (is_pattern && policy.closes < Some(Reach::ForeignPaths)));
     if policy.is_restricted && !is_understood {
-        let start = literal_start(text);
+        let start = pattern::literal_start(text);
         let key = start.strip_suffix('/').unwrap_or(start).as_bytes();
         locations.push(Location::new(any_case(start), Tier::Host, key, Role::Guard));
     }
@@ -130,6 +130,9 @@ fn as_literal(path: &HTTPIngressPath, policy: &Policy<'_>) -> Result<Vec<Locatio
         return Err(format!("a pattern needs the annotation {}use-regex", super::annotations::NGINX));
     }
     let by_segments = location(PathMatch::Prefix(prefix.into()), prefix, Role::Main);
+    // Some servers end a segment at these, so an open rule must not get such a path.
+    let starts = [b";", b"\\"].map(|end| [prefix, end].concat()).into_iter().filter(|_| policy.is_restricted);
+    let starts = starts.map(|start| location(PathMatch::Start(start.clone()), &start, Role::Extra));
     Ok(if prefix.is_empty() {
         vec![by_segments]
     } else if policy.closes.is_some() {
@@ -139,33 +142,14 @@ fn as_literal(path: &HTTPIngressPath, policy: &Policy<'_>) -> Result<Vec<Locatio
             if is_any_case { any_case(&String::from_utf8_lossy(prefix)) } else { PathMatch::Start(prefix.into()) };
         vec![by_segments, location(start, prefix, Role::Extra)]
     } else if let Some(redirect) = redirect {
-        vec![location(PathMatch::Start(whole.clone()), &whole, Role::Main), redirect]
+        starts.chain([location(PathMatch::Start(whole.clone()), &whole, Role::Main), redirect]).collect()
     } else if policy.nginx().is_some() && !is_prefix {
         vec![location(PathMatch::Start(whole.clone()), &whole, Role::Main)]
     } else {
-        // Some servers end a segment at these, so an open rule must not get such a path.
-        let starts = [b";", b"\\"].map(|end| [prefix, end].concat()).into_iter().filter(|_| policy.is_restricted);
-        starts
-            .map(|start| location(PathMatch::Start(start.clone()), &start, Role::Extra))
-            .chain([by_segments])
-            .collect()
+        starts.chain([by_segments]).collect()
     })
 }
 
 fn any_case(start: &str) -> PathMatch {
     PathMatch::Pattern(format!("(?i)^{}", regex::escape(start)))
-}
-
-/// Returns what all paths start with that a pattern may stand for.
-fn literal_start(pattern: &str) -> &str {
-    let mut depth = 0;
-    let has_alternatives = pattern.bytes().any(|byte| {
-        depth += i32::from(byte == b'(') - i32::from(byte == b')');
-        // An escape or a class may hide a parenthesis.
-        byte == b'|' && (depth <= 0 || pattern.contains(['\\', '[']))
-    });
-    let end = pattern.find(|it: char| !it.is_ascii_alphanumeric() && !"/-_".contains(it)).unwrap_or(pattern.len());
-    // These make the character before them optional.
-    let start = &pattern[..end.saturating_sub(usize::from(pattern[end..].starts_with(['?', '*', '{'])))];
-    if has_alternatives || !start.starts_with('/') || start.contains("//") { "" } else { start }
 }

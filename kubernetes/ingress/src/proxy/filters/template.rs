@@ -39,6 +39,11 @@ impl Exchange<'_> {
             }
             Piece::Method => self.head.method.as_str(),
             Piece::ClientAddress => return Ok(self.client.to_string().into_bytes().into()),
+            Piece::RequestId => {
+                let given = self.head.headers.get("x-request-id").filter(|id| !id.is_empty());
+                let random = || format!("{:032x}", rand::random::<u128>()).into_bytes().into();
+                return Ok(given.map_or_else(random, |id| id.as_bytes().into()));
+            }
             Piece::Header(name) if name.eq_ignore_ascii_case("host") => return Ok(self.authority.as_bytes().into()),
             Piece::Header(name) => {
                 return Ok(name.parse().ok().and_then(|name| headers::value(&self.head, &name)).unwrap_or_default());

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     config::{self, ANY_HOST, Filter, Frontend, Kept, Settings, Tls, Update},
-    pattern::TooCostly,
+    pattern::{Allowance, TooCostly},
 };
 
 /// A name has no more labels, so a longer chain of fallbacks is a cycle.
@@ -114,10 +114,10 @@ impl Table {
 
     /// Returns the first route of the site or its fallbacks that takes a request with this canonical path.
     pub fn route<'a>(&'a self, site: &'a Site, path: &[u8], head: &Parts) -> Result<Option<&'a Arc<Route>>, TooCostly> {
-        let mut next = Some(site);
+        let (mut next, mut allowance) = (Some(site), Allowance::default());
         for _ in 0..MAX_FALLBACKS {
             let Some(site) = next else { break };
-            if let Some(route) = site.routes.find(path, head)? {
+            if let Some(route) = site.routes.find(path, head, &mut allowance)? {
                 return Ok(Some(route));
             }
             next = site.fallback.as_ref().and_then(|host| self.ports.get(&site.port)?.get(host)).map(Arc::as_ref);

@@ -19,7 +19,9 @@ pub struct Route {
     pub config: config::Route,
     pub filters: Filters,
     pub targets: Targets,
+    pub standbys: Vec<Target>,
     pub counters: Arc<Counters>,
+    pub backtracks: bool,
     pattern: Option<Pattern>,
     conditions: Vec<Condition>,
 }
@@ -41,9 +43,12 @@ impl Route {
         };
         let conditions: Option<Vec<_>> = config.conditions.iter().map(Condition::new).collect();
         let is_valid = pattern.is_some() && conditions.is_some();
+        let mut patterns = pattern.iter().flatten().chain(conditions.iter().flatten().filter_map(Condition::pattern));
         Self {
+            backtracks: patterns.any(Pattern::backtracks),
             filters: if is_valid { Filters::new(&config.filters, &config.source, shared) } else { Filters::closed() },
             targets: Targets::new(&config.targets, &config.source, shared),
+            standbys: config.standbys.iter().map(|it| Target::new(it, 0, &config.source, shared)).collect(),
             counters: Counters::of(&config.source),
             pattern: pattern.flatten(),
             conditions: conditions.unwrap_or_default(),
@@ -80,6 +85,11 @@ impl Condition {
         })
     }
 
+    fn pattern(&self) -> Option<&Pattern> {
+        let (Self::Header(_, value) | Self::Query(_, value) | Self::Cookie(_, value)) = self else { return None };
+        if let TextMatch::Pattern(pattern) = value { Some(pattern) } else { None }
+    }
+
     /// A repeated header counts as the list of its values. Of a repeated parameter or cookie, the first counts.
     fn holds(&self, head: &Parts) -> Result<bool, TooCostly> {
         let (found, expected) = match self {
@@ -112,13 +122,19 @@ pub struct Target {
     weight_end: u64,
 }
 
+impl Target {
+    fn new(config: &config::Target, weight_end: u64, source: &Source, shared: &Shared) -> Self {
+        let filters = Filters::new(&config.filters, source, shared);
+        Self { backend: config.backend.clone(), filters, id: hash(&config.backend), weight_end }
+    }
+}
+
 impl Targets {
     pub fn new(targets: &[config::Target], source: &Source, shared: &Shared) -> Self {
         let mut weight_end = 0;
         let all = targets.iter().filter(|target| target.weight > 0).map(|target| {
             weight_end += u64::from(target.weight);
-            let filters = Filters::new(&target.filters, source, shared);
-            Target { backend: target.backend.clone(), filters, id: hash(&target.backend), weight_end }
+            Target::new(target, weight_end, source, shared)
         });
         Self { all: all.collect(), turns: Turns::default() }
     }

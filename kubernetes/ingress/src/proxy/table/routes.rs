@@ -5,7 +5,10 @@ use std::{collections::HashMap, sync::Arc};
 use http::request::Parts;
 
 use super::Route;
-use crate::{config::PathMatch, pattern::TooCostly};
+use crate::{
+    config::PathMatch,
+    pattern::{Allowance, TooCostly},
+};
 
 /// Up to this many routes, trying each is faster than the index.
 const MAX_UNINDEXED: usize = 16;
@@ -37,13 +40,14 @@ impl Routes {
     }
 
     /// Has the same result as trying each route in turn.
-    pub fn find(&self, path: &[u8], head: &Parts) -> Result<Option<&Arc<Route>>, TooCostly> {
+    pub fn find(&self, path: &[u8], head: &Parts, allowance: &mut Allowance) -> Result<Option<&Arc<Route>>, TooCostly> {
         let ends = (0..=path.len().min(self.longest_path)).filter(|end| matches!(path.get(*end), None | Some(b'/')));
         let (mut first, mut found) = (self.all.len(), Ok(None));
         for positions in ends.filter_map(|end| self.by_path.get(&path[..end])).chain([&self.others]) {
             for &position in &positions[..positions.partition_point(|position| *position < first)] {
                 let route = &self.all[position];
-                let verdict = route.matches(path, head);
+                let matching = || route.matches(path, head);
+                let verdict = if route.backtracks { allowance.spend(matching) } else { matching() };
                 if verdict != Ok(false) {
                     (first, found) = (position, verdict.map(|_| Some(route)));
                     break;

@@ -129,3 +129,14 @@ fn targets_get_their_shares_of_few_requests() {
     let count = |name: &str| chosen.iter().filter(|chosen| *chosen == name).count();
     assert!(count("0") == 0 && count("70").abs_diff(70) <= 3, "{chosen:?}");
 }
+
+#[test]
+fn many_patterns_that_backtrack_share_one_allowance() {
+    let slow = |number| route(number, PathMatch::Pattern(r"^/(a|a(?=a)|aa)+\1b$".into()));
+    let found = |count: usize| {
+        let routes = (0..count).map(|number| slow(number.to_string())).chain([route("open", PathMatch::Any)]);
+        let table = updated(&Table::default(), vec![(ANY_HOST, site(routes.collect()))]);
+        find(&table, "", Request::get("/aaaaaaacb"))
+    };
+    assert_eq!([found(1), found(20_000)], [Ok(Some("open".into())), Err(TooCostly)]);
+}
