@@ -17,7 +17,9 @@ use super::{
     options::Options,
 };
 use crate::{
-    config::{AuthServer, BackendTls, ClientAuth, ClientCertificate, Filter, HeaderChanges, Template, Trust},
+    config::{
+        AuthServer, BackendTls, ClientAuth, ClientCertificate, Filter, HeaderChanges, Piece, Target, Template, Trust,
+    },
     plan::{
         Lookup, Plan,
         backends::{Port, Wanted},
@@ -66,6 +68,7 @@ pub struct Resolved {
     pub logins: Vec<Filter>,
     pub client: Option<(ClientAuth, Filter)>,
     pub backend_tls: Option<BackendTls>,
+    pub standby: Option<Target>,
 }
 
 impl<'a> Policy<'a> {
@@ -146,7 +149,23 @@ impl Resolver<'_> {
         });
         let response_headers =
             set.map(|set| Filter::ResponseHeaders(HeaderChanges { set, ..HeaderChanges::default() }));
-        Resolved { response_headers, logins: basic.into_iter().chain(external).collect(), client, backend_tls }
+        let standby = nginx.upstream.standby.and_then(|it| self.part("default-backend", None, |this| this.standby(it)));
+        Resolved { response_headers, logins: basic.into_iter().chain(external).collect(), client, backend_tls, standby }
+    }
+
+    /// The headers tell a server of error pages which one to send.
+    fn standby(&mut self, name: &str) -> Parsed<Target> {
+        let port = self.lookup.service(&self.key(name)).and_then(|service| Some(service.spec.ports.first()?.port));
+        let port = port.ok_or_else(|| format!("names the Service {name}, which does not exist or has no port"))?;
+        let set = vec![
+            ("x-code".into(), template::text("503")),
+            ("x-format".into(), vec![Piece::Header("accept".into())]),
+            ("x-namespace".into(), template::text(self.ingress.namespace())),
+            ("x-ingress-name".into(), template::text(self.ingress.name())),
+        ];
+        let backend = Some(self.plan.backend(Wanted::service(self.key(name), Port::Number(port))));
+        let filters = vec![Filter::RequestHeaders(HeaderChanges { set, ..HeaderChanges::default() })];
+        Ok(Target { backend, weight: 1, filters })
     }
 
     fn part<T>(&mut self, name: &str, closes: Option<Reach>, read: impl FnOnce(&mut Self) -> Parsed<T>) -> Option<T> {

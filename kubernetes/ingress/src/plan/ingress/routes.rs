@@ -3,12 +3,15 @@
 use api_types::ApiObject as _;
 
 use super::{
+    class,
     hosts::{Action, Entry},
     nginx::{Nginx, template, upstream},
     paths,
     policy::Policy,
 };
-use crate::config::{Affinity, Filter, HeaderChanges, PathMatch, PathRewrite, Route, Source, Target};
+use crate::config::{Affinity, Filter, HeaderChanges, PathMatch, PathRewrite, Piece, Route, Source, Target, Template};
+
+const HSTS: &str = "max-age=31536000; includeSubDomains";
 
 /// What the site adds to each of its routes.
 pub struct Context<'a> {
@@ -49,10 +52,12 @@ pub fn add(entry: &Entry<'_>, context: &Context<'_>, routes: &mut Vec<Route>) {
     }
     let main = &backends[usize::from(context.is_tls)];
     route.targets = vec![target(main, 1)];
+    route.standbys.extend(policy.resolved.standby.clone());
     if let Some((policy, backends)) = canary
         && let Some(canary) = policy.nginx().and_then(|nginx| nginx.canary.as_ref())
     {
         let other = &backends[usize::from(context.is_tls)];
+        route.standbys.insert(0, target(main, 1));
         routes.extend(canary.rules.iter().map(|(condition, takes)| Route {
             conditions: vec![condition.clone()],
             targets: vec![target(if *takes { other } else { main }, 1)],
@@ -67,7 +72,12 @@ pub fn add(entry: &Entry<'_>, context: &Context<'_>, routes: &mut Vec<Route>) {
 /// The order is that of nginx's phases.
 fn filters(entry: &Entry<'_>, context: &Context<'_>) -> Vec<Filter> {
     let (policy, nginx, is_challenge) = (entry.policy, entry.policy.nginx(), entry.location.is_challenge());
-    let mut filters = Vec::from_iter(policy.resolved.response_headers.clone());
+    let mut filters = Vec::new();
+    // Browsers keep HSTS for a year, so an annotation alone, in a class that never sent it, must not turn it on.
+    if context.is_tls && context.has_tls_entry && class::name_in(policy.ingress) == Some(class::NGINX) {
+        filters.push(Filter::ResponseHeaders(setting("strict-transport-security", template::text(HSTS))));
+    }
+    filters.extend(policy.resolved.response_headers.clone());
     filters.extend(nginx.and_then(|nginx| nginx.edits.cors.clone()));
     // An authority asks for its challenge without TLS, a certificate or a password.
     if !is_challenge {
@@ -81,6 +91,8 @@ fn filters(entry: &Entry<'_>, context: &Context<'_>) -> Vec<Filter> {
     let Some(nginx) = nginx else { return filters };
     filters.extend(nginx.edits.redirect.clone().filter(|_| !is_challenge));
     filters.extend([&nginx.edits.body_limit, &nginx.access.limit].into_iter().flatten().cloned());
+    // An authentication server gets the same ID as the backend.
+    filters.push(Filter::RequestHeaders(setting("x-request-id", vec![Piece::RequestId])));
     access(policy, nginx, is_challenge, &mut filters);
     filters.extend(nginx.edits.forwarding.iter().cloned());
     if let Some((rewrite, text)) = nginx.edits.rewrite.as_ref().zip(entry.path.map(paths::text_of))
@@ -95,6 +107,10 @@ fn filters(entry: &Entry<'_>, context: &Context<'_>) -> Vec<Filter> {
         });
     }
     filters
+}
+
+fn setting(name: &str, value: Template) -> HeaderChanges {
+    HeaderChanges { set: vec![(name.into(), value)], ..HeaderChanges::default() }
 }
 
 pub fn addresses(nginx: &Nginx<'_>) -> Option<Filter> {

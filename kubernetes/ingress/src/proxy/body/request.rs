@@ -1,6 +1,7 @@
 //! A request's body: its limits, its replay for another attempt, and its copies for mirrors.
 
 use std::{
+    future::poll_fn,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -12,7 +13,7 @@ use hyper::body::{Body, Frame, Incoming};
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
-    time::{Instant, Sleep, sleep},
+    time::{Instant, Sleep, sleep, timeout},
 };
 
 use super::chunk::{Backlog, Chunk};
@@ -28,6 +29,8 @@ const REPLAY_LIMIT: usize = 64 * 1024;
 const MIRROR_LIMIT: usize = 256 * 1024;
 /// How long a client may pause within a body.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the body of a refused request is still read.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// What a client can send ahead of a backend: with HTTP/1 into buffers, and with HTTP/2 into a stream's window.
 const HTTP1_BUFFERS: usize = 384 * 1024;
 const HTTP2_BUFFERS: usize = 1 << 20;
@@ -123,6 +126,30 @@ impl Upload {
         source.kept.as_ref()?;
         source.attempt += 1;
         Some(RequestBody(Reader::Attempt { source: shared.clone(), attempt: source.attempt, position: 0 }))
+    }
+
+    /// Reads and drops the rest for a while. A client that is reset while it sends would lose the response.
+    pub fn discard(self, expects_continue: bool) {
+        let Some(shared) = self.0 else { return };
+        {
+            let mut source = shared.lock();
+            // Reading would ask a client that waits for `100 Continue` to begin.
+            if source.is_complete || source.may_stall || (expects_continue && source.size == 0) {
+                return;
+            }
+            source.attempt += 1;
+            source.mirrors.clear();
+        }
+        let reading = async move {
+            while let Some(frame) = poll_fn(|context| poll_nonempty(&mut shared.lock().body, context)).await {
+                if frame.is_err() {
+                    return;
+                }
+            }
+            shared.lock().complete();
+        };
+        // A client that goes on sending, or stops, causes no event.
+        tokio::spawn(timeout(DISCARD_TIMEOUT, reading));
     }
 
     pub fn fault(&self) -> Option<UploadFault> {

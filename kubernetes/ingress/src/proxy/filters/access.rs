@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use http::{StatusCode, header::AUTHORIZATION};
+use http::StatusCode;
 use ipnet::IpNet;
 
 use super::{
@@ -81,9 +81,8 @@ impl Access {
 impl Check {
     fn remove_headers(&self, headers: &mut http::HeaderMap) {
         match self {
-            Self::Addresses { .. } => {}
+            Self::Addresses { .. } | Self::BasicAuth(_) => {}
             Self::ClientCertificate(_) => headers::remove_spellings(headers, &ClientCertificate::HEADERS),
-            Self::BasicAuth(_) => drop(headers.remove(AUTHORIZATION)),
             Self::ExternalAuth(check) => headers::remove_spellings(headers, &check.response_headers),
         }
     }

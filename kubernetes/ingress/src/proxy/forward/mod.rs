@@ -10,7 +10,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use http::{
     HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
-    header::{CONNECTION, HOST, SERVER},
+    header::{CONNECTION, EXPECT, HOST, SERVER},
     request::Parts,
 };
 use hyper::{
@@ -28,7 +28,7 @@ use super::{
     headers,
     record::Record,
     stream,
-    table::{Site, Table},
+    table::{Site, Table, Target},
 };
 use crate::{config::Tls, path};
 
@@ -86,6 +86,7 @@ async fn forward(
         None if headers::is_grpc(&head) => Kind::Grpc,
         None => Kind::Plain,
     };
+    let expects_continue = head.headers.contains_key(EXPECT);
     let authority = headers::authority(&head, connection).map_err(Reply::bad_request)?;
     let target = head.uri.path_and_query().cloned().ok_or_else(|| Reply::bad_request("the request has no path"))?;
     let path = path::canonical(target.path()).map_err(Reply::bad_request)?;
@@ -118,7 +119,10 @@ async fn forward(
         head,
         notes: Notes::default(),
     };
-    let handled = handle(&mut exchange, upload, kind, &mut record.endpoint).await;
+    let handled = handle(&mut exchange, &upload, kind, &mut record.endpoint).await;
+    if handled.is_err() {
+        upload.discard(expects_continue);
+    }
     record.permits = std::mem::take(&mut exchange.notes.permits);
     let mut response = handled.and_then(|response| pass_on(response, upgrade, record, &exchange)).unwrap_or_else(own);
     exchange.finish(response.status(), response.headers_mut());
@@ -159,7 +163,7 @@ fn site<'a>(
 /// Runs the filters, and sends the request to a target. `endpoint` gets the address of the last attempt.
 async fn handle(
     exchange: &mut Exchange<'_>,
-    upload: Upload,
+    upload: &Upload,
     kind: Kind,
     endpoint: &mut Option<SocketAddr>,
 ) -> Result<Response<Content>, Reply> {
@@ -168,14 +172,21 @@ async fn handle(
     route.filters.run(exchange).await?;
     let invalid = || Reply::error(StatusCode::INTERNAL_SERVER_ERROR, "the route has no valid backend");
     let destination = Destination::choose(exchange)?.ok_or_else(invalid)?;
-    destination.target.filters.run(exchange).await?;
-    let backend = backends.get(destination.target.backend.as_ref().ok_or_else(invalid)?);
+    let is_ready = |target: &&Target| {
+        target.backend.as_ref().and_then(|name| backends.get(name)).is_some_and(|backend| !backend.has_only(&[]))
+    };
+    let target = match &route.standbys[..] {
+        [] => destination.target,
+        standbys => [destination.target].into_iter().chain(standbys).find(is_ready).unwrap_or(destination.target),
+    };
+    target.filters.run(exchange).await?;
+    let backend = backends.get(target.backend.as_ref().ok_or_else(invalid)?);
     let backend =
         backend.ok_or_else(|| Reply::error(StatusCode::SERVICE_UNAVAILABLE, "see the events of the route"))?;
     if let Some(bytes) = exchange.notes.body_limit {
         upload.limit(bytes);
     }
-    subrequest::mirror(exchange, &upload, kind);
+    subrequest::mirror(exchange, upload, kind);
     let attempts = Attempts {
         backend: &backend,
         choice: destination.choice,
@@ -184,7 +195,7 @@ async fn handle(
         kind,
         body_size: exchange.body_size,
     };
-    let (response, endpoint_id) = attempts.run(&exchange.head, &upload, endpoint).await?;
+    let (response, endpoint_id) = attempts.run(&exchange.head, upload, endpoint).await?;
     destination.remember(endpoint_id, exchange);
     Ok(response)
 }

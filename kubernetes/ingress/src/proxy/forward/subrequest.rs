@@ -75,7 +75,7 @@ async fn ask_own_route(asking: &Exchange<'_>, is_tls: bool, head: Parts) -> Opti
         head,
         notes: Notes::default(),
     };
-    let mut response = match handle(&mut exchange, Upload::default(), Kind::Plain, &mut None).await {
+    let mut response = match handle(&mut exchange, &Upload::default(), Kind::Plain, &mut None).await {
         Ok(response) => response,
         // Only a server can let a request pass, not a filter's own answer to a preflight or a challenge.
         Err(reply) if reply.status.is_success() => return None,

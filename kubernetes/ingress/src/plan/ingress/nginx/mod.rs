@@ -37,7 +37,7 @@ const DEFAULTS: [(&str, &str); 7] = [
     ("proxy-http-version", "1.1"),
     ("proxy-next-upstream-timeout", "0"),
 ];
-const MISSING: &str = "auth-cache-duration auth-cache-key connection-proxy-header custom-http-errors default-backend \
+const MISSING: &str = "auth-cache-duration auth-cache-key connection-proxy-header custom-http-errors \
     enable-opentelemetry enable-rewrite-log fastcgi-index fastcgi-params-configmap limit-rate limit-rate-after \
     load-balance mirror-host mirror-request-body mirror-target modsecurity-transaction-id \
     opentelemetry-operation-name opentelemetry-trust-incoming-span proxy-http-version proxy-next-upstream-timeout \

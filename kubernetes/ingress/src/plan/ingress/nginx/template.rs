@@ -34,6 +34,7 @@ fn variable(name: &str) -> Option<Piece> {
         "request_uri" => Piece::RequestUri,
         "escaped_request_uri" => Piece::EscapedRequestUri,
         "request_method" => Piece::Method,
+        "req_id" => Piece::RequestId,
         "remote_addr" | "binary_remote_addr" => Piece::ClientAddress,
         _ => match name.split_once('_').filter(|(_, name)| http::HeaderName::try_from(*name).is_ok())? {
             ("http", name) => Piece::Header(name.replace('_', "-").to_ascii_lowercase()),

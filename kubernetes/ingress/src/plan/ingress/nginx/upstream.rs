@@ -15,6 +15,8 @@ pub struct Upstream<'a> {
     /// Whether `tls` is only for requests that came with TLS.
     pub follows_scheme: bool,
     pub is_passthrough: bool,
+    /// The Service for the time in which a backend has no ready pods.
+    pub standby: Option<&'a str>,
     pub timeouts: Timeouts,
     pub retry: Option<Retry>,
     /// A cookie lacks its `Path` if `needs_cookie_path`.
@@ -52,6 +54,7 @@ impl<'a> Upstream<'a> {
             tls: (has_tls || is_passthrough).then(|| tls(reader, namespace)),
             follows_scheme,
             is_passthrough,
+            standby: reader.get("default-backend", |value| local_name(value, namespace)),
             timeouts: Timeouts { connect, read, send, ..Timeouts::default() },
             retry: retry(reader),
             affinity: cookie(reader).or_else(|| reader.get("upstream-hash-by", template::parse).map(Affinity::Hash)),

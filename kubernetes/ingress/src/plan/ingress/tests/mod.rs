@@ -152,7 +152,7 @@ async fn echo(name: String) -> SocketAddr {
     address
 }
 
-/// The proxy's port 80 for a plan, with an [`echo`] for each Service.
+/// The proxy's port 80 for a plan, with an [`echo`] for each Service but `none`.
 struct Running {
     address: SocketAddr,
     services: BTreeMap<String, SocketAddr>,
@@ -166,9 +166,8 @@ impl Running {
             if !services.contains_key(&service) {
                 services.insert(service.clone(), echo(service.clone()).await);
             }
-            plan.config
-                .backends
-                .insert(name.clone(), Backend { endpoints: vec![services[&service]], ..Backend::default() });
+            let endpoints = Vec::from_iter((service != "none").then(|| services[&service]));
+            plan.config.backends.insert(name.clone(), Backend { endpoints, ..Backend::default() });
         }
         let proxy = Proxy::new("/nonexistent/access.log".into()).unwrap();
         proxy.update(Update::complete(&plan.config));

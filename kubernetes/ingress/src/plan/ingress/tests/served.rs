@@ -53,6 +53,9 @@ async fn addresses_passwords_and_limits() {
         chart(&["a /office Prefix"], &["whitelist-source-range=192.0.2.0/24, 2001:db8::1"]),
         chart(&["a /denied Prefix"], &["denylist-source-range=127.0.0.0/8"]),
         basic("/basic", &["auth-realm=Staff"]),
+        basic("/slash/", &[]),
+        chart(&["a /twice Prefix open"], &[]),
+        basic("/twice", &[]),
         basic("/any", &["satisfy=any", "allowlist-source-range=127.0.0.1"]),
         basic("/undenied", &["satisfy=any", "denylist-source-range=192.0.2.1"]),
         chart(&["a /small Prefix"], &["proxy-body-size=1k"]),
@@ -64,6 +67,8 @@ async fn addresses_passwords_and_limits() {
         ("a/denied", LOGIN, "403"),
         ("a/basic", "A: b", "401"),
         ("a/basic;x", "A: b", "401"),
+        ("a/twice", "A: b", "401"),
+        ("a/slash;x/", "A: b", "401"),
         ("a/basic", LOGIN, "web /basic"),
         ("a/any", "A: b", "web /any"),
         ("a/undenied", "A: b", "401"),
@@ -107,7 +112,7 @@ async fn external_authentication_asks_a_service_or_the_own_host() {
 fn another_namespace_cannot_become_the_authentication_server_by_naming_its_host() {
     let guarded = chart(&["a / Prefix"], &["auth-url=https://login.test/verify"]);
     let plan = planned(&[ingress("thief", &["login.test / Prefix"]), guarded], "");
-    let Filter::ExternalAuth(auth) = &site(&plan, 80, "a").routes[0].filters[0] else { panic!() };
+    let Filter::ExternalAuth(auth) = &site(&plan, 80, "a").routes[0].filters[1] else { panic!() };
     let AuthServer::Backend(name) = &auth.server else { panic!("{auth:?}") };
     assert_eq!(plan.backends[name].destination, Destination::External("login.test".into(), 443));
     assert_eq!(plan.backends[name].tls.as_ref().unwrap().trust, Trust::System);
@@ -195,4 +200,46 @@ fn protocol_tls_timeouts_and_retries_reach_the_route() {
         (Some(true), "x.any.test", Some("site/tls"))
     );
     assert_eq!(problems(&plan), [""; 0]);
+}
+
+#[tokio::test]
+async fn an_authentication_server_gets_the_password_and_the_backends_request_id() {
+    let annotations = [
+        "auth-type=basic",
+        "auth-secret=users",
+        "auth-url=http://auth.tools.svc/",
+        "auth-response-headers=Got-Authorization, Got-X-Request-ID",
+    ];
+    let proxy = Running::new(&[chart(&["a / Prefix"], &annotations)]).await;
+    let answer = proxy.ask("a/", &[LOGIN]).await;
+    assert!(LOGIN.ends_with(&format!(": {}", answer.header("got-got-authorization"))));
+    assert_eq!(answer.header("got-authorization"), "");
+    let id = answer.header("got-x-request-id");
+    assert_eq!((id.len(), id), (32, answer.header("got-got-x-request-id")));
+    assert_eq!(proxy.ask("a/", &[LOGIN, "X-Request-ID: own"]).await.header("got-x-request-id"), "own");
+}
+
+#[test]
+fn only_the_class_nginx_sends_hsts_and_only_with_tls() {
+    let other = annotated(ingress("site", &["b / Prefix"]), &format!("{}use-regex", annotations::NGINX), "true");
+    let ingresses = [with_tls(chart(&["a / Prefix", "c / Prefix"], &[]), "a", "tls"), with_tls(other, "b", "tls")];
+    let plan = planned(&ingresses, "");
+    let has_hsts = |(port, host)| format!("{:?}", site(&plan, port, host).routes).contains("strict-transport-security");
+    assert_eq!([(443, "a"), (80, "a"), (443, "b"), (443, "c")].map(has_hsts), [true, false, false, false]);
+}
+
+#[tokio::test]
+async fn a_backend_without_pods_yields_to_the_main_one_and_then_to_the_default_backend() {
+    let proxy = Running::new(&[
+        chart(&["a / Prefix main", "b / Prefix none", "c / Prefix none"], &["default-backend=web"]),
+        chart(&["a / Prefix none", "b / Prefix none"], &["canary=true", "canary-weight=100", "canary-by-header=new"]),
+    ])
+    .await;
+    for (request, header, expected) in
+        [("a/", "A: b", "main"), ("a/", "New: always", "main"), ("b/", "A: b", "web"), ("c/", "A: b", "web")]
+    {
+        let answer = proxy.ask(request, &[header]).await;
+        let code = if expected == "web" { "503" } else { "" };
+        assert_eq!([answer.header("service"), answer.header("got-x-code")], [expected, code], "{request} {header}");
+    }
 }

@@ -41,7 +41,7 @@ async fn only_trusted_proxies_say_who_the_client_is() {
 }
 
 #[tokio::test]
-async fn a_password_is_checked_and_not_passed_on() {
+async fn a_password_is_checked_and_left_for_later_filters() {
     let any = |network| Filter::AnyOf(vec![basic(), allowing(network)]);
     let routes = vec![
         prefix("/near", vec![any("127.0.0.0/8")]),
@@ -50,7 +50,7 @@ async fn a_password_is_checked_and_not_passed_on() {
     ];
     let mut fixture = Fixture::new(routes).await;
     for path in ["/", "/far"] {
-        assert_eq!(fixture.forwarded(path, &[PASSWORD]).await.header("authorization"), "");
+        assert_eq!(fixture.forwarded(path, &[PASSWORD]).await.header("authorization"), PASSWORD.1);
         for wrong in
             ["Basic dXNlcjp3cm9uZw==", "Basic b3RoZXI6c2VjcmV0", "Basic dXNlcg==", "Bearer dXNlcjpzZWNyZXQ=", ""]
         {
@@ -197,4 +197,19 @@ async fn a_client_certificate_counts_only_for_its_site() {
     let told = ["verify", "subject-dn", "issuer-dn", "cert"].map(|name| request.header(&format!("ssl-client-{name}")));
     assert_eq!(told, ["SUCCESS", "O=Org,CN=ann", "O=Org,CN=good", ""]);
     assert_eq!(fixture.get("/", &[("ssl-client-verify", "SUCCESS")]).await.first, "400");
+}
+
+#[tokio::test]
+async fn a_client_that_is_refused_within_its_upload_can_finish_and_read_the_response() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    let fixture = Fixture::new(vec![prefix("", vec![Filter::BodyLimit(1)])]).await;
+    let (mut stream, mut response) = (fixture.connect(80).await, String::new());
+    let body = "x".repeat(1 << 20);
+    let first = format!("PUT / HTTP/1.1\r\nHost: a.test\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    stream
+        .write_all(format!("{first}GET / HTTP/1.1\r\nHost: a.test\r\nConnection: close\r\n\r\n").as_bytes())
+        .await
+        .unwrap();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 413") && response.contains("HTTP/1.1 200"), "{response}");
 }
