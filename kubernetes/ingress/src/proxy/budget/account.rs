@@ -211,12 +211,14 @@ impl Account {
     pub async fn unless_shed<T>(&self, future: impl Future<Output = T>) -> Option<T> {
         let mut future = pin!(future);
         std::future::poll_fn(|context| {
-            if let Poll::Ready(output) = future.as_mut().poll(context) {
-                return Poll::Ready(Some(output));
-            }
             let mut state = self.state.lock();
             state.waker.get_or_insert_with(|| context.waker().clone()).clone_from(context.waker());
-            if state.is_shed { Poll::Ready(None) } else { Poll::Pending }
+            // Checked first, so that a connection on its way out begins no request.
+            if state.is_shed {
+                return Poll::Ready(None);
+            }
+            drop(state);
+            future.as_mut().poll(context).map(Some)
         })
         .await
     }
@@ -226,7 +228,7 @@ impl Account {
         (!state.is_shed).then(|| Standing {
             group: state.group,
             held: state.held,
-            stalled: state.progressed_at.elapsed(),
+            stalled: state.progressed_at.elapsed().saturating_sub(grace(state.moved)),
         })
     }
 
@@ -238,6 +240,12 @@ impl Account {
         drop(state);
         waker.into_iter().for_each(Waker::wake);
     }
+}
+
+/// In a flood the proxy is behind, and all connections look stalled. One that has moved much data has shown that its
+/// client is fast, so up to 3 s do not count for it.
+fn grace(moved: u64) -> Duration {
+    Duration::from_millis((moved.saturating_sub(2 * PROGRESS) / 256).min(3000))
 }
 
 impl Drop for Account {

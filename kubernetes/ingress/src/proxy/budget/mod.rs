@@ -96,7 +96,7 @@ impl Budget {
         let configured = self.configured.lock();
         let memory = configured.unwrap_or_else(memory::available).max(MIN_MEMORY);
         // The rest is for the table, the allocator's slack, and errors in the estimates.
-        self.limit.store(usize::try_from(memory / 8 * 5).unwrap_or(usize::MAX), Relaxed);
+        self.limit.store(usize::try_from(memory / 2).unwrap_or(usize::MAX), Relaxed);
     }
 
     pub fn open(self: &Arc<Self>) -> Arc<Account> {
@@ -219,6 +219,18 @@ mod tests {
         assert_eq!(victims(all.into_iter(), 0), [""; 0]);
         assert_eq!(victims(all.into_iter(), 300), ["slow"]);
         assert_eq!(victims(all.into_iter(), usize::MAX), ["slow", "other", "silent", "fast"]);
+    }
+
+    #[test]
+    fn a_pause_counts_less_for_a_client_that_has_read_much() {
+        let budget = Budget::new();
+        let (fast, new) = (budget.open(), budget.open());
+        let download = fast.charge(Use::Download, 300_000);
+        download.note_written(1 << 20);
+        // Time without progress is what is compared.
+        std::thread::sleep(Duration::from_millis(200));
+        let [fast, new] = [fast, new].map(|account| account.standing().unwrap().stalled);
+        assert!(fast + Duration::from_millis(200) <= new, "{fast:?} {new:?}");
     }
 
     #[test]
