@@ -1,7 +1,7 @@
 //! Which orders may be placed now. The limits stay below Let's Encrypt's: 5 failed validations of a name in an hour,
 //! and 300 orders of an account in three hours. Times are seconds since the Unix epoch.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -92,7 +92,9 @@ impl Backoff {
         }
         ranked.sort_by_key(|(count, _)| *count);
         let room = ORDERS_IN_WINDOW.saturating_sub(self.orders.len()).min(ORDERS_AT_ONCE);
-        ranked.into_iter().take(room).map(|(_, wanted)| wanted).collect()
+        // An authority gives simultaneous orders for a name one challenge, which one namespace would pass for all.
+        let mut hosts = HashSet::new();
+        ranked.into_iter().map(|(_, wanted)| wanted).filter(|wanted| hosts.insert(&wanted.host)).take(room).collect()
     }
 }
 
@@ -103,7 +105,7 @@ mod tests {
     const START: i64 = 1_800_000_000;
 
     fn hosts(namespace: &str, count: usize) -> Vec<Wanted> {
-        (0..count).map(|i| Wanted::new(namespace, &format!("h{i}.example.com"), Default::default(), 80)).collect()
+        (0..count).map(|i| Wanted::new(namespace, &format!("h{i}.{namespace}.org"), Default::default(), 80)).collect()
     }
 
     /// Lets every order fail, with a restart before each round. Returns the orders.
@@ -141,6 +143,12 @@ mod tests {
     fn a_namespace_with_many_names_does_not_hold_up_another() {
         let wanted = [hosts("many", 100), hosts("one", 1)].concat();
         assert!(fail_for(1, &wanted).iter().any(|(_, wanted)| wanted.namespace == "one"));
+    }
+
+    #[test]
+    fn two_namespaces_never_order_one_name_at_once() {
+        let wanted = ["a", "b"].map(|namespace| Wanted::new(namespace, "example.com", Default::default(), 80));
+        assert_eq!(fail_for(300, &wanted), [(START, &wanted[0]), (START + 150, &wanted[1])]);
     }
 
     #[test]

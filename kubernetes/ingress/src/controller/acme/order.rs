@@ -30,6 +30,13 @@ pub struct Registration {
     key: PrivatePkcs8KeyDer<'static>,
 }
 
+impl Registration {
+    pub async fn account(&self, authority: &Authority, transport: &Transport) -> Result<Account, Failure> {
+        let builder = Account::builder_with_http(Box::new(transport.clone()));
+        Ok(builder.from_parts(self.url.clone(), self.key.clone_key(), authority.directory.clone()).await?)
+    }
+}
+
 /// Finds the account of the stored key, or creates it, and sets its address.
 pub async fn register(client: &Client, authority: &Authority, transport: &Transport) -> Result<Registration, Failure> {
     let key = store::account_key(client, &authority.directory).await?;
@@ -48,17 +55,14 @@ pub async fn obtain(
     transport: &Transport,
     wanted: &Wanted,
 ) -> Result<Pem, Failure> {
-    let account = Account::builder_with_http(Box::new(transport.clone()))
-        .from_parts(registration.url.clone(), registration.key.clone_key(), job.authority.directory.clone())
-        .await?;
-    let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(wanted.host.clone())])).await?;
+    let account = registration.account(&job.authority, transport).await?;
+    let mut order = place(&account, &wanted.host).await?;
     let obtained = async {
         validate(client, &mut order, wanted, &job.addresses(wanted)).await?;
         finalize(&mut order, &wanted.host).await
     };
     let obtained = obtained.await;
-    // All namespaces share the account. An authorization that stayed valid would give this name's certificate to
-    // another namespace's Gateway without a challenge.
+    // Otherwise the name's next attempt would take two orders.
     if let Some(Ok(mut authorization)) = order.authorizations().next().await
         && matches!(authorization.status, AuthorizationStatus::Pending | AuthorizationStatus::Valid)
         && let Err(error) = authorization.deactivate().await
@@ -68,7 +72,27 @@ pub async fn obtain(
     obtained
 }
 
-async fn validate(client: &Client, order: &mut Order, wanted: &Wanted, nodes: &[SocketAddr]) -> Result<(), Failure> {
+/// Returns an order that rests on no earlier challenge. All namespaces share the account, so an authorization that an
+/// interrupted order has left valid would give the certificate to another namespace's Gateway.
+pub async fn place(account: &Account, host: &str) -> Result<Order, Failure> {
+    let names = [Identifier::Dns(host.into())];
+    let mut order = account.new_order(&NewOrder::new(&names)).await?;
+    let mut authorizations = order.authorizations();
+    let mut authorization = authorizations.next().await.ok_or(Failure::Challenge)??;
+    if authorization.status != AuthorizationStatus::Valid {
+        return Ok(order);
+    }
+    authorization.deactivate().await?;
+    // If this one is valid too, the authority asks for no challenges.
+    Ok(account.new_order(&NewOrder::new(&names)).await?)
+}
+
+pub async fn validate(
+    client: &Client,
+    order: &mut Order,
+    wanted: &Wanted,
+    nodes: &[SocketAddr],
+) -> Result<(), Failure> {
     let mut authorizations = order.authorizations();
     let mut authorization = authorizations.next().await.ok_or(Failure::Challenge)??;
     if authorization.status == AuthorizationStatus::Pending {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
-use hyper_util::rt::TokioIo;
+use hyper_util::{client::proxy::matcher::Matcher, rt::TokioIo};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{
@@ -234,6 +234,25 @@ async fn pebble_issues_and_renews_and_a_failed_name_waits() {
 }
 
 #[tokio::test]
+async fn an_interrupted_order_does_not_prove_the_name_for_another_namespace() {
+    let objects = Objects::default();
+    let (client, (port, validations)) = (api_server(&objects), node(&objects).await);
+    let pebble = pebble(port).await;
+    let job = job(&pebble.authority);
+    let [owner, other] = ["a", "b"].map(|namespace| Wanted::new(namespace, "a.example.com", Default::default(), port));
+    let transport = transport::Transport::new(&job.authority, &Matcher::builder().build()).unwrap();
+    let registration = order::register(&client, &job.authority, &transport).await.unwrap();
+    store::clear_challenges(&client).await.unwrap();
+    let account = registration.account(&job.authority, &transport).await.unwrap();
+    let mut interrupted = order::place(&account, &owner.host).await.unwrap();
+    order::validate(&client, &mut interrupted, &owner, &job.addresses(&owner)).await.unwrap();
+
+    let before = validations.load(Ordering::Relaxed);
+    round::run(&client, &job, &[&other]).await.unwrap().outcomes.remove(0).1.unwrap();
+    assert!(validations.load(Ordering::Relaxed) > before);
+}
+
+#[tokio::test]
 async fn the_issuer_orders_what_is_missing_or_old_and_deletes_only_what_is_unused_and_expired() {
     let objects = Objects::default();
     let ((client, mut writes), (port, _)) = (logging_api_server(&objects), node(&objects).await);
@@ -318,6 +337,39 @@ async fn an_untrusted_authority_or_unreadable_state_causes_no_request() {
     objects.lock().remove(store::BACKOFF);
     round::run(&client, &job(&authority), &[&wanted]).await.unwrap();
     assert!(requests.load(Ordering::Relaxed) > 0);
+}
+
+#[tokio::test]
+async fn an_error_page_is_reported_by_its_status() {
+    let pem = certificate::self_signed("127.0.0.1").unwrap();
+    let port = serve(Some(&pem), |_| text(502, "<html>")).await;
+    let job = job(&authority(&format!("127.0.0.1:{port}"), pem));
+    let (client, wanted) = (api_server(&Objects::default()), Wanted::new("a", "example.com", Default::default(), 1));
+    let (cause, _) = round::run(&client, &job, &[&wanted]).await.unwrap().outcomes.remove(0).1.unwrap_err();
+    assert!(cause.ends_with("/dir responds with 502 Bad Gateway"), "{cause}");
+}
+
+#[tokio::test]
+async fn only_an_authority_that_is_not_on_loopback_is_reached_through_the_proxy() {
+    let (client, seen) = (api_server(&Objects::default()), Arc::new(Mutex::new(Vec::new())));
+    let log = seen.clone();
+    let refuse = move |request: Request<Incoming>| {
+        log.lock().push(format!(
+            "{} {} {:?}",
+            request.method(),
+            request.uri(),
+            request.headers()["proxy-authorization"]
+        ));
+        text(403, "")
+    };
+    let proxies = Matcher::builder().https(format!("http://a:b@127.0.0.1:{}", serve(None, refuse).await)).build();
+    let (near, _) = refusing("/order", 429).await;
+    let far = Authority { directory: "https://authority.invalid/dir".into(), ..near.clone() };
+    for (authority, is_reached) in [(near, true), (far, false)] {
+        let transport = transport::Transport::new(&authority, &proxies).unwrap();
+        assert_eq!(order::register(&client, &authority, &transport).await.is_ok(), is_reached);
+    }
+    assert_eq!(*seen.lock(), [r#"CONNECT authority.invalid:443 "Basic YTpi""#]);
 }
 
 #[tokio::test]

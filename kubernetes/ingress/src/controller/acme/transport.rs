@@ -1,7 +1,7 @@
 //! The HTTP clients: for the authority, and for the check that the nodes answer a challenge.
 
 use std::{
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -10,11 +10,12 @@ use api_client::BoxError;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use http::{
-    Request, StatusCode,
+    Method, Request, StatusCode, Uri,
     header::{HOST, RETRY_AFTER},
 };
 use http_body_util::{BodyExt as _, Limited};
-use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
+use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
 use parking_lot::Mutex;
 use rustls::{
     ClientConfig, RootCertStore,
@@ -23,7 +24,7 @@ use rustls::{
 use tokio::time::{Instant, sleep};
 
 use super::{Failure, backoff::HOUR};
-use crate::plan::acme::challenge_path;
+use crate::plan::acme::{Authority, challenge_path};
 
 const RESPONSE_BYTES: usize = 256 * 1024;
 const AUTHORITY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -45,18 +46,23 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Trusts the CA certificates in `ca`, or else the machine's.
-    pub fn new(ca: Option<&str>) -> Result<Self, Failure> {
+    /// Trusts the authority's CA certificates, or else the machine's.
+    pub fn new(authority: &Authority, proxies: &Matcher) -> Result<Self, Failure> {
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(match ca {
+        roots.add_parsable_certificates(match &authority.ca {
             Some(pem) => CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect(),
             None => rustls_native_certs::load_native_certs().certs,
         });
         if roots.is_empty() {
             return Err(Failure::NoRoots);
         }
-        let client = builder(roots)?.https_only(true).timeout(AUTHORITY_TIMEOUT).build()?;
-        Ok(Self { client, refusal: Arc::default() })
+        let mut builder = builder(roots)?.https_only(true).timeout(AUTHORITY_TIMEOUT);
+        if let Some(found) = proxy_for(&authority.directory, proxies) {
+            let proxy = reqwest::Proxy::all(found.uri().to_string())?;
+            builder =
+                builder.proxy(found.basic_auth().cloned().into_iter().fold(proxy, reqwest::Proxy::custom_http_auth));
+        }
+        Ok(Self { client: builder.build()?, refusal: Arc::default() })
     }
 
     /// Shares the connections, but not the refusals.
@@ -70,6 +76,7 @@ impl Transport {
 
     async fn send(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, BoxError> {
         let (head, body) = request.into_parts();
+        let (is_post, url) = (head.method == Method::POST, head.uri.clone());
         let request = Request::from_parts(head, body.collect().await?.to_bytes());
         let response = self.client.execute(request.try_into()?).await?;
         let is_overload = response.status() == StatusCode::SERVICE_UNAVAILABLE;
@@ -79,6 +86,11 @@ impl Transport {
             *self.refusal.lock() = Some(Refusal { seconds, is_overload });
         }
         let (parts, body) = read(response).await?;
+        // The library expects a problem document, and only of a POST. Of anything else it reports a syntax error.
+        let is_problem = || is_post && serde_json::from_slice::<Problem>(&body).is_ok();
+        if !parts.status.is_success() && !is_problem() {
+            return Err(format!("{url} responds with {}", parts.status).into());
+        }
         Ok(BytesResponse { parts, body: Box::new(body) })
     }
 }
@@ -91,6 +103,14 @@ impl HttpClient for Transport {
         let sent = self.clone().send(request);
         Box::pin(async { sent.await.map_err(|error| instant_acme::Error::Other(with_causes(&*error).into())) })
     }
+}
+
+/// As in Go, loopback addresses are never proxied.
+fn proxy_for(directory: &str, proxies: &Matcher) -> Option<Intercept> {
+    let url: Uri = directory.parse().ok()?;
+    let host = url.host()?.trim_matches(['[', ']']);
+    let is_loopback = host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+    proxies.intercept(&url).filter(|_| !is_loopback)
 }
 
 fn builder(roots: RootCertStore) -> Result<reqwest::ClientBuilder, Failure> {
