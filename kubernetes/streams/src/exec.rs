@@ -53,9 +53,10 @@ where
     let (parts, _) = request.into_parts();
     let response = websocket::accept(&parts, PROTOCOL)?;
     let inner = spdy_request(&parts, &[BACKEND_PROTOCOL.to_owned()])?;
+    let memory = parts.extensions.get().cloned();
     tokio::spawn(async move {
         let session = async {
-            let mut socket = websocket::socket(client).await?;
+            let mut socket = websocket::socket(client, memory).await?;
             if let Err(error) = run(&mut socket, inner, connection, streams).await {
                 let message = format!("Internal error occurred: {error}");
                 let cause = json!({"message": error.to_string()});
@@ -118,6 +119,7 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let stream_of = |channel: u8| channels.iter().find(|(_, number)| **number == channel).map(|(id, _)| *id);
+    let unfinished = socket.get_ref().unfinished.clone();
     let (mut to_client, mut from_client) = socket.split();
     let (mut to_server, mut from_server) = server.split();
     let (pings, mut pinged) = mpsc::channel(1);
@@ -135,6 +137,7 @@ where
                         None | Some(Message::Close(_)) => return Ok(()),
                         Some(_) => continue,
                     };
+                    unfinished.clear();
                     let Some((number, data)) = data.split_first() else { continue };
                     let (number, end) = match (*number, data) {
                         (CLOSE, [ended]) => (*ended, true),
@@ -166,7 +169,9 @@ where
                             since_pong = 0;
                             to_client.send(Message::Pong(Bytes::new())).await?;
                         }
-                        to_client.send(channel(*number, &data)).await?;
+                        for piece in data.chunks(websocket::MESSAGE_BYTES_MAX) {
+                            to_client.send(channel(*number, piece)).await?;
+                        }
                     }
                     end.then_some(*number)
                 }

@@ -8,6 +8,7 @@ mod body;
 mod exec;
 mod forward;
 mod messages;
+mod meter;
 mod relay;
 mod spdy;
 mod tunnel;
@@ -16,6 +17,7 @@ mod websocket;
 pub use body::{Body, BoxError};
 pub use forward::forward;
 pub use messages::{Framing, as_messages};
+pub use meter::MessageMemory;
 pub use websocket::{is_requested as wants_websocket, protocols as websocket_protocols};
 
 /// The streams of an exec or attach request.

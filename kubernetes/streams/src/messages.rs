@@ -52,7 +52,7 @@ pub fn as_messages(mut request: Parts, framing: Framing, body: Body) -> Result<R
 }
 
 async fn send(client: OnUpgrade, framing: Framing, is_base64: bool, mut body: Body) -> Result<(), BoxError> {
-    let mut socket = websocket::socket(client).await?;
+    let mut socket = websocket::output_socket(client).await?;
     if framing == Framing::Pieces {
         // Clients expect an empty message once the log stream is open.
         socket.send(take(&mut Bytes::new(), framing, is_base64)?).await?;

@@ -297,3 +297,29 @@ async fn pings_wait_until_the_servers_output_is_read() {
     client.read_to_end(&mut rest).await.unwrap();
     assert_eq!(rest.len(), CHUNK.len());
 }
+
+#[tokio::test]
+async fn the_size_of_an_exec_message_is_limited_by_memory_and_their_number_is_not() {
+    let proxy = serve(|request: Request<Incoming>| {
+        let mut request = request.map(|body| body.map_err(BoxError::from).boxed_unsync());
+        let reserved = std::sync::atomic::AtomicUsize::new(0);
+        let reserve = move |bytes| reserved.fetch_add(bytes, std::sync::atomic::Ordering::Relaxed) + bytes < 4 << 20;
+        request.extensions_mut().insert(crate::MessageMemory::new(reserve));
+        let streams = Streams { stdin: true, stdout: true, ..Streams::default() };
+        async move { forward(request, serve(cat), Some(streams)).await.unwrap() }
+    });
+    let mut socket = websocket(proxy, "v5.channel.k8s.io").await;
+    for _ in 0..4 {
+        socket.send(Message::binary(vec![0; 1 + 600_000])).await.unwrap();
+        let mut echoed = 0;
+        while echoed < 600_000 {
+            echoed += socket.next().await.unwrap().unwrap().len().saturating_sub(1);
+        }
+    }
+    let (mut input, mut output) = socket.split();
+    let status = tokio::select! {
+        status = output.next() => status,
+        _ = input.send(Message::binary(vec![0; 2 << 20])) => output.next().await,
+    };
+    assert!(String::from_utf8_lossy(&status.unwrap().unwrap().into_data()).contains("no memory"));
+}

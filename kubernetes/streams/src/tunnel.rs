@@ -11,7 +11,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tracing::debug;
 
 use crate::{
-    Body, BoxError,
+    Body, BoxError, MessageMemory,
     backend::{PROTOCOL_VERSION, send, spdy_request},
     websocket,
 };
@@ -36,16 +36,19 @@ where
     let chosen = response.headers().get(PROTOCOL_VERSION).and_then(|chosen| chosen.to_str().ok());
     let chosen = format!("{PREFIX}{}", chosen.or(inner.first().map(String::as_str)).unwrap_or_default());
     let server = hyper::upgrade::on(&mut response);
+    let memory = parts.extensions.get().cloned();
     tokio::spawn(async move {
-        if let Err(error) = copy_both_ways(client, server).await {
+        if let Err(error) = copy_both_ways(client, server, memory).await {
             debug!(%error, "tunnel ended");
         }
     });
     websocket::accept(&parts, &chosen)
 }
 
-async fn copy_both_ways(client: OnUpgrade, server: OnUpgrade) -> Result<(), BoxError> {
-    let (mut to_client, mut from_client) = websocket::socket(client).await?.split();
+async fn copy_both_ways(client: OnUpgrade, server: OnUpgrade, memory: Option<MessageMemory>) -> Result<(), BoxError> {
+    let socket = websocket::socket(client, memory).await?;
+    let unfinished = socket.get_ref().unfinished.clone();
+    let (mut to_client, mut from_client) = socket.split();
     let mut is_server_writable = true;
     let (mut from_server, mut to_server) = tokio::io::split(TokioIo::new(server.await?));
     let up = async {
@@ -53,6 +56,7 @@ async fn copy_both_ways(client: OnUpgrade, server: OnUpgrade) -> Result<(), BoxE
             match message? {
                 // A failed write is not fatal: what the server sent before it closed must still be delivered.
                 Message::Binary(data) => {
+                    unfinished.clear();
                     is_server_writable = is_server_writable
                         && to_server.write_all(&data).await.is_ok()
                         && to_server.flush().await.is_ok();

@@ -12,9 +12,19 @@ use tokio_tungstenite::{
     },
 };
 
-use crate::{Body, BoxError, body::empty, relay::LINGER};
+use crate::{
+    Body, BoxError,
+    body::empty,
+    meter::{MessageMemory, Metered},
+    relay::LINGER,
+};
 
-pub type Socket = WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>;
+pub type Socket = WebSocketStream<Metered<TokioIo<hyper::upgrade::Upgraded>>>;
+
+/// The largest message that may be written through the socket's buffer.
+pub const MESSAGE_BYTES_MAX: usize = 256 << 10;
+/// The largest message that a client may send where none is expected.
+const IGNORED_BYTES_MAX: usize = 64 << 10;
 
 pub fn is_requested(headers: &HeaderMap) -> bool {
     headers.get(header::UPGRADE).is_some_and(|upgrade| upgrade.as_bytes().eq_ignore_ascii_case(b"websocket"))
@@ -47,16 +57,56 @@ pub fn accept(parts: &Parts, protocol: &str) -> Result<Response<Body>, BoxError>
         .body(empty())?)
 }
 
-pub async fn socket(client: OnUpgrade) -> Result<Socket, BoxError> {
-    // By default each socket has a buffer of 128 KiB, and there may be thousands of watches.
-    let config = WebSocketConfig::default().read_buffer_size(16 << 10);
-    Ok(WebSocketStream::from_raw_socket(TokioIo::new(client.await?), Role::Server, Some(config)).await)
+/// A socket whose client's messages are forwarded. The reader clears [`Metered::unfinished`] after each.
+pub async fn socket(client: OnUpgrade, memory: Option<MessageMemory>) -> Result<Socket, BoxError> {
+    open(client, memory, config()).await
+}
+
+/// A socket whose client's messages are ignored.
+pub async fn output_socket(client: OnUpgrade) -> Result<Socket, BoxError> {
+    open(client, None, config().max_frame_size(Some(IGNORED_BYTES_MAX)).max_message_size(Some(IGNORED_BYTES_MAX))).await
+}
+
+/// By default each socket has a read buffer of 128 KiB, and there may be thousands of watches. And it would queue any
+/// number of pongs for a client that does not read.
+fn config() -> WebSocketConfig {
+    WebSocketConfig::default().read_buffer_size(16 << 10).max_write_buffer_size(2 * MESSAGE_BYTES_MAX)
+}
+
+async fn open(client: OnUpgrade, memory: Option<MessageMemory>, config: WebSocketConfig) -> Result<Socket, BoxError> {
+    let stream = Metered::new(TokioIo::new(client.await?), memory);
+    Ok(WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await)
 }
 
 /// Closes the WebSocket and waits until the client has read everything. [`crate::relay`] explains why.
 pub async fn close(mut socket: Socket) -> Result<(), BoxError> {
     // Clients treat a close frame without a status code as an abnormal closure.
     socket.close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() })).await?;
-    while let Ok(Some(Ok(_))) = tokio::time::timeout(LINGER, socket.next()).await {}
+    while let Ok(Some(Ok(message))) = tokio::time::timeout(LINGER, socket.next()).await {
+        if message.is_binary() || message.is_text() {
+            socket.get_ref().unfinished.clear();
+        }
+    }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncWriteExt, duplex, sink};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn pongs_that_the_client_does_not_read_are_not_all_kept() {
+        const PINGS: usize = 20_000;
+        let (mut client, server) = duplex(1 << 16);
+        let mut server = WebSocketStream::from_raw_socket(server, Role::Server, Some(config())).await;
+        let pings = [&[0x89, 0xfd][..], &[0; 129]].concat().repeat(PINGS);
+        let (written, read) = tokio::join!(client.write_all(&pings), server.by_ref().take(PINGS).count());
+        assert!(written.is_ok() && read == PINGS);
+        let flush = async move { futures::SinkExt::flush(&mut server).await.unwrap() };
+        let mut sink = sink();
+        let ((), pongs) = tokio::join!(flush, tokio::io::copy(&mut client, &mut sink));
+        assert!(pongs.unwrap() < 1 << 20);
+    }
 }
