@@ -1,6 +1,8 @@
 //! An autoscaler's `spec.behavior`: stabilization windows over recent recommendations, and rate limits over recent
 //! scale events (upstream's `normalizeDesiredReplicasWithBehaviors`).
 
+use std::cmp::Reverse;
+
 use api_types::autoscaling::{
     HPAScalingPolicy, HPAScalingPolicyType, HPAScalingRules, HorizontalPodAutoscalerBehavior,
     HorizontalPodAutoscalerSpec, ScalingPolicySelect,
@@ -143,8 +145,18 @@ impl History {
         current.max(lowest).min(highest)
     }
 
-    fn replicas_at_period_start(&self, policy: &HPAScalingPolicy, current: i32, now: OffsetDateTime) -> i64 {
-        i64::from(current) - within(&self.scale_events, policy.period_seconds, now).map(i64::from).sum::<i64>()
+    /// Tells the replica count at the start of a policy's period, without a pass over the events for each policy.
+    fn replicas_at_period_start(&self, current: i32, now: OffsetDateTime) -> impl Fn(&HPAScalingPolicy) -> i64 {
+        let mut events = self.scale_events.clone();
+        events.sort_by_key(|(_, at)| Reverse(*at));
+        let mut before = vec![i64::from(current)];
+        for (index, (change, _)) in events.iter().enumerate() {
+            before.push(before[index] - i64::from(*change));
+        }
+        move |policy| {
+            let start = now - Duration::seconds(policy.period_seconds.into());
+            before[events.partition_point(|(_, at)| *at > start)]
+        }
     }
 
     fn scale_up_limit(
@@ -156,8 +168,9 @@ impl History {
         let Some(behavior) = behavior else { return current.saturating_mul(2).max(4) };
         let rules = behavior.scale_up.clone().unwrap_or_default();
         let default = [policy(HPAScalingPolicyType::Pods, 4), policy(HPAScalingPolicyType::Percent, 100)];
+        let at_period_start = self.replicas_at_period_start(current, now);
         let limits = policies_or(&rules, &default).iter().map(|policy| {
-            let (start, value) = (self.replicas_at_period_start(policy, current, now), i64::from(policy.value));
+            let (start, value) = (at_period_start(policy), i64::from(policy.value));
             let is_percent = policy.type_ == HPAScalingPolicyType::Percent;
             // A percentage is rounded up to whole pods.
             saturate(start + if is_percent { (start * value + 99).div_euclid(100) } else { value })
@@ -178,8 +191,9 @@ impl History {
         let Some(behavior) = behavior else { return 0 };
         let rules = behavior.scale_down.clone().unwrap_or_default();
         let default = [policy(HPAScalingPolicyType::Percent, 100)];
+        let at_period_start = self.replicas_at_period_start(current, now);
         let limits = policies_or(&rules, &default).iter().map(|policy| {
-            let (start, value) = (self.replicas_at_period_start(policy, current, now), i64::from(policy.value));
+            let (start, value) = (at_period_start(policy), i64::from(policy.value));
             let is_percent = policy.type_ == HPAScalingPolicyType::Percent;
             saturate(if is_percent { start * (100 - value) / 100 } else { start - value })
         });
@@ -246,5 +260,17 @@ mod tests {
         assert_eq!(history.normalize(&slow, 6, 9, at(16)).replicas, 6);
         assert_eq!(history.normalize(&slow, 6, 9, at(62)).replicas, 8);
         assert_eq!(history.normalize(&slow, 6, 1, at(80)).replicas, 6);
+    }
+
+    #[test]
+    fn a_period_starts_before_the_events_within_it() {
+        let (now, mut history) = (OffsetDateTime::UNIX_EPOCH, History::default());
+        for (change, age) in [(3, 90), (-2, 30), (5, 60), (1, 30), (7, 0)] {
+            history.record_scale_event(0, change, now - Duration::seconds(age));
+        }
+        let at_period_start = history.replicas_at_period_start(20, now);
+        for (period_seconds, expected) in [(1, 13), (30, 13), (31, 14), (61, 9), (1800, 6)] {
+            assert_eq!(at_period_start(&HPAScalingPolicy { period_seconds, ..Default::default() }), expected);
+        }
     }
 }
