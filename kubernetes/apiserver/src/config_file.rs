@@ -80,7 +80,7 @@ impl ReloadableFile {
         loop {
             // Poll, because a volume update replaces the file, and a watch on the old file would miss that.
             tokio::time::sleep(POLL_INTERVAL).await;
-            match std::fs::read(&self.path) {
+            match tokio::fs::read(&self.path).await {
                 Ok(text) if text != self.text => return text,
                 Ok(_) => {}
                 Err(error) => {
