@@ -7,14 +7,30 @@ use crate::{
     registry::options::{EXACT, ListOptions, NOT_OLDER_THAN, WriteOptions},
 };
 
-/// The decoded query parameters.
+/// The decoded query parameters. A URL can have 30,000, so they share one allocation.
 #[derive(Debug, Default, Clone)]
-pub struct Query(Vec<(String, String)>);
+pub struct Query {
+    text: String,
+    /// The lengths of each name and value in `text`.
+    lengths: Vec<[u32; 2]>,
+}
 
 impl Query {
     pub fn read(query: Option<&str>) -> Query {
-        let pairs = form_urlencoded::parse(query.unwrap_or("").as_bytes());
-        Query(pairs.map(|(name, value)| (name.into_owned(), value.into_owned())).collect())
+        let mut read = Query::default();
+        for (name, value) in form_urlencoded::parse(query.unwrap_or("").as_bytes()) {
+            read.lengths.push([name.len() as u32, value.len() as u32]);
+            read.text.extend([name, value]);
+        }
+        read
+    }
+
+    fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.lengths.iter().scan(self.text.as_str(), |rest, [name, value]| {
+            let pair;
+            (pair, *rest) = rest.split_at((name + value) as usize);
+            Some(pair.split_at(*name as usize))
+        })
     }
 
     /// Returns the first value, or `""` if the parameter is absent.
@@ -23,11 +39,11 @@ impl Query {
     }
 
     pub fn find(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+        self.pairs().find(|(known, _)| *known == name).map(|(_, value)| value)
     }
 
     pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
+        self.pairs().filter(move |(known, _)| *known == name).map(|(_, value)| value)
     }
 
     /// Every value except `false` and `0` is true, including the empty one.
@@ -191,6 +207,13 @@ fn manager_from_user_agent(agent: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn parameters_keep_their_order_and_their_decoded_values() {
+        let query = Query::read(Some("a=1&b&%C3%A4=x+%FF&a=&=c&a=2"));
+        assert_eq!(query.all("a").collect::<Vec<_>>(), ["1", "", "2"]);
+        assert_eq!(["b", "ä", "", "c"].map(|name| query.find(name)), [Some(""), Some("x \u{fffd}"), Some("c"), None]);
+    }
 
     #[test]
     fn a_watch_without_a_resource_version_sends_initial_events() {
