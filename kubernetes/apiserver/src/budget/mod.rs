@@ -18,6 +18,7 @@
 
 mod backlog;
 mod clock;
+pub mod connections;
 mod pool;
 #[cfg(test)]
 mod tests;

@@ -13,6 +13,7 @@ pub mod encode;
 mod for_nodes;
 mod health;
 mod list;
+mod long_running;
 pub mod negotiate;
 mod new_definitions;
 pub mod openapi;
@@ -50,7 +51,7 @@ use self::{
 use crate::{
     api::{Status, User, Verb},
     authorization::{Action, node::node_name},
-    budget::{self, Budget, unsent::Owner},
+    budget::{self, Budget},
     metrics::{self, Labels},
     registry::{RequestState, loopback::LoopbackClient, metadata::new_uid, patch::APPLY},
     storage::Fence,
@@ -145,12 +146,10 @@ async fn authenticated(server: &Arc<Server>, id: &HeaderValue, mut parts: Parts,
             let response = with_audit(server, id, &accepted, (parts, target, query, user), body).await;
             match upgrade.zip(response.extensions().get::<streams::Framing>().copied()) {
                 Some((request, framing)) => {
-                    let owner = response.extensions().get::<Owner>().copied();
-                    let mut upgraded = streams::as_messages(request, framing, response.into_body())
+                    let (head, body) = response.into_parts();
+                    let mut upgraded = streams::as_messages(request, framing, body)
                         .unwrap_or_else(|error| refusal(&Status::bad_request(error.to_string()), &accepted));
-                    if let Some(owner) = owner {
-                        upgraded.extensions_mut().insert(owner);
-                    }
+                    upgraded.extensions_mut().extend(head.extensions);
                     upgraded
                 }
                 None => response,
@@ -173,7 +172,7 @@ pub async fn serve(
     body: Body,
     audit_context: &AuditContext,
 ) -> Result<Response<Body>, Status> {
-    let (parts, target, query, mut user) = known;
+    let (mut parts, target, query, mut user) = known;
     let reject = |retry_after: u32| {
         let labels = labels(server, &parts, &target);
         server.metrics.requests.terminated(&labels, 429);
@@ -214,6 +213,7 @@ pub async fn serve(
     }
     let deadline = if long_running { None } else { Some(Instant::now() + request_timeout(server, &query)?) };
     let flow = server.pool.flow_of(&user, &target.info.namespace);
+    let charge = if long_running { long_running::charge(&mut parts, &target, &query, flow)? } else { None };
     let notes = RequestState::until(deadline.map(Instant::into_std));
     let context = Arc::new(RequestContext { parts, target, query, user, notes });
     let is_listing = matches!(context.target.info.verb, Verb::List | Verb::Watch);
@@ -294,6 +294,9 @@ pub async fn serve(
         response = response.map(|body| body::within(budget.clone(), body));
     }
     response.extensions_mut().insert(budget.owner());
+    if let Some(charge) = charge {
+        response.extensions_mut().insert(charge);
+    }
     match context.target.info.verb {
         Verb::List if !long_running => response = response.map(|body| seat::hold_for_list(seat, body, limit)),
         Verb::Watch => response = seat::hold_for_initial_events(seat, response, began, limit),

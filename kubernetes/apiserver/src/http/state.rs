@@ -15,7 +15,7 @@ use tower::util::BoxCloneSyncService;
 use crate::{
     audit::Auditor,
     authentication::Authenticator,
-    budget::Pool,
+    budget::{Pool, connections::Connections},
     config::Config,
     flow_control::FlowController,
     http::{
@@ -40,6 +40,7 @@ pub struct Server {
     pub audit: Option<Auditor>,
     pub flow: Arc<FlowController>,
     pub pool: Arc<Pool>,
+    pub connections: Arc<Connections>,
     pub metrics: Metrics,
     pub documents: OpenApiCache,
     pub bootstrapped: AtomicBool,

@@ -21,6 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use crate::{
     budget::{
         FlowId,
+        connections::LongRunning,
         unsent::{Charge, Connection, Owner, Unsent},
     },
     http::{
@@ -33,6 +34,8 @@ use crate::{
 /// The estimate of what a stream holds besides the bytes that it has produced: a list's next object, the state of gzip,
 /// the buffers of a proxied connection.
 const PRODUCER_BYTES: usize = 1 << 20;
+/// The estimate of a stream's own state, which is most of what a short response holds.
+const STREAM_BYTES: usize = 4 << 10;
 /// An HTTP/2 stream cannot be reset once its end is queued, so only a single chunk of up to this size is sent with it.
 const FINAL_CHUNK_BYTES_MAX: usize = 16 << 10;
 
@@ -45,7 +48,7 @@ struct Shared {
     connection: Arc<Connection>,
     /// The flow of responses that name no owner, such as refusals.
     peer: FlowId,
-    upgraded_by: OnceLock<Owner>,
+    upgraded_by: OnceLock<(Owner, Option<LongRunning>)>,
 }
 
 impl Edge {
@@ -58,11 +61,12 @@ impl Edge {
     }
 
     /// `guard` is dropped with the body.
-    pub fn response<G>(self, response: Response<Body>, version: Version, guard: G) -> Response<Outgoing<G>> {
+    pub fn response<G>(self, mut response: Response<Body>, version: Version, guard: G) -> Response<Outgoing<G>> {
+        let long_running = response.extensions_mut().remove::<LongRunning>();
         let extensions = response.extensions();
         let owner = extensions.get().copied().unwrap_or(Owner { flow: self.0.peer, has_reservation: false });
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            self.0.upgraded_by.get_or_init(|| owner);
+            self.0.upgraded_by.get_or_init(|| (owner, long_running.clone()));
         }
         let (counts_itself, is_http2) = (extensions.get::<CountsItself>().is_some(), version == Version::HTTP_2);
         response.map(|body| Outgoing {
@@ -72,7 +76,7 @@ impl Edge {
             counts_itself,
             is_http2,
             delays_end: false,
-            _guard: guard,
+            _guard: (guard, long_running),
         })
     }
 
@@ -101,7 +105,7 @@ pub struct Outgoing<G> {
     is_http2: bool,
     /// Whether the end waits until all chunks are sent.
     delays_end: bool,
-    _guard: G,
+    _guard: (G, Option<LongRunning>),
 }
 
 impl<G: Unpin> hyper::body::Body for Outgoing<G> {
@@ -120,7 +124,11 @@ impl<G: Unpin> hyper::body::Body for Outgoing<G> {
         Poll::Ready(Some(Ok(frame.map_data(|bytes| {
             let is_last = this.body.is_end_stream();
             this.delays_end |= this.is_http2 && (!is_last || bytes.len() > FINAL_CHUNK_BYTES_MAX);
-            let overhead = if is_last || this.counts_itself { 0 } else { PRODUCER_BYTES };
+            let overhead = match (this.counts_itself, is_last) {
+                (true, _) => 0,
+                (false, true) => STREAM_BYTES,
+                (false, false) => PRODUCER_BYTES,
+            };
             Chunk { charge: this.edge.charge(this.owner, bytes.len(), overhead, cx), bytes }
         }))))
     }
@@ -180,10 +188,9 @@ impl<S: Stream> Socket<S> {
         if poll.is_pending() || self.is_blocked {
             self.is_blocked = poll.is_pending();
             shared.connection.set_blocked(self.is_blocked.then(|| cx.waker()));
-            self.charge =
-                shared.upgraded_by.get().filter(|_| self.is_blocked).map(|owner| {
-                    self.charge.take().unwrap_or_else(|| self.edge.charge(*owner, bytes, PRODUCER_BYTES, cx))
-                });
+            self.charge = shared.upgraded_by.get().filter(|_| self.is_blocked).map(|(owner, _)| {
+                self.charge.take().unwrap_or_else(|| self.edge.charge(*owner, bytes, PRODUCER_BYTES, cx))
+            });
         }
         poll
     }

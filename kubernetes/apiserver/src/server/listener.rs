@@ -19,12 +19,13 @@ use tokio::{
     time::Instant,
 };
 use tokio_rustls::TlsAcceptor;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::{io::InspectReader, sync::CancellationToken, task::TaskTracker};
 use tracing::debug;
 
 use super::{Error, cut_off, drain, edge::Edge};
 use crate::{
     api::{PeerAddress, PeerCertificates},
+    budget::connections::Connection,
     http::{AUDIT_ID, body::Body, state::Server, watch::BookmarkPhase},
     transport::dial::Stream,
 };
@@ -57,7 +58,13 @@ pub async fn listen(address: SocketAddr, server: &Arc<Server>, tasks: &TaskTrack
                 accepted = listener.accept() => accepted,
             };
             match accepted {
-                Ok((stream, _)) => drop(all.spawn(serve(stream, server.clone()))),
+                Ok((stream, peer)) => {
+                    let address = peer.ip().to_canonical();
+                    let connection = server.connections.accept(address);
+                    let evicted = connection.evicted.clone();
+                    let serving = Box::pin(serve(stream, PeerAddress(address), connection, server.clone()));
+                    all.spawn(evicted.run_until_cancelled_owned(serving));
+                }
                 Err(error) => {
                     // The usual cause is running out of file descriptors, so wait for some connections to close.
                     debug!(%error, "failed to accept a connection");
@@ -81,17 +88,18 @@ fn bind(address: SocketAddr, is_shared: bool) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-async fn serve(stream: TcpStream, server: Arc<Server>) {
+async fn serve(stream: TcpStream, address: PeerAddress, connection: Arc<Connection>, server: Arc<Server>) {
     let Some(acceptor) = server.serving.read().clone().map(TlsAcceptor::from) else { return };
     let _ = stream.set_nodelay(true);
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(KERNEL_UNSENT_BYTES);
+    let counted = connection.clone();
+    let stream = InspectReader::new(stream, move |bytes: &[u8]| counted.received(bytes.len()));
     let stream = match Box::pin(tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream))).await {
         // Unboxed, the connection's future would have room for several copies of the TLS state.
         Ok(Ok(stream)) => Box::new(stream),
         Ok(Err(error)) => return debug!(%error, "TLS handshake failed"),
         Err(_late) => return debug!("TLS handshake timed out"),
     };
-    let address = stream.get_ref().0.peer_addr().ok().map(|address| PeerAddress(address.ip().to_canonical()));
     let certificates = stream.get_ref().1.peer_certificates();
     let certificates =
         certificates.map(|chain| PeerCertificates(chain.iter().map(|one| one.clone().into_owned()).collect()));
@@ -99,7 +107,7 @@ async fn serve(stream: TcpStream, server: Arc<Server>) {
     let (limits, close) = (server.registry.config.limits.clone(), closing.clone());
     let streams = limits.streams;
     let revoked = revoked(server.clone(), certificates.clone());
-    let edge = Edge::new(server.pool.unsent.clone(), server.pool.id(address.map(|address| address.0)));
+    let edge = Edge::new(server.pool.unsent.clone(), server.pool.id(address.0));
     let phase = BookmarkPhase::random();
     let handle = move |mut request: Request<Incoming>| {
         let server = server.clone();
@@ -109,9 +117,8 @@ async fn serve(stream: TcpStream, server: Arc<Server>) {
         if let Some(certificates) = &certificates {
             request.extensions_mut().insert(certificates.clone());
         }
-        if let Some(address) = address {
-            request.extensions_mut().insert(address);
-        }
+        request.extensions_mut().insert(address);
+        request.extensions_mut().insert(connection.clone());
         if request.method() == http::Method::GET {
             request.extensions_mut().insert(phase);
         }

@@ -28,7 +28,7 @@ use crate::{
     audit::Auditor,
     authentication::Authenticator,
     authorization::Authorizer,
-    budget::{self, Pool},
+    budget::{self, Pool, connections::Connections},
     config::Config,
     flow_control::{self, FlowController},
     http::{
@@ -146,6 +146,7 @@ pub fn start_with_quota(
             }
             None => None,
         };
+        let connection_bytes = config.limits.connection_bytes.or_else(|| Some(space::memory_limit()? / 8));
         let server = Arc::new(Server {
             authenticator: Authenticator::new(config, view.clone()).map_err(Error::Authentication)?,
             guard: AccessControl {
@@ -162,6 +163,7 @@ pub fn start_with_quota(
                 std::thread::available_parallelism().map_or(1, usize::from),
                 budget::CPU_TIME_MAX,
             )),
+            connections: Connections::new(connection_bytes.unwrap_or(usize::MAX)),
             metrics: Metrics::default(),
             documents: OpenApiCache::default(),
             bootstrapped: AtomicBool::new(false),

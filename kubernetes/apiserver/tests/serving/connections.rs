@@ -211,3 +211,44 @@ async fn a_user_who_leaves_many_responses_unread_is_refused_and_others_are_serve
     let recovery = async { while get("a", &path).await.status() != 200 {} };
     tokio::time::timeout(std::time::Duration::from_secs(60), recovery).await.expect("the resets free the memory");
 }
+
+#[tokio::test]
+async fn the_watches_of_a_user_and_idle_connections_are_limited() {
+    let listening = Listening::start(|config| {
+        config.token_file = Some("a,a,1,system:masters\nb,b,2,system:masters".to_owned());
+        config.limits.connection_bytes = Some(512 << 10);
+    });
+    let listening = listening.await;
+    let watch = async |user: &str| {
+        let mut client = listening.connect().await;
+        let request = format!("GET {MAPS}?watch=1 HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {user}\r\n\r\n");
+        client.write_all(request.as_bytes()).await.unwrap();
+        let mut status = [0; 12];
+        client.read_exact(&mut status).await.unwrap();
+        assert!(status.ends_with(b"200") || status.ends_with(b"429"), "{status:?}");
+        status.ends_with(b"200").then_some(client)
+    };
+    let mut watches = Vec::new();
+    while let Some(client) = watch("a").await {
+        assert!(watches.len() < 10);
+        watches.push(client);
+    }
+    assert!(watches.len() > 5 && watch("b").await.is_some());
+
+    let mut idle = Vec::new();
+    for _ in 0..12 {
+        idle.push(listening.connect().await);
+    }
+    let mut byte = [0];
+    let end = tokio::time::timeout(std::time::Duration::from_secs(20), idle[0].read(&mut byte));
+    assert!(end.await.expect("it ends before the idle timeout").is_err());
+    listening.server.create(MAPS, &json!({"metadata": {"name": "later"}})).await;
+    let mut received = Vec::new();
+    while !String::from_utf8_lossy(&received).contains("later") {
+        assert!(watches[0].read_buf(&mut received).await.unwrap() > 0);
+    }
+
+    drop(watches);
+    let recovery = async { while watch("a").await.is_none() {} };
+    tokio::time::timeout(std::time::Duration::from_secs(60), recovery).await.expect("closed watches free the memory");
+}

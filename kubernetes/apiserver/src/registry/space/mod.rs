@@ -29,6 +29,11 @@ pub trait StoreSpace: Send + Sync {
     fn live_and_quota_bytes(&self) -> Option<(u64, u64)>;
 }
 
+/// The memory of the machine, or the limit of the process's cgroup if that is lower.
+pub fn memory_limit() -> Option<usize> {
+    Memory::read(Path::new("/"))?.limit.try_into().ok()
+}
+
 pub struct Guard {
     store: Arc<dyn StoreSpace>,
     reserve: Mutex<Reserve>,

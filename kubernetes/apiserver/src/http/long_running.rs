@@ -1,0 +1,47 @@
+//! Estimates the memory of a long-running request, and charges it to the request's flow.
+
+use std::sync::Arc;
+
+use http::{Version, header, request::Parts};
+use streams::MessageMemory;
+
+use super::{path::ParsedPath, query::Query};
+use crate::{
+    api::{Status, Verb},
+    budget::{
+        FlowId,
+        connections::{Connection, LongRunning},
+    },
+};
+
+const WATCH_BYTES: usize = 4 << 10;
+/// The buffers of a WebSocket, or of a connection to a backend.
+const SESSION_BYTES: usize = 256 << 10;
+/// A parsed selector takes up to this many times its text, and so do the copies of a proxied request's query.
+const PARSED_FACTOR: usize = 64;
+
+/// `None` for a request from within the process.
+pub fn charge(
+    parts: &mut Parts,
+    target: &ParsedPath,
+    query: &Query,
+    flow: FlowId,
+) -> Result<Option<LongRunning>, Status> {
+    let Some(connection) = parts.extensions.get::<Arc<Connection>>() else { return Ok(None) };
+    let query_bytes = parts.uri.query().map_or(0, str::len);
+    let bytes = if target.info.verb == Verb::Watch && !parts.headers.contains_key(header::UPGRADE) {
+        let selector_bytes = query.text("labelSelector").len() + query.text("fieldSelector").len();
+        WATCH_BYTES + query_bytes + PARSED_FACTOR * selector_bytes
+    } else {
+        SESSION_BYTES + PARSED_FACTOR * query_bytes
+    };
+    let Some(charge) = connection.begin(flow, bytes, parts.version == Version::HTTP_2) else {
+        let why = "this client has too many watches and streams open, please try again later";
+        return Err(Status::new(429, "TooManyRequests", why).retry_after(1));
+    };
+    if parts.headers.contains_key(header::UPGRADE) {
+        let charge = charge.clone();
+        parts.extensions.insert(MessageMemory::new(move |bytes| charge.grow(bytes)));
+    }
+    Ok(Some(charge))
+}
