@@ -1,6 +1,6 @@
 //! Request and response bodies: size limit, streaming and gzip compression.
 
-use std::{io::Write, sync::Arc};
+use std::{io::Write, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use futures::{
@@ -10,6 +10,7 @@ use futures::{
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::body::Frame;
+use tokio::time::{Instant, timeout_at};
 
 use crate::{
     api::Status,
@@ -23,11 +24,23 @@ pub type Chunks = BoxStream<'static, Result<Bytes, Status>>;
 
 /// The size limit for request bodies.
 pub const BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
+/// How long a request keeps its seat while its body arrives.
+const SEATED_READ_MAX: Duration = Duration::from_secs(1);
 /// Below this size, compression costs more than it saves.
 const GZIP_BYTES_MIN: usize = 128 * 1024;
 
 pub fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
+}
+
+/// From `late` on, the request counts as costly, so that it gives up its seat and counts towards its flow's limit.
+async fn next_frame(body: &mut Body, late: Instant) -> Option<Result<Frame<Bytes>, BoxError>> {
+    // A stall is the absence of events.
+    if let Ok(frame) = timeout_at(late, body.frame()).await {
+        return frame;
+    }
+    budget::offload().await;
+    body.frame().await
 }
 
 /// Reads a whole request body.
@@ -36,7 +49,8 @@ pub async fn read(mut body: Body) -> Result<Bytes, Status> {
     let mut all = BytesMut::new();
     let mut buffered = Vec::new();
     let (mut length, mut accounted, mut rejection) = (0, budget::SHARED_BYTES_MAX, None);
-    while let Some(frame) = body.frame().await {
+    let late = Instant::now() + SEATED_READ_MAX;
+    while let Some(frame) = next_frame(&mut body, late).await {
         let frame = frame.map_err(|error| Status::bad_request(format!("the body cannot be read: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
         length += data.len();

@@ -252,3 +252,38 @@ async fn the_watches_of_a_user_and_idle_connections_are_limited() {
     let recovery = async { while watch("a").await.is_none() {} };
     tokio::time::timeout(std::time::Duration::from_secs(60), recovery).await.expect("closed watches free the memory");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn uploads_that_stall_give_up_their_seats() {
+    let listening = Listening::start(|config| {
+        config.token_file = Some("a,a,1\nb,b,2".to_owned());
+        config.limits.seats = 2;
+    });
+    let listening = listening.await;
+    let has_seat = async || {
+        listening.server.open(MAPS, ("accept", "*/*")).await.headers().contains_key("x-kubernetes-pf-flowschema-uid")
+    };
+    soon(has_seat).await;
+    // Every user may create this.
+    let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}).to_string();
+    let begin = async |user: &str| {
+        let mut client = listening.connect().await;
+        let head = format!(
+            "POST /apis/authentication.k8s.io/v1/selfsubjectreviews HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\n\
+             Authorization: Bearer {user}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+            body.len()
+        );
+        client.write_all(head.as_bytes()).await.unwrap();
+        // The server asks for the body when the request has a seat.
+        let mut response = [0; 25];
+        client.read_exact(&mut response).await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&response), "HTTP/1.1 100 Continue\r\n\r\n");
+        client
+    };
+    for mut client in [begin("a").await, begin("a").await, begin("a").await, begin("b").await] {
+        client.write_all(body.as_bytes()).await.unwrap();
+        let mut status = [0; 12];
+        client.read_exact(&mut status).await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 201");
+    }
+}
