@@ -23,6 +23,19 @@ pub fn members<'a>(volume: &'a Volume, cluster: &'a Cluster) -> Vec<&'a Volume> 
     if group.len() > MEMBERS_MAX { vec![volume] } else { group }
 }
 
+/// The other volumes that a restore can take back with this one. Either side's record counts: after a restore that
+/// failed for one, the other is copied without it.
+pub fn copied_with<'a>(volume: &Volume, cluster: &'a Cluster) -> Vec<&'a Volume> {
+    let names = |one: &Volume, other: &Volume| one.partners().any(|name| *name == other.name);
+    let is_partner = |other: &&Volume| {
+        (names(volume, other) || names(other, volume))
+            && other.is_bound
+            && other.namespace == volume.namespace
+            && !other.backups.is_excluded
+    };
+    cluster.volumes.values().filter(is_partner).collect()
+}
+
 /// Requests a backup of a volume and the other `members`.
 pub fn request(volume: &mut Volume, members: &[&Volume], token: String, is_scheduled: bool, now: i64) {
     volume.request_backup(token.clone(), is_scheduled, now);

@@ -43,8 +43,8 @@ pub async fn the_claims_of_one_pod_are_copied_and_restored_together(lab: Lab) {
 
     let printed = server.must("timeout 300 rudder volume backup log");
     assert_eq!(printed.matches("consistency: frozen").count(), 2, "{printed}");
-    server.refused(&format!("rudder volume restore data --yes --to '1 hour ago' {flags}"), "share a pod");
-    let printed = server.must(&format!("timeout 300 rudder volume restore data --yes {flags}"));
+    server.refused(&format!("rudder volume restore data --together --yes --to '1 hour ago' {flags}"), "share a pod");
+    let printed = server.must(&format!("timeout 300 rudder volume restore data --together --yes {flags}"));
     assert!(printed.contains("data is restored") && printed.contains("log is restored"), "{printed}");
     let (log, data) = eventually("the pod starts on the restored claims", async || {
         let (_, lengths) = server.run("cat /var/lib/rudder/volumes/pvc-*/start");
@@ -53,4 +53,8 @@ pub async fn the_claims_of_one_pod_are_copied_and_restored_together(lab: Lab) {
     })
     .await;
     assert!(log == data || log == data + 1, "the log has {log} rows, and the data {data}");
+
+    // No claim is replaced that the command does not ask for.
+    let printed = server.must(&format!("timeout 300 rudder volume restore data --yes {flags}"));
+    assert!(printed.contains("shares a pod with log") && !printed.contains("log is restored"), "{printed}");
 }

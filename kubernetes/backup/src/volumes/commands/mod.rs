@@ -35,8 +35,7 @@ pub enum Command {
     Backup(BackupOptions),
     /// Replaces a claim's data with a copy from the backups.
     ///
-    /// The claims that were copied with it go back to the same moment. The pods are evicted, and the present data goes
-    /// to the trash.
+    /// Its pods are evicted, and the present data goes to the trash.
     Restore(restore::Options),
     /// Moves claims with their data to another node.
     ///

@@ -15,6 +15,7 @@ use crate::{
     volumes::{
         choice::{self, Chosen},
         copies::Copies,
+        sets,
         state::{Kind, Transfer, Volume, token},
     },
 };
@@ -33,9 +34,9 @@ pub struct Options {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
 
-    /// Restores only this claim, and not those that share a pod with it.
+    /// Also restores the claims that share a pod with it, all to one moment.
     #[arg(long)]
-    alone: bool,
+    together: bool,
 
     /// Does not ask for confirmation.
     #[arg(long, short)]
@@ -52,9 +53,9 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     let client = connect(&options.scope.data)?;
     let found = find(&client, &options.scope.namespace, &options.claim).await?;
     let cluster = read_cluster(&client, &found.namespace).await?;
-    let partners = found.partners().filter_map(|name| cluster.volumes.get(name));
-    let partners = partners.filter(|other| !options.alone && other.is_bound && other.namespace == found.namespace);
-    let volumes: Vec<&Volume> = [&found].into_iter().chain(partners).collect();
+    let partners = sets::copied_with(&found, &cluster);
+    let volumes: Vec<&Volume> =
+        [&found].into_iter().chain(partners.iter().copied().filter(|_| options.together)).collect();
     let copies = choose(options, &volumes).await?;
 
     let (mut begun, mut transfers) = (Vec::new(), Vec::new());
@@ -89,8 +90,9 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         println!("The copy of {} is {age} old: snapshot {}.", volume.claim, short_id(&copy.snapshot));
         transfers.push((volume, copy.repository, Transfer::new(token(), Kind::Restore, to, Some(copy.snapshot))));
     }
-    if volumes.len() > 1 {
-        println!("These claims share a pod, and go back to one moment; --alone restores only {}.", found.claim);
+    if !options.together && !partners.is_empty() {
+        let (claim, others) = (&found.claim, claims(&partners));
+        println!("WARNING: {claim} shares a pod with {others}. Only --together takes them all back to one moment.");
     }
     if !options.yes && !transfers.is_empty() {
         confirm::ask("The pods are stopped, and the present data goes to the trash.", stop).await?;
@@ -110,6 +112,10 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         eprintln!("The claims may be of different moments now: repeat the command, with --to for the same copies.");
     }
     finished
+}
+
+fn claims(volumes: &[&Volume]) -> String {
+    volumes.iter().map(|volume| volume.claim.as_str()).collect::<Vec<_>>().join(", ")
 }
 
 /// A restore takes the place of the recovery after `rudder restore`.
@@ -141,9 +147,8 @@ async fn choose(options: &Options, volumes: &[&Volume]) -> anyhow::Result<Vec<Ch
     {
         return Ok(recorded);
     }
-    let claims = volumes.iter().map(|volume| volume.claim.as_str()).collect::<Vec<_>>().join(", ");
-    let cure =
-        if copies.has_target() { "--alone restores one claim" } else { "give --backup-dir or --backup-s3, or --alone" };
+    let claims = claims(volumes);
+    let cure = if copies.has_target() { "restore each without --together" } else { "give --backup-dir or --backup-s3" };
     let mut chosen = Vec::new();
     for volume in volumes {
         let partners: Vec<String> =

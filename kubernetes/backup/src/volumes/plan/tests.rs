@@ -603,4 +603,10 @@ fn the_volumes_of_one_pod_get_one_request_also_after_two_commands() {
     let failed = Outcome::Failed { error: "no".into() };
     assert!(cluster.volumes.get_mut(VOLUMES[0]).unwrap().report("a", "y", &failed, 100));
     assert_eq!(settle(&mut cluster), ["", "y"]);
+
+    // A restore still finds the partner of a volume that was copied without it since, unless that is excluded.
+    cluster.volumes.get_mut(VOLUMES[0]).unwrap().backups.set = None;
+    assert_eq!(sets::copied_with(&cluster.volumes[VOLUMES[0]], &cluster)[0].name, VOLUMES[1]);
+    cluster.volumes.get_mut(VOLUMES[1]).unwrap().backups.is_excluded = true;
+    assert!(sets::copied_with(&cluster.volumes[VOLUMES[0]], &cluster).is_empty());
 }
