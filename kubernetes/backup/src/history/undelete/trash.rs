@@ -115,8 +115,14 @@ async fn restore_copy(client: &Client, past: &Past, stored: &Object) -> anyhow::
     // The servers restore from their own target, which the command need not be given, and which `--from` need not be.
     let copy = if copies.has_target() && past.source.from.is_empty() {
         let partners = state::edit(&mut stored.clone(), |volume| volume.partners().cloned().collect::<Vec<_>>());
-        let shared = copies.together(stored.name(), &partners.unwrap_or_default(), i64::MAX).await?;
-        shared.or(choice::choose(&copies.of(stored.name()).await?, recorded_copy(stored), i64::MAX))
+        let newest = choice::choose(&copies.of(stored.name()).await?, recorded_copy(stored), i64::MAX);
+        match copies.together(stored.name(), &partners.unwrap_or_default(), i64::MAX).await {
+            Ok(shared) => shared.or(newest),
+            Err(error) => {
+                eprintln!("WARNING: the copy of {} may not fit the other claims of its pod: {error:#}", stored.name());
+                newest
+            }
+        }
     } else {
         recorded_copy(stored)
     };
