@@ -129,8 +129,13 @@ impl Recovery {
         };
         match shared {
             Some(Ok(shared)) => {
-                if copy.as_ref().is_some_and(|newest| newest.snapshot != shared.snapshot) {
-                    notes.push("it has a later one, but not together with the other claims of its pod".into());
+                if let Some(newest) = copy.as_ref().filter(|newest| newest.snapshot != shared.snapshot) {
+                    let time = Time { unix_ms: newest.time.saturating_mul(1000) };
+                    notes.push(format!(
+                        "WARNING: its copy of {time} is not used, since the other claims of its pod have none of that \
+                         moment: `rudder volume restore -n {} {} --to {time}` takes it",
+                        volume.namespace, volume.claim
+                    ));
                 }
                 copy = Some(shared);
             }
