@@ -26,7 +26,8 @@ use crate::{keys, series, source::SourceOptions};
 
 /// The places that a command reads: `--from`, or else the target.
 pub struct Copies {
-    /// With the second up to which its copies count. What an original copies after a trial began is not the trial's.
+    /// Newest branch first, with the second up to which its copies count.
+    /// What an original copies after a trial began is not the trial's.
     targets: Vec<(Target, i64)>,
     passphrase_file: Option<PathBuf>,
     /// What [`Self::of`] has found. Each volume of a set asks for all the others.
@@ -94,7 +95,7 @@ impl Copies {
     pub fn of_lineage(options: &SourceOptions, lineage: &Lineage) -> anyhow::Result<Self> {
         let mut targets = Vec::new();
         let ends = lineage.trials.iter().rev().map(|trial| trial_began(trial));
-        for (branch, until) in lineage.inherited().zip(ends).chain([(lineage.branch(), i64::MAX)]) {
+        for (branch, until) in [(lineage.branch(), i64::MAX)].into_iter().chain(lineage.inherited().zip(ends)) {
             let places = if options.from.is_empty() { configured(options, branch) } else { named(options, branch)? };
             targets.extend(places.into_iter().take(options.from.len().max(1)).map(|target| (target, until)));
         }
@@ -107,17 +108,25 @@ impl Copies {
         !self.targets.is_empty()
     }
 
-    /// The copies of a PersistentVolume, oldest first. Empty only if it has none: what cannot be read is an error.
-    /// The first call derives a key, which takes about half a second.
+    /// The copies of a PersistentVolume, oldest first. Empty only if it has none: what cannot be read is an error,
+    /// unless a trial has later copies. The first call derives a key, which takes about half a second.
     pub async fn of(&self, volume: &str) -> anyhow::Result<Vec<VolumeCopy>> {
         if let Some(known) = self.known.lock().get(volume) {
             return Ok(known.clone());
         }
         let mut all = Vec::new();
         for (target, until) in &self.targets {
-            let found = self.read(target, volume).await.with_context(|| format!("{}/{volume}", target.place))?;
-            let copies = found.into_iter().flat_map(|(_, copies)| copies);
-            all.extend(copies.filter(|copy| copy.time.unix_timestamp() <= *until));
+            match self.read(target, volume).await.with_context(|| format!("{}/{volume}", target.place)) {
+                Ok(found) => {
+                    let copies = found.into_iter().flat_map(|(_, copies)| copies);
+                    all.extend(copies.filter(|copy| copy.time.unix_timestamp() <= *until));
+                }
+                // An original's repositories do not follow a trial's passphrase, and their copies are the older ones.
+                Err(error) if *until < i64::MAX && !all.is_empty() => {
+                    eprintln!("WARNING: the copies from before the trial are left out: {error:#}");
+                }
+                Err(error) => return Err(error),
+            }
         }
         all.sort_by_key(|copy| copy.time);
         self.known.lock().insert(volume.to_owned(), all.clone());

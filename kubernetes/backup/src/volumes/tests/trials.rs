@@ -1,9 +1,15 @@
 //! A trial beside its original.
 
+use cluster_config::options::DataOptions;
+
 use super::*;
-use crate::volumes::{
-    expiry,
-    state::{Kind, Phase, Transfer},
+use crate::{
+    source::SourceOptions,
+    volumes::{
+        copies::Copies,
+        expiry,
+        state::{Kind, Phase, Transfer},
+    },
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -21,7 +27,8 @@ async fn a_trial_restores_from_the_originals_files_and_changes_none() {
     let before = files().await;
 
     let lineage = Lineage { trials: vec!["1".into()], epoch: 0 };
-    let trial = cluster.start_as(&lineage, "trial", 2, &[directory, cluster.passphrase("another")]);
+    let flags = [directory, cluster.passphrase("another")];
+    let trial = cluster.start_as(&lineage, "trial", 2, &flags);
     let restore = |volume: &mut Volume| {
         let mut transfer = Transfer::new(token(), Kind::Restore, volume.home.clone(), Some(snapshot.to_string()));
         transfer.enter(Phase::Restoring);
@@ -44,4 +51,16 @@ async fn a_trial_restores_from_the_originals_files_and_changes_none() {
     assert!(trial.server.repositories.follow_password(id).await.unwrap().is_empty());
     assert!(expiry::run(&trial.server, 1).await.unwrap().is_empty());
     assert_eq!(files().await, before);
+
+    // A repository of the original that cannot be opened hides none of the trial's copies.
+    target.replace(crate::volumes::repositories::PASSWORD, "wrong\n".into()).await.unwrap();
+    let source = SourceOptions {
+        data: DataOptions { data_dir: cluster.path("trial") },
+        from: Vec::new(),
+        from_server: None,
+        storage: options(&flags).storage,
+    };
+    let copies = Copies::of_lineage(&source, &lineage).unwrap().of(VOLUME).await.unwrap();
+    assert_eq!(copies.len(), 1);
+    assert!(copies[0].place.contains("volumes-trial-1"));
 }
