@@ -1,4 +1,4 @@
-//! `rudder backup list` and `rudder backup verify`.
+//! `rudder backup`, with its commands `list` and `verify`.
 
 use std::fmt::Write as _;
 
@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     collection::{Collection, Series},
     keys::{self, Keys},
+    promotion,
     source::SourceOptions,
     volumes::copies::Copies,
 };
@@ -22,18 +23,24 @@ pub enum Command {
     List(SourceOptions),
     /// Reads all of the backups and checks them.
     Verify(SourceOptions),
+    /// Makes this cluster, which was restored as a trial, the replacement of its original.
+    Promote(promotion::Options),
 }
 
 impl Command {
     pub async fn run(self, stop: &CancellationToken) -> anyhow::Result<()> {
-        let (Self::List(options) | Self::Verify(options)) = &self;
+        let (options, verifies) = match self {
+            Self::List(ref options) => (options, false),
+            Self::Verify(ref options) => (options, true),
+            Self::Promote(options) => return promotion::run(options, stop).await,
+        };
         let all = Collection::open(options, true).await?;
         all.require_any()?;
         let mut count = 0;
         for series in &all.series {
             let mut problems = series.problems.clone();
             let mut text = describe(series, &mut problems)?;
-            if matches!(self, Self::Verify(_)) {
+            if verifies {
                 text += &check(series, options, stop, &mut problems).await?;
             }
             problems.sort();
@@ -45,7 +52,7 @@ impl Command {
             print(&text)?;
         }
         if options.from_server.is_none() {
-            count += Copies::open(options)?.inspect(matches!(self, Self::Verify(_))).await?;
+            count += Copies::open(options)?.inspect(verifies).await?;
         }
         ensure!(count == 0, "the backups have {count} problem{}", if count == 1 { "" } else { "s" });
         Ok(())

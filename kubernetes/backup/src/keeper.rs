@@ -30,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     history,
     keys::{self, Keys},
+    promotion,
     s3::{Bucket, Retention, mirror::Mirror},
     scratch,
     series::{self, DAY, Info},
@@ -172,11 +173,19 @@ impl Keeper {
                 info,
                 changed: Notify::new(),
                 is_current: false.into(),
+                is_promoted: false.into(),
                 started: Instant::now(),
             });
             let catch_up = async {
                 cluster_id(&data_dir, get).await;
                 work.is_current.store(true, Ordering::Relaxed);
+                let promoted = async || promotion::wait(&membership::connect(&data_dir)?).await;
+                while let Err(error) = promoted().await {
+                    tracing::debug!("cannot tell whether this cluster is a trial: {error:#}");
+                    // Backoff: a store that fails sends no event when it works again.
+                    sleep(EXPIRY_INTERVAL).await;
+                }
+                work.is_promoted.store(true, Ordering::Relaxed);
             };
             tokio::join!(
                 stopped.run_until_cancelled(catch_up),
@@ -235,6 +244,8 @@ struct Work {
     changed: Notify,
     /// Whether the store has reached a majority since the start, and so has all that the other servers' backups have.
     is_current: AtomicBool,
+    /// Whether the store has said that the cluster is no trial, or a promoted one.
+    is_promoted: AtomicBool,
     started: Instant,
 }
 
@@ -259,7 +270,7 @@ impl Work {
     /// Whether other series in a place that clusters can share may be removed. A trial leaves the original's alone.
     fn may_expire_shared(&self) -> bool {
         let lineage = State::read(&self.settings.data_dir).ok().flatten().and_then(|state| state.lineage);
-        lineage.is_some_and(|lineage| lineage.branch().is_none())
+        self.is_promoted.load(Ordering::Relaxed) || lineage.is_some_and(|lineage| lineage.branch().is_none())
     }
 
     async fn keep_directory(self: Arc<Self>, first_save: CancellationToken) {
@@ -415,7 +426,15 @@ mod tests {
 
     fn work(settings: Settings, series: PathBuf) -> Work {
         let info = Info::new("ours".into(), "a".into());
-        Work { settings, series, info, changed: Notify::new(), is_current: false.into(), started: Instant::now() }
+        Work {
+            settings,
+            series,
+            info,
+            changed: Notify::new(),
+            is_current: false.into(),
+            is_promoted: false.into(),
+            started: Instant::now(),
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`restore`], [`inspect`] | `rudder restore`; `rudder backup list` and `verify` |
-//! | [`replacement`] | the statement that a restored cluster has replaced its original |
+//! | [`replacement`], [`promotion`] | the statement that a restored cluster has replaced its original; `rudder backup promote` |
 //! | [`on_disk`] | the backups on this machine, for `rudder status` and `rudder reset` |
 //! | [`keeper`] | what a running server does besides its store |
 //! | [`history`] | the past of objects: `rudder history` and `rudder undelete` |
@@ -27,6 +27,7 @@ pub mod keeper;
 mod keys;
 mod moment;
 pub mod on_disk;
+mod promotion;
 pub mod replacement;
 pub mod restore;
 mod s3;

@@ -9,6 +9,7 @@ use cluster_config::{data_dir::DataDir, options::ClusterOptions};
 use control_plane::halt::Removed;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use lifecycle::lineage::Lineage;
+use offline::backup::Time;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
@@ -31,6 +32,17 @@ impl Statement {
     pub async fn read(target: &Target, cluster: &str) -> anyhow::Result<Option<Self>> {
         let text = target.read_text(&name(cluster)).await?;
         Ok(text.map(|text| serde_json::from_str(&text)).transpose()?)
+    }
+
+    /// An epoch for a new statement. An earlier one with a later epoch would stop the successor.
+    pub async fn next_epoch(targets: &[Target], cluster: &str) -> anyhow::Result<i64> {
+        let mut epoch = Time::now().unix_ms;
+        for target in targets {
+            let earlier = Self::read(target, cluster).await;
+            let earlier = earlier.with_context(|| format!("the replacement needs {}", target.place))?;
+            epoch = earlier.map_or(epoch, |earlier| epoch.max(earlier.epoch.saturating_add(1)));
+        }
+        Ok(epoch)
     }
 
     pub async fn write(&self, target: &Target, cluster: &str) -> anyhow::Result<()> {

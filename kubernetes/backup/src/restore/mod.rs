@@ -143,7 +143,8 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         println!(
             "The trial is restored, with this machine as its only server.\n\
              Start it: `systemctl enable --now rudder`, or `rudder` with your flags. Workers that have no server follow\n\
-             it, so keep it on a separate network while the original is in use."
+             it, so keep it on a separate network while the original is in use.\n\
+             If it is to stay in the original's place, run `rudder backup promote` after the start."
         );
         return Ok(());
     }

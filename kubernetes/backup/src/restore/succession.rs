@@ -56,17 +56,12 @@ impl<'a> Request<'a> {
             former = serde_json::from_slice(value).context(LINEAGE_KEY)?;
             Ok(())
         })?;
-        let (mut targets, mut epoch) = (Vec::new(), Time::now().unix_ms);
+        let mut targets = Vec::new();
         if self.intent.replaces {
             targets = copies::configured(self.source, former.branch());
             targets.extend(copies::named(self.source, former.branch())?);
         }
-        for target in &targets {
-            // An earlier statement with a later epoch would stop the restored cluster.
-            let earlier = Handle::current().block_on(Statement::read(target, &self.series_cluster));
-            let earlier = earlier.with_context(|| format!("--replace needs {}", target.place))?;
-            epoch = earlier.map_or(epoch, |earlier| epoch.max(earlier.epoch.saturating_add(1)));
-        }
+        let epoch = Handle::current().block_on(Statement::next_epoch(&targets, &self.series_cluster))?;
         let (purpose, lineage) =
             plan::succession(&self.disk, self.intent, (cluster.as_deref(), &former), (copies::new_trial(), epoch));
         Ok(Succession { purpose, cluster, former, lineage, targets })

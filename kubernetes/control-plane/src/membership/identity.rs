@@ -125,7 +125,7 @@ async fn cluster_id(store: &Client) -> anyhow::Result<Option<String>> {
     Ok(found.kvs.first().map(|pair| String::from_utf8_lossy(&pair.value).into_owned()))
 }
 
-pub(super) async fn lineage(store: &Client) -> anyhow::Result<Lineage> {
+pub async fn lineage(store: &Client) -> anyhow::Result<Lineage> {
     let found = store.get(Get::key(LINEAGE_KEY)).await.context("store")?;
     let parsed = found.kvs.first().map(|pair| serde_json::from_slice(&pair.value)).transpose();
     Ok(parsed.context(LINEAGE_KEY)?.unwrap_or_default())

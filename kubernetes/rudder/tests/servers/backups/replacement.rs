@@ -32,4 +32,14 @@ pub async fn only_a_replacement_stops_the_former_server(lab: Lab) {
     old.must(&format!("rudder restore {target} --replace --from-server {}", old.name()));
     new.refused(&format!("timeout 100 rudder {target}"), REPLACED);
     old.start(&flags).await;
+
+    // A trial becomes the replacement while it runs.
+    old.refused(&format!("rudder backup promote {target}"), "no trial");
+    backed_up(&old, &old.client(), &target, 1).await;
+    old.stop().await;
+    assert!(new.must(&format!("rudder restore {target} --from-server {}", old.name())).contains("is a TRIAL"));
+    new.start(&flags).await;
+    new.must(&format!("rudder backup promote {target}"));
+    old.refused(&format!("timeout 100 rudder {target}"), REPLACED);
+    assert!(new.is_running());
 }

@@ -1,0 +1,66 @@
+//! `rudder backup promote`: a running trial becomes the replacement of the clusters that it descends from. It keeps its
+//! branch of the backup target.
+
+use anyhow::{Context as _, ensure};
+use clap::Args;
+use client::{Client, Get, Put, Watch};
+use cluster_config::options::{DataOptions, backup::StorageOptions};
+use control_plane::membership::{self, identity};
+use offline::backup::Time;
+use terminal::confirm;
+use tokio_util::sync::CancellationToken;
+
+use crate::{history, replacement::Statement, source::SourceOptions, volumes::copies};
+
+/// It has the id of the promoted trial, so a later trial of that cluster does not inherit the promotion.
+const KEY: &str = "/rudder/promoted";
+
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct Options {
+    /// Does not ask for confirmation.
+    #[arg(long, short)]
+    yes: bool,
+
+    #[command(flatten)]
+    data: DataOptions,
+
+    #[command(flatten)]
+    storage: StorageOptions,
+}
+
+pub(crate) async fn run(options: Options, stop: &CancellationToken) -> anyhow::Result<()> {
+    let Options { yes, data, storage } = options;
+    let source = SourceOptions { data, storage, from: Vec::new(), from_server: None };
+    let store = membership::connect(&source.data_dir())?;
+    let lineage = identity::lineage(&store).await?;
+    let trial = lineage.branch().context("this cluster is no trial")?;
+    let targets: Vec<_> = lineage.inherited().flat_map(|branch| copies::configured(&source, branch)).collect();
+    ensure!(!targets.is_empty(), "give the --backup-dir or --backup-s3 that the original cluster has used");
+    let found = store.get(Get::key(history::CLUSTER_KEY)).await.context("store")?;
+    let cluster = found.kvs.first().and_then(|pair| history::uid(&pair.value)).context("the cluster has no id")?;
+    let epoch = Statement::next_epoch(&targets, &cluster).await?;
+    let places = targets.iter().map(|target| &*target.place).collect::<Vec<_>>().join(", ");
+    println!("This trial REPLACES its original, whose servers stop for good if they back up to: {places}.");
+    if !yes {
+        confirm::ask("The original's backups of objects then expire.", stop).await?;
+    }
+    let statement = Statement { epoch, server: source.data_dir().node_name(None)?, time: Time::now().to_string() };
+    for target in &targets {
+        statement.write(target, &cluster).await.with_context(|| format!("{}; repeat the command", target.place))?;
+    }
+    store.put(Put::new(KEY, trial.to_owned())).await.context("store")?;
+    println!("The trial is promoted. Its copies of volumes stay in volumes-trial-{trial}: do not delete that.");
+    Ok(())
+}
+
+/// Returns once the cluster is no trial, or a promoted one.
+pub(crate) async fn wait(store: &Client) -> anyhow::Result<()> {
+    let lineage = identity::lineage(store).await?;
+    let Some(trial) = lineage.branch() else { return Ok(()) };
+    let mut changes = store.watch(Watch::key(KEY)).await?;
+    while store.get(Get::key(KEY)).await?.kvs.first().is_none_or(|pair| pair.value != trial.as_bytes()) {
+        changes.next().await?;
+    }
+    Ok(())
+}
