@@ -20,6 +20,7 @@ use crate::{
         repositories::not_shared,
         state::{Access, Volume},
         storage::RepositoryFiles,
+        target::Target,
     },
 };
 
@@ -136,8 +137,8 @@ impl Endpoint {
             Call::Read(kind, id, range) => {
                 let name = files.name(kind, id);
                 let size = range.as_ref().map_or(USUAL_BYTES, |range| (range.end - range.start) as usize);
-                let found = match self.read(node, &name, range.clone(), size).await {
-                    Err(error) if error.is::<TooLarge>() => self.read(node, &name, range, MAX_FILE_BYTES).await,
+                let found = match self.read(node, target, &name, range.clone(), size).await {
+                    Err(error) if error.is::<TooLarge>() => self.read(node, target, &name, range, MAX_FILE_BYTES).await,
                     found => found,
                 };
                 let found = found.with_context(|| files.place())?;
@@ -180,12 +181,13 @@ impl Endpoint {
     async fn read(
         &self,
         node: &Node,
+        target: &Target,
         name: &str,
         range: Option<Range<u64>>,
         size: usize,
     ) -> anyhow::Result<Option<Bytes>> {
         let reservation = self.memory.reserve(node, size).await?;
-        let found = self.server.repositories.target.read(name, range, size as u64).await?;
+        let found = target.read(name, range, size as u64).await?;
         Ok(found.map(|bytes| reservation.attach(bytes)))
     }
 }
