@@ -135,13 +135,13 @@ impl Endpoint {
         request: Request<RequestBody>,
         timeouts: &Timeouts,
     ) -> Result<Response<Content>, Failure> {
-        let upload = request.body().upload();
-        let (response, lease) = if request.version() == Version::HTTP_2 {
+        let (upload, is_http2) = (request.body().upload(), request.version() == Version::HTTP_2);
+        let (response, lease) = if is_http2 {
             let shared = match self.take_stream() {
                 Some(shared) => shared,
                 None => Box::pin(self.connect_http2(timeouts.connect)).await?,
             };
-            let sending = shared.sender.clone().try_send_request(request);
+            let sending = pin!(shared.sender.clone().try_send_request(request));
             let response = in_time(sending, &upload, timeouts).await?;
             if response.as_ref().is_err_and(|error| http2_error(error.error()).is_some_and(h2::Error::is_go_away)) {
                 self.shared.lock().retain(|other| !Arc::ptr_eq(other, &shared));
@@ -152,7 +152,7 @@ impl Endpoint {
                 Some(connection) => connection,
                 None => Box::pin(self.connect_http1(timeouts.connect)).await?,
             };
-            let response = in_time(connection.sender.try_send_request(request), &upload, timeouts).await?;
+            let response = in_time(pin!(connection.sender.try_send_request(request)), &upload, timeouts).await?;
             // The task has yet to hand over the socket of a WebSocket.
             connection
                 .task
@@ -161,7 +161,7 @@ impl Endpoint {
             (response, Lease { http1, _stream: None })
         };
         let response = response.map_err(|error| upload.fault().map_or_else(|| error.into(), Failure::Upload))?;
-        Ok(response.map(|body| Content::of_backend(body, lease, timeouts.read)))
+        Ok(response.map(|body| Content::of_backend(body, is_http2, lease, timeouts.read)))
     }
 
     fn take_idle(&self) -> Option<Exclusive> {
@@ -217,9 +217,13 @@ impl Endpoint {
 }
 
 /// Waits for a response's head. The time in which the backend waits for the client does not count.
-async fn in_time<T>(response: impl Future<Output = T>, upload: &Upload, timeouts: &Timeouts) -> Result<T, Failure> {
+async fn in_time<T>(
+    mut response: Pin<&mut impl Future<Output = T>>,
+    upload: &Upload,
+    timeouts: &Timeouts,
+) -> Result<T, Failure> {
     let Some(shortest) = timeouts.read.into_iter().chain(timeouts.send).min() else { return Ok(response.await) };
-    let (mut response, start, mut wait) = (pin!(response), Instant::now(), shortest);
+    let (start, mut wait) = (Instant::now(), shortest);
     loop {
         // A backend that stops causes no event.
         if let Ok(response) = timeout(wait, &mut response).await {

@@ -26,6 +26,7 @@ pub enum Content {
 /// A backend's response. Its connection is free again when this is dropped.
 pub struct Download {
     body: Incoming,
+    is_http2: bool,
     deadline: Option<Instant>,
     read_timeout: Option<Duration>,
     /// It exists while the body waits for the backend under a limit.
@@ -34,8 +35,8 @@ pub struct Download {
 }
 
 impl Content {
-    pub fn of_backend(body: Incoming, lease: Lease, read_timeout: Option<Duration>) -> Self {
-        Self::Backend(Download { body, deadline: None, read_timeout, timer: None, _lease: lease })
+    pub fn of_backend(body: Incoming, is_http2: bool, lease: Lease, read_timeout: Option<Duration>) -> Self {
+        Self::Backend(Download { body, is_http2, deadline: None, read_timeout, timer: None, _lease: lease })
     }
 
     /// The body fails if it has not ended by then.
@@ -51,6 +52,10 @@ impl Download {
         if self.deadline.is_none_or(|deadline| Instant::now() < deadline) {
             if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) {
                 self.timer = None;
+                // hyper reports a stream that was reset without an error code as ended.
+                if frame.is_none() && self.is_http2 && !self.body.is_end_stream() {
+                    return Poll::Ready(Some(Err("the backend's response is incomplete".into())));
+                }
                 return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
             }
             let silence = self.read_timeout.and_then(|limit| Instant::now().checked_add(limit));

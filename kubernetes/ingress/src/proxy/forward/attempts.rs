@@ -1,6 +1,10 @@
 //! The attempts at a backend's endpoints, with the route's timeouts and retries.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    net::SocketAddr,
+    pin::{Pin, pin},
+    time::Duration,
+};
 
 use http::{Request, Response, StatusCode, request::Parts};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -37,9 +41,10 @@ pub fn after(timeout: Option<Duration>) -> Option<Instant> {
     timeout.and_then(|timeout| Instant::now().checked_add(timeout))
 }
 
-async fn until<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
+/// `work` is borrowed, since this future would hold an owned one twice.
+async fn until<T>(deadline: Option<Instant>, work: Pin<&mut impl Future<Output = T>>) -> Option<T> {
     // A backend that stops causes no event.
-    if let Some(deadline) = deadline { Box::pin(timeout_at(deadline, work)).await.ok() } else { Some(work.await) }
+    if let Some(deadline) = deadline { timeout_at(deadline, work).await.ok() } else { Some(work.await) }
 }
 
 fn reply(failure: Failure) -> Reply {
@@ -73,7 +78,8 @@ impl Attempts<'_> {
             *address = endpoint.address();
             let (id, deadline) = (endpoint.id, after(timeouts.attempt).into_iter().chain(self.deadline).min());
             let request = Request::from_parts(head_for(self.backend, head, self.kind, self.body_size)?, body);
-            let outcome = until(deadline, endpoint.send(request, timeouts)).await.unwrap_or(Err(Failure::TimedOut));
+            let outcome =
+                until(deadline, pin!(endpoint.send(request, timeouts))).await.unwrap_or(Err(Failure::TimedOut));
             let failure = outcome.as_ref().err().copied();
             let wants_another = match &outcome {
                 Err(Failure::NotProcessed) => refused + 1 < MAX_REFUSED,
@@ -103,7 +109,7 @@ impl Attempts<'_> {
             }
             if !pause.is_zero() {
                 // The route asks for this delay, or the endpoints do: nothing announces that one accepts again.
-                until(self.deadline, sleep(pause)).await.ok_or_else(|| reply(Failure::TimedOut))?;
+                until(self.deadline, pin!(sleep(pause))).await.ok_or_else(|| reply(Failure::TimedOut))?;
             }
         }
     }
