@@ -4,9 +4,10 @@ use std::{io, sync::Arc, time::Duration};
 
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
-    time::timeout,
+    time::{Instant, timeout},
 };
 
 use super::{
@@ -54,8 +55,8 @@ pub async fn serve(
     Ok(())
 }
 
-/// Copies a WebSocket's bytes. It counts as the client's connection until it ends, or until the backend has sent nothing
-/// for `read_timeout`.
+/// Copies a WebSocket's bytes. It counts as the client's connection until it ends, or until neither side has sent
+/// anything for `read_timeout`, as in nginx.
 pub async fn tunnel(
     client: OnUpgrade,
     backend: OnUpgrade,
@@ -80,23 +81,29 @@ async fn join(
     sent: &mut u64,
 ) -> io::Result<()> {
     let ((from_client, to_client), (from_server, to_server)) = (tokio::io::split(client), tokio::io::split(server));
-    let received = &mut 0;
-    let up = copy(from_client, to_server, None, account, received);
-    tokio::try_join!(up, copy(from_server, to_client, read_timeout, account, sent)).map(drop)
+    let (received, active_at) = (&mut 0, &Mutex::new(Instant::now()));
+    let up = copy(from_client, to_server, None, active_at, account, received);
+    tokio::try_join!(biased; up, copy(from_server, to_client, read_timeout, active_at, account, sent)).map(drop)
 }
 
 async fn copy(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     read_timeout: Option<Duration>,
+    active_at: &Mutex<Instant>,
     account: &Arc<Account>,
     total: &mut u64,
 ) -> io::Result<()> {
     let mut buffer = Vec::with_capacity(SMALL_BUFFER);
     loop {
-        let size = match read_timeout {
-            // A backend that stops causes no event.
-            Some(limit) => timeout(limit, from.read_buf(&mut buffer)).await??,
+        let left = read_timeout.map(|limit| limit.checked_sub(active_at.lock().elapsed()));
+        let size = match left {
+            // Silence causes no event.
+            Some(Some(left)) => match timeout(left, from.read_buf(&mut buffer)).await {
+                Ok(size) => size?,
+                Err(_) => continue,
+            },
+            Some(None) => return Err(io::ErrorKind::TimedOut.into()),
             None => from.read_buf(&mut buffer).await?,
         };
         if size == 0 {
@@ -107,11 +114,33 @@ async fn copy(
         to.flush().await?;
         charge.note_written(size);
         *total += size as u64;
+        *active_at.lock() = Instant::now();
         // Most of these connections are silent most of the time, and keep only the small buffer then.
         let wanted = if size < SMALL_BUFFER { SMALL_BUFFER } else { LARGE_BUFFER };
         if buffer.capacity() != wanted {
             buffer = Vec::with_capacity(wanted);
         }
         buffer.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proxy::budget::Budget;
+
+    #[tokio::test]
+    async fn the_clients_data_restarts_the_read_timeout() {
+        const LIMIT: Duration = Duration::from_millis(200);
+        let ((mut client, near), (far, _server)) = (tokio::io::duplex(64), tokio::io::duplex(64));
+        let (account, sent) = (Budget::new().open(), &mut 0);
+        let mut joined = std::pin::pin!(join(near, far, Some(LIMIT), &account, sent));
+        assert!(futures::poll!(&mut joined).is_pending());
+        // The passing of time is what is tested.
+        tokio::time::sleep(LIMIT / 2).await;
+        let written_at = Instant::now();
+        client.write_u8(1).await.unwrap();
+        assert_eq!(joined.await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert!(written_at.elapsed() >= LIMIT);
     }
 }
