@@ -5,7 +5,7 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     task::{Poll, Waker},
     time::Duration,
@@ -65,6 +65,8 @@ pub struct Charge {
     use_: Use,
     bytes: usize,
     deferred: usize,
+    /// Whether `deferred` was added ahead of its tick.
+    is_due: AtomicBool,
     /// The account's ticks when the charge began.
     began: u64,
     written: AtomicU64,
@@ -123,7 +125,8 @@ impl Account {
         if use_ == Use::Request {
             self.budget.take_descriptor();
         }
-        Charge { account: self.clone(), use_, bytes, deferred, began, written: AtomicU64::new(0) }
+        let (is_due, written) = Default::default();
+        Charge { account: self.clone(), use_, bytes, deferred, is_due, began, written }
     }
 
     pub(super) fn tick(&self) {
@@ -258,6 +261,24 @@ impl Drop for Account {
 }
 
 impl Charge {
+    /// Adds the deferred part now.
+    pub fn make_due(&self) {
+        if !self.is_due.load(Relaxed) {
+            self.account.add(|state| {
+                let is_deferred = self.withdraw(state);
+                self.is_due.store(true, Relaxed);
+                if is_deferred { self.deferred } else { 0 }
+            });
+        }
+    }
+
+    /// Takes the deferred part from those that ticks will add. Returns false if it has been added.
+    fn withdraw(&self, state: &mut State) -> bool {
+        let age = (state.ticks - self.began) as usize;
+        let waiting = state.deferred.get_mut(age).filter(|_| !self.is_due.load(Relaxed));
+        waiting.map(|sum| *sum -= self.deferred).is_some()
+    }
+
     pub fn written(&self) -> u64 {
         self.written.load(Relaxed)
     }
@@ -279,12 +300,8 @@ impl Charge {
 impl Drop for Charge {
     fn drop(&mut self) {
         let mut state = self.account.state.lock();
-        let age = (state.ticks - self.began) as usize;
-        match state.deferred.get_mut(age) {
-            Some(deferred) => *deferred -= self.deferred,
-            None => self.bytes += self.deferred,
-        }
-        self.account.release(&mut state, self.bytes);
+        let added = if self.withdraw(&mut state) { 0 } else { self.deferred };
+        self.account.release(&mut state, self.bytes + added);
         match self.use_ {
             Use::Request => {
                 state.requests -= 1;
