@@ -56,6 +56,10 @@ struct Source {
     kept_size: usize,
     /// Only the latest attempt may read.
     attempt: u32,
+    /// Whether the latest attempt's body still exists.
+    has_reader: bool,
+    /// Present if the rest is discarded after that attempt: whether the client expects `100 Continue`.
+    discards: Option<bool>,
     is_http2: bool,
     may_stall: bool,
     stall: Option<Pin<Box<Sleep>>>,
@@ -88,6 +92,8 @@ impl Upload {
             kept: Some(Vec::new()),
             kept_size: 0,
             attempt: 0,
+            has_reader: false,
+            discards: None,
             is_http2,
             may_stall,
             stall: None,
@@ -125,6 +131,7 @@ impl Upload {
         let mut source = shared.lock();
         source.kept.as_ref()?;
         source.attempt += 1;
+        source.has_reader = true;
         Some(RequestBody(Reader::Attempt { source: shared.clone(), attempt: source.attempt, position: 0 }))
     }
 
@@ -150,6 +157,20 @@ impl Upload {
         };
         // A client that goes on sending, or stops, causes no event.
         tokio::spawn(timeout(DISCARD_TIMEOUT, reading));
+    }
+
+    /// Discards what the latest attempt leaves unread, as that of a backend that responds early does.
+    pub fn discard_after_attempt(self, expects_continue: bool) {
+        // The reset of an HTTP/2 stream follows its response.
+        let Some(mut source) = self.0.as_ref().map(|shared| shared.lock()).filter(|source| !source.is_http2) else {
+            return;
+        };
+        if source.has_reader {
+            source.discards = Some(expects_continue);
+        } else {
+            drop(source);
+            self.clone().discard(expects_continue);
+        }
     }
 
     pub fn fault(&self) -> Option<UploadFault> {
@@ -248,6 +269,21 @@ impl RequestBody {
         match &self.0 {
             Reader::Attempt { source, .. } => Upload(Some(source.clone())),
             Reader::Empty | Reader::Mirror(_) => Upload(None),
+        }
+    }
+}
+
+impl Drop for RequestBody {
+    fn drop(&mut self) {
+        let Reader::Attempt { source, attempt, .. } = &self.0 else { return };
+        let mut source = source.lock();
+        if source.attempt != *attempt {
+            return;
+        }
+        source.has_reader = false;
+        if let Some(expects_continue) = source.discards.take() {
+            drop(source);
+            self.upload().discard(expects_continue);
         }
     }
 }
