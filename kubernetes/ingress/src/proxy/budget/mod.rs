@@ -154,6 +154,12 @@ impl Budget {
         self.is_shedding.store(false, std::sync::atomic::Ordering::Release);
     }
 
+    /// Whether new connections must wait for the work of the open ones. Until the proxy reads a response, the kernel holds
+    /// up to four times its request's charge for it, and a connection that was shed frees nothing until its task runs.
+    pub fn is_tight(&self) -> bool {
+        self.used.load(Relaxed) > self.limit.load(Relaxed) / 8
+    }
+
     /// Returns when no connection is open.
     pub async fn emptied(&self) {
         let emptied = self.emptied.notified();

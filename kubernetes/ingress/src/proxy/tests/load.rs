@@ -128,3 +128,22 @@ async fn stalled_downloads_and_hung_backends_make_room_for_others() {
         until(|| usage().used == 0).await;
     }
 }
+
+#[tokio::test]
+async fn a_flood_is_accepted_no_faster_than_it_is_served() {
+    let fixture = Fixture::new(&[]).await;
+    fixture.proxy.budget.set_limit(Some(16 << 20));
+    let other = fixture.proxy.budget.open();
+    other.grow(2 << 20);
+    let (listener, address) = listener().await;
+    let _clients: Vec<_> = (0..50).map(|_| std::net::TcpStream::connect(address).unwrap()).collect();
+    let mut accepting = std::pin::pin!(fixture.proxy.clone().accept(Arc::new(listener), 80));
+    let mut open = 1;
+    std::future::poll_fn(|context| {
+        let _ = accepting.as_mut().poll(context);
+        let before = std::mem::replace(&mut open, fixture.proxy.budget.usage().connections);
+        assert!(open <= before + 1, "{before} {open}");
+        if open == 51 { std::task::Poll::Ready(()) } else { std::task::Poll::Pending }
+    })
+    .await;
+}
