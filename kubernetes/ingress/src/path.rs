@@ -30,6 +30,26 @@ pub fn canonical(path: &str) -> Result<Cow<'_, [u8]>, &'static str> {
     Ok(Cow::Owned(decoded))
 }
 
+/// Returns the other paths that servers take this one for. Some drop what follows a semicolon in each segment, before
+/// or after decoding, and some take a backslash for a slash.
+pub fn other_readings(path: &str, canonical: &[u8]) -> Vec<Vec<u8>> {
+    if !canonical.iter().any(|byte| matches!(byte, b';' | b'\\')) {
+        return Vec::new();
+    }
+    let cut = |path: &[u8]| {
+        let names = path.split(|byte| *byte == b'/').filter_map(|segment| segment.split(|byte| *byte == b';').next());
+        names.collect::<Vec<_>>().join(&b'/')
+    };
+    let slashed = |path: &[u8]| Vec::from_iter(path.iter().map(|byte| if *byte == b'\\' { b'/' } else { *byte }));
+    let [early, late] = [percent_encoding::percent_decode(&cut(path.as_bytes())).collect(), cut(canonical)];
+    let mut all = vec![slashed(&early), slashed(&late), slashed(canonical), cut(&slashed(canonical)), early, late];
+    all.iter_mut().for_each(|path| path.dedup_by(|next, previous| (*previous, *next) == (b'/', b'/')));
+    all.retain(|path| path != canonical);
+    all.sort();
+    all.dedup();
+    all
+}
+
 /// Returns what follows, in the client's spelling, a prefix of whole segments that has this length in the canonical
 /// form. The slashes between the two are left out. Without any, the prefix is the whole path.
 pub fn after_prefix(path: &str, length: usize) -> Option<&str> {

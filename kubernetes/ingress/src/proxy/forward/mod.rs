@@ -94,7 +94,12 @@ async fn forward(
     let (route, client) = {
         let table = connection.proxy.table();
         let route = match site(&table, &authority, head.version, connection)? {
-            Some(site) => table.route(site, &path, &head)?.cloned(),
+            Some(site) => match table.route(site, &path, &head)? {
+                Some(route) if table.evades(site, &path, &head, route)? => {
+                    return Err(Reply::bad_request("some servers read this path as a restricted one"));
+                }
+                route => route.cloned(),
+            },
             None => None,
         };
         (route, headers::rewrite(&mut head.headers, &authority, connection, &table))

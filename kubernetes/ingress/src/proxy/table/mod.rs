@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     config::{self, ANY_HOST, Filter, Frontend, Kept, Settings, Tls, Update},
+    path,
     pattern::{Allowance, TooCostly},
 };
 
@@ -114,10 +115,33 @@ impl Table {
 
     /// Returns the first route of the site or its fallbacks that takes a request with this canonical path.
     pub fn route<'a>(&'a self, site: &'a Site, path: &[u8], head: &Parts) -> Result<Option<&'a Arc<Route>>, TooCostly> {
-        let (mut next, mut allowance) = (Some(site), Allowance::default());
+        self.find(site, path, head, &mut Allowance::default())
+    }
+
+    /// Whether a backend may read the path as that of a route with a restriction that `chosen` lacks.
+    pub fn evades(&self, site: &Site, path: &[u8], head: &Parts, chosen: &Route) -> Result<bool, TooCostly> {
+        let mut allowance = Allowance::default();
+        for reading in path::other_readings(head.uri.path(), path) {
+            let other = self.find(site, &reading, head, &mut allowance)?;
+            let mut restrictions = other.iter().flat_map(|other| &other.config.filters).filter(|it| restricts(it));
+            if restrictions.any(|filter| !chosen.config.filters.contains(filter)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn find<'a>(
+        &'a self,
+        site: &'a Site,
+        path: &[u8],
+        head: &Parts,
+        allowance: &mut Allowance,
+    ) -> Result<Option<&'a Arc<Route>>, TooCostly> {
+        let mut next = Some(site);
         for _ in 0..MAX_FALLBACKS {
             let Some(site) = next else { break };
-            if let Some(route) = site.routes.find(path, head, &mut allowance)? {
+            if let Some(route) = site.routes.find(path, head, allowance)? {
                 return Ok(Some(route));
             }
             next = site.fallback.as_ref().and_then(|host| self.ports.get(&site.port)?.get(host)).map(Arc::as_ref);
@@ -128,6 +152,18 @@ impl Table {
     pub fn trusts(&self, client: IpAddr) -> bool {
         self.settings.trusted_proxies.iter().any(|network| network.contains(&client))
     }
+}
+
+fn restricts(filter: &Filter) -> bool {
+    matches!(
+        filter,
+        Filter::Addresses { .. }
+            | Filter::ClientCertificate(_)
+            | Filter::BasicAuth { .. }
+            | Filter::ExternalAuth(_)
+            | Filter::AnyOf(_)
+            | Filter::Respond { status: 400.., .. }
+    )
 }
 
 /// Compiled routes by [`similarity`].
