@@ -7,7 +7,7 @@ use api_types::{ApiObject as _, core::Secret, networking::Ingress};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 
 use super::{
-    annotations::{INVALID, NGINX, Note, Parsed, Reach, line, token},
+    annotations::{INVALID, NGINX, Note, Parsed, Reach, line, list, token},
     nginx::{
         Nginx,
         access::{Basic, External},
@@ -23,7 +23,7 @@ use crate::{
     plan::{
         Lookup, Plan,
         backends::{Port, Wanted},
-        owners::Owners,
+        owners::{Owners, SHARED_WITH},
     },
     proxy::filters::password,
 };
@@ -213,6 +213,9 @@ impl Resolver<'_> {
             let further = self.headers(name, template::parse)?;
             filter.request_headers.retain(|(name, _)| further.iter().all(|(other, _)| other != name));
             filter.request_headers.extend(further);
+        }
+        if let AuthServer::Own { others, .. } = &mut filter.server {
+            *others = list(self.ingress.annotation(SHARED_WITH).unwrap_or_default()).map(Into::into).collect();
         }
         // Any namespace may claim any host, so only the Ingress's own are answered without asking DNS.
         let is_own = |host: &str, port| {

@@ -32,7 +32,7 @@ pub fn ask<'a>(
 ) -> BoxFuture<'a, Option<response::Parts>> {
     let answer = async move {
         match server {
-            AuthServer::Own { is_tls } => ask_own_route(asking, *is_tls, head).await,
+            AuthServer::Own { is_tls, others } => ask_own_route(asking, *is_tls, others, head).await,
             AuthServer::Backend(name) => {
                 let attempts = Attempts {
                     backend: &*asking.connection.proxy.backends.get(name)?,
@@ -50,7 +50,12 @@ pub fn ask<'a>(
     Box::pin(async { Some(timeout(ANSWER_TIMEOUT, answer).await.ok()??.into_parts().0) })
 }
 
-async fn ask_own_route(asking: &Exchange<'_>, is_tls: bool, head: Parts) -> Option<Response<Content>> {
+async fn ask_own_route(
+    asking: &Exchange<'_>,
+    is_tls: bool,
+    others: &[String],
+    head: Parts,
+) -> Option<Response<Content>> {
     let (authority, target) = (head.headers.get(HOST)?.clone(), head.uri.path_and_query()?.clone());
     let path = path::canonical(target.path()).ok()?;
     let route = {
@@ -62,6 +67,11 @@ async fn ask_own_route(asking: &Exchange<'_>, is_tls: bool, head: Parts) -> Opti
         }
         table.route(site, &path, &head).ok()??.clone()
     };
+    // Any namespace may have a route without a host, or a host of its own that inherits the asking route.
+    let namespace = &route.config.source.namespace;
+    if *namespace != asking.route.config.source.namespace && !others.contains(namespace) {
+        return None;
+    }
     let mut exchange = Exchange {
         connection: asking.connection,
         route: &route,

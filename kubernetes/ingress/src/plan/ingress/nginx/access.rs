@@ -133,7 +133,7 @@ fn auth_url<'a>(url: &str) -> Parsed<External<'a>> {
         return Err("has a space or a fragment".into());
     }
     let filter = ExternalAuth {
-        server: AuthServer::Own { is_tls },
+        server: AuthServer::Own { is_tls, others: Vec::new() },
         host,
         path_and_query: template::parse(&format!("{}{path}", if path.starts_with(['/', '$']) { "" } else { "/" }))?,
         method: None,

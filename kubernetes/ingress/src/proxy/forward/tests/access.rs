@@ -65,7 +65,7 @@ async fn a_password_is_checked_and_left_for_later_filters() {
 async fn an_authentication_server_decides_and_names_the_user() {
     let ask = |auth: ExternalAuth| Filter::ExternalAuth(auth.into());
     let other = || external(AuthServer::Backend("other".into()), "/check");
-    let own = |path| ask(external(AuthServer::Own { is_tls: false }, path));
+    let own = |path| ask(external(AuthServer::Own { is_tls: false, others: Vec::new() }, path));
     let sign_in = Some(vec![literal("https://login/?rd="), Piece::EscapedRequestUri]);
     let mut fixture = Fixture::new(vec![
         Route { targets: vec![target("other")], ..prefix("/check", vec![]) },
