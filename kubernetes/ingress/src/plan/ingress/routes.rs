@@ -17,7 +17,8 @@ const HSTS: &str = "max-age=31536000; includeSubDomains";
 pub struct Context<'a> {
     pub is_tls: bool,
     pub has_tls_entry: bool,
-    pub client: Option<&'a Filter>,
+    /// The checks of client certificates: the site's, and that of the host that the path is from.
+    pub clients: [Option<&'a Filter>; 2],
 }
 
 pub fn source(entry: &Entry<'_>) -> Source {
@@ -85,8 +86,12 @@ fn filters(entry: &Entry<'_>, context: &Context<'_>) -> Vec<Filter> {
         if !context.is_tls && (policy.options.requires_https || (prefers_https && context.has_tls_entry)) {
             filters.push(Filter::RequireHttps { status: 308 });
         }
-        let own = policy.resolved.client.as_ref().map(|(_, filter)| filter).filter(|own| context.client != Some(own));
-        filters.extend(context.client.into_iter().chain(own).cloned());
+        let own = policy.resolved.client.as_ref().map(|(_, filter)| filter);
+        for client in context.clients.into_iter().chain([own]).flatten() {
+            if !filters.contains(client) {
+                filters.push(client.clone());
+            }
+        }
     }
     let Some(nginx) = nginx else { return filters };
     filters.extend(nginx.edits.redirect.clone().filter(|_| !is_challenge));

@@ -71,7 +71,7 @@ impl<'a> Builder<'a> {
             let inherited = host.client.and_then(|client| client.resolved.client.as_ref()).map(|(_, filter)| filter);
             for (is_tls, routes) in [false, true].into_iter().zip(&mut routes).take(2 - usize::from(is_plain_only)) {
                 if is_open {
-                    routes::add(entry, &Context { is_tls, has_tls_entry, client: inherited.or(client_filter) }, routes);
+                    routes::add(entry, &Context { is_tls, has_tls_entry, clients: [client_filter, inherited] }, routes);
                 } else {
                     routes.push(routes::closed(routes::source(entry), entry.location.path.clone()));
                 }
