@@ -176,6 +176,12 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
+    fn checked(&self, place: &Key, secret: Arc<Secret>) -> (Arc<Secret>, Arc<Checked>) {
+        let known = self.earlier.get(place).and_then(Option::as_ref).filter(|(known, _)| Arc::ptr_eq(known, &secret));
+        let checked = known.map_or_else(|| Arc::new(Checked::new(&secret)), |(_, checked)| checked.clone());
+        (secret, checked)
+    }
+
     fn single<K: BuiltIn>(&self, references: &mut References<K>, key: &Key, is_copy: bool) -> Option<Arc<K>> {
         if !references::is_valid(key) {
             return None;
@@ -195,14 +201,20 @@ impl Lookup for Reader<'_> {
     fn certificate(&self, key: &Key) -> Option<Arc<Checked>> {
         let place = if self.sources.has_copies { Key::new(COPIES, copy_name(key)) } else { key.clone() };
         let mut asked = self.asked.borrow_mut();
-        let found = asked.certificates.entry(place).or_insert_with_key(|place| {
-            let secret = self.sources.certificates.cache.by_key(place)?;
-            let known =
-                self.earlier.get(place).and_then(Option::as_ref).filter(|(known, _)| Arc::ptr_eq(known, &secret));
-            let checked = known.map_or_else(|| Arc::new(Checked::new(&secret)), |(_, checked)| checked.clone());
-            Some((secret, checked))
-        });
+        let found = asked
+            .certificates
+            .entry(place)
+            .or_insert_with_key(|place| Some(self.checked(place, self.sources.certificates.cache.by_key(place)?)));
         Some(found.as_ref()?.1.clone())
+    }
+
+    /// It is noted as a certificate, so workers get a copy with the key.
+    fn key_pair(&self, key: &Key) -> Option<Arc<Checked>> {
+        if self.certificate(key).is_none() && !self.sources.has_copies {
+            let found = self.checked(key, self.secret(key)?);
+            self.asked.borrow_mut().certificates.insert(key.clone(), Some(found));
+        }
+        self.certificate(key)
     }
 
     fn secret(&self, key: &Key) -> Option<Arc<Secret>> {

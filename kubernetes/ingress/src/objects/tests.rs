@@ -74,6 +74,17 @@ async fn a_secret_that_is_not_loaded_is_not_taken_for_missing() {
 }
 
 #[tokio::test]
+async fn an_opaque_secret_is_a_key_pair_that_workers_get_as_a_certificate() {
+    let server = Server::default();
+    server.list("/api/v1/namespaces/a/secrets", &[json!({"metadata": {"namespace": "a", "name": "client"}})]);
+    let (mut sources, key) = (server.sources(false).await, Key::new("a", "client"));
+    assert!(has_secret(&mut sources, &key).await);
+    let found = sources.with_lookup(|lookup| [lookup.certificate(&key).is_some(), lookup.key_pair(&key).is_some()]);
+    assert_eq!(found, Some([false, true]));
+    assert_eq!(sources.used().certificates[0].0, key);
+}
+
+#[tokio::test]
 async fn a_name_that_no_object_can_have_holds_up_no_plan() {
     let mut sources = Server::default().sources(false).await;
     for (namespace, name) in [("a", "x,type=y"), ("", "x"), ("a", ""), ("..", "x"), ("a", "x=y")] {

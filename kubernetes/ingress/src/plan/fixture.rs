@@ -47,6 +47,10 @@ impl Lookup for Cluster {
         Some(Arc::new(Checked::new(self.secrets.get(key)?)))
     }
 
+    fn key_pair(&self, key: &Key) -> Option<Arc<Checked>> {
+        self.certificate(key)
+    }
+
     fn secret(&self, key: &Key) -> Option<Arc<Secret>> {
         self.secrets.get(key).cloned()
     }

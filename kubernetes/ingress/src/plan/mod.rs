@@ -47,6 +47,8 @@ pub const POOL: &str = "rudder-load-balancer";
 pub trait Lookup {
     /// A Secret of the type `kubernetes.io/tls`.
     fn certificate(&self, key: &Key) -> Option<Arc<Checked>>;
+    /// The certificate and key in a Secret of any type.
+    fn key_pair(&self, key: &Key) -> Option<Arc<Checked>>;
     /// A Secret of any type. A worker's copy has only `data`, without `tls.key`.
     fn secret(&self, key: &Key) -> Option<Arc<Secret>>;
     /// A worker's copy has only `data` and `binaryData`.

@@ -280,10 +280,10 @@ impl Resolver<'_> {
             tls.trust = Trust::Authority(self.authority(name, &secret)?);
         }
         if secret.data.get("tls.crt").is_some() {
-            match self.lookup.certificate(&key).filter(|checked| checked.leaf.is_ok()) {
+            match self.lookup.key_pair(&key).filter(|checked| checked.leaf.is_ok()) {
                 Some(checked) => tls.client_certificate = Some(self.plan.certificate(&key, &checked)),
                 None => {
-                    let cause = "needs the type kubernetes.io/tls and a valid key";
+                    let cause = "needs a valid certificate in tls.crt and its key in tls.key";
                     let message = format!("backends get no client certificate: the Secret {name} {cause}");
                     self.plan.warn(self.ingress, "InvalidCertificate", message);
                 }
