@@ -76,15 +76,24 @@ fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
     tokens(headers, name).any(|found| found.eq_ignore_ascii_case(token.as_bytes()))
 }
 
-/// Whether the message asks for or confirms a WebSocket. No other upgrade is passed on: one to `h2c` would let the
-/// client send the backend requests that no rule has routed.
-pub fn is_websocket(headers: &HeaderMap) -> bool {
-    has_token(headers, &UPGRADE, "websocket") && has_token(headers, &CONNECTION, "upgrade")
+/// Returns the protocol that the message asks for or confirms. It is never HTTP or TLS, in which the client could send
+/// the backend requests that no rule has routed.
+pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
+    let is_allowed = |protocol: &&[u8]| {
+        !protocol.is_empty()
+            && protocol.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-._/+".contains(byte))
+            && !matches!(
+                &protocol.to_ascii_lowercase()[..],
+                [b'h', b'2' | b'3', ..] | [b'h', b't', b't', b'p', ..] | [b't', b'l', b's', ..]
+            )
+    };
+    let protocol = tokens(headers, &UPGRADE).find(is_allowed).filter(|_| has_token(headers, &CONNECTION, "upgrade"))?;
+    HeaderValue::from_bytes(protocol).ok()
 }
 
-pub fn add_websocket(headers: &mut HeaderMap) {
+pub fn add_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    headers.insert(UPGRADE, protocol);
 }
 
 pub fn is_grpc(head: &Parts) -> bool {

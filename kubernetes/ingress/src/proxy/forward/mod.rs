@@ -37,8 +37,12 @@ use crate::{config::Tls, path};
 enum Kind {
     Plain,
     Grpc,
-    WebSocket,
+    Upgrade,
 }
+
+/// The protocol that a request of [`Kind::Upgrade`] asks for, in its extensions.
+#[derive(Clone)]
+struct Offer(HeaderValue);
 
 fn bad_gateway(cause: &str) -> Reply {
     Reply::error(StatusCode::BAD_GATEWAY, cause)
@@ -79,10 +83,14 @@ async fn forward(
     if headers::has_unknown_coding(&head.headers) {
         return Err(Reply::error(StatusCode::NOT_IMPLEMENTED, "the only transfer coding is chunked"));
     }
-    let is_websocket = head.method == Method::GET && headers::is_websocket(&head.headers);
-    let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| is_websocket);
-    let kind = match upgrade {
-        Some(_) => Kind::WebSocket,
+    // After an early switch, a backend would read the rest of a body as the new protocol.
+    let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| body.is_end_stream());
+    let upgrade = upgrade.and_then(|upgrade| Some((upgrade, headers::upgrade(&head.headers)?)));
+    let kind = match &upgrade {
+        Some((_, protocol)) => {
+            head.extensions.insert(Offer(protocol.clone()));
+            Kind::Upgrade
+        }
         None if headers::is_grpc(&head) => Kind::Grpc,
         None => Kind::Plain,
     };
@@ -219,26 +227,30 @@ fn head_for(backend: &Backend, head: &Parts, kind: Kind, body_size: Option<u64>)
     } else {
         (head.uri, head.version) = (path.into(), Version::HTTP_11);
     }
-    if kind == Kind::WebSocket {
-        headers::add_websocket(&mut head.headers);
+    if let Some(Offer(protocol)) = head.extensions.remove().filter(|_| kind == Kind::Upgrade) {
+        headers::add_upgrade(&mut head.headers, protocol);
     }
     Ok(head)
 }
 
-/// Turns the backend's response into the client's, and begins a WebSocket.
+/// Turns the backend's response into the client's, and begins the protocol that both have agreed on.
 fn pass_on(
     mut response: Response<Content>,
-    upgrade: Option<OnUpgrade>,
+    upgrade: Option<(OnUpgrade, HeaderValue)>,
     record: &mut Record,
     exchange: &Exchange<'_>,
 ) -> Result<Response<Content>, Reply> {
-    let upgrade = upgrade.filter(|_| headers::is_websocket(response.headers()));
+    let upgrade = upgrade.and_then(|(client, offered)| {
+        let confirmed = headers::upgrade(response.headers())?;
+        confirmed.as_bytes().eq_ignore_ascii_case(offered.as_bytes()).then_some((client, confirmed))
+    });
     headers::remove_hop_by_hop(response.headers_mut());
     // A backend with HTTP/1.0 must not end the client's connection.
     *response.version_mut() = Version::HTTP_11;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let client = upgrade.ok_or_else(|| bad_gateway("the backend switched to a protocol that was not asked for"))?;
-        headers::add_websocket(response.headers_mut());
+        let (client, protocol) =
+            upgrade.ok_or_else(|| bad_gateway("the backend switched to a protocol that was not asked for"))?;
+        headers::add_upgrade(response.headers_mut(), protocol);
         let (backend, permits) = (hyper::upgrade::on(&mut response), std::mem::take(&mut record.permits));
         let tunnel = stream::tunnel(client, backend, record.connection.clone(), exchange.route.config.timeouts.read);
         tokio::spawn(async move {

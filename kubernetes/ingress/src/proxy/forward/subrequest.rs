@@ -97,7 +97,7 @@ async fn ask_own_route(
 
 /// Starts the copies that the filters have asked for. Nothing that happens to them reaches the client.
 pub fn mirror(exchange: &mut Exchange<'_>, upload: &Upload, kind: Kind) {
-    for (name, permit) in exchange.notes.mirrors.drain(..).filter(|_| kind != Kind::WebSocket) {
+    for (name, permit) in exchange.notes.mirrors.drain(..).filter(|_| kind != Kind::Upgrade) {
         let Some(backend) = exchange.connection.proxy.backends.get(name) else { continue };
         let Some(endpoint) = backend.choose(Choice::Client(exchange.client), &[]) else { continue };
         let Ok(head) = head_for(&backend, &exchange.head, kind, exchange.body_size) else { continue };

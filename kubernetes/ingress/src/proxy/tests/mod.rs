@@ -42,8 +42,9 @@ async fn listener() -> (TcpListener, SocketAddr) {
 async fn echo() -> SocketAddr {
     let service = service_fn(|mut request: Request<Incoming>| async move {
         let mut response = Response::builder().header("connection", "private").header("private", "1");
-        if request.headers().contains_key("upgrade") {
-            response = Response::builder().status(101).header("connection", "upgrade").header("upgrade", "websocket");
+        if let Some(offer) = request.headers().get("upgrade") {
+            let protocol = if offer == "SPDY/3.1" { "SPDY/3.1" } else { "websocket" };
+            response = Response::builder().status(101).header("connection", "upgrade").header("upgrade", protocol);
             let upgrade = hyper::upgrade::on(&mut request);
             tokio::spawn(async move {
                 let (mut reader, mut writer) = tokio::io::split(TokioIo::new(upgrade.await.unwrap()));
@@ -252,6 +253,25 @@ async fn a_request_is_repeated_only_if_that_is_safe() {
     for nonsense in [&b"nonsense\r\n\r\n"[..], b"HTTP/1.1 101 \r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"] {
         fixture.set_endpoints(&[scripted(nonsense).await]);
         assert_eq!(fixture.status("GET /app", "Host: a.test\n\n").await, "502");
+    }
+}
+
+#[tokio::test]
+async fn another_upgrade_is_carried_if_the_backend_confirms_that_protocol() {
+    let fixture = Fixture::new(&[echo().await]).await;
+    for (protocol, status) in [("other", "502"), ("SPDY/3.1", "101")] {
+        let (mut stream, mut head) = (TcpStream::connect(fixture.http).await.unwrap(), Vec::new());
+        let upgrade = format!("Connection: Upgrade\r\nUpgrade: {protocol}\r\n");
+        let request = format!("POST /app HTTP/1.1\r\nHost: a.test\r\nContent-Length: 0\r\n{upgrade}\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(stream.read_u8().await.unwrap());
+        }
+        check(&String::from_utf8_lossy(&head), &[&format!("HTTP/1.1 {status}")], &[]);
+        if status == "101" {
+            stream.write_u8(7).await.unwrap();
+            assert_eq!(stream.read_u8().await.unwrap(), 7);
+        }
     }
 }
 
