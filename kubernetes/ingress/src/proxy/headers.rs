@@ -7,7 +7,7 @@ use std::{
 
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Version,
-    header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, EXPECT, HOST, TE, TRANSFER_ENCODING, UPGRADE},
+    header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, EXPECT, HOST, TE, TRAILER, TRANSFER_ENCODING, UPGRADE},
     request::Parts,
 };
 
@@ -133,21 +133,24 @@ pub fn is_hop_by_hop(name: &HeaderName) -> bool {
         || matches!(name, "proxy-connection" | "proxy-authenticate" | "proxy-authorization")
 }
 
-/// Removes these headers, also where `_` stands for `-`, which is the same to CGI.
+/// CGI makes no difference between `-` and `_`, nor PHP between those and `.`, nor some servers between any signs.
+fn folded(name: &str) -> impl Iterator<Item = u8> {
+    name.bytes().map(|byte| if byte.is_ascii_alphanumeric() { byte } else { b'-' })
+}
+
+/// Removes these headers in all spellings that are the same to some backend.
 pub fn remove_spellings(headers: &mut HeaderMap, names: &[HeaderName]) {
-    for name in names {
-        headers.remove(name);
-    }
-    let is_same = |a: &str, b: &str| {
-        a.len() == b.len() && a.bytes().zip(b.bytes()).all(|(a, b)| a == b || (a, b) == (b'_', b'-'))
-    };
+    let is_same = |a: &str, b: &str| a.len() == b.len() && folded(a).eq(folded(b));
     remove_if(headers, |name| names.iter().any(|other| is_same(name.as_str(), other.as_str())));
 }
 
-/// Whether a backend would believe that a proxy has set the header. CGI makes no difference between `-` and `_`.
-fn is_forwarding(name: &str) -> bool {
-    let is_known = |name: &str| name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip");
-    if name.contains('_') { is_known(&name.replace('_', "-")) } else { is_known(name) }
+/// Whether a backend would believe that a proxy has set the header, and none that we trust has. Such a proxy may have
+/// passed on the client's other spellings.
+fn is_forged(name: &str, is_trusted: bool) -> bool {
+    let starts_with = |start: &str| name.len() >= start.len() && folded(name).take(start.len()).eq(start.bytes());
+    let is_known = ["x-forwarded-", "ssl-client-"].into_iter().any(starts_with)
+        || ["forwarded", "x-real-ip"].into_iter().any(|known| name.len() == known.len() && starts_with(known));
+    is_known && !(is_trusted && folded(name).eq(name.bytes()))
 }
 
 /// Returns the nearest address in a trusted peer's `X-Forwarded-For` that is not a trusted proxy's. The client itself
@@ -173,7 +176,11 @@ pub fn rewrite(headers: &mut HeaderMap, authority: &HeaderValue, connection: &Co
     let accepts_trailers = has_token(headers, &TE, "trailers");
     remove_hop_by_hop(headers);
     // hyper answers `Expect` itself. CGI would make `Proxy` the variable `HTTP_PROXY`.
-    remove_if(headers, |name| name == EXPECT || name == "proxy" || (!is_trusted && is_forwarding(name.as_str())));
+    // Without `Trailer`, hyper sends no trailers in HTTP/1, which some servers would add to the checked headers.
+    let is_unwanted = |name: &HeaderName| {
+        name == EXPECT || name == TRAILER || name.as_str() == "proxy" || is_forged(name.as_str(), is_trusted)
+    };
+    remove_if(headers, is_unwanted);
     if accepts_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
@@ -182,7 +189,6 @@ pub fn rewrite(headers: &mut HeaderMap, authority: &HeaderValue, connection: &Co
     headers.append(FORWARDED_FOR, connection.client_header.clone());
     join(headers, &FORWARDED_FOR, b", ");
     if let Some(client) = forwarded.and_then(|client| client.to_string().try_into().ok()) {
-        remove_spellings(headers, &[REAL_IP]);
         headers.insert(REAL_IP, client);
     }
     headers.entry(REAL_IP).or_insert_with(|| connection.client_header.clone());
