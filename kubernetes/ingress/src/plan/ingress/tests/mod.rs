@@ -1,5 +1,6 @@
 mod against_nginx;
 mod closing;
+mod evasion;
 mod rules;
 mod served;
 
