@@ -19,6 +19,9 @@ pub const DEFAULT_CERTIFICATE: &str = "-";
 /// Stands for the requests for unknown hosts. Only a Gateway claims them: Ingresses of all namespaces share them.
 pub const UNKNOWN_HOSTS: &str = "_";
 
+/// A ConfigMap holds 1 MiB.
+const MAX_RECORD: usize = 1_000_000;
+
 /// An Ingress or a shared Gateway names a host.
 #[derive(Clone, Debug, Default)]
 pub struct Claim {
@@ -114,9 +117,25 @@ impl Owners {
         }
     }
 
-    /// One line for each host, with its namespace.
+    /// One line for each host, with its namespace. If they do not all fit, the namespaces with the most lose some, so
+    /// that one of them cannot keep all new hosts from being recorded.
     pub fn record(&self) -> String {
-        self.0.iter().flat_map(|(host, owner)| [host, " ", &owner.namespace, "\n"]).collect()
+        let size = |host: &str, owner: &Owner| host.len() + owner.namespace.len() + 2;
+        let mut sizes: BTreeMap<&str, usize> = BTreeMap::new();
+        for (host, owner) in &self.0 {
+            *sizes.entry(&owner.namespace).or_default() += size(host, owner);
+        }
+        let (mut shares, mut left) = (Vec::from_iter(sizes.values_mut()), MAX_RECORD);
+        shares.sort();
+        for (count, share) in (1..=shares.len()).rev().zip(shares) {
+            *share = (*share).min(left / count);
+            left -= *share;
+        }
+        let recorded = self.0.iter().filter(|(host, owner)| {
+            let share = sizes.entry(&owner.namespace).or_default();
+            share.checked_sub(size(host, owner)).map(|rest| *share = rest).is_some()
+        });
+        recorded.flat_map(|(host, owner)| [host, " ", &owner.namespace, "\n"]).collect()
     }
 
     /// The hosts that an Ingress of their owner names. No Gateway serves them.
@@ -176,6 +195,13 @@ mod tests {
         };
         assert_eq!(record(true), "*.test a\n");
         assert_eq!(record(false), "*.deep2.test b\n*.test a\ntwo.deep.test b\n");
+    }
+
+    #[test]
+    fn a_namespace_that_fills_the_record_leaves_room_for_the_others() {
+        let flood = (0..10_000).map(|index| claim("big", &format!("{index}.{}test", "label.".repeat(20))));
+        let record = Owners::new(flood.chain([claim("small", "z.test")]).collect(), "").record();
+        assert!((MAX_RECORD - 200..=MAX_RECORD).contains(&record.len()) && record.ends_with("z.test small\n"));
     }
 
     #[test]
