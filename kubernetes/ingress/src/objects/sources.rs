@@ -13,7 +13,9 @@ use api_types::{
     core::{ConfigMap, Secret, Service},
 };
 use tokio::{
+    runtime::{Handle, RuntimeFlavor},
     sync::Notify,
+    task::block_in_place,
     time::{Instant, sleep_until},
 };
 
@@ -33,6 +35,9 @@ use crate::{
 /// How long a worker waits for the controller's copy before it takes an object for missing.
 const COPY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long plans wait for one new reference after another, with which a tenant could hold up all changes.
+pub(super) const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
+
 pub struct Sources {
     client: Client,
     has_copies: bool,
@@ -45,6 +50,9 @@ pub struct Sources {
     notify: Arc<Notify>,
     /// Until when plans wait for copies. It does not move while they do, or a tenant could hold up all changes.
     copies_due: Option<Instant>,
+    /// Since when plans wait for something to load. The first plan waits without a limit.
+    pub(super) loading_since: Option<Instant>,
+    has_planned: bool,
 }
 
 /// What the last plan has asked for.
@@ -82,7 +90,19 @@ impl Sources {
             Watched::new(services),
         );
         let (client, asked, notify) = (client.clone(), Asked::default(), Arc::default());
-        Self { client, has_copies, record, settings, certificates, services, asked, notify, copies_due: None }
+        Self {
+            client,
+            has_copies,
+            record,
+            settings,
+            certificates,
+            services,
+            asked,
+            notify,
+            copies_due: None,
+            loading_since: None,
+            has_planned: false,
+        }
     }
 
     pub fn record(&self) -> Option<Arc<ConfigMap>> {
@@ -127,7 +147,11 @@ impl Sources {
         asked.config_maps.begin_plan();
         let reader =
             Reader { sources: self, earlier, asked: asked.into(), is_loading: false.into(), lacks_copy: false.into() };
-        let result = plan(&reader);
+        // A large plan must not keep a thread from the API server's requests.
+        let result = match Handle::current().runtime_flavor() {
+            RuntimeFlavor::MultiThread => block_in_place(|| plan(&reader)),
+            _ => plan(&reader),
+        };
         let Reader { asked, is_loading, lacks_copy, .. } = reader;
         self.asked = asked.into_inner();
         self.asked.secrets.end_plan();
@@ -136,7 +160,11 @@ impl Sources {
         let due = self.copies_due.unwrap_or_else(|| Instant::now() + COPY_TIMEOUT);
         let waits = lacks_copy.get() && Instant::now() < due;
         self.copies_due = waits.then_some(due);
-        (!waits && !is_loading.get()).then_some(result)
+        let is_complete = !waits && !is_loading.get();
+        self.has_planned |= is_complete;
+        self.loading_since =
+            (self.has_planned && !is_complete).then(|| self.loading_since.unwrap_or_else(Instant::now));
+        is_complete.then_some(result)
     }
 
     pub fn used(&self) -> Used {
@@ -190,7 +218,8 @@ impl Reader<'_> {
         let watch = references.watch(key, &place, &self.sources.client, &self.sources.notify)?;
         // In this order, an object that arrives in between is not taken for missing.
         let (is_loaded, found) = (watch.cache.has_synced(), watch.cache.by_key(&place));
-        self.is_loading.set(self.is_loading.get() || !is_loaded);
+        let is_late = self.sources.loading_since.is_some_and(|since| watch.started > since + LOAD_TIMEOUT);
+        self.is_loading.set(self.is_loading.get() || !(is_loaded || (is_late && !is_own(key))));
         self.lacks_copy
             .set(self.lacks_copy.get() || (is_copy && found.is_none() && watch.started.elapsed() < COPY_TIMEOUT));
         found.filter(|object| !object.is_unreadable())

@@ -160,3 +160,16 @@ async fn a_kind_whose_list_never_arrives_is_not_waited_for() {
     assert_eq!(gateways.objects.releases, ["v1.6.1".to_owned()].into());
     assert!(gateways.caches().is_empty());
 }
+
+#[tokio::test]
+async fn references_that_keep_changing_hold_up_plans_only_for_a_while() {
+    let server = Server::default();
+    server.documents.lock().insert("/api/v1/namespaces/a/secrets".into(), Value::Null);
+    let mut sources = server.sources(false).await;
+    let is_planned =
+        |sources: &mut Sources, name| sources.with_lookup(|lookup| lookup.secret(&Key::new("a", name))).is_some();
+    assert!(!is_planned(&mut sources, "at-start") && sources.loading_since.is_none());
+    assert!(sources.with_lookup(|_| ()).is_some() && !is_planned(&mut sources, "first"));
+    sources.loading_since = sources.loading_since.map(|since| since - sources::LOAD_TIMEOUT);
+    assert!(!is_planned(&mut sources, "first") && is_planned(&mut sources, "second"));
+}
