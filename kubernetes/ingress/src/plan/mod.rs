@@ -91,6 +91,7 @@ pub struct Plan {
     pub record: String,
     pub problems: Vec<Problem>,
     pub gateway: gateway::Outcome,
+    pub bundles: gateway::Bundles,
     pub acme: acme::Outcome,
 }
 
@@ -154,7 +155,8 @@ pub fn plan(input: &Input<'_>) -> Plan {
 
     let mut claims = ingress::claims(&admitted);
     claims.extend(ingress::claims(&refused).into_iter().map(|claim| owners::Claim { only_keeps: true, ..claim }));
-    claims.extend(gateway::claims(input));
+    let attached = gateway::Attached::new(input);
+    claims.extend(gateway::claims(input, &attached));
     if !input.gateways.unloaded.is_empty() {
         owners::keep_recorded(&mut claims, input.record);
     }
@@ -164,7 +166,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let input = &Input { ingresses: &admitted, ..*input };
     ingress::add(input, &owners, &mut plan);
     limits::guard(&admitted, &refused, &mut plan);
-    gateway::add(input, &owners, &mut plan);
+    gateway::add(input, attached, &owners, &mut plan);
     acme::add(input, &owners, &mut plan);
 
     if !admitted.is_empty() || plan.config.sites.keys().any(|site| PORTS.contains(&site.port)) {

@@ -7,12 +7,10 @@ use serde_json::{Value, json};
 
 use super::{class, service::Address};
 use crate::plan::gateway::{
-    CONTROLLER, Fault, GROUP, GatewayOutcome, Kind, ListenerOutcome, Listeners, Object, ParentOutcome, PolicyOutcome,
-    types::ClassSpec,
+    CONTROLLER, Fault, GROUP, GatewayOutcome, Kind, ListenerOutcome, Listeners, MAX_ANCESTORS, Object, ParentOutcome,
+    PolicyOutcome, types::ClassSpec,
 };
 
-/// The API's limit on the ancestors of a policy.
-const MAX_ANCESTORS: usize = 16;
 /// The conditions that we write. Others may add their own.
 const OWN: [&str; 7] = [
     "Accepted",

@@ -1,7 +1,7 @@
 //! Which listeners each route is attached to, and for which hosts.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -34,6 +34,9 @@ impl<'a> Attached<'a> {
     pub fn new(input: &Input<'a>) -> Self {
         let mut usage = Usage::default();
         let mut gateways = listeners::select(input, &mut usage);
+        if gateways.is_empty() {
+            return Self { gateways, routes: Vec::new() };
+        }
         let mut parents = HashMap::new();
         for (gateway, entry) in gateways.iter().enumerate() {
             for (parent, &Parent { object, .. }) in entry.parents.iter().enumerate() {
@@ -45,7 +48,7 @@ impl<'a> Attached<'a> {
         all.sort_by_key(|route| route.precedence());
         let (mut routes, mut counted_hosts) = (Vec::new(), HashSet::new());
         for route in all {
-            let (namespace, mut attachments, mut seen) = (route.key.namespace.as_str(), Vec::new(), Vec::new());
+            let (namespace, mut attachments, mut seen) = (route.key.namespace.as_str(), Vec::new(), BTreeSet::new());
             for (index, to) in route.spec.parent_refs.iter().enumerate() {
                 let key = |kind| (kind, to.namespace.as_deref().unwrap_or(namespace), to.name.as_str());
                 let Some(&(gateway, parent)) = to.parent_kind().and_then(|kind| parents.get(&key(kind))) else {
@@ -53,7 +56,9 @@ impl<'a> Attached<'a> {
                 };
                 let owner = gateways[gateway].gateway().key.namespace.len();
                 let object = &mut gateways[gateway].parents[parent];
-                let listeners = select(input, route, to, object).and_then(|mut found| {
+                let named = if to.section_name.is_some() { 1 } else { object.listeners.len() };
+                let counted = usage.take(namespace, Limit::Comparisons, named * route.spec.hostnames.len().max(1));
+                let listeners = counted.and_then(|()| select(input, route, to, object)).and_then(|mut found| {
                     found.retain(|(listener, _)| !seen.contains(&(gateway, parent, *listener)));
                     let shared = found.iter().filter(|(listener, _)| object.listeners[*listener].is_shared);
                     for host in shared.flat_map(|(_, hosts)| hosts) {
@@ -62,10 +67,14 @@ impl<'a> Attached<'a> {
                             counted_hosts.insert(*host);
                         }
                     }
-                    let copies: usize = found.iter().map(|(_, hosts)| hosts.len()).sum();
-                    usage.take(namespace, Limit::RouteBytes, copies * route.bytes)?;
+                    // Each host's site has the names of the listener's certificates.
+                    let bytes = found.iter().map(|(listener, hosts)| {
+                        let certificates = object.listeners[*listener].spec.tls.certificate_refs.iter();
+                        hosts.len() * (route.bytes + certificates.map(|it| 64 + it.name.len()).sum::<usize>())
+                    });
+                    usage.take(namespace, Limit::RouteBytes, bytes.sum())?;
                     for (listener, hosts) in &found {
-                        seen.push((gateway, parent, *listener));
+                        seen.insert((gateway, parent, *listener));
                         object.listeners[*listener].outcome.attached_routes += 1;
                         object.listeners[*listener].hosts.extend(hosts);
                     }

@@ -6,8 +6,9 @@ use std::{
 };
 
 use api_client::Key;
+use api_types::core::Service;
 
-use super::{Fault, Kind, Policy, PolicyOutcome, Route, references, types::Reference};
+use super::{Fault, Kind, MAX_ANCESTORS, Policy, PolicyOutcome, Route, references, types::Reference};
 use crate::{
     config::{BackendTls, Trust},
     plan::{
@@ -25,24 +26,35 @@ pub struct Via<'a> {
     pub is_passthrough: bool,
 }
 
+/// The policies of one Service.
+#[derive(Default)]
+struct Targeted<'a> {
+    /// By precedence, each with the name of a port if it has one.
+    all: Vec<(Option<&'a str>, &'a Arc<Policy>)>,
+    first: HashMap<Option<&'a str>, &'a Arc<Policy>>,
+    /// Those with a route to the Service.
+    gateways: BTreeSet<Key>,
+}
+
 pub struct Backends<'a> {
     input: &'a Input<'a>,
-    /// The policies of each Service by precedence, each with the name of a port if it has one.
-    targets: HashMap<Key, Vec<(Option<&'a str>, &'a Arc<Policy>)>>,
+    targets: HashMap<Key, Targeted<'a>>,
     /// A policy that is invalid has none. Only policies in use are resolved, so that no other ConfigMap is watched.
     resolved: HashMap<&'a Key, Option<BackendTls>>,
-    pub policies: BTreeMap<Key, PolicyOutcome>,
+    policies: BTreeMap<Key, PolicyOutcome>,
 }
 
 impl<'a> Backends<'a> {
     pub fn new(input: &'a Input<'a>) -> Self {
         let mut policies: Vec<_> = input.gateways.policies.values().collect();
         policies.sort_by_key(|policy| policy.precedence());
-        let mut targets: HashMap<_, Vec<_>> = HashMap::new();
+        let mut targets: HashMap<_, Targeted<'_>> = HashMap::new();
         for policy in policies {
             for target in policy.spec.target_refs.iter().filter(|target| target.is_core("Service")) {
                 let service = Key::new(&policy.key.namespace, &target.name);
-                targets.entry(service).or_default().push((target.section_name.as_deref(), policy));
+                let (targeted, section) = (targets.entry(service).or_default(), target.section_name.as_deref());
+                targeted.all.push((section, policy));
+                targeted.first.entry(section).or_insert(policy);
             }
         }
         Self { input, targets, resolved: HashMap::new(), policies: BTreeMap::new() }
@@ -69,22 +81,8 @@ impl<'a> Backends<'a> {
         if !via.is_passthrough && self.input.gateways.unloaded.contains(&Kind::BackendTlsPolicy) {
             return Err(missing(format!("{key} may need TLS, but BackendTLSPolicies cannot be listed")));
         }
-        let policies = self.targets.get(&key).filter(|_| !via.is_passthrough).cloned().unwrap_or_default();
-        for &(section, policy) in &policies {
-            let has_port = section.is_none_or(|name| Port::Name(name.into()).find(&service).is_some());
-            let first = policies.iter().find(|(other, _)| *other == section).map_or(policy, |(_, first)| first);
-            let outcome = self.outcome(policy, plan);
-            outcome.ancestors.insert(via.gateway.clone());
-            if !has_port {
-                let message = format!("the Service {key} has no port {}", section.unwrap_or_default());
-                outcome.rejected.get_or_insert(Fault::new("TargetNotFound", message));
-            } else if first.key != policy.key {
-                outcome.rejected = Some(Fault::new("Conflicted", format!("{} applies to {key} instead", first.key)));
-            }
-        }
-        let of_section = |name| policies.iter().find(|(section, _)| *section == name);
-        if let Some((_, policy)) = of_section(port.find(&service).map(|port| &*port.name)).or_else(|| of_section(None))
-        {
+        let policy = (!via.is_passthrough).then(|| self.policy(&key, &service, &port, via.gateway, plan));
+        if let Some(policy) = policy.flatten() {
             let (Some(Some(tls)), Ok(client_certificate)) = (self.resolved.get(&policy.key), via.client_certificate)
             else {
                 return Ok(None);
@@ -93,6 +91,47 @@ impl<'a> Backends<'a> {
             wanted.tls = Some(BackendTls { client_certificate: client_certificate.clone(), ..tls.clone() });
         }
         Ok(Some(plan.backend(wanted)))
+    }
+
+    /// Returns the policy that applies. The Service's first use judges all its policies.
+    fn policy(
+        &mut self,
+        key: &Key,
+        service: &Service,
+        port: &Port,
+        gateway: &Key,
+        plan: &mut Plan,
+    ) -> Option<&'a Policy> {
+        let (key, mut targeted) = self.targets.remove_entry(key)?;
+        if targeted.gateways.is_empty() {
+            for &(section, policy) in &targeted.all {
+                let (first, outcome) = (targeted.first[&section], self.outcome(policy, plan));
+                if let Some(name) = section.filter(|name| Port::Name((*name).into()).find(service).is_none()) {
+                    let message = format!("the Service {key} has no port {name}");
+                    outcome.rejected.get_or_insert(Fault::new("TargetNotFound", message));
+                } else if first.key != policy.key {
+                    outcome.rejected =
+                        Some(Fault::new("Conflicted", format!("{} applies to {key} instead", first.key)));
+                }
+            }
+        }
+        targeted.gateways.insert(gateway.clone());
+        let first: &HashMap<Option<&str>, &'a Arc<Policy>> = &targeted.first;
+        let policy = first.get(&port.find(service).map(|port| &*port.name)).or_else(|| first.get(&None)).copied();
+        self.targets.insert(key, targeted);
+        policy.map(Arc::as_ref)
+    }
+
+    /// Returns the outcomes of the policies that are in use.
+    pub fn finish(mut self) -> BTreeMap<Key, PolicyOutcome> {
+        for Targeted { all, gateways, .. } in self.targets.values() {
+            for (_, policy) in all {
+                if let Some(outcome) = self.policies.get_mut(&policy.key) {
+                    outcome.ancestors.extend(gateways.iter().take(MAX_ANCESTORS).cloned());
+                }
+            }
+        }
+        self.policies
     }
 
     fn outcome(&mut self, policy: &'a Arc<Policy>, plan: &mut Plan) -> &mut PolicyOutcome {

@@ -11,6 +11,9 @@ pub enum Limit {
     Listeners,
     Ports,
     RouteBytes,
+    /// Also a route that attaches to nothing is compared with each listener of its parents.
+    Comparisons,
+    AuthorityBytes,
     /// The record of the hosts' owners must fit into a ConfigMap.
     HostBytes,
 }
@@ -21,13 +24,20 @@ pub struct Usage<'a>(HashMap<(&'a str, Limit), usize>);
 impl<'a> Usage<'a> {
     /// Counts the amount if it fits.
     pub fn take(&mut self, namespace: &'a str, limit: Limit, amount: usize) -> Result<(), Fault> {
-        let (most, what) = match limit {
-            Limit::Listeners => (2000, "2000 listeners"),
-            Limit::Ports => (200, "200 ports in the Services of its Gateways"),
-            Limit::RouteBytes => (64 << 20, "64 MiB of compiled routes"),
-            Limit::HostBytes => (256 << 10, "256 KiB of hostnames on ports 80 and 443 of the nodes"),
+        limit.take(self.0.entry((namespace, limit)).or_default(), amount)
+    }
+}
+
+impl Limit {
+    pub fn take(self, used: &mut usize, amount: usize) -> Result<(), Fault> {
+        let (most, what) = match self {
+            Self::Listeners => (2000, "2000 listeners"),
+            Self::Ports => (200, "200 ports in the Services of its Gateways"),
+            Self::RouteBytes => (64 << 20, "64 MiB of compiled routes"),
+            Self::Comparisons => (2_000_000, "2 million pairs of a route's hostname and a listener of its parents"),
+            Self::AuthorityBytes => (32 << 20, "32 MiB of CA certificates in use"),
+            Self::HostBytes => (256 << 10, "256 KiB of hostnames on ports 80 and 443 of the nodes"),
         };
-        let used = self.0.entry((namespace, limit)).or_default();
         if amount > most - *used {
             return Err(Fault::new("LimitExceeded", format!("a namespace may have {what}")));
         }

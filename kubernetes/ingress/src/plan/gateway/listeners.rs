@@ -1,6 +1,7 @@
 //! The Gateways of our classes with their ListenerSets, and which of their listeners are accepted.
 
 use std::{
+    cell::RefCell,
     collections::{BTreeSet, HashMap, HashSet},
     net::IpAddr,
     sync::Arc,
@@ -69,7 +70,8 @@ pub enum Admission<'a> {
     None,
     All,
     Only(&'a str),
-    Selected(LabelSelector),
+    /// With the verdicts so far: a selector may be long, and routes many.
+    Selected(LabelSelector, RefCell<HashMap<String, bool>>),
 }
 
 impl<'a> Admission<'a> {
@@ -78,7 +80,8 @@ impl<'a> Admission<'a> {
             ("All", _) => Self::All,
             ("Same", _) => Self::Only(own),
             ("Selector", Some(json)) => {
-                LabelSelector::from_slice(json.to_string().as_bytes()).map_or(Self::None, Self::Selected)
+                let selector = LabelSelector::from_slice(json.to_string().as_bytes());
+                selector.map_or(Self::None, |selector| Self::Selected(selector, RefCell::default()))
             }
             _ => Self::None,
         }
@@ -89,8 +92,10 @@ impl<'a> Admission<'a> {
             Self::None => false,
             Self::All => true,
             Self::Only(own) => *own == namespace,
-            Self::Selected(selector) => input.lookup.namespace(namespace).is_some_and(|namespace| {
-                selector.to_selector().is_ok_and(|selector| selector.matches_by(|key| namespace.label(key)))
+            Self::Selected(selector, verdicts) => *verdicts.borrow_mut().entry(namespace.into()).or_insert_with(|| {
+                input.lookup.namespace(namespace).is_some_and(|namespace| {
+                    selector.to_selector().is_ok_and(|selector| selector.matches_by(|key| namespace.label(key)))
+                })
             }),
         }
     }

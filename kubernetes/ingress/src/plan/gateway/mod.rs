@@ -27,21 +27,20 @@ pub mod tests;
 mod tls;
 pub mod types;
 
+pub use self::{attach::Attached, objects::*, outcome::*, references::Bundles, service::*, shared::claims};
 use self::{
-    attach::Attached,
     backends::{Backends, Via},
     rules::Compiled,
     shared::Shared,
     sites::Sites,
 };
-pub use self::{objects::*, outcome::*, service::*, shared::claims};
 use super::{Input, Plan, owners::Owners};
 
-pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
+pub fn add(input: &Input<'_>, attached: Attached<'_>, owners: &Owners, plan: &mut Plan) {
     if !input.gateways.is_used() {
         return;
     }
-    let Attached { mut gateways, routes } = Attached::new(input);
+    let Attached { mut gateways, routes } = attached;
     let (mut sites, mut backends) = (Sites::new(Shared::new(input, owners)), Backends::new(input));
     let mut certificates = Vec::new();
     for (index, entry) in gateways.iter_mut().enumerate() {
@@ -49,7 +48,7 @@ pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
         certificates.push(sites::client_certificate(input, entry, plan));
     }
     for (route, attachments) in routes {
-        let mut parents = Vec::new();
+        let (mut parents, mut unattached, mut repeated) = (Vec::new(), None, None);
         for attach::Attachment { index, gateway, listeners } in attachments {
             let (entry, client_certificate) = (&gateways[gateway], &certificates[gateway]);
             // With and without passthrough.
@@ -67,9 +66,13 @@ pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
                     }
                 }
             }
-            let compiled = versions.into_iter().flatten().next();
-            let compiled = compiled.unwrap_or_else(|| rules::compile(route, None, &mut backends, plan));
-            let invalid = compiled.invalid.map(|message| Fault::new("UnsupportedValue", message));
+            let compiled = match (versions.iter().flatten().next(), &listeners) {
+                (Some(compiled), _) => compiled,
+                // A rejected route counts against no limit, so its matches are not compiled.
+                (None, Err(_)) => unattached.get_or_insert_with(|| rules::references(route, &mut backends, plan)),
+                (None, Ok(_)) => repeated.get_or_insert_with(|| rules::compile(route, None, &mut backends, plan)),
+            };
+            let invalid = compiled.invalid.as_ref().map(|message| Fault::new("UnsupportedValue", message));
             let (mut rejected, mut dropped) = (listeners.err(), None);
             for (fault, is_partial) in [(conflict, has_host), (invalid, compiled.has_valid_rule)] {
                 let slot = if is_partial { &mut dropped } else { &mut rejected };
@@ -80,13 +83,13 @@ pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
                 plan.warn(route.subject(), fault.reason, fault.message.clone());
             }
             let dropped = dropped.filter(|_| rejected.is_none());
-            parents.push(ParentOutcome { index, rejected, unresolved: compiled.unresolved, dropped });
+            parents.push(ParentOutcome { index, rejected, unresolved: compiled.unresolved.clone(), dropped });
         }
         plan.gateway.routes.push((route.clone(), parents));
     }
     sites.shared.warn_ingresses(input, plan);
     sites.finish(plan);
-    plan.gateway.policies = backends.policies;
+    plan.gateway.policies = backends.finish();
     let outcomes = gateways.into_iter().zip(certificates).map(|(entry, it)| sites::outcome(entry, it.err()));
     plan.gateway.gateways = outcomes.collect();
 }

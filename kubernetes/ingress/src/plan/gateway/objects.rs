@@ -92,8 +92,7 @@ pub struct Object<S> {
 }
 
 impl<S: DeserializeOwned + Default> Object<S> {
-    fn new(kind: Kind, json: &Value) -> Self {
-        let metadata = ObjectMeta::from_slice(json["metadata"].to_string().as_bytes()).unwrap_or_default();
+    fn new(kind: Kind, metadata: ObjectMeta, json: &Value) -> Self {
         let (spec, unreadable) = match S::deserialize(&json["spec"]) {
             Ok(spec) => (spec, None),
             Err(error) => {
@@ -148,12 +147,12 @@ impl Objects {
     pub fn set(&mut self, kind: Kind, key: Key, json: Option<&Value>) -> bool {
         fn set<S: DeserializeOwned + Default>(all: &mut ByKey<S>, kind: Kind, key: Key, json: Option<&Value>) -> bool {
             let Some(json) = json else { return all.remove(&key).is_some() };
-            let object = Object::new(kind, json);
-            let is_same = all.get(&key).map(|old| (&old.metadata, &object.metadata)).is_some_and(|(old, new)| {
+            let metadata = ObjectMeta::from_slice(json["metadata"].to_string().as_bytes()).unwrap_or_default();
+            let is_same = all.get(&key).map(|old| (&old.metadata, &metadata)).is_some_and(|(old, new)| {
                 (&old.uid, old.generation, &old.annotations) == (&new.uid, new.generation, &new.annotations)
             });
             if !is_same {
-                all.insert(key, Arc::new(object));
+                all.insert(key, Arc::new(Object::new(kind, metadata, json)));
             }
             !is_same
         }

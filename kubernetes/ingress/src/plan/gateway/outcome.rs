@@ -10,6 +10,9 @@ use api_client::Key;
 
 use super::{Gateway, Kind, Policy, Route};
 
+/// The API's limit on the ancestors of a policy.
+pub const MAX_ANCESTORS: usize = 16;
+
 /// The reason and the message of a condition that does not hold.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fault {

@@ -1,12 +1,14 @@
 //! References to other objects, and whether a ReferenceGrant permits those that leave their namespace.
 
+use std::collections::HashMap;
+
 use api_client::Key;
 use rustls::{
     RootCertStore,
     pki_types::{CertificateDer, pem::PemObject as _},
 };
 
-use super::{Fault, GROUP, Object, types::Reference};
+use super::{Fault, GROUP, Object, limits::Limit, types::Reference};
 use crate::plan::{Input, Plan};
 
 impl Reference {
@@ -65,6 +67,14 @@ pub fn certificate<S>(
     Ok(plan.certificate(&key, &checked))
 }
 
+/// What a plan knows about CA bundles. Thousands of listeners and policies may name one of a megabyte.
+#[derive(Default)]
+pub struct Bundles {
+    is_valid: HashMap<Key, bool>,
+    /// By the namespace that uses them.
+    bytes: HashMap<String, usize>,
+}
+
 /// Adds the valid ones of some CA bundles to the plan. Returns their name if there is one, and the first fault.
 pub fn authority<S>(
     input: &Input<'_>,
@@ -73,20 +83,34 @@ pub fn authority<S>(
     wrong_kind: &'static str,
     plan: &mut Plan,
 ) -> (Option<String>, Option<Fault>) {
-    let (mut names, mut pem, mut first_fault) = (Vec::new(), String::new(), None);
+    let (mut names, mut maps, mut first_fault) = (Vec::new(), Vec::new(), None);
     for bundle in bundles {
         let read = permit(input, from, bundle, "ConfigMap", wrong_kind).and_then(|key| {
             let fault = |cause| Fault::new("InvalidCACertificateRef", format!("the ConfigMap {key} {cause}"));
             let map = input.lookup.config_map(&key).ok_or_else(|| fault("does not exist"))?;
-            let text = map.data.get_str("ca.crt").filter(|text| has_authority(text));
-            pem.extend([text.ok_or_else(|| fault("has no valid certificate in ca.crt"))?, "\n"]);
+            let check = || map.data.get_str("ca.crt").is_some_and(has_authority);
+            if !*plan.bundles.is_valid.entry(key.clone()).or_insert_with(check) {
+                return Err(fault("has no valid certificate in ca.crt"));
+            }
+            maps.push(map);
             names.push(key.to_string());
             Ok(())
         });
         first_fault = first_fault.or(read.err());
     }
-    let name = (!names.is_empty()).then(|| plan.authority(format!("ConfigMap {}", names.join(" ")), &pem));
-    (name, first_fault)
+    if names.is_empty() {
+        return (None, first_fault);
+    }
+    let name = format!("ConfigMap {}", names.join(" "));
+    if !plan.config.authorities.contains_key(&name) {
+        let texts = Vec::from_iter(maps.iter().filter_map(|map| map.data.get_str("ca.crt")).flat_map(|it| [it, "\n"]));
+        let used = plan.bundles.bytes.entry(from.key.namespace.clone()).or_default();
+        if let Err(fault) = Limit::AuthorityBytes.take(used, texts.iter().map(|text| text.len()).sum()) {
+            return (None, Some(fault));
+        }
+        plan.config.authorities.insert(name.clone(), texts.concat());
+    }
+    (Some(name), first_fault)
 }
 
 fn has_authority(pem: &str) -> bool {

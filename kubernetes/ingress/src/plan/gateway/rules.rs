@@ -5,7 +5,7 @@ use super::{
     backends::{Backends, Via},
     filters,
     matches::{self, Rank},
-    types::{Match, Reference, Rule},
+    types::{self, Match, Reference, Rule},
 };
 use crate::{
     config::{self, Filter, Source, Stream, Target},
@@ -44,14 +44,26 @@ pub fn compile(route: &Route, via: Option<Via<'_>>, backends: &mut Backends<'_>,
             compiled.has_valid_rule = true;
         }
     }
-    let mut filters = route
-        .spec
-        .rules
-        .iter()
-        .flat_map(|rule| rule.filters.iter().chain(rule.backend_refs.iter().flat_map(|backend| &backend.filters)));
-    let extension = filters.find(|filter| filter.r#type == "ExtensionRef");
-    compiled.unresolved = unresolved.or(extension.map(|_| Fault::new("InvalidKind", "no ExtensionRef is supported")));
+    compiled.unresolved = unresolved.or_else(|| extension(route));
     compiled
+}
+
+/// Only checks the route's references.
+pub fn references(route: &Route, backends: &mut Backends<'_>, plan: &mut Plan) -> Compiled {
+    let direct = route.spec.rules.iter().flat_map(|rule| &rule.backend_refs).map(|backend| &backend.to);
+    let mirrors = all_filters(route).filter_map(|filter| Some(&filter.request_mirror.as_ref()?.backend_ref));
+    let unresolved = direct.chain(mirrors).find_map(|to| backends.resolve(route, to, None, plan).err());
+    Compiled { unresolved: unresolved.or_else(|| extension(route)), ..Compiled::default() }
+}
+
+fn all_filters(route: &Route) -> impl Iterator<Item = &types::Filter> {
+    let rules = route.spec.rules.iter();
+    rules.flat_map(|rule| rule.filters.iter().chain(rule.backend_refs.iter().flat_map(|backend| &backend.filters)))
+}
+
+fn extension(route: &Route) -> Option<Fault> {
+    let has_one = all_filters(route).any(|filter| filter.r#type == "ExtensionRef");
+    has_one.then(|| Fault::new("InvalidKind", "no ExtensionRef is supported"))
 }
 
 /// What a rule does with the requests that it matches.

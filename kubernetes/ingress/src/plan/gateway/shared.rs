@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use api_types::{ApiObject as _, networking::Ingress};
 
-use super::{Gateway, attach::Attached, hosts, limits::Usage, listeners};
+use super::{Gateway, attach::Attached, hosts};
 use crate::{
     PORTS,
     config::{ANY_HOST, PathMatch, Route, Site, SiteKey, wildcard_of},
@@ -17,14 +17,10 @@ use crate::{
 const CHALLENGES: &str = "/.well-known/acme-challenge/";
 
 /// The hostnames of shared listeners and of their routes, each for its Gateway's namespace.
-pub fn claims(input: &Input<'_>) -> Vec<Claim> {
+pub fn claims(input: &Input<'_>, attached: &Attached<'_>) -> Vec<Claim> {
     let mut claims = Vec::new();
-    // Attaching thousands of routes is slow, and only shared Gateways need it here.
-    if !listeners::select(input, &mut Usage::default()).iter().any(|entry| entry.is_shared) {
-        return claims;
-    }
     let has_hostless_rule = input.ingresses.iter().any(|ingress| takes_unknown_hosts(ingress));
-    for entry in Attached::new(input).gateways {
+    for entry in &attached.gateways {
         let (gateway, mut named) = (entry.gateway(), BTreeSet::new());
         for listener in entry.listeners().filter(|listener| listener.is_shared) {
             let is_default = listener.spec.hostname == ANY_HOST && listener.spec.port == PORTS[1];
@@ -52,7 +48,9 @@ pub struct Shared<'a> {
     /// The Ingresses that only answer ACME challenges, as cert-manager's do, by namespace and name.
     solvers: HashSet<(&'a str, &'a str)>,
     /// The hosts that no other Ingress of their owner names. A solver does not take them from a Gateway.
-    pub solved: BTreeSet<&'a str>,
+    solved: BTreeSet<&'a str>,
+    /// The same by each of their ends from a dot on, and by the empty one.
+    solved_below: HashMap<&'a str, Vec<&'a str>>,
     taken: HashMap<SiteKey, &'a Gateway>,
 }
 
@@ -74,7 +72,18 @@ impl<'a> Shared<'a> {
             solved.remove(host);
         }
         let solvers = solvers.into_iter().map(|it| (it.namespace(), it.name())).collect();
-        Self { owners, solvers, solved, taken: HashMap::new() }
+        let mut solved_below: HashMap<_, Vec<_>> = HashMap::new();
+        for &host in &solved {
+            for end in host.match_indices('.').map(|(dot, _)| &host[dot..]).chain([ANY_HOST]) {
+                solved_below.entry(end).or_default().push(host);
+            }
+        }
+        Self { owners, solvers, solved, solved_below, taken: HashMap::new() }
+    }
+
+    /// The hosts that only solvers name, and for which this wildcard or [`ANY_HOST`] stands.
+    pub fn solved_below(&self, wide: &str) -> &[&'a str] {
+        self.solved_below.get(wide.trim_start_matches('*')).map_or(&[], Vec::as_slice)
     }
 
     /// Gives the Gateway a site, or says why not. One that it has no use for stays free for a later Gateway.

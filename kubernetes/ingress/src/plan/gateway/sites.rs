@@ -48,7 +48,6 @@ impl<'a> Sites<'a> {
         let has_address = service.as_ref().is_some_and(|it| !it.status.load_balancer.ingress.is_empty());
         let http_port = if entry.is_shared { Some(PORTS[0]) } else { own_port(PORTS[0]).filter(|_| has_address) };
         let names: HashSet<_> = entry.listeners().map(|it| it.spec).map(|it| (it.port, it.hostname.as_str())).collect();
-        let solved = self.shared.solved.clone();
         for (parent_index, parent) in entry.parents.iter_mut().enumerate() {
             for (listener_index, listener) in parent.listeners.iter_mut().enumerate() {
                 let (spec, Some(transport)) = (listener.spec, listener.transport) else { continue };
@@ -60,19 +59,16 @@ impl<'a> Sites<'a> {
                 if !listener.is_shared {
                     plan.config.frontends.insert(port, Frontend { transport, public_port: spec.port });
                 }
-                let is_own = |host: &&str| {
-                    let mut covering = [host.to_string()].into_iter().chain(hosts::wider(host));
+                let is_own = |host: &str| {
+                    let mut covering = [host.to_owned()].into_iter().chain(hosts::wider(host));
                     covering.find(|name| names.contains(&(spec.port, name.as_str()))).as_ref() == Some(&spec.hostname)
                 };
-                let named: BTreeSet<_> = listener.hosts.iter().copied().chain([spec.hostname.as_str()]).collect();
-                // A solver's site would hide the routes of a wildcard.
-                let is_hidden = |host: &&str| {
-                    listener.is_shared
-                        && !named.contains(host)
-                        && hosts::wider(host).any(|it| listener.hosts.contains(&*it))
-                };
+                let mut waiting: BTreeSet<_> = listener.hosts.iter().copied().chain([spec.hostname.as_str()]).collect();
                 let mut sites = BTreeMap::new();
-                for host in named.iter().copied().chain(solved.iter().copied().filter(is_hidden)).filter(is_own) {
+                while let Some(host) = waiting.pop_first() {
+                    if sites.contains_key(host) || !is_own(host) {
+                        continue;
+                    }
                     let (key, is_used) = (SiteKey { port, host: host.to_owned() }, listener.hosts.contains(host));
                     let taken =
                         if listener.is_shared { self.shared.take(gateway, &key, is_used, plan) } else { Ok(()) };
@@ -81,8 +77,12 @@ impl<'a> Sites<'a> {
                     {
                         plan.warn(parent.object.subject(), "HostConflict", message.clone());
                     }
-                    let site = Site { tls: tls.clone(), is_deep_wildcard: true, ..Site::default() };
-                    sites.insert(host, taken.map(|()| Draft { site, routes: Vec::new() }));
+                    // A solver's site would hide the routes of a wildcard.
+                    if listener.is_shared && is_used && taken.is_ok() {
+                        waiting.extend(self.shared.solved_below(host));
+                    }
+                    let site = || Site { tls: tls.clone(), is_deep_wildcard: true, ..Site::default() };
+                    sites.insert(host, taken.map(|()| Draft { site: site(), routes: Vec::new() }));
                 }
                 let outcome = &mut listener.outcome;
                 let is_closed = outcome.rejected.is_some() || outcome.unusable.is_some();

@@ -380,3 +380,85 @@ fn a_kind_that_cannot_be_listed_opens_nothing() {
     assert_eq!((&plan.record, tried(&plan, 80, "a.test")), (&cluster.record, vec![]));
     assert_eq!(tried(&plan, 80, "other.test")[0], "b/all");
 }
+
+fn ca_policy(cluster: &mut Cluster, name: &str, sections: Vec<String>, bundles: &[String]) {
+    let target = |section| json!({"group": "", "kind": "Service", "name": "web", "sectionName": section});
+    let bundles = Vec::from_iter(bundles.iter().map(|name| json!({"group": "", "kind": "ConfigMap", "name": name})));
+    let targets = Vec::from_iter(sections.into_iter().map(target));
+    let spec = json!({"targetRefs": targets, "validation": {"hostname": "a.test", "caCertificateRefs": bundles}});
+    put(cluster, Kind::BackendTlsPolicy, name, spec);
+}
+
+#[test]
+fn thousands_of_policies_of_one_service_are_judged_once() {
+    let mut cluster = cluster();
+    for index in 0..500 {
+        let sections = (0..16).map(|section| format!("p{index}-{section}")).collect();
+        ca_policy(&mut cluster, &format!("a/p{index}"), sections, &["ca".into()]);
+        gateway(&mut cluster, &format!("a/g{index}"), &[listener("HTTP", 80, &format!("{index}.test"))]);
+        route(&mut cluster, &format!("a/r{index}"), &format!("a/g{index}"), &[]);
+    }
+    let policies = cluster.plan().gateway.policies;
+    assert_eq!(policies.len(), 500);
+    assert!(
+        policies.values().all(|it| (reason(&it.rejected), it.ancestors.len()) == ("TargetNotFound", MAX_ANCESTORS))
+    );
+}
+
+#[test]
+fn combinations_of_large_ca_bundles_count_against_their_namespace() {
+    let mut cluster = cluster();
+    let pem = self_signed("a.test").unwrap().chain.repeat(1800);
+    let large = decode(&json!({"data": {"ca.crt": pem}}));
+    gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "")]);
+    for index in 0..10 {
+        cluster.config_maps.insert(Key::new("a", format!("ca{index}")), std::sync::Arc::clone(&large));
+        ca_policy(&mut cluster, &format!("a/p{index}"), vec!["http".into()], &vec![format!("ca{index}"); 8]);
+    }
+    ca_policy(&mut cluster, "b/p", vec!["http".into()], &["ca".into()]);
+    ["a/r", "b/r"].into_iter().for_each(|name| route(&mut cluster, name, "a/g", &[]));
+    let plan = cluster.plan();
+    assert!(plan.config.authorities.values().map(String::len).sum::<usize>() < 33 << 20);
+    let unresolved = |name| reason(&plan.gateway.policies[&key(name)].unresolved);
+    assert_eq!(["a/p0", "a/p9", "b/p"].map(unresolved), ["", "LimitExceeded", ""]);
+}
+
+#[test]
+fn a_rejected_route_has_its_references_checked_but_no_pattern_compiled() {
+    let mut cluster = cluster();
+    gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "a.test")]);
+    let matches = json!([{"path": {"type": "RegularExpression", "value": "/.*"}}]);
+    let rules = json!([{"matches": matches, "backendRefs": [{"name": "missing", "port": 80}]}]);
+    route_of(&mut cluster, Kind::HttpRoute, "b/r", "a/g", &["b.test"], rules);
+    let plan = cluster.plan();
+    assert_eq!(reason(&parent(&plan, "b/r").unresolved), "BackendNotFound");
+    assert!(plan.gateway.routes[0].0.spec.rules[0].matches[0].checked.get().is_none());
+}
+
+#[test]
+fn routes_that_attach_to_nothing_count_against_their_namespace() {
+    let mut cluster = cluster();
+    let mut listeners = Vec::from_iter((0..64).map(|index| listener("TLS", 443, &format!("{index}.test"))));
+    listeners[0] = listener("HTTP", 80, "a.test");
+    gateway(&mut cluster, "a/g", &listeners);
+    let parents = vec![json!({"namespace": "a", "name": "g"}); 32];
+    for index in 10..80 {
+        let spec = json!({"parentRefs": parents, "hostnames": vec!["b.test"; 16]});
+        put(&mut cluster, Kind::HttpRoute, &format!("a/r{index}"), spec);
+    }
+    route(&mut cluster, "b/r", "a/g", &[]);
+    let plan = cluster.plan();
+    let reasons = ["a/r10", "a/r79", "b/r"].map(|name| reason(&parent(&plan, name).rejected));
+    assert_eq!(reasons, ["NoMatchingListenerHostname", "LimitExceeded", ""]);
+}
+
+#[test]
+fn only_the_gateway_that_has_a_wildcard_looks_at_the_solvers_below_it() {
+    let mut cluster = cluster();
+    for index in 0..1000 {
+        ingress(&mut cluster, &format!("a/s{index}"), &format!("{index}.test"), "/.well-known/acme-challenge/x");
+        gateway(&mut cluster, &format!("a/g{index}"), &[listener("HTTP", 80, "*.test")]);
+        route(&mut cluster, &format!("a/r{index}"), &format!("a/g{index}"), &[]);
+    }
+    assert_eq!(tried(&cluster.plan(), 80, "7.test"), ["a/s7", "a/r0"]);
+}
