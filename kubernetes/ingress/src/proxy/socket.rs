@@ -15,7 +15,7 @@ use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
     sync::oneshot,
-    time::{sleep, timeout},
+    time::{Sleep, sleep, timeout},
 };
 
 use super::budget::{Account, Queues};
@@ -32,6 +32,8 @@ const FIRST_BUFFER: usize = 8 * 1024;
 const MAX_UNMEASURED: usize = 8 * 1024;
 /// How long a peer may acknowledge nothing.
 const PEER_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a failed write waits for the backend's last data to be read.
+const LAST_DATA_WAIT: Duration = Duration::from_secs(1);
 
 /// Sends small writes at once, and lets the kernel end a connection whose peer is gone or has stopped reading.
 pub fn tune(stream: &TcpStream) -> io::Result<()> {
@@ -43,32 +45,6 @@ pub fn tune(stream: &TcpStream) -> io::Result<()> {
     socket.set_tcp_notsent_lowat(MAX_UNSENT)?;
     stream.set_nodelay(true)
 }
-
-/// Implements `AsyncWrite`, apart from `poll_shutdown`, by that of the field `inner`.
-macro_rules! write_through {
-    () => {
-        fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-            Pin::new(&mut self.inner).poll_write(context, data)
-        }
-
-        fn poll_write_vectored(
-            mut self: Pin<&mut Self>,
-            context: &mut Context<'_>,
-            data: &[IoSlice<'_>],
-        ) -> Poll<io::Result<usize>> {
-            Pin::new(&mut self.inner).poll_write_vectored(context, data)
-        }
-
-        fn is_write_vectored(&self) -> bool {
-            self.inner.is_write_vectored()
-        }
-
-        fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Pin::new(&mut self.inner).poll_flush(context)
-        }
-    };
-}
-pub(super) use write_through;
 
 pub struct ClientSocket {
     inner: TcpStream,
@@ -191,11 +167,33 @@ pub struct BackendSocket {
     processed: Option<oneshot::Sender<()>>,
     /// That of `inner`, until that has been shut down.
     descriptor: Option<RawFd>,
+    /// The error of a write, and the time until it is reported.
+    failure: Option<(io::ErrorKind, Pin<Box<Sleep>>)>,
 }
 
 impl BackendSocket {
     pub fn new(inner: impl Duplex + AsRawFd + 'static) -> Self {
-        Self { descriptor: Some(inner.as_raw_fd()), inner: Box::new(inner), has_read: false, processed: None }
+        let descriptor = Some(inner.as_raw_fd());
+        Self { descriptor, inner: Box::new(inner), has_read: false, processed: None, failure: None }
+    }
+
+    /// A backend that refuses an upload responds and closes. Failing at once would lose that response.
+    fn poll_sending<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        send: impl FnOnce(Pin<&mut dyn Duplex>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        let (kind, wait) = match &mut self.failure {
+            Some(failure) => failure,
+            None => match ready!(send(Pin::new(&mut *self.inner), context)) {
+                Err(error) if self.descriptor.is_some_and(|descriptor| Queues::of(descriptor).received > 0) => {
+                    // A reader that never takes the data causes no event.
+                    self.failure.insert((error.kind(), Box::pin(sleep(LAST_DATA_WAIT))))
+                }
+                result => return Poll::Ready(result),
+            },
+        };
+        wait.as_mut().poll(context).map(|()| Err((*kind).into()))
     }
 
     /// The receiver ends when the reader has got data and comes back for more, or has dropped the socket.
@@ -215,15 +213,38 @@ impl AsyncRead for BackendSocket {
         if self.has_read {
             self.processed = None;
         }
+        let room = buffer.remaining();
         let mut limited = tokio::io::AsyncReadExt::take(&mut self.inner, MAX_BACKEND_READ as u64);
         ready!(Pin::new(&mut limited).poll_read(context, buffer))?;
         self.has_read = true;
+        // The kernel reports a reset only once, and the data before it may be incomplete.
+        if buffer.remaining() == room && matches!(self.failure, Some((io::ErrorKind::ConnectionReset, _))) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+        }
         Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for BackendSocket {
-    write_through!();
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_sending(context, |inner, context| inner.poll_write(context, data))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_sending(context, |inner, context| inner.poll_write_vectored(context, data))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.inner.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_sending(context, |inner, context| inner.poll_flush(context))
+    }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.inner).poll_shutdown(context))?;
@@ -238,5 +259,30 @@ impl Drop for BackendSocket {
             // SAFETY: `inner` owns the descriptor, and is dropped after this.
             reset_on_close(&SockRef::from(&unsafe { BorrowedFd::borrow_raw(descriptor) }));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_backends_last_data_is_read_before_a_write_fails() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut backend = listener.accept().await.unwrap().0;
+        backend.write_all(b"413").await.unwrap();
+        stream.readable().await.unwrap();
+        reset_on_close(&SockRef::from(&backend));
+        drop(backend);
+        stream.ready(tokio::io::Interest::ERROR).await.unwrap();
+
+        let (mut socket, mut response) = (BackendSocket::new(stream), Vec::new());
+        assert!(futures::poll!(std::pin::pin!(socket.write(b"upload"))).is_pending());
+        assert_eq!(socket.read_to_end(&mut response).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+        assert_eq!(response, b"413");
+        assert!(socket.write(b"upload").await.is_err());
     }
 }
