@@ -12,6 +12,7 @@
 
 pub mod acme;
 pub mod backends;
+mod external;
 #[cfg(test)]
 pub mod fixture;
 pub mod gateway;
@@ -168,6 +169,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     limits::guard(&admitted, &refused, &mut plan);
     gateway::add(input, attached, &owners, &mut plan);
     acme::add(input, &owners, &mut plan);
+    external::warn(input, &mut plan);
 
     if !admitted.is_empty() || plan.config.sites.keys().any(|site| PORTS.contains(&site.port)) {
         for (port, transport) in PORTS.into_iter().zip([Transport::Http, Transport::Tls]) {

@@ -33,6 +33,7 @@ use std::{
 use parking_lot::RwLock;
 use tokio::{net::TcpListener, time::sleep};
 
+pub use self::backend::is_allowed;
 use self::{access_log::AccessLog, backend::Backends, budget::Budget, table::Table, tls::Keys};
 use crate::config::{Changes, Update};
 

@@ -65,7 +65,7 @@ fn look_up(name: &str, port: u16, reach: &Reach) -> io::Result<Vec<SocketAddr>> 
 }
 
 /// `own` has the node's addresses with the prefixes of their links. A link is private also with public addresses.
-fn is_allowed(address: IpAddr, own: &[IpNet], reach: &Reach) -> bool {
+pub fn is_allowed(address: IpAddr, own: &[IpNet], reach: &Reach) -> bool {
     let address = unwrapped(address);
     let is_in = |networks: &[IpNet]| networks.iter().any(|network| network.contains(&address));
     let is_forbidden = is_special(address) || is_in(&reach.cluster) || own.iter().any(|it| it.addr() == address);

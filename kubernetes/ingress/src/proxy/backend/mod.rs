@@ -17,7 +17,10 @@ use std::{
 use parking_lot::RwLock;
 
 use self::dial::{Address, Dialer};
-pub use self::endpoint::{Endpoint, Failure, IDLE_TIMEOUT, Lease};
+pub use self::{
+    endpoint::{Endpoint, Failure, IDLE_TIMEOUT, Lease},
+    external::is_allowed,
+};
 use super::{
     removed,
     tls::{Connector, Keys},
