@@ -82,7 +82,7 @@ pub struct Timeouts {
     /// The same for one attempt.
     pub attempt: Option<Duration>,
     pub connect: Option<Duration>,
-    /// How long the backend may send nothing, also in a WebSocket.
+    /// How long the backend may send nothing, or both sides of a WebSocket.
     pub read: Option<Duration>,
     /// How long the backend may accept nothing.
     pub send: Option<Duration>,

@@ -107,6 +107,12 @@ pub fn has_unknown_coding(headers: &HeaderMap) -> bool {
     codings.next().is_some_and(|first| !first.eq_ignore_ascii_case(b"chunked") || codings.next().is_some())
 }
 
+/// Whether a response's body would be unreadable without its `Transfer-Encoding`, which is not passed on.
+pub fn is_compressed_in_transfer(headers: &HeaderMap) -> bool {
+    let is_plain = |coding: &[u8]| coding.eq_ignore_ascii_case(b"chunked") || coding.eq_ignore_ascii_case(b"identity");
+    !tokens(headers, &TRANSFER_ENCODING).all(is_plain)
+}
+
 fn remove_if(headers: &mut HeaderMap, is_unwanted: impl Fn(&HeaderName) -> bool) {
     let unwanted: Vec<HeaderName> = headers.keys().filter(|name| is_unwanted(name)).cloned().collect();
     for name in unwanted {
@@ -124,6 +130,8 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     for name in named {
         headers.remove(name);
     }
+    // It is mostly the only one, and `remove_if` then allocates nothing.
+    headers.remove(CONNECTION);
     remove_if(headers, is_hop_by_hop);
 }
 

@@ -93,6 +93,10 @@ impl Proxy {
                     let Some(frontend) = self.table().frontends.get(&port).copied() else { continue };
                     let account = self.budget.open();
                     tokio::spawn(connection::serve(self.clone(), stream, client, port, frontend, account));
+                    if self.budget.is_tight() {
+                        // The runtime first runs the tasks that are ready, up to 61 of them, and polls the sockets.
+                        tokio::task::yield_now().await;
+                    }
                 }
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {

@@ -135,6 +135,8 @@ async fn forward(
     let handled = handle(&mut exchange, &upload, kind, &mut record.endpoint).await;
     if handled.is_err() {
         upload.discard(expects_continue);
+    } else {
+        upload.discard_after_attempt(expects_continue);
     }
     record.permits = std::mem::take(&mut exchange.notes.permits);
     let mut response = handled.and_then(|response| pass_on(response, upgrade, record, &exchange)).unwrap_or_else(own);

@@ -29,10 +29,18 @@ async fn a_response_that_is_reset_without_an_error_code_is_not_whole() {
 
 #[tokio::test]
 async fn a_client_may_finish_the_upload_that_a_backend_has_refused() {
-    let refusing = scripted(b"HTTP/1.1 413 \r\nConnection: close\r\nContent-Length: 2\r\n\r\nno").await;
-    let fixture = Fixture::new(&[refusing]).await;
+    let (listener, address) = listener().await;
+    let fixture = Fixture::new(&[address]).await;
     let (mut client, mut response) = (TcpStream::connect(fixture.http).await.unwrap(), Vec::new());
     client.write_all(b"POST /app HTTP/1.1\r\nHost: a.test\r\nContent-Length: 300004\r\n\r\ndata").await.unwrap();
+    let (mut backend, mut request) = (listener.accept().await.unwrap().0, Vec::new());
+    while !request.ends_with(b"\r\n\r\ndata") {
+        request.push(backend.read_u8().await.unwrap());
+    }
+    backend.write_all(b"HTTP/1.1 413 \r\nConnection: close\r\nContent-Length: 2\r\n\r\nno").await.unwrap();
+    backend.shutdown().await.unwrap();
+    // The proxy has given up the upload when it closes its side.
+    backend.read_to_end(&mut request).await.unwrap();
     while !response.ends_with(b"\r\n\r\nno") {
         response.push(client.read_u8().await.unwrap());
     }

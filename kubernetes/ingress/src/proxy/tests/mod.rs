@@ -1,5 +1,6 @@
 //! The proxy between real sockets on the loopback interface.
 
+mod endings;
 mod load;
 mod streams;
 
