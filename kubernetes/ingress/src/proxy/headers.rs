@@ -181,21 +181,25 @@ fn forwarded_client(headers: &HeaderMap, table: &Table) -> Option<IpAddr> {
 pub fn rewrite(headers: &mut HeaderMap, authority: &HeaderValue, connection: &Connection, table: &Table) -> IpAddr {
     let is_trusted = table.trusts(connection.client);
     let forwarded = if is_trusted { forwarded_client(headers, table) } else { None };
-    let accepts_trailers = has_token(headers, &TE, "trailers");
-    remove_hop_by_hop(headers);
     // hyper answers `Expect` itself. CGI would make `Proxy` the variable `HTTP_PROXY`.
     // Without `Trailer`, hyper sends no trailers in HTTP/1, which some servers would add to the checked headers.
     let is_unwanted = |name: &HeaderName| {
         name == EXPECT || name == TRAILER || name.as_str() == "proxy" || is_forged(name.as_str(), is_trusted)
     };
-    remove_if(headers, is_unwanted);
-    if accepts_trailers {
-        headers.insert(TE, HeaderValue::from_static("trailers"));
+    // One pass spares most requests all further searches.
+    if headers.keys().any(|name| is_hop_by_hop(name) || is_unwanted(name)) {
+        let accepts_trailers = has_token(headers, &TE, "trailers");
+        remove_hop_by_hop(headers);
+        remove_if(headers, is_unwanted);
+        if accepts_trailers {
+            headers.insert(TE, HeaderValue::from_static("trailers"));
+        }
     }
     // HTTP/2 may split the cookies, which HTTP/1 does not allow.
     join(headers, &COOKIE, b"; ");
-    headers.append(FORWARDED_FOR, connection.client_header.clone());
-    join(headers, &FORWARDED_FOR, b", ");
+    if headers.append(FORWARDED_FOR, connection.client_header.clone()) {
+        join(headers, &FORWARDED_FOR, b", ");
+    }
     if let Some(client) = forwarded.and_then(|client| client.to_string().try_into().ok()) {
         headers.insert(REAL_IP, client);
     }

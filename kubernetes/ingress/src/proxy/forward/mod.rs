@@ -242,6 +242,9 @@ fn pass_on(
     record: &mut Record,
     exchange: &Exchange<'_>,
 ) -> Result<Response<Content>, Reply> {
+    if headers::is_compressed_in_transfer(response.headers()) {
+        return Err(bad_gateway("the backend used a transfer coding other than chunked"));
+    }
     let upgrade = upgrade.and_then(|(client, offered)| {
         let confirmed = headers::upgrade(response.headers())?;
         confirmed.as_bytes().eq_ignore_ascii_case(offered.as_bytes()).then_some((client, confirmed))
