@@ -135,6 +135,8 @@ pub struct Connection {
 #[derive(Default)]
 struct State {
     buffer_bytes: usize,
+    /// What was read since the headers of the last request.
+    recent_bytes: usize,
     /// Its key among the peer's connections, while it has no owner.
     number: Option<u64>,
     owner: Weak<Ownership>,
@@ -158,10 +160,20 @@ impl LongRunning {
 }
 
 impl Connection {
+    /// Records that a request's headers have arrived. Only HTTP/1 keeps a buffer that they or a body have enlarged.
+    pub fn received_headers(&self, is_http2: bool) {
+        let mut state = self.state.lock();
+        state.recent_bytes = 0;
+        if is_http2 {
+            state.buffer_bytes = 0;
+        }
+    }
+
     /// Records a read from the socket.
     pub fn received(&self, bytes: usize) {
         let mut state = self.state.lock();
-        state.buffer_bytes = (state.buffer_bytes + bytes).min(READ_BUFFER_BYTES_MAX);
+        state.recent_bytes = (state.recent_bytes + bytes).min(READ_BUFFER_BYTES_MAX);
+        state.buffer_bytes = state.buffer_bytes.max(state.recent_bytes);
         if state.owner.strong_count() > 0 || self.evicted.is_cancelled() {
             return;
         }
@@ -238,6 +250,19 @@ mod tests {
         assert_eq!(idle.iter().position(|one| !one.evicted.is_cancelled()), Some(94));
         drop((other, busy, idle));
         assert!(all.unowned.lock().peers.is_empty());
+    }
+
+    #[test]
+    fn a_connection_counts_its_largest_request_and_not_their_sum() {
+        for (is_http2, expected) in [(false, 100_000), (true, 1_000)] {
+            let all = Connections::new(usize::MAX);
+            let connection = all.accept(address(1));
+            for bytes in std::iter::once(100_000).chain([1_000; 500]) {
+                connection.received(bytes);
+                connection.received_headers(is_http2);
+            }
+            assert_eq!(all.unowned.lock().bytes, CONNECTION_BYTES + expected);
+        }
     }
 
     #[test]

@@ -117,6 +117,7 @@ async fn serve(stream: TcpStream, address: PeerAddress, connection: Arc<Connecti
         if let Some(certificates) = &certificates {
             request.extensions_mut().insert(certificates.clone());
         }
+        connection.received_headers(request.version() == http::Version::HTTP_2);
         request.extensions_mut().insert(address);
         request.extensions_mut().insert(connection.clone());
         if request.method() == http::Method::GET {
