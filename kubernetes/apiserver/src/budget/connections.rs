@@ -3,6 +3,7 @@
 //! | what | is charged to | beyond the limit |
 //! |---|---|---|
 //! | a long-running request, and the connection that it keeps open | its flow | the flow's next one is refused |
+//! | a connection with another authorized request | its flow, if it has room | as in the next row |
 //! | any other connection | its peer's address | the address that holds most loses its least recently used |
 //!
 //! All sizes are estimates. What waits to be sent is counted by [`super::unsent`].

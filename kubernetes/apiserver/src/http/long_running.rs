@@ -20,6 +20,11 @@ const SESSION_BYTES: usize = 256 << 10;
 /// A parsed selector takes up to this many times its text, and so do the copies of a proxied request's query.
 const PARSED_FACTOR: usize = 64;
 
+/// Charges the connection of an ordinary request to `flow`, if that has room, so that it is not closed meanwhile.
+pub fn keep_connection(parts: &Parts, flow: FlowId) -> Option<LongRunning> {
+    parts.extensions.get::<Arc<Connection>>()?.begin(flow, 0, parts.version == Version::HTTP_2)
+}
+
 /// `None` for a request from within the process.
 pub fn charge(
     parts: &mut Parts,

@@ -213,7 +213,11 @@ pub async fn serve(
     }
     let deadline = if long_running { None } else { Some(Instant::now() + request_timeout(server, &query)?) };
     let flow = server.pool.flow_of(&user, &target.info.namespace);
-    let charge = if long_running { long_running::charge(&mut parts, &target, &query, flow)? } else { None };
+    let charge = if long_running {
+        long_running::charge(&mut parts, &target, &query, flow)?
+    } else {
+        long_running::keep_connection(&parts, flow)
+    };
     let notes = RequestState::until(deadline.map(Instant::into_std));
     let context = Arc::new(RequestContext { parts, target, query, user, notes });
     let is_listing = matches!(context.target.info.verb, Verb::List | Verb::Watch);

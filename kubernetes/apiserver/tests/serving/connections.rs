@@ -287,3 +287,26 @@ async fn uploads_that_stall_give_up_their_seats() {
         assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 201");
     }
 }
+
+#[tokio::test]
+async fn a_slow_upload_outlasts_idle_connections_from_its_address() {
+    let listening = Listening::start(|config| config.limits.connection_bytes = Some(512 << 10)).await;
+    let (mut upload, body) = (listening.connect().await, named("slow").to_string());
+    let head = format!(
+        "POST {MAPS} HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nAuthorization: Bearer admin\r\n\
+         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+        body.len()
+    );
+    upload.write_all(head.as_bytes()).await.unwrap();
+    // The server asks for the body when the request is authorized.
+    let mut response = [0; 25];
+    upload.read_exact(&mut response).await.unwrap();
+    let mut idle = Vec::new();
+    for _ in 0..12 {
+        idle.push(listening.connect().await);
+    }
+    assert!(idle[0].read_u8().await.is_err());
+    upload.write_all(body.as_bytes()).await.unwrap();
+    upload.read_exact(&mut response).await.unwrap();
+    assert!(response.starts_with(b"HTTP/1.1 201"), "{response:?}");
+}
