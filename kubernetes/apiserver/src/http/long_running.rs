@@ -17,6 +17,8 @@ use crate::{
 const WATCH_BYTES: usize = 4 << 10;
 /// The buffers of a WebSocket, or of a connection to a backend.
 const SESSION_BYTES: usize = 256 << 10;
+/// A header's entry in its map.
+const HEADER_BYTES: usize = 64;
 /// A parsed selector takes up to this many times its text, and so do the copies of a proxied request's query.
 const PARSED_FACTOR: usize = 64;
 
@@ -40,7 +42,9 @@ pub fn charge(
     } else {
         SESSION_BYTES + PARSED_FACTOR * query_bytes
     };
-    let Some(charge) = connection.begin(flow, bytes, parts.version == Version::HTTP_2) else {
+    let header_bytes: usize =
+        parts.headers.iter().map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len()).sum();
+    let Some(charge) = connection.begin(flow, bytes + header_bytes, parts.version == Version::HTTP_2) else {
         let why = "this client has too many watches and streams open, please try again later";
         return Err(Status::new(429, "TooManyRequests", why).retry_after(1));
     };

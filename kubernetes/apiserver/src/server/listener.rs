@@ -37,6 +37,9 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(32);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long an idle client gets to acknowledge the shutdown.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
+/// The limit of an HTTP/2 request's URL and headers. hyper's 16 KiB are too few for a token with many groups.
+/// Upstream's 1 MiB would be held by each request that waits.
+const HEADER_LIST_BYTES_MAX: u32 = 128 << 10;
 /// The listen backlog. It is large because all kubelets reconnect at once after a restart.
 const BACKLOG: u32 = 4096;
 /// The kernel would otherwise queue up to 4 MiB for each client that does not read, and report a slow client's progress
@@ -211,6 +214,7 @@ pub(super) async fn serve_http<F: Future<Output = Response<Body>> + Send + 'stat
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(streams)
+        .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .keep_alive_interval(Duration::from_secs(30))
         .initial_stream_window_size(256 * 1024)
         .initial_connection_window_size(4 * 1024 * 1024);
@@ -283,6 +287,16 @@ mod tests {
         let mut responses = String::new();
         tokio::time::timeout(HEADER_TIMEOUT / 2, client.read_to_string(&mut responses)).await.unwrap().unwrap();
         assert_eq!(responses.matches("HTTP/1.1 403").count(), 2, "{responses}");
+    }
+
+    #[tokio::test]
+    async fn a_large_token_fits_into_a_request_over_http2() {
+        let (client, _serving) = served();
+        let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client));
+        let (mut sender, connection) = handshake.await.unwrap();
+        tokio::spawn(connection);
+        let request = Request::get("https://localhost/").header(header::AUTHORIZATION, "a".repeat(100_000));
+        assert_eq!(sender.send_request(request.body(String::new()).unwrap()).await.unwrap().status(), 200);
     }
 
     #[tokio::test(start_paused = true)]
