@@ -206,8 +206,8 @@ impl Scheduler {
                 retries = true;
             }
         }
-        // If no member has failed, the time was over. No event would retry the gang then.
-        retries |= cause.is_none();
+        // If no member has failed, the time was over. Retries after each backoff would stop all other pods half of
+        // the time, so the gang waits like any unschedulable pod.
         let cause = cause.unwrap_or_else(|| format!("placing its pods takes more than {CYCLE_MAX:?}"));
         let message = format!("pod group {} is unschedulable: {cause}", group.name());
         self.set_group_condition(group, Some(&message));
