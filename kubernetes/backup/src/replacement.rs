@@ -74,32 +74,36 @@ impl Lookout {
 
     /// Call it before the API server starts: workers that reach a former server end the pods that it does not know.
     pub async fn check_at_start(&self) -> Result<(), Removed> {
+        let looks = self.targets.iter().map(|target| self.look(target)).collect();
         // A target that hangs gives no event.
-        timeout(START_TIMEOUT, self.check()).await.unwrap_or(Ok(()))
+        timeout(START_TIMEOUT, first(looks)).await.ok().flatten().map_or(Ok(()), Err)
     }
 
-    /// Returns once the cluster is replaced.
+    /// Returns once the cluster is replaced. Each target has its own loop, so one that hangs delays no other.
     pub async fn wait(&self) -> Removed {
+        let watches = self.targets.iter().map(|target| self.watch(target)).collect();
+        match first(watches).await {
+            Some(removed) => removed,
+            None => std::future::pending().await,
+        }
+    }
+
+    async fn watch(&self, target: &Target) -> Option<Removed> {
         loop {
             // Poll, because a bucket has no event for a new object.
             sleep(self.interval).await;
-            if let Err(removed) = self.check().await {
-                return removed;
+            if let Some(removed) = self.look(target).await {
+                return Some(removed);
             }
         }
     }
 
-    async fn check(&self) -> Result<(), Removed> {
-        let mut reads: FuturesUnordered<_> = self.targets.iter().map(|target| self.find(target)).collect();
-        while let Some(read) = reads.next().await {
-            match read {
-                Ok(None) => {}
-                Ok(Some(removed)) => return Err(removed),
-                // The backups to the same place report the failure.
-                Err(error) => tracing::debug!("cannot tell whether this cluster is replaced: {error:#}"),
-            }
-        }
-        Ok(())
+    async fn look(&self, target: &Target) -> Option<Removed> {
+        self.find(target).await.unwrap_or_else(|error| {
+            // The backups to the same place report the failure.
+            tracing::debug!("cannot tell whether this cluster is replaced: {error:#}");
+            None
+        })
     }
 
     async fn find(&self, target: &Target) -> anyhow::Result<Option<Removed>> {
@@ -115,4 +119,14 @@ impl Lookout {
             },
         ))
     }
+}
+
+/// The first finding, without waiting for the other searches.
+async fn first<F: Future<Output = Option<Removed>>>(mut searches: FuturesUnordered<F>) -> Option<Removed> {
+    while let Some(found) = searches.next().await {
+        if found.is_some() {
+            return found;
+        }
+    }
+    None
 }
