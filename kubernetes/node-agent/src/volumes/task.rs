@@ -102,6 +102,13 @@ fn uploaded(error: &anyhow::Error) -> Outcome {
     Outcome::Uploaded { error: describe(error), has_stalled }
 }
 
+/// The volumes whose capture has exceeded its limit, if it was one of several.
+fn stalled_together(outcomes: &Outcomes) -> Vec<String> {
+    let stalled = outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Uploaded { has_stalled: true, .. }));
+    let volumes: Vec<String> = stalled.map(|(volume, _)| volume.clone()).collect();
+    if volumes.len() > 1 { volumes } else { Vec::new() }
+}
+
 fn failed(error: &anyhow::Error) -> Outcome {
     Outcome::Failed { error: describe(error) }
 }
@@ -193,7 +200,7 @@ impl Runner {
             sets.get(&task.request).and_then(WeakShared::upgrade).unwrap_or_else(|| {
                 let (runner, mut set) = (self.clone(), set.to_vec());
                 set.retain(|other| other.action == task.action);
-                let work = async move { runner.back_up(&set, false).await }.boxed().shared();
+                let work = async move { runner.back_up_together(&set).await }.boxed().shared();
                 sets.extend(work.downgrade().map(|weak| (task.request.clone(), weak)));
                 work
             })
@@ -203,6 +210,22 @@ impl Runner {
             // It was listed after the others had begun.
             None => self.back_up_alone(task, false).await,
         }
+    }
+
+    /// If the pods cannot be kept still for all volumes at once, each is tried by itself. That takes a new first pass,
+    /// because the former one has the tag of the common moment.
+    async fn back_up_together(&self, set: &[Task]) -> Outcomes {
+        let mut outcomes = self.back_up(set, false).await;
+        let stalled = stalled_together(&outcomes);
+        for task in set {
+            if stalled.contains(&task.volume) {
+                let volume = &task.volume;
+                warn!(volume, "the claims of a pod take too long to copy at one moment; copying each by itself");
+                let outcome = self.back_up_alone(task, false).await;
+                outcomes.insert(volume.clone(), outcome);
+            }
+        }
+        outcomes
     }
 
     async fn back_up_alone(&self, task: &Task, is_unused: bool) -> Outcome {
@@ -318,6 +341,18 @@ mod tests {
         let stalls = [VolumeError::FreezeExceeded(Duration::ZERO), VolumeError::Interrupted]
             .map(|error| matches!(uploaded(&error.into()), Outcome::Uploaded { has_stalled: true, .. }));
         assert_eq!(stalls, [true, false]);
+    }
+
+    #[test]
+    fn only_volumes_that_have_stalled_together_are_tried_again() {
+        let stall = uploaded(&VolumeError::FreezeExceeded(Duration::ZERO).into());
+        let other = uploaded(&VolumeError::Interrupted.into());
+        let mut outcomes = Outcomes::from([("a".to_owned(), stall.clone()), ("b".to_owned(), other)]);
+        assert!(stalled_together(&outcomes).is_empty());
+        outcomes.insert("c".to_owned(), stall);
+        let mut again = stalled_together(&outcomes);
+        again.sort();
+        assert_eq!(again, ["a", "c"]);
     }
 
     #[test]
