@@ -117,6 +117,9 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     let line =
         printed.lines().find(|line| line.contains("default/data on node")).unwrap_or_else(|| panic!("{printed}"));
     assert!(line.contains("a copy of") && line.ends_with("old at that moment"), "{line}");
+    assert!(printed.contains("is a TRIAL"), "{printed}");
+    let list_originals = format!("find {SHARED}/backups/volumes -type f | sort");
+    let originals = new.must(&list_originals);
     new.start(&flags).await;
     let restored = grown(&new, &log, &written).await;
     grown(&new, &log, &restored).await;
@@ -126,6 +129,13 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
         restorer.is_err_and(|error| error.is_not_found())
     })
     .await;
+
+    // The trial has only read the original's copies. It makes its own, and restores from them.
+    new.must("timeout 300 rudder volume backup data");
+    new.must(&format!("ls {SHARED}/backups/volumes-trial-*/{volume}/snapshots/*"));
+    new.must(&format!("timeout 300 rudder volume restore data --yes {flags}"));
+    grown(&new, &log, &restored).await;
+    assert_eq!(new.must(&list_originals), originals);
 }
 
 fn writer() -> Object {
