@@ -31,7 +31,8 @@ impl Statement {
     /// `cluster` is the id that its series have.
     pub async fn read(target: &Target, cluster: &str) -> anyhow::Result<Option<Self>> {
         let text = target.read_text(&name(cluster)).await?;
-        Ok(text.map(|text| serde_json::from_str(&text)).transpose()?)
+        let parsed = text.map(|text| serde_json::from_str(&text)).transpose();
+        parsed.with_context(|| format!("the file {} is damaged; delete it", name(cluster)))
     }
 
     /// An epoch for a new statement. An earlier one with a later epoch would stop the successor.

@@ -28,6 +28,11 @@ pub async fn only_a_replacement_stops_the_former_server(lab: Lab) {
     new.start(&flags).await;
     new.stop().await;
 
+    // A damaged statement is named.
+    old.must(&format!("for file in {SHARED}/backups/volumes/replaced-*; do : >$file; done"));
+    old.refused(&format!("rudder restore {target} --replace --from-server {}", old.name()), "is damaged; delete it");
+    old.must(&format!("rm {SHARED}/backups/volumes/replaced-*"));
+
     // The cure for a replacement that is given up. The other server learns of it at its start.
     old.must(&format!("rudder restore {target} --replace --from-server {}", old.name()));
     new.refused(&format!("timeout 100 rudder {target}"), REPLACED);
