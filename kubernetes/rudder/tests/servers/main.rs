@@ -66,6 +66,7 @@ fn main() -> ExitCode {
             backups::a_restore_keeps_volumes_and_undelete_follows_it,
             backups::a_lost_cluster_returns_from_s3_and_its_worker_follows,
             backups::replacement::only_a_replacement_stops_the_former_server,
+            backups::replacement::a_hung_directory_hides_no_replacement_in_the_bucket,
             volume_sets::the_claims_of_one_pod_are_copied_and_restored_together,
             membership::a_lost_majority_is_recovered,
             membership::servers_share_an_external_store,

@@ -1,8 +1,11 @@
-//! A restore beside an only server that shares its backup directory.
+//! A restore beside an only server that shares its backup directory or bucket.
 
+use api_client::resource::NAMESPACES;
+use schema::ObjectExt as _;
 use testkit::{Lab, lan::SHARED, until};
+use tokio::net::TcpListener;
 
-use super::backed_up;
+use super::{backed_up, s3_mock};
 
 const REPLACED: &str = "this cluster was replaced by a restore on";
 
@@ -47,4 +50,24 @@ pub async fn only_a_replacement_stops_the_former_server(lab: Lab) {
     new.must(&format!("rudder backup promote {target}"));
     old.refused(&format!("timeout 100 rudder {target}"), REPLACED);
     assert!(new.is_running());
+}
+
+pub async fn a_hung_directory_hides_no_replacement_in_the_bucket(lab: Lab) {
+    let [old, new] = lab.machines();
+    let _s3 = s3_mock::serve(TcpListener::bind("10.88.0.254:8333").await.unwrap());
+    old.must(&format!("printf 'aws_access_key_id = a\\naws_secret_access_key = b\\n' >{SHARED}/credentials"));
+    let endpoint = "--backup-s3-endpoint http://10.88.0.254:8333";
+    let s3 = format!("--backup-s3 s3://bucket/site {endpoint} --backup-s3-credentials-file {SHARED}/credentials");
+    let flags = format!("{s3} --backup-s3-interval 1s");
+    old.start(&flags).await;
+    let system = old.client().get(&NAMESPACES, "", "kube-system").await.unwrap();
+    old.stop().await;
+
+    // Nothing writes to the FIFO, so opening it hangs.
+    old.must(&format!("cd /var/lib/rudder/backups; mkdir -p volumes; mkfifo volumes/replaced-{}", system.uid()));
+    old.start(&flags).await;
+    backed_up(&new, &old.client(), &s3, 1).await;
+    new.must(&format!("rudder restore {s3} --replace --force"));
+    until("the former server stops", async || !old.is_running()).await;
+    assert!(old.log().contains(REPLACED), "{}", old.log());
 }
