@@ -89,6 +89,7 @@ async fn only_the_stalled_connections_of_the_largest_flow_are_closed() {
             unread.push(fixture.http1(&path).await);
         }
         for second in 0..8 {
+            // A stall is defined by time, which is paused here and advances at once.
             sleep(STALLED_AFTER / 5).await;
             reader.read_exact(&mut [0; 1000]).await.unwrap();
             assert!(second > 3 || !fixture.has_room("alice"), "{kind}");
@@ -119,6 +120,7 @@ async fn stalled_http2_streams_are_reset_and_their_connection_goes_on() {
         }
         let (mut reader, mut read) = (responses.remove(0), 0);
         for second in 0..8 {
+            // A stall is defined by time, which is paused here and advances at once.
             sleep(STALLED_AFTER / 5).await;
             assert!(second > 3 || !fixture.has_room("alice"), "{kind} {window}");
             while read < (second + 1) * window as usize {
@@ -144,6 +146,7 @@ async fn a_paused_watch_resumes_when_the_responses_are_read() {
     for _ in 0..MANY {
         clients.push(fixture.http1("/alice/object").await);
     }
+    // The clock is paused, so this ends once the server has nothing left to do.
     sleep(Duration::from_millis(1)).await;
     let (unsent, flow, began) = (fixture.pool.unsent.clone(), fixture.pool.id("alice"), Instant::now());
     assert_eq!(Budget::new(&fixture.pool, flow).check_unsent().unwrap_err().code, 429);
@@ -163,6 +166,7 @@ async fn a_request_that_waits_for_memory_closes_the_stalled_lists_of_its_flow() 
     for path in ["/alice/reserved", "/alice/object", "/bob/reserved"] {
         clients.push(fixture.http1(path).await);
     }
+    // The sleep stands for a request that waits for memory all this time.
     fixture.pool.unsent.reclaim_for(fixture.pool.id("alice"), sleep(2 * STALLED_AFTER)).await;
     for (client, is_kept) in clients.into_iter().zip([false, true, true]) {
         assert_eq!(is_whole(client, 0).await, is_kept);
