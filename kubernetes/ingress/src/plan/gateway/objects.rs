@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use api_client::{Key, Resource};
@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::{
     limits,
+    references::Grants,
     types::{ClassSpec, GatewaySpec, GrantSpec, PolicySpec, RouteSpec},
 };
 use crate::{config::Source, plan::Subject};
@@ -134,7 +135,9 @@ pub struct Objects {
     pub gateways: ByKey<GatewaySpec>,
     pub listener_sets: ByKey<GatewaySpec>,
     pub routes: BTreeMap<Kind, ByKey<RouteSpec>>,
-    pub grants: ByKey<GrantSpec>,
+    grants: ByKey<GrantSpec>,
+    /// The index of `grants`, built when a plan first needs it after a change.
+    granted: OnceLock<Grants>,
     pub policies: ByKey<PolicySpec>,
     /// The kinds that exist but cannot be listed, so that any object of them may be missing here.
     pub unloaded: BTreeSet<Kind>,
@@ -160,7 +163,10 @@ impl Objects {
             Kind::GatewayClass => set(&mut self.classes, kind, key, json),
             Kind::Gateway => set(&mut self.gateways, kind, key, json),
             Kind::ListenerSet => set(&mut self.listener_sets, kind, key, json),
-            Kind::ReferenceGrant => set(&mut self.grants, kind, key, json),
+            Kind::ReferenceGrant => {
+                self.granted.take();
+                set(&mut self.grants, kind, key, json)
+            }
             Kind::BackendTlsPolicy => set(&mut self.policies, kind, key, json),
             _ => set(self.routes.entry(kind).or_default(), kind, key, json),
         }
@@ -173,10 +179,14 @@ impl Objects {
             Kind::GatewayClass => self.classes.clear(),
             Kind::Gateway => self.gateways.clear(),
             Kind::ListenerSet => self.listener_sets.clear(),
-            Kind::ReferenceGrant => self.grants.clear(),
+            Kind::ReferenceGrant => (self.grants, self.granted) = Default::default(),
             Kind::BackendTlsPolicy => self.policies.clear(),
             _ => drop(self.routes.remove(&kind)),
         }
+    }
+
+    pub(super) fn grants(&self) -> &Grants {
+        self.granted.get_or_init(|| Grants::new(self.grants.values().map(|grant| &**grant)))
     }
 
     /// The class of the Gateway, if it is one of ours.

@@ -1,6 +1,9 @@
 //! References to other objects, and whether a ReferenceGrant permits those that leave their namespace.
 
-use std::collections::HashMap;
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use api_client::Key;
 use rustls::{
@@ -8,7 +11,11 @@ use rustls::{
     pki_types::{CertificateDer, pem::PemObject as _},
 };
 
-use super::{Fault, GROUP, Object, limits::Limit, types::Reference};
+use super::{
+    Fault, GROUP, Object,
+    limits::Limit,
+    types::{GrantSpec, Reference},
+};
 use crate::plan::{Input, Plan};
 
 impl Reference {
@@ -19,6 +26,34 @@ impl Reference {
 
     pub fn key(&self, default_namespace: &str) -> Key {
         Key::new(self.namespace.as_deref().unwrap_or(default_namespace), &self.name)
+    }
+}
+
+/// What the ReferenceGrants permit. By a grant's namespace and a source's kind and namespace, it has the kinds and
+/// names of the targets in the core group. An empty name stands for all.
+#[derive(Clone, Default)]
+pub struct Grants(HashMap<[String; 3], HashSet<Arc<[String; 2]>>>);
+
+impl Grants {
+    pub fn new<'a>(grants: impl Iterator<Item = &'a Object<GrantSpec>>) -> Self {
+        let mut index = Self::default();
+        for grant in grants {
+            let targets = grant.spec.to.iter().filter(|to| to.group.as_deref().is_none_or(str::is_empty));
+            let targets = Vec::from_iter(targets.filter_map(|to| Some(Arc::new([to.kind.clone()?, to.name.clone()]))));
+            for from in grant.spec.from.iter().filter(|from| from.group.as_deref() == Some(GROUP)) {
+                if let (Some(kind), Some(namespace)) = (&from.kind, &from.namespace) {
+                    let source = [&grant.key.namespace, kind, namespace].map(String::clone);
+                    index.0.entry(source).or_default().extend(targets.iter().cloned());
+                }
+            }
+        }
+        index
+    }
+
+    fn permit<S>(&self, from: &Object<S>, kind: &str, to: &Key) -> bool {
+        let source = [to.namespace.as_str(), from.kind.name(), from.key.namespace.as_str()].map(str::to_owned);
+        let Some(targets) = self.0.get(&source) else { return false };
+        ["", to.name.as_str()].into_iter().any(|name| targets.contains(&[kind, name].map(str::to_owned)))
     }
 }
 
@@ -34,18 +69,7 @@ pub fn permit<S>(
     if !to.is_core(kind) {
         return Err(Fault::new(wrong_kind, format!("{key} is not a {kind}, and no other kind is supported")));
     }
-    let is_source = |it: &Reference| {
-        (it.group.as_deref(), it.kind.as_deref()) == (Some(GROUP), Some(from.kind.name()))
-            && it.namespace.as_ref() == Some(&from.key.namespace)
-    };
-    let is_target =
-        |it: &Reference| it.kind.is_some() && it.is_core(kind) && (it.name.is_empty() || it.name == key.name);
-    let is_granted = || {
-        let grants = input.gateways.grants.range(Key::new(&key.namespace, "")..);
-        let mut grants = grants.take_while(|(it, _)| it.namespace == key.namespace);
-        grants.any(|(_, grant)| grant.spec.from.iter().any(is_source) && grant.spec.to.iter().any(is_target))
-    };
-    if key.namespace != from.key.namespace && !is_granted() {
+    if key.namespace != from.key.namespace && !input.gateways.grants().permit(from, kind, &key) {
         return Err(Fault::new("RefNotPermitted", format!("no ReferenceGrant permits the use of the {kind} {key}")));
     }
     Ok(key)
@@ -116,4 +140,38 @@ pub fn authority<S>(
 fn has_authority(pem: &str) -> bool {
     let mut certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok);
     certificates.any(|certificate| RootCertStore::empty().add(certificate).is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::{
+        super::{
+            Kind,
+            tests::{cluster, gateway, listener, put},
+        },
+        *,
+    };
+    use crate::plan::fixture::Cluster;
+
+    #[test]
+    fn a_grant_pairs_only_its_own_sources_and_targets_until_it_goes() {
+        let mut cluster = cluster();
+        gateway(&mut cluster, "a/edge", &[listener("HTTP", 80, "a.test")]);
+        let from = cluster.gateways.gateways[&Key::new("a", "edge")].clone();
+        let permits =
+            |cluster: &Cluster, name: &str| cluster.gateways.grants().permit(&*from, "Secret", &Key::new("b", name));
+        for (name, source, target) in [("b/one", "a", "mine"), ("b/two", "c", "theirs"), ("c/all", "a", "")] {
+            assert!(!permits(&cluster, target));
+            let sources = json!([{"group": GROUP, "kind": "Gateway", "namespace": source}]);
+            let targets = json!([{"group": "", "kind": "Secret", "name": target}]);
+            put(&mut cluster, Kind::ReferenceGrant, name, json!({"from": sources, "to": targets}));
+        }
+        assert_eq!(["mine", "theirs"].map(|name| permits(&cluster, name)), [true, false]);
+        let mut cleared = Cluster { gateways: cluster.gateways.clone(), ..Cluster::default() };
+        cleared.gateways.clear(Kind::ReferenceGrant);
+        cluster.gateways.set(Kind::ReferenceGrant, Key::new("b", "one"), None);
+        assert!(!permits(&cluster, "mine") && !permits(&cleared, "mine"));
+    }
 }
