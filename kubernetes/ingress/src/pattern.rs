@@ -22,7 +22,8 @@ const MAX_BACKTRACKS: usize = 20_000;
 const MAX_BACKTRACKING_SUBJECT: usize = 8 * 1024;
 /// The CPU time that the search for one request's route may spend on routes that backtrack.
 const ALLOWANCE: Duration = Duration::from_millis(50);
-const MAX_VERDICTS: usize = 20_000;
+/// For how many plans a verdict is kept without being asked for. The controller and the node plan at the same time.
+const VERDICT_PLANS: u64 = 8;
 /// PCRE's `$` also matches before a final line feed.
 const END: &str = r"(?:\n?\z)";
 
@@ -43,21 +44,48 @@ pub struct TooCostly;
 /// Where the groups 0 to 9 are in the subject. One that took no part is empty.
 pub type Groups = [Range<usize>; 10];
 
-/// Says why a pattern cannot be used. Verdicts are remembered, since every plan asks for all of them again.
+static VERDICTS: LazyLock<Mutex<Verdicts>> = LazyLock::new(Mutex::default);
+
+/// Every plan asks for all verdicts again, so a cache of any fixed size would miss them all once they do not fit.
+#[derive(Default)]
+struct Verdicts {
+    plans: u64,
+    /// Each with the value of `plans` when it was last asked for.
+    by_text: HashMap<String, (u64, Result<(), String>)>,
+}
+
+impl Verdicts {
+    fn get(&mut self, text: &str) -> Option<Result<(), String>> {
+        let (asked, verdict) = self.by_text.get_mut(text)?;
+        *asked = self.plans;
+        Some(verdict.clone())
+    }
+
+    fn insert(&mut self, text: &str, verdict: Result<(), String>) {
+        self.by_text.insert(text.to_owned(), (self.plans, verdict));
+    }
+
+    fn end_plan(&mut self) {
+        self.plans += 1;
+        self.by_text.retain(|_, (asked, _)| self.plans - *asked <= VERDICT_PLANS);
+    }
+}
+
+/// Says why a pattern cannot be used. The verdict is remembered for as long as plans ask for it.
 pub fn check(text: &str) -> Result<(), String> {
-    static VERDICTS: LazyLock<Mutex<HashMap<String, Result<(), String>>>> = LazyLock::new(Mutex::default);
     if let Some(verdict) = VERDICTS.lock().get(text) {
-        return verdict.clone();
+        return verdict;
     }
     let verdict = Engine::new(text).map(drop);
-    let mut verdicts = VERDICTS.lock();
-    if verdicts.len() == MAX_VERDICTS {
-        verdicts.clear();
-    }
     if text.len() <= MAX_TEXT {
-        verdicts.insert(text.to_owned(), verdict.clone());
+        VERDICTS.lock().insert(text, verdict.clone());
     }
     verdict
+}
+
+/// Forgets the verdicts that the last plans have not asked for.
+pub fn end_plan() {
+    VERDICTS.lock().end_plan();
 }
 
 /// The most bytes that a pattern's compiled form may take.
@@ -390,6 +418,18 @@ mod tests {
     fn a_literal_start_covers_all_that_a_pattern_matches() {
         let paths = ["/admin(/|$)(.*)", "/api/v[0-9]+", "/files?", "/a|/b", "/a\\(|/b", "/a//b", "/a/", "/é"];
         assert_eq!(paths.map(literal_start), ["/admin", "/api/v", "/file", "", "", "/a/", "/a/", "/"]);
+    }
+
+    #[test]
+    fn any_number_of_verdicts_is_kept_while_plans_ask_for_them() {
+        let (mut verdicts, texts) = (Verdicts::default(), Vec::from_iter((0..21_000).map(|it| it.to_string())));
+        texts.iter().for_each(|text| verdicts.insert(text, Ok(())));
+        verdicts.insert("unused", Ok(()));
+        for _ in 0..=VERDICT_PLANS {
+            assert!(texts.iter().all(|text| verdicts.get(text).is_some()));
+            verdicts.end_plan();
+        }
+        assert_eq!((verdicts.by_text.len(), verdicts.get("unused")), (texts.len(), None));
     }
 
     #[test]

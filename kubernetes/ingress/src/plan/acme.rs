@@ -22,9 +22,9 @@ use crate::{
 /// The ConfigMap in `kube-system` with the answers to pending challenges, by [`Wanted::name`].
 pub const CHALLENGES: &str = "rudder-acme-challenges";
 /// With the value `false`, the hosts of an Ingress, Gateway or ListenerSet get no certificates.
-const SWITCH: &str = "rudder.io/acme";
+pub(super) const SWITCH: &str = "rudder.io/acme";
 /// Reserved and customary top-level domains that no public authority issues for.
-const PRIVATE_DOMAINS: [&str; 14] = [
+pub(super) const PRIVATE_DOMAINS: [&str; 14] = [
     "alt",
     "arpa",
     "corp",

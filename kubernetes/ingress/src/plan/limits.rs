@@ -248,8 +248,13 @@ mod tests {
 
     #[test]
     fn only_different_patterns_count_against_a_namespace() {
-        let of = |namespace, index: usize| ingress(namespace, "web", "a.test", &[&format!("/{index}/(.*)")], json!({}));
-        let ingresses: Vec<_> = (0..2100).flat_map(|index| [of("many", index), of("same", 0)]).collect();
+        let of = |namespace: &str, index: usize| {
+            let regex = json!({"nginx.ingress.kubernetes.io/use-regex": "true"});
+            let annotations = if namespace == "literal" { json!({}) } else { regex };
+            ingress(namespace, "web", "a.test", &[&format!("/{index}/(.*)")], annotations)
+        };
+        let ingresses: Vec<_> =
+            (0..2100).flat_map(|index| [of("many", index), of("same", 0), of("literal", index)]).collect();
         let (_, refused) = admit(&ingresses, &mut Plan::default());
         assert!((1..200).contains(&refused.len()) && refused.iter().all(|it| it.namespace() == "many"));
     }

@@ -158,8 +158,10 @@ pub fn plan(input: &Input<'_>) -> Plan {
     claims.extend(ingress::claims(&refused).into_iter().map(|claim| owners::Claim { only_keeps: true, ..claim }));
     let attached = gateway::Attached::new(input);
     claims.extend(gateway::claims(input, &attached));
-    if !input.gateways.unloaded.is_empty() {
-        owners::keep_recorded(&mut claims, input.record);
+    let (is_partial, wildcards) = (!input.gateways.unloaded.is_empty(), ingress::fallback_wildcards(&admitted));
+    // An object that cannot be listed may name any recorded host.
+    if is_partial || !wildcards.is_empty() {
+        owners::keep_recorded(&mut claims, input.record, |entry| is_partial || wildcards.contains(entry));
     }
     let owners = Owners::new(claims, input.record);
     plan.record = owners.record();
@@ -170,6 +172,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     gateway::add(input, attached, &owners, &mut plan);
     acme::add(input, &owners, &mut plan);
     external::warn(input, &mut plan);
+    crate::pattern::end_plan();
 
     if !admitted.is_empty() || plan.config.sites.keys().any(|site| PORTS.contains(&site.port)) {
         for (port, transport) in PORTS.into_iter().zip([Transport::Http, Transport::Tls]) {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use api_client::Key;
 use api_types::{ApiObject as _, Str, Time, networking::Ingress};
 
+use super::acme::PRIVATE_DOMAINS;
 use crate::config::{ANY_HOST, wildcard_of};
 
 /// The namespaces, or `*`, that may add paths to an Ingress's hosts and have hosts below its wildcards.
@@ -50,9 +51,9 @@ impl Claim {
     }
 }
 
-/// Keeps the recorded hosts that their namespace does not claim, while objects that may name them cannot be listed.
-/// They count as an Ingress's, which gives them empty sites.
-pub fn keep_recorded(claims: &mut Vec<Claim>, record: &str) {
+/// Keeps those of the recorded hosts that their namespace does not claim and that `is_kept` chooses by host and
+/// namespace. They count as an Ingress's, which gives them sites.
+pub fn keep_recorded(claims: &mut Vec<Claim>, record: &str, is_kept: impl Fn(&(&str, &str)) -> bool) {
     let claimed: HashSet<_> = claims.iter().map(|claim| (&*claim.host, &*claim.object.namespace)).collect();
     let lost = record.lines().filter_map(|line| line.split_once(' ')).filter(|entry| !claimed.contains(entry));
     let keep = |(host, namespace): (&str, &str)| Claim {
@@ -62,8 +63,19 @@ pub fn keep_recorded(claims: &mut Vec<Claim>, record: &str) {
         only_keeps: true,
         ..Claim::default()
     };
-    let kept: Vec<_> = lost.map(keep).collect();
+    let kept: Vec<_> = lost.filter(is_kept).map(keep).collect();
     claims.extend(kept);
+}
+
+/// Whether unrelated parties register names below the domain, as below `com` or `co.uk`.
+fn is_public_suffix(domain: &str) -> bool {
+    match domain.split_once('.') {
+        None => !PRIVATE_DOMAINS.contains(&domain),
+        Some((kind, country)) => {
+            country.len() == 2
+                && matches!(kind, "ac" | "co" | "com" | "edu" | "go" | "gov" | "ne" | "net" | "or" | "org")
+        }
+    }
 }
 
 fn is_listed(guests: &str, namespace: &str) -> bool {
@@ -168,13 +180,14 @@ impl Owners {
         Err(format!("{host} is not served: {taken} belongs to the namespace {namespace}, which can set {SHARED_WITH}"))
     }
 
-    /// The host itself, else the longest wildcard that stands for it.
+    /// The host itself, else the longest wildcard that keeps it.
     fn covering(&self, host: &str) -> Option<(&String, &Owner)> {
+        let near = || self.0.get_key_value(&wildcard_of(host)?).filter(|(_, owner)| owner.has_ingress);
         let deep = || {
-            let wildcards = host.match_indices('.').map(|(dot, _)| format!("*{}", &host[dot..]));
-            wildcards.filter_map(|wildcard| self.0.get_key_value(&wildcard)).find(|(_, owner)| owner.has_gateway)
+            let domains = host.match_indices('.').map(|(dot, _)| &host[dot + 1..]).filter(|it| !is_public_suffix(it));
+            domains.filter_map(|it| self.0.get_key_value(&format!("*.{it}"))).find(|(_, owner)| owner.has_gateway)
         };
-        self.0.get_key_value(host).or_else(|| self.0.get_key_value(&wildcard_of(host)?)).or_else(deep)
+        self.0.get_key_value(host).or_else(near).or_else(deep)
     }
 }
 
@@ -195,6 +208,18 @@ mod tests {
         };
         assert_eq!(record(true), "*.test a\n");
         assert_eq!(record(false), "*.deep2.test b\n*.test a\ntwo.deep.test b\n");
+    }
+
+    #[test]
+    fn a_gateways_wildcard_keeps_no_host_below_a_public_suffix() {
+        let wildcards = ["*.com", "*.co.uk", "*.own.com", "*.own.uk"];
+        let owners = Owners::new(wildcards.map(|host| Claim { is_gateway: true, ..claim("a", host) }).into(), "");
+        for host in ["shop.com", "www.shop.com", "*.shop.com", "www.shop.co.uk"] {
+            assert_eq!(owners.check("b", host), Ok(()));
+        }
+        for host in ["*.com", "x.own.com", "x.y.own.com", "x.own.uk"] {
+            assert!(owners.check("b", host).is_err(), "{host}");
+        }
     }
 
     #[test]

@@ -22,7 +22,7 @@ mod tests;
 mod tls;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     sync::Arc,
 };
 
@@ -67,6 +67,21 @@ fn hosts_of(ingress: &Ingress) -> BTreeSet<&str> {
     spec.rules.iter().map(|rule| &rule.host).chain(in_tls).filter_map(|host| host.non_empty()).collect()
 }
 
+fn tls_wildcards(ingress: &Ingress) -> impl Iterator<Item = &str> {
+    ingress.spec.tls.iter().flat_map(|tls| &tls.hosts).map(|host| host.as_str()).filter(|host| host.starts_with('*'))
+}
+
+/// The wildcards in TLS entries, each with its namespace, whose hosts a default backend or a rule without a host of
+/// that namespace may serve. They claim nothing, but one that is recorded is kept, or those hosts would lose their
+/// certificate.
+pub fn fallback_wildcards(ingresses: &[Arc<Ingress>]) -> HashSet<(&str, &str)> {
+    let has_fallback =
+        |it: &&Arc<Ingress>| it.spec.default_backend.is_some() || it.spec.rules.iter().any(|rule| rule.host.is_empty());
+    let namespaces: HashSet<&str> = ingresses.iter().filter(has_fallback).map(|it| it.namespace()).collect();
+    let ingresses = ingresses.iter().filter(|it| namespaces.contains(it.namespace()));
+    ingresses.flat_map(|it| tls_wildcards(it).map(move |host| (host, it.namespace()))).collect()
+}
+
 /// The aliases and `www` twins that annotations add.
 pub fn further_hosts(ingress: &Ingress) -> Vec<String> {
     let is_asked = |key: &str| matches!(key.strip_prefix(annotations::NGINX), Some(nginx::ALIAS | nginx::WWW));
@@ -79,7 +94,8 @@ pub fn further_hosts(ingress: &Ingress) -> Vec<String> {
 
 /// Returns the texts that may be compiled as patterns and that may be large for their length.
 pub fn patterns(ingress: &Ingress) -> impl Iterator<Item = &str> {
-    let paths = ingress.spec.rules.iter().flat_map(|rule| &rule.http).flat_map(|http| &http.paths);
+    let rules = if nginx::applies_to(ingress) { &ingress.spec.rules[..] } else { &[] };
+    let paths = rules.iter().flat_map(|rule| &rule.http).flat_map(|http| &http.paths);
     let in_annotations = (&ingress.metadata.annotations).into_iter().flat_map(|(key, value)| {
         let (name, value) = (key.as_str().strip_prefix(annotations::NGINX), value.as_str());
         let whole = matches!(name, Some("canary-by-header-pattern" | "auth-tls-match-cn")).then_some(value);
@@ -120,7 +136,12 @@ pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
     let mut hosts: Hosts<'_> = owners.ingress_hosts().map(|host| (host, Host::default())).collect();
     let mut users: BTreeMap<&str, Vec<&Policy<'_>>> = BTreeMap::new();
     for policy in &policies {
-        for host in hosts_of(policy.ingress).into_iter().chain([ANY_HOST]) {
+        let mut names = hosts_of(policy.ingress);
+        if policy.ingress.spec.default_backend.is_some() {
+            let is_own = |host: &&str| owners.owns(policy.namespace(), host) && owners.has_ingress(host);
+            names.extend(tls_wildcards(policy.ingress).filter(is_own));
+        }
+        for host in names.into_iter().chain([ANY_HOST]) {
             match owners.check(policy.namespace(), host) {
                 Ok(()) if owners.of(host).is_some() && !owners.has_ingress(host) => {
                     plan.warn(policy.ingress, "HostConflict", format!("{host} is not served: a Gateway has it"));

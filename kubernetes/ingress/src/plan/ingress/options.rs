@@ -4,11 +4,10 @@ use api_types::networking::Ingress;
 
 use super::{
     annotations::{INVALID, NGINX, Note, Reach, Reader},
-    class,
     foreign::{self, Meaning},
     nginx::{self, Nginx},
 };
-use crate::plan::owners::SHARED_WITH;
+use crate::plan::{acme, owners::SHARED_WITH};
 
 const SSL_REDIRECT: &str = "rudder.io/ssl-redirect";
 
@@ -23,7 +22,7 @@ pub struct Options<'a> {
 impl<'a> Options<'a> {
     pub fn read(ingress: &'a Ingress) -> Self {
         let mut options = Self::default();
-        if class::name_in(ingress) == Some(class::NGINX) || nginx::has_annotation(ingress) {
+        if nginx::applies_to(ingress) {
             let mut reader = Reader::new(ingress);
             let nginx = Nginx::read(&mut reader, ingress);
             options = Self { requires_https: nginx.requires_https, nginx: Some(nginx.into()), notes: reader.notes };
@@ -31,7 +30,7 @@ impl<'a> Options<'a> {
         for (key, value) in &ingress.metadata.annotations {
             let invalid = |cause| Meaning::Unhonoured(Note::new(INVALID, key.as_str(), cause, None));
             let meaning = match (key.as_str(), value.as_str()) {
-                (SHARED_WITH, _) | (SSL_REDIRECT, "false") => Meaning::Nothing,
+                (SHARED_WITH | acme::SWITCH, _) | (SSL_REDIRECT, "false") => Meaning::Nothing,
                 (SSL_REDIRECT, "true") => Meaning::RequiresHttps,
                 (SSL_REDIRECT, _) => invalid("must be \"true\" or \"false\""),
                 (key, _) if key.starts_with("rudder.io/") => invalid("is not an annotation of an Ingress"),

@@ -15,7 +15,7 @@ use self::{
 };
 use super::{
     annotations::{NGINX, Parsed, Reach, Reader, UNSUPPORTED, boolean, is_dns_name, list},
-    foreign,
+    class, foreign,
 };
 
 pub const ALIAS: &str = "server-alias";
@@ -142,6 +142,8 @@ fn www_twin(host: &str) -> Option<String> {
     (twin != "-" && is_dns_name(&twin)).then_some(twin)
 }
 
-pub fn has_annotation(ingress: &Ingress) -> bool {
-    ingress.metadata.annotations.keys().any(|key| key.as_str().starts_with(NGINX))
+/// Whether the Ingress has nginx's semantics.
+pub fn applies_to(ingress: &Ingress) -> bool {
+    class::name_in(ingress) == Some(class::NGINX)
+        || ingress.metadata.annotations.keys().any(|key| key.as_str().starts_with(NGINX))
 }

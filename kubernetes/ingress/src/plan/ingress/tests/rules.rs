@@ -113,6 +113,28 @@ fn large_annotations_cost_only_their_namespace() {
 }
 
 #[test]
+fn a_recorded_wildcard_of_a_tls_entry_stays_while_its_namespace_serves_unnamed_hosts() {
+    let named = with_tls(ingress("site", &["a.any.test / Prefix"]), "*.any.test", "tls");
+    let (mut with_default, mut older) = (named.clone(), ingress("other", &[]));
+    for ingress in [&mut with_default, &mut older] {
+        ingress["spec"]["defaultBackend"] = json!({"service": {"name": "web", "port": {"number": 80}}});
+    }
+    let record = "*.any.test site\na.any.test site\n";
+    for ingresses in [[older, with_default], [named.clone(), ingress("site", &[" / Prefix"])]] {
+        let plan = planned(&ingresses, record);
+        assert_eq!((certificate(&plan, "*.any.test"), target(&plan, "*.any.test", "/")), (Some("site/tls"), "site"));
+        assert_eq!([plan.record, planned(&ingresses, "").record], [record, "a.any.test site\n"]);
+    }
+    assert_eq!(planned(&[named], record).record, "a.any.test site\n");
+}
+
+#[test]
+fn the_switch_for_certificates_is_a_known_annotation() {
+    let plan = planned(&[annotated(ingress("site", &["a / Prefix"]), "rudder.io/acme", "false")], "");
+    assert_eq!(problems(&plan), [""; 0]);
+}
+
+#[test]
 fn a_copy_of_a_wildcard_certificate_claims_no_domain() {
     let team = |name: &str| with_tls(ingress(name, &[&format!("{name}.any.test / Prefix")]), "*.any.test", "tls");
     let plan = planned(&[team("photos"), team("wiki"), ingress("bare", &["bare.any.test / Prefix"])], "");
