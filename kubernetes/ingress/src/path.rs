@@ -31,18 +31,25 @@ pub fn canonical(path: &str) -> Result<Cow<'_, [u8]>, &'static str> {
 }
 
 /// Returns the other paths that servers take this one for. Some drop what follows a semicolon in each segment, before
-/// or after decoding, and some take a backslash for a slash.
+/// or after decoding, and some take a backslash for a slash. A pattern's dot does not match a line feed, so a rewrite
+/// may end the path there, and a restricted pattern may miss it.
 pub fn other_readings(path: &str, canonical: &[u8]) -> Vec<Vec<u8>> {
-    if !canonical.iter().any(|byte| matches!(byte, b';' | b'\\')) {
+    if !canonical.iter().any(|byte| matches!(byte, b';' | b'\\' | b'\n')) {
         return Vec::new();
     }
     let cut = |path: &[u8]| {
         let names = path.split(|byte| *byte == b'/').filter_map(|segment| segment.split(|byte| *byte == b';').next());
         names.collect::<Vec<_>>().join(&b'/')
     };
-    let slashed = |path: &[u8]| Vec::from_iter(path.iter().map(|byte| if *byte == b'\\' { b'/' } else { *byte }));
+    let replaced = |path: &[u8], old, new| Vec::from_iter(path.iter().map(|&it| if it == old { new } else { it }));
+    let slashed = |path: &[u8]| replaced(path, b'\\', b'/');
     let [early, late] = [percent_encoding::percent_decode(&cut(path.as_bytes())).collect(), cut(canonical)];
     let mut all = vec![slashed(&early), slashed(&late), slashed(canonical), cut(&slashed(canonical)), early, late];
+    for path in all.clone().iter().map(Vec::as_slice).chain([canonical]) {
+        if let Some(end) = path.iter().position(|byte| *byte == b'\n') {
+            all.extend([path[..end].to_vec(), replaced(path, b'\n', b'\r')]);
+        }
+    }
     all.iter_mut().for_each(|path| path.dedup_by(|next, previous| (*previous, *next) == (b'/', b'/')));
     all.retain(|path| path != canonical);
     all.sort();

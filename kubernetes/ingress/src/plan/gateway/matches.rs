@@ -67,7 +67,10 @@ fn http(spec: Option<&Typed>) -> Result<(PathKind, usize, PathMatch), String> {
     let canonical = || path::canonical(value).map(Vec::from).map_err(|cause| format!("{value}: {cause}"));
     match spec.and_then(|it| it.r#type.as_deref()).unwrap_or("PathPrefix") {
         "Exact" => Ok((PathKind::Exact, 0, PathMatch::Exact(canonical()?))),
-        "RegularExpression" => Ok((PathKind::Pattern, value.len(), PathMatch::Pattern(whole(value)))),
+        // The path is decoded, so `%0A` would otherwise get a request past `.*` to a less specific rule.
+        "RegularExpression" => {
+            Ok((PathKind::Pattern, value.len(), PathMatch::Pattern(format!("(?s){}", whole(value)))))
+        }
         "PathPrefix" => {
             let mut prefix = canonical()?;
             prefix.pop_if(|last| *last == b'/');
