@@ -15,7 +15,7 @@ use super::{
     policy::Policy,
 };
 use crate::{
-    config::{ANY_HOST, BackendTls, Filter, PathMatch, Piece, Trust},
+    config::{ANY_HOST, BackendTls, Filter, PathMatch, Piece, Trust, wildcard_of},
     plan::{
         Lookup, Plan,
         backends::Wanted,
@@ -60,6 +60,22 @@ pub struct Collector<'a, 'p> {
     pub lookup: &'p dyn Lookup,
     pub owners: &'a Owners,
     pub plan: &'p mut Plan,
+    pub restricted: Restricted<'a>,
+}
+
+/// The Ingresses that restrict something in each named host.
+type Restricted<'a> = HashMap<&'a str, Vec<&'a Policy<'a>>>;
+
+pub fn restricted<'a>(policies: &'a [Policy<'a>], owners: &Owners) -> Restricted<'a> {
+    let mut restricted = Restricted::new();
+    for policy in policies.iter().filter(|policy| policy.is_restricted) {
+        for host in super::hosts_of(policy.ingress) {
+            if owners.check(policy.namespace(), host).is_ok() {
+                restricted.entry(host).or_default().push(policy);
+            }
+        }
+    }
+    restricted
 }
 
 fn paths_of<'a>(ingress: &'a Ingress, host: &str) -> impl Iterator<Item = &'a HTTPIngressPath> {
@@ -167,6 +183,9 @@ impl<'a> Collector<'a, '_> {
     ) {
         let ingress = policy.ingress;
         let Some(backend) = &ingress.spec.default_backend else { return };
+        if self.evades_another(name, policy) {
+            return;
+        }
         if let Some(first) = taken.get(&PathMatch::Any) {
             // For an Ingress with hosts, the requests for unknown hosts are only a side line of its default backend.
             if name != ANY_HOST || ingress.spec.rules.is_empty() {
@@ -182,6 +201,16 @@ impl<'a> Collector<'a, '_> {
         let action = self.backends(policy, ingress, backend).map_or(Action::Close, |it| Action::Forward(it, None));
         let location = Location::new(PathMatch::Any, Tier::Default, b"", Role::Main);
         host.entries.push(Entry { policy, host: name, path: None, location, action });
+    }
+
+    /// Whether none of its rules has this host, while another Ingress restricts a host that one has.
+    fn evades_another(&self, name: &str, policy: &Policy<'_>) -> bool {
+        let has_other = |host: &str| {
+            self.restricted.get(host).is_some_and(|all| all.iter().any(|it| !std::ptr::eq(it.ingress, policy.ingress)))
+        };
+        let hosts = || policy.ingress.spec.rules.iter().map(|rule| rule.host.as_str());
+        hosts().all(|host| host != name && host != ANY_HOST)
+            && hosts().any(|host| has_other(host) || wildcard_of(host).is_some_and(|wildcard| has_other(&wildcard)))
     }
 
     fn add_host_options(&mut self, name: &'a str, host: &mut Host<'a>, policy: &'a Policy<'a>) {

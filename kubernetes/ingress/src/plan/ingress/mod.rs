@@ -151,7 +151,7 @@ pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
             }
         }
     }
-    let mut collector = Collector { lookup, owners, plan };
+    let mut collector = Collector { lookup, owners, plan, restricted: hosts::restricted(&policies, owners) };
     for (name, policies) in users {
         collector.fill(name, hosts.entry(name).or_default(), policies);
     }

@@ -95,3 +95,65 @@ async fn a_backend_is_offered_any_upgrade_but_one_to_more_http() {
         assert_eq!([&answer.outcome(), answer.header("got-upgrade")], ["web /", expected], "{offer}");
     }
 }
+
+#[tokio::test]
+async fn no_other_host_reaches_the_default_backend_of_a_restricted_one() {
+    let mut site = chart(&["a.test /app Prefix"], &[]);
+    site["spec"]["defaultBackend"] = json!({"service": {"name": "web", "port": {"number": 80}}});
+    let mut found = Vec::new();
+    for sibling in [
+        chart(&["a.test /other Prefix"], &[]),
+        chart(&["a.test /other Prefix"], &["auth-tls-secret=tls"]),
+        chart(&["a.test /other Prefix"], &["server-snippet=deny all;"]),
+        chart(&["a.test /admin Prefix"], &["auth-type=basic", "auth-secret=users"]),
+        chart(&["*.test /admin Prefix"], &["auth-type=basic", "auth-secret=users"]),
+    ] {
+        let proxy = Running::new(&[site.clone(), sibling, chart(&["b /b Prefix"], &[])]).await;
+        let mut outcomes = Vec::new();
+        for request in ["a.test/admin", "unknown/admin", "b/admin"] {
+            outcomes.push(proxy.ask(request, &[]).await.outcome());
+        }
+        found.push(outcomes.join(" "));
+    }
+    let open = "web /admin web /admin web /admin";
+    assert_eq!(found, [open, "400 404 404", "503 404 404", "401 404 404", "401 404 404"]);
+}
+
+#[tokio::test]
+async fn a_line_feed_gets_no_path_past_a_restricted_pattern() {
+    let basic =
+        |rule| chart(&[rule], &["auth-type=basic", "auth-secret=users", "use-regex=true", "rewrite-target=/admin/$2"]);
+    let proxy = Running::new(&[
+        chart(&["a /app(/|$)(.*) Prefix"], &["rewrite-target=/$2"]),
+        basic("a /app/admin(/|$)(.*) Prefix"),
+        chart(&["b / Prefix"], &[]),
+        basic("b /users/(.*)/(keys) Prefix"),
+    ])
+    .await;
+    let mut found = Vec::new();
+    for request in ["a/app/admin%0Ax", "a/app/;x/admin%0Ax", "b/users/x%0A/keys", "b/users/x%0Ay", "a/app/admin"] {
+        found.push(proxy.ask(request, &[]).await.outcome());
+    }
+    assert_eq!(found, ["400", "400", "400", "web /users/x%0Ay", "401"]);
+}
+
+#[tokio::test]
+async fn the_odd_paths_of_ordinary_applications_pass_beside_restricted_ones() {
+    let restricted = ["a /admin Prefix", "a /dav/private Prefix", "a /realms/master Prefix", "a /metrics Exact"];
+    let proxy =
+        Running::new(&[chart(&["a / Prefix"], &[]), chart(&restricted, &["auth-type=basic", "auth-secret=users"])])
+            .await;
+    for target in [
+        "/api/v4/projects/group%2Fadmin/repository/files/src%2F.gitignore/raw?ref=a%2F..%2Fb",
+        "/group/app/-/compare/v1...v2",
+        "/@scope%2fpackage",
+        "/api/queues/%2F/jobs",
+        "/realms/shop/login-actions/authenticate;jsessionid=1.node?code=a;b",
+        "/v2/library/app/blobs/sha256:0a?_state=a%3D%3D",
+        "/dav/a;b/50%25%20c%5Cd%3B.txt",
+        "/dav/Icon%0D",
+        "/dav/two%0Alines",
+    ] {
+        assert_eq!(proxy.ask(&format!("a{target}"), &[]).await.outcome(), format!("web {target}"));
+    }
+}
