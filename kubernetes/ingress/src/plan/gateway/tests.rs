@@ -462,3 +462,40 @@ fn only_the_gateway_that_has_a_wildcard_looks_at_the_solvers_below_it() {
     }
     assert_eq!(tried(&cluster.plan(), 80, "7.test"), ["a/s7", "a/r0"]);
 }
+
+#[test]
+fn a_mistake_in_a_gateway_gives_its_hosts_to_no_other_namespace() {
+    let listeners = [listener("HTTP", 80, "a.test"), listener("HTTP", 80, "*.wide")];
+    let parameters = json!({"parametersRef": {"group": "", "kind": "ConfigMap", "name": "x"}});
+    for mistake in [
+        json!({"gatewayClassName": "rudder", "listeners": ([&listeners[..], &listeners].concat())}),
+        json!({"gatewayClassName": "rudder", "listeners": listeners, "infrastructure": parameters}),
+    ] {
+        let mut cluster = cluster();
+        gateway(&mut cluster, "a/g", &listeners);
+        route(&mut cluster, "a/r", "a/g", &["a.test", "x.y.wide"]);
+        cluster.record = cluster.plan().record;
+        ingress(&mut cluster, "b/first", "a.test", "/");
+        ingress(&mut cluster, "b/second", "x.y.wide", "/");
+        put(&mut cluster, Kind::Gateway, "a/g", mistake);
+        let plan = cluster.plan();
+        assert_eq!(plan.record, cluster.record);
+        assert_eq!(["a.test", "x.y.wide"].map(|host| tried(&plan, 80, host).len()), [0, 0]);
+
+        gateway(&mut cluster, "a/g", &listeners);
+        assert_eq!(tried(&cluster.plan(), 80, "a.test"), ["a/r"]);
+        gateway(&mut cluster, "a/g", &[]);
+        assert_eq!(tried(&cluster.plan(), 80, "a.test"), ["b/first"]);
+    }
+}
+
+#[test]
+fn a_dot_in_a_paths_pattern_also_stands_for_an_escaped_line_feed() {
+    let mut cluster = cluster();
+    gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "")]);
+    let rules = json!([{"matches": [{"path": {"type": "RegularExpression", "value": "/admin/.*"}}]}]);
+    route_of(&mut cluster, Kind::HttpRoute, "a/r", "a/g", &[], rules);
+    let plan = cluster.plan();
+    let PathMatch::Pattern(text) = &site(&plan, 80, "").routes[0].path else { panic!("the match is no pattern") };
+    assert_eq!(crate::pattern::Pattern::new(text).unwrap().is_match(b"/admin/a\nb"), Ok(true));
+}
