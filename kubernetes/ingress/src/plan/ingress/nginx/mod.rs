@@ -74,13 +74,17 @@ impl<'a> Nginx<'a> {
             }
             return Self { canary, ..Self::default() };
         }
+        // A redirect loops behind a load balancer that ends TLS, so a site of another class gets none unasked. A
+        // password must not travel in plain text, though.
+        let redirects_by_default = class::name_in(ingress) == Some(class::NGINX)
+            || ["auth-type", "auth-url", "auth-tls-secret"].iter().any(|name| reader.unread.contains_key(name));
         let nginx = Self {
             access: Access::read(reader, &Key::from_object(ingress)),
             upstream: Upstream::read(reader, ingress.namespace()),
             edits: Edits::read(reader, ingress.namespace()),
             canary: None,
             uses_regex: reader.is_on("use-regex"),
-            prefers_https: reader.get("ssl-redirect", boolean).unwrap_or(true),
+            prefers_https: reader.get("ssl-redirect", boolean).unwrap_or(redirects_by_default),
             requires_https: reader.is_on("force-ssl-redirect"),
             redirects_www: reader.is_on(WWW),
             aliases: reader.get(ALIAS, aliases).unwrap_or_default(),

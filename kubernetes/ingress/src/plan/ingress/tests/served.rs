@@ -220,6 +220,17 @@ async fn an_authentication_server_gets_the_password_and_the_backends_request_id(
 }
 
 #[test]
+fn another_class_redirects_only_on_request_or_for_a_password() {
+    for (name, value, expected) in
+        [("use-regex", "true", false), ("ssl-redirect", "true", true), ("auth-url", "https://$host/auth", true)]
+    {
+        let other = annotated(ingress("site", &["a / Prefix"]), &format!("{}{name}", annotations::NGINX), value);
+        let plan = planned(&[with_tls(other, "a", "tls")], "");
+        assert_eq!(format!("{:?}", site(&plan, 80, "a").routes).contains("RequireHttps"), expected, "{name}");
+    }
+}
+
+#[test]
 fn only_the_class_nginx_sends_hsts_and_only_with_tls() {
     let other = annotated(ingress("site", &["b / Prefix"]), &format!("{}use-regex", annotations::NGINX), "true");
     let ingresses = [with_tls(chart(&["a / Prefix", "c / Prefix"], &[]), "a", "tls"), with_tls(other, "b", "tls")];
