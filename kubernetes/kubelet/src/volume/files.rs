@@ -1,13 +1,13 @@
 //! The code that configMap, secret, downwardAPI and projected volumes share: building the payload and writing it.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, io, path::Path};
 
-use api_types::{Str, core::KeyToPath};
+use api_types::{ApiObject as _, Str, core::KeyToPath};
 
 use super::{
     Error, Mounted, Request,
     atomic_writer::{self, File, Payload},
-    directories, mounter,
+    directories, memory, mounter,
 };
 use crate::{
     spec::{downward_api::Context, expansion::Budget, references::Sources},
@@ -40,14 +40,25 @@ pub(super) enum Medium {
 pub(super) fn write(request: &Request, plugin: &str, medium: Medium, payload: &Payload) -> Result<Mounted, Error> {
     let path = request.directory(plugin)?;
     directories::create(&path, directories::PRIVATE)?;
-    if medium == Medium::Memory && !mounter::is_local_mount(&path)? {
-        mounter::mount_tmpfs(&path, None)?;
+    if medium == Medium::Memory {
+        let is_mounted = mounter::is_local_mount(&path)?;
+        let held = if is_mounted { tmpfs_bytes(&path).map_err(at(&path))? } else { 0 };
+        let (namespace, pod) = (request.pod.namespace().to_owned(), request.pod.uid().to_owned());
+        memory::LEDGER.charge(&path, memory::Usage { namespace, pod, bytes: memory::size(payload) }, held)?;
+        if !is_mounted {
+            mounter::mount_tmpfs(&path, None)?;
+        }
     }
     directories::open_to_containers(&path, request.fs_group())?;
     atomic_writer::write(&path, payload, request.fs_group()).map_err(at(&path))?;
     super::nested::create_mount_points(&path, request.pod, &request.volume.name, request.fs_group())
         .map_err(at(&path))?;
     Ok(Mounted { path, read_only: true, relabel: true, ..Mounted::default() })
+}
+
+fn tmpfs_bytes(path: &Path) -> io::Result<u64> {
+    let tmpfs = rustix::fs::statvfs(path)?;
+    Ok(tmpfs.f_blocks.saturating_sub(tmpfs.f_bfree) * tmpfs.f_frsize)
 }
 
 /// Items and projections can name the same value any number of times, so a small pod has no other bound.

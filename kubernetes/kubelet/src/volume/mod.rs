@@ -15,7 +15,7 @@
 //! | `image` | image volumes, which are mounted when a container needs them |
 //! | `claim` | resolves a PersistentVolumeClaim to its volume |
 //! | `expansion` | a claim's status while its volume grows on the node |
-//! | `files`, `atomic_writer` | the payload of a projection, and its atomic update |
+//! | `files`, `atomic_writer`, `memory` | the payload of a projection, its atomic update, and the bound on all of them |
 //! | `nested` | mount points for other volumes inside a projection |
 //! | `subpath`, `ownership`, `in_use` | `subPath` mounts, `fsGroup`, and the pods that share a volume |
 //! | `usage` | the volumes whose usage is reported |
@@ -41,6 +41,7 @@ mod local;
 mod local_device;
 mod local_path;
 pub mod manager;
+mod memory;
 mod mounter;
 mod nested;
 mod nfs;

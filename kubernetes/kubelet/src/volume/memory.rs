@@ -1,0 +1,108 @@
+//! A bound on the files of Secret, downward API and projected volumes together. The kubelet writes them to a tmpfs, so
+//! they count for its own cgroup, and no pod's memory limit covers them.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    path::{Path, PathBuf},
+};
+
+use parking_lot::Mutex;
+
+use super::{Error, atomic_writer::Payload};
+
+/// This much of each pod is not counted, so that a full node still starts pods with a token and a few Secrets.
+const POD_FREE: u64 = 1 << 20;
+const NAMESPACE_MAX: u64 = 128 << 20;
+const NODE_MAX: u64 = 256 << 20;
+const PAGE: u64 = 4096;
+
+pub(super) static LEDGER: Ledger = Ledger(Mutex::new(BTreeMap::new()));
+
+/// By the volume's directory. After a restart it fills again as the pods' volumes are set up.
+pub(super) struct Ledger(Mutex<BTreeMap<PathBuf, Usage>>);
+
+#[derive(Clone)]
+pub(super) struct Usage {
+    pub namespace: String,
+    pub pod: String,
+    pub bytes: u64,
+}
+
+/// Each file takes whole pages, and each directory about a quarter of one.
+pub(super) fn size(payload: &Payload) -> u64 {
+    let pages = payload.values().map(|file| (file.data.len() as u64).max(1).next_multiple_of(PAGE));
+    pages.chain(payload.keys().map(|path| path.matches('/').count() as u64 * PAGE / 4)).sum()
+}
+
+impl Ledger {
+    /// Records a volume's new size, unless it grows beyond a limit. `held` is what its tmpfs has now: a volume that an
+    /// earlier process has filled stays usable.
+    pub(super) fn charge(&self, path: &Path, usage: Usage, held: u64) -> Result<(), Error> {
+        let recorded = self.0.lock().get(path).map(|old| old.bytes);
+        if recorded == Some(usage.bytes) {
+            return Ok(());
+        }
+        // Teardown removes a volume's directory. The disk is read without the lock, since it may hang.
+        let paths: Vec<PathBuf> = self.0.lock().keys().cloned().collect();
+        let removed: Vec<&PathBuf> = paths.iter().filter(|path| matches!(path.try_exists(), Ok(false))).collect();
+        let mut volumes = self.0.lock();
+        for path in removed {
+            volumes.remove(path);
+        }
+        let before = recorded.unwrap_or(held);
+        volumes.insert(path.to_owned(), usage.clone());
+        let Some(error) = excess(&volumes, &usage).filter(|_| usage.bytes > before) else { return Ok(()) };
+        volumes.insert(path.to_owned(), Usage { bytes: before, ..usage });
+        Err(error)
+    }
+}
+
+fn excess(volumes: &BTreeMap<PathBuf, Usage>, own: &Usage) -> Option<Error> {
+    let mut pods: HashMap<(&str, &str), u64> = HashMap::new();
+    for usage in volumes.values() {
+        *pods.entry((&usage.namespace, &usage.pod)).or_default() += usage.bytes;
+    }
+    if pods.get(&(&own.namespace, &own.pod)).is_none_or(|bytes| *bytes <= POD_FREE) {
+        return None;
+    }
+    let (mut namespace, mut node) = (0, 0);
+    for ((name, _), bytes) in pods {
+        let counted = bytes.saturating_sub(POD_FREE);
+        node += counted;
+        namespace += if name == own.namespace { counted } else { 0 };
+    }
+    let limits = [("the namespace's", namespace, NAMESPACE_MAX), ("all", node, NODE_MAX)];
+    let (whose, _, limit) = limits.into_iter().find(|(_, used, limit)| used > limit)?;
+    Some(Error::MemoryVolumes { whose, mebibytes: limit >> 20 })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn volumes_are_bounded_together_and_small_or_existing_ones_pass() {
+        let (root, ledger) = (tempfile::tempdir().unwrap(), Ledger(Mutex::default()));
+        let charge = |namespace: &str, pod: &str, volume: usize, mebibytes: u64, held: u64| {
+            let path = root.path().join(format!("{namespace}/{pod}/{volume}"));
+            fs::create_dir_all(&path).unwrap();
+            let usage = Usage { namespace: namespace.into(), pod: pod.into(), bytes: mebibytes << 20 };
+            ledger.charge(&path, usage, held << 20).map_err(|error| error.to_string())
+        };
+        let fill = |namespace| (0..60).filter(|volume| charge(namespace, "big", *volume, 30, 0).is_ok()).count();
+        assert_eq!(["a", "b", "c"].map(fill), [4, 4, 0]);
+        assert!(charge("a", "other", 0, 12, 0).unwrap_err().contains("the namespace's"));
+        assert!(charge("c", "other", 0, 30, 0).unwrap_err().contains("256 MiB"));
+        assert_eq!(charge("a", "small", 0, 1, 0), Ok(()));
+
+        // After a restart a volume keeps its size, and cannot grow.
+        assert_eq!(charge("a", "running", 0, 30, 30), Ok(()));
+        assert!(charge("a", "running", 1, 30, 1).is_err());
+        assert!(charge("a", "running", 0, 31, 30).is_err());
+
+        fs::remove_dir_all(root.path().join("a")).unwrap();
+        assert_eq!(fill("c"), 4);
+    }
+}
