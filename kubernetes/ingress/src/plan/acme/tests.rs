@@ -179,8 +179,9 @@ fn nothing_is_ordered_before_a_gateway_has_its_own_address() {
     for (addresses, count) in [(json!([]), 0), (json!([{"ip": "192.0.2.1"}]), 1)] {
         let owner = json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway", "uid": "u"});
         let ports = [80, 443].map(|port| json!({"port": port, "nodePort": 30000 + port, "protocol": "TCP"}));
+        let spec = json!({"type": "LoadBalancer", "ports": ports});
         let status = json!({"loadBalancer": {"ingress": addresses}});
-        let service = json!({"metadata": {"ownerReferences": [owner]}, "spec": {"ports": ports}, "status": status});
+        let service = json!({"metadata": {"ownerReferences": [owner]}, "spec": spec, "status": status});
         cluster.services.insert(Key::new("a", "site-gateway"), decode(&service));
         assert_eq!(cluster.plan().acme.wanted.len(), count);
     }

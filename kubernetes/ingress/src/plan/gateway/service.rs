@@ -1,7 +1,7 @@
 //! The Service that gives a Gateway its addresses, and the proxy a node port for each of the Gateway's ports.
 
 use api_client::Key;
-use api_types::core::Service;
+use api_types::core::{Service, ServiceType};
 
 use super::{GROUP, Gateway};
 use crate::{PORTS, plan::backends::Port};
@@ -25,7 +25,11 @@ pub fn owns(gateway: &Gateway, service: &Service) -> bool {
     owners.any(|it| it.uid == gateway.metadata.uid && it.kind == "Gateway" && it.api_version.starts_with(GROUP))
 }
 
+/// Only these two types have their node ports allocated. An ExternalName Service may name any port, also another's.
 pub fn node_port(service: &Service, port: u16) -> Option<u16> {
+    if service.spec.type_ != ServiceType::LoadBalancer && service.spec.type_ != ServiceType::NodePort {
+        return None;
+    }
     let number = u16::try_from(Port::Number(port.into()).find(service)?.node_port).ok()?;
     (number != 0 && !PORTS.contains(&number)).then_some(number)
 }

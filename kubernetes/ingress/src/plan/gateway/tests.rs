@@ -261,7 +261,8 @@ fn only_its_own_service_gives_a_gateway_a_port() {
     for (uid, expected) in [("a-g", vec![(30001, 8080)]), ("other", vec![])] {
         let owners = json!([{"apiVersion": format!("{GROUP}/v1"), "kind": "Gateway", "uid": uid}]);
         let ports = json!([{"port": 8080, "nodePort": 30001, "protocol": "TCP"}]);
-        let service = json!({"metadata": {"ownerReferences": owners}, "spec": {"ports": ports}});
+        let service =
+            json!({"metadata": {"ownerReferences": owners}, "spec": {"type": "LoadBalancer", "ports": ports}});
         cluster.services.insert(service_key(&key("a/g")), decode(&service));
         assert_eq!(
             Vec::from_iter(cluster.plan().config.frontends.iter().map(|(port, it)| (*port, it.public_port))),
@@ -498,4 +499,17 @@ fn a_dot_in_a_paths_pattern_also_stands_for_an_escaped_line_feed() {
     let plan = cluster.plan();
     let PathMatch::Pattern(text) = &site(&plan, 80, "").routes[0].path else { panic!("the match is no pattern") };
     assert_eq!(crate::pattern::Pattern::new(text).unwrap().is_match(b"/admin/a\nb"), Ok(true));
+}
+
+#[test]
+fn only_a_node_port_that_the_api_server_has_allocated_is_opened() {
+    let mut cluster = cluster();
+    gateway(&mut cluster, "a/g", &[listener("TCP", 8080, "")]);
+    for (type_, is_opened) in [("LoadBalancer", true), ("NodePort", true), ("ExternalName", false)] {
+        let owners = json!([{"apiVersion": format!("{GROUP}/v1"), "kind": "Gateway", "uid": "a-g"}]);
+        let spec = json!({"type": type_, "ports": [{"port": 8080, "nodePort": 30001, "protocol": "TCP"}]});
+        let service = json!({"metadata": {"ownerReferences": owners}, "spec": spec});
+        cluster.services.insert(service_key(&key("a/g")), decode(&service));
+        assert_eq!(cluster.plan().config.frontends.contains_key(&30001), is_opened, "{type_}");
+    }
 }
