@@ -7,7 +7,7 @@
 //! | module | what [`plan`] uses of it |
 //! |---|---|
 //! | [`ingress`] | `claims` of hosts; `add`, which makes the sites on ports 80 and 443 |
-//! | [`gateway`] | `claims` of shared Gateways; `add`, which makes sites, the other frontends and the `Outcome` |
+//! | [`gateway`] | `claims` and `keep_hosts` of shared Gateways; `add`, which makes sites, the other frontends and the `Outcome` |
 //! | [`acme`] | `add`, which gives those sites certificates and challenges, and makes the `Outcome` |
 
 pub mod acme;
@@ -158,11 +158,11 @@ pub fn plan(input: &Input<'_>) -> Plan {
     claims.extend(ingress::claims(&refused).into_iter().map(|claim| owners::Claim { only_keeps: true, ..claim }));
     let attached = gateway::Attached::new(input);
     claims.extend(gateway::claims(input, &attached));
-    let (is_partial, wildcards) = (!input.gateways.unloaded.is_empty(), ingress::fallback_wildcards(&admitted));
-    // An object that cannot be listed may name any recorded host.
-    if is_partial || !wildcards.is_empty() {
-        owners::keep_recorded(&mut claims, input.record, |entry| is_partial || wildcards.contains(entry));
+    let wildcards = ingress::fallback_wildcards(&admitted);
+    if !wildcards.is_empty() {
+        owners::keep_recorded(&mut claims, input.record, false, |entry| wildcards.contains(entry));
     }
+    gateway::keep_hosts(input, &attached, &mut claims);
     let owners = Owners::new(claims, input.record);
     plan.record = owners.record();
 

@@ -37,6 +37,8 @@ pub struct Claim {
     pub is_gateway: bool,
     /// Whether it keeps a recorded host for its namespace, but gets no new one.
     pub only_keeps: bool,
+    /// Whether it stands in for a Gateway that cannot claim the host at present.
+    pub is_stand_in: bool,
 }
 
 impl Claim {
@@ -52,8 +54,13 @@ impl Claim {
 }
 
 /// Keeps those of the recorded hosts that their namespace does not claim and that `is_kept` chooses by host and
-/// namespace. They count as an Ingress's, which gives them sites.
-pub fn keep_recorded(claims: &mut Vec<Claim>, record: &str, is_kept: impl Fn(&(&str, &str)) -> bool) {
+/// namespace. They count as an Ingress's, which gives them sites. `is_stand_in` is that of their [`Claim`].
+pub fn keep_recorded(
+    claims: &mut Vec<Claim>,
+    record: &str,
+    is_stand_in: bool,
+    is_kept: impl Fn(&(&str, &str)) -> bool,
+) {
     let claimed: HashSet<_> = claims.iter().map(|claim| (&*claim.host, &*claim.object.namespace)).collect();
     let lost = record.lines().filter_map(|line| line.split_once(' ')).filter(|entry| !claimed.contains(entry));
     let keep = |(host, namespace): (&str, &str)| Claim {
@@ -61,6 +68,7 @@ pub fn keep_recorded(claims: &mut Vec<Claim>, record: &str, is_kept: impl Fn(&(&
         object: Key::new(namespace, ""),
         is_gateway: host == UNKNOWN_HOSTS,
         only_keeps: true,
+        is_stand_in,
         ..Claim::default()
     };
     let kept: Vec<_> = lost.filter(is_kept).map(keep).collect();
@@ -94,6 +102,7 @@ struct Owner {
     guests: Vec<Str>,
     has_ingress: bool,
     has_gateway: bool,
+    has_stand_in: bool,
 }
 
 #[derive(Default)]
@@ -121,7 +130,8 @@ impl Owners {
     fn grant(&mut self, claim: Claim) {
         let owner = self.0.entry(claim.host).or_default();
         owner.namespace = claim.object.namespace;
-        owner.has_gateway |= claim.is_gateway;
+        owner.has_gateway |= claim.is_gateway || claim.is_stand_in;
+        owner.has_stand_in |= claim.is_stand_in;
         owner.has_ingress |= !claim.is_gateway;
         // The annotation of an Ingress that is over a limit may be of any length.
         if !claim.only_keeps && !claim.shared_with.is_empty() && !owner.guests.contains(&claim.shared_with) {
@@ -154,6 +164,11 @@ impl Owners {
     pub fn ingress_hosts(&self) -> impl Iterator<Item = &str> {
         let hosts = self.0.iter().filter(|(host, owner)| owner.has_ingress && *host != DEFAULT_CERTIFICATE);
         hosts.map(|(host, _)| host.as_str())
+    }
+
+    /// Those of [`Self::ingress_hosts`] that are only kept for a Gateway.
+    pub fn kept_hosts(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(|(_, owner)| owner.has_stand_in).map(|(host, _)| host.as_str())
     }
 
     /// Whether the host is one of [`Self::ingress_hosts`].

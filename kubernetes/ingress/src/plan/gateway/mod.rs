@@ -4,7 +4,7 @@
 //! |---|---|
 //! | decode the objects | `types`, `objects` |
 //! | accept listeners, and attach routes to them | `listeners`, `attach`, `hosts`, `limits` |
-//! | make a site for each host of a listener | `sites`, `tls`, `service`, and for ports 80 and 443 of the nodes `shared` |
+//! | make a site for each host of a listener | `sites`, `tls`, `service`, and for ports 80 and 443 of the nodes `shared`, `kept` |
 //! | compile the routes into those sites | `rules`, `matches`, `filters`, `backends`, `references` |
 //! | tell the controller | `outcome` |
 
@@ -12,6 +12,7 @@ mod attach;
 mod backends;
 mod filters;
 mod hosts;
+mod kept;
 mod limits;
 mod listeners;
 mod matches;
@@ -27,7 +28,9 @@ pub mod tests;
 mod tls;
 pub mod types;
 
-pub use self::{attach::Attached, objects::*, outcome::*, references::Bundles, service::*, shared::claims};
+pub use self::{
+    attach::Attached, kept::keep_hosts, objects::*, outcome::*, references::Bundles, service::*, shared::claims,
+};
 use self::{
     backends::{Backends, Via},
     rules::Compiled,
@@ -37,6 +40,7 @@ use self::{
 use super::{Input, Plan, owners::Owners};
 
 pub fn add(input: &Input<'_>, attached: Attached<'_>, owners: &Owners, plan: &mut Plan) {
+    kept::close_wildcards(owners, plan);
     if !input.gateways.is_used() {
         return;
     }

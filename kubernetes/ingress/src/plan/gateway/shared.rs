@@ -10,7 +10,7 @@ use crate::{
     config::{ANY_HOST, PathMatch, Route, Site, SiteKey, wildcard_of},
     plan::{
         Input, Plan,
-        owners::{Claim, DEFAULT_CERTIFICATE, Owners, SHARED_WITH, UNKNOWN_HOSTS, keep_recorded},
+        owners::{Claim, DEFAULT_CERTIFICATE, Owners, SHARED_WITH, UNKNOWN_HOSTS},
     },
 };
 
@@ -34,40 +34,10 @@ pub fn claims(input: &Input<'_>, attached: &Attached<'_>) -> Vec<Claim> {
             shared_with: gateway.metadata.annotations.get(SHARED_WITH).cloned().unwrap_or_default(),
             is_gateway: true,
             only_keeps: host == UNKNOWN_HOSTS && has_hostless_rule,
+            is_stand_in: false,
         }));
     }
-    let named = hosts_of_rejected(attached);
-    keep_recorded(&mut claims, input.record, |entry| named.contains(entry));
     claims
-}
-
-/// The hosts, each with the namespace, that a shared Gateway names while it or a listener is rejected. Recorded ones
-/// are kept, or a mistake in an edit would give them for good to any namespace that waits for them.
-fn hosts_of_rejected<'a>(attached: &Attached<'a>) -> HashSet<(&'a str, &'a str)> {
-    let (mut named, mut rejected) = (HashSet::new(), HashMap::new());
-    for (index, entry) in attached.gateways.iter().enumerate().filter(|(_, entry)| entry.is_shared) {
-        let namespace = entry.gateway().key.namespace.as_str();
-        for parent in entry.parents.iter().filter(|it| it.rejected.as_ref().is_none_or(|it| it.reason != "NotAllowed"))
-        {
-            for (position, spec) in parent.object.spec.listeners.iter().enumerate() {
-                if matches!((spec.port, spec.protocol.as_str()), (80 | 443, "HTTP" | "HTTPS" | "TLS"))
-                    && parent.listeners.get(position).is_none_or(|listener| listener.transport.is_none())
-                {
-                    rejected.insert(index, namespace);
-                    named.insert((spec.hostname.as_str(), namespace));
-                    if spec.hostname == ANY_HOST {
-                        named.extend([(DEFAULT_CERTIFICATE, namespace), (UNKNOWN_HOSTS, namespace)]);
-                    }
-                }
-            }
-        }
-    }
-    for &(route, ref attachments) in &attached.routes {
-        for &namespace in attachments.iter().filter_map(|it| rejected.get(&it.gateway)) {
-            named.extend(route.spec.hostnames.iter().map(|host| (host.as_str(), namespace)));
-        }
-    }
-    named
 }
 
 fn takes_unknown_hosts(ingress: &Ingress) -> bool {

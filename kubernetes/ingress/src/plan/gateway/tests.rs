@@ -513,3 +513,50 @@ fn only_a_node_port_that_the_api_server_has_allocated_is_opened() {
         assert_eq!(cluster.plan().config.frontends.contains_key(&30001), is_opened, "{type_}");
     }
 }
+
+/// Plans `a/g` with a route, makes the mistake, and lets the namespace `b` ask for the hosts.
+fn assert_keeps_hosts(mistake: impl Fn(&mut Cluster)) {
+    let mut cluster = cluster();
+    gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "*.wide.test"), listener("HTTP", 80, "")]);
+    route(&mut cluster, "a/r", "a/g", &["a.test"]);
+    cluster.record = cluster.plan().record;
+    for (name, host) in [("b/first", "a.test"), ("b/deep", "x.y.wide.test"), ("b/all", "")] {
+        ingress(&mut cluster, name, host, "/");
+    }
+    mistake(&mut cluster);
+    let plan = cluster.plan();
+    assert_eq!(plan.record, cluster.record);
+    assert!(tried(&plan, 80, "a.test").is_empty() && tried(&plan, 80, "x.y.wide.test").is_empty());
+    assert!(crate::PORTS.iter().all(|port| site(&plan, *port, "*.wide.test").is_deep_wildcard));
+}
+
+#[test]
+fn a_rejected_gateways_wildcard_keeps_hosts_of_any_depth() {
+    assert_keeps_hosts(|it| {
+        gateway(it, "a/g", &["*.wide.test", "*.wide.test", "", ""].map(|host| listener("HTTP", 80, host)))
+    });
+}
+
+#[test]
+fn an_unreadable_gateway_keeps_its_hosts() {
+    assert_keeps_hosts(|it| put(it, Kind::Gateway, "a/g", json!({"gatewayClassName": "rudder", "listeners": 1})));
+}
+
+#[test]
+fn an_unreadable_route_keeps_its_hosts() {
+    let spec = json!({"parentRefs": [{"name": "g"}], "hostnames": ["a.test"], "rules": 1});
+    assert_keeps_hosts(|it| put(it, Kind::HttpRoute, "a/r", spec.clone()));
+}
+
+#[test]
+fn a_gateway_whose_class_is_missing_keeps_its_hosts() {
+    assert_keeps_hosts(|it| it.gateways.clear(Kind::GatewayClass));
+}
+
+#[test]
+fn a_gateway_that_cannot_be_listed_keeps_hosts_of_any_depth() {
+    assert_keeps_hosts(|it| {
+        it.gateways.clear(Kind::Gateway);
+        it.gateways.unloaded.insert(Kind::Gateway);
+    });
+}
