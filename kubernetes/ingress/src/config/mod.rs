@@ -42,6 +42,8 @@ pub struct Frontend {
     pub transport: Transport,
     /// The port that clients connect to, for redirects and forwarding headers.
     pub public_port: u16,
+    /// A hash of the UID of the Gateway that has the port, or 0 on the shared ports.
+    pub gateway: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

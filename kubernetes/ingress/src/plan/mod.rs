@@ -176,7 +176,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
 
     if !admitted.is_empty() || plan.config.sites.keys().any(|site| PORTS.contains(&site.port)) {
         for (port, transport) in PORTS.into_iter().zip([Transport::Http, Transport::Tls]) {
-            plan.config.frontends.insert(port, Frontend { transport, public_port: port });
+            plan.config.frontends.insert(port, Frontend { transport, public_port: port, gateway: 0 });
         }
     }
     plan

@@ -17,7 +17,8 @@ async fn listener() -> (TcpListener, SocketAddr) {
 }
 
 fn with_ports(ports: &[u16]) -> Update {
-    let frontends = ports.iter().map(|port| (*port, Some(Frontend { transport: Transport::Http, public_port: 80 })));
+    let frontends =
+        ports.iter().map(|port| (*port, Some(Frontend { transport: Transport::Http, public_port: 80, gateway: 0 })));
     Update { is_complete: true, frontends: frontends.collect(), ..Update::default() }
 }
 

@@ -1,7 +1,10 @@
 //! The sites of listeners, and the routes in them. Every host of a port belongs to its most specific listener, also if
 //! that cannot serve: otherwise a broken listener's requests would reach one with weaker TLS settings.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+};
 
 use super::{
     Fault, GatewayOutcome, Listeners, attach::ListenerId, hosts, listeners::Entry, matches::Rank, node_port, owns,
@@ -43,6 +46,7 @@ impl<'a> Sites<'a> {
         let gateway = entry.gateway();
         let service = (!entry.ports.is_empty()).then(|| input.lookup.service(&service_key(&gateway.key))).flatten();
         let service = service.filter(|service| owns(gateway, service));
+        let id = BuildHasherDefault::<DefaultHasher>::new().hash_one(&*gateway.metadata.uid);
         let own_port = |port| node_port(service.as_ref()?, port);
         // A cloud takes minutes to give an address, and an ACME order before that would fail.
         let has_address = service.as_ref().is_some_and(|it| !it.status.load_balancer.ingress.is_empty());
@@ -57,7 +61,7 @@ impl<'a> Sites<'a> {
                     continue;
                 };
                 if !listener.is_shared {
-                    plan.config.frontends.insert(port, Frontend { transport, public_port: spec.port });
+                    plan.config.frontends.insert(port, Frontend { transport, public_port: spec.port, gateway: id });
                 }
                 let is_own = |host: &str| {
                     let mut covering = [host.to_owned()].into_iter().chain(hosts::wider(host));

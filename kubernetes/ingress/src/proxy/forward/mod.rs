@@ -153,6 +153,10 @@ fn site<'a>(
 ) -> Result<Option<&'a Site>, Reply> {
     const NO_TLS: &Tls = &Tls { certificates: Vec::new(), client_auth: None, listener: None };
     let host = headers::host(authority).ok_or_else(|| Reply::bad_request("the host is invalid"))?;
+    // A connection may outlive its listener, whose port then requires TLS or is another Gateway's.
+    if table.frontends.get(&connection.port).is_some_and(|frontend| *frontend != connection.frontend) {
+        return Err(misdirected(version));
+    }
     let site = table.site(connection.port, host).map(Arc::as_ref);
     if !connection.is_tls {
         return Ok(site);
@@ -168,11 +172,12 @@ fn site<'a>(
         || (site.is_some() && wanted.client_auth != given.client_auth)
         // Browsers reuse an HTTP/2 connection for all names in its certificate, which may not be this host's to use.
         || (version == Version::HTTP_2 && name.is_some() && given.listener.is_none() && wanted.certificates != given.certificates);
-    if !is_misdirected {
-        return Ok(site);
-    }
+    if is_misdirected { Err(misdirected(version)) } else { Ok(site) }
+}
+
+fn misdirected(version: Version) -> Reply {
     let reply = Reply::error(StatusCode::MISDIRECTED_REQUEST, "this connection is for another host");
-    Err(if version == Version::HTTP_2 { reply } else { reply.with(CONNECTION, HeaderValue::from_static("close")) })
+    if version == Version::HTTP_2 { reply } else { reply.with(CONNECTION, HeaderValue::from_static("close")) }
 }
 
 /// Runs the filters, and sends the request to a target. `endpoint` gets the address of the last attempt.

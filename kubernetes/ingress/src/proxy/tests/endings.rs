@@ -58,3 +58,21 @@ async fn a_transfer_coding_is_not_dropped_from_a_body_that_has_it() {
         assert_eq!(fixture.status("GET /app", "Host: a.test\n\n").await, status);
     }
 }
+
+#[tokio::test]
+async fn a_connection_does_not_reach_the_next_user_of_its_port() {
+    for (transport, gateway) in [(Transport::Tls, 0), (Transport::Http, 1)] {
+        let fixture = Fixture::new(&[]).await;
+        let (mut client, mut response) = (TcpStream::connect(fixture.http).await.unwrap(), Vec::new());
+        client.write_all(b"HEAD / HTTP/1.1\r\nHost: a.test\r\n\r\n").await.unwrap();
+        while !response.ends_with(b"\r\n\r\n") {
+            response.push(client.read_u8().await.unwrap());
+        }
+        let frontends = vec![(80, Some(Frontend { transport, public_port: 80, gateway }))];
+        fixture.proxy.update(Update { frontends, ..Update::default() });
+        client.write_all(b"GET /secure HTTP/1.1\r\nHost: a.test\r\nConnection: close\r\n\r\n").await.unwrap();
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.unwrap();
+        assert_eq!(&response[9..12], "421");
+    }
+}

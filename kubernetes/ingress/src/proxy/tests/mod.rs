@@ -120,7 +120,7 @@ impl Fixture {
     async fn open(proxy: &Arc<Proxy>, port: u16, transport: Transport) -> SocketAddr {
         let (listener, address) = listener().await;
         proxy.update(Update {
-            frontends: vec![(port, Some(Frontend { transport, public_port: port }))],
+            frontends: vec![(port, Some(Frontend { transport, public_port: port, gateway: 0 }))],
             ..Update::default()
         });
         tokio::spawn(proxy.clone().accept(Arc::new(listener), port));

@@ -110,7 +110,7 @@ impl Fixture {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             addresses.insert(port, listener.local_addr().unwrap());
             tokio::spawn(proxy.clone().accept(Arc::new(listener), port));
-            config.frontends.insert(port, Frontend { transport, public_port: 8000 + port });
+            config.frontends.insert(port, Frontend { transport, public_port: 8000 + port, gateway: 0 });
             let site = Site { routes: routes.clone(), ..Site::default() };
             config.sites.insert(SiteKey { port, host: "a.test".into() }, site);
         }
