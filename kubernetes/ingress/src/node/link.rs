@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use tokio::{
     io::AsyncWriteExt as _,
     net::UnixStream,
@@ -48,6 +49,7 @@ pub struct Link {
     config: Config,
     frontends: BTreeMap<u16, Frontend>,
     feed: Option<Feed>,
+    open: fn(&Update) -> BoxFuture<'_, io::Result<Feed>>,
     /// Whether a process, if there is one, may have ports 80 and 443.
     may_have_ports: bool,
     /// Until when those ports are left to another program, and the error that said that it had them.
@@ -67,6 +69,7 @@ impl Link {
             config: Config::default(),
             frontends: BTreeMap::new(),
             feed: None,
+            open: |config| Box::pin(open(config)),
             may_have_ports: taken.is_none(),
             taken: taken.map(|cause| (Instant::now() + FREE_FOR_AFTER_START, cause.to_owned())),
         }
@@ -82,7 +85,14 @@ impl Link {
 
     /// Brings the process up to date. `claim` names a pod or Service that has port 80 or 443.
     pub async fn apply(&mut self, update: Update, backends: &Backends, claim: Option<String>) -> State {
-        self.try_apply(update, backends, claim).await.unwrap_or_else(|error| {
+        let had_process = self.feed.is_some();
+        let mut result = self.try_apply(update, backends, claim.clone()).await;
+        // A reported error would withdraw the node's endpoints, and give ports 80 and 443 to a Service that waits.
+        if result.is_err() && had_process {
+            self.forget_process().await;
+            result = self.try_apply(Update::default(), backends, claim).await;
+        }
+        result.unwrap_or_else(|error| {
             self.feed = None;
             State { summary: Some(error.to_string()), ports: BTreeSet::new(), needs_retry: true }
         })
@@ -118,7 +128,7 @@ impl Link {
             none => {
                 update = Update::complete(&self.config);
                 update.backends = backends.resolved.iter().map(|(name, it)| (name.clone(), Some(it.clone()))).collect();
-                none.insert(open(&update).await?)
+                none.insert((self.open)(&update).await?)
             }
         };
         let unavailable = in_time(feed.update(&update)).await?;
@@ -156,6 +166,10 @@ impl Link {
     pub async fn ended(&mut self) {
         let Some(feed) = &mut self.feed else { return std::future::pending().await };
         feed.closed().await;
+        self.forget_process().await;
+    }
+
+    async fn forget_process(&mut self) {
         // The kernel closes the process's ports a moment later, which gives no event.
         sleep(Duration::from_millis(200)).await;
         self.feed = None;
@@ -183,5 +197,35 @@ async fn start(config: &Update) -> io::Result<()> {
     match String::from_utf8_lossy(&child.wait_with_output().await?.stdout).trim() {
         "" => Ok(()),
         cause => Err(io::Error::other(cause.to_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt as _, BufReader};
+
+    use super::*;
+    use crate::config::Transport;
+
+    /// Stands for a process that confirms a complete update, and then dies.
+    async fn short_lived() -> io::Result<Feed> {
+        let (near, far) = UnixStream::pair()?;
+        tokio::spawn(async move {
+            let (mut far, mut line) = (BufReader::new(far), String::new());
+            far.read_line(&mut line).await.unwrap();
+            assert!(line.contains(r#""is_complete":true"#));
+            far.write_all(b"[30001]\n").await.unwrap();
+        });
+        Ok(Feed::new(near, |_| Err(io::ErrorKind::Unsupported.into())))
+    }
+
+    #[tokio::test]
+    async fn a_process_that_an_update_finds_dead_is_replaced_before_the_node_reports() {
+        let mut link = Link { open: |_| Box::pin(short_lived()), ..Link::new(None) };
+        let frontends = [(30001, Frontend { transport: Transport::Tcp, public_port: 1, gateway: 0 })].into();
+        for update in [link.replace(Config { frontends, ..Config::default() }), Update::default()] {
+            let state = link.apply(update, &Backends::default(), None).await;
+            assert_eq!((state.summary, state.ports), (None, [30001].into()));
+        }
     }
 }

@@ -48,7 +48,7 @@ impl Feed {
         Ok(Self::new(stream, ports::listen))
     }
 
-    pub(super) fn new(stream: UnixStream, listen: Listen) -> Self {
+    pub fn new(stream: UnixStream, listen: Listen) -> Self {
         Self { stream: BufReader::new(stream), ports: BTreeSet::new(), listen }
     }
 
