@@ -167,7 +167,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     plan.record = owners.record();
 
     let input = &Input { ingresses: &admitted, ..*input };
-    ingress::add(input, &owners, &mut plan);
+    ingress::add(input, &refused, &owners, &mut plan);
     limits::guard(&admitted, &refused, &mut plan);
     gateway::add(input, attached, &owners, &mut plan);
     acme::add(input, &owners, &mut plan);

@@ -64,14 +64,14 @@ pub struct Collector<'a, 'p> {
 }
 
 /// The Ingresses that restrict something in each named host.
-type Restricted<'a> = HashMap<&'a str, Vec<&'a Policy<'a>>>;
+type Restricted<'a> = HashMap<&'a str, Vec<&'a Ingress>>;
 
-pub fn restricted<'a>(policies: &'a [Policy<'a>], owners: &Owners) -> Restricted<'a> {
+pub fn restricted<'a>(restricting: impl Iterator<Item = &'a Ingress>, owners: &Owners) -> Restricted<'a> {
     let mut restricted = Restricted::new();
-    for policy in policies.iter().filter(|policy| policy.is_restricted) {
-        for host in super::hosts_of(policy.ingress) {
-            if owners.check(policy.namespace(), host).is_ok() {
-                restricted.entry(host).or_default().push(policy);
+    for ingress in restricting {
+        for host in super::hosts_of(ingress) {
+            if owners.check(ingress.namespace(), host).is_ok() {
+                restricted.entry(host).or_default().push(ingress);
             }
         }
     }
@@ -206,7 +206,7 @@ impl<'a> Collector<'a, '_> {
     /// Whether none of its rules has this host, while another Ingress restricts a host that one has.
     fn evades_another(&self, name: &str, policy: &Policy<'_>) -> bool {
         let has_other = |host: &str| {
-            self.restricted.get(host).is_some_and(|all| all.iter().any(|it| !std::ptr::eq(it.ingress, policy.ingress)))
+            self.restricted.get(host).is_some_and(|all| all.iter().any(|it| !std::ptr::eq(*it, policy.ingress)))
         };
         let hosts = || policy.ingress.spec.rules.iter().map(|rule| rule.host.as_str());
         hosts().all(|host| host != name && host != ANY_HOST)

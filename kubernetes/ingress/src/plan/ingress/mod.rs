@@ -128,7 +128,8 @@ pub fn aliases(ingress: &Ingress) -> Vec<(String, &str)> {
     further.into_iter().filter(|(name, ..)| *name == nginx::ALIAS).map(|(_, alias, host)| (alias, host)).collect()
 }
 
-pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
+/// `refused` are the Ingresses that are over a limit.
+pub fn add(input: &Input<'_>, refused: &[Arc<Ingress>], owners: &Owners, plan: &mut Plan) {
     let (lookup, mut budget) = (input.lookup, Budget::default());
     let policies: Vec<_> =
         input.ingresses.iter().map(|it| Policy::new(it, lookup, owners, &mut budget, plan)).collect();
@@ -151,7 +152,9 @@ pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
             }
         }
     }
-    let mut collector = Collector { lookup, owners, plan, restricted: hosts::restricted(&policies, owners) };
+    let restricting = policies.iter().filter(|policy| policy.is_restricted).map(|policy| policy.ingress);
+    let restricting = restricting.chain(refused.iter().map(Arc::as_ref).filter(|it| Options::read(it).restricts()));
+    let mut collector = Collector { lookup, owners, plan, restricted: hosts::restricted(restricting, owners) };
     for (name, policies) in users {
         collector.fill(name, hosts.entry(name).or_default(), policies);
     }
