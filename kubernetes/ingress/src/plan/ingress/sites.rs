@@ -33,6 +33,9 @@ impl<'a> Builder<'a> {
     pub fn add(&mut self, name: &'a str, own: &'a Host<'a>, plan: &mut Plan) {
         let (owner, wildcard) = (self.owners.of(name), wildcard_of(name));
         let original = own.original.and_then(|original| self.hosts.get(original));
+        // An alias has its original's default backend, so it needs the wildcard's paths that come before that.
+        let further = own.original.and_then(wildcard_of).filter(|it| it != name && Some(it) != wildcard.as_ref());
+        let further = further.and_then(|name| self.hosts.get(&*name));
         let broader = [wildcard.as_deref(), (name != ANY_HOST).then_some(ANY_HOST)];
         let [wildcard, any] = broader.map(|name| self.hosts.get(name?));
         let (certificate, has_tls_entry) = self.certificate(name, [Some(own), original, wildcard, any]);
@@ -41,10 +44,14 @@ impl<'a> Builder<'a> {
             client.and_then(|it| it.resolved.client.as_ref()).map(|both| (&both.0, &both.1)).unzip();
 
         // A host's own rules, then those of its wildcard and those without a host as far as its owner accepts them.
-        let sources = [Some(own), original, wildcard, any].into_iter().flatten();
+        let sources = [Some(own), original, further, wildcard, any].into_iter().flatten();
         let mut entries: Vec<_> =
             sources.flat_map(|host| host.entries.iter().map(move |entry| (host, entry))).collect();
         entries.retain(|(_, entry)| entry.host == name || self.owners.check(entry.policy.namespace(), name).is_ok());
+        if let Some((further, original)) = further.zip(own.original) {
+            let is_accepted = |entry: &Entry<'_>| self.owners.check(entry.policy.namespace(), original).is_ok();
+            entries.retain(|(host, entry)| !std::ptr::eq(*host, further) || is_accepted(entry));
+        }
         entries.sort_by_key(|(_, entry)| entry.location.tier == Tier::Default);
         let is_affordable =
             original.is_none() || self.budget.charge(owner.unwrap_or_default(), entries.len() * ROUTE_SIZE);
