@@ -89,24 +89,42 @@ fn usage(ingress: &Ingress) -> [usize; 3] {
 /// Gives 503 to what the refused Ingresses restrict, where it would otherwise reach an open route of their namespace.
 /// Only those routes can lead to the same Services. The paths of a host share one guard, so guards are bounded too.
 pub(super) fn guard(admitted: &[Arc<Ingress>], refused: &[Arc<Ingress>], plan: &mut Plan) {
-    let mut guards: BTreeMap<(&str, String), (&Ingress, BTreeSet<&str>)> = BTreeMap::new();
-    for ingress in refused {
-        for (host, starts) in restricted_starts(ingress) {
-            let has_site =
-                |host: &String| plan.config.sites.contains_key(&SiteKey { port: PORTS[0], host: host.clone() });
-            let site = [Some(host.clone()), wildcard_of(&host)].into_iter().flatten().find(has_site);
-            let key = (ingress.namespace(), site.unwrap_or_else(|| ANY_HOST.to_owned()));
-            // A prefix also stands for itself without the last slash.
-            let starts =
-                starts.into_iter().map(|start| start[..start.len().min(MAX_START_LENGTH)].trim_end_matches('/'));
-            guards.entry(key).or_insert_with(|| (ingress, BTreeSet::new())).1.extend(starts);
-        }
+    if refused.is_empty() {
+        return;
     }
+    let sites = &mut plan.config.sites;
+    let names = BTreeSet::from_iter(sites.keys().filter(|key| key.port == PORTS[0]).map(|key| key.host.clone()));
     let mut aliases_of: HashMap<&str, BTreeSet<String>> = HashMap::new();
-    for (alias, host) in admitted.iter().filter(|_| !guards.is_empty()).flat_map(|ingress| aliases(ingress)) {
+    for (alias, host) in admitted.iter().flat_map(|ingress| aliases(ingress)) {
         aliases_of.entry(host).or_default().insert(alias);
     }
-    for ((namespace, host), (ingress, starts)) in guards.into_iter().filter(|(_, (_, starts))| !starts.is_empty()) {
+    let with_aliases = |host: &String| {
+        Vec::from_iter([host].into_iter().chain(aliases_of.get(&**host).into_iter().flatten()).cloned())
+    };
+    // The sites that inherit the paths of each broad host.
+    let mut heirs: HashMap<String, BTreeSet<String>> = HashMap::new();
+    for name in &names {
+        for broad in wildcard_of(name).into_iter().chain([ANY_HOST.to_owned()]).filter(|broad| broad != name) {
+            heirs.entry(broad).or_default().extend(with_aliases(name));
+        }
+    }
+
+    let mut guards: BTreeMap<(&str, String, Before), (&Ingress, BTreeSet<&str>)> = BTreeMap::new();
+    for ingress in refused {
+        for (host, starts) in restricted_starts(ingress) {
+            let site = [Some(host.clone()), wildcard_of(&host)].into_iter().flatten().find(|it| names.contains(it));
+            let routes = (site.unwrap_or_else(|| ANY_HOST.to_owned()), Before::Routes);
+            let defaults = heirs.contains_key(&host).then_some((host, Before::Defaults));
+            for (host, before) in defaults.into_iter().chain([routes]) {
+                // A prefix also stands for itself without the last slash.
+                let starts =
+                    starts.iter().map(|start| start[..start.len().min(MAX_START_LENGTH)].trim_end_matches('/'));
+                let key = (ingress.namespace(), host, before);
+                guards.entry(key).or_insert_with(|| (ingress, BTreeSet::new())).1.extend(starts);
+            }
+        }
+    }
+    for ((namespace, host, before), (ingress, starts)) in guards.into_iter().filter(|(_, (_, it))| !it.is_empty()) {
         let path = match starts.len() {
             ..=MAX_STARTS => PathMatch::Pattern(format!("(?i)^(?:{})", Vec::from_iter(starts).join("|"))),
             _ => PathMatch::Any,
@@ -119,31 +137,48 @@ pub(super) fn guard(admitted: &[Arc<Ingress>], refused: &[Arc<Ingress>], plan: &
         };
         let filters = vec![Filter::Respond { status: 503, body: "Service Unavailable\n".into() }];
         let guard = Route { source, path, filters, ..Route::default() };
+        let heirs = heirs.get(&host).into_iter().flatten();
         for port in PORTS {
-            insert_guard(&guard, &SiteKey { port, host: host.clone() }, aliases_of.get(&*host), &mut plan.config.sites);
+            if before == Before::Defaults {
+                let is_default = |route: &Route| route.path == PathMatch::Any && !route.targets.is_empty();
+                insert_guard(&guard, port, heirs.clone(), is_default, sites);
+                continue;
+            }
+            let routes = sites.get(&SiteKey { port, host: host.clone() }).into_iter().flat_map(|site| &site.routes);
+            let own = routes.map(|route| &route.source).filter(|source| source.namespace == namespace);
+            let own: BTreeSet<Source> = own.cloned().collect();
+            if !own.is_empty() {
+                insert_guard(&guard, port, heirs.clone(), |route| own.contains(&route.source), sites);
+            }
+            insert_guard(&guard, port, &with_aliases(&host), |_| true, sites);
         }
     }
 }
 
-/// Puts the guard before its namespace's routes in the site, and before their copies in its aliases and in the hosts
-/// below a broad one.
-fn insert_guard(guard: &Route, key: &SiteKey, aliases: Option<&BTreeSet<String>>, sites: &mut BTreeMap<SiteKey, Site>) {
-    let sources = sites.get(key).into_iter().flat_map(|site| &site.routes).map(|route| &route.source);
-    let open: BTreeSet<Source> = sources.filter(|source| source.namespace == guard.source.namespace).cloned().collect();
-    let insert = |site: &mut Site| {
-        if let Some(first) = site.routes.iter().position(|route| open.contains(&route.source)) {
+/// What a guard precedes.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Before {
+    /// The routes of its site and that site's aliases, and their copies in the hosts below a broad one.
+    Routes,
+    /// The default backends of the hosts below a broad one, which come after its paths.
+    Defaults,
+}
+
+/// Puts the guard before the first of its namespace's routes that `is_behind` chooses in each site.
+fn insert_guard<'a>(
+    guard: &Route,
+    port: u16,
+    hosts: impl IntoIterator<Item = &'a String>,
+    is_behind: impl Fn(&Route) -> bool,
+    sites: &mut BTreeMap<SiteKey, Site>,
+) {
+    let is_behind = |route: &Route| route.source.namespace == guard.source.namespace && is_behind(route);
+    for host in hosts {
+        if let Some(site) = sites.get_mut(&SiteKey { port, host: host.clone() })
+            && let Some(first) = site.routes.iter().position(is_behind)
+        {
             site.routes.insert(first, guard.clone());
         }
-    };
-    for alias in aliases.into_iter().flatten() {
-        sites.get_mut(&SiteKey { port: key.port, host: alias.clone() }).into_iter().for_each(insert);
-    }
-    if !open.is_empty() && (key.host == ANY_HOST || key.host.starts_with('*')) {
-        let is_below =
-            |other: &SiteKey| other.port == key.port && other.host.ends_with(key.host.trim_start_matches('*'));
-        sites.iter_mut().filter(|(other, _)| is_below(other)).for_each(|(_, site)| insert(site));
-    } else if let Some(site) = sites.get_mut(key) {
-        insert(site);
     }
 }
 
