@@ -16,19 +16,6 @@ const PATTERNS: &str =
 const TARGETS: &str = "/ /$1 /$2 /new/$1/x /new?from=$1 /new/$2? https://other.test/$1";
 const SEGMENTS: &str = "a a a A ab aa b b B c api API v1 v22 a.b axb a-b x.js %61 a%2Fb a%20b  ";
 
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, limit: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) as usize % limit
-    }
-
-    fn word(&mut self, words: &'static str) -> &'static str {
-        words.split(' ').nth(self.below(words.split(' ').count())).unwrap()
-    }
-}
-
 #[derive(Debug)]
 struct Rule {
     path: &'static str,

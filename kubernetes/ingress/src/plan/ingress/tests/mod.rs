@@ -1,3 +1,4 @@
+mod access;
 mod against_nginx;
 mod closing;
 mod evasion;
@@ -31,6 +32,19 @@ use crate::{
 
 /// The user `ann` with the password `password`.
 const USERS: &str = "ann:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=\n";
+
+struct Random(u64);
+
+impl Random {
+    fn below(&mut self, limit: usize) -> usize {
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) as usize % limit
+    }
+
+    fn word(&mut self, words: &'static str) -> &'static str {
+        words.split(' ').nth(self.below(words.split(' ').count())).unwrap()
+    }
+}
 
 /// An Ingress named like its namespace. Each rule is `HOST PATH TYPE`, and then a Service unless it is `web`.
 fn ingress(namespace: &str, rules: &[&str]) -> Value {
@@ -157,6 +171,7 @@ async fn echo(name: String) -> SocketAddr {
 struct Running {
     address: SocketAddr,
     services: BTreeMap<String, SocketAddr>,
+    record: String,
 }
 
 impl Running {
@@ -175,7 +190,7 @@ impl Running {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(proxy.accept(listener.into(), 80));
-        Self { address, services }
+        Self { address, services, record: plan.record }
     }
 
     async fn ask(&self, request: &str, headers: &[&str]) -> Answer {
