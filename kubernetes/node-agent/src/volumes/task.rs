@@ -102,11 +102,12 @@ fn uploaded(error: &anyhow::Error) -> Outcome {
     Outcome::Uploaded { error: describe(error), has_stalled }
 }
 
-/// The volumes whose capture has exceeded its limit, if it was one of several.
-fn stalled_together(outcomes: &Outcomes) -> Vec<String> {
-    let stalled = outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Uploaded { has_stalled: true, .. }));
-    let volumes: Vec<String> = stalled.map(|(volume, _)| volume.clone()).collect();
-    if volumes.len() > 1 { volumes } else { Vec::new() }
+/// Whether a failed pause may succeed with fewer volumes. An error of another type is one volume's capture.
+fn may_succeed_alone(error: &anyhow::Error) -> bool {
+    matches!(
+        error.downcast_ref::<VolumeError>(),
+        None | Some(VolumeError::FreezeExceeded(_) | VolumeError::TooSlow(_) | VolumeError::NoSpace(_))
+    )
 }
 
 fn failed(error: &anyhow::Error) -> Outcome {
@@ -212,15 +213,14 @@ impl Runner {
         }
     }
 
-    /// If the pods cannot be kept still for all volumes at once, each is tried by itself. That takes a new first pass,
+    /// If the volumes cannot be captured at once, each is tried by itself. That takes a new first pass,
     /// because the former one has the tag of the common moment.
     async fn back_up_together(&self, set: &[Task]) -> Outcomes {
-        let mut outcomes = self.back_up(set, false).await;
-        let stalled = stalled_together(&outcomes);
+        let (mut outcomes, again) = self.back_up(set, false).await;
         for task in set {
-            if stalled.contains(&task.volume) {
+            if again.contains(&task.volume) {
                 let volume = &task.volume;
-                warn!(volume, "the claims of a pod take too long to copy at one moment; copying each by itself");
+                warn!(volume, "the claims of a pod cannot be copied at one moment; copying each by itself");
                 let outcome = self.back_up_alone(task, false).await;
                 outcomes.insert(volume.clone(), outcome);
             }
@@ -229,12 +229,13 @@ impl Runner {
     }
 
     async fn back_up_alone(&self, task: &Task, is_unused: bool) -> Outcome {
-        let outcomes = self.back_up(std::slice::from_ref(task), is_unused).await;
+        let (outcomes, _) = self.back_up(std::slice::from_ref(task), is_unused).await;
         outcomes.into_values().next().expect("each task has an outcome")
     }
 
-    /// A volume whose first pass fails does not keep the others from their copies.
-    async fn back_up(&self, tasks: &[Task], is_unused: bool) -> Outcomes {
+    /// A volume whose first pass fails does not keep the others from their copies. Also returns the volumes that
+    /// have failed together, and are worth a try by themselves.
+    async fn back_up(&self, tasks: &[Task], is_unused: bool) -> (Outcomes, Vec<String>) {
         let (mut outcomes, mut volumes, mut backups) = (Outcomes::new(), Vec::new(), Vec::new());
         // The tag comes from here and not from the request, which may be carried out again for some of the volumes.
         let moment = (tasks.len() > 1).then(|| format!("{MOMENT_TAG}{:016x}", rand::random::<u64>()));
@@ -249,8 +250,8 @@ impl Runner {
             }
         }
         let volumes: Vec<&LocalVolume> = volumes.iter().collect();
-        let Some((first, others)) = volumes.split_first() else { return outcomes };
-        let protection = if is_unused {
+        let Some((first, others)) = volumes.split_first() else { return (outcomes, Vec::new()) };
+        let protection: anyhow::Result<Protection> = if is_unused {
             Ok(Protection::Unused)
         } else {
             // The pause keeps the limit itself, and its error names the cure.
@@ -263,19 +264,23 @@ impl Runner {
                 try_join_all(captures)
             };
             match first.paused_with(others, capture).await {
-                Ok((_, Some(Err(error)))) => Err(uploaded(&error.into())),
+                Ok((_, Some(Err(error)))) => Err(error.into()),
                 Ok((protection, _)) => Ok(protection),
-                Err(error) => Err(uploaded(&error.into())),
+                Err(error) => Err(error.into()),
             }
         };
+        let mut again = Vec::new();
+        if !others.is_empty() && protection.as_ref().is_err_and(may_succeed_alone) {
+            again.extend(backups.iter().map(|(volume, _)| volume.clone()));
+        }
         for (volume, backup) in backups {
             let outcome = match &protection {
                 Ok(protection) => finish(backup, *protection).await.unwrap_or_else(|error| failed(&error)),
-                Err(outcome) => outcome.clone(),
+                Err(error) => uploaded(error),
             };
             outcomes.insert(volume, outcome);
         }
-        outcomes
+        (outcomes, again)
     }
 
     /// Volumes that are captured together share one `turn`, since each waits for the others.
@@ -344,15 +349,13 @@ mod tests {
     }
 
     #[test]
-    fn only_volumes_that_have_stalled_together_are_tried_again() {
-        let stall = uploaded(&VolumeError::FreezeExceeded(Duration::ZERO).into());
-        let other = uploaded(&VolumeError::Interrupted.into());
-        let mut outcomes = Outcomes::from([("a".to_owned(), stall.clone()), ("b".to_owned(), other)]);
-        assert!(stalled_together(&outcomes).is_empty());
-        outcomes.insert("c".to_owned(), stall);
-        let mut again = stalled_together(&outcomes);
-        again.sort();
-        assert_eq!(again, ["a", "c"]);
+    fn volumes_are_tried_alone_only_if_the_others_may_be_the_cause() {
+        assert!(may_succeed_alone(&restic::Error::Failed("no staging space".into()).into()));
+        assert!(may_succeed_alone(&VolumeError::NoSpace("/a".into()).into()));
+        assert!(may_succeed_alone(&VolumeError::FreezeExceeded(Duration::ZERO).into()));
+        assert!(!may_succeed_alone(&VolumeError::Interrupted.into()));
+        let hook = VolumeError::Hook { pod: "db".into(), phase: "pre", cause: "exit code 1".into() };
+        assert!(!may_succeed_alone(&hook.into()));
     }
 
     #[test]
