@@ -35,17 +35,22 @@ pub(crate) async fn run(options: Options, stop: &CancellationToken) -> anyhow::R
     let store = membership::connect(&source.data_dir())?;
     let lineage = identity::lineage(&store).await?;
     let trial = lineage.branch().context("this cluster is no trial")?;
-    let targets: Vec<_> = lineage.inherited().flat_map(|branch| copies::configured(&source, branch)).collect();
+    let mut targets: Vec<_> = lineage.inherited().flat_map(|branch| copies::configured(&source, branch)).collect();
     ensure!(!targets.is_empty(), "give the --backup-dir or --backup-s3 that the original cluster has used");
     let found = store.get(Get::key(history::CLUSTER_KEY)).await.context("store")?;
     let cluster = found.kvs.first().and_then(|pair| history::uid(&pair.value)).context("the cluster has no id")?;
+    // They come first, because the new statement overwrites the one that names them.
+    for other in Statement::promoted(&targets, &cluster, &lineage).await? {
+        targets = [copies::configured(&source, Some(other.as_str())), targets].concat();
+    }
     let epoch = Statement::next_epoch(&targets, &cluster).await?;
     let places = targets.iter().map(|target| &*target.place).collect::<Vec<_>>().join(", ");
     println!("This trial REPLACES its original, whose servers stop for good if they back up to: {places}.");
     if !yes {
         confirm::ask("The original's backups of objects then expire.", stop).await?;
     }
-    let statement = Statement { epoch, server: source.data_dir().node_name(None)?, time: Time::now().to_string() };
+    let server = source.data_dir().node_name(None)?;
+    let statement = Statement { epoch, server, time: Time::now().to_string(), trial: Some(trial.to_owned()) };
     for target in &targets {
         statement.write(target, &cluster).await.with_context(|| format!("{}; repeat the command", target.place))?;
     }

@@ -1,7 +1,7 @@
 //! The statement that a cluster is replaced. `rudder restore --replace` puts it into the cluster's branch of the backup
 //! target, which is all that a former server and its successor have in common.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::Context as _;
 use client::{Client, Get};
@@ -25,6 +25,8 @@ pub(crate) struct Statement {
     /// The successor's name, and the time of the restore. Both are only shown.
     pub server: String,
     pub time: String,
+    /// The successor's branch, if it is a promoted trial. It looks for a statement only there.
+    pub trial: Option<String>,
 }
 
 impl Statement {
@@ -44,6 +46,20 @@ impl Statement {
             epoch = earlier.map_or(epoch, |earlier| epoch.max(earlier.epoch.saturating_add(1)));
         }
         Ok(epoch)
+    }
+
+    /// The trials that were promoted in these targets, other than those of `own`. Whatever replaces the cluster again
+    /// must state that in their branches too.
+    pub async fn promoted(targets: &[Target], cluster: &str, own: &Lineage) -> anyhow::Result<BTreeSet<String>> {
+        let mut trials = BTreeSet::new();
+        for target in targets {
+            let earlier = Self::read(target, cluster).await;
+            let earlier = earlier.with_context(|| format!("the replacement needs {}", target.place))?;
+            trials.extend(earlier.and_then(|earlier| earlier.trial));
+        }
+        // An id becomes part of a path.
+        trials.retain(|id| !own.trials.contains(id) && id.chars().all(|c| c.is_ascii_hexdigit() || c == '-'));
+        Ok(trials)
     }
 
     pub async fn write(&self, target: &Target, cluster: &str) -> anyhow::Result<()> {

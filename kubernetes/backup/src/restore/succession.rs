@@ -60,6 +60,12 @@ impl<'a> Request<'a> {
         if self.intent.replaces {
             targets = copies::configured(self.source, former.branch());
             targets.extend(copies::named(self.source, former.branch())?);
+            // They come first, because the new statement overwrites the one that names them.
+            for trial in Handle::current().block_on(Statement::promoted(&targets, &self.series_cluster, &former))? {
+                let branch = Some(trial.as_str());
+                targets =
+                    [copies::configured(self.source, branch), copies::named(self.source, branch)?, targets].concat();
+            }
         }
         let epoch = Handle::current().block_on(Statement::next_epoch(&targets, &self.series_cluster))?;
         let (purpose, lineage) =
@@ -70,7 +76,8 @@ impl<'a> Request<'a> {
     /// Call it last, so that no cluster is stopped for a restore that fails.
     pub async fn record(&self, succession: &Succession) -> anyhow::Result<()> {
         let server = self.source.data_dir().node_name(None)?;
-        let statement = Statement { epoch: succession.lineage.epoch, server, time: Time::now().to_string() };
+        let statement =
+            Statement { epoch: succession.lineage.epoch, server, time: Time::now().to_string(), trial: None };
         let mut result = Ok(());
         for target in &succession.targets {
             let written = statement.write(target, &self.series_cluster).await.with_context(|| {

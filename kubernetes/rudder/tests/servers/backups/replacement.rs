@@ -50,6 +50,11 @@ pub async fn only_a_replacement_stops_the_former_server(lab: Lab) {
     new.must(&format!("rudder backup promote {target}"));
     old.refused(&format!("timeout 100 rudder {target}"), REPLACED);
     assert!(new.is_running());
+
+    // The cure that the former server names stops the promoted trial.
+    old.must(&format!("rudder restore {target} --replace --force --from-server {}", old.name()));
+    until("the promoted trial stops", async || !new.is_running()).await;
+    assert!(new.log().contains(REPLACED), "{}", new.log());
 }
 
 pub async fn a_hung_directory_hides_no_replacement_in_the_bucket(lab: Lab) {
