@@ -16,6 +16,7 @@ use super::{
     types::{self, Namespaces},
 };
 use crate::{
+    PORTS,
     config::Transport,
     plan::{Input, owners::SHARED_WITH},
 };
@@ -161,6 +162,7 @@ fn entry<'a>(
         let specs = if rejected.is_none() { &object.spec.listeners[..] } else { &[] };
         let mut listeners: Vec<_> = specs.iter().map(|spec| listener(spec, namespace, is_shared)).collect();
         taken.resolve_conflicts(&mut listeners);
+        taken.resolve_node_ports(&mut listeners);
         for listener in listeners.iter_mut().filter(|it| it.transport.is_some()) {
             let (port, host) = (listener.spec.port, &listener.spec.hostname);
             let counted = match listener.is_shared {
@@ -247,9 +249,25 @@ impl Listener<'_> {
 struct Taken<'a> {
     transports: HashMap<u16, Transport>,
     hosts: HashSet<(u16, &'a str)>,
+    /// Whether those on ports 80 and 443 are shared, once there is one.
+    is_shared: Option<bool>,
 }
 
 impl<'a> Taken<'a> {
+    /// The proxy has both port 80 and 443 of a node or neither, so a shared Gateway's Service cannot have one of them.
+    /// A listener loses to those of an earlier object, and within one object to a shared one.
+    fn resolve_node_ports(&mut self, listeners: &mut [Listener<'a>]) {
+        let competes = |it: &Listener<'_>| it.transport.is_some() && PORTS.contains(&it.spec.port);
+        let has_shared = listeners.iter().filter(|it| competes(it)).map(|it| it.is_shared).max();
+        self.is_shared = self.is_shared.or(has_shared);
+        for listener in listeners {
+            if competes(listener) && Some(listener.is_shared) != self.is_shared {
+                let cause = "another listener has port 80 or 443 of the nodes";
+                listener.reject(Fault::new("PortUnavailable", format!("{cause}: give the Gateway its own address")));
+            }
+        }
+    }
+
     /// A listener loses to those of an earlier object. Within one object, both sides of a conflict lose.
     fn resolve_conflicts(&mut self, listeners: &mut [Listener<'a>]) {
         let conflict = |port: u16, is_protocol| match is_protocol {

@@ -560,3 +560,26 @@ fn a_gateway_that_cannot_be_listed_keeps_hosts_of_any_depth() {
         it.gateways.unloaded.insert(Kind::Gateway);
     });
 }
+
+#[test]
+fn a_shared_gateways_service_does_not_compete_with_the_proxy_for_its_ports() {
+    let outcome = |cluster: &Cluster| {
+        let outcome = cluster.plan().gateway.gateways.remove(0);
+        let listeners = outcome.parents.iter().flat_map(|it| &it.listeners);
+        let reasons = Vec::from_iter(listeners.map(|it| reason(&it.rejected))).join(",");
+        format!("{reasons} {:?} {}", outcome.ports, outcome.uses_shared_ports)
+    };
+    let listeners = [listener("TCP", 443, ""), listener("TCP", 8080, ""), listener("HTTP", 80, "")];
+    let mut cluster = cluster();
+    gateway(&mut cluster, "a/g", &listeners);
+    assert_eq!(outcome(&cluster), "PortUnavailable,, {8080} true");
+
+    let own = json!({"gatewayClassName": "rudder", "addresses": [{"value": "10.0.0.9"}], "listeners": listeners});
+    put(&mut cluster, Kind::Gateway, "a/g", own);
+    assert_eq!(outcome(&cluster), ",, {80, 443, 8080} false");
+
+    gateway(&mut cluster, "a/g", &listeners[..2]);
+    let set = json!({"parentRef": {"name": "g"}, "listeners": [listener("HTTP", 80, "")]});
+    put(&mut cluster, Kind::ListenerSet, "a/set", set);
+    assert_eq!(outcome(&cluster), ",,PortUnavailable {443, 8080} false");
+}
