@@ -57,7 +57,8 @@ impl<'a> Named<'a> {
         may_be_shared
     }
 
-    /// Adds what rejected Gateways and listeners name with their routes, and what unreadable routes name.
+    /// Adds what rejected Gateways and listeners name with their routes, and what routes name that are unreadable
+    /// or over a limit.
     fn add_rejected(&mut self, input: &Input<'_>, attached: &Attached<'a>) {
         let mut rejected = HashSet::new();
         for (index, entry) in attached.gateways.iter().enumerate() {
@@ -76,11 +77,13 @@ impl<'a> Named<'a> {
             }
         }
         for &(route, ref attachments) in &attached.routes {
-            for index in attachments.iter().map(|it| it.gateway) {
-                let entry = &attached.gateways[index];
+            for attachment in attachments {
+                let entry = &attached.gateways[attachment.gateway];
+                let is_refused = route.unreadable.is_some()
+                    || attachment.listeners.as_ref().is_err_and(|it| it.reason == "LimitExceeded");
                 let is_admitted =
                     || entry.listeners().any(|it| it.is_shared && it.namespaces.admits(input, &route.key.namespace));
-                if rejected.contains(&index) || route.unreadable.is_some() && is_admitted() {
+                if rejected.contains(&attachment.gateway) || is_refused && is_admitted() {
                     self.add_hosts(&route.spec.hostnames, &entry.gateway().key.namespace);
                 }
             }

@@ -583,3 +583,9 @@ fn a_shared_gateways_service_does_not_compete_with_the_proxy_for_its_ports() {
     put(&mut cluster, Kind::ListenerSet, "a/set", set);
     assert_eq!(outcome(&cluster), ",,PortUnavailable {443, 8080} false");
 }
+
+#[test]
+fn a_route_that_newly_exceeds_a_limit_keeps_its_hosts() {
+    let rules = json!([{"name": "x".repeat(1_100_000), "matches": vec![json!({}); 64]}]);
+    assert_keeps_hosts(|it| route_of(it, Kind::HttpRoute, "a/r", "a/g", &["a.test"], rules.clone()));
+}
