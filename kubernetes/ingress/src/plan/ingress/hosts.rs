@@ -186,16 +186,18 @@ impl<'a> Collector<'a, '_> {
         if self.evades_another(name, policy) {
             return;
         }
-        if let Some(first) = taken.get(&PathMatch::Any) {
+        if let Some(first) = taken.get(&PathMatch::Any).copied() {
             // For an Ingress with hosts, the requests for unknown hosts are only a side line of its default backend.
-            if name != ANY_HOST || ingress.spec.rules.is_empty() {
-                self.plan.warn(
-                    ingress,
-                    "PathConflict",
-                    format!("the default backend of {} comes first", describe(first.ingress)),
-                );
+            if name == ANY_HOST && !ingress.spec.rules.is_empty() {
+                return;
             }
-            return;
+            // It is also ranked first. An older open one must not cancel a restriction of its namespace.
+            let wins = policy.is_restricted && !first.is_restricted && first.namespace() == policy.namespace();
+            let (winner, loser) = if wins { (ingress, first.ingress) } else { (first.ingress, ingress) };
+            self.plan.warn(loser, "PathConflict", format!("the default backend of {} comes first", describe(winner)));
+            if !wins {
+                return;
+            }
         }
         taken.insert(PathMatch::Any, policy);
         let action = self.backends(policy, ingress, backend).map_or(Action::Close, |it| Action::Forward(it, None));

@@ -157,3 +157,16 @@ async fn the_odd_paths_of_ordinary_applications_pass_beside_restricted_ones() {
         assert_eq!(proxy.ask(&format!("a{target}"), &[]).await.outcome(), format!("web {target}"));
     }
 }
+
+#[tokio::test]
+async fn an_older_open_default_backend_does_not_cancel_a_restricted_one() {
+    let with_default = |mut ingress: Value| {
+        ingress["spec"]["defaultBackend"] = json!({"service": {"name": "web", "port": {"number": 80}}});
+        ingress
+    };
+    let open = chart(&["a /open Prefix"], &[]);
+    let restricted = chart(&["a /admin Prefix"], &["auth-type=basic", "auth-secret=users"]);
+    let proxy = Running::new(&[open, restricted].map(with_default)).await;
+    assert_eq!(proxy.ask("a/other", &[]).await.outcome(), "401");
+    assert_eq!(proxy.ask("a/open", &[]).await.outcome(), "web /open");
+}
