@@ -162,10 +162,11 @@ pub fn start(
     });
 
     let (admin, parts, started) = (setup.clone(), node.built_ins.clone(), time::OffsetDateTime::now_utc().into());
+    let has_cloud = options.node.parts.cloud.is_external();
     singletons.spawn(supervisor, "ingress controller", move |term, stop| {
         let (client, remover) = (term.fence(&admin), term.fence(&admin));
         let run = move |stop: CancellationToken| {
-            let running = ingress::controller::run(client.clone(), started);
+            let running = ingress::controller::run(client.clone(), started, has_cloud);
             async move { stop.run_until_cancelled(running).await.transpose().map(drop) }
         };
         parts.switch(BuiltIn::Ingress, run, move || ingress::controller::remove(remover.clone()))(stop)

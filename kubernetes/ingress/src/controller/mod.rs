@@ -38,7 +38,9 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 const WARN_EVERY: Duration = Duration::from_secs(1800);
 
 /// Runs until it is dropped. `client` needs an administrator's permissions. `started` is the start of this server.
-pub fn run(client: Client, started: Time) -> BoxFuture<'static, Result<Infallible, Error>> {
+/// `has_cloud` is whether the cluster is set up for a cloud provider. A Node's provider ID does not tell: any kubelet
+/// may set its own.
+pub fn run(client: Client, started: Time, has_cloud: bool) -> BoxFuture<'static, Result<Infallible, Error>> {
     Box::pin(async move {
         let client = client.with_user_agent(NAME);
         class::create(&client, started).await?;
@@ -49,6 +51,7 @@ pub fn run(client: Client, started: Time) -> BoxFuture<'static, Result<Infallibl
             nodes: Watched::new(client.informer()).await,
             events: EventRecorder::new(client.clone(), NAME, ""),
             client,
+            has_cloud,
             sources: None,
             copies: None,
             workers: None,
@@ -100,6 +103,7 @@ pub fn remove(client: Client) -> BoxFuture<'static, Result<(), Error>> {
 
 struct Controller {
     client: Client,
+    has_cloud: bool,
     events: EventRecorder,
     objects: Objects,
     gateways: gateway::Writer,
@@ -140,7 +144,7 @@ impl Controller {
         // What is not loaded yet wakes the controller when it is.
         let Some(mut plan) = plan else { return results.into_iter().collect() };
         let nodes = self.nodes.cache.list("");
-        results.push(self.write_record(&plan, &nodes).await);
+        results.push(self.write_record(&plan).await);
         if let Some(copies) = &self.copies {
             results.push(
                 copies.write(&self.client, self.sources.as_ref().map_or_else(Used::default, Sources::used)).await,
@@ -160,17 +164,9 @@ impl Controller {
         Ok(())
     }
 
-    async fn write_record(&self, plan: &Plan, nodes: &[Arc<Node>]) -> Result<(), Error> {
+    async fn write_record(&self, plan: &Plan) -> Result<(), Error> {
         let Some(record) = self.sources.as_ref().map(Sources::record) else { return Ok(()) };
-        let recorded = |key| record.as_ref().and_then(|record| record.data.get_str(key));
-        let has_cloud = nodes.iter().any(|node| !node.spec.provider_id.is_empty());
-        if recorded(RECORD_KEY).unwrap_or_default() == plan.record && recorded(CLOUD_KEY).is_some() == has_cloud {
-            return Ok(());
-        }
-        let mut data = json!({RECORD_KEY: plan.record});
-        if has_cloud {
-            data[CLOUD_KEY] = "true".into();
-        }
+        let Some(data) = new_record(record.as_deref(), &plan.record, self.has_cloud) else { return Ok(()) };
         apply::<ConfigMap>(&self.client, "kube-system", RECORD, json!({"data": data})).await
     }
 
@@ -256,6 +252,19 @@ impl Controller {
     }
 }
 
+/// Returns the record's data, unless the stored one is right.
+fn new_record(stored: Option<&ConfigMap>, owners: &str, has_cloud: bool) -> Option<Value> {
+    let recorded = |key| stored.and_then(|record| record.data.get_str(key));
+    if recorded(RECORD_KEY).unwrap_or_default() == owners && recorded(CLOUD_KEY).is_some() == has_cloud {
+        return None;
+    }
+    let mut data = json!({RECORD_KEY: owners});
+    if has_cloud {
+        data[CLOUD_KEY] = "true".into();
+    }
+    Some(data)
+}
+
 fn reference(subject: &Subject) -> ObjectReference {
     ObjectReference {
         api_version: subject.api_version.as_str().into(),
@@ -279,5 +288,19 @@ async fn delete<K: BuiltIn>(client: &Client, namespace: &str, name: &str) -> Res
     match client.api::<K>().delete(namespace, name, &DeleteOptions::default()).await {
         Err(error) if !error.is_not_found() => Err(error),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::fixture::decode;
+
+    #[test]
+    fn the_record_names_a_cloud_only_while_the_server_is_set_up_for_one() {
+        let data = json!({RECORD_KEY: "", CLOUD_KEY: "true"});
+        let stored: Arc<ConfigMap> = decode(&json!({"data": data}));
+        assert_eq!([false, true].map(|it| new_record(None, "", it)), [None, Some(data)]);
+        assert_eq!([false, true].map(|it| new_record(Some(&*stored), "", it)), [Some(json!({RECORD_KEY: ""})), None]);
     }
 }
