@@ -176,7 +176,7 @@ impl Controller {
             (self.workers, self.copies) = (None, None);
             workers::grant(&self.client, &chosen).await?;
             if !chosen.is_empty() {
-                self.copies = Some(workers::Copies::new(&self.client).await);
+                self.copies = Some(workers::Copies::new(&self.client, chosen.clone()).await);
             }
             self.workers = Some(chosen);
         }

@@ -75,14 +75,16 @@ pub async fn grant(client: &Client, workers: &[String]) -> Result<(), Error> {
 pub struct Copies {
     secrets: Informer<Secret>,
     config_maps: Informer<ConfigMap>,
+    workers: Vec<String>,
 }
 
 impl Copies {
-    pub async fn new(client: &Client) -> Self {
+    pub async fn new(client: &Client, workers: Vec<String>) -> Self {
         let all = || Selection::all().namespace(COPIES);
         let copies = Self {
             secrets: Informer::start(client.clone(), all()),
             config_maps: Informer::start(client.clone(), all()),
+            workers,
         };
         tokio::join!(copies.secrets.synced(), copies.config_maps.synced());
         copies
@@ -93,7 +95,12 @@ impl Copies {
         let (secrets, config_maps) = copies_of(used);
         let secrets = write(client, &self.secrets, secrets, |a, b| a.data == b.data).await;
         let is_same = |a: &ConfigMap, b: &ConfigMap| (&a.data, &a.binary_data) == (&b.data, &b.binary_data);
-        secrets.and(write(client, &self.config_maps, config_maps, is_same).await)
+        let written = secrets.and(write(client, &self.config_maps, config_maps, is_same).await);
+        // Someone may have deleted the namespace, and its Role with it. The error makes the controller try again.
+        if written.as_ref().is_err_and(Error::is_not_found) {
+            grant(client, &self.workers).await?;
+        }
+        written
     }
 }
 
@@ -155,6 +162,38 @@ async fn write<K: BuiltIn>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn the_namespace_of_the_copies_comes_back_after_its_deletion() {
+        let (sender, applied) = std::sync::mpsc::channel();
+        let client = Client::over(api_client::Service::new(tower::service_fn(move |request: http::Request<_>| {
+            if request.method() == http::Method::PATCH {
+                sender.send(request.uri().path().to_owned()).unwrap();
+            }
+            let (code, body) = if request.method() == http::Method::POST {
+                (
+                    http::StatusCode::NOT_FOUND,
+                    json!({"kind": "Status", "status": "Failure", "reason": "NotFound", "code": 404}),
+                )
+            } else {
+                (http::StatusCode::OK, json!({"metadata": {"resourceVersion": "1"}, "items": []}))
+            };
+            let is_watch = request.uri().query().is_some_and(|query| query.contains("watch="));
+            async move {
+                if is_watch {
+                    std::future::pending::<()>().await;
+                }
+                let mut response = http::Response::new(api_client::body(body.to_string()));
+                *response.status_mut() = code;
+                Ok::<_, api_client::BoxError>(response)
+            }
+        })));
+        let copies = Copies::new(&client, vec!["w".to_owned()]).await;
+        let map = ConfigMap { metadata: ObjectMeta::named("a", "ca"), ..ConfigMap::default() };
+        let used = Used { config_maps: vec![map.into()], ..Used::default() };
+        assert!(copies.write(&client, used).await.unwrap_err().is_not_found());
+        assert!(applied.try_iter().any(|path| path == format!("/api/v1/namespaces/{COPIES}")));
+    }
 
     #[test]
     fn a_copy_has_neither_an_authoritys_key_nor_the_originals_annotations() {
