@@ -1,6 +1,8 @@
 //! `rudder backup promote`: a running trial becomes the replacement of the clusters that it descends from. It keeps its
 //! branch of the backup target.
 
+use std::path::Path;
+
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use client::{Client, Get, Put, Watch};
@@ -10,7 +12,7 @@ use offline::backup::Time;
 use terminal::confirm;
 use tokio_util::sync::CancellationToken;
 
-use crate::{history, replacement::Statement, source::SourceOptions, volumes::copies};
+use crate::{collection::Collection, history, replacement::Statement, source::SourceOptions, volumes::copies};
 
 /// It has the id of the promoted trial, so a later trial of that cluster does not inherit the promotion.
 const KEY: &str = "/rudder/promoted";
@@ -39,6 +41,7 @@ pub(crate) async fn run(options: Options, stop: &CancellationToken) -> anyhow::R
     ensure!(!targets.is_empty(), "give the --backup-dir or --backup-s3 that the original cluster has used");
     let found = store.get(Get::key(history::CLUSTER_KEY)).await.context("store")?;
     let cluster = found.kvs.first().and_then(|pair| history::uid(&pair.value)).context("the cluster has no id")?;
+    check_places(&source, &cluster).await?;
     // They come first, because the new statement overwrites the one that names them.
     for other in Statement::promoted(&targets, &cluster, &lineage).await? {
         targets = [copies::configured(&source, Some(other.as_str())), targets].concat();
@@ -56,6 +59,21 @@ pub(crate) async fn run(options: Options, stop: &CancellationToken) -> anyhow::R
     }
     store.put(Put::new(KEY, trial.to_owned())).await.context("store")?;
     println!("The trial is promoted. Its copies of volumes stay in volumes-trial-{trial}: do not delete that.");
+    Ok(())
+}
+
+/// Refuses a mistyped or unmounted place, where no server would look for the statement.
+async fn check_places(source: &SourceOptions, cluster: &str) -> anyhow::Result<()> {
+    let all = Collection::open(source, true).await?;
+    let mut places: Vec<String> = source.storage.backup_s3.iter().map(ToString::to_string).collect();
+    places.extend(source.storage.backup_dir.iter().map(|dir| dir.display().to_string()));
+    for place in places {
+        let mut there = all.series.iter().filter(|series| Path::new(&series.place).starts_with(&place));
+        ensure!(
+            there.any(|series| series.info.as_ref().is_some_and(|info| info.cluster == cluster)),
+            "{place} has no backups of this cluster: give the --backup-dir or --backup-s3 that the original has used"
+        );
+    }
     Ok(())
 }
 

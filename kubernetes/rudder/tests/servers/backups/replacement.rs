@@ -47,6 +47,8 @@ pub async fn only_a_replacement_stops_the_former_server(lab: Lab) {
     old.stop().await;
     assert!(new.must(&format!("rudder restore {target} --from-server {}", old.name())).contains("is a TRIAL"));
     new.start(&flags).await;
+    new.refused(&format!("rudder backup promote {target}-typo"), "has no backups of this cluster");
+    new.must(&format!("test ! -e {SHARED}/backups-typo"));
     new.must(&format!("rudder backup promote {target}"));
     old.refused(&format!("timeout 100 rudder {target}"), REPLACED);
     assert!(new.is_running());
