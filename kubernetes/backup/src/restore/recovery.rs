@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use anyhow::Context as _;
 use api_types::{
     Json as _,
     core::{Node, PersistentVolume, Pod},
@@ -102,8 +101,8 @@ impl Recovery {
         let partners: Vec<Volume> = volume.partners().filter_map(stored).collect();
         (volume.is_bound && !partners.is_empty()).then(|| {
             let names: Vec<String> = partners.iter().map(|partner| partner.name.clone()).collect();
-            let found = self.copies.together(&volume.name, &names, self.moment(partners.iter().chain([volume])));
-            Handle::current().block_on(found)?.context("they have no copies of one moment")
+            let moment = self.moment(partners.iter().chain([volume]));
+            Handle::current().block_on(self.copies.recently_together(&volume.name, &names, moment))
         })
     }
 

@@ -1,6 +1,12 @@
 //! Which of a volume's copies a command restores.
 
+use anyhow::{Context as _, ensure};
+use schema::time::human_duration;
+
 use super::{copies::VolumeCopy, state::Volume};
+
+/// How many seconds of a volume's data a restore gives up by itself, so that it fits the others of its pod.
+const LAG_SECONDS_MAX: i64 = 3 * 3600;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chosen {
@@ -28,6 +34,24 @@ pub fn together(own: &[VolumeCopy], partners: &[Vec<VolumeCopy>], moment: i64) -
     own.iter().filter(is_early).rfind(is_shared).filter(|_| !partners.is_empty()).map(chosen)
 }
 
+/// Like [`together`], but it fails if any of the volumes has a much later copy. So all of them get the same answer.
+pub fn recently_together(own: &[VolumeCopy], partners: &[Vec<VolumeCopy>], moment: i64) -> anyhow::Result<Chosen> {
+    let shared = together(own, partners, moment).context("they have no copies of one moment")?;
+    let tag = own.iter().find(|copy| copy.snapshot == shared.snapshot).and_then(|copy| copy.moment.as_deref());
+    let lag_of = |copies: &[VolumeCopy]| {
+        let common = copies.iter().find(|copy| copy.moment.as_deref() == tag)?;
+        Some(newest_at(copies, moment)?.time - common.time.unix_timestamp())
+    };
+    let lag = partners.iter().map(Vec::as_slice).chain([own]).filter_map(lag_of).max().unwrap_or(0);
+    ensure!(
+        lag <= LAG_SECONDS_MAX,
+        "each gets its newest copy, since their last common moment is {} older (`rudder volume restore --together \
+         --to TIME` goes back to it)",
+        human_duration(lag)
+    );
+    Ok(shared)
+}
+
 /// Like [`newest_at`], but a node's clock that is behind does not hide the `last` copy, which is the [`recorded`] one.
 pub fn choose(copies: &[VolumeCopy], last: Option<Chosen>, moment: i64) -> Option<Chosen> {
     let last = last.filter(|last| last.time <= moment && copies.iter().any(|copy| copy.snapshot == last.snapshot));
@@ -44,20 +68,34 @@ pub fn recorded(volume: &Volume) -> Option<Chosen> {
 mod tests {
     use super::*;
 
+    fn copies(all: &[(i64, &str)]) -> Vec<VolumeCopy> {
+        let copy = |(seconds, moment): &(i64, &str)| VolumeCopy {
+            snapshot: (*moment).into(),
+            repository: String::new(),
+            place: String::new(),
+            time: schema::time::Time::from_unix_timestamp(*seconds).unwrap(),
+            bytes: 0,
+            node: None,
+            moment: (!moment.is_empty()).then(|| (*moment).into()),
+        };
+        all.iter().map(copy).collect()
+    }
+
+    #[test]
+    fn both_volumes_give_up_a_common_moment_that_is_much_older_than_a_copy() {
+        let limit = 10 + LAG_SECONDS_MAX;
+        let data = copies(&[(10, "a"), (limit, ""), (limit + 1, "b")]);
+        let log = copies(&[(12, "a")]);
+        for (own, other) in [(&data, &log), (&log, &data)] {
+            let at = |moment| recently_together(own, std::slice::from_ref(other), moment);
+            assert_eq!(at(limit).unwrap().snapshot, "a");
+            assert!(at(limit + 1).unwrap_err().to_string().contains("each gets its newest copy"));
+            assert!(at(11).unwrap_err().to_string().contains("no copies of one moment"));
+        }
+    }
+
     #[test]
     fn both_volumes_get_the_newest_moment_that_both_have() {
-        let copies = |all: &[(i64, &str)]| -> Vec<VolumeCopy> {
-            let copy = |(seconds, moment): &(i64, &str)| VolumeCopy {
-                snapshot: (*moment).into(),
-                repository: String::new(),
-                place: String::new(),
-                time: schema::time::Time::from_unix_timestamp(*seconds).unwrap(),
-                bytes: 0,
-                node: None,
-                moment: (!moment.is_empty()).then(|| (*moment).into()),
-            };
-            all.iter().map(copy).collect()
-        };
         let data = copies(&[(5, ""), (10, "a"), (20, "b"), (30, "c"), (40, "")]);
         let log = copies(&[(5, ""), (10, "a"), (21, "b"), (40, "")]);
         for (moment, expected) in [(9, None), (20, Some("a")), (21, Some("b")), (99, Some("b"))] {

@@ -135,11 +135,22 @@ impl Copies {
 
     /// The volume's copy of the newest moment up to `limit` of which all `partners` have one too.
     pub async fn together(&self, volume: &str, partners: &[String], limit: i64) -> anyhow::Result<Option<Chosen>> {
-        let mut others = Vec::new();
-        for partner in partners {
-            others.push(self.of(partner).await?);
-        }
+        let others = self.of_each(partners).await?;
         Ok(choice::together(&self.of(volume).await?, &others, limit))
+    }
+
+    /// For a command that was not asked for a common moment. The error says why the volume does without one.
+    pub async fn recently_together(&self, volume: &str, partners: &[String], limit: i64) -> anyhow::Result<Chosen> {
+        let others = self.of_each(partners).await?;
+        choice::recently_together(&self.of(volume).await?, &others, limit)
+    }
+
+    async fn of_each(&self, volumes: &[String]) -> anyhow::Result<Vec<Vec<VolumeCopy>>> {
+        let mut all = Vec::new();
+        for volume in volumes {
+            all.push(self.of(volume).await?);
+        }
+        Ok(all)
     }
 
     /// For `rudder backup list` and `verify`: prints each repository, and returns how many have a problem.

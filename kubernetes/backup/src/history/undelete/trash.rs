@@ -109,19 +109,39 @@ pub async fn outcome(client: &Client, past: &Past, mut volume: Object) -> anyhow
     })
 }
 
+/// The copy that fits the other claims of the volume's pods, or else `newest`.
+async fn fit_partners(copies: &Copies, stored: &Object, newest: Chosen) -> Chosen {
+    let partners = state::edit(&mut stored.clone(), |volume| volume.partners().cloned().collect::<Vec<_>>());
+    let (name, partners) = (stored.name(), partners.unwrap_or_default());
+    if partners.is_empty() {
+        return newest;
+    }
+    match copies.recently_together(name, &partners, i64::MAX).await {
+        Ok(shared) => {
+            if shared.snapshot != newest.snapshot {
+                let time = offline::backup::Time { unix_ms: newest.time.saturating_mul(1000) };
+                eprintln!(
+                    "WARNING: {name} does not get its copy of {time}, since the other claims of its pod have none of \
+                     that moment: `rudder volume restore CLAIM --to {time}` takes it"
+                );
+            }
+            shared
+        }
+        Err(error) => {
+            eprintln!("WARNING: the copy of {name} may not fit the other claims of its pod: {error:#}");
+            newest
+        }
+    }
+}
+
 /// Has the volume's node restore the newest copy, if there is one. Its pods wait for the directory meanwhile.
 async fn restore_copy(client: &Client, past: &Past, stored: &Object) -> anyhow::Result<Option<Data>> {
     let copies = Copies::open(&past.source)?;
     // The servers restore from their own target, which the command need not be given, and which `--from` need not be.
     let copy = if copies.has_target() && past.source.from.is_empty() {
-        let partners = state::edit(&mut stored.clone(), |volume| volume.partners().cloned().collect::<Vec<_>>());
-        let newest = choice::choose(&copies.of(stored.name()).await?, recorded_copy(stored), i64::MAX);
-        match copies.together(stored.name(), &partners.unwrap_or_default(), i64::MAX).await {
-            Ok(shared) => shared.or(newest),
-            Err(error) => {
-                eprintln!("WARNING: the copy of {} may not fit the other claims of its pod: {error:#}", stored.name());
-                newest
-            }
+        match choice::choose(&copies.of(stored.name()).await?, recorded_copy(stored), i64::MAX) {
+            Some(newest) => Some(fit_partners(&copies, stored, newest).await),
+            None => None,
         }
     } else {
         recorded_copy(stored)
