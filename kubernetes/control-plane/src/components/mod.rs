@@ -166,7 +166,7 @@ pub fn start(
     singletons.spawn(supervisor, "ingress controller", move |term, stop| {
         let (client, remover) = (term.fence(&admin), term.fence(&admin));
         let run = move |stop: CancellationToken| {
-            let running = ingress::controller::run(client.clone(), started, has_cloud);
+            let running = ingress::controller::run_with(client.clone(), started, has_cloud);
             async move { stop.run_until_cancelled(running).await.transpose().map(drop) }
         };
         parts.switch(BuiltIn::Ingress, run, move || ingress::controller::remove(remover.clone()))(stop)
