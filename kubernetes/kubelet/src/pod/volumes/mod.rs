@@ -28,7 +28,10 @@ use api_types::{
     rules::ParsedNodeSelector,
 };
 use futures::{FutureExt, future::BoxFuture};
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::{Mutex, watch},
+    time::Instant,
+};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
@@ -36,6 +39,7 @@ use super::{
     state::{Backoff, SyncError, WorkerState},
 };
 use crate::{
+    blocking::Locks,
     host::Host,
     metrics::operations::OPERATIONS,
     objects::Entry,
@@ -61,6 +65,10 @@ use tokens::Tokens;
 
 /// How long one attempt waits for the pod's CSI volumes. Their tasks continue after that.
 const CSI_WAIT: Duration = Duration::from_secs(10);
+
+/// By namespace. A volume's files are in memory while it is set up, so such volumes take turns. A lock for the whole
+/// node would let one namespace delay the others.
+static PAYLOADS: Locks<Mutex<()>> = Locks::new();
 
 /// The message of a `FailedMount` event.
 #[derive(Debug, thiserror::Error)]
@@ -352,6 +360,11 @@ impl PodVolumes {
         // Entries with the same claim share a directory, so they take turns.
         let directory = persistent.as_ref().map_or(volume.name.as_str(), |persistent| &persistent.name).to_owned();
         let uid = pod.metadata.uid.clone();
+        let has_payload = volume.config_map.is_some()
+            || volume.secret.is_some()
+            || volume.downward_api.is_some()
+            || volume.projected.is_some();
+        let payloads = has_payload.then(|| PAYLOADS.of(pod.namespace()));
         let mount = move || {
             let content = &files::Content {
                 sources: &sources,
@@ -368,6 +381,15 @@ impl PodVolumes {
                 // The plugin decides what a path that cannot be accessed means.
                 let _ = manager::reach_from_top(&path).await;
             }
+            let turn = match payloads {
+                Some(payloads) => Some(payloads.lock_owned().await),
+                None => None,
+            };
+            // The call keeps the turn, since it continues when the operation is cancelled.
+            let mount = move || {
+                let _turn = &turn;
+                mount()
+            };
             Ok(for_pod(&uid, &directory, mount).await?)
         };
         Ok(Progress::Operation(operation.boxed()))
