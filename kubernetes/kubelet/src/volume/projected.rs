@@ -21,7 +21,9 @@ pub fn payload(pod: &Pod, volume: &ProjectedVolumeSource, content: &Content) -> 
     let (mut payload, default_mode) = (Payload::new(), volume.default_mode);
     let select = |name, items, optional| KeySelection { name, items, optional: optional == Some(true), default_mode };
     let mut budget = files::budget();
-    let mut counted = |part: Payload| budget.spend(part.values().map(|file| file.data.len()).sum()).map(|()| part);
+    // Empty files count too, or a ConfigMap with many keys could be repeated without end.
+    let size = |part: &Payload| -> usize { part.values().map(|file| file.data.len().max(1024)).sum() };
+    let mut counted = |part: Payload| budget.spend(size(&part)).map(|()| part);
     for (index, source) in volume.sources.iter().enumerate() {
         if let Some(source) = &source.config_map {
             payload
@@ -87,6 +89,20 @@ mod tests {
                 let refusal = "the volume's files would take more than 33554432 bytes";
                 assert_eq!(result, if fits { Ok(count) } else { Err(refusal.to_owned()) });
             }
+        }
+    }
+
+    #[test]
+    fn empty_files_count_too() {
+        let data: HashMap<String, &str> = (0..1024).map(|key| (key.to_string(), "")).collect();
+        let mut sources = Sources::default();
+        sources.config_maps.insert("c".into(), Some(Arc::new(ConfigMap::from_json(&json!({"data": data})).unwrap())));
+        let (tokens, context) = (HashMap::new(), Context::default());
+        let content = Content { sources: &sources, tokens: &tokens, context: &context, user: None, has_group: false };
+        for (count, fits) in [(32, true), (33, false)] {
+            let each = vec![json!({"configMap": {"name": "c"}}); count];
+            let volume = ProjectedVolumeSource::from_json(&json!({"sources": each})).unwrap();
+            assert_eq!(payload(&Pod::default(), &volume, &content).is_ok(), fits);
         }
     }
 
