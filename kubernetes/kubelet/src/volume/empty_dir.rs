@@ -8,7 +8,7 @@ use api_types::{
 };
 use rustix::mount::MountFlags;
 
-use super::{Error, Mounted, Request, directories, mounter, plugin::VolumePlugin};
+use super::{Error, Mounted, Request, directories, memory, mounter, plugin::VolumePlugin};
 use crate::{hardware::huge_pages, spec::resources};
 
 impl VolumePlugin for EmptyDirVolumeSource {
@@ -23,6 +23,10 @@ impl VolumePlugin for EmptyDirVolumeSource {
         };
         let path = request.directory("empty-dir")?;
         let mut is_new = directories::create(&path, directories::PRIVATE)?;
+        if in_memory || page_size.is_some() {
+            let held = if mounter::is_local_mount(&path)? { memory::TMPFS } else { 0 };
+            memory::LEDGER.charge(&path, memory::Usage::of(request.pod, memory::TMPFS), held)?;
+        }
         if in_memory && !mounter::is_local_mount(&path)? {
             let limits = [
                 self.size_limit.as_ref().map(|limit| limit.value()),

@@ -52,7 +52,7 @@ pub enum Error {
     ConfigMapKeyNotFound(Str),
     #[error("references non-existent secret key: {0}")]
     SecretKeyNotFound(Str),
-    #[error("{whose} secret, downwardAPI and projected volumes on this node would take more than {mebibytes} MiB")]
+    #[error("{whose} in-memory volumes and subPath mounts on this node would take more than {mebibytes} MiB")]
     MemoryVolumes { whose: &'static str, mebibytes: u64 },
     #[error("{0}")]
     DownwardApi(#[from] downward_api::Error),

@@ -2,12 +2,12 @@
 
 use std::{collections::HashMap, io, path::Path};
 
-use api_types::{ApiObject as _, Str, core::KeyToPath};
+use api_types::{Str, core::KeyToPath};
 
 use super::{
     Error, Mounted, Request,
     atomic_writer::{self, File, Payload},
-    directories, memory, mounter,
+    directories, memory, mounter, nested,
 };
 use crate::{
     spec::{downward_api::Context, expansion::Budget, references::Sources},
@@ -42,23 +42,25 @@ pub(super) fn write(request: &Request, plugin: &str, medium: Medium, payload: &P
     directories::create(&path, directories::PRIVATE)?;
     if medium == Medium::Memory {
         let is_mounted = mounter::is_local_mount(&path)?;
-        let held = if is_mounted { tmpfs_bytes(&path).map_err(at(&path))? } else { 0 };
-        let (namespace, pod) = (request.pod.namespace().to_owned(), request.pod.uid().to_owned());
-        memory::LEDGER.charge(&path, memory::Usage { namespace, pod, bytes: memory::size(payload) }, held)?;
+        let held = if is_mounted { memory::TMPFS + tmpfs_bytes(&path).map_err(at(&path))? } else { 0 };
+        let points = nested::directory_count(request.pod, &request.volume.name) * memory::DIRECTORY;
+        let usage = memory::Usage::of(request.pod, memory::TMPFS + memory::size(payload) + points);
+        memory::LEDGER.charge(&path, usage, held)?;
         if !is_mounted {
             mounter::mount_tmpfs(&path, None)?;
         }
     }
     directories::open_to_containers(&path, request.fs_group())?;
     atomic_writer::write(&path, payload, request.fs_group()).map_err(at(&path))?;
-    super::nested::create_mount_points(&path, request.pod, &request.volume.name, request.fs_group())
-        .map_err(at(&path))?;
+    nested::create_mount_points(&path, request.pod, &request.volume.name, request.fs_group()).map_err(at(&path))?;
     Ok(Mounted { path, read_only: true, relabel: true, ..Mounted::default() })
 }
 
+#[allow(clippy::disallowed_methods, reason = "runs on a thread of the volume manager")]
 fn tmpfs_bytes(path: &Path) -> io::Result<u64> {
     let tmpfs = rustix::fs::statvfs(path)?;
-    Ok(tmpfs.f_blocks.saturating_sub(tmpfs.f_bfree) * tmpfs.f_frsize)
+    let inodes = tmpfs.f_files.saturating_sub(tmpfs.f_ffree);
+    Ok(tmpfs.f_blocks.saturating_sub(tmpfs.f_bfree) * tmpfs.f_frsize + inodes * memory::DIRECTORY)
 }
 
 /// Items and projections can name the same value any number of times, so a small pod has no other bound.

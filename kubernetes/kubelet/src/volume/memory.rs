@@ -1,11 +1,12 @@
-//! A bound on the files of Secret, downward API and projected volumes together. The kubelet writes them to a tmpfs, so
-//! they count for its own cgroup, and no pod's memory limit covers them.
+//! A bound on the memory that the kubelet takes for volumes: the files and directories that it writes to a tmpfs, and
+//! its mounts. They count for its own cgroup, and no pod's memory limit covers them.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     path::{Path, PathBuf},
 };
 
+use api_types::{ApiObject as _, core::Pod};
 use parking_lot::Mutex;
 
 use super::{Error, atomic_writer::Payload};
@@ -15,44 +16,58 @@ const POD_FREE: u64 = 1 << 20;
 const NAMESPACE_MAX: u64 = 128 << 20;
 const NODE_MAX: u64 = 256 << 20;
 const PAGE: u64 = 4096;
+pub(super) const DIRECTORY: u64 = PAGE / 4;
+/// A mount counts for more than it takes, which also keeps the node far below the kernel's limit of 100,000 mounts.
+pub(super) const TMPFS: u64 = 32 << 10;
+pub(super) const BIND_MOUNT: u64 = 16 << 10;
 
 pub(super) static LEDGER: Ledger = Ledger(Mutex::new(BTreeMap::new()));
 
-/// By the volume's directory. After a restart it fills again as the pods' volumes are set up.
+/// By mount point. After a restart it fills again as the pods' volumes are set up.
 pub(super) struct Ledger(Mutex<BTreeMap<PathBuf, Usage>>);
 
 #[derive(Clone)]
 pub(super) struct Usage {
-    pub namespace: String,
-    pub pod: String,
-    pub bytes: u64,
+    namespace: String,
+    pod: String,
+    bytes: u64,
+}
+
+impl Usage {
+    pub(super) fn of(pod: &Pod, bytes: u64) -> Self {
+        Self { namespace: pod.namespace().to_owned(), pod: pod.uid().to_owned(), bytes }
+    }
 }
 
 /// Each file takes whole pages, and each directory about a quarter of one.
 pub(super) fn size(payload: &Payload) -> u64 {
     let pages = payload.values().map(|file| (file.data.len() as u64).max(1).next_multiple_of(PAGE));
-    pages.chain(payload.keys().map(|path| path.matches('/').count() as u64 * PAGE / 4)).sum()
+    pages.chain(payload.keys().map(|path| path.matches('/').count() as u64 * DIRECTORY)).sum()
 }
 
 impl Ledger {
     /// Records a volume's new size, unless it grows beyond a limit. `held` is what its tmpfs has now: a volume that an
-    /// earlier process has filled stays usable.
+    /// earlier process has filled stays usable. The parent of `path` must exist.
+    #[allow(clippy::disallowed_methods, reason = "runs on a thread of the volume manager")]
     pub(super) fn charge(&self, path: &Path, usage: Usage, held: u64) -> Result<(), Error> {
         let recorded = self.0.lock().get(path).map(|old| old.bytes);
         if recorded == Some(usage.bytes) {
             return Ok(());
         }
-        // Teardown removes a volume's directory. The disk is read without the lock, since it may hang.
-        let paths: Vec<PathBuf> = self.0.lock().keys().cloned().collect();
-        let removed: Vec<&PathBuf> = paths.iter().filter(|path| matches!(path.try_exists(), Ok(false))).collect();
+        // Teardown removes a mount point's parent. The mount itself may be a share that hangs, and is not accessed.
+        let mut removed: BTreeSet<PathBuf> =
+            self.0.lock().keys().filter_map(|point| point.parent()).map(Path::to_owned).collect();
+        removed.retain(|parent| matches!(parent.try_exists(), Ok(false)));
         let mut volumes = self.0.lock();
-        for path in removed {
-            volumes.remove(path);
-        }
+        volumes.retain(|point, _| point.parent().is_none_or(|parent| !removed.contains(parent)));
         let before = recorded.unwrap_or(held);
         volumes.insert(path.to_owned(), usage.clone());
         let Some(error) = excess(&volumes, &usage).filter(|_| usage.bytes > before) else { return Ok(()) };
-        volumes.insert(path.to_owned(), Usage { bytes: before, ..usage });
+        if before == 0 {
+            volumes.remove(path);
+        } else {
+            volumes.insert(path.to_owned(), Usage { bytes: before, ..usage });
+        }
         Err(error)
     }
 }

@@ -18,7 +18,7 @@ use rustix::{
     io::Errno,
 };
 
-use super::{Error, Mounted, directories, manager, mounter, plugin::propagates_to_host};
+use super::{Error, Mounted, directories, manager, memory, mounter, plugin::propagates_to_host};
 use crate::{
     Options, blocking,
     paths::pod_directory,
@@ -75,6 +75,14 @@ pub async fn mount(
             Error::SubPathMount { action, volume: name.to_owned(), container: container.to_owned(), source }
         }
     };
+    // The directories of the path may have to be created in a tmpfs.
+    let bytes = memory::BIND_MOUNT + Path::new(path).iter().count() as u64 * memory::DIRECTORY;
+    let (usage, own_target) = (memory::Usage::of(pod, bytes), target.clone());
+    let charge = move || -> Result<(), Error> {
+        directories::create(&parent, directories::PRIVATE)?;
+        memory::LEDGER.charge(&own_target, usage.clone(), 0)
+    };
+    manager::for_pod(pod.uid(), "volume-subpaths", charge).await?;
     let (root, relative) = (volume.path.clone(), PathBuf::from(path));
     let open = move || open_or_create(&root, &relative);
     // If the volume hangs, it does so in this first call, for which the pod's teardown does not wait.
@@ -88,7 +96,6 @@ pub async fn mount(
         // The container's last run may have found a file where there is now a directory.
         mounter::unmount_below(&point)?;
         remove_tree(&point)?;
-        directories::create(&parent, directories::PRIVATE)?;
         if FileType::from_raw_mode(rustix::fs::fstat(&source)?.st_mode) == FileType::Directory {
             directories::create(&point, directories::PRIVATE)?;
         } else {
