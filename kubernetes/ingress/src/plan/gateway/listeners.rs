@@ -161,6 +161,14 @@ fn entry<'a>(
         let rejected = rejected.or_else(|| usage.take(namespace, Limit::Listeners, object.spec.listeners.len()).err());
         let specs = if rejected.is_none() { &object.spec.listeners[..] } else { &[] };
         let mut listeners: Vec<_> = specs.iter().map(|spec| listener(spec, namespace, is_shared)).collect();
+        // The balancer refuses a whole Service for one port that is reserved or taken on the nodes.
+        if is_shared && *namespace != gateway.key.namespace {
+            let adds_port = |it: &Listener<'_>| !it.is_shared && !entry.ports.contains(&it.spec.port);
+            for listener in listeners.iter_mut().filter(|it| it.transport.is_some() && adds_port(it)) {
+                let cause = "only the Gateway's namespace may open a port of the nodes";
+                listener.reject(Fault::new("PortUnavailable", format!("{cause}: give the Gateway its own address")));
+            }
+        }
         taken.resolve_conflicts(&mut listeners);
         taken.resolve_node_ports(&mut listeners);
         for listener in listeners.iter_mut().filter(|it| it.transport.is_some()) {

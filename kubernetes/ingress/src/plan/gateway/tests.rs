@@ -589,3 +589,23 @@ fn a_route_that_newly_exceeds_a_limit_keeps_its_hosts() {
     let rules = json!([{"name": "x".repeat(1_100_000), "matches": vec![json!({}); 64]}]);
     assert_keeps_hosts(|it| route_of(it, Kind::HttpRoute, "a/r", "a/g", &["a.test"], rules.clone()));
 }
+
+#[test]
+fn another_namespace_adds_no_port_of_the_nodes_to_a_gateway() {
+    let mut cluster = cluster();
+    let listeners = [listener("TCP", 22, ""), listener("HTTP", 8080, "b.test"), listener("HTTP", 80, "b.test")];
+    let set = json!({"parentRef": {"namespace": "a", "name": "g"}, "listeners": listeners});
+    put(&mut cluster, Kind::ListenerSet, "b/set", set);
+    for (addresses, expected) in
+        [(json!([]), "PortUnavailable,, {8080}"), (json!([{"value": "10.0.0.9"}]), ",, {22, 80, 8080}")]
+    {
+        let spec = json!({
+            "gatewayClassName": "rudder", "addresses": addresses, "listeners": [listener("HTTP", 8080, "")],
+            "allowedListeners": {"namespaces": {"from": "All"}},
+        });
+        put(&mut cluster, Kind::Gateway, "a/g", spec);
+        let outcome = cluster.plan().gateway.gateways.remove(0);
+        let reasons = Vec::from_iter(outcome.parents[1].listeners.iter().map(|it| reason(&it.rejected))).join(",");
+        assert_eq!(format!("{reasons} {:?}", outcome.ports), expected);
+    }
+}
