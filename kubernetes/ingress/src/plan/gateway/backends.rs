@@ -8,7 +8,7 @@ use std::{
 use api_client::Key;
 use api_types::core::Service;
 
-use super::{Fault, Kind, MAX_ANCESTORS, Policy, PolicyOutcome, Route, references, types::Reference};
+use super::{Fault, Kind, MAX_ANCESTORS, Policy, PolicyOutcome, Route, owns, references, types::Reference};
 use crate::{
     config::{BackendTls, Trust},
     plan::{
@@ -76,6 +76,9 @@ impl<'a> Backends<'a> {
         let mut wanted = Wanted::service(key.clone(), port.clone());
         wanted.resolve(service.as_deref(), &[]).map_err(missing)?;
         let (Some(via), Some(service)) = (via, service) else { return Ok(None) };
+        if self.input.gateways.gateways.get(via.gateway).is_some_and(|gateway| owns(gateway, &service)) {
+            return Err(missing(format!("{key} is the Gateway's own Service, so requests could loop")));
+        }
         wanted.is_http2 = (route.kind == Kind::GrpcRoute).then_some(true);
         wanted.is_opaque = matches!(route.kind, Kind::TlsRoute | Kind::TcpRoute);
         if !via.is_passthrough && self.input.gateways.unloaded.contains(&Kind::BackendTlsPolicy) {

@@ -609,3 +609,23 @@ fn another_namespace_adds_no_port_of_the_nodes_to_a_gateway() {
         assert_eq!(format!("{reasons} {:?}", outcome.ports), expected);
     }
 }
+
+#[test]
+fn a_route_neither_forwards_nor_mirrors_to_its_own_gateway() {
+    let mut cluster = cluster();
+    gateway(&mut cluster, "a/g", &[listener("HTTP", 8080, "")]);
+    let to = json!({"name": "g-gateway", "port": 8080});
+    let mirror = json!({"type": "RequestMirror", "requestMirror": {"backendRef": to}});
+    for rule in [json!({"backendRefs": [to]}), json!({"filters": [mirror]})] {
+        route_of(&mut cluster, Kind::HttpRoute, "a/r", "a/g", &[], json!([rule]));
+        for (uid, expected) in [("a-g", ("BackendNotFound", 0)), ("other", ("", 1))] {
+            let owners = json!([{"apiVersion": format!("{GROUP}/v1"), "kind": "Gateway", "uid": uid}]);
+            let ports = json!([{"port": 8080, "nodePort": 30001, "protocol": "TCP"}]);
+            let service =
+                json!({"metadata": {"ownerReferences": owners}, "spec": {"type": "LoadBalancer", "ports": ports}});
+            cluster.services.insert(service_key(&key("a/g")), decode(&service));
+            let plan = cluster.plan();
+            assert_eq!((reason(&parent(&plan, "a/r").unresolved), plan.backends.len()), expected);
+        }
+    }
+}
