@@ -169,11 +169,14 @@ impl Writer {
                 Err(error) => return Err(error),
             }
         }
-        let service = self.apply(existing, service::service(outcome), earlier).await?;
-        for slice in service::slices(outcome, &service, nodes) {
-            self.apply(slices.by_key(&Key::of(&slice)), slice, earlier).await?;
+        let applied = self.apply(existing.clone(), service::service(outcome), earlier).await;
+        // After a rejected change the stored Service still carries traffic, so its endpoints must follow the nodes.
+        if let Some(service) = applied.as_ref().ok().cloned().or(existing) {
+            for slice in service::slices(outcome, &service, nodes) {
+                self.apply(slices.by_key(&Key::of(&slice)), slice, earlier).await?;
+            }
         }
-        Ok(Some(service))
+        applied.map(Some)
     }
 
     /// Applies an object unless neither it nor the stored one has changed since the last time.

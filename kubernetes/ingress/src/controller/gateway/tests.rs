@@ -199,3 +199,39 @@ async fn only_the_gateways_services_go_with_their_definition() {
         assert_eq!(Vec::from_iter(deleted.try_iter()), expected);
     }
 }
+
+#[tokio::test]
+async fn the_slices_of_a_service_are_written_although_its_change_is_rejected() {
+    let mut cluster = cluster();
+    gateway(&mut cluster, "a/g", &[listener("HTTP", 8080, "")]);
+    let outcome = cluster.plan().gateway.gateways.remove(0);
+    let mut stored = service::service(&outcome);
+    (stored["spec"]["ports"][0]["nodePort"], stored["spec"]["ipFamilies"]) = (30001.into(), json!(["IPv4"]));
+    let (sender, patched) = std::sync::mpsc::channel();
+    let client = Client::over(api_client::Service::new(tower::service_fn(move |request: http::Request<_>| {
+        let path = request.uri().path();
+        if request.method() == http::Method::PATCH {
+            sender.send(path.rsplit('/').next().unwrap().to_owned()).unwrap();
+        }
+        let (code, body) = if path.ends_with("/services/g-gateway") {
+            let status = json!({"kind": "Status", "status": "Failure", "reason": "Invalid", "code": 422});
+            (http::StatusCode::UNPROCESSABLE_ENTITY, status)
+        } else {
+            let items = Vec::from_iter(path.ends_with("/services").then_some(&stored));
+            (http::StatusCode::OK, json!({"metadata": {"resourceVersion": "1"}, "items": items}))
+        };
+        let is_watch = request.uri().query().is_some_and(|query| query.contains("watch="));
+        async move {
+            if is_watch {
+                std::future::pending::<()>().await;
+            }
+            let mut response = http::Response::new(api_client::body(body.to_string()));
+            *response.status_mut() = code;
+            Ok::<_, api_client::BoxError>(response)
+        }
+    })));
+    let mut writer = Writer::new(client.clone());
+    writer.own = Some(tokio::join!(Watched::new(client.informer()), Watched::new(client.informer())));
+    assert!(writer.write_service(&outcome, &[], &mut Applied::new()).await.is_err());
+    assert_eq!(Vec::from_iter(patched.try_iter()), ["g-gateway", "g-gateway-ipv4"]);
+}
