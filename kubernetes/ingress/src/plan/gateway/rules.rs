@@ -102,7 +102,7 @@ fn add_matches(
     for spec in if rule.matches.is_empty() { &everything[..] } else { &rule.matches } {
         let (rank, path, conditions) = match matches::compile(spec) {
             Ok(compiled) => compiled,
-            // What it would have matched is unknown, so the closed rule comes first for every request.
+            // What it would have matched is unknown, so the closed rule comes first among those of its namespace.
             Err(_) if is_closed => (matches::FIRST, config::PathMatch::Any, Vec::new()),
             Err(cause) => {
                 result = Err(cause);

@@ -7,8 +7,16 @@ use std::{
 };
 
 use super::{
-    Fault, GatewayOutcome, Listeners, attach::ListenerId, hosts, listeners::Entry, matches::Rank, node_port, owns,
-    references, rules::Compiled, service_key, shared::Shared, tls,
+    Fault, GatewayOutcome, Listeners,
+    attach::ListenerId,
+    hosts,
+    listeners::Entry,
+    matches::{FIRST, Rank},
+    node_port, owns, references,
+    rules::Compiled,
+    service_key,
+    shared::Shared,
+    tls,
 };
 use crate::{
     PORTS,
@@ -142,6 +150,7 @@ impl<'a> Sites<'a> {
                 if is_http {
                     let replaced = plan.config.sites.remove(&key).unwrap_or_default();
                     routes.sort_by_cached_key(|(rank, _)| *rank);
+                    close_namespaces(&mut routes);
                     site.routes = self.shared.challenges(&key, replaced);
                     site.routes.extend(routes.into_iter().map(|(_, route)| route));
                     site.fallback = hosts::wider(host).find(|name| served.contains(name.as_str()));
@@ -153,6 +162,20 @@ impl<'a> Sites<'a> {
         }
         self.shared.close_other_ports(plan);
     }
+}
+
+/// A closed rule whose match is invalid may have meant any request. It takes over the matches of its namespace, and
+/// then comes last, so that other namespaces keep theirs. `routes` are sorted by rank.
+fn close_namespaces(routes: &mut [(Rank, Route)]) {
+    let count = routes.partition_point(|(rank, _)| *rank == FIRST);
+    let (closed, others) = routes.split_at_mut(count);
+    let closed: HashMap<_, _> = closed.iter().map(|(_, route)| (&route.source.namespace, route)).collect();
+    for (_, route) in others {
+        if let Some(&rule) = closed.get(&route.source.namespace) {
+            *route = Route { path: route.path.clone(), conditions: route.conditions.clone(), ..rule.clone() };
+        }
+    }
+    routes.rotate_left(count);
 }
 
 /// The certificate that a Gateway presents to backends.

@@ -629,3 +629,21 @@ fn a_route_neither_forwards_nor_mirrors_to_its_own_gateway() {
         }
     }
 }
+
+#[test]
+fn a_closed_rule_with_an_invalid_match_closes_only_its_own_namespace() {
+    let mut cluster = cluster();
+    gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "")]);
+    route(&mut cluster, "a/r", "a/g", &[]);
+    let open = json!({"matches": [{"path": {"value": "/b"}}], "backendRefs": [{"name": "web", "port": 80}]});
+    route_of(&mut cluster, Kind::HttpRoute, "b/open", "a/g", &[], json!([open]));
+    let invalid = json!({"path": {"type": "RegularExpression", "value": "/b/admin("}});
+    let guarded = json!({"matches": [invalid], "filters": [{"type": "ExternalAuth"}]});
+    route_of(&mut cluster, Kind::HttpRoute, "b/guarded", "a/g", &[], json!([guarded, open]));
+    let plan = cluster.plan();
+    assert_eq!(tried(&plan, 80, ""), ["b/guarded", "b/guarded", "a/r", "b/guarded"]);
+    let routes = &site(&plan, 80, "").routes;
+    let closed = routes.iter().map(|it| matches!(it.filters[..], [Filter::Respond { status: 503, .. }]));
+    assert_eq!(Vec::from_iter(closed), [true, true, false, true]);
+    assert_eq!(routes[1].path, PathMatch::Prefix(b"/b".into()));
+}
