@@ -10,6 +10,8 @@ use crate::config::{Cors, Filter, HeaderChanges, PathRewrite, Piece, Redirect, R
 const MAX_ATTEMPTS: u32 = 10;
 /// How long a backend may be silent if the rule turns its timeouts off.
 const LONGEST_SILENCE: Duration = Duration::from_secs(24 * 3600);
+/// A request holds its memory while it waits for the next attempt.
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// `backend` resolves a mirror's reference. A mirror without a backend is left out.
 pub fn compile(
@@ -128,7 +130,7 @@ pub fn retry(spec: &types::Retry) -> Result<Retry, String> {
         codes: spec.codes.clone(),
         on_timeout: true,
         includes_non_idempotent: false,
-        backoff: duration(spec.backoff.as_deref())?.unwrap_or(Duration::from_millis(25)),
+        backoff: duration(spec.backoff.as_deref())?.unwrap_or(Duration::from_millis(25)).min(MAX_BACKOFF),
     })
 }
 

@@ -647,3 +647,11 @@ fn a_closed_rule_with_an_invalid_match_closes_only_its_own_namespace() {
     assert_eq!(Vec::from_iter(closed), [true, true, false, true]);
     assert_eq!(routes[1].path, PathMatch::Prefix(b"/b".into()));
 }
+
+#[test]
+fn a_retrys_backoff_is_bounded() {
+    for (backoff, seconds) in [("2s", 2), ("99999h", 30)] {
+        let spec = serde_json::from_value(json!({"backoff": backoff})).unwrap();
+        assert_eq!(filters::retry(&spec).unwrap().backoff.as_secs(), seconds);
+    }
+}
