@@ -307,6 +307,7 @@ mod tests {
         tokio::spawn(connection);
         let request = || Request::get("https://localhost/").body(String::new()).unwrap();
         let watch = sender.send_request(request()).await.unwrap();
+        // The absence of a timeout has no event: the open watch must outlast many of them.
         tokio::time::sleep(10 * IDLE_TIMEOUT).await;
         drop((watch, sender.send_request(request()).await.expect("the connection takes further requests")));
         assert!(tokio::time::timeout(IDLE_TIMEOUT / 2, &mut serving).await.is_err());

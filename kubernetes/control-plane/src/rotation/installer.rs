@@ -109,6 +109,7 @@ impl KeyInstaller {
                 tracing::warn!("following the cluster's keys: {message}; trying again");
                 last_logged = message;
             }
+            // Backoff: a failing store or disk sends no event when it works again.
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
