@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use offline::export::{Plan, WriteError};
-use sha2::{Digest as _, Sha256};
+use ring::digest::{Context, SHA256};
 use storage::Store;
 use tokio::sync::mpsc;
 
@@ -44,9 +44,10 @@ fn produce(store: &Store, blocks: &mpsc::Sender<Block>) -> Result<Bytes, WriteEr
         let plan = Plan::new(state, &storage_version, || !blocks.is_closed())?;
         tracing::info!(total_bytes = plan.bytes(), storage_version, "sending database snapshot to client");
         let block = Vec::with_capacity(BLOCK_BYTES);
-        let out = plan.write(BlockWriter { blocks, block, remaining_bytes: plan.bytes(), sha256: Sha256::new() })?;
+        let out =
+            plan.write(BlockWriter { blocks, block, remaining_bytes: plan.bytes(), sha256: Context::new(&SHA256) })?;
         assert_eq!(out.remaining_bytes, 0, "the file has the length that was announced");
-        Ok(Bytes::copy_from_slice(&out.sha256.finalize()))
+        Ok(Bytes::copy_from_slice(out.sha256.finish().as_ref()))
     })
 }
 
@@ -55,7 +56,7 @@ struct BlockWriter<'a> {
     block: Vec<u8>,
     /// Not sent yet.
     remaining_bytes: u64,
-    sha256: Sha256,
+    sha256: Context,
 }
 
 impl Write for BlockWriter<'_> {

@@ -18,7 +18,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use sha2::{Digest as _, Sha256};
+use ring::digest::{Context, SHA256};
 use storage::{Checkpoint, Store};
 use tokio_util::sync::CancellationToken;
 
@@ -213,7 +213,7 @@ fn copy(from: &Path, to: &Path, stop: &CancellationToken) -> Result<BackupFile, 
 fn digest(from: &Path, mut target: impl io::Write, stop: &CancellationToken) -> Result<BackupFile, BackupError> {
     let (inode, modified_ns, _) = source(from)?;
     let mut file = File::open(from).at(from)?;
-    let (mut sha256, mut blocks, mut bytes) = (Sha256::new(), String::new(), 0);
+    let (mut sha256, mut blocks, mut bytes) = (Context::new(&SHA256), String::new(), 0);
     let mut block = Vec::with_capacity(BLOCK_BYTES as usize);
     loop {
         block.clear();
@@ -230,7 +230,7 @@ fn digest(from: &Path, mut target: impl io::Write, stop: &CancellationToken) -> 
         target.write_all(&block).map_err(|error| io::Error::new(error.kind(), format!("copying: {error}"))).at(from)?;
     }
     target.flush().at(from)?;
-    let sha256 = sha256.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+    let sha256 = sha256.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
     Ok(BackupFile { name: name_of(from)?, is_shared: false, bytes, sha256, blocks, inode, modified_ns })
 }
 

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use sha2::{Digest as _, Sha256};
+use ring::digest::{Context, SHA256};
 
 use super::{
     BackupError,
@@ -38,7 +38,7 @@ pub fn read_file(
         let detail = format!("it has {length} bytes, and {} in the manifest", file.bytes);
         return Err(BackupError::damaged(path, length.min(file.bytes), detail));
     }
-    let (mut sha256, mut block, mut offset) = (Sha256::new(), Vec::with_capacity(BLOCK_BYTES as usize), 0);
+    let (mut sha256, mut block, mut offset) = (Context::new(&SHA256), Vec::with_capacity(BLOCK_BYTES as usize), 0);
     while offset < length {
         block.clear();
         (&mut open).take(BLOCK_BYTES).read_to_end(&mut block).at(path)?;
@@ -56,7 +56,7 @@ pub fn read_file(
         target(&block)?;
         offset += block.len() as u64;
     }
-    let sha256: String = sha256.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+    let sha256: String = sha256.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
     match sha256 == file.sha256 {
         true => Ok(()),
         false => Err(BackupError::damaged(path, 0, "the SHA-256 of the whole file does not match")),

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use sha2::{Digest as _, Sha256};
+use ring::digest::{Context, SHA256};
 use storage::Loader;
 
 use super::{
@@ -184,7 +184,7 @@ fn open_snapshot(path: &Path, skip_hash_check: bool, progress: &Progress) -> Res
 
 fn sha256(mut file: &File, path: &Path, length: u64, progress: &Progress) -> Result<[u8; 32], ImportError> {
     progress.begin("checking the hash", length);
-    let (mut hash, mut done) = (Sha256::new(), 0);
+    let (mut hash, mut done) = (Context::new(&SHA256), 0);
     let mut block = vec![0; READ_BYTES];
     while done < length {
         let wanted = (length - done).min(READ_BYTES as u64) as usize;
@@ -193,7 +193,7 @@ fn sha256(mut file: &File, path: &Path, length: u64, progress: &Progress) -> Res
         done += wanted as u64;
         progress.at(done)?;
     }
-    Ok(hash.finalize().into())
+    Ok(hash.finish().as_ref().try_into().expect("a SHA-256 has 32 bytes"))
 }
 
 /// Reads all there is.
