@@ -201,7 +201,7 @@ pub struct JoinOptions {
     #[arg(long, env = "RUDDER_TOKEN_FILE", conflicts_with = "token")]
     pub token_file: Option<PathBuf>,
 
-    /// Runs the node in this process. Without it, the Debian package's program sets up rudder.service and exits.
+    /// Runs the node in this process. Without it, an installed /usr/bin/rudder sets up rudder.service and exits.
     #[arg(long)]
     pub foreground: bool,
 

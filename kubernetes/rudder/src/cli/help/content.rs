@@ -178,7 +178,7 @@ pub const EXAMPLES: &[(&str, &str)] = &[
     ),
     (
         "rudder completion",
-        "  # The Debian package installs all three
+        "  # The packages and install.sh install all three
   rudder completion bash >/etc/bash_completion.d/rudder
   rudder completion zsh >/usr/local/share/zsh/site-functions/_rudder
   rudder completion fish >~/.config/fish/completions/rudder.fish",

@@ -1,4 +1,4 @@
-//! `rudder completion` and `rudder man`, whose output the Debian package installs.
+//! `rudder completion` and `rudder man`, whose output the packages install.
 
 use std::{
     fs,
