@@ -99,7 +99,7 @@ impl Cluster {
         let url = format!("https://{}", server.address().context("the API server does not listen")?);
         let admin = keys.authority.issue(&Subject { user: kubeconfig::ADMIN_USER, groups: MASTERS, hosts: &[] })?;
         let text = kubeconfig::with_certificate(&url, keys.authority.certificate(), "rudder-dev", "admin", &admin);
-        let kubeconfig = directory.path().join("kubeconfig");
+        let kubeconfig = directory.secret_path().join("kubeconfig");
         files::write(&kubeconfig, &text, 0o600)?;
         Ok(Self { kubeconfig, server, supervisor })
     }

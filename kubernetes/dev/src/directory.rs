@@ -53,6 +53,12 @@ impl Directory {
         &self.path
     }
 
+    /// A new path in the directory that other users cannot guess, for files that variables name. A shell keeps its
+    /// `KUBECONFIG` after the cluster's end, when anyone can create a directory of the same name.
+    pub(crate) fn secret_path(&self) -> PathBuf {
+        self.path.join(format!("{:016x}", rand::random::<u64>()))
+    }
+
     /// The path of a Unix socket in the directory, for this process. It fits into 108 bytes however long `TMPDIR` is.
     pub(crate) fn socket(&self, name: &str) -> String {
         format!("/proc/self/fd/{}/{name}", self.lock.as_raw_fd())

@@ -70,7 +70,7 @@ impl Dev {
     fn stop(mut self) {
         shell(&format!("kill -TERM {}", self.process.id()));
         assert_eq!(self.process.wait().unwrap().code(), Some(9));
-        assert!(!self.kubeconfig.parent().unwrap().exists());
+        assert!(!self.kubeconfig.ancestors().nth(2).unwrap().exists());
     }
 }
 
@@ -130,6 +130,9 @@ pub async fn workloads_complete_and_nothing_is_left_behind() {
     install();
     let [dev, mut killed] = ["--nodes 3", "--nodes 0"].map(Dev::spawn).map(Dev::ready);
     assert!(accepts(&dev.kubeconfig, &dev.kubeconfig).await && !accepts(&dev.kubeconfig, &killed.kubeconfig).await);
+    // Other users see the names in TMPDIR, and must not learn the rest of the path from a cluster of their own.
+    let hidden = |dev: &Dev| dev.kubeconfig.strip_prefix(TEMPORARY).unwrap().iter().skip(1).collect::<PathBuf>();
+    assert_ne!(hidden(&dev), hidden(&killed));
     killed.process.kill().unwrap();
     killed.process.wait().unwrap();
     until("the killed cluster's directory and command are gone", async || {
