@@ -85,9 +85,14 @@ fn rules(name: &str) -> (Vec<Value>, Vec<Value>) {
     }
 }
 
+/// Whether this is the name of one of the two FlowSchemas and priority levels that every server has.
+pub(crate) fn is_mandatory(name: &str) -> bool {
+    matches!(name, "exempt" | "catch-all")
+}
+
 /// Rejects changes to the mandatory `exempt` and `catch-all` objects. Only the exempt priority level may change.
 pub fn changed_mandatory(object: &Object) -> Option<schema::Cause> {
-    let name = Some(object.name()).filter(|name| ["exempt", "catch-all"].contains(name))?;
+    let name = Some(object.name()).filter(|name| is_mandatory(name))?;
     let all = if object["kind"] == "FlowSchema" { schemas() } else { levels() };
     let fixed = all.into_iter().find(|fixed| fixed.name() == name && fixed["spec"]["type"] != "Exempt")?;
     (fixed["spec"] != object["spec"]).then(|| schema::Cause {
@@ -126,6 +131,17 @@ pub(crate) fn schemas() -> Vec<Object> {
         object("FlowSchema", name, spec)
     });
     schemas.collect()
+}
+
+/// Creates a deleted object again, if it is one of the defaults.
+pub(crate) async fn restore(view: &dyn View, resource: &str, name: &str) -> Result<(), Status> {
+    let all = if resource == "flowschemas" { schemas() } else { levels() };
+    let Some(object) = all.into_iter().find(|object| object.name() == name) else { return Ok(()) };
+    match view.create(GROUP, resource, object).await {
+        // Every API server sees the deletion.
+        Err(status) if !status.is_already_exists() => Err(status),
+        _ => Ok(()),
+    }
 }
 
 /// Creates missing objects, and resets the spec of those that still have auto-update enabled.

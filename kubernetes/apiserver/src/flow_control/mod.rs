@@ -39,7 +39,7 @@ use volume_watches::VolumeWatches;
 use crate::{
     api::{RequestInfo, User, Verb},
     authorization::node::node_name,
-    bootstrap::flow_control::GROUP,
+    bootstrap::flow_control::{GROUP, is_mandatory, restore},
     loopback::{Change, View},
     metrics::{GaugeGuard, steps},
     registry::{Registry, loopback::LoopbackClient},
@@ -226,7 +226,16 @@ pub fn start(registry: &Arc<Registry>, flow: &Arc<FlowController>, tasks: &TaskT
                     synced.remove(plural);
                 }
                 Change::Applied(object) => drop(objects.insert(object.name().to_owned(), object)),
-                Change::Deleted(object) => drop(objects.remove(object.name())),
+                Change::Deleted(object) => {
+                    let name = object.name();
+                    // Without `exempt`, a FlowSchema could reject every request that would correct it.
+                    if !is_mandatory(name) {
+                        objects.remove(name);
+                    }
+                    if let Err(status) = restore(&loopback, plural, name).await {
+                        warn!(%status, resource = plural, name, "failed to restore a default of flow control");
+                    }
+                }
                 Change::Synced => drop(synced.insert(plural)),
             }
             // During a relist, schemas and levels would appear to be missing.

@@ -159,6 +159,22 @@ async fn system_priority_classes_and_mandatory_flow_control_objects_are_protecte
 }
 
 #[tokio::test]
+async fn deleted_defaults_of_flow_control_come_back() {
+    let server = Server::start(|_| {}).await;
+    let flow = "/apis/flowcontrol.apiserver.k8s.io/v1";
+    // The condition shows that the server follows these objects.
+    let exempt = format!("{flow}/flowschemas/exempt");
+    soon(async || server.get(&exempt).await.1.condition("Dangling").is_some()).await;
+    for plural in ["flowschemas", "prioritylevelconfigurations"] {
+        let all = format!("{flow}/{plural}");
+        let count = async || server.get(&all).await.1.items("/items").len();
+        let defaults = count().await;
+        assert_eq!(server.ask(Method::DELETE, &all, "", "").await.0, 200);
+        soon(async || count().await == defaults).await;
+    }
+}
+
+#[tokio::test]
 async fn deleting_all_priority_classes_leaves_those_of_the_system() {
     let server = Server::start(|_| {}).await;
     let classes = "/apis/scheduling.k8s.io/v1/priorityclasses";
