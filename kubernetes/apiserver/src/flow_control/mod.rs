@@ -13,6 +13,7 @@ mod overload_tests;
 mod rules;
 mod seats;
 mod volume_watches;
+pub mod waiting_bodies;
 
 use std::{
     collections::{HashMap, HashSet},

@@ -53,6 +53,7 @@ use crate::{
     api::{Status, User, Verb},
     authorization::{Action, node::node_name},
     budget::{self, Budget},
+    flow_control::waiting_bodies::wait_with_body,
     metrics::{self, Labels},
     registry::{RequestState, loopback::LoopbackClient, metadata::new_uid, patch::APPLY},
     storage::Fence,
@@ -196,7 +197,8 @@ pub async fn serve(
     }
     let long_running = is_long_running(&target, &query, &user);
     let mut seat = if !long_running || starts_with_objects(&target, &query) {
-        let entering: BoxFuture<'_, _> = Box::pin(server.flow.enter(&user, &target.info));
+        let entering: BoxFuture<'_, _> =
+            Box::pin(wait_with_body(&parts, &target.info.namespace, server.flow.enter(&user, &target.info)));
         let Ok(seat) = entering.await else { return reject(1) };
         seat
     } else {
@@ -213,7 +215,8 @@ pub async fn serve(
         debug!(user = user.name, path = target.info.path, reason = decision.reason, "forbidden");
         return Err(action.forbidden(&user, &decision.reason));
     }
-    let Ok(_ticket) = server.flow.hold_back(&mut seat, &user, &target.info, is_dry_run).await else {
+    let turn = server.flow.hold_back(&mut seat, &user, &target.info, is_dry_run);
+    let Ok(_ticket) = wait_with_body(&parts, &target.info.namespace, turn).await else {
         // The queue takes seconds to move, and clients that came back each second would take the CPU that moves it.
         return reject(rand::random_range(5..=15));
     };

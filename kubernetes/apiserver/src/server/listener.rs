@@ -26,6 +26,7 @@ use super::{Error, cut_off, drain, edge::Edge};
 use crate::{
     api::{PeerAddress, PeerCertificates},
     budget::connections::Connection,
+    flow_control::waiting_bodies::{CONNECTION_WINDOW, STREAM_WINDOW, WaitingBodies},
     http::{AUDIT_ID, body::Body, state::Server, watch::BookmarkPhase},
     transport::dial::Stream,
 };
@@ -112,6 +113,7 @@ async fn serve(stream: TcpStream, address: PeerAddress, connection: Arc<Connecti
     let revoked = revoked(server.clone(), certificates.clone());
     let edge = Edge::new(server.pool.unsent.clone(), server.pool.id(address.0));
     let phase = BookmarkPhase::random();
+    let waiting_bodies = WaitingBodies::default();
     let handle = move |mut request: Request<Incoming>| {
         let server = server.clone();
         if request.version() == http::Version::HTTP_2 && rand::random::<f64>() < limits.goaway_chance {
@@ -125,6 +127,8 @@ async fn serve(stream: TcpStream, address: PeerAddress, connection: Arc<Connecti
         request.extensions_mut().insert(connection.clone());
         if request.method() == http::Method::GET {
             request.extensions_mut().insert(phase);
+        } else if request.version() == http::Version::HTTP_2 {
+            request.extensions_mut().insert(waiting_bodies.clone());
         }
         // The task of an HTTP/2 stream would otherwise keep this future's size for the whole of a watch.
         Box::pin(cut_off::answer(server, drain::when_dropped(request), close.clone()))
@@ -216,8 +220,8 @@ pub(super) async fn serve_http<F: Future<Output = Response<Body>> + Send + 'stat
         .max_concurrent_streams(streams)
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .keep_alive_interval(Duration::from_secs(30))
-        .initial_stream_window_size(256 * 1024)
-        .initial_connection_window_size(4 * 1024 * 1024);
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(edge.socket(stream)), service);
     tokio::pin!(connection);
     let ended = tokio::select! {

@@ -4,7 +4,7 @@ use std::{io, sync::Arc};
 
 use apiserver::{Config, Identity};
 use base64::{Engine, prelude::BASE64_STANDARD};
-use futures::{SinkExt, StreamExt};
+use futures::{FutureExt, SinkExt, StreamExt, stream::FuturesUnordered};
 use http::{Method, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::{
@@ -165,6 +165,40 @@ async fn the_kubelet_ca_is_reloaded() {
     let config = Config { kubelet_ca: BASE64_STANDARD.decode(bundle).ok(), ..listening.config.clone() };
     listening.server.handle.renew(&config).await.unwrap();
     assert_eq!(listening.server.get(&path).await.0, 200);
+}
+
+#[tokio::test]
+async fn requests_that_wait_do_not_stall_the_writes_of_their_connection() {
+    let listening = Listening::start(|_| {}).await;
+    let (server, flow, name) = (&listening.server, "/apis/flowcontrol.apiserver.k8s.io/v1", json!({"name": "none"}));
+    // The level has no seat, so its requests wait until they time out.
+    let response = json!({"type": "Queue", "queuing": {"queues": 1, "handSize": 1, "queueLengthLimit": 100}});
+    let limited = json!({"nominalConcurrencyShares": 0, "borrowingLimitPercent": 0, "limitResponse": response});
+    let level = json!({"metadata": name, "spec": {"type": "Limited", "limited": limited}});
+    server.create(&format!("{flow}/prioritylevelconfigurations"), &level).await;
+    let everything = json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"]});
+    let rules = json!([{"subjects": [{"kind": "User", "user": {"name": "slow"}}], "resourceRules": [everything]}]);
+    let spec = json!({"priorityLevelConfiguration": name, "matchingPrecedence": 2, "rules": rules});
+    server.create(&format!("{flow}/flowschemas"), &json!({"metadata": name, "spec": spec})).await;
+    let schema = format!("{flow}/flowschemas/none");
+    soon(async || server.get(&schema).await.1.text("/status/conditions/0/reason") == "Found").await;
+
+    let stream = TokioIo::new(listening.connect().await);
+    let (sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+    let post = |header: (&str, &str), body: String| {
+        let request = Request::post(format!("https://localhost{MAPS}")).header("authorization", "Bearer admin");
+        let (request, mut sender) = (request.header(header.0, header.1).body(body).unwrap(), sender.clone());
+        async move { sender.send_request(request).await.unwrap().status() }
+    };
+    let mut slow: FuturesUnordered<_> =
+        (0..24).map(|_| post(("impersonate-user", "slow"), " ".repeat(256 << 10))).collect();
+    // Half of the connection's window is enough for eight of them.
+    while slow.len() > 8 {
+        assert_eq!(slow.next().await.unwrap(), 429);
+    }
+    assert_eq!(post(("content-type", "application/json"), named("a").to_string()).await, 201);
+    assert!(slow.next().now_or_never().is_none(), "the write has waited for the others to time out");
 }
 
 #[tokio::test]

@@ -1,0 +1,90 @@
+//! Keeps waiting requests from stalling the others on their HTTP/2 connection.
+//!
+//! A request's body is not read while it waits for a seat or is held back, and so takes a part of the connection's
+//! window. Once that is full, the client can send no body at all, not even that of its Lease. A window for all streams
+//! would let each connection hold 256 MiB, so a request that would fill the window is rejected instead.
+
+use std::{collections::HashMap, pin::pin, sync::Arc, task::Poll};
+
+use http::{header, request::Parts};
+use parking_lot::Mutex;
+
+use super::{Rejection, hash};
+
+pub const STREAM_WINDOW: u32 = 256 << 10;
+pub const CONNECTION_WINDOW: u32 = 4 << 20;
+const BYTES_MAX: u32 = CONNECTION_WINDOW / 2;
+/// The limit for a namespace that has no body waiting. A controller serves many namespaces over one connection.
+const BYTES_MAX_FOR_FIRST: u32 = CONNECTION_WINDOW / 4 * 3;
+
+/// A request extension: the unread bytes of an HTTP/2 connection's waiting requests, by the hash of their namespace.
+#[derive(Clone, Default)]
+pub struct WaitingBodies(Arc<Mutex<HashMap<u64, u32>>>);
+
+/// Counts a body until it is dropped.
+struct Charge {
+    bodies: WaitingBodies,
+    namespace: u64,
+    bytes: u32,
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        let mut all = self.bodies.0.lock();
+        let left = all.remove(&self.namespace).unwrap_or(self.bytes) - self.bytes;
+        if left > 0 {
+            all.insert(self.namespace, left);
+        }
+    }
+}
+
+/// A body of unknown length is not counted. It can stall only its own client.
+fn charge(parts: &Parts, namespace: &str) -> Result<Option<Charge>, Rejection> {
+    let Some(bodies) = parts.extensions.get::<WaitingBodies>() else { return Ok(None) };
+    let length = parts.headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+    let Some(length @ 1..) = length else { return Ok(None) };
+    let (namespace, bytes) = (hash(namespace), length.min(u64::from(STREAM_WINDOW)) as u32);
+    let mut all = bodies.0.lock();
+    let limit = if all.contains_key(&namespace) { BYTES_MAX } else { BYTES_MAX_FOR_FIRST };
+    if all.values().sum::<u32>() + bytes > limit {
+        return Err(Rejection::QueueFull);
+    }
+    *all.entry(namespace).or_default() += bytes;
+    Ok(Some(Charge { bodies: bodies.clone(), namespace, bytes }))
+}
+
+/// Awaits a request's `turn`. If that does not come at once, its connection must have room for the unread body.
+pub async fn wait_with_body<T>(
+    parts: &Parts,
+    namespace: &str,
+    turn: impl Future<Output = Result<T, Rejection>>,
+) -> Result<T, Rejection> {
+    let mut turn = pin!(turn);
+    if let Poll::Ready(result) = futures::poll!(&mut turn) {
+        return result;
+    }
+    let _charge = charge(parts, namespace)?;
+    turn.await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use http::Request;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_namespace_that_fills_its_connection_leaves_room_for_others() {
+        let bodies = WaitingBodies::default();
+        let request = Request::post("/").header(header::CONTENT_LENGTH, "1000000").extension(bodies.clone());
+        let (parts, ()) = request.body(()).unwrap().into_parts();
+        let flood: Vec<_> = (0..20).filter_map(|_| charge(&parts, "flood").ok()).collect();
+        let others: Vec<_> = (0..20).filter_map(|number| charge(&parts, &format!("n{number}")).ok()).collect();
+        assert_eq!((flood.len(), others.len()), (8, 4));
+        assert_eq!(wait_with_body(&parts, "flood", ready(Ok(1))).await, Ok(1), "it need not wait");
+        drop((flood, others));
+        assert!(bodies.0.lock().is_empty());
+    }
+}
