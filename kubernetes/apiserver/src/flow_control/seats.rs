@@ -5,7 +5,7 @@
 //! shortest. Queues are served round-robin, so that one busy flow cannot starve the others.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{BTreeMap, HashMap, VecDeque},
     sync::Arc,
     time::Duration,
 };
@@ -54,7 +54,9 @@ struct PriorityLevel {
     reserved: usize,
     upper_limit: usize,
     in_use: usize,
-    queues: Vec<VecDeque<Waiter>>,
+    /// The queues that are not empty, by their number. A level may have millions, which the next field counts.
+    queues: BTreeMap<usize, VecDeque<Waiter>>,
+    queue_count: usize,
     /// The number of queues dealt to each flow. The next field is the queue length limit.
     hand: usize,
     queue_length_limit: usize,
@@ -75,47 +77,53 @@ impl PriorityLevel {
         let queuing = &limited["limitResponse"]["queuing"];
         let number = |field: &str| queuing[field].as_u64().unwrap_or(0) as usize;
         (self.hand, self.queue_length_limit) = (number("handSize"), number("queueLengthLimit"));
-        let mut waiting = std::mem::take(&mut self.queues).into_iter();
-        self.queues = (0..number("queues")).map(|_| waiting.next().unwrap_or_default()).collect();
-        // Move the waiters of removed queues to the remaining ones.
-        for (at, waiter) in waiting.flatten().enumerate() {
-            let count = self.queues.len();
-            if count > 0 {
-                self.queues[at % count].push_back(waiter);
-            }
-        }
-        self.next_queue = 0;
+        // Queues beyond this number are still served until they are empty.
+        self.queue_count = number("queues");
     }
 
     fn has_waiters(&self) -> bool {
-        self.queues.iter().any(|queue| !queue.is_empty())
+        !self.queues.is_empty()
     }
 
-    /// Returns the shortest queue in the flow's hand, unless it is full.
-    fn queue(&mut self, mut flow: u64) -> Option<&mut VecDeque<Waiter>> {
-        let mut all: Vec<usize> = (0..self.queues.len()).collect();
-        let mut hand = Vec::with_capacity(self.hand);
-        while hand.len() < self.hand.max(1) && !all.is_empty() {
-            let count = all.len() as u64;
-            hand.push(all.swap_remove((flow % count) as usize));
-            flow /= count;
+    /// Adds a waiter to the shortest queue in the flow's hand, unless it is full, and returns that queue's number.
+    fn push(&mut self, flow: u64, waiter: Waiter) -> Option<usize> {
+        let length = |at: usize| self.queues.get(&at).map_or(0, VecDeque::len);
+        let shortest = deal(flow, self.hand.max(1), self.queue_count).into_iter().min_by_key(|&at| length(at));
+        let at = shortest.filter(|&at| length(at) < self.queue_length_limit)?;
+        self.queues.entry(at).or_default().push_back(waiter);
+        Some(at)
+    }
+
+    /// Takes the first waiter that `is_wanted` out of a queue.
+    fn remove(&mut self, at: usize, is_wanted: impl Fn(&Waiter) -> bool) -> Option<Waiter> {
+        let queue = self.queues.get_mut(&at)?;
+        let position = queue.iter().position(is_wanted)?;
+        let waiter = queue.remove(position);
+        if queue.is_empty() {
+            self.queues.remove(&at);
         }
-        let shortest = hand.into_iter().min_by_key(|&at| self.queues[at].len())?;
-        Some(&mut self.queues[shortest]).filter(|queue| queue.len() < self.queue_length_limit)
+        waiter
     }
 
     /// Dequeues the next waiter in round-robin order.
     fn next(&mut self) -> Option<Waiter> {
-        let count = self.queues.len();
-        for step in 0..count {
-            let at = (self.next_queue + step) % count;
-            if let Some(waiter) = self.queues[at].pop_front() {
-                self.next_queue = (at + 1) % count;
-                return Some(waiter);
-            }
-        }
-        None
+        let at = *self.queues.range(self.next_queue..).chain(&self.queues).next()?.0;
+        self.next_queue = at + 1;
+        self.remove(at, |_| true)
     }
+}
+
+/// Returns `size` different numbers below `count`, which depend only on `flow`.
+fn deal(mut flow: u64, size: usize, count: usize) -> Vec<usize> {
+    let mut hand: Vec<usize> = Vec::new();
+    for left in (1..=count as u64).rev().take(size) {
+        // The hand is sorted, and its numbers are skipped.
+        let at = hand.iter().fold((flow % left) as usize, |at, &dealt| at + usize::from(dealt <= at));
+        let position = hand.partition_point(|&dealt| dealt < at);
+        hand.insert(position, at);
+        flow /= left;
+    }
+    hand
 }
 
 #[derive(Debug, Default)]
@@ -186,6 +194,7 @@ impl Drop for Seat {
 struct QueuedRequest {
     seats: Arc<Seats>,
     level: String,
+    queue: usize,
     id: u64,
     granted: oneshot::Receiver<()>,
 }
@@ -198,14 +207,12 @@ impl QueuedRequest {
 
 impl Drop for QueuedRequest {
     fn drop(&mut self) {
-        // A request that has received its seat is in no queue, and searching them all would slow an overloaded server.
+        // A request that has received its seat is in no queue.
         if self.granted.is_terminated() {
             return;
         }
         if let Some(level) = self.seats.0.lock().by_name.get_mut(&self.level) {
-            for queue in &mut level.queues {
-                queue.retain(|waiter| waiter.id != self.id);
-            }
+            level.remove(self.queue, |waiter| waiter.id == self.id);
         }
         if self.granted.try_recv().is_ok() {
             drop(self.seat());
@@ -256,8 +263,8 @@ impl Seats {
                 return Ok(seat());
             }
             let (sender, granted) = oneshot::channel();
-            found.queue(flow).ok_or(Rejection::QueueFull)?.push_back(Waiter { id, granted: sender });
-            QueuedRequest { seats: self.clone(), level: level.to_owned(), id, granted }
+            let queue = found.push(flow, Waiter { id, granted: sender }).ok_or(Rejection::QueueFull)?;
+            QueuedRequest { seats: self.clone(), level: level.to_owned(), queue, id, granted }
         };
         match tokio::time::timeout(QUEUE_WAIT_LIMIT, &mut queued.granted).await {
             Ok(Ok(())) => Ok(queued.seat()),
@@ -341,6 +348,29 @@ mod tests {
             let in_use = |name: &str| seats.0.lock().by_name[name].in_use;
             assert_eq!((in_use(borrower), in_use(lender)), (5, 5));
         }
+    }
+
+    #[test]
+    fn every_hand_is_dealt_equally_often() {
+        let mut hands: BTreeMap<Vec<usize>, usize> = BTreeMap::new();
+        for flow in 0..4 * 3 * 2 {
+            *hands.entry(deal(flow, 3, 4)).or_default() += 1;
+        }
+        let expected = [[0, 1, 2], [0, 1, 3], [0, 2, 3], [1, 2, 3]].map(|hand| (hand.to_vec(), 6));
+        assert_eq!(hands, BTreeMap::from(expected));
+    }
+
+    #[tokio::test]
+    async fn only_the_queues_in_use_are_kept() {
+        let seats = Arc::new(Seats::new(1));
+        seats.configure(&[("a".to_owned(), level(1, 0, 10_000_000))].into());
+        let _own = seats.take("a", 0).await.unwrap();
+        let kept = || seats.0.lock().by_name["a"].queues.len();
+        let mut waiting = seats.take("a", 9_999_999).boxed();
+        assert!((&mut waiting).now_or_never().is_none());
+        assert_eq!(kept(), 1);
+        drop(waiting);
+        assert_eq!(kept(), 0);
     }
 
     #[tokio::test]
