@@ -2,7 +2,8 @@
 //!
 //! Each level has a nominal number of seats. It lends its lendable share while that is idle and reserves the rest.
 //! Shuffle sharding deals each flow (a user or a namespace) a few of the level's queues, and a request joins the
-//! shortest. Queues are served round-robin, so that one busy flow cannot starve the others.
+//! shortest. Queues are served round-robin, so that one busy flow cannot starve the others. Every second seat goes to
+//! a queue that was empty, if there is one, so that a quiet flow does not wait for a whole round of the busy ones.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -62,6 +63,9 @@ struct PriorityLevel {
     queue_length_limit: usize,
     /// The next queue in round-robin order.
     next_queue: usize,
+    /// The queues that have not been served since they were empty, the oldest first.
+    newcomers: Vec<usize>,
+    is_turn_of_newcomer: bool,
 }
 
 impl PriorityLevel {
@@ -90,7 +94,11 @@ impl PriorityLevel {
         let length = |at: usize| self.queues.get(&at).map_or(0, VecDeque::len);
         let shortest = deal(flow, self.hand.max(1), self.queue_count).into_iter().min_by_key(|&at| length(at));
         let at = shortest.filter(|&at| length(at) < self.queue_length_limit)?;
-        self.queues.entry(at).or_default().push_back(waiter);
+        let queue = self.queues.entry(at).or_default();
+        if queue.is_empty() {
+            self.newcomers.push(at);
+        }
+        queue.push_back(waiter);
         Some(at)
     }
 
@@ -101,14 +109,22 @@ impl PriorityLevel {
         let waiter = queue.remove(position);
         if queue.is_empty() {
             self.queues.remove(&at);
+            self.newcomers.retain(|&other| other != at);
         }
         waiter
     }
 
-    /// Dequeues the next waiter in round-robin order.
+    /// Dequeues by turns the waiter of the latest newcomer, and the next in round-robin order.
     fn next(&mut self) -> Option<Waiter> {
+        self.is_turn_of_newcomer = !self.is_turn_of_newcomer;
+        if self.is_turn_of_newcomer
+            && let Some(at) = self.newcomers.pop()
+        {
+            return self.remove(at, |_| true);
+        }
         let at = *self.queues.range(self.next_queue..).chain(&self.queues).next()?.0;
         self.next_queue = at + 1;
+        self.newcomers.retain(|&other| other != at);
         self.remove(at, |_| true)
     }
 }
@@ -371,6 +387,25 @@ mod tests {
         assert_eq!(kept(), 1);
         drop(waiting);
         assert_eq!(kept(), 0);
+    }
+
+    #[test]
+    fn a_quiet_flow_waits_for_no_round_and_takes_at_most_every_second_seat() {
+        const QUIET: u64 = 99;
+        let mut shared = PriorityLevel::default();
+        shared.configure(&level(1, 0, 100)["spec"], 1.0, 1);
+        let waiter = |id: u64| Waiter { id, granted: oneshot::channel().0 };
+        for flow in (0..500).map(|request| request % 50) {
+            shared.push(flow, waiter(flow)).unwrap();
+        }
+        for _ in 0..100 {
+            shared.next().unwrap();
+        }
+        for _ in 0..50 {
+            shared.push(QUIET, waiter(QUIET)).unwrap();
+            let served = [shared.next().unwrap().id, shared.next().unwrap().id];
+            assert!(served.contains(&QUIET) && served != [QUIET; 2], "{served:?}");
+        }
     }
 
     #[tokio::test]
