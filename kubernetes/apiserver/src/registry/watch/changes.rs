@@ -117,7 +117,7 @@ impl Changes {
                 (page, Some(Change::Reset))
             }
             Source::List(cursor) if cursor.is_over() => {
-                self.source = Source::Watch(registry.follow(resource, Topic::ALL, cursor.revision()));
+                self.source = Source::Watch(registry.follow(resource, Topic::UNPACED, cursor.revision()));
                 self.failures = 0;
                 return Ok(Some(Change::Synced));
             }

@@ -89,6 +89,7 @@ impl Dispatcher {
         }
         if let Some(first) = batch.entries.first() {
             wakers.readers_of_all = self.notify(Topic::ALL, first.revision - 1, &mut wakers.of_all);
+            self.notify(Topic::UNPACED, first.revision - 1, &mut wakers.of_others);
         }
         // Each topic is notified once, with its first event.
         let mut topics: Vec<(Topic, i64)> =

@@ -22,7 +22,7 @@ pub struct Entry {
 
 impl Entry {
     fn has(&self, topic: Topic) -> bool {
-        topic == Topic::ALL || topic == Topic::PROGRESS || self.topics.contains(&topic)
+        matches!(topic, Topic::ALL | Topic::PROGRESS | Topic::UNPACED) || self.topics.contains(&topic)
     }
 }
 

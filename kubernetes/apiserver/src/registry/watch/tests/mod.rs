@@ -24,6 +24,7 @@ fn value(node: &str) -> String {
 #[derive(Debug, Clone, Copy)]
 enum Scope {
     Progress,
+    Unpaced,
     Objects { namespace: &'static str, name: &'static str },
     Node(&'static str),
 }
@@ -32,9 +33,10 @@ impl Scope {
     fn random(rng: &mut StdRng) -> Scope {
         let mut maybe = |chosen: fn(&mut StdRng) -> &'static str| if rng.random() { chosen(rng) } else { "" };
         let (namespace, name) = (maybe(|rng| pick(rng, NAMESPACES)), maybe(|rng| pick(rng, NAMES)));
-        match rng.random_range(0..8) {
+        match rng.random_range(0..9) {
             0 => Scope::Progress,
             1 | 2 => Scope::Node(pick(rng, NODES)),
+            3 => Scope::Unpaced,
             _ => Scope::Objects { namespace, name },
         }
     }
@@ -42,6 +44,7 @@ impl Scope {
     fn topic(self) -> Topic {
         match self {
             Scope::Progress => Topic::PROGRESS,
+            Scope::Unpaced => Topic::UNPACED,
             Scope::Objects { namespace, name } => Topic::objects(namespace, name),
             Scope::Node(node) => Topic::node(node),
         }
@@ -49,7 +52,7 @@ impl Scope {
 
     fn has(self, change: &Change) -> bool {
         match self {
-            Scope::Progress => true,
+            Scope::Progress | Scope::Unpaced => true,
             Scope::Objects { namespace, name } => {
                 ["", change.namespace].contains(&namespace) && ["", change.name].contains(&name)
             }

@@ -24,7 +24,7 @@ use super::{
 use crate::storage::Projection;
 
 #[derive(Default)]
-struct Wakes(AtomicUsize);
+pub struct Wakes(pub AtomicUsize);
 
 impl Wake for Wakes {
     fn wake(self: Arc<Self>) {

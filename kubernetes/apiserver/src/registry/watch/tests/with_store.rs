@@ -5,21 +5,29 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    task::{Context, Waker},
     time::Duration,
 };
 
 use client::{Client, Delete, Op, Put, Txn};
-use futures::{FutureExt, future::join_all};
+use futures::{FutureExt, StreamExt, future::join_all};
 use rand::{Rng, SeedableRng, rngs::StdRng};
+use serde_json::json;
 use tokio::time::timeout;
 
 use super::{
     super::{SharedWatch, Source, Topic, WatchReader},
     Change, PREFIX, Scope, identity,
+    model::Wakes,
     store::Store,
     value,
 };
-use crate::storage::Storage;
+use crate::{
+    config::Config,
+    loopback,
+    registry::{Registry, watch},
+    storage::Storage,
+};
 
 struct Cluster {
     _store: Store,
@@ -185,4 +193,29 @@ async fn a_buffer_that_its_only_reader_has_read_stays_small() {
     }
     let bytes = hub.hub.dispatcher.lock().log.bytes();
     assert!((512 << 10..2 << 20).contains(&bytes), "{bytes}");
+}
+
+/// The Node authorizer must know a pod when its kubelet asks for the pod's Secrets.
+#[tokio::test]
+async fn an_informer_wakes_with_the_watch_of_a_node_however_many_watch_all_pods() {
+    let cluster = Cluster::start(true).await;
+    let first = cluster.write_elsewhere().await;
+    let registry = Arc::new(Registry::new(Config::default(), cluster.storage.clone()));
+    let pods = registry.catalog().preferred("", "pods").unwrap().clone();
+    let mut informer = watch::changes(registry.clone(), pods.clone(), None);
+    while !matches!(informer.next().await.unwrap(), loopback::Change::Synced) {}
+    let _many: Vec<WatchReader> = (0..2000).map(|_| registry.follow(&pods, Topic::ALL, first)).collect();
+    let mut kubelet = registry.follow(&pods, Topic::node("n"), first);
+    for name in ["a", "b", "c"] {
+        let wakes = Arc::new(Wakes::default());
+        let waker = Waker::from(wakes.clone());
+        assert!(informer.poll_next_unpin(&mut Context::from_waker(&waker)).is_pending());
+        let metadata = json!({"name": name, "namespace": "a"});
+        let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": metadata, "spec": {"nodeName": "n"}});
+        let put = Put::new(format!("{PREFIX}a/{name}"), crate::storage::value::encode(&pod));
+        cluster.storage.client().put(put).await.unwrap();
+        while kubelet.next().await.unwrap().is_empty() {}
+        assert_ne!(wakes.0.load(Ordering::Relaxed), 0, "pod {name}");
+        assert!(matches!(informer.next().await.unwrap(), loopback::Change::Applied(_)));
+    }
 }
