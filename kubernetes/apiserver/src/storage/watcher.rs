@@ -1,24 +1,38 @@
 //! A store watch that decrypts and converts values in the same way as reads.
 
+use std::{fmt, sync::Arc};
+
 use client::{
     mvccpb::{Event, KeyValue, event::EventType},
     pb::WatchResponse,
 };
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
 
-use super::{Storage, expired, failure};
+use super::{Storage, Stored, expired, failure};
 use crate::api::Status;
 
-#[derive(Debug)]
+type Decoding = BoxFuture<'static, Result<Vec<Stored>, Status>>;
+
 pub struct Watcher {
-    storage: Storage,
+    storage: Arc<Storage>,
     inner: client::Watcher,
     /// A response that is not yet decrypted. It is kept here so that `next` is cancel safe.
     found: Option<WatchResponse>,
+    /// The values of `found`. A conversion webhook or KMS plugin may take longer than any one call of `next` waits, so
+    /// the next call must continue this work. The mutex only keeps the watcher `Sync`.
+    decoding: Mutex<Option<Decoding>>,
+}
+
+impl fmt::Debug for Watcher {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("Watcher").field("inner", &self.inner).finish_non_exhaustive()
+    }
 }
 
 impl Watcher {
     pub fn new(storage: Storage, inner: client::Watcher) -> Watcher {
-        Watcher { storage, inner, found: None }
+        Watcher { storage: Arc::new(storage), inner, found: None, decoding: Mutex::new(None) }
     }
 
     pub fn request_progress(&mut self) {
@@ -30,17 +44,14 @@ impl Watcher {
         if self.found.is_none() {
             self.found = Some(self.inner.next().await.map_err(failure)?);
         }
-        let found = self.found.iter().flat_map(|response| &response.events);
-        if found.clone().any(lacks_previous_value) {
+        let events = self.found.as_ref().map(|response| response.events.as_slice()).unwrap_or_default();
+        if events.iter().any(lacks_previous_value) {
             return Err(expired());
         }
-        let values: Vec<KeyValue> = found
-            .flat_map(|event| [&event.kv, &event.prev_kv])
-            .flatten()
-            .filter(|kv| !kv.value.is_empty())
-            .cloned()
-            .collect();
-        let mut decoded = self.storage.decode_all(values).await?.into_iter();
+        let decoding = self.decoding.get_mut();
+        let decoded = decoding.get_or_insert_with(|| decode(self.storage.clone(), events)).await;
+        *decoding = None;
+        let mut decoded = decoded?.into_iter();
         let mut response = self.found.take().unwrap_or_default();
         for event in &mut response.events {
             for kv in [&mut event.kv, &mut event.prev_kv].into_iter().flatten().filter(|kv| !kv.value.is_empty()) {
@@ -51,6 +62,13 @@ impl Watcher {
         }
         Ok(response)
     }
+}
+
+/// Decrypts and converts the new and previous values of `events`, in their order.
+fn decode(storage: Arc<Storage>, events: &[Event]) -> Decoding {
+    let values = events.iter().flat_map(|event| [&event.kv, &event.prev_kv]).flatten();
+    let values: Vec<KeyValue> = values.filter(|kv| !kv.value.is_empty()).cloned().collect();
+    Box::pin(async move { storage.decode_all(values).await })
 }
 
 /// The store leaves out the previous value of an event at the compacted revision. Without it a delete cannot be

@@ -3,17 +3,21 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     task::{Context, Waker},
     time::Duration,
 };
 
+use bytes::Bytes;
 use client::{Client, Delete, Op, Put, Txn};
-use futures::{FutureExt, StreamExt, future::join_all};
+use futures::{
+    FutureExt, StreamExt,
+    future::{BoxFuture, join_all},
+};
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::json;
-use tokio::time::timeout;
+use tokio::{sync::Notify, time::timeout};
 
 use super::{
     super::{SharedWatch, Source, Topic, WatchReader},
@@ -23,10 +27,11 @@ use super::{
     value,
 };
 use crate::{
+    api::Status,
     config::Config,
     loopback,
     registry::{Registry, watch},
-    storage::Storage,
+    storage::{Converter, Storage},
 };
 
 struct Cluster {
@@ -217,5 +222,51 @@ async fn an_informer_wakes_with_the_watch_of_a_node_however_many_watch_all_pods(
         while kubelet.next().await.unwrap().is_empty() {}
         assert_ne!(wakes.0.load(Ordering::Relaxed), 0, "pod {name}");
         assert!(matches!(informer.next().await.unwrap(), loopback::Change::Applied(_)));
+    }
+}
+
+/// A conversion webhook that answers when it is released.
+#[derive(Debug, Default)]
+struct SlowWebhook {
+    calls: AtomicUsize,
+    called: Notify,
+    released: Notify,
+}
+
+impl Converter for SlowWebhook {
+    fn to_storage_version(&self, value: Bytes) -> BoxFuture<'_, Result<Bytes, Status>> {
+        Box::pin(async move { Ok(value) })
+    }
+
+    fn to_served_version(&self, values: Vec<Bytes>) -> BoxFuture<'_, Result<Vec<Bytes>, Status>> {
+        Box::pin(async move {
+            self.calls.fetch_add(1, Ordering::Relaxed);
+            self.called.notify_one();
+            self.released.notified().await;
+            Ok(vec![Bytes::from("converted"); values.len()])
+        })
+    }
+
+    fn is_outdated(&self, _value: &[u8]) -> bool {
+        false
+    }
+}
+
+/// Hubs and reads of history interrupt their wait to request progress.
+#[tokio::test]
+async fn a_conversion_continues_when_the_wait_for_its_events_is_interrupted() {
+    let (cluster, webhook) = (Cluster::start(true).await, Arc::new(SlowWebhook::default()));
+    let storage = cluster.storage.scoped(None, Some(webhook.clone() as Arc<dyn Converter>));
+    let mut watcher = storage.watch(PREFIX, cluster.write_elsewhere().await).await.unwrap();
+    for calls in 1..=2 {
+        cluster.storage.client().put(Put::new(format!("{PREFIX}a/{calls}"), value("n"))).await.unwrap();
+        tokio::select! {
+            _ = watcher.next() => panic!("the webhook has not answered"),
+            () = webhook.called.notified() => {}
+        }
+        webhook.released.notify_one();
+        let response = watcher.next().await.unwrap();
+        assert_eq!(response.events[0].kv.as_ref().unwrap().value, "converted");
+        assert_eq!(webhook.calls.load(Ordering::Relaxed), calls);
     }
 }
