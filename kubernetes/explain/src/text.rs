@@ -8,11 +8,15 @@ const LINE_CHARS_MAX: usize = 1000;
 const NAMES_MAX: usize = 5;
 
 /// Makes text from a log, an event or a name safe for a terminal: one line of bounded length, without colors, and with
-/// control characters and those that reorder text written as escapes.
+/// control characters and those that reorder or hide text written as escapes. Passwords in URLs are masked.
 pub fn printable(text: &str) -> String {
-    let mut line = String::new();
+    printable_within(text, LINE_CHARS_MAX)
+}
+
+pub fn printable_within(text: &str, chars_max: usize) -> String {
+    let (text, mut line) = (without_passwords(text), String::new());
     let mut rest = text.trim_end();
-    for _ in 0..LINE_CHARS_MAX {
+    for _ in 0..chars_max {
         while let Some(after) = skip_color(rest) {
             rest = after;
         }
@@ -20,12 +24,30 @@ pub fn printable(text: &str) -> String {
         match letter {
             '\n' | '\t' => line.push(' '),
             '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => line.extend(letter.escape_default()),
+            '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2060}' | '\u{feff}' | '\u{e0000}'..='\u{e007f}' => {
+                line.extend(letter.escape_default());
+            }
             _ if letter.is_control() => line.extend(letter.escape_default()),
             _ => line.push(letter),
         }
         rest = &rest[letter.len_utf8()..];
     }
     if rest.is_empty() { line } else { line + "…" }
+}
+
+/// A program that cannot connect often logs its whole connection string, and people share the answer to get help.
+fn without_passwords(text: &str) -> String {
+    let mut parts = text.split("://");
+    let mut masked = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let authority = part.split(|letter: char| letter.is_whitespace() || "/\"".contains(letter)).next();
+        let login = authority.and_then(|it| it.rsplit_once('@')).map_or("", |(login, _)| login);
+        match login.split_once(':') {
+            Some((user, _)) => masked.extend(["://", user, ":***", &part[login.len()..]]),
+            None => masked.extend(["://", part]),
+        }
+    }
+    masked
 }
 
 fn skip_color(text: &str) -> Option<&str> {
@@ -92,5 +114,19 @@ mod tests {
     fn a_name_stays_one_word_of_a_command() {
         assert_eq!(shell_word("role/system:web-1"), "role/system:web-1");
         assert_eq!(shell_word("role/$(id) 'a'"), r"'role/$(id) '\''a'\'''");
+    }
+
+    #[test]
+    fn invisible_characters_are_shown() {
+        assert_eq!(printable("a\u{200f}b\u{200b}c\u{e0041}"), r"a\u{200f}b\u{200b}c\u{e0041}");
+    }
+
+    #[test]
+    fn passwords_in_urls_are_masked() {
+        let line = "no postgres://app:p@ss:1@db:5432/shop, and no redis://:secret@cache";
+        assert_eq!(printable(line), "no postgres://app:***@db:5432/shop, and no redis://:***@cache");
+        for line in ["tcp://10.0.0.1:80 of a@b.test", "https://r.test:5000/a@sha256:1", "ssh://git@host:22", "://"] {
+            assert_eq!(printable(line), line);
+        }
     }
 }
