@@ -5,7 +5,10 @@ use std::fmt;
 use api_types::{ApiObject, BuiltIn};
 use serde::Serialize;
 
-use crate::text::{printable, shell_word};
+use crate::text::{printable, printable_within, shell_word};
+
+/// A summary ends with what was not tried, which must not be cut off.
+const SUMMARY_CHARS_MAX: usize = 10_000;
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -99,10 +102,10 @@ impl Explanation {
     /// The only constructor, so that all text passes [`printable`].
     pub(crate) fn new(object: ObjectRef, summary: String, findings: Vec<Finding>, not_checked: Vec<String>) -> Self {
         let healthy = findings.is_empty() && not_checked.is_empty();
+        let summary = printable_within(&summary, SUMMARY_CHARS_MAX);
         let mut explanation = Self { object, healthy, summary, findings, not_checked };
         let mut texts: Vec<&mut String> = explanation.not_checked.iter_mut().collect();
         let mut objects = vec![&mut explanation.object];
-        texts.push(&mut explanation.summary);
         for finding in &mut explanation.findings {
             texts.extend([&mut finding.cause, &mut finding.next_step].into_iter().chain(&mut finding.details));
             objects.extend(&mut finding.chain);

@@ -80,7 +80,7 @@ pub async fn explain(client: &Client, connection: &Connection, connects: bool) -
         }
     }
     let port = port.map_or_else(|| describe_port(connection), |port| format!("{}/{}", port.port, port.protocol));
-    let summary = tally.summary(&from, &format!("{to} on port {port}")) + &reader.basis();
+    let summary = tally.summary(&from, &format!("{to} on port {port}"), reader.is_proven()) + &reader.basis();
     Ok(Explanation::new(to, summary, through(&from, tally.findings), std::mem::take(&mut reader.not_checked)))
 }
 
@@ -258,10 +258,15 @@ pub async fn blocked_dns(reader: &mut Reader<'_>, source: &Pod) -> Option<Findin
 }
 
 impl Tally {
-    fn summary(&self, from: &ObjectRef, to: &str) -> String {
+    /// `is_proven` says that the endpoints have accepted real connections.
+    fn summary(&self, from: &ObjectRef, to: &str, is_proven: bool) -> String {
         let Self { passed, dropped, unknown, allowed_by, findings } = self;
         let endpoints = text::count(passed + dropped + unknown, "endpoint");
-        let but = if findings.is_empty() { "" } else { " Yet a connection may fail:" };
+        let (reaches, but) = match (findings.is_empty(), is_proven) {
+            (true, true) => ("reaches", ""),
+            (true, false) => ("may connect to", " Nothing proves that a program answers."),
+            (false, _) => ("reaches", " Yet a connection may fail:"),
+        };
         let has_failed = findings.iter().any(|finding| matches!(finding.reason, "PortClosed" | "PodNetwork"));
         let is_unmapped = findings.iter().any(|finding| finding.reason == headless::UNMAPPED);
         match (passed, dropped, unknown) {
@@ -269,11 +274,31 @@ impl Tally {
             (1.., 0, _) if has_failed => format!("{from} may connect to {to}, but a real connection has failed."),
             (0, _, 0) => format!("{from} does not reach {to}."),
             (_, 0, 0) if allowed_by.is_empty() => {
-                format!("{from} reaches {to}: {endpoints}, and no policy applies.{but}")
+                format!("{from} {reaches} {to}: {endpoints}, and no policy applies.{but}")
             }
-            (_, 0, 0) => format!("{from} reaches {to}: {endpoints}, allowed by {}.{but}", text::list(allowed_by)),
+            (_, 0, 0) => format!("{from} {reaches} {to}: {endpoints}, allowed by {}.{but}", text::list(allowed_by)),
             (_, 0, _) => format!("Whether {from} reaches {to} cannot be told from what could be read."),
             _ => format!("{from} reaches {to} only in part: packets to {dropped} of its {endpoints} are dropped."),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_real_connection_shows_that_a_pod_reaches_a_service() {
+        let (tally, from) = (Tally { passed: 1, ..Tally::default() }, ObjectRef::new("Pod", "a", "b"));
+        assert!(tally.summary(&from, "db", true).starts_with("Pod a/b reaches db"));
+        let unproven = tally.summary(&from, "db", false);
+        assert!(unproven.starts_with("Pod a/b may connect to db") && unproven.contains("Nothing proves"), "{unproven}");
+    }
+
+    #[test]
+    fn a_long_summary_keeps_its_end() {
+        let summary = "Checked: this. ".repeat(100) + "Not tried: that.";
+        let explanation = Explanation::new(ObjectRef::new("Pod", "a", "b"), summary.clone(), Vec::new(), Vec::new());
+        assert_eq!(explanation.summary, summary);
     }
 }
