@@ -110,11 +110,18 @@ async fn pending(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) -> Find
         true => ("has not created a volume for the claim", "Check that the provisioner runs, and read its log."),
         false => ("cannot create a volume for the claim", "Correct what the message names, in the claim or the class."),
     };
-    let age = format!("The claim is {} old.", text::age(claim.metadata.creation_timestamp));
     Finding::new(PENDING, format!("{provisioner} of the class {name} {cause}."), next)
         .with(warnings)
-        .with([age])
+        .with([describe(claim)])
         .at(this)
+}
+
+/// A provisioner's message often says what it supports, but not what the claim wants.
+fn describe(claim: &PersistentVolumeClaim) -> String {
+    let (age, spec) = (text::age(claim.metadata.creation_timestamp), &claim.spec);
+    let (size, modes) = (spec.resources.requests.amount("storage"), text::list(spec.access_modes.iter()));
+    let block = if matches!(spec.volume_mode, Some(PersistentVolumeMode::Block)) { ", as a block device" } else { "" };
+    format!("The claim is {age} old, and asks for {size} with {modes}{block}.")
 }
 
 /// A class without a provisioner has only the volumes that exist.
@@ -225,5 +232,12 @@ mod tests {
         assert_eq!(with("claimRef", json!({"namespace": "b", "name": "data"})).unwrap(), "");
         assert_eq!(with("claimRef", json!({"namespace": "a", "name": "data"})), None);
         assert_eq!(with("volumeMode", json!("Filesystem")), None);
+    }
+
+    #[test]
+    fn a_pending_claim_shows_what_it_asks_for() {
+        let spec = json!({"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "2Gi"}}});
+        let claim = PersistentVolumeClaim::from_json(&json!({"spec": spec})).unwrap();
+        assert!(describe(&claim).ends_with(" with ReadWriteMany."));
     }
 }
