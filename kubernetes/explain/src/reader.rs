@@ -11,10 +11,13 @@ use api_client::{Client, Error, Resource, Selection};
 use api_types::{ApiObject, BuiltIn, core::Pod, meta::LabelSelector};
 use http::Method;
 
-use crate::question::is_name;
+use crate::{question::is_name, text};
 
-const LOG_LINES: &str = "10";
-const LOG_BYTES_MAX: &str = "65536";
+const LOG_LINES: &str = "200";
+const LOG_BYTES_MAX: &str = "1048576";
+/// Of those lines, the last ones are shown, and a few earlier ones that state an error.
+const LAST_LINES: usize = 10;
+const EARLIER_ERRORS: usize = 3;
 /// The part of a ready pod's log that is searched for errors: the last 500 lines of the last 10 minutes.
 const RECENT_LOG: &str = "timestamps=true&sinceSeconds=600&tailLines=500&limitBytes=524288";
 /// A log comes from the pod's node, which may be what is broken.
@@ -252,8 +255,7 @@ impl<'a> Reader<'a> {
         self.remember(path.clone(), Vec::<String>::new());
         let read = read_log(self.client, &path).await;
         let Some(log) = self.note(&format!("the log of pod {}", pod.name()), read) else { return Vec::new() };
-        let mut lines = vec![if log.is_empty() { "Its log is empty." } else { "Its log ends with:" }.to_owned()];
-        lines.extend(log.lines().map(|line| format!("| {line}")));
+        let lines = excerpt(&log);
         self.remember(path, lines.clone());
         lines
     }
@@ -310,6 +312,19 @@ async fn read_log(client: &Client, path: &str) -> Result<String, Error> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
+/// A stack trace, a usage text or an orderly shutdown can push the error out of the last lines.
+fn excerpt(log: &str) -> Vec<String> {
+    let all: Vec<&str> = log.lines().collect();
+    let (earlier, last) = all.split_at(all.len().saturating_sub(LAST_LINES));
+    let mut lines = text::quote_last(earlier, EARLIER_ERRORS, text::is_error);
+    if !lines.is_empty() {
+        lines.insert(0, "Earlier lines of its log that look like errors:".to_owned());
+    }
+    lines.push(if log.is_empty() { "Its log is empty." } else { "Its log ends with:" }.to_owned());
+    lines.extend(last.iter().map(|line| format!("| {line}")));
+    lines
+}
+
 fn push_once(lines: &mut Vec<String>, line: String) {
     if !lines.contains(&line) {
         lines.push(line);
@@ -346,5 +361,14 @@ mod tests {
         {
             assert_eq!(part.select(selector).unwrap().len(), expected, "{selector}");
         }
+    }
+
+    #[test]
+    fn an_error_before_a_stack_trace_is_shown() {
+        let lines = excerpt(&format!("starting\nUnknownHostException: db\n{}", "\tat ErrorHandler.run\n".repeat(50)));
+        assert_eq!(lines[1..3], ["| UnknownHostException: db", "Its log ends with:"]);
+        assert_eq!(lines.len(), 3 + LAST_LINES);
+        assert_eq!(excerpt("error\n"), ["Its log ends with:", "| error"]);
+        assert_eq!(excerpt(""), ["Its log is empty."]);
     }
 }

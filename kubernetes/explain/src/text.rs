@@ -6,6 +6,22 @@ use api_types::{Labels, Time};
 
 const LINE_CHARS_MAX: usize = 1000;
 const NAMES_MAX: usize = 5;
+const ERROR_WORDS: [&str; 14] = [
+    "error",
+    "exception",
+    "fatal",
+    "panic",
+    "emerg",
+    "fail",
+    "denied",
+    "refused",
+    "cannot",
+    "can't",
+    "unable to",
+    "no such",
+    "not found",
+    "timed out",
+];
 
 /// Makes text from a log, an event or a name safe for a terminal: one line of bounded length, without colors, and with
 /// control characters and those that reorder or hide text written as escapes. Passwords in URLs are masked.
@@ -92,6 +108,19 @@ pub fn seconds_since(time: Option<Time>) -> i64 {
 /// The time since then, as kubectl prints an age.
 pub fn age(time: Option<Time>) -> String {
     schema::time::human_duration(seconds_since(time).max(0))
+}
+
+/// Whether a line of a log seems to state an error. That selects lines to show, and is no finding by itself.
+pub fn is_error(line: &str) -> bool {
+    let lowercase = line.to_lowercase();
+    // The frames of a stack trace are indented.
+    !line.starts_with(char::is_whitespace) && ERROR_WORDS.iter().any(|word| lowercase.contains(*word))
+}
+
+/// The last lines of a log that pass the test, as details of a finding.
+pub fn quote_last(lines: &[&str], count: usize, is_wanted: fn(&str) -> bool) -> Vec<String> {
+    let wanted: Vec<&str> = lines.iter().copied().filter(|line| is_wanted(line)).collect();
+    wanted[wanted.len().saturating_sub(count)..].iter().map(|line| format!("| {line}")).collect()
 }
 
 /// The text between `before` and the next `after`, or the end.

@@ -1,8 +1,10 @@
 //! Mistakes in a pod's spec or image that the kubelet's and the runtime's messages do not name.
 
+use std::path::Path;
+
 use api_types::core::Pod;
 
-use crate::Finding;
+use crate::{Finding, text};
 
 /// The runtime itself needs more than this to start a container.
 const MEMORY_BYTES_MIN: i64 = 1 << 20;
@@ -36,6 +38,21 @@ pub fn with_hint(finding: Finding) -> Finding {
     finding.with([hint])
 }
 
+/// Adds the volume in which a path of an error among a finding's log lines lies.
+pub fn with_volume(pod: &Pod, finding: Finding) -> Finding {
+    let lines = finding.details.iter().filter_map(|detail| detail.strip_prefix("| "));
+    let errors = lines.filter(|line| text::is_error(line));
+    let ends_word = |letter: char| letter.is_whitespace() || "\"'`:,()[]".contains(letter);
+    let words: Vec<&str> = errors.flat_map(|line| line.split(ends_word)).collect();
+    let mounts = pod.spec.all_containers().flat_map(|container| &container.volume_mounts);
+    let named = mounts.filter(|it| words.iter().any(|word| Path::new(word).starts_with(it.mount_path.as_str())));
+    let hint = named.max_by_key(|it| it.mount_path.len()).map(|it| {
+        let (name, path) = (&it.name, &it.mount_path);
+        format!("The volume {name} is mounted at {path}. Its own files and permissions replace the image's there.")
+    });
+    finding.with(hint)
+}
+
 #[cfg(test)]
 mod tests {
     use api_types::Json as _;
@@ -59,5 +76,15 @@ mod tests {
             assert!(hint(line).unwrap().contains("CRLF"), "{line}");
         }
         assert_eq!(hint("| open /etc/app.conf: no such file or directory"), None);
+    }
+
+    #[test]
+    fn a_path_in_an_error_leads_to_its_volume() {
+        let mounts = json!([{"name": "outer", "mountPath": "/srv/"}, {"name": "inner", "mountPath": "/srv/www"}]);
+        let pod = Pod::from_json(&json!({"spec": {"containers": [{"volumeMounts": mounts}]}})).unwrap();
+        let hint = |line: &str| with_volume(&pod, Finding::new("", "", "").with([line])).details.get(1).cloned();
+        assert!(hint("| open() \"/srv/www/index.html\" failed").unwrap().starts_with("The volume inner "));
+        assert!(hint("| mkdir /srv/www2: permission denied").unwrap().starts_with("The volume outer "));
+        assert_eq!([hint("| serving /srv/www"), hint("| cannot open /etc/srv/www")], [None, None]);
     }
 }

@@ -121,7 +121,8 @@ pub async fn findings(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
         findings[at].details.extend(hints);
     }
     let mistake = mistakes::memory_unit(pod).filter(|_| !findings.is_empty());
-    mistake.into_iter().chain(findings.into_iter().map(mistakes::with_hint)).collect()
+    let hinted = findings.into_iter().map(|finding| mistakes::with_volume(pod, mistakes::with_hint(finding)));
+    mistake.into_iter().chain(hinted).collect()
 }
 
 /// Ephemeral containers do not count towards a pod's health.
