@@ -4,6 +4,8 @@ use std::fmt::Display;
 
 use api_types::{Labels, Time};
 
+/// The path of the request that tries a port, which the program may log as an error.
+pub const TRIAL_PATH: &str = "/rudder-why";
 const LINE_CHARS_MAX: usize = 1000;
 const NAMES_MAX: usize = 5;
 const ERROR_WORDS: [&str; 14] = [

@@ -2,6 +2,7 @@
 
 use api_types::{ApiObject, core::Pod};
 
+use super::mistakes;
 use crate::{Finding, reader::Reader, text};
 
 pub const REASON: &str = "LogErrors";
@@ -11,6 +12,9 @@ const REPEATS_MIN: usize = 3;
 const SPAN_SECONDS_MIN: i64 = 10;
 /// Allows for the difference between this machine's clock and the node's.
 const SLACK_SECONDS: i64 = 15;
+/// An error of no known kind is quoted if it is among this many last lines, and with this many characters.
+const LAST_LINES: usize = 3;
+const QUOTE_CHARS_MAX: usize = 300;
 
 /// A kind of failure. Errors that a server logs about its clients, such as failed logins, are not among them.
 struct Failure {
@@ -20,7 +24,7 @@ struct Failure {
     next_step: &'static str,
 }
 
-static FAILURES: [Failure; 5] = [
+static FAILURES: [Failure; 7] = [
     Failure {
         phrases: &["is forbidden: user "],
         what: "the API server denies its requests",
@@ -42,7 +46,16 @@ static FAILURES: [Failure; 5] = [
         next_step: "Correct the name. A Service of another namespace is SERVICE.NAMESPACE.",
     },
     Failure {
-        phrases: &["connection refused", "econnrefused", "no route to host", "network is unreachable", "dial tcp "],
+        phrases: &[
+            "connection refused",
+            "econnrefused",
+            "no route to host",
+            "network is unreachable",
+            "dial tcp ",
+            "connect etimedout",
+            "connect timed out",
+            "upstream timed out",
+        ],
         what: "a connection fails",
         next_step: "Correct the address, or follow the connection with `rudder why --from POD --to SERVICE:PORT`.",
     },
@@ -56,6 +69,17 @@ static FAILURES: [Failure; 5] = [
         what: "it cannot write",
         next_step: "Mount a writable volume with enough space at that path.",
     },
+    Failure {
+        phrases: &[": permission denied", "[errno 13]", ": operation not permitted"],
+        what: "it lacks a permission",
+        next_step: "For a file, compare its owner and mode with the pod's runAsUser and fsGroup. For a system call, \
+                    check the container's capabilities.",
+    },
+    Failure {
+        phrases: &["too many open files", "cannot allocate memory", "outofmemoryerror"],
+        what: "it has run out of memory or of open files",
+        next_step: "Raise the limit that the line names, or find what uses it up.",
+    },
 ];
 
 /// The chains start below the pod.
@@ -67,9 +91,25 @@ pub async fn findings(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
     for container in pod.spec.containers.iter().take(CONTAINERS_MAX) {
         let Some(log) = reader.recent_log(pod, &container.name).await else { break };
         reader.checked(format!("the recent log of {}", pod.name()));
-        findings.extend(finding(&container.name, &log, schema::time::now().unix_timestamp()));
+        if let Some(found) = finding(&container.name, &log, schema::time::now().unix_timestamp()) {
+            findings.push(mistakes::with_volume(pod, found));
+        } else if let Some(line) = last_error(&log) {
+            let line = text::printable_within(line, QUOTE_CHARS_MAX);
+            reader.not_tried(format!("whether this line at the end of a log matters: \"{line}\""));
+        }
     }
     findings
+}
+
+/// The lines of a recent log without their times, and without those about the request that tries a port.
+pub fn messages(log: &str) -> Vec<&str> {
+    let lines = log.lines().filter_map(|line| Some(line.split_once(' ')?.1));
+    lines.filter(|line| !line.contains(text::TRIAL_PATH)).collect()
+}
+
+/// It may be the program's last word, or be about a client, so it is left to the reader.
+fn last_error(log: &str) -> Option<&str> {
+    messages(log).into_iter().rev().take(LAST_LINES).find(|line| text::is_error(line))
 }
 
 /// Each line of `log` starts with its time.
@@ -137,5 +177,19 @@ mod tests {
         for line in ["[error] open() \"/favicon.ico\" failed (2: No such file)", "password authentication failed"] {
             assert_eq!(told(line), None, "{line}");
         }
+    }
+
+    #[test]
+    fn a_file_that_is_denied_counts_and_a_client_that_is_denied_does_not() {
+        let told = |line: &str| cause(line, &[0, 10, 20], 20);
+        assert!(told("open /data/queue: permission denied").unwrap().contains("lacks a permission"));
+        assert_eq!(told("ERROR:  permission denied for table orders"), None);
+    }
+
+    #[test]
+    fn an_error_of_no_known_kind_is_quoted_only_from_the_end() {
+        let own = "T open() \"/www/rudder-why\" failed\n";
+        assert_eq!(last_error(&format!("T FATAL: no license\n{}", own.repeat(5))), Some("FATAL: no license"));
+        assert_eq!(last_error("T FATAL: no license\nT retrying\nT licensed\nT serving\n"), None);
     }
 }

@@ -99,7 +99,7 @@ fn classify(error: &Error) -> Answer {
 }
 
 fn pod_path(pod: &Pod, port: i32) -> String {
-    format!("{}:{port}/proxy/rudder-why", Resource::of::<Pod>().path(pod.namespace(), pod.name()))
+    format!("{}:{port}/proxy{}", Resource::of::<Pod>().path(pod.namespace(), pod.name()), text::TRIAL_PATH)
 }
 
 /// Connects to the closed port. Silence is the network's fault only if the pod refuses its own node: it may listen
