@@ -15,7 +15,7 @@ use crate::{
     namespace, node, pod,
     reader::Reader,
     text,
-    traffic::{connection, ingress, service},
+    traffic::{connection, ingress, pages, service},
     webhook,
     workloads::{deployment, job, sets},
 };
@@ -80,6 +80,7 @@ async fn pod_and_dns(reader: &mut Reader<'_>, pod: &Pod) -> Diagnosis {
         diagnosis.findings.extend(connection::blocked_dns(reader, pod).await);
         reader.checked("that NetworkPolicies let it use DNS");
         diagnosis.findings.extend(pod::running::findings(reader, pod).await);
+        diagnosis.findings.extend(pages::of_pod(reader, pod).await);
     }
     diagnosis
 }

@@ -15,7 +15,7 @@ mod container;
 pub mod group;
 mod image;
 pub mod log_errors;
-mod mistakes;
+pub mod mistakes;
 mod references;
 pub mod running;
 mod scheduling;

@@ -75,7 +75,7 @@ pub async fn survey(client: &Client, scope: &Scope) -> Result<Survey, Error> {
     reader.tries_ports = scope.connects;
     reader.tries_network = scope.connects || scope.is_overview;
     reader.reads_logs = !scope.is_overview;
-    reader.not_tried("the logs of ready pods (ask about their workload)");
+    reader.not_tried("the logs and pages of ready pods (ask about their workload)");
     let mut causes = Causes::default();
     let covers = |plural: &str| only.as_ref().is_none_or(|kind| kind.group.is_empty() && kind.plural == plural);
     let (covers_nodes, covers_pods) = (covers("nodes"), covers("pods"));

@@ -87,7 +87,7 @@ pub fn speaks_http(port: &ServicePort, target: i32) -> bool {
     }
 }
 
-fn closed(port: i32) -> Finding {
+pub fn closed(port: i32) -> Finding {
     let cause = format!("Nothing listens on port {port} of the pod's address, where the Service sends to.");
     let next = "If the program listens on 127.0.0.1, make it listen on 0.0.0.0. If it uses another port, correct the \
                 Service's targetPort.";

@@ -10,6 +10,7 @@
 //! | `elsewhere` | pods and Services that are in another namespace than expected |
 //! | `alias` | ExternalName Services |
 //! | `listening`, `probe` | whether the endpoints accept connections; connections through the API server |
+//! | `pages` | what the programs behind the ports answer, and what their logs say |
 //! | `protocol` | TCP ports whose pods declare another protocol |
 //! | `links` | connections from one node to the pods of another |
 
@@ -20,6 +21,7 @@ mod headless;
 pub mod ingress;
 mod links;
 pub mod listening;
+pub mod pages;
 mod policies;
 pub mod probe;
 mod protocol;

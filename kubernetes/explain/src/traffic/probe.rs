@@ -9,7 +9,7 @@ use api_types::{
     networking::NetworkPolicy,
 };
 use futures::future::join_all;
-use http::Request;
+use http::{Request, header};
 use http_body_util::BodyExt as _;
 use network::policies::Direction;
 use serde_json::{Value, json};
@@ -27,6 +27,7 @@ const CLOSED_PORT: i32 = 1;
 const PODS_PER_NODE: usize = 2;
 /// The API server's own errors are shorter, and a pod's answer may never end.
 const ANSWER_BYTES_MAX: usize = 8192;
+const PAGE_BYTES_MAX: usize = 65536;
 const NODES_MAX: usize = 100;
 const PROXY_ERROR: &str = "error trying to reach service";
 
@@ -49,6 +50,37 @@ pub enum Reply {
     Unclear,
 }
 
+/// The beginning of an answer. Its body is never shown, since it may hold anything.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Page {
+    pub code: u16,
+    pub location: String,
+    pub body: String,
+}
+
+impl Page {
+    pub fn is_success(&self) -> bool {
+        (200..300).contains(&self.code)
+    }
+
+    fn error(&self) -> Option<Error> {
+        if self.is_success() {
+            return None;
+        }
+        let status = serde_json::from_str::<Value>(&self.body).ok().filter(|answer| answer["kind"] == "Status");
+        Some(Error::from_status(self.code, status.unwrap_or_else(|| json!({"message": self.body.trim()}))))
+    }
+
+    /// Fails if the answer is the API server's own.
+    fn of_program(self) -> Result<Self, Answer> {
+        let Some(error) = self.error() else { return Ok(self) };
+        match classify(&error) {
+            Answer::Accepted if !error.to_string().starts_with(PROXY_ERROR) => Ok(self),
+            other => Err(other),
+        }
+    }
+}
+
 async fn ask(client: &Client, path: String, limit: Duration) -> Answer {
     match tokio::time::timeout(limit, get(client, &path)).await {
         Ok(Ok(())) => Answer::Accepted,
@@ -59,23 +91,25 @@ async fn ask(client: &Client, path: String, limit: Duration) -> Answer {
 
 /// Reads only as much of the answer as tells whose it is.
 async fn get(client: &Client, path: &str) -> Result<(), Error> {
-    let request = Request::get(path).body(api_client::body(Vec::<u8>::new()));
+    fetch(client, path, 0).await?.error().map_or(Ok(()), Err)
+}
+
+/// Reads about `page_bytes` of a successful answer. No redirect is followed.
+async fn fetch(client: &Client, path: &str, page_bytes: usize) -> Result<Page, Error> {
+    let request = Request::get(path).header(header::ACCEPT, "text/html, */*").body(api_client::body(Vec::<u8>::new()));
     let request = request.map_err(|error| Error::Transport(error.into()))?;
     let response = client.send(request).await?;
     let code = response.status();
-    if code.is_success() {
-        return Ok(());
-    }
+    let location = response.headers().get(header::LOCATION).and_then(|it| it.to_str().ok()).unwrap_or("").to_owned();
+    let wanted = if code.is_success() { page_bytes } else { ANSWER_BYTES_MAX };
     let (mut body, mut bytes) = (response.into_body(), Vec::<u8>::new());
-    while bytes.len() < ANSWER_BYTES_MAX {
+    while bytes.len() < wanted {
         let Some(frame) = body.frame().await else { break };
         if let Ok(data) = frame.map_err(Error::Transport)?.into_data() {
             bytes.extend_from_slice(&data);
         }
     }
-    let status = serde_json::from_slice::<Value>(&bytes).ok().filter(|answer| answer["kind"] == "Status");
-    let status = status.unwrap_or_else(|| json!({"message": String::from_utf8_lossy(&bytes).trim()}));
-    Err(Error::from_status(code.as_u16(), status))
+    Ok(Page { code: code.as_u16(), location, body: String::from_utf8_lossy(&bytes).into_owned() })
 }
 
 fn classify(error: &Error) -> Answer {
@@ -92,14 +126,19 @@ fn classify(error: &Error) -> Answer {
         // The program has accepted the connection, and does not speak HTTP.
         _ if message.starts_with(PROXY_ERROR) => Answer::Accepted,
         Some(403) if error.reason() == "Forbidden" => Answer::NotTried("forbidden for this user".into()),
-        // The API server's own errors have a reason, except those of flow control.
-        Some(code) if code != 429 && error.reason().is_empty() => Answer::Accepted,
+        // The API server's own errors have a reason, except those of flow control. The text may be the program's.
+        Some(429) => Answer::NotTried("too many requests".into()),
+        Some(_) if error.reason().is_empty() => Answer::Accepted,
         _ => Answer::NotTried(message),
     }
 }
 
 fn pod_path(pod: &Pod, port: i32) -> String {
-    format!("{}:{port}/proxy{}", Resource::of::<Pod>().path(pod.namespace(), pod.name()), text::TRIAL_PATH)
+    page_path(pod, port, text::TRIAL_PATH)
+}
+
+fn page_path(pod: &Pod, port: i32, path: &str) -> String {
+    format!("{}:{port}/proxy{path}", Resource::of::<Pod>().path(pod.namespace(), pod.name()))
 }
 
 /// Connects to the closed port. Silence is the network's fault only if the pod refuses its own node: it may listen
@@ -165,6 +204,30 @@ pub async fn reply(reader: &mut Reader<'_>, pod: &Pod, port: i32) -> Reply {
         Ok(Err(error)) => judge(&error),
         Err(_) => Reply::Unclear,
     }
+}
+
+/// Asks the program on a port for a page, and records the outcome. The path must be safe as part of an API path.
+pub async fn page(reader: &mut Reader<'_>, pod: &Pod, port: i32, path: &str) -> Result<Page, Answer> {
+    let whole = page_path(pod, port, path);
+    let outcome = if reader.is_late() {
+        Err(Answer::NotTried("the time for it is used up".into()))
+    } else if pod.spec.host_network {
+        Err(Answer::NotTried("any program of the node may have that port".into()))
+    } else {
+        match tokio::time::timeout(PATH_TIMEOUT, fetch(reader.client, &whole, PAGE_BYTES_MAX)).await {
+            Ok(Ok(page)) => page.of_program(),
+            Ok(Err(error)) => Err(Answer::NotTried(error.to_string())),
+            Err(_) => Err(Answer::Lost(format!("no answer within {PATH_TIMEOUT:?}"))),
+        }
+    };
+    let what = format!("the page {path} on port {port}");
+    match &outcome {
+        Ok(page) => reader.checked(format!("{what} (status {})", page.code)),
+        Err(Answer::Accepted) => reader.not_tried(format!("{what} (no answer in plain HTTP)")),
+        Err(Answer::Refused) => reader.not_tried(format!("{what} (connection refused)")),
+        Err(Answer::Lost(why) | Answer::NotTried(why)) => reader.not_tried(format!("{what} ({why})")),
+    }
+    outcome
 }
 
 /// nginx, Apache, Tomcat and Go's server answer plain HTTP on a TLS port with 400, and say why. Others just hang up.
@@ -319,5 +382,19 @@ mod tests {
         for (code, reason) in [(403, "Forbidden"), (404, "NotFound"), (429, "")] {
             assert!(matches!(answer(code, reason, "no"), Answer::NotTried(_)), "{code}");
         }
+    }
+
+    #[test]
+    fn an_error_of_the_api_server_is_no_page() {
+        let code = |code: u16, body: String| Page { code, body, ..Page::default() }.of_program().map(|it| it.code);
+        let status =
+            |reason: &str, text: &str| json!({"kind": "Status", "reason": reason, "message": text}).to_string();
+        assert_eq!(code(502, "<h1>Bad Gateway</h1>".into()), Ok(502));
+        assert_eq!(code(403, String::new()), Ok(403));
+        let (closed, refused) = (format!("{PROXY_ERROR}: EOF"), format!("{PROXY_ERROR}: dial tcp: Connection refused"));
+        assert_eq!(code(503, status("ServiceUnavailable", &closed)), Err(Answer::Accepted));
+        assert_eq!(code(503, status("ServiceUnavailable", &refused)), Err(Answer::Refused));
+        assert!(matches!(code(500, status("InternalError", "no")), Err(Answer::NotTried(_))));
+        assert_eq!(code(429, "private".into()), Err(Answer::NotTried("too many requests".into())));
     }
 }

@@ -8,7 +8,7 @@ use api_types::{
     discovery::EndpointSlice,
 };
 
-use super::{alias, elsewhere, listening, policies};
+use super::{alias, elsewhere, listening, pages, policies};
 use crate::{
     Finding, ObjectRef,
     events::{self, Events},
@@ -56,6 +56,10 @@ pub async fn diagnose(reader: &mut Reader<'_>, service: &Service) -> Diagnosis {
     if findings.is_empty() && !service.spec.selector.is_empty() {
         let selected = pods(reader, service).await.unwrap_or_default();
         findings.extend(policies::closed_to_all(reader, &selected).await);
+    }
+    if findings.is_empty() {
+        findings.extend(pages::of_service(reader, service).await);
+        findings.extend(pages::behind(reader, service).await);
     }
     if service.spec.type_ == ServiceType::LoadBalancer && service.status.load_balancer.ingress.is_empty() {
         state += ", no external address";

@@ -7,7 +7,7 @@ pub mod sets;
 
 use api_types::{ApiObject, core::Pod, meta::LabelSelector};
 
-use crate::{Finding, events::Events, explanation::Diagnosis, pod, reader::Reader, text};
+use crate::{Finding, ObjectRef, events::Events, explanation::Diagnosis, pod, reader::Reader, text, traffic::pages};
 
 /// A pod that is this far past its grace period is stuck, and no longer part of a normal rollout.
 const OVERDUE_SECONDS: i64 = 30;
@@ -56,6 +56,10 @@ async fn replicated(
     if findings.is_empty() {
         findings = pod::group::warnings(reader, &pods).await;
         findings.extend(pod::group::running(reader, &pods).await);
+        if let Some(ready) = pods.iter().find(|pod| pod.is_ready() && !pod.is_deleted()) {
+            let found = pages::of_pod(reader, ready).await;
+            findings.extend(found.map(|finding| finding.at(ObjectRef::of(&**ready))));
+        }
     }
     reader.checked("the states and events of its pods");
     findings
@@ -84,6 +88,8 @@ fn has_fault(findings: &[Finding]) -> bool {
         "NotScheduled",
         "NotReady",
         "Warning",
+        "PortClosed",
+        pages::ERROR_RESPONSE,
         pod::log_errors::REASON,
         pod::running::NO_DNS_NAME,
         pod::settings::STALE,
