@@ -12,7 +12,7 @@ use network::policies::Direction;
 use serde_json::json;
 
 use super::{
-    listening,
+    listening, pages, paths,
     policies::{self, Destination, Outcome},
     probe::{self, Answer, Reply},
     service,
@@ -35,17 +35,17 @@ const TAKE_NGINX_CLASS: &str = r#"echo '{"apiVersion":"networking.k8s.io/v1","ki
 pub async fn diagnose(reader: &mut Reader<'_>, ingress: &Ingress) -> Diagnosis {
     let (namespace, spec, mut findings) = (ingress.namespace(), &ingress.spec, Vec::new());
     let backends = backends(ingress);
-    let mut has_alias = false;
+    let (mut has_alias, mut served) = (false, Vec::<String>::new());
     reader.checked("its class, backends, endpoints and Secrets");
     for backend in &backends {
         let service = reader.get::<Service>(namespace, &backend.name).await;
         has_alias |= matches!(&service, Lookup::Found(service) if !service.spec.external_name.is_empty());
-        let found = backend_findings(reader, ingress, backend).await;
+        let found = backend_findings(reader, ingress, backend, &mut served).await;
         findings.extend(through(&ObjectRef::named::<Service>(namespace, &backend.name), found));
     }
     // A survey calls no object healthy, and would repeat this for each Ingress.
     if reader.surveyed.is_none()
-        && let Some(doubt) = unproven_paths(ingress)
+        && let Some(doubt) = unproven_paths(ingress, &served)
     {
         reader.unproven(doubt);
     }
@@ -113,11 +113,11 @@ async fn is_ours(reader: &mut Reader<'_>, ingress: &Ingress) -> bool {
     }
 }
 
-/// A backend that accepts connections may not serve a path below `/`. No request settles that: it may have an effect,
-/// and a working API often answers 404 for its bare prefix.
-fn unproven_paths(ingress: &Ingress) -> Option<String> {
+/// A backend that accepts connections may not serve a path below `/`, unless it was seen to.
+fn unproven_paths(ingress: &Ingress, served: &[String]) -> Option<String> {
     let all = ingress.spec.rules.iter().filter_map(|rule| rule.http.as_deref()).flat_map(|http| &http.paths);
-    let paths: BTreeSet<&str> = all.map(|it| it.path.as_str()).filter(|path| !matches!(*path, "" | "/")).collect();
+    let mut paths: BTreeSet<&str> = all.map(|it| it.path.as_str()).collect();
+    paths.retain(|path| !matches!(*path, "" | "/") && served.iter().all(|it| it.as_str() != *path));
     if paths.is_empty() {
         return None;
     }
@@ -141,7 +141,12 @@ pub fn backends(ingress: &Ingress) -> Vec<&IngressServiceBackend> {
     backends
 }
 
-async fn backend_findings(reader: &mut Reader<'_>, ingress: &Ingress, backend: &IngressServiceBackend) -> Vec<Finding> {
+async fn backend_findings(
+    reader: &mut Reader<'_>,
+    ingress: &Ingress,
+    backend: &IngressServiceBackend,
+    served: &mut Vec<String>,
+) -> Vec<Finding> {
     let (namespace, name, wanted) = (ingress.namespace(), &backend.name, &backend.port);
     let service = match reader.get::<Service>(namespace, name).await {
         Lookup::Found(service) if service.spec.external_name.is_empty() => service,
@@ -176,6 +181,15 @@ async fn backend_findings(reader: &mut Reader<'_>, ingress: &Ingress, backend: &
                 let mut findings = listening::findings(reader, &service, port).await;
                 if findings.is_empty() {
                     findings.extend(wrong_protocol(reader, ingress, &service, port).await);
+                }
+                if findings.is_empty() && reader.surveyed.is_none() {
+                    // Another controller may have its own annotations that restrict or change requests.
+                    if let Some(port) = port
+                        && is_ours(reader, ingress).await
+                    {
+                        findings.extend(paths::finding(reader, ingress, backend, (&*service, port), served).await);
+                    }
+                    findings.extend(pages::behind(reader, &service).await);
                 }
                 findings
             }
@@ -328,9 +342,9 @@ mod tests {
         let doubt = |path: &str, annotations: serde_json::Value| {
             let spec = json!({"rules": [{"http": {"paths": [{"path": "/"}, {"path": path}]}}]});
             let ingress = json!({"metadata": {"annotations": annotations}, "spec": spec});
-            unproven_paths(&Ingress::from_json(&ingress).unwrap())
+            unproven_paths(&Ingress::from_json(&ingress).unwrap(), &["/served".to_owned()])
         };
-        assert_eq!(doubt("", json!({})), None);
+        assert_eq!([doubt("", json!({})), doubt("/served", json!({}))], [None, None]);
         assert!(doubt("/api", json!({})).unwrap().contains("serve /api (without a rewrite"));
         let rewrite = json!({"nginx.ingress.kubernetes.io/rewrite-target": "/"});
         assert!(doubt("/api", rewrite).unwrap().ends_with("serve /api after the rewrite"));

@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `ingress` | classes, backends and certificates |
+//! | `paths` | what the backends answer for the paths of an Ingress |
 //! | `connection` | from one pod to a port of a Service |
 //! | `headless` | ports of a headless Service, which no proxy maps |
 //! | `policies` | the NetworkPolicies on that way |
@@ -22,6 +23,7 @@ pub mod ingress;
 mod links;
 pub mod listening;
 pub mod pages;
+mod paths;
 mod policies;
 pub mod probe;
 mod protocol;
