@@ -12,6 +12,8 @@ const REPEATS_MIN: usize = 3;
 const SPAN_SECONDS_MIN: i64 = 10;
 /// Allows for the difference between this machine's clock and the node's.
 const SLACK_SECONDS: i64 = 15;
+/// The words with which a program says that its wait is over.
+const GOOD_NEWS: [&str; 4] = ["connected", "listening", "serving", "started"];
 /// An error of no known kind is quoted if it is among this many last lines, and with this many characters.
 const LAST_LINES: usize = 3;
 const QUOTE_CHARS_MAX: usize = 300;
@@ -123,11 +125,20 @@ fn finding(container: &str, log: &str, now: i64) -> Option<Finding> {
         .collect();
     FAILURES.iter().find_map(|failure| {
         let (mut times, mut last) = (Vec::<i64>::new(), "");
+        let (mut has_recovered, mut is_routine) = (false, false);
         for (time, line, lowercase) in &lines {
             if failure.phrases.iter().any(|phrase| lowercase.contains(*phrase)) {
                 times.push(*time);
                 last = *line;
+                // Good news that the error follows again says nothing about it.
+                is_routine |= has_recovered;
+                has_recovered = false;
+            } else if !times.is_empty() && !text::is_error(line) {
+                has_recovered |= lowercase.split(|it: char| !it.is_alphabetic()).any(|word| GOOD_NEWS.contains(&word));
             }
+        }
+        if has_recovered && !is_routine {
+            return None;
         }
         let total = times.len();
         times.dedup();
@@ -191,5 +202,17 @@ mod tests {
         let own = "T open() \"/www/rudder-why\" failed\n";
         assert_eq!(last_error(&format!("T FATAL: no license\n{}", own.repeat(5))), Some("FATAL: no license"));
         assert_eq!(last_error("T FATAL: no license\nT retrying\nT licensed\nT serving\n"), None);
+    }
+
+    #[test]
+    fn good_news_ends_an_error_unless_it_came_between_them_too() {
+        let log = |between: &str, end: &str| {
+            let at = |second: u8, line: &str| format!("1970-01-01T00:00:{second}Z {line}\n");
+            [10_u8, 20, 30].map(|second| at(second, between) + at(second, "connection refused").as_str()).concat()
+                + at(31, end).as_str()
+        };
+        assert!(finding("main", &log("waiting", "Listening on :80"), 32).is_none());
+        assert!(finding("main", &log("waiting", "disconnected"), 32).is_some());
+        assert!(finding("main", &log("sync started", "sync started"), 32).is_some());
     }
 }
