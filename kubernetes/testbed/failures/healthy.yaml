@@ -75,3 +75,42 @@ host-network-client:
     Pod client: {sh: exec sleep 3600, pod: {hostNetwork: true, dnsPolicy: ClusterFirstWithHostNet}}
   shows: [run: kubectl exec client -- timeout 3 wget -qO- web]
   ask: --from client --to web:80
+
+login-first:
+  objects:
+    ConfigMap site: {data: {site.conf: "server { listen 80; location / { deny all; } }"}}
+    Deployment web: {mount: {/etc/nginx/conf.d: {configMap: {name: site}}}}
+    Service web: {}
+  shows: [run: 'curl -sim 2 "$(address web)" | grep 403']
+  ask: deployment/web
+
+api-below-prefix:
+  objects:
+    ConfigMap site:
+      data:
+        site.conf: >-
+          server { listen 80; location / { return 404; } location = / { return 200; } location /api/users { return 200; } }
+    Deployment web: {mount: {/etc/nginx/conf.d: {configMap: {name: site}}}}
+    Service web: {}
+    Ingress site:
+      spec:
+        rules:
+          - host: $NS.test
+            http: {paths: [{path: /api, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}
+  shows: [run: 'curl -fsm 2 -H "Host: $NS.test" "$HOST_IP/api/users"']
+  ask: ingress/site
+
+assets-below-path:
+  objects:
+    Deployment web:
+      sh: >-
+        mkdir -p /www/shop; echo '<script src="/shop/app.js"></script><a href="/">home</a>' >/www/shop/index.html;
+        touch /www/shop/app.js; exec httpd -f -h /www
+    Service web: {}
+    Ingress site:
+      spec:
+        rules:
+          - host: $NS.test
+            http: {paths: [{path: /shop, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}
+  shows: [run: 'curl -fsm 2 -H "Host: $NS.test" "$HOST_IP/shop/app.js"']
+  ask: ingress/site
