@@ -36,6 +36,7 @@ use crate::{
         patch::{self, APPLY},
         selection::SelectionPredicate,
         strategies::custom_resource_definition::TERMINATING_MESSAGE,
+        unreadable::{Salvaged, at_key},
     },
     storage::{At, Stored, too_new},
 };
@@ -338,7 +339,7 @@ impl<'a> Request<'a> {
         let (options, write_options) = self.delete_options(body).await?;
         let write_options = WriteOptions { is_for_collection: true, ..write_options };
         let (selection, prefix) = self.selection(&list_options).await?;
-        let registry = &self.server.registry;
+        let (registry, is_selective) = (&self.server.registry, !selection.is_everything());
         let listing = registry::list::list(registry, self.resource, &prefix, selection, &list_options, Detail::Whole);
         let mut listing = self.read_list(Box::pin(listing), ListResult::bytes_to_reserve).await?;
         let (call, mut deleted, mut bytes) = (self.call(&write_options), Vec::new(), 0);
@@ -348,7 +349,7 @@ impl<'a> Request<'a> {
                 !registry::is_system_priority_class(self.resource, key.rsplit('/').next().unwrap_or(""))
             });
             bytes += items.iter().map(|item| item.value.len()).sum::<usize>();
-            let deletes = stream::iter(items).map(|item| delete_listed(call, &options, item));
+            let deletes = stream::iter(items).map(|item| delete_listed(call, &options, is_selective, item));
             deleted.extend(deletes.buffered(DELETE_CONCURRENCY).try_collect::<Vec<Stored>>().await?);
             if bytes > DELETED_BYTES_MAX {
                 deleted.clear();
@@ -363,11 +364,21 @@ impl<'a> Request<'a> {
     }
 }
 
-async fn delete_listed(call: WriteContext<'_>, options: &DeleteOptions, mut item: Stored) -> Result<Stored, Status> {
+async fn delete_listed(
+    call: WriteContext<'_>,
+    options: &DeleteOptions,
+    is_selective: bool,
+    mut item: Stored,
+) -> Result<Stored, Status> {
     budget::offload_for(item.value.len()).await;
     let (namespace, name) = {
         let (mut object, salvaged): (Object, _) = call.resource.salvage(&item)?;
-        if salvaged != registry::unreadable::Salvaged::All {
+        // A malformed object is listed under every selector, but may match none.
+        if is_selective && salvaged == Salvaged::Name {
+            let message = format!("a stored {} cannot be read, so it can only be deleted by name", call.resource.kind);
+            return Err(at_key(Status::internal(&message), &item.key));
+        }
+        if salvaged != Salvaged::All {
             item = Stored::new(item.key, call.resource.encode(&mut object), item.revision);
         }
         (object.namespace().to_owned(), object.name().to_owned())

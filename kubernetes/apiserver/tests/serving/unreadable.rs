@@ -103,6 +103,19 @@ async fn an_unreadable_object_is_listed_and_deleted_alone_or_with_its_collection
 }
 
 #[tokio::test]
+async fn a_selector_deletes_no_malformed_object() {
+    let (store, server) = Store::with_server().await;
+    server.create(PODS, &pod("odd")).await;
+    store.damage("pods/default/odd", r#""creationTimestamp":"#, "malformed").await;
+    for selector in ["labelSelector=app%3Dother", "fieldSelector=status.phase%3DFailed"] {
+        let (code, response) = server.ask(Method::DELETE, &format!("{PODS}?{selector}"), "", "").await;
+        assert!(code == 500 && response.text("/message").contains("pods/default/odd"), "{response}");
+    }
+    assert!(store.get("pods/default/odd").await.is_some());
+    assert_eq!(server.ask(Method::DELETE, &format!("{PODS}/odd"), "", "").await.0, 200);
+}
+
+#[tokio::test]
 async fn a_terminating_object_becomes_readable_and_waits_for_its_finalizers() {
     let (store, server) = Store::with_server().await;
     let (path, mut odd) = (format!("{PODS}/odd"), pod("odd"));
