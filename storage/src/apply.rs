@@ -378,7 +378,9 @@ impl Batch<'_> {
         if compact.revision > self.state.revision {
             return Err(EtcdError::FutureRev.into());
         }
-        let before = self.inner.compactor.keeps_hashes().then(|| Arc::new(self.state.view()));
+        // A hash is asked for by its revision, and 0 stands for the current one.
+        let is_hashed = self.inner.compactor.keeps_hashes() && compact.revision > 0;
+        let before = is_hashed.then(|| Arc::new(self.state.view()));
         self.compactions.push((compact.revision, before));
         self.state.compacted = compact.revision;
         self.put_meta(meta::COMPACTED, &compact.revision.to_be_bytes());

@@ -72,3 +72,15 @@ fn compactions_that_come_at_once_are_hashed_one_by_one() {
     assert_eq!(keeping.store.compaction_hashes().len(), 3);
     assert_eq!(keeping.store.hash_kv(0).unwrap(), other.store.hash_kv(0).unwrap());
 }
+
+#[test]
+fn the_current_hash_stays_current_after_a_compaction_at_revision_0() {
+    let (mut keeping, mut other) = (Bench::new(), Bench::new());
+    keeping.store.keep_compaction_hashes();
+    for bench in [&mut keeping, &mut other] {
+        bench.apply_all([put("a", "1".into()), compact(0), put("a", "2".into())]);
+        futures::executor::block_on(bench.store.wait_compacted(0)).unwrap();
+    }
+    assert_eq!(keeping.store.hash_kv(0).unwrap(), other.store.hash_kv(0).unwrap());
+    assert!(keeping.store.compaction_hashes().is_empty());
+}
