@@ -12,6 +12,7 @@ use super::{
     history::History,
     log::Batch,
     pacer::Pacer,
+    progress::Requests,
 };
 use crate::api::Status;
 
@@ -96,6 +97,7 @@ impl Hub {
             Err(compacted) => return compacted,
         };
         let (mut ticks, mut pacer) = (tokio::time::interval(PROGRESS_INTERVAL), Pacer::new());
+        let mut requests = Requests::default();
         loop {
             tokio::select! {
                 biased;
@@ -104,10 +106,13 @@ impl Hub {
                     self.trim(&mut self.dispatcher.lock());
                     self.history.trim();
                 }
-                () = self.progress_wanted.notified() => source.request_progress(&mut watcher),
+                () = requests.due(&self.progress_wanted) => source.request_progress(&mut watcher),
                 () = pacer.wake_when_due() => {}
                 response = watcher.next() => match response {
-                    Ok(response) => pacer.wake(self.dispatch(source.batch(response))),
+                    Ok(response) => {
+                        requests.answered();
+                        pacer.wake(self.dispatch(source.batch(response)));
+                    }
                     Err(status) => return status,
                 },
             }
