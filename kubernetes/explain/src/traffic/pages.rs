@@ -23,6 +23,7 @@ use crate::{
 };
 
 pub const ERROR_RESPONSE: &str = "ErrorResponse";
+pub const REDIRECT_TARGET: &str = "the page to which a redirect leads";
 const TLS_PORTS: [i32; 3] = [443, 8443, 9443];
 /// The reason for an answer is sought among this many last lines of the log, and so many are shown.
 const SEARCHED_LINES: usize = 20;
@@ -59,6 +60,10 @@ pub async fn of_service(reader: &mut Reader<'_>, service: &Service) -> Option<Fi
     for port in &service.spec.ports {
         let Some((pod, number)) = server(reader, service, port).await else { continue };
         return match probe::page(reader, &pod, number, "/").await {
+            Ok(page) if page.is_redirect() => {
+                reader.unproven(REDIRECT_TARGET);
+                None
+            }
             Ok(page) => Some(failure(reader, &pod, number, "/", page.code).await?.at(ObjectRef::of(&*pod))),
             Err(Answer::NotTried(_)) => None,
             Err(_) => {

@@ -51,6 +51,12 @@ pub async fn finding(
             reader.unproven("whether the backends answer requests");
             continue;
         };
+        if probe::redirects_forever(reader.client, &pod, port, &route.sent, &page).await {
+            return Some(redirect_loop(&route.sent, page.code).at(ObjectRef::of(&*pod)));
+        }
+        if page.is_redirect() {
+            reader.unproven(pages::REDIRECT_TARGET);
+        }
         let found = match page.code {
             200..=399 => {
                 served.push(route.written.to_owned());
@@ -67,6 +73,16 @@ pub async fn finding(
         }
     }
     None
+}
+
+fn redirect_loop(path: &str, code: u16) -> Finding {
+    let cause = format!(
+        "The proxy sends plain HTTP, and the backend redirects {path} to the same path without end (status {code}), \
+         most likely to get HTTPS."
+    );
+    let next = "Turn the program's redirect to HTTPS off, make it trust X-Forwarded-Proto, or send the Ingress to its \
+                TLS port, with the appProtocol https.";
+    Finding::new("RedirectLoop", cause, next)
 }
 
 /// The requests go past the proxy, so there are only those that any of its clients could have sent. An exact path is

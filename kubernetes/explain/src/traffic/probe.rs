@@ -63,6 +63,10 @@ impl Page {
         (200..300).contains(&self.code)
     }
 
+    pub fn is_redirect(&self) -> bool {
+        (300..400).contains(&self.code)
+    }
+
     fn error(&self) -> Option<Error> {
         if self.is_success() {
             return None;
@@ -228,6 +232,32 @@ pub async fn page(reader: &mut Reader<'_>, pod: &Pod, port: i32, path: &str) -> 
         Err(Answer::Lost(why) | Answer::NotTried(why)) => reader.not_tried(format!("{what} ({why})")),
     }
     outcome
+}
+
+/// Whether the program redirects the path to itself even if it is told, as by the proxy, that the client uses HTTPS.
+pub async fn redirects_forever(client: &Client, pod: &Pod, port: i32, path: &str, page: &Page) -> bool {
+    if !page.is_redirect() || !is_same_page(&page.location, pod.status.pod_ip.as_str(), port, path) {
+        return false;
+    }
+    let request = Request::get(page_path(pod, port, path))
+        .header(header::ACCEPT, "text/html, */*")
+        .header("x-forwarded-proto", "https")
+        .header("x-forwarded-scheme", "https")
+        .header("x-forwarded-port", "443");
+    let Ok(request) = request.body(api_client::body(Vec::<u8>::new())) else { return false };
+    let Ok(Ok(response)) = tokio::time::timeout(PATH_TIMEOUT, client.send(request)).await else { return false };
+    let headers = response.headers();
+    // With a new cookie, a browser's next request is a different one.
+    response.status().is_redirection()
+        && !headers.contains_key(header::SET_COOKIE)
+        && headers.get(header::LOCATION).is_some_and(|it| it.as_bytes() == page.location.as_bytes())
+}
+
+/// The API server replaces the scheme and the pod's address with its own path, unless the port differs. A redirect to
+/// a name does not count: the request had the pod's address as its host, and the program may only correct that.
+fn is_same_page(location: &str, address: &str, port: i32, path: &str) -> bool {
+    location.ends_with(&format!(":{port}/proxy{path}"))
+        || location.replace(['[', ']'], "") == format!("https://{address}{path}")
 }
 
 /// nginx, Apache, Tomcat and Go's server answer plain HTTP on a TLS port with 400, and say why. Others just hang up.
@@ -396,5 +426,15 @@ mod tests {
         assert_eq!(code(503, status("ServiceUnavailable", &refused)), Err(Answer::Refused));
         assert!(matches!(code(500, status("InternalError", "no")), Err(Answer::NotTried(_))));
         assert_eq!(code(429, "private".into()), Err(Answer::NotTried("too many requests".into())));
+    }
+
+    #[test]
+    fn only_a_redirect_to_the_same_host_and_path_can_be_a_loop() {
+        let is_same = |location: &str| is_same_page(location, "10.0.0.5", 80, "/");
+        let proxy = "/api/v1/namespaces/a/pods/b:80/proxy";
+        assert!(is_same(&format!("{proxy}/")) && is_same("https://10.0.0.5/"));
+        assert!(is_same_page("https://[fd00::5]/shop/", "fd00::5", 8080, "/shop/"));
+        assert!(!is_same(&format!("{proxy}/login")) && !is_same(&format!("{proxy}/?lang=en")));
+        assert!(!is_same("https://shop.test/") && !is_same(""));
     }
 }
