@@ -5,7 +5,7 @@ use api_types::{
     core::{Container, ContainerStateTerminated, ContainerStatus, Event, Pod, Probe, RestartPolicy},
 };
 
-use super::{image, references};
+use super::{image, mistakes, references};
 use crate::{
     Finding,
     events::{self, Events},
@@ -41,7 +41,7 @@ pub async fn findings(reader: &mut Reader<'_>, pod: &Pod, status: &ContainerStat
             return vec![finding];
         }
         if waiting.reason.ends_with("Error") || waiting.reason == "NetworkNotReady" {
-            return vec![cannot_start(name, &waiting.message)];
+            return vec![cannot_start(container, &waiting.message)];
         }
     }
     if let Some(run) = failed_run(status).filter(|_| !has_completed(pod, status)) {
@@ -95,9 +95,10 @@ pub fn has_completed(pod: &Pod, status: &ContainerStatus) -> bool {
     !restarts && status.state.terminated.as_ref().is_some_and(|run| run.exit_code == 0)
 }
 
-fn cannot_start(name: &str, message: &str) -> Finding {
+fn cannot_start(container: &Container, message: &str) -> Finding {
+    let (name, hint) = (&container.name, mistakes::hidden_program(container, message));
     let next = "Correct what the message names: often the command, a mount or the securityContext.";
-    Finding::new("ContainerStart", format!("The container {name} cannot be started."), next).with([message])
+    Finding::new("ContainerStart", format!("The container {name} cannot be started."), next).with([message]).with(hint)
 }
 
 async fn crash(
@@ -110,7 +111,7 @@ async fn crash(
 ) -> Finding {
     let (name, code) = (&container.name, run.exit_code);
     if matches!(run.reason.as_str(), "StartError" | "ContainerCannotRun") {
-        return cannot_start(name, &run.message);
+        return cannot_start(container, &run.message);
     }
     let previous = status.state.terminated.is_none();
     let logs =

@@ -2,12 +2,14 @@
 
 use std::path::Path;
 
-use api_types::core::Pod;
+use api_types::core::{Container, Pod};
 
 use crate::{Finding, text};
 
 /// The runtime itself needs more than this to start a container.
 const MEMORY_BYTES_MIN: i64 = 1 << 20;
+/// Where most images look for a program that is given without a directory.
+const USUAL_PATH: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
 /// A memory limit such as `128m` or `128` is valid, and means a fraction of a byte, or bytes.
 pub fn memory_unit(pod: &Pod) -> Option<Finding> {
@@ -53,6 +55,28 @@ pub fn with_volume(pod: &Pod, finding: Finding) -> Finding {
     finding.with(hint)
 }
 
+/// Names the volume that lies where the runtime has not found the container's program.
+pub fn hidden_program(container: &Container, message: &str) -> Option<String> {
+    if !message.to_lowercase().contains("no such file") && !message.contains("not found") {
+        return None;
+    }
+    // The first is runc's wording, the second crun's.
+    let program =
+        text::between(message, "exec: \"", '"').or_else(|| text::between(message, "executable file `", '`'))?;
+    let path = Path::new(container.working_dir.as_str()).join(program);
+    let covers = |directory: &str| match program.contains('/') {
+        true => path.starts_with(directory),
+        false => USUAL_PATH.iter().any(|usual| Path::new(usual).starts_with(directory)),
+    };
+    let mounts = container.volume_mounts.iter().filter(|it| covers(it.mount_path.as_str()));
+    let mount = mounts.max_by_key(|it| it.mount_path.len())?;
+    Some(format!(
+        "The volume {} is mounted at {} and hides the image's files there. If {program} is one of them, mount the \
+         volume elsewhere, or only its files with subPath.",
+        mount.name, mount.mount_path
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use api_types::Json as _;
@@ -86,5 +110,18 @@ mod tests {
         assert!(hint("| open() \"/srv/www/index.html\" failed").unwrap().starts_with("The volume inner "));
         assert!(hint("| mkdir /srv/www2: permission denied").unwrap().starts_with("The volume outer "));
         assert_eq!([hint("| serving /srv/www"), hint("| cannot open /etc/srv/www")], [None, None]);
+    }
+
+    #[test]
+    fn a_volume_over_a_missing_program_is_named() {
+        let is_named = |mount: &str, program: &str, error: &str| {
+            let container = json!({"workingDir": "/app", "volumeMounts": [{"name": "files", "mountPath": mount}]});
+            let message = format!("unable to start container process: exec: \"{program}\": {error}");
+            hidden_program(&Container::from_json(&container).unwrap(), &message).is_some()
+        };
+        let (missing, unlisted) = ("no such file or directory", "executable file not found in $PATH");
+        assert!(is_named("/usr/sbin", "/usr/sbin/nginx", missing) && is_named("/app", "./run", missing));
+        assert!(is_named("/usr/sbin", "nginx", unlisted) && !is_named("/app", "nginx", unlisted));
+        assert!(!is_named("/app", "/apps/run", missing) && !is_named("/app", "/app/run", "permission denied"));
     }
 }
