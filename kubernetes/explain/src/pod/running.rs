@@ -2,7 +2,7 @@
 
 use api_types::{
     ApiObject,
-    core::{Pod, Service},
+    core::{Pod, RestartPolicy, Service},
 };
 
 use super::{log_errors, settings};
@@ -13,6 +13,7 @@ use crate::{
 };
 
 pub const NO_DNS_NAME: &str = "NoDNSName";
+pub const CLAIM_NOT_MOUNTED: &str = "ClaimNotMounted";
 
 /// The chains start below the pod, which is ready.
 pub async fn findings(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
@@ -24,12 +25,44 @@ pub async fn findings(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
         reader.unproven("whether programs without a readiness or liveness probe work");
     }
     let mut findings = Vec::from_iter(dns_name(reader, pod).await);
+    findings.extend(unmounted_claim(pod, reader.surveyed.is_some()));
     // A survey would read a log for each workload.
     if reader.surveyed.is_none() {
         findings.extend(log_errors::findings(reader, pod).await);
         findings.extend(settings::stale(reader, pod).await);
     }
     findings
+}
+
+/// Charts often give all their pods the same volumes, and each mounts what it needs. So a shared claim counts only if
+/// the pod uses no claim at all, and not in a survey. A StatefulSet's claim for this very pod always counts.
+fn unmounted_claim(pod: &Pod, is_survey: bool) -> Option<Finding> {
+    // A Job may have a claim only to get it bound.
+    if pod.spec.restart_policy != RestartPolicy::Always {
+        return None;
+    }
+    let is_used = |volume: &str| {
+        pod.spec.all_containers().any(|container| {
+            container.volume_mounts.iter().any(|it| it.name.as_str() == volume)
+                || container.volume_devices.iter().any(|it| it.name.as_str() == volume)
+        })
+    };
+    let mut claims: Vec<(&str, &str)> = Vec::new();
+    for volume in &pod.spec.volumes {
+        if let Some(source) = &volume.persistent_volume_claim {
+            claims.push((volume.name.as_str(), source.claim_name.as_str()));
+        }
+    }
+    let counts_shared = !is_survey && !claims.iter().any(|&(volume, _)| is_used(volume));
+    let (volume, claim) = claims
+        .into_iter()
+        .find(|&(volume, claim)| !is_used(volume) && (counts_shared || claim == format!("{volume}-{}", pod.name())))?;
+    let cause = format!("No container mounts the claim {claim}, so data that is meant for it is lost with the pod.");
+    let next = format!(
+        "Copy the data out first, since the change replaces the pod. Then add the volume {volume} to the container's \
+         volumeMounts, or remove it if it is not needed."
+    );
+    Some(Finding::new(CLAIM_NOT_MOUNTED, cause, next))
 }
 
 /// A pod has a DNS name of its own only if the Service that its subdomain names selects it. Many StatefulSets need
@@ -71,4 +104,30 @@ async fn dns_name(reader: &mut Reader<'_>, pod: &Pod) -> Option<Finding> {
 
 fn selects(service: &Service, pod: &Pod) -> bool {
     !service.spec.selector.is_empty() && pod.labels().contains_all(&service.spec.selector)
+}
+
+#[cfg(test)]
+mod tests {
+    use api_types::Json as _;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_claim_that_no_container_uses_is_found() {
+        let found = |claim: &str, container: Value| {
+            let volume = |name: &str, claim: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": claim}});
+            let volumes = [volume("data", claim), volume("logs", "logs")];
+            let spec = json!({"restartPolicy": "Always", "volumes": volumes, "containers": [container]});
+            let pod = Pod::from_json(&json!({"metadata": {"name": "db-0"}, "spec": spec})).unwrap();
+            [false, true].map(|is_survey| unmounted_claim(&pod, is_survey).is_some())
+        };
+        let mounts = |name: &str| json!({"volumeMounts": [{"name": name}]});
+        assert_eq!(found("data-db-0", json!({})), [true, true]);
+        assert_eq!(found("data-db-0", mounts("logs")), [true, true]);
+        assert_eq!(found("data-db-0", mounts("data")), [false, false]);
+        assert_eq!(found("data-db-0", json!({"volumeDevices": [{"name": "data"}]})), [false, false]);
+        assert_eq!(found("shared", json!({})), [true, false]);
+        assert_eq!(found("shared", mounts("logs")), [false, false]);
+    }
 }

@@ -91,6 +91,7 @@ fn has_fault(findings: &[Finding]) -> bool {
         "PortClosed",
         pages::ERROR_RESPONSE,
         pod::log_errors::REASON,
+        pod::running::CLAIM_NOT_MOUNTED,
         pod::running::NO_DNS_NAME,
         pod::settings::STALE,
     ];
