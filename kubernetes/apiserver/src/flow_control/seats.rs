@@ -27,13 +27,15 @@ const BORROWING_LIMIT_LIFETIME: Duration = Duration::from_secs(2);
 pub enum Rejection {
     QueueFull,
     TimeOut,
+    /// The connection has no room for another unread body.
+    ConnectionFull,
 }
 
 impl Rejection {
     /// The label in the metrics.
     pub fn reason(&self) -> &'static str {
         match self {
-            Rejection::QueueFull => "queue-full",
+            Rejection::QueueFull | Rejection::ConnectionFull => "queue-full",
             Rejection::TimeOut => "time-out",
         }
     }

@@ -47,7 +47,7 @@ fn charge(parts: &Parts, namespace: &str) -> Result<Option<Charge>, Rejection> {
     let mut all = bodies.0.lock();
     let limit = if all.contains_key(&namespace) { BYTES_MAX } else { BYTES_MAX_FOR_FIRST };
     if all.values().sum::<u32>() + bytes > limit {
-        return Err(Rejection::QueueFull);
+        return Err(Rejection::ConnectionFull);
     }
     *all.entry(namespace).or_default() += bytes;
     Ok(Some(Charge { bodies: bodies.clone(), namespace, bytes }))
@@ -67,9 +67,17 @@ pub async fn wait_with_body<T>(
     turn.await
 }
 
+/// The seconds for `Retry-After` of a request that got no seat.
+///
+/// client-go gives up after ten retries. A request that may not wait here must wait about as long in its client, or
+/// the rest of a burst fails while its first part is still queued. A Lease would expire meanwhile.
+pub fn retry_after(why: &Rejection, is_lease: bool) -> u32 {
+    if *why == Rejection::ConnectionFull && !is_lease { rand::random_range(5..=15) } else { 1 }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::future::ready;
+    use std::future::{pending, ready};
 
     use http::Request;
 
@@ -86,5 +94,16 @@ mod tests {
         assert_eq!(wait_with_body(&parts, "flood", ready(Ok(1))).await, Ok(1), "it need not wait");
         drop((flood, others));
         assert!(bodies.0.lock().is_empty());
+    }
+
+    #[tokio::test]
+    async fn the_retries_of_a_body_without_room_outlast_those_that_wait() {
+        let request = Request::post("/").header(header::CONTENT_LENGTH, "1000000").extension(WaitingBodies::default());
+        let (parts, ()) = request.body(()).unwrap().into_parts();
+        let _waiting: Vec<_> = (0..8).map(|_| charge(&parts, "a").unwrap()).collect();
+        let why = wait_with_body(&parts, "a", pending::<Result<(), Rejection>>()).await.unwrap_err();
+        assert!((0..10).map(|_| retry_after(&why, false)).sum::<u32>() >= 50);
+        assert_eq!(retry_after(&why, true), 1, "a Lease cannot wait");
+        assert_eq!(retry_after(&Rejection::TimeOut, false), 1, "it has waited already");
     }
 }

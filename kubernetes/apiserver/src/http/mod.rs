@@ -53,7 +53,7 @@ use crate::{
     api::{Status, User, Verb},
     authorization::{Action, node::node_name},
     budget::{self, Budget},
-    flow_control::waiting_bodies::wait_with_body,
+    flow_control::waiting_bodies::{self, wait_with_body},
     metrics::{self, Labels},
     registry::{RequestState, loopback::LoopbackClient, metadata::new_uid, patch::APPLY},
     storage::Fence,
@@ -199,8 +199,10 @@ pub async fn serve(
     let mut seat = if !long_running || starts_with_objects(&target, &query) {
         let entering: BoxFuture<'_, _> =
             Box::pin(wait_with_body(&parts, &target.info.namespace, server.flow.enter(&user, &target.info)));
-        let Ok(seat) = entering.await else { return reject(1) };
-        seat
+        match entering.await {
+            Ok(seat) => seat,
+            Err(why) => return reject(waiting_bodies::retry_after(&why, renews_lease(&target))),
+        }
     } else {
         None
     };
