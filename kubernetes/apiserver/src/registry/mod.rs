@@ -74,6 +74,8 @@ pub struct Registry {
     pub renewed: tokio::sync::watch::Sender<()>,
     /// The shared store watches, by key prefix.
     hubs: Mutex<HashMap<Arc<str>, Arc<SharedWatch>>>,
+    /// Those of resources with a conversion webhook, by [`converting_hub_name`].
+    converting_hubs: Mutex<HashMap<Arc<str>, Arc<SharedWatch>>>,
     watch_ends: watch::SharedEnds,
     indexes: Indexes,
     /// Whether the store sends a progress notification only after all events up to its revision. If not, progress is
@@ -115,6 +117,7 @@ impl Registry {
             changed: tokio::sync::watch::Sender::new(()),
             remotes: RwLock::new(Arc::new([])),
             hubs: Mutex::default(),
+            converting_hubs: Mutex::default(),
             watch_ends: watch::SharedEnds::default(),
             is_progress_reliable: Arc::default(),
             presence: servers::Presence::default(),
@@ -134,7 +137,10 @@ impl Registry {
         let custom = resources.into_iter().filter(|it| !versions.contains(&(&*it.group, &*it.version)));
         let all = built_in.iter().cloned().chain(custom).collect();
         *catalog = Arc::new(all);
+        // A hub would otherwise keep sending new objects to a webhook that its CRD no longer names.
+        let served: HashSet<Arc<str>> = catalog.resources().iter().filter_map(|it| converting_hub_name(it)).collect();
         drop(catalog);
+        self.converting_hubs.lock().retain(|name, _| served.contains(name));
         self.changed.send_replace(());
     }
 
@@ -183,25 +189,34 @@ impl Registry {
     /// Watches the changes of one of the resource's topics after `revision`.
     pub fn follow(&self, resource: &Resource, topic: Topic, revision: i64) -> WatchReader {
         let all = resource.stored.as_ref().map(|stored| stored.prefix.clone()).unwrap_or_default();
-        let mut hubs = self.hubs.lock();
-        let name = match resource.custom.as_ref().filter(|custom| custom.conversion.is_some()) {
-            None => all.clone(),
-            // Converted values depend on the version and on the CRD, so each combination needs its own hub.
-            Some(custom) => {
-                let version = format!("{all} {} ", resource.version);
-                let name: Arc<str> = format!("{version}{}", custom.definition.outline.resource_version()).into();
-                hubs.retain(|known, _| !known.starts_with(&version) || *known == name);
-                name
+        let start = || {
+            let (storage, is_reliable) = (self.storage_for(resource), self.is_progress_reliable.clone());
+            let source = Source::new(storage, all.clone(), is_indexed_by_node(resource), is_reliable);
+            Arc::new(SharedWatch::start(source, revision))
+        };
+        let hub = match converting_hub_name(resource) {
+            None => self.hubs.lock().entry(all.clone()).or_insert_with(start).clone(),
+            Some(name) => {
+                let mut hubs = self.converting_hubs.lock();
+                // The CRD may have changed since the request began. Then the hub ends with this one reader.
+                let current = self.catalog().find(&resource.group, &resource.version, &resource.plural).cloned();
+                match current.and_then(|current| converting_hub_name(&current)).filter(|current| *current == name) {
+                    Some(name) => hubs.entry(name).or_insert_with(start).clone(),
+                    None => start(),
+                }
             }
         };
-        let hub = hubs.entry(name).or_insert_with(|| {
-            let (storage, is_reliable) = (self.storage_for(resource), self.is_progress_reliable.clone());
-            Arc::new(SharedWatch::start(Source::new(storage, all, is_indexed_by_node(resource), is_reliable), revision))
-        });
-        let hub = hub.clone();
-        drop(hubs);
         WatchReader::new(hub, topic, revision)
     }
+}
+
+/// `None` without a conversion webhook. Converted values depend on the version and on the CRD, so each combination
+/// needs its own hub.
+fn converting_hub_name(resource: &Resource) -> Option<Arc<str>> {
+    let custom = resource.custom.as_ref().filter(|custom| custom.conversion.is_some())?;
+    Some(
+        format!("{} {} {}", resource.prefix(""), resource.version, custom.definition.outline.resource_version()).into(),
+    )
 }
 
 impl Resource {

@@ -1,11 +1,15 @@
 //! Conversion webhooks for custom resources.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use bytes::Bytes;
 use http::{Method, Request, Response};
 use schema::ObjectExt;
 use serde_json::{Value, json};
 
-use crate::{Server, backend, soon};
+use crate::{Server, backend, first_event, restarts::DEFINITIONS, soon};
+
+const THINGS_V2: &str = "/apis/a.example/v2/things";
 
 /// Converts between `size` in v1 and `count` in v2.
 fn convert(request: Request<Bytes>) -> Response<String> {
@@ -26,23 +30,55 @@ fn convert(request: Request<Bytes>) -> Response<String> {
     Response::new(review.to_string())
 }
 
-#[tokio::test]
-async fn a_field_is_owned_under_its_name_in_each_version() {
+async fn server_with_things(webhook: fn(Request<Bytes>) -> Response<String>) -> Server {
     let server = Server::start(|_| {}).await;
     let versions = [("v1", "size"), ("v2", "count")].map(|(name, field)| {
         let schema =
             json!({"type": "object", "properties": {field: {"type": "integer"}, "other": {"type": "integer"}}});
         json!({"name": name, "served": true, "storage": name == "v1", "schema": {"openAPIV3Schema": schema}})
     });
-    let (port, bundle) = backend::start("127.0.0.1", convert).await;
+    let (port, bundle) = backend::start("127.0.0.1", webhook).await;
     let client = json!({"url": format!("https://127.0.0.1:{port}"), "caBundle": bundle});
     let webhook = json!({"conversionReviewVersions": ["v1"], "clientConfig": client});
     let definition = json!({"metadata": {"name": "things.a.example"}, "spec": {
         "group": "a.example", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"}, "versions": versions,
         "conversion": {"strategy": "Webhook", "webhook": webhook},
     }});
-    server.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition).await;
-    soon(async || server.get("/apis/a.example/v2/things").await.0 == 200).await;
+    server.create(DEFINITIONS, &definition).await;
+    soon(async || server.get(THINGS_V2).await.0 == 200).await;
+    server
+}
+
+#[tokio::test]
+async fn a_webhook_that_is_no_longer_named_gets_no_objects() {
+    static CALLS: AtomicUsize = AtomicUsize::new(0);
+    let server = server_with_things(|request| {
+        CALLS.fetch_add(1, Ordering::Relaxed);
+        convert(request)
+    })
+    .await;
+    let create_and_watch = async |name: &str| {
+        let version = server.get(THINGS_V2).await.1.resource_version().to_owned();
+        let path = format!("{THINGS_V2}?watch=1&resourceVersion={version}");
+        let watch = server.open(&path, ("accept", "application/json")).await;
+        let thing = json!({"apiVersion": "a.example/v1", "kind": "Thing", "metadata": {"name": name}});
+        server.create("/apis/a.example/v1/things", &thing).await;
+        first_event(watch).await
+    };
+    assert_eq!(create_and_watch("a").await["object"].annotation("converted-to"), Some("a.example/v2"));
+    let removal = json!({"spec": {"conversion": {"strategy": "None", "webhook": null}}});
+    assert_eq!(server.merge(&format!("{DEFINITIONS}/things.a.example"), &removal).await.0, 200);
+    soon(async || server.get(&format!("{THINGS_V2}/a")).await.1.annotation("converted-to").is_none()).await;
+    let calls = CALLS.load(Ordering::Relaxed);
+    for number in 0..20 {
+        create_and_watch(&format!("later-{number}")).await;
+    }
+    assert_eq!(CALLS.load(Ordering::Relaxed), calls);
+}
+
+#[tokio::test]
+async fn a_field_is_owned_under_its_name_in_each_version() {
+    let server = server_with_things(convert).await;
     let apply = async |manager: &str, version: &str, field: &str| {
         let body = format!("{{apiVersion: a.example/{version}, kind: Thing, metadata: {{name: a}}, {field}}}");
         let path = format!("/apis/a.example/{version}/things/a?fieldManager={manager}");
@@ -57,6 +93,6 @@ async fn a_field_is_owned_under_its_name_in_each_version() {
     assert_eq!((code, released.int("/size")), (200, None));
 
     let other = json!({"apiVersion": "a.example/v2", "kind": "Thing", "metadata": {"name": "b"}});
-    let created = server.create("/apis/a.example/v2/things", &other).await;
+    let created = server.create(THINGS_V2, &other).await;
     assert_eq!(created.annotation("converted-to"), Some("a.example/v2"), "a write shows what a read does");
 }
