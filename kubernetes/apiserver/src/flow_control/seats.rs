@@ -3,7 +3,7 @@
 //! Each level has a nominal number of seats. It lends its lendable share while that is idle and reserves the rest.
 //! Shuffle sharding deals each flow (a user or a namespace) a few of the level's queues, and a request joins the
 //! shortest. Queues are served round-robin, so that one busy flow cannot starve the others. Every second seat goes to
-//! a queue that was empty, if there is one, so that a quiet flow does not wait for a whole round of the busy ones.
+//! a flow that had no request waiting, so that a quiet flow does not wait for a whole round of the busy ones.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -44,6 +44,7 @@ impl Rejection {
 #[derive(Debug)]
 struct Waiter {
     id: u64,
+    flow: u64,
     granted: oneshot::Sender<()>,
 }
 
@@ -65,8 +66,8 @@ struct PriorityLevel {
     queue_length_limit: usize,
     /// The next queue in round-robin order.
     next_queue: usize,
-    /// The queues that have not been served since they were empty, the oldest first.
-    newcomers: Vec<usize>,
+    /// The queues whose first waiter came as the only one of its flow, the oldest first.
+    newcomers: VecDeque<usize>,
     is_turn_of_newcomer: bool,
 }
 
@@ -92,15 +93,16 @@ impl PriorityLevel {
     }
 
     /// Adds a waiter to the shortest queue in the flow's hand, unless it is full, and returns that queue's number.
-    fn push(&mut self, flow: u64, waiter: Waiter) -> Option<usize> {
+    fn push(&mut self, waiter: Waiter) -> Option<usize> {
         let length = |at: usize| self.queues.get(&at).map_or(0, VecDeque::len);
-        let shortest = deal(flow, self.hand.max(1), self.queue_count).into_iter().min_by_key(|&at| length(at));
+        let hand = deal(waiter.flow, self.hand.max(1), self.queue_count);
+        let shortest = hand.iter().copied().min_by_key(|&at| length(at));
         let at = shortest.filter(|&at| length(at) < self.queue_length_limit)?;
-        let queue = self.queues.entry(at).or_default();
-        if queue.is_empty() {
-            self.newcomers.push(at);
+        let mut others = hand.iter().filter_map(|at| self.queues.get(at)).flatten();
+        if length(at) == 0 && others.all(|other| other.flow != waiter.flow) {
+            self.newcomers.push_back(at);
         }
-        queue.push_back(waiter);
+        self.queues.entry(at).or_default().push_back(waiter);
         Some(at)
     }
 
@@ -116,11 +118,11 @@ impl PriorityLevel {
         waiter
     }
 
-    /// Dequeues by turns the waiter of the latest newcomer, and the next in round-robin order.
+    /// Dequeues by turns the waiter of the oldest newcomer, and the next in round-robin order.
     fn next(&mut self) -> Option<Waiter> {
         self.is_turn_of_newcomer = !self.is_turn_of_newcomer;
         if self.is_turn_of_newcomer
-            && let Some(at) = self.newcomers.pop()
+            && let Some(at) = self.newcomers.pop_front()
         {
             return self.remove(at, |_| true);
         }
@@ -281,7 +283,7 @@ impl Seats {
                 return Ok(seat());
             }
             let (sender, granted) = oneshot::channel();
-            let queue = found.push(flow, Waiter { id, granted: sender }).ok_or(Rejection::QueueFull)?;
+            let queue = found.push(Waiter { id, flow, granted: sender }).ok_or(Rejection::QueueFull)?;
             QueuedRequest { seats: self.clone(), level: level.to_owned(), queue, id, granted }
         };
         match tokio::time::timeout(QUEUE_WAIT_LIMIT, &mut queued.granted).await {
@@ -396,18 +398,27 @@ mod tests {
         const QUIET: u64 = 99;
         let mut shared = PriorityLevel::default();
         shared.configure(&level(1, 0, 100)["spec"], 1.0, 1);
-        let waiter = |id: u64| Waiter { id, granted: oneshot::channel().0 };
+        let waiter = |id: u64| Waiter { id, flow: id, granted: oneshot::channel().0 };
         for flow in (0..500).map(|request| request % 50) {
-            shared.push(flow, waiter(flow)).unwrap();
+            shared.push(waiter(flow)).unwrap();
         }
         for _ in 0..100 {
             shared.next().unwrap();
         }
         for _ in 0..50 {
-            shared.push(QUIET, waiter(QUIET)).unwrap();
+            shared.push(waiter(QUIET)).unwrap();
             let served = [shared.next().unwrap().id, shared.next().unwrap().id];
             assert!(served.contains(&QUIET) && served != [QUIET; 2], "{served:?}");
         }
+    }
+
+    #[test]
+    fn a_busy_flow_is_no_newcomer_in_its_further_queues() {
+        let mut shared = PriorityLevel { queue_count: 128, hand: 6, queue_length_limit: 50, ..Default::default() };
+        for id in 0..6 {
+            shared.push(Waiter { id, flow: 12_345, granted: oneshot::channel().0 }).unwrap();
+        }
+        assert_eq!((shared.queues.len(), shared.newcomers.len()), (6, 1));
     }
 
     #[tokio::test]
