@@ -120,14 +120,12 @@ impl PriorityLevel {
 
     /// Dequeues by turns the waiter of the oldest newcomer, and the next in round-robin order.
     fn next(&mut self) -> Option<Waiter> {
+        let in_order = *self.queues.range(self.next_queue..).chain(&self.queues).next()?.0;
         self.is_turn_of_newcomer = !self.is_turn_of_newcomer;
-        if self.is_turn_of_newcomer
-            && let Some(at) = self.newcomers.pop_front()
-        {
-            return self.remove(at, |_| true);
+        let at = self.newcomers.front().copied().filter(|_| self.is_turn_of_newcomer).unwrap_or(in_order);
+        if at == in_order {
+            self.next_queue = at + 1;
         }
-        let at = *self.queues.range(self.next_queue..).chain(&self.queues).next()?.0;
-        self.next_queue = at + 1;
         self.newcomers.retain(|&other| other != at);
         self.remove(at, |_| true)
     }
