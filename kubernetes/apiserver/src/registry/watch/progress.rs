@@ -73,6 +73,7 @@ mod tests {
             let lists = async {
                 while began.elapsed() < 5 * reopening {
                     wanted.notify_one();
+                    // The pace of the lists, on the paused clock.
                     sleep(Duration::from_millis(1)).await;
                 }
             };
