@@ -119,7 +119,12 @@ fn roots(trace: &Trace) -> Vec<Inode> {
 
 impl Enumeration {
     /// Sends each image once; gives the number of the one that the run ended with.
-    fn build(&mut self, trace: &Trace, plan: &Plan, images: &mpsc::SyncSender<(usize, Image)>) -> Option<usize> {
+    pub(super) fn build(
+        &mut self,
+        trace: &Trace,
+        plan: &Plan,
+        images: &mpsc::SyncSender<(usize, Image)>,
+    ) -> Option<usize> {
         let mut numbers: HashMap<u64, usize> = HashMap::new();
         let mut last = None;
         for (member, root) in roots(trace).into_iter().enumerate() {
@@ -127,15 +132,19 @@ impl Enumeration {
             for model in [Model::Ordered, Model::Weak] {
                 let mut walk = Walk::new(trace, model, root, plan.seed);
                 let mut random = StdRng::seed_from_u64(plan.seed);
+                let mut covered: BTreeSet<Marker> = BTreeSet::new();
                 for (i, &at) in own.iter().enumerate() {
                     walk.pass(at);
                     let until = own.get(i + 1).copied().unwrap_or(trace.ops.len());
                     let is_end = i + 1 == own.len();
                     let mut point = Point { member, at, until, images: BTreeSet::new() };
-                    if is_end || random.random_range(0..100) < share_of(&trace.ops[at], plan.share) {
+                    let is_sampled = is_end || random.random_range(0..100) < share_of(&trace.ops[at], plan.share);
+                    // A small sample may miss a rare kind of damage, so the first point of each kind is added to it.
+                    if is_sampled || !walk.possible_markers(at).is_subset(&covered) {
                         let mut number = 0;
                         walk.images(at, |image, markers| {
                             self.built += 1;
+                            covered.extend(&markers);
                             let new = numbers.len();
                             let id = *numbers.entry(image.hash()).or_insert(new);
                             if id == new {

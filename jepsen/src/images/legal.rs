@@ -167,6 +167,11 @@ impl<'a> Walk<'a> {
         }
     }
 
+    /// The markers of these images, which are not built for it.
+    pub fn possible_markers(&self, at: usize) -> BTreeSet<Marker> {
+        self.choices(at).iter().flat_map(|fates| self.markers(fates)).collect()
+    }
+
     /// One of these, and what became of each pending operation.
     pub fn image(&self, at: usize, number: usize) -> Result<(Image, Vec<(usize, Fate)>)> {
         let fates = self.choices(at).into_iter().nth(number).context("there are not so many images here")?;

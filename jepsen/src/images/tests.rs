@@ -1,6 +1,6 @@
 //! The rules of file systems on traces by hand, and verdicts over outcomes that must be rejected.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::mpsc};
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -13,7 +13,8 @@ use storage::{LogEntry, Payload};
 
 use super::{
     disk::Image,
-    legal::{Model, Walk},
+    enumerate::{Enumeration, Plan},
+    legal::{Marker, Model, Walk},
     recover::{Entries, Found, Known, Outcome, StoreState, apply, open_store, state_of},
     trace::{Found as FoundNode, Mark, Op, ROOT, Slot, Trace},
     verdict::{Point, judge},
@@ -51,6 +52,26 @@ fn images(model: Model, ops: Vec<Op>) -> Vec<Image> {
     let mut images = Vec::new();
     walk.images(trace.ops.len(), |image, _| images.push(image));
     images
+}
+
+#[test]
+fn a_sample_of_no_points_still_has_each_kind_of_damage() {
+    let sync = |node: usize, began: usize| Op::Sync { node, began };
+    let (log, segment) = (2, 3);
+    let trace = trace(vec![
+        Op::MakeDir { slot: slot("wal"), dir: log },
+        Op::Create { slot: Slot { dir: log, name: "1.log".into() }, file: segment },
+        write(segment, 0, vec![1; 2000], true),
+        sync(segment, 3),
+        sync(log, 4),
+        sync(DIR, 5),
+    ]);
+    let (sender, _receiver) = mpsc::sync_channel(1000);
+    let mut found = Enumeration::default();
+    found.build(&trace, &Plan { seed: 1, share: 0, workers: 1, double: None }, &sender);
+    for marker in [Marker::TornLog, Marker::Zeros, Marker::LostCreation] {
+        assert!(found.markers.values().any(|counts| counts.contains_key(&marker)), "{marker:?}");
+    }
 }
 
 fn names(image: &Image) -> Vec<&str> {
