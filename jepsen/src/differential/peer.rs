@@ -79,6 +79,12 @@ impl Peer {
         let token = self.token(caller);
         let sent = request.clone();
         let answered = async {
+            if matches!(
+                request,
+                Request::MemberAdd(_) | Request::MemberRemove(_) | Request::MemberUpdate(_) | Request::MemberPromote(_)
+            ) {
+                self.await_applied(token.as_deref()).await;
+            }
             match door {
                 Door::Grpc => (self.clients.call(request, token.as_deref()).await, None),
                 Door::Json => match json::call(&self.address(), &request, token.as_deref()).await {
@@ -95,6 +101,13 @@ impl Peer {
             reply.normalise();
         }
         (answer, form)
+    }
+
+    /// etcd 3.5 responds to a membership change before Raft counts it as applied, and until then drops the next one
+    /// without a response (etcd-io/etcd#15528). A linearizable read returns only after that.
+    async fn await_applied(&self, token: Option<&str>) {
+        // A caller who may not list the members may not change them either.
+        let _ = self.clients.call(Request::MemberList(pb::MemberListRequest { linearizable: true }), token).await;
     }
 
     /// Remembers what only this peer says and later requests need.

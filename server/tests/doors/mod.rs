@@ -305,6 +305,9 @@ impl World {
 
     async fn knock_cluster(&self, rpc: &str, what: &str, token: &Option<String>) -> Result<(), Status> {
         let mut cluster = pb::cluster_client::ClusterClient::new(self.channel.clone());
+        // etcd 3.5 responds to a membership change before Raft counts it as applied, and until then drops the next one
+        // without a response (etcd-io/etcd#15528). A linearizable read returns only after that.
+        self.kv().range(with(self.tokens.last().unwrap(), range("r/1"))).await.unwrap();
         let id = 999;
         match rpc {
             "MemberList" => done(cluster.member_list(with(token, pb::MemberListRequest { linearizable: true }))).await,
