@@ -144,11 +144,11 @@ impl Enumeration {
                         let mut number = 0;
                         walk.images(at, |image, markers| {
                             self.built += 1;
-                            covered.extend(&markers);
                             let new = numbers.len();
                             let id = *numbers.entry(image.hash()).or_insert(new);
                             if id == new {
                                 self.origins.push(Origin { model, root, at, number });
+                                covered.extend(&markers);
                                 let counts = self.markers.entry(model).or_default();
                                 markers.into_iter().for_each(|marker| *counts.entry(marker).or_default() += 1);
                                 if is_end && number == 0 {

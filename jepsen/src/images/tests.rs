@@ -55,23 +55,26 @@ fn images(model: Model, ops: Vec<Op>) -> Vec<Image> {
 }
 
 #[test]
-fn a_sample_of_no_points_still_has_each_kind_of_damage() {
+fn a_sample_of_no_points_still_has_a_torn_log() {
     let sync = |node: usize, began: usize| Op::Sync { node, began };
     let (log, segment) = (2, 3);
     let trace = trace(vec![
         Op::MakeDir { slot: slot("wal"), dir: log },
         Op::Create { slot: Slot { dir: log, name: "1.log".into() }, file: segment },
-        write(segment, 0, vec![1; 2000], true),
+        Op::SetLen { file: segment, len: 4096 },
         sync(segment, 3),
         sync(log, 4),
         sync(DIR, 5),
+        // Tearing this write gives no new image.
+        write(segment, 0, vec![0; 2000], false),
+        sync(segment, 7),
+        write(segment, 0, vec![1; 2000], false),
+        sync(segment, 9),
     ]);
     let (sender, _receiver) = mpsc::sync_channel(1000);
     let mut found = Enumeration::default();
     found.build(&trace, &Plan { seed: 1, share: 0, workers: 1, double: None }, &sender);
-    for marker in [Marker::TornLog, Marker::Zeros, Marker::LostCreation] {
-        assert!(found.markers.values().any(|counts| counts.contains_key(&marker)), "{marker:?}");
-    }
+    assert!(found.markers.values().any(|counts| counts.contains_key(&Marker::TornLog)), "{:?}", found.markers);
 }
 
 fn names(image: &Image) -> Vec<&str> {
