@@ -139,30 +139,27 @@ impl Enumeration {
                     let is_end = i + 1 == own.len();
                     let mut point = Point { member, at, until, images: BTreeSet::new() };
                     let is_sampled = is_end || random.random_range(0..100) < share_of(&trace.ops[at], plan.share);
-                    // A small sample may miss a rare kind of damage, so the first point of each kind is added to it.
-                    if is_sampled || !walk.possible_markers(at).is_subset(&covered) {
-                        let mut number = 0;
-                        walk.images(at, |image, markers| {
-                            self.built += 1;
-                            let new = numbers.len();
-                            let id = *numbers.entry(image.hash()).or_insert(new);
-                            if id == new {
-                                self.origins.push(Origin { model, root, at, number });
-                                covered.extend(&markers);
-                                let counts = self.markers.entry(model).or_default();
-                                markers.into_iter().for_each(|marker| *counts.entry(marker).or_default() += 1);
-                                if is_end && number == 0 {
-                                    last = last.or(Some(id));
-                                }
-                                // Who does not take it has failed, and says why.
-                                let _ = images.send((id, image));
-                            } else if is_end && number == 0 {
-                                last = last.or(Some(id));
-                            }
-                            point.images.insert(id);
-                            number += 1;
-                        });
-                    }
+                    // A small sample may miss a rare kind of damage, so the first images of each kind are added to it.
+                    let known = covered.clone();
+                    let is_wanted =
+                        |markers: &[Marker]| is_sampled || markers.iter().any(|marker| !known.contains(marker));
+                    walk.images(at, is_wanted, |number, image, markers| {
+                        self.built += 1;
+                        let new = numbers.len();
+                        let id = *numbers.entry(image.hash()).or_insert(new);
+                        if is_end && number == 0 {
+                            last = last.or(Some(id));
+                        }
+                        if id == new {
+                            self.origins.push(Origin { model, root, at, number });
+                            covered.extend(&markers);
+                            let counts = self.markers.entry(model).or_default();
+                            markers.into_iter().for_each(|marker| *counts.entry(marker).or_default() += 1);
+                            // Who does not take it has failed, and says why.
+                            let _ = images.send((id, image));
+                        }
+                        point.images.insert(id);
+                    });
                     self.points.push(point);
                 }
             }

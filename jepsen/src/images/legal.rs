@@ -160,16 +160,19 @@ impl<'a> Walk<'a> {
         self.pending.retain(|_| !settled.next().expect("one for each"));
     }
 
-    /// Images of a crash here, behind the operation at `at`. The first one has lost nothing.
-    pub fn images(&self, at: usize, mut emit: impl FnMut(Image, Vec<Marker>)) {
-        for fates in self.choices(at) {
-            emit(self.build(&fates), self.markers(&fates));
+    /// The wanted images of a crash here, behind the operation at `at`, with their numbers. Number 0 has lost nothing.
+    pub fn images(
+        &self,
+        at: usize,
+        is_wanted: impl Fn(&[Marker]) -> bool,
+        mut emit: impl FnMut(usize, Image, Vec<Marker>),
+    ) {
+        for (number, fates) in self.choices(at).iter().enumerate() {
+            let markers = self.markers(fates);
+            if is_wanted(&markers) {
+                emit(number, self.build(fates), markers);
+            }
         }
-    }
-
-    /// The markers of these images, which are not built for it.
-    pub fn possible_markers(&self, at: usize) -> BTreeSet<Marker> {
-        self.choices(at).iter().flat_map(|fates| self.markers(fates)).collect()
     }
 
     /// One of these, and what became of each pending operation.

@@ -50,7 +50,7 @@ fn images(model: Model, ops: Vec<Op>) -> Vec<Image> {
     let mut walk = Walk::new(&trace, model, DIR, 1);
     (0..trace.ops.len()).for_each(|at| walk.pass(at));
     let mut images = Vec::new();
-    walk.images(trace.ops.len(), |image, _| images.push(image));
+    walk.images(trace.ops.len(), |_| true, |_, image, _| images.push(image));
     images
 }
 
