@@ -29,7 +29,7 @@ const READ_BUFFER_BYTES_MAX: usize = 408 << 10;
 
 pub struct Connections {
     /// The limit of each flow, and of all connections that belong to none.
-    bytes_max: usize,
+    bytes_max: AtomicUsize,
     flows: Mutex<HashMap<FlowId, usize>>,
     unowned: Mutex<Unowned>,
 }
@@ -77,7 +77,11 @@ impl Unowned {
 
 impl Connections {
     pub fn new(bytes_max: usize) -> Arc<Connections> {
-        Arc::new(Connections { bytes_max, flows: Mutex::default(), unowned: Mutex::default() })
+        Arc::new(Connections { bytes_max: bytes_max.into(), flows: Mutex::default(), unowned: Mutex::default() })
+    }
+
+    pub fn set_limit(&self, bytes_max: usize) {
+        self.bytes_max.store(bytes_max, Relaxed);
     }
 
     pub fn accept(self: &Arc<Self>, address: IpAddr) -> Arc<Connection> {
@@ -104,7 +108,7 @@ impl Charge {
     fn grow(&self, bytes: usize) -> bool {
         let mut flows = self.all.flows.lock();
         let held = flows.entry(self.flow).or_default();
-        let fits = *held + bytes <= self.all.bytes_max;
+        let fits = *held + bytes <= self.all.bytes_max.load(Relaxed);
         if fits {
             *held += bytes;
             self.bytes.fetch_add(bytes, Relaxed);
@@ -183,7 +187,7 @@ impl Connection {
             unowned.remove(self.address, number);
         }
         state.number = Some(unowned.insert(self.address, CONNECTION_BYTES + state.buffer_bytes, self.evicted.clone()));
-        while unowned.bytes > self.all.bytes_max
+        while unowned.bytes > self.all.bytes_max.load(Relaxed)
             && let Some(victim) = unowned.remove_victim()
         {
             victim.cancel();

@@ -24,9 +24,6 @@ pub struct Limits {
     pub compaction: Duration,
     /// The memory limit of the list cache. Zero disables it, and the index except for the lists of a node's pods.
     pub cache_bytes: usize,
-    /// The memory of a flow's long-running requests, and of all connections without one. `None` is an eighth of the
-    /// process's limit.
-    pub connection_bytes: Option<usize>,
 }
 
 impl Default for Limits {
@@ -42,7 +39,6 @@ impl Default for Limits {
             ready_check: Duration::from_secs(2),
             compaction: Duration::from_secs(300),
             cache_bytes: 128 << 20,
-            connection_bytes: None,
         }
     }
 }

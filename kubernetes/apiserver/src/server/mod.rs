@@ -147,7 +147,6 @@ pub fn start_with_quota(
             }
             None => None,
         };
-        let connection_bytes = config.limits.connection_bytes.or_else(|| Some(space::memory_limit()? / 8));
         let server = Arc::new(Server {
             authenticator: Authenticator::new(config, view.clone()).map_err(Error::Authentication)?,
             guard: AccessControl {
@@ -164,7 +163,7 @@ pub fn start_with_quota(
                 std::thread::available_parallelism().map_or(1, usize::from),
                 budget::CPU_TIME_MAX,
             )),
-            connections: Connections::new(connection_bytes.unwrap_or(usize::MAX)),
+            connections: Connections::new(space::memory_limit().map_or(usize::MAX, |limit| limit / 8)),
             metrics: Metrics::default(),
             documents: OpenApiCache::default(),
             bootstrapped: AtomicBool::new(false),
@@ -267,6 +266,12 @@ impl Handle {
     /// Encrypts and decrypts with this `EncryptionConfiguration` from now on.
     pub async fn renew_encryption(&self, path: &std::path::Path) -> Result<(), Error> {
         self.server.registry.storage.encryption().reload(path).await.map_err(Error::Encryption)
+    }
+
+    /// Limits the memory of each flow's long-running requests, and of all connections without a flow. The default is an
+    /// eighth of the process's limit.
+    pub fn limit_connection_memory(&self, bytes: usize) {
+        self.server.connections.set_limit(bytes);
     }
 
     /// The listen address, if there is a listener.

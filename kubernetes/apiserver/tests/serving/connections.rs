@@ -250,9 +250,9 @@ async fn a_user_who_leaves_many_responses_unread_is_refused_and_others_are_serve
 async fn the_watches_of_a_user_and_idle_connections_are_limited() {
     let listening = Listening::start(|config| {
         config.token_file = Some("a,a,1,system:masters\nb,b,2,system:masters".to_owned());
-        config.limits.connection_bytes = Some(512 << 10);
     });
     let listening = listening.await;
+    listening.server.handle.limit_connection_memory(512 << 10);
     let watch = async |user: &str| {
         let mut client = listening.connect().await;
         let request = format!("GET {MAPS}?watch=1 HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {user}\r\n\r\n");
@@ -324,7 +324,8 @@ async fn uploads_that_stall_give_up_their_seats() {
 
 #[tokio::test]
 async fn a_slow_upload_outlasts_idle_connections_from_its_address() {
-    let listening = Listening::start(|config| config.limits.connection_bytes = Some(512 << 10)).await;
+    let listening = Listening::start(|_| {}).await;
+    listening.server.handle.limit_connection_memory(512 << 10);
     let (mut upload, body) = (listening.connect().await, named("slow").to_string());
     let head = format!(
         "POST {MAPS} HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nAuthorization: Bearer admin\r\n\
