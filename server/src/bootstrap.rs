@@ -120,6 +120,13 @@ impl DataDir {
                         initial_members(config)?,
                     ),
                 };
+                // Not an error, because etcd starts too and some deployments always pass the flag.
+                if config.force_new_cluster {
+                    tracing::warn!(
+                        "--force-new-cluster found no data in {}, so this member starts empty; to recover a store, stop it and check --data-dir",
+                        config.data_dir.display()
+                    );
+                }
                 identity.write(&path)?;
                 (identity, false, members)
             }

@@ -170,6 +170,13 @@ fn a_store_whose_log_etcd_has_deleted_is_recovered_on_request() {
 }
 
 #[test]
+fn forcing_a_new_cluster_without_data_warns_that_the_store_is_empty() {
+    let setup = Setup::new(&["--data-dir=mistyped", "--force-new-cluster"]);
+    let warning = setup.pintle().wait_for_log("--force-new-cluster found no data in mistyped");
+    assert!(warning.contains("WARN") && warning.contains("check --data-dir"), "{warning}");
+}
+
+#[test]
 fn a_member_whose_only_copy_was_in_the_deleted_log_does_not_start_empty() {
     let setup = Setup::new(ONLY_WAL_DIR);
     setup.run_pintle("a");
