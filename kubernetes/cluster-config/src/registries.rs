@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, fmt::Write as _, path::Path};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::json;
 
@@ -138,7 +138,11 @@ fn tls_lines(tls: &Node) -> anyhow::Result<String> {
     // A JSON string is a TOML string too.
     let file = |node: &Node| {
         let path = Path::new(node.text("tls")?);
-        ensure!(path.is_absolute() && path.is_file(), "{}: tls: expected the absolute path of a file", node.place);
+        let (place, shown) = (&node.place, path.display());
+        // Other text is not repeated, since it may be a key that was pasted in.
+        ensure!(path.is_absolute(), "{place}: tls: expected the absolute path of a file");
+        let metadata = path.metadata().map_err(|error| anyhow!("{place}: tls: cannot open {shown}: {error}"))?;
+        ensure!(metadata.is_file(), "{place}: tls: {shown} is not a file");
         Ok(json!(path))
     };
     let mut lines = String::new();
@@ -194,6 +198,9 @@ override_path = true
             ("mirrors:\n  a:\n    endpoint:\n    - https://u:hunter2@b", "r.yaml:4: endpoint: credentials belong"),
             ("mirrors:\n  ../etc: {endpoint: [b]}", "r.yaml:2: registries: expected a registry's HOST"),
             ("mirrors:\n  a: {endpoint: ['ftp://b']}", "r.yaml:2: endpoint: expected a URL"),
+            ("configs:\n  a:\n    tls: {ca_file: /no/ca.crt}", "r.yaml:3: tls: cannot open /no/ca.crt: No such file"),
+            ("configs:\n  a:\n    tls: {ca_file: /}", "r.yaml:3: tls: / is not a file"),
+            ("configs:\n  a:\n    tls: {cert_file: hunter2, key_file: b}", "r.yaml:3: tls: expected the absolute path"),
         ] {
             let error = parse(text).err().unwrap().to_string();
             assert!(error.starts_with(expected) && !error.contains("hunter2"), "{error}");
