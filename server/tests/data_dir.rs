@@ -173,7 +173,7 @@ fn a_store_whose_log_etcd_has_deleted_is_recovered_on_request() {
 fn forcing_a_new_cluster_without_data_warns_that_the_store_is_empty() {
     let setup = Setup::new(&["--data-dir=mistyped", "--force-new-cluster"]);
     let warning = setup.pintle().wait_for_log("--force-new-cluster found no data in mistyped");
-    assert!(warning.contains("WARN") && warning.contains("check --data-dir"), "{warning}");
+    assert!(warning.contains(r#""level":"warn""#) && warning.contains("check --data-dir"), "{warning}");
 }
 
 #[test]
