@@ -1,4 +1,4 @@
-#[path = "../../../rudder/tests/servers/backups/s3_mock.rs"]
+#[path = "../../../../rudder/tests/servers/backups/s3_mock.rs"]
 pub mod s3_mock;
 
 use std::{fs, sync::Arc};
