@@ -16,7 +16,7 @@
 //! | [`findings`] | the survey of `rudder why`, repeated in the background |
 //! | [`usage`] | five minutes of CPU and memory, sampled from `metrics.k8s.io` |
 //! | [`feeds`] | background tasks that run while the page asks for their data |
-//! | [`changes`] | an object as YAML, and what a version changed; `rudder history` uses it too |
+//! | [`changes`] | an object as YAML, and what a version changed |
 
 mod access;
 mod archive;

@@ -10,6 +10,7 @@
 //! | apply defaults | [`defaults::apply`], [`custom::default`] |
 //! | convert between versions, including the storage version | [`convert`] |
 //! | encode a body | [`encode_json`], [`encode_protobuf`], [`codec::encode_yaml`] |
+//! | show what a version changed | [`changes`] |
 //! | `kubectl get` | [`table::Table`] |
 //! | `kubectl explain` | [`openapi::of_version`], [`openapi::of_custom`], [`openapi::v2`] |
 //!
@@ -18,6 +19,7 @@
 
 pub mod apply;
 mod cause;
+pub mod changes;
 pub mod codec;
 pub mod continuation;
 mod convert;

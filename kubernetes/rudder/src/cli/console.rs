@@ -42,6 +42,28 @@ pub struct Options {
     data: cluster_config::options::DataOptions,
 }
 
+#[cfg(feature = "embedded-store")]
+struct Backups(backup::history::archive::Backups);
+
+#[cfg(feature = "embedded-store")]
+impl cluster_console::Archive for Backups {
+    fn versions<'a>(
+        &'a self,
+        resource: &'a str,
+        namespace: &'a str,
+        name: &'a str,
+        limit: usize,
+    ) -> futures::future::BoxFuture<'a, Result<Vec<cluster_console::Version>, String>> {
+        Box::pin(async move {
+            let versions = self.0.versions(resource, namespace, name, limit).await;
+            let versions = versions.map_err(|error| format!("{error:#}"))?.into_iter();
+            Ok(versions
+                .map(|v| cluster_console::Version { revision: v.revision, time: v.time, object: v.object })
+                .collect())
+        })
+    }
+}
+
 fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
     let is_valid = |ttl: &Duration| (Duration::from_secs(1)..=TTL_MAX).contains(ttl);
     flags::duration(text).filter(is_valid).ok_or("from 1s to 24h, as in 15m")
@@ -66,7 +88,7 @@ async fn serve(options: Options, stop: &CancellationToken) -> anyhow::Result<()>
         host::privileges::root().context("--backups")?;
         let backups =
             backup::history::archive::Backups::open(options.source, stop.clone()).await.context("--backups")?;
-        settings.archive = Some(Box::new(backups));
+        settings.archive = Some(Box::new(Backups(backups)));
     }
     let server = Server::bind(client.with_user_agent("rudder-console"), settings).await?;
 

@@ -1,7 +1,6 @@
 //! The backups as a source of versions for the console.
 
-use cluster_console::{Archive, Version};
-use futures::future::BoxFuture;
+use schema::Object;
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -10,6 +9,13 @@ use super::{
     past::{self, Past},
     versions,
 };
+
+pub struct Version {
+    pub revision: i64,
+    /// When it was written, in RFC 3339.
+    pub time: Option<String>,
+    pub object: Object,
+}
 
 pub struct Backups {
     options: past::Options,
@@ -25,7 +31,15 @@ impl Backups {
         Ok(Self { options, stop, reading: Mutex::new(()) })
     }
 
-    async fn read(&self, selection: Selection, limit: usize) -> anyhow::Result<Vec<Version>> {
+    /// At most `limit` versions of the object, the newest first. `resource` is `PLURAL` or `PLURAL.GROUP`.
+    pub async fn versions(
+        &self,
+        resource: &str,
+        namespace: &str,
+        name: &str,
+        limit: usize,
+    ) -> anyhow::Result<Vec<Version>> {
+        let selection = Selection::new(resource, namespace, name);
         let _reading = self.reading.lock().await;
         // The backups grow and are pruned while the console runs.
         let past = Past::open(&self.options, &self.stop).await?;
@@ -38,18 +52,5 @@ impl Backups {
             versions.push(Version { revision, time: time.map(|time| time.to_string()), object });
         }
         Ok(versions)
-    }
-}
-
-impl Archive for Backups {
-    fn versions<'a>(
-        &'a self,
-        resource: &'a str,
-        namespace: &'a str,
-        name: &'a str,
-        limit: usize,
-    ) -> BoxFuture<'a, Result<Vec<Version>, String>> {
-        let selection = Selection::new(resource, namespace, name);
-        Box::pin(async move { self.read(selection, limit).await.map_err(|error| format!("{error:#}")) })
     }
 }

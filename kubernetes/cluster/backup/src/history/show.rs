@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
-use cluster_console::changes::{self, yaml};
 use offline::backup::catalog::Goal;
+use schema::changes::{self, yaml};
 use schema::{Object, ObjectExt as _};
 use terminal::output::print;
 use tokio_util::sync::CancellationToken;
