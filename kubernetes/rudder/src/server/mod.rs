@@ -9,6 +9,10 @@
 //! A component that fails is restarted while the others keep running. If the store fails, as on a full disk, the whole
 //! process restarts.
 
+#[cfg_attr(feature = "embedded-store", path = "embedded_store.rs")]
+#[cfg_attr(not(feature = "embedded-store"), path = "external_store.rs")]
+mod store_support;
+
 use std::{
     io::{self, Write as _},
     net::SocketAddr,
@@ -19,8 +23,6 @@ use std::{
 
 use api_client::{Client, Patch};
 use api_types::core;
-#[cfg(feature = "embedded-store")]
-use backup::replacement::Lookout;
 use cluster_config::{data_dir::DataDir, options::ClusterOptions, preflight};
 use control_plane::{
     api_server,
@@ -29,7 +31,7 @@ use control_plane::{
     halt::Halt,
     key_reloader,
     loopback::Loopback,
-    membership::{self, ROLE_LABEL, local::LocalMember, protocol::Admission},
+    membership::{self, ROLE_LABEL, local::LocalMember},
     monitoring,
     setup::Setup,
     start::{Prepared, prepare},
@@ -43,6 +45,7 @@ use serde_json::json;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::store_support::StoreSupport;
 use crate::{
     kubectl,
     process::{self, Ending},
@@ -94,8 +97,7 @@ async fn start_and_serve(options: &ClusterOptions, stop: &CancellationToken) -> 
     kubelet::thaw_pods();
     let disk = check_start(options, &data_dir).await?;
     data_dir.secure()?;
-    #[cfg(feature = "embedded-store")]
-    backup::keeper::prepare(&backup_settings(options))?;
+    StoreSupport::prepare(options)?;
     key_files::recover(&data_dir.pki())?;
 
     let local = LocalMember::open(&data_dir, disk, &options.node, &options.store, options.port)?;
@@ -120,67 +122,23 @@ async fn run_member(
         let Some(enrolled) = stop.run_until_cancelled(local.enroll(&node)).await else { return Ok(()) };
         admission = enrolled?;
     }
-    let mut store = match start_store(options, data_dir, admission, stop).await {
+    let mut store = match StoreSupport::start_store(options, data_dir, admission, stop).await {
         Ok(store) => store,
         Err(error) => {
             local.withdraw().await;
             return Err(error);
         }
     };
-    #[cfg(feature = "embedded-store")]
-    let backups = backup::keeper::Keeper::start(backup_settings(options));
-    let first_backup = async {
-        #[cfg(feature = "embedded-store")]
-        backups.first_save().await;
-    };
-    let result = serve(options, data_dir, local, &mut store, first_backup, stop).await;
+    let support = StoreSupport::start(options, local);
+    let result = serve(options, data_dir, local, &mut store, &support, stop).await;
     if !matches!(result, Err(Halt::StoreUnavailable(_))) {
         local.withdraw().await;
     }
     if !matches!(result, Err(Halt::StoreFailed)) {
         store.stop().await;
     }
-    #[cfg(feature = "embedded-store")]
-    backups.stop().await;
+    support.stop().await;
     result
-}
-
-#[cfg(feature = "embedded-store")]
-fn backup_settings(options: &ClusterOptions) -> backup::keeper::Settings {
-    backup::keeper::Settings {
-        backup: options.backup.clone(),
-        data_dir: DataDir::at(&options.node.data.data_dir),
-        node_name: options.node.node_name.clone(),
-        has_embedded_store: options.store.is_embedded(),
-    }
-}
-
-#[cfg(feature = "embedded-store")]
-async fn start_store(
-    options: &ClusterOptions,
-    data_dir: &DataDir,
-    admission: Option<Admission>,
-    stop: &CancellationToken,
-) -> Result<Store, Halt> {
-    if !options.store.is_embedded() {
-        return Ok(Store::external());
-    }
-    let arguments =
-        [backup::keeper::store_arguments(&backup_settings(options)), cluster_config::parts::store_arguments(options)?];
-    Store::start(data_dir, admission, arguments.concat(), stop).await
-}
-
-#[cfg(not(feature = "embedded-store"))]
-async fn start_store(
-    options: &ClusterOptions,
-    _: &DataDir,
-    _: Option<Admission>,
-    _: &CancellationToken,
-) -> Result<Store, Halt> {
-    if options.store.is_embedded() {
-        return Err(anyhow::anyhow!("this program was built without a store: give one with --etcd-servers").into());
-    }
-    Ok(Store::external())
 }
 
 async fn serve(
@@ -188,26 +146,23 @@ async fn serve(
     data_dir: &DataDir,
     local: &LocalMember,
     store: &mut Store,
-    first_backup: impl Future<Output = ()>,
+    support: &StoreSupport<'_>,
     stop: &CancellationToken,
 ) -> Result<(), Halt> {
     let startup = Startup::now();
     let prepared = async {
         local.check_external_store().await?;
         let lineage = transient::wait_for_store(|| local.lineage()).await?;
-        #[cfg(feature = "embedded-store")]
-        Lookout::new(options, local.store(), &lineage).check_at_start().await?;
+        support.check_not_replaced(&lineage).await?;
         Ok::<_, Halt>((transient::wait_for_store(|| prepare(options, data_dir, local)).await?, lineage))
     };
     // A server whose cluster was replaced may never get a majority again.
     let replaced = async {
-        #[cfg(feature = "embedded-store")]
-        if let Some(lineage) = local.state().lineage.filter(|_| !local.state().others.is_empty()) {
-            return Lookout::new(options, local.store(), &lineage).wait().await;
+        match local.state().lineage.filter(|_| !local.state().others.is_empty()) {
+            Some(lineage) => support.replaced(&lineage).await,
+            None => std::future::pending().await,
         }
-        std::future::pending::<control_plane::halt::Removed>().await
     };
-    #[cfg_attr(not(feature = "embedded-store"), expect(unused_variables))]
     let (Prepared { node, current, installer, config, has_own_encryption }, lineage) = tokio::select! {
         prepared = prepared => prepared?,
         () = stop.cancelled() => return Ok(()),
@@ -221,8 +176,7 @@ async fn serve(
     let client = loopback.client("system:apiserver", &["system:masters"])?;
     let endpoint = membership::endpoint::service(local.clone(), node.clone(), client.clone(), &version::RUDDER);
     server.serve_prefix(membership::protocol::PREFIX, endpoint);
-    #[cfg(feature = "embedded-store")]
-    let volumes = backup::volumes::service::Service::new(options, &server, &client, local.store(), &lineage);
+    let start_volume_backups = support.serve_volume_backups(&server, &client, &lineage);
     node.built_ins.settle(&client, |stored| options.disabled(stored)).await?;
     wireguard::settle(options.parts.wireguard.wireguard, &client, data_dir).await?;
     local.confirm()?;
@@ -239,7 +193,6 @@ async fn serve(
     setup.clone().start(&mut supervisor).await;
     files::remove(&data_dir.replacement_marker())?;
     node_agent::removal::mark_pod_network();
-    #[cfg_attr(not(feature = "embedded-store"), expect(unused_variables))]
     let leader = components::start(
         &mut supervisor,
         options,
@@ -249,8 +202,7 @@ async fn serve(
         &client,
         (server.servers(), server.metrics_pages(), local.store()),
     )?;
-    #[cfg(feature = "embedded-store")]
-    volumes.start(&mut supervisor, &leader)?;
+    start_volume_backups(&mut supervisor, &leader)?;
     monitoring::certificates::start(&mut supervisor, data_dir);
     if options.store.is_embedded() {
         monitoring::store::serve(&mut supervisor, server.metrics_pages(), data_dir);
@@ -262,10 +214,6 @@ async fn serve(
     let reloader =
         key_reloader::Reloader { options, data_dir, store: local.store(), server: &server, setup, components };
     let admin_conf = data_dir.admin_conf();
-    #[cfg(feature = "embedded-store")]
-    let replaced = async { Lookout::new(options, local.store(), &lineage).wait().await };
-    #[cfg(not(feature = "embedded-store"))]
-    let replaced = std::future::pending::<control_plane::halt::Removed>();
     let result = tokio::select! {
         () = stop.cancelled() => {
             tracing::info!("stopping; containers keep running");
@@ -273,11 +221,11 @@ async fn serve(
         }
         failure = store.failed() => Err(after_store_exit(failure)),
         removed = local.monitor() => Err(removed.into()),
-        removed = replaced => Err(removed.into()),
+        removed = support.replaced(&lineage) => Err(removed.into()),
         Err(removed) = local.check_first_start(node.address) => Err(removed.into()),
         address = node.address_changed() => Err(Halt::NewAddress(address)),
         never = installer.run(has_own_encryption, async |current| reloader.apply(current).await) => match never {},
-        never = announce(client, &node.name, &startup, first_backup, &admin_conf) => match never {},
+        never = announce(client, &node.name, &startup, support.first_backup(), &admin_conf) => match never {},
     };
     server.drain().await;
     supervisor.stop().await;
