@@ -20,7 +20,7 @@ prepare() {
   [ -x "$programs/kubectl" ] || fail "$programs has no kubectl"
   script/setup --testbed
   if [ -z "$RUDDER" ]; then
-    script/build build --release --locked -p rudder
+    script/build-programs rudder
     RUDDER=$CARGO_TARGET_DIR/release/rudder
   fi
   out=$CARGO_TARGET_DIR/$2

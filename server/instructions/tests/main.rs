@@ -23,8 +23,8 @@ const TEST: &str = "a_request_takes_no_more_instructions_than_recorded";
 /// A tenth.
 const TOLERANCE_PERCENT: u64 = 10;
 const HEAD: &str = "\
-# Instructions per operation; tests/instructions compares with them. Written anew by
-# PINTLE_REWRITE=1 cargo test --release --workspace --test instructions
+# Instructions per operation; the test beside this file compares with them. Written anew by
+# PINTLE_REWRITE=1 script/test --test instructions
 ";
 
 fn main() -> ExitCode {
@@ -65,8 +65,11 @@ fn has_flag(flag: &str) -> bool {
 }
 
 fn check() -> anyhow::Result<()> {
-    anyhow::ensure!(!cfg!(debug_assertions), "what is recorded is of the release profile: cargo test --release");
-    let recorded_in = Path::new("tests/instructions/recorded.txt");
+    anyhow::ensure!(
+        !cfg!(debug_assertions),
+        "what is recorded is of the release profile: script/test --test instructions"
+    );
+    let recorded_in = Path::new("tests/recorded.txt");
     let profiles = Path::new(env!("CARGO_TARGET_TMPDIR")).join("instructions");
     let dir = tempfile::tempdir()?;
     let found = counts::count((COUNTED_IN, dir.path()), &profiles)?;
