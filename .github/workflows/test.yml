@@ -27,6 +27,12 @@ jobs:
           persist-credentials: false
       - uses: actions/cache@v4
         with:
-          path: ~/.cache/pintle/rocksdb
-          key: rocksdb-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'script/build-rocksdb') }}
+          path: |
+            ~/.cache/pintle/rocksdb
+            ~/.cache/pintle/target
+            ~/.cargo/registry
+          key: test-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'script/build-rocksdb') }}
+      # The checkout belongs to another user than the container's.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: script/test
+      - run: script/test --rest

@@ -18,7 +18,6 @@ use prost_reflect::DescriptorPool;
 
 use crate::{
     doors::{CALLERS, DOORS, World},
-    etcd::Etcd,
     member::Member,
 };
 
@@ -53,10 +52,11 @@ async fn no_door_stands_open() {
     }
 }
 
+#[cfg(feature = "system-tests")]
 #[tokio::test]
 async fn etcd_answers_as_it_is_written_down() {
     let dir = tempfile::tempdir().unwrap();
-    let etcd = Etcd::start(dir.path(), &["--bcrypt-cost=4"]);
+    let etcd = crate::etcd::Etcd::start(dir.path(), &["--bcrypt-cost=4"]);
     check("etcd-3.5.txt", &World::new(etcd.client()).await.table().await);
 }
 

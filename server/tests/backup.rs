@@ -476,6 +476,7 @@ async fn what_was_not_archived_before_a_crash_comes_from_the_raft_log() {
     }
 }
 
+#[cfg(feature = "system-tests")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_stops_the_archive_and_not_the_member() {
     let (dir, mount) = (TempDir::new().unwrap(), TempDir::new().unwrap());

@@ -1,8 +1,12 @@
 //! Tests of the `pintle` program. They are one test program, so that they are linked once and run side by side.
 
+#![cfg_attr(not(feature = "system-tests"), allow(dead_code, unused_imports, reason = "the system tests use them"))]
+
+#[cfg(feature = "system-tests")]
 mod browser;
 mod certs;
 mod doors;
+#[cfg(feature = "system-tests")]
 mod etcd;
 mod member;
 mod recorded;
@@ -14,14 +18,18 @@ mod backup;
 mod concurrency;
 mod config;
 mod console;
+#[cfg(feature = "system-tests")]
 mod console_page;
 mod corruption;
+#[cfg(feature = "system-tests")]
 mod data_dir;
 mod distributed_tracing;
 mod embedded;
+mod failover;
 mod floods;
 mod footprint;
 mod gateway;
+#[cfg(feature = "system-tests")]
 mod import;
 mod kv;
 mod maintenance;
@@ -32,8 +40,10 @@ mod no_leader;
 mod peer_tls;
 mod planted;
 mod process;
+#[cfg(feature = "system-tests")]
 mod snapshot;
 mod tls;
+mod written;
 
 /// Cargo does not look for test files here, so one that is not listed above would never run.
 #[test]
@@ -45,4 +55,3 @@ fn every_test_file_is_a_module() {
         }
     }
 }
-mod written;

@@ -177,6 +177,7 @@ async fn what_takes_too_long_is_told_of() {
     assert!(Samples::of(&member).get("etcd_server_slow_apply_total") > 0.0);
 }
 
+#[cfg(feature = "system-tests")]
 #[tokio::test]
 async fn a_slow_sync_of_the_log_is_told_of() {
     let dir = tempfile::tempdir().unwrap();

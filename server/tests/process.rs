@@ -232,6 +232,7 @@ fn a_connection_too_many_is_told_so() {
     }
 }
 
+#[cfg(feature = "system-tests")]
 #[test]
 fn a_panic_while_applying_ends_the_process() {
     struct Nobody;

@@ -3,6 +3,7 @@
 use std::process::{Command, Output};
 
 /// Each scene gets several of them.
+#[cfg(feature = "system-tests")]
 const SEEDS: &str = "300";
 /// About one for each case that allows crashes.
 const CASE_SEEDS: &str = "78";
@@ -18,6 +19,7 @@ fn passing(arguments: &[&str]) -> String {
     text
 }
 
+#[cfg(feature = "system-tests")]
 #[test]
 fn the_seeds_pass_and_each_repeats_alone() {
     let all = passing(&["--seeds", SEEDS]);

@@ -8,15 +8,17 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 
-/// The features of the tests that need root.
-pub const ROOT_FEATURES: &str = "rudder/machines,jepsen-cluster/machines,kubelet/containers,network/packets";
-
-/// A cargo command for the whole workspace with the tests' settings. One profile serves all crates, so that nothing is
-/// compiled twice.
+/// A cargo command in the development profile, with the features that the whole workspace has in its tests. The caller
+/// selects the packages.
 pub fn test_build(verb: &str) -> Command {
     let mut command = Command::new("script/build");
-    command.args([verb, "--release", "--config", "script/test.toml", "--locked", "--workspace"]);
+    command.args([verb, "--locked", "-p", "features", "--features", "features/tests"]);
     command
+}
+
+/// Installs what is missing.
+pub fn setup(arguments: &[&str]) -> Result<()> {
+    run(Command::new("script/setup").args(arguments))
 }
 
 pub fn target_directory() -> Result<PathBuf> {

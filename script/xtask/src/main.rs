@@ -9,6 +9,7 @@ mod notices;
 mod planted;
 mod release;
 mod test;
+mod workspace;
 
 use std::env;
 

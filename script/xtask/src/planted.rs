@@ -120,9 +120,9 @@ fn build(bugs: &[Bug]) -> Result<PathBuf> {
         written.with_context(|| format!("cannot write {}", to.display()))?;
     }
     let mut build = Command::new("cargo");
-    build.args(["build", "--release", "--locked", "--config", "script/test.toml", "-p", "simulation"]);
+    build.args(["build", "--locked", "-p", "simulation"]);
     command::run(build.current_dir(copy).env("CARGO_TARGET_DIR", &target))?;
-    Ok(target.join("release/rudder-simulate"))
+    Ok(target.join("debug/rudder-simulate"))
 }
 
 fn is_found(program: &Path, bug: &Bug) -> Result<bool> {

@@ -1,5 +1,5 @@
 //! A server: its store, its place among the other servers, the cluster's keys, and the components that it leads.
-//! The order in which they start and stop is in `rudder/src/server.rs`.
+//! The order in which they start and stop is in `rudder/src/server/`.
 //!
 //! This crate is internal to Rudder: what it exports may change in any release.
 //!

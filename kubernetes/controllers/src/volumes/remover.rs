@@ -254,7 +254,7 @@ fn host_path(name: &str, path: &str, type_: Option<HostPathType>) -> Volume {
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, os::unix::fs::symlink, process::Command};
+    use std::{fs, process::Command};
 
     use api_types::Json;
     use serde_json::json;
@@ -263,6 +263,7 @@ mod tests {
 
     /// Runs the script on `pvc-1` in a mount namespace of its own, with `kept` bind-mounted at `mount_point`.
     /// Returns whether the volume is gone, and the script's error output.
+    #[cfg(feature = "system-tests")]
     fn remove(mount_point: &str) -> (bool, String) {
         let root = tempfile::tempdir().unwrap();
         let root = root.path().canonicalize().unwrap();
@@ -270,7 +271,7 @@ mod tests {
             fs::create_dir_all(root.join(directory)).unwrap();
         }
         fs::write(root.join("kept/file"), "data").unwrap();
-        symlink(root.join("kept"), root.join("pvc-1/link")).unwrap();
+        std::os::unix::fs::symlink(root.join("kept"), root.join("pvc-1/link")).unwrap();
         let output = Command::new("unshare")
             .args(["--map-root-user", "--mount", "--propagation=private", "sh", "-c"])
             .args([r#"mount --bind kept "$1" && exec sh -c "$2" remove "$3""#, "sh", mount_point, SCRIPT])
@@ -283,6 +284,7 @@ mod tests {
         (output.status.success(), String::from_utf8(output.stderr).unwrap())
     }
 
+    #[cfg(feature = "system-tests")]
     #[test]
     fn the_script_crosses_no_mount_and_follows_no_link() {
         assert_eq!(remove("pvc-10"), (true, String::new()));

@@ -135,7 +135,7 @@ impl Table {
     }
 }
 
-#[cfg(all(test, feature = "packets"))]
+#[cfg(all(test, feature = "system-tests"))]
 mod tests {
     use std::{net::IpAddr, ops::Range};
 

@@ -11,7 +11,10 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 use super::{last_release::LastRelease, signatures};
-use crate::command::{self, target_directory};
+use crate::{
+    command::{self, target_directory},
+    workspace::packages,
+};
 
 /// A package with a library.
 #[derive(Debug)]
@@ -27,11 +30,11 @@ type Libraries = BTreeMap<String, Library>;
 pub fn compare(last_release: &LastRelease) -> Result<()> {
     let (old_source, new_source) = (last_release.source()?, env::current_dir()?);
     let (old, new) = (libraries(&packages(&old_source)?), libraries(&packages(&new_source)?));
-    let (promised, removed): (Vec<&str>, Vec<&str>) = promised(&old, &new).partition(|name| new.contains_key(*name));
+    let (promised, removed): (Vec<&str>, Vec<&str>) = promised(&old).partition(|name| new.contains_key(*name));
     let mut broken: Vec<String> = removed.iter().map(|name| format!("{name} (removed)")).collect();
 
     let old_json = document(&old_source, &last_release.target())?;
-    // The dependencies are checked there already, by script/test.
+    // The dependencies are checked there already, by script/test --all.
     let new_json = document(&new_source, &target_directory()?.join("lint"))?;
     for name in promised {
         println!("---- {name}");
@@ -52,20 +55,6 @@ pub fn compare(last_release: &LastRelease) -> Result<()> {
     Ok(())
 }
 
-pub fn packages_with_feature(feature: &str) -> Result<Vec<String>> {
-    let packages = packages(Path::new("."))?;
-    let with_feature = packages.iter().filter(|package| package["features"][feature].is_array());
-    Ok(with_feature.filter_map(|package| Some(package["name"].as_str()?.to_owned())).collect())
-}
-
-/// The workspace's packages, as `cargo metadata` describes them.
-fn packages(source: &Path) -> Result<Vec<Value>> {
-    let mut metadata = Command::new("cargo");
-    metadata.args(["metadata", "--no-deps", "--format-version", "1"]).current_dir(source);
-    let mut metadata: Value = serde_json::from_str(&command::output(&mut metadata)?)?;
-    serde_json::from_value(metadata["packages"].take()).context("cargo has listed no packages")
-}
-
 fn libraries(packages: &[Value]) -> Libraries {
     let library = |package: &Value| {
         let target = package["targets"].as_array()?.iter().find(|target| target["kind"][0] == "lib")?;
@@ -76,16 +65,15 @@ fn libraries(packages: &[Value]) -> Libraries {
     packages.iter().filter_map(library).collect()
 }
 
-/// The last release's libraries that neither it nor the current source declares internal.
-fn promised<'a>(old: &'a Libraries, new: &'a Libraries) -> impl Iterator<Item = &'a str> {
-    let is_internal = |name: &str| old[name].is_internal || new.get(name).is_some_and(|library| library.is_internal);
-    old.keys().map(String::as_str).filter(move |name| !is_internal(name))
+/// The libraries that the last release did not declare internal. A later declaration does not withdraw its promise.
+fn promised(old: &Libraries) -> impl Iterator<Item = &str> {
+    old.iter().filter(|(_, library)| !library.is_internal).map(|(name, _)| name.as_str())
 }
 
 /// Returns the directory with the JSON of all libraries.
 fn document(source: &Path, target: &Path) -> Result<PathBuf> {
     let mut doc = Command::new(source.join("script/build"));
-    doc.args(["doc", "--release", "--config", "script/test.toml", "--locked", "--no-deps"]);
+    doc.args(["doc", "--locked", "--no-deps"]);
     // The examples turn on the features that dependencies have in the tests, so that clippy's results can be used.
     doc.args(["--workspace", "--lib", "--examples"]);
     doc.env("RUSTDOC", env::current_dir()?.join("script/rustdoc-json")).env("CARGO_TARGET_DIR", target);
@@ -105,13 +93,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_and_internal_crates_and_programs_are_left_out() {
+    fn only_programs_and_what_the_release_declared_internal_are_left_out() {
         let package = |name: &str, kind: &str, metadata: Value| json!({"name": name, "metadata": metadata, "targets": [{"kind": [kind], "name": name}]});
         let library = |name: &str| package(name, "lib", Value::Null);
         let internal = |name: &str| package(name, "lib", json!({"internal": true}));
         let old =
             [library("kept"), library("gone"), library("closed"), internal("opened"), package("p", "bin", Value::Null)];
-        let new = [library("kept"), internal("closed"), library("opened"), library("new"), library("p")];
-        assert_eq!(promised(&libraries(&old), &libraries(&new)).collect::<Vec<_>>(), ["gone", "kept"]);
+        assert_eq!(promised(&libraries(&old)).collect::<Vec<_>>(), ["closed", "gone", "kept"]);
     }
 }

@@ -19,7 +19,10 @@ use self::{
     last_release::LastRelease,
     options::{Options, Step},
 };
-use crate::command::{self, ROOT_FEATURES, target_directory, test_build};
+use crate::{
+    command::{self, setup, target_directory, test_build},
+    workspace,
+};
 
 /// What `script/conformance` needs in the directory of `--programs`.
 const CONFORMANCE_PROGRAMS: [&str; 7] = ["e2e.test", "ginkgo", "kubectl", "agnhost", "nnp", "sample-apiserver", "etcd"];
@@ -79,8 +82,8 @@ impl Release {
                 ensure!(std::env::consts::ARCH == "x86_64", "a release is built on x86-64");
                 // Without the compilers, `script/package` would build for this machine's glibc.
                 ["aarch64", "x86_64"].iter().try_for_each(|architecture| setup(&["--portable", architecture]))?;
-                if !self.options.is_plain {
-                    command::run(Command::new("script/optimize").arg("--check")).context("give --plain instead")?;
+                if self.options.is_optimized {
+                    command::run(Command::new("script/optimize").arg("--check")).context("leave out --optimized")?;
                 }
                 return Ok(());
             }
@@ -114,7 +117,7 @@ impl Release {
             Step::Package => {
                 // No later step may take the programs of an earlier run for those of this one.
                 command::remove_directory(&self.packages())?;
-                let kind = if self.options.is_plain { "--plain" } else { "--optimized" };
+                let kind = if self.options.is_optimized { "--optimized" } else { "--plain" };
                 command::run(Command::new("script/package").arg(kind).arg(self.packages()))?;
                 command::run(Command::new("script/package").args(["--arch", "arm64"]).arg(self.packages()))
             }
@@ -144,13 +147,12 @@ impl Release {
 
     /// Only the packages that have the feature, because any other that needs the store would turn it on for all.
     fn check_without_store(&self) -> Result<()> {
-        let packages = exports::packages_with_feature(STORE_FEATURE)?;
+        let mut packages = workspace::packages(Path::new("."))?;
+        packages.retain(|package| package["features"][STORE_FEATURE].is_array());
         ensure!(!packages.is_empty(), "no package has the feature {STORE_FEATURE}");
         let mut check = Command::new("script/build");
-        check.args(["check", "--locked", "--keep-going", "--all-targets", "--no-default-features"]);
-        // Rudder's test programs are left out without these.
-        check.args(["--features", "rudder/machines,rudder/stock"]);
-        check.args(packages.iter().flat_map(|package| ["-p", package]));
+        check.args(["check", "--locked", "--keep-going", "--no-default-features"]).args(workspace::all_code(&packages));
+        check.args(packages.iter().flat_map(|package| ["-p", workspace::name(package)]));
         command::run(check.env("CARGO_TARGET_DIR", self.directory.join("features")))
     }
 
@@ -158,7 +160,8 @@ impl Release {
         setup(&["--release", "minimum-rust"])?;
         let mut check = Command::new("script/build");
         check.arg(concat!("+", env!("CARGO_PKG_RUST_VERSION")));
-        check.args(["check", "--locked", "--keep-going", "--workspace", "--all-targets", "--features", ROOT_FEATURES]);
+        check.args(["check", "--locked", "--keep-going", "--workspace"]);
+        check.args(workspace::all_code(&workspace::packages(Path::new("."))?));
         command::run(check.env("CARGO_TARGET_DIR", self.directory.join("minimum-rust")))
     }
 
@@ -171,7 +174,7 @@ impl Release {
         };
         let test = || {
             let mut test = test_build("test");
-            test.args(["--features", ROOT_FEATURES, "--test", "servers", "--", filter]);
+            test.args(["-p", "rudder", "--test", "servers", "--", filter]);
             test
         };
         // A filter that selects nothing would pass.
@@ -238,8 +241,4 @@ impl Release {
         ensure!(source.join("test/images").is_dir(), "--source: {} has no test/images", source.display());
         Ok(source)
     }
-}
-
-fn setup(arguments: &[&str]) -> Result<()> {
-    command::run(Command::new("script/setup").args(arguments))
 }

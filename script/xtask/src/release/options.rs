@@ -47,7 +47,8 @@ pub fn help() -> String {
   --programs DIR     upstream's programs, as for script/conformance
   --source DIR       a tree of Kubernetes, likewise
   --previous RUDDER  the last release's program; by default it is built from the commit in script/last-release
-  --plain            packages a plain release build instead of the profile-guided one\n",
+  --optimized        packages the profile-guided build for x86-64
+  --plain            packages the plain release build, which is the default\n",
         steps.concat()
     )
 }
@@ -58,7 +59,7 @@ pub struct Options {
     pub programs: Option<PathBuf>,
     pub source: Option<PathBuf>,
     pub previous: Option<PathBuf>,
-    pub is_plain: bool,
+    pub is_optimized: bool,
 }
 
 impl Options {
@@ -73,7 +74,8 @@ impl Options {
                 "--programs" => options.programs = Some(path()?),
                 "--source" => options.source = Some(path()?),
                 "--previous" => options.previous = Some(path()?),
-                "--plain" => options.is_plain = true,
+                "--optimized" => options.is_optimized = true,
+                "--plain" => options.is_optimized = false,
                 _ => {
                     let row = STEPS.iter().find(|(_, name, _)| name == argument);
                     options.steps.push(row.with_context(|| format!("{argument} is no step or option; see --help"))?.0);

@@ -1,5 +1,7 @@
 //! Rounds of orders against pebble, with an API server and a node that are mocks. Everything is on loopback.
 
+#![cfg_attr(not(feature = "system-tests"), allow(dead_code, unused_imports, reason = "the tests with pebble use them"))]
+
 use std::{
     collections::BTreeMap,
     convert::Infallible,
@@ -189,6 +191,7 @@ fn job(authority: &Authority) -> Job {
     Job { authority: authority.clone(), wanted: Vec::new(), nodes: vec![(Ipv4Addr::LOCALHOST.into(), true)] }
 }
 
+#[cfg(feature = "system-tests")]
 #[tokio::test]
 async fn pebble_issues_and_renews_and_a_failed_name_waits() {
     let objects = Objects::default();
@@ -229,6 +232,7 @@ async fn pebble_issues_and_renews_and_a_failed_name_waits() {
     assert_eq!(round::run(&client, &job, &[&bad]).await.unwrap().outcomes.len(), 1);
 }
 
+#[cfg(feature = "system-tests")]
 #[tokio::test]
 async fn an_interrupted_order_does_not_prove_the_name_for_another_namespace() {
     let objects = Objects::default();
@@ -248,6 +252,7 @@ async fn an_interrupted_order_does_not_prove_the_name_for_another_namespace() {
     assert!(validations.load(Ordering::Relaxed) > before);
 }
 
+#[cfg(feature = "system-tests")]
 #[tokio::test]
 async fn the_issuer_orders_what_is_missing_or_old_and_deletes_only_what_is_unused_and_expired() {
     let objects = Objects::default();

@@ -1,4 +1,5 @@
 mod access;
+#[cfg(feature = "system-tests")]
 mod against_nginx;
 mod closing;
 mod evasion;

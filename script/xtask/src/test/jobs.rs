@@ -1,0 +1,169 @@
+//! Builds the test programs of each tier, and lists them with the other checks.
+
+use std::{env, fs, path::Path, process::Command};
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+
+use super::queue::Job;
+use crate::{
+    command::{self, target_directory, test_build},
+    workspace,
+};
+
+/// The package and its program. It counts instructions, so it needs the release build.
+pub const INSTRUCTIONS: &str = "instructions";
+const ALERT_TESTS: [&str; 2] =
+    ["server/packaging/monitoring/alerts_test.yaml", "kubernetes/rudder/packaging/monitoring/alerts_test.yaml"];
+
+pub fn quick(packages: &[Value]) -> Result<Vec<Job>> {
+    let mut jobs = build(test_build("test").args(["--workspace", "--tests"]))?;
+    let mut documentation = test_build("test");
+    documentation.args(["--doc", "--no-fail-fast"]);
+    // rustdoc takes seconds to find out that a crate has no example.
+    for package in packages {
+        let manifest = Path::new(package["manifest_path"].as_str().context("a package has no manifest")?);
+        let source = manifest.with_file_name("src");
+        if source.join("lib.rs").exists() && has_example(&source)? {
+            documentation.args(["-p", workspace::name(package)]);
+        }
+    }
+    jobs.push(Job { name: "documentation".to_owned(), command: documentation });
+    Ok(jobs)
+}
+
+/// The tests that are not among the `quick` ones.
+pub fn system(packages: &[Value], quick: &[Job]) -> Result<Vec<Job>> {
+    // The tests of the clients and the runs with faults start the pintle that users get.
+    command::run(Command::new("script/build-programs").arg("pintle"))?;
+    let pintle = env::var_os("PINTLE_TEST_BIN").unwrap_or(target_directory()?.join("release/pintle").into());
+    let mut jobs = build(&mut instructions())?;
+
+    command::run(test_build("build").args(["--workspace", "--bins"]))?;
+    let programs = packages.iter().flat_map(workspace::system_programs).filter(|program| *program != INSTRUCTIONS);
+    let mut test = test_build("test");
+    jobs.extend(build(test.arg("--workspace").args(programs.map(|program| format!("--test={program}"))))?);
+    for job in &mut jobs {
+        job.command.env("PINTLE_TEST_BIN", &pintle);
+    }
+
+    // One package at a time, because a feature would otherwise compile all that depends on the package again.
+    for (name, targets) in
+        packages.iter().filter_map(|package| Some((workspace::name(package), mixed_targets(package)?)))
+    {
+        let mut test = test_build("test");
+        test.args(["-p", name, "--features", &format!("{name}/system-tests")]).args(targets);
+        for mut job in build(&mut test)? {
+            let repeated = quick.iter().find(|other| other.name == job.name).map_or(Ok(Vec::new()), tests_of)?;
+            let added: Vec<String> = tests_of(&job)?.into_iter().filter(|test| !repeated.contains(test)).collect();
+            ensure!(!added.is_empty(), "the feature system-tests adds no test to {}", job.name);
+            job.command.arg("--exact").args(added);
+            jobs.push(Job { name: format!("{}+system", job.name), ..job });
+        }
+    }
+
+    // A directory of its own keeps clippy off the lock that the documentation tests hold.
+    let mut lint = Command::new(env::current_exe()?);
+    lint.arg("lint").env("CARGO_TARGET_DIR", target_directory()?.join("lint"));
+    let mut alerts = Command::new(env::var_os("PINTLE_TEST_PROMTOOL").context("PINTLE_TEST_PROMTOOL is not set")?);
+    alerts.args(["test", "rules"]).args(ALERT_TESTS);
+    jobs.extend([("lint", lint), ("alerts", alerts)].map(|(name, command)| Job { name: name.to_owned(), command }));
+    Ok(jobs)
+}
+
+/// The arguments that select the targets in which the package's feature `system-tests` adds tests.
+pub fn mixed_targets(package: &Value) -> Option<Vec<&str>> {
+    Some(package["metadata"]["system-tests"].as_array()?.iter().filter_map(Value::as_str).collect())
+}
+
+pub fn instructions() -> Command {
+    let mut test = Command::new("script/build");
+    test.args(["test", "--release", "--locked", "-p", "features", "-p", INSTRUCTIONS, "--test", INSTRUCTIONS]);
+    test
+}
+
+/// Builds what a `cargo test` would run.
+fn build(test: &mut Command) -> Result<Vec<Job>> {
+    test.args(["--no-run", "--message-format", "json-render-diagnostics"]);
+    let programs = programs(&command::output(test)?, &env::current_dir()?);
+    ensure!(!programs.is_empty(), "{test:?} has listed no test program");
+    Ok(programs)
+}
+
+/// The test programs in cargo's JSON messages, each with the directory and variable that `cargo test` gives it.
+fn programs(messages: &str, root: &Path) -> Vec<Job> {
+    let program = |message: Value| -> Option<Job> {
+        let executable = message["executable"].as_str().filter(|_| message["profile"]["test"] == true)?;
+        let package = Path::new(message["manifest_path"].as_str()?).parent()?;
+        let target = &message["target"];
+        let kind = target["kind"][0].as_str()?;
+        let target =
+            if kind == "test" { target["name"].as_str()? } else { &format!("{kind}-{}", target["name"].as_str()?) };
+        let mut command = Command::new(executable);
+        command.current_dir(package).env("CARGO_MANIFEST_DIR", package);
+        Some(Job { name: format!("{}:{target}", package.strip_prefix(root).unwrap_or(package).display()), command })
+    };
+    let mut jobs: Vec<Job> = messages.lines().filter_map(|line| program(serde_json::from_str(line).ok()?)).collect();
+    jobs.sort_by(|a, b| a.name.cmp(&b.name));
+    jobs
+}
+
+fn tests_of(job: &Job) -> Result<Vec<String>> {
+    let list = command::output(Command::new(job.command.get_program()).args(["--list", "--format", "terse"]))?;
+    Ok(list.lines().filter_map(|line| Some(line.strip_suffix(": test")?.to_owned())).collect())
+}
+
+/// Whether a doc comment below `path` has a code block that is not marked as text.
+fn has_example(path: &Path) -> Result<bool> {
+    let unreadable = || format!("cannot read {}", path.display());
+    if path.is_dir() {
+        let mut entries = fs::read_dir(path).with_context(unreadable)?;
+        return entries.try_fold(false, |found, entry| Ok(found || has_example(&entry?.path())?));
+    }
+    if path.extension().is_none_or(|extension| extension != "rs") {
+        return Ok(false);
+    }
+    let source = fs::read_to_string(path).with_context(unreadable)?;
+    let comments =
+        source.lines().map(str::trim).filter_map(|line| line.strip_prefix("///").or(line.strip_prefix("//!")));
+    let mut openings = comments.filter_map(|comment| comment.trim().strip_prefix("```")).step_by(2);
+    Ok(source.contains("doc = include_str!") || openings.any(|language| language != "text"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn test_programs_are_told_from_other_artifacts() {
+        let artifact = |kind: &str, name: &str, is_test: bool| -> String {
+            let (target, profile) = (json!({"kind": [kind], "name": name}), json!({"test": is_test}));
+            json!({"executable": "/t/x", "manifest_path": "/r/a/b/Cargo.toml", "target": target, "profile": profile})
+                .to_string()
+        };
+        let messages = [artifact("test", "b", true), artifact("bin", "b", false), artifact("lib", "b", true)];
+        let jobs = programs(&messages.join("\n"), Path::new("/r"));
+        assert_eq!(jobs.iter().map(|job| job.name.as_str()).collect::<Vec<_>>(), ["a/b:b", "a/b:lib-b"]);
+        assert_eq!(jobs[0].command.get_current_dir(), Some(Path::new("/r/a/b")));
+    }
+
+    #[test]
+    fn the_end_of_a_block_of_text_is_no_example() {
+        let source = tempfile::tempdir().unwrap();
+        let text = "//! ```text\n//! a\n//! ```\n";
+        fs::write(source.path().join("lib.rs"), text).unwrap();
+        assert!(!has_example(source.path()).unwrap());
+        fs::write(source.path().join("a.rs"), format!("{text}    /// ```\n    /// a();\n    /// ```\n")).unwrap();
+        assert!(has_example(source.path()).unwrap());
+    }
+
+    #[test]
+    fn every_package_with_system_tests_says_where_they_are() {
+        for package in workspace::packages(Path::new(".")).unwrap() {
+            let has_feature = package["features"]["system-tests"].is_array();
+            assert_eq!(mixed_targets(&package).is_some(), has_feature, "{}", package["name"]);
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Three members through the kill of their leader.
+
+use std::time::{Duration, Instant};
+
+use proto::etcdserverpb::{
+    PutRequest, RangeRequest, StatusRequest, kv_client::KvClient, maintenance_client::MaintenanceClient,
+};
+
+use crate::member::{Member, Places};
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Repeats the put until it is acknowledged. One that was forwarded to a dead leader fails after its timeout.
+async fn put(member: &Member, key: &'static str) {
+    let mut kv = KvClient::connect(member.endpoint()).await.unwrap();
+    let began = Instant::now();
+    while let Err(status) = kv.put(PutRequest { key: key.into(), ..Default::default() }).await {
+        assert!(began.elapsed() < PATIENCE, "{status}");
+    }
+}
+
+async fn keys(member: &Member) -> Vec<String> {
+    let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+    let found = KvClient::connect(member.endpoint()).await.unwrap().range(all).await.unwrap().into_inner();
+    found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect()
+}
+
+async fn is_leader(member: &Member) -> bool {
+    let mut maintenance = MaintenanceClient::connect(member.endpoint()).await.unwrap();
+    let status = maintenance.status(StatusRequest {}).await.unwrap().into_inner();
+    status.leader == status.header.unwrap().member_id
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn acknowledged_writes_survive_a_killed_leader_which_catches_up() {
+    let places = Places::new();
+    let mut members = places.start_all(&[]);
+    put(&members[0], "before").await;
+    let leaders = futures::future::join_all(members.iter().map(is_leader)).await;
+    let leader = leaders.iter().position(|is_leader| *is_leader).expect("a leader has acknowledged the put");
+    let killed = members.remove(leader);
+    killed.signal(libc::SIGKILL);
+    assert_eq!(killed.exit_code(), None);
+
+    put(&members[0], "during").await;
+    members.push(places.start(leader, &[]));
+    put(&members[2], "rejoined").await;
+    for member in &members {
+        assert_eq!(keys(member).await, ["before", "during", "rejoined"]);
+    }
+}
