@@ -94,14 +94,18 @@ impl KvService {
     }
 
     /// Range, by [`Store::page`].
-    pub(crate) async fn page(
+    pub(crate) fn page(
         &self,
         request: Request<RangeRequest>,
         bytes: usize,
-    ) -> Result<Response<RangeResponse>, Status> {
-        let (mut response, answers) = self.range_by(request, move |store, request| store.page(request, bytes)).await?;
-        self.ctx.stamp(&mut response.header);
-        Ok(answers::counted(response, answers.as_ref()))
+    ) -> futures::future::BoxFuture<'_, Result<Response<RangeResponse>, Status>> {
+        // Boxed, so that it is compiled here and not in the embedding program, which is optimized for size.
+        Box::pin(async move {
+            let (mut response, answers) =
+                self.range_by(request, move |store, request| store.page(request, bytes)).await?;
+            self.ctx.stamp(&mut response.header);
+            Ok(answers::counted(response, answers.as_ref()))
+        })
     }
 
     /// Range, whose answer is put together as it stands on the wire where that can be: a message with its prefix.

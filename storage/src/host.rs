@@ -15,6 +15,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use futures::future::BoxFuture;
 use tokio::task::{AbortHandle, JoinError, JoinHandle};
 
 /// A simulated host.
@@ -59,15 +60,15 @@ impl Drop for Entered {
 }
 
 /// A future that runs on a host, and is dropped there.
-struct Hosted<F> {
+struct Hosted<T> {
     host: Arc<dyn Host>,
-    future: Option<Pin<Box<F>>>,
+    future: Option<BoxFuture<'static, T>>,
 }
 
-impl<F: Future> Future for Hosted<F> {
-    type Output = F::Output;
+impl<T> Future for Hosted<T> {
+    type Output = T;
 
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         if !self.host.is_running(context.waker()) {
             return Poll::Pending;
         }
@@ -76,7 +77,7 @@ impl<F: Future> Future for Hosted<F> {
     }
 }
 
-impl<F> Drop for Hosted<F> {
+impl<T> Drop for Hosted<T> {
     fn drop(&mut self) {
         let _entered = Entered::on(self.host.clone());
         self.future = None;
@@ -89,7 +90,13 @@ where
     F: Future + Send + 'static,
     F::Output: Send,
 {
-    let task = tokio::spawn(Hosted { host: host.clone(), future: Some(Box::pin(future)) });
+    spawn_boxed(Some(host), Box::pin(future))
+}
+
+/// tokio compiles its task machinery for each type of future, so all tasks with one output get the same type.
+fn spawn_boxed<T: Send + 'static>(host: Option<&Arc<dyn Host>>, future: BoxFuture<'static, T>) -> JoinHandle<T> {
+    let Some(host) = host else { return tokio::spawn(future) };
+    let task = tokio::spawn(Box::pin(Hosted { host: host.clone(), future: Some(future) }) as BoxFuture<'static, T>);
     host.adopt(task.abort_handle());
     task
 }
@@ -100,10 +107,7 @@ where
     F: Future + Send + 'static,
     F::Output: Send,
 {
-    match current() {
-        None => tokio::spawn(future),
-        Some(host) => spawn_on(&host, future),
-    }
+    spawn_boxed(current().as_ref(), Box::pin(future))
 }
 
 /// Runs what blocks, such as a read of the store, where it holds up no task. Within a tokio runtime.
@@ -111,9 +115,13 @@ where
 /// # Errors
 /// When `work` panics, or the runtime ends.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
+    spawn_blocking(Box::new(work)).await
+}
+
+fn spawn_blocking<T: Send + 'static>(work: Box<dyn FnOnce() -> T + Send>) -> JoinHandle<T> {
     match current() {
-        None => tokio::task::spawn_blocking(work).await,
-        Some(host) => spawn_on(&host, async { work() }).await,
+        None => tokio::task::spawn_blocking(work),
+        Some(host) => spawn_on(&host, async { work() }),
     }
 }
 
