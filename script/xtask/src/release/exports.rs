@@ -35,7 +35,7 @@ pub fn compare(last_release: &LastRelease) -> Result<()> {
 
     let old_json = document(&old_source, &last_release.target())?;
     // The dependencies are checked there already, by script/test --all.
-    let new_json = document(&new_source, &target_directory()?.join("lint"))?;
+    let new_json = document(&new_source, &target_directory()?)?;
     for name in promised {
         println!("---- {name}");
         let old = old_json.join(&old[name].crate_name).with_extension("json");

@@ -62,9 +62,8 @@ pub fn system(packages: &[Value], quick: &[Job]) -> Result<Vec<Job>> {
         }
     }
 
-    // A directory of its own keeps clippy off the lock that the documentation tests hold.
     let mut lint = Command::new(env::current_exe()?);
-    lint.arg("lint").env("CARGO_TARGET_DIR", target_directory()?.join("lint"));
+    lint.arg("lint");
     let mut alerts = Command::new(env::var_os("PINTLE_TEST_PROMTOOL").context("PINTLE_TEST_PROMTOOL is not set")?);
     alerts.args(["test", "rules"]).args(ALERT_TESTS);
     jobs.extend([("lint", lint), ("alerts", alerts)].map(|(name, command)| Job { name: name.to_owned(), command }));
