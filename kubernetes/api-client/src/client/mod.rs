@@ -90,6 +90,14 @@ pub struct List {
     pub resource_version: String,
 }
 
+enum Listed<'a> {
+    Item(&'a [u8]),
+    /// The list begins again, and the items so far are void.
+    Restart,
+}
+
+type Collect<'a> = &'a mut (dyn FnMut(Listed<'_>) -> Result<(), Error> + Send);
+
 pub enum Patch {
     /// A list of operations (RFC 6902).
     Json(Value),
@@ -231,6 +239,33 @@ impl Client {
         decode: &mut (dyn FnMut(&[u8]) -> Result<T, Error> + Send),
     ) -> Result<(Vec<T>, String), Error> {
         let mut items = Vec::new();
+        let mut collect = |listed: Listed<'_>| match listed {
+            Listed::Item(json) => decode(json).map(|item| items.push(item)),
+            Listed::Restart => {
+                items = Vec::new();
+                Ok(())
+            }
+        };
+        let resource_version = self.list_boxed(resource, selection, &mut collect).await?;
+        Ok((items, resource_version))
+    }
+
+    /// The box keeps the future's code in this crate. That of an `async fn` is compiled in each crate that awaits it.
+    fn list_boxed<'a>(
+        &'a self,
+        resource: &'a Resource,
+        selection: &'a Selection,
+        collect: Collect<'a>,
+    ) -> BoxFuture<'a, Result<String, Error>> {
+        Box::pin(self.list_pages(resource, selection, collect))
+    }
+
+    async fn list_pages(
+        &self,
+        resource: &Resource,
+        selection: &Selection,
+        collect: Collect<'_>,
+    ) -> Result<String, Error> {
         let mut next = String::new();
         let mut is_paged = true;
         let lister = Self { accept: if self.accept == JSON { JSON } else { METADATA_LIST }, ..self.clone() };
@@ -241,22 +276,23 @@ impl Client {
             let response = match lister.request_bytes(Method::GET, &selection.path(resource, &query), None).await {
                 // The revision was compacted between two pages. Paging again could fail the same way for ever.
                 Err(error) if error.is_gone() && is_paged && !next.is_empty() => {
-                    (items, next, is_paged) = (Vec::new(), String::new(), false);
+                    collect(Listed::Restart)?;
+                    (next, is_paged) = (String::new(), false);
                     continue;
                 }
                 response => response?,
             };
             let page = envelope::page(&response)?;
             for item in page.items {
-                items.push(decode(item).map_err(|error| {
+                collect(Listed::Item(item)).map_err(|error| {
                     let message =
                         format!("cannot decode {} {}: {}", resource.kind, envelope::name_of(item), error.cause());
                     Error::from_status(500, json!({"kind": "Status", "reason": "InternalError", "message": message}))
-                })?);
+                })?;
             }
             next = page.metadata.continue_.into();
             if next.is_empty() {
-                return Ok((items, page.metadata.resource_version.into()));
+                return Ok(page.metadata.resource_version.into());
             }
         }
     }
@@ -385,7 +421,7 @@ impl Client {
         self.exchange(request.body(body(json.unwrap_or_default()))).await
     }
 
-    async fn exchange(&self, request: http::Result<Request<Body>>) -> Result<Bytes, Error> {
+    fn exchange(&self, request: http::Result<Request<Body>>) -> BoxFuture<'_, Result<Bytes, Error>> {
         let whole = async {
             let response = self.send(request.map_err(transport)?).await?;
             if !response.status().is_success() {
@@ -393,7 +429,7 @@ impl Client {
             }
             Ok(response.into_body().collect().await.map_err(Error::Transport)?.to_bytes())
         };
-        tokio::time::timeout(RESPONSE_TIMEOUT, whole).await.map_err(transport)?
+        Box::pin(async { tokio::time::timeout(RESPONSE_TIMEOUT, whole).await.map_err(transport)? })
     }
 
     /// Sends a raw request, whose URI is a path, with this client's credentials.

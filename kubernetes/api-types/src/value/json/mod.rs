@@ -26,6 +26,8 @@ pub trait Json {
     #[doc(hidden)]
     fn is_zero_value(&self) -> bool;
 
+    // Each field type has this in its vtable. Inlined into `to_json`, it would copy `write` again.
+    #[inline(never)]
     fn to_json_bytes(&self) -> Vec<u8> {
         let mut writer = Writer::default();
         self.write(&mut writer);
@@ -34,8 +36,7 @@ pub trait Json {
 
     /// For patches and for code that is generic over JSON. Much slower than [`Json::to_json_bytes`].
     fn to_json(&self) -> Value {
-        // Only a number beyond the range of floats can fail, and no API server stores one.
-        schema::codec::parse_or_cut_json(&self.to_json_bytes()).expect("the writer produces valid JSON")
+        parse_written(self.to_json_bytes())
     }
 
     fn from_slice(json: &[u8]) -> Result<Self, DecodeError>
@@ -53,6 +54,12 @@ pub trait Json {
     {
         Self::from_slice(json.to_string().as_bytes())
     }
+}
+
+#[inline(never)]
+fn parse_written(json: Vec<u8>) -> Value {
+    // Only a number beyond the range of floats can fail, and no API server stores one.
+    schema::codec::parse_or_cut_json(&json).expect("the writer produces valid JSON")
 }
 
 /// The reader's access to a generated struct.
