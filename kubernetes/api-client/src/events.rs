@@ -74,7 +74,7 @@ impl EventRecorder {
             similar: HashMap::new(),
             buckets: HashMap::new(),
         };
-        tokio::spawn(writer.run(receiver));
+        host::task::spawn(writer.run(receiver));
         Self { component: component.into(), host: host.into(), sender, dropped: Arc::default() }
     }
 

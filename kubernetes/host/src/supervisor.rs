@@ -5,10 +5,14 @@ use std::time::Duration;
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::task::{Boxed, SpawnInSet as _};
+
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// How long all components together may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+
+type Component = Box<dyn Fn(CancellationToken) -> Boxed<Result<(), String>> + Send>;
 
 #[derive(Default)]
 pub struct Supervisor {
@@ -23,8 +27,16 @@ impl Supervisor {
         E: std::fmt::Display + Send + 'static,
         F: Future<Output = Result<(), E>> + Send + 'static,
     {
+        let run = move |stop| -> Boxed<_> {
+            let running = run(stop);
+            Box::pin(async { running.await.map_err(|error| error.to_string()) })
+        };
+        self.supervise(name, Box::new(run));
+    }
+
+    fn supervise(&mut self, name: &'static str, run: Component) {
         let stop = self.stop.clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn_boxed(async move {
             let (mut backoff, mut last_logged) = (BACKOFF_MIN, String::new());
             loop {
                 let started = tokio::time::Instant::now();
@@ -32,7 +44,7 @@ impl Supervisor {
                 let message = match tokio::spawn(run(stop.child_token())).await {
                     _ if stop.is_cancelled() => return,
                     Ok(Ok(())) => return,
-                    Ok(Err(error)) => error.to_string(),
+                    Ok(Err(error)) => error,
                     Err(panic) => panic.to_string(),
                 };
                 if started.elapsed() > 2 * BACKOFF_MAX {

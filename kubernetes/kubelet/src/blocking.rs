@@ -5,6 +5,7 @@
 //! call, however often it is tried. The callers that wait for their turn can be cancelled.
 
 use std::{
+    any::Any,
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
@@ -20,6 +21,10 @@ use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit, oneshot};
 /// keep it below that, and are as high as that allows: once hung calls have reached one, all others wait.
 static CALLS: Queue = Queue::new(4096);
 static MEASUREMENTS: Queue = Queue::new(1024);
+
+/// A call and its result without their types. Threads and channels take much code, which is then compiled only once.
+type Call = Box<dyn FnOnce() -> Outcome + Send>;
+type Outcome = Box<dyn Any + Send>;
 
 /// A lock for each path, which exists while someone refers to it.
 pub struct Locks<L>(Mutex<BTreeMap<PathBuf, Weak<L>>>);
@@ -73,15 +78,21 @@ pub async fn measure<T: Send + 'static>(path: &Path, mut work: impl Work<T, io::
 /// Not even SIGKILL ends a thread whose request a FUSE server has read and not answered. If that thread shared the
 /// descriptors, the process's ports and locks would stay taken, and it could not be started again.
 fn without_descriptors<T: Send, E: From<io::Error> + Send>(work: &mut impl Work<T, E>) -> Result<T, E> {
+    let mut result = None;
+    detach(&mut || result = Some(work()))?;
+    result.expect("the thread has returned from the call")
+}
+
+fn detach(work: &mut (dyn FnMut() + Send)) -> io::Result<()> {
     let detached = || {
         // SAFETY: this closes only copies in a new table of this thread, which uses none of them. Before Linux 5.9 it
         // fails, and the table stays shared.
         unsafe { libc::syscall(libc::SYS_close_range, libc::STDERR_FILENO + 1, u32::MAX, libc::CLOSE_RANGE_UNSHARE) };
-        work()
+        work();
     };
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("kubelet-disk".into()).spawn_scoped(scope, detached)?;
-        thread.join().map_err(|_| io::Error::other("a file system call has panicked"))?
+        thread.join().map_err(|_| io::Error::other("a file system call has panicked"))
     })
 }
 
@@ -106,12 +117,17 @@ impl Queue {
         T: Send + 'static,
         E: From<io::Error> + Send + 'static,
     {
+        let outcome = self.call(path, Box::new(|| Box::new(work()))).await?;
+        *outcome.downcast().expect("the outcome is that of this call")
+    }
+
+    async fn call(&'static self, path: &Path, work: Call) -> io::Result<Outcome> {
         let (lock, (mut sender, result)) = (self.turns.of(path), oneshot::channel());
         if let Some(turn) = lock.clone().try_lock_owned().ok().zip(self.slots.try_acquire().ok()) {
             start(turn, work, sender)?;
         } else {
             // A task of its own waits, because a caller that is not being polled would get the turn and never pass it on.
-            tokio::spawn(async move {
+            host::task::spawn(async move {
                 let turn = tokio::select! {
                     biased;
                     () = sender.closed() => return,
@@ -122,19 +138,15 @@ impl Queue {
                 }
             });
         }
-        result.await.map_err(|_| io::Error::other("a file system call has panicked or got no thread"))?
+        result.await.map_err(|_| io::Error::other("a file system call has panicked or got no thread"))
     }
 }
 
-fn start<T, E>(
+fn start(
     turn: (OwnedMutexGuard<()>, SemaphorePermit<'static>),
-    work: impl FnOnce() -> Result<T, E> + Send + 'static,
-    sender: oneshot::Sender<Result<T, E>>,
-) -> io::Result<()>
-where
-    T: Send + 'static,
-    E: Send + 'static,
-{
+    work: Call,
+    sender: oneshot::Sender<Outcome>,
+) -> io::Result<()> {
     let runtime = tokio::runtime::Handle::current();
     std::thread::Builder::new().name("kubelet-disk".into()).spawn(move || {
         // The work may hold the last reference to something whose destructor needs the runtime.

@@ -46,7 +46,7 @@ pub async fn serve(listener: TcpListener, handler: impl Fn(&str) -> HttpResponse
             continue;
         };
         let handler = handler.clone();
-        tokio::spawn(async move {
+        host::task::spawn(async move {
             let service = service_fn(|request: Request<Incoming>| {
                 let response = handler(request.uri().path());
                 async move { Ok::<_, Infallible>(response) }

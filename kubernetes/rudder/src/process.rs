@@ -84,8 +84,8 @@ pub fn run_with_own_signals<T: Into<Ending>>(log: &str, command: impl Future<Out
         }
     };
     let result = runtime.block_on(async {
-        tokio::spawn(memory::return_freed_memory());
-        tokio::spawn(stalls::log());
+        host::task::spawn(memory::return_freed_memory());
+        host::task::spawn(stalls::log());
         command.await
     });
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
@@ -135,7 +135,7 @@ fn log_filter(log: &str) -> String {
 /// The first SIGINT or SIGTERM starts a graceful shutdown, and the second one exits at once.
 fn handle_signals(stop: CancellationToken) -> io::Result<()> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    tokio::spawn(async move {
+    host::task::spawn(async move {
         for is_first in [true, false] {
             tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
             if is_first {

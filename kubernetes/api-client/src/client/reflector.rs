@@ -77,7 +77,7 @@ impl ReflectorHandle {
             Reflector { client, resource, selection, store, progress: progress.clone(), failures: 0, warned: false };
         let relist = Arc::<Notify>::default();
         let interrupt = relist.clone();
-        let task = tokio::spawn(async move {
+        let task = host::task::spawn(async move {
             loop {
                 let attempt = async {
                     let Err(error) = reflector.list_and_watch().await;

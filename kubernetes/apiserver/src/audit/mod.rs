@@ -7,6 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use host::log_file::{self, Log};
+use host::task::SpawnTracked as _;
 use http::{HeaderMap, header};
 pub(crate) use policy::{Decision, Level};
 use schema::{Encoding, Object, Strictness, codec, time};
@@ -68,10 +69,10 @@ impl Auditor {
                         .map_err(|source| StartError::Log { path: path.clone(), source })?,
                 ),
             };
-            tasks.spawn(write(sink(audit.to_log), opened));
+            tasks.spawn_boxed(write(sink(audit.to_log), opened));
         }
         if let Some(peer) = &audit.webhook {
-            tasks.spawn(send(sink(audit.to_webhook), WebhookClient::new(peer, &view)?));
+            tasks.spawn_boxed(send(sink(audit.to_webhook), WebhookClient::new(peer, &view)?));
         }
         Ok(Auditor { policy: audit.policy.clone(), sinks })
     }

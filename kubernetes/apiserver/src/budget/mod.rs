@@ -338,7 +338,7 @@ pub async fn in_own_task<T: Send + 'static>(work: BoxFuture<'static, T>) -> T {
 }
 
 async fn spawn<T: Send + 'static>(work: BoxFuture<'static, T>) -> T {
-    let error = match AbortOnDropHandle::new(tokio::spawn(work)).await {
+    let error = match AbortOnDropHandle::new(host::task::spawn(work)).await {
         Ok(output) => return output,
         Err(error) => error,
     };

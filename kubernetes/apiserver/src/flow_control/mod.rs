@@ -27,6 +27,7 @@ use std::{
 use backpressure::{Backpressure, Stage, Ticket};
 use borrowing::Borrowing;
 use futures::StreamExt;
+use host::task::SpawnTracked as _;
 use parking_lot::{Mutex, RwLock};
 use rules::FlowSchema;
 use schema::{Object, ObjectExt, time};
@@ -214,7 +215,7 @@ fn dangling(schema: &Object, levels: &HashMap<String, Arc<Object>>) -> Option<Ob
 pub fn start(registry: &Arc<Registry>, flow: &Arc<FlowController>, tasks: &TaskTracker) {
     let loopback = LoopbackClient(registry.clone());
     let flow = flow.clone();
-    tasks.spawn(async move {
+    tasks.spawn_boxed(async move {
         let changes = |plural: &'static str| loopback.watch(GROUP, plural).map(move |change| (plural, change));
         let mut changes = futures::stream::select(changes("flowschemas"), changes("prioritylevelconfigurations"));
         let (mut schemas, mut levels) = (HashMap::new(), HashMap::new());

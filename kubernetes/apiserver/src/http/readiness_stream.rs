@@ -44,7 +44,8 @@ impl SharedCheck {
         let mut latest = self.0.lock();
         latest.take_if(|(began, _)| began.elapsed() >= CHECK_AGE_MAX);
         // In a task of its own, the check does not depend on a client that reads.
-        let start = || (Instant::now(), tokio::spawn(check()).map(|passed| passed.unwrap_or(false)).boxed().shared());
+        let start =
+            || (Instant::now(), host::task::spawn(check()).map(|passed| passed.unwrap_or(false)).boxed().shared());
         latest.get_or_insert_with(start).1.clone()
     }
 }

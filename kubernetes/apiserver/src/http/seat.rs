@@ -42,7 +42,7 @@ pub fn hold_for_initial_events(
     limit: Duration,
 ) -> Response<Body> {
     let Some(InitialEvents { sent, has_reservation }) = response.extensions_mut().remove() else { return response };
-    tokio::spawn(async move {
+    host::task::spawn(async move {
         let _ = timeout(limit.saturating_sub(began.elapsed()), sent.cancelled()).await;
         drop(seat);
     });
@@ -57,7 +57,7 @@ pub fn hold_for_list(seat: Option<Seat>, body: Body, limit: Duration) -> Body {
     }
     let state = Arc::new(Mutex::new(State { body: Some(body), seat, unread_since: Some(Instant::now()) }));
     // The body is not polled while the client does not read, so the timeouts need a task.
-    let timeouts = AbortOnDropHandle::new(tokio::spawn(enforce(state.clone(), limit)));
+    let timeouts = AbortOnDropHandle::new(host::task::spawn(enforce(state.clone(), limit)));
     ListBody { state, _timeouts: timeouts }.boxed_unsync()
 }
 

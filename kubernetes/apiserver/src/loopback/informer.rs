@@ -67,7 +67,7 @@ impl<K: Indexer> InformerCache<K> {
         let (notifier, seen) = watch::channel(());
         let mut changes = view.watch_fields(group, resource, K::FIELDS);
         let current = store.clone();
-        let task = tokio::spawn(async move {
+        let task = host::task::spawn(async move {
             // During a relist, readers see the old state until the new one is complete.
             let mut relisted: Option<Contents<K>> = None;
             while let Some(change) = changes.next().await {

@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{StreamExt, future::ready};
+use host::task::SpawnTracked as _;
 use schema::{Object, ObjectExt};
 use serde_json::json;
 use tokio::sync::oneshot;
@@ -31,8 +32,8 @@ const UNAVAILABLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// unavailable until their first check passes.
 pub async fn start(registry: &Arc<Registry>, tasks: &TaskTracker) {
     let (sender, known) = oneshot::channel();
-    tasks.spawn(register(LoopbackClient(registry.clone())));
-    tasks.spawn(run_availability_controller(LoopbackClient(registry.clone()), sender));
+    tasks.spawn_boxed(register(LoopbackClient(registry.clone())));
+    tasks.spawn_boxed(run_availability_controller(LoopbackClient(registry.clone()), sender));
     // An error means that the server is already shutting down.
     let _ = known.await;
 }

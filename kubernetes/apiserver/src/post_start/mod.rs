@@ -10,6 +10,7 @@ mod watch_progress;
 
 use std::{sync::Arc, time::Duration};
 
+use host::task::SpawnTracked as _;
 use schema::{Object, ObjectExt, time};
 use serde_json::json;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
@@ -33,10 +34,10 @@ const ELECTIONS_MAX: usize = 4;
 /// Runs the first sync of the controllers and keeps them running until shutdown. `port` is the serving port.
 pub async fn start(registry: &Arc<Registry>, port: Option<u16>, tasks: &TaskTracker) -> Result<(), Status> {
     watch_progress::check(registry).await;
-    tasks.spawn(registry.stopping.clone().run_until_cancelled_owned(watch_progress::run(registry.clone())));
-    tasks.spawn(registry.stopping.clone().run_until_cancelled_owned(registry.storage.clone().expire_guesses()));
+    tasks.spawn_boxed(registry.stopping.clone().run_until_cancelled_owned(watch_progress::run(registry.clone())));
+    tasks.spawn_boxed(registry.stopping.clone().run_until_cancelled_owned(registry.storage.clone().expire_guesses()));
     let loopback = LoopbackClient(registry.clone());
-    tasks.spawn(repair::follow_deleted_addresses(loopback.clone()));
+    tasks.spawn_boxed(repair::follow_deleted_addresses(loopback.clone()));
     let mut repair = Repair::default();
     if let Err(status) = repair.run(registry).await {
         if !is_leader_change(&status) && !is_full(&status) {
@@ -79,7 +80,7 @@ pub async fn start(registry: &Arc<Registry>, port: Option<u16>, tasks: &TaskTrac
         presence::start(registry, endpoints::Endpoint { address, port }, tasks).await;
     }
     for client in registry.storage.clients() {
-        tasks.spawn(compaction::run(registry.clone(), client.clone()));
+        tasks.spawn_boxed(compaction::run(registry.clone(), client.clone()));
     }
     Ok(())
 }
@@ -122,7 +123,7 @@ where
     A: Fn() -> F + Send + 'static,
 {
     let shutting_down = registry.shutting_down.clone();
-    tasks.spawn(async move {
+    tasks.spawn_boxed(async move {
         // A slow run does not shift the schedule.
         let mut ticks = interval_at(Instant::now() + interval, interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);

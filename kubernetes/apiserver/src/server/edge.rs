@@ -92,7 +92,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Edge {
         let reset =
             poll_fn(move |_| if connection.is_reset() { Poll::Ready(Err::<(), ()>(())) } else { Poll::Pending });
         // This ends with either future. Unlike an async block, it does not need room for `stream` twice.
-        tokio::spawn(try_join(reset, stream.map(Err::<(), ()>)));
+        host::task::spawn(try_join(reset, stream.map(Err::<(), ()>)));
     }
 }
 

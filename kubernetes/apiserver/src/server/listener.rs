@@ -7,6 +7,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use host::task::SpawnTracked as _;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -53,9 +54,10 @@ pub async fn listen(address: SocketAddr, server: &Arc<Server>, tasks: &TaskTrack
         bind(address, server.registry.config.shares_port).map_err(|source| Error::Listen { address, source })?;
     let bound = listener.local_addr().map_err(|source| Error::Listen { address, source })?;
     let (unsent, all) = (server.pool.unsent.clone(), tasks.clone());
-    tasks.spawn(server.registry.stopping.clone().run_until_cancelled_owned(async move { unsent.enforce().await }));
+    tasks
+        .spawn_boxed(server.registry.stopping.clone().run_until_cancelled_owned(async move { unsent.enforce().await }));
     let server = server.clone();
-    tasks.spawn(async move {
+    tasks.spawn_boxed(async move {
         loop {
             let accepted = tokio::select! {
                 () = server.registry.stopping.cancelled() => return,
@@ -67,7 +69,7 @@ pub async fn listen(address: SocketAddr, server: &Arc<Server>, tasks: &TaskTrack
                     let connection = server.connections.accept(address);
                     let evicted = connection.evicted.clone();
                     let serving = Box::pin(serve(stream, PeerAddress(address), connection, server.clone()));
-                    all.spawn(evicted.run_until_cancelled_owned(serving));
+                    all.spawn_boxed(evicted.run_until_cancelled_owned(serving));
                 }
                 Err(error) => {
                     // The usual cause is running out of file descriptors, so wait for some connections to close.

@@ -17,6 +17,7 @@ use std::{
 
 use client::{Client, Options};
 use futures::future::BoxFuture;
+use host::task::SpawnTracked as _;
 use http::{Request, Response};
 use parking_lot::RwLock;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -198,7 +199,7 @@ fn reload_files(
 ) {
     let stopping = server.registry.stopping.clone();
     let server = server.clone();
-    tasks.spawn(async move {
+    tasks.spawn_boxed(async move {
         let encryption = async {
             if let Some(follow) = encryption {
                 follow.await;

@@ -162,7 +162,7 @@ impl Keeper {
         let stop = CancellationToken::new();
         let (stopped, first_save) = (stop.clone(), CancellationToken::new());
         let saved = first_save.clone();
-        let task = tokio::spawn(async move {
+        let task = host::task::spawn(async move {
             let data_dir = settings.data_dir.clone();
             let get = Get::key(history::CLUSTER_KEY);
             let cluster = stopped.run_until_cancelled(cluster_id(&data_dir, get.clone().serializable())).await;

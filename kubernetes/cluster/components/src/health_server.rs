@@ -55,7 +55,7 @@ pub async fn start(flags: &Flags, port: u16, client: Client, stop: CancellationT
     let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
     let acceptor = acceptor(&certificates, &key, versions)?;
     info!(%address, "serving health and metrics");
-    tokio::spawn(accept(listener, acceptor, client, stop));
+    host::task::spawn(accept(listener, acceptor, client, stop));
     Ok(())
 }
 
@@ -87,7 +87,7 @@ async fn accept(listener: TcpListener, acceptor: TlsAcceptor, client: Client, st
         match accepted {
             Ok((stream, _)) => {
                 let (acceptor, client) = (acceptor.clone(), client.clone());
-                tokio::spawn(async move {
+                host::task::spawn(async move {
                     let _permit = permit;
                     serve_client(stream, acceptor, client).await;
                 });

@@ -48,7 +48,7 @@ impl Signals {
             }
             let mut stream = signal(SignalKind::from_raw(number))?;
             let (sender, interrupted) = (sender.clone(), interrupted.clone());
-            tokio::spawn(async move {
+            host::task::spawn(async move {
                 while stream.recv().await.is_some() && sender.send(number).await.is_ok() {
                     interrupted.cancel();
                 }

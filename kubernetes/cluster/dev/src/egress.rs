@@ -45,12 +45,12 @@ pub fn start(directory: &Directory, reach: Reach, kubelet: &Identity) -> anyhow:
     let tls = TlsAcceptor::from(Arc::new(tls));
     let socket = directory.socket("egress.sock");
     let listener = UnixListener::bind(&socket).context("the egress proxy's socket")?;
-    tokio::spawn(async move {
+    host::task::spawn(async move {
         // After an error the socket is closed, which refuses all further connections too.
         while let Ok((stream, _)) = listener.accept().await {
             let tls = tls.clone();
             let service = service_fn(move |request| connect(request, reach, tls.clone()));
-            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service).with_upgrades());
+            host::task::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service).with_upgrades());
         }
     });
 
@@ -73,12 +73,12 @@ async fn connect(request: Request<Incoming>, reach: Reach, tls: TlsAcceptor) -> 
         let Ok(mut server) = TcpStream::connect((host.as_str(), port)).await else {
             return Ok(response(StatusCode::BAD_GATEWAY, ""));
         };
-        tokio::spawn(async move {
+        host::task::spawn(async move {
             let mut client = TokioIo::new(hyper::upgrade::on(request).await?);
             anyhow::Ok(tokio::io::copy_bidirectional(&mut client, &mut server).await?)
         });
     } else if port == KUBELET_PORT {
-        tokio::spawn(answer_as_kubelet(request, tls));
+        host::task::spawn(answer_as_kubelet(request, tls));
     } else {
         tracing::warn!(%host, port, "refused a connection from the API server");
         return Ok(response(StatusCode::FORBIDDEN, ""));

@@ -12,13 +12,15 @@ use cluster_config::{
     built_ins::{BuiltIn, Disabled, KEY},
     cluster_info::{NAME, NAMESPACE},
 };
-use futures::future::BoxFuture;
+use futures::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
 use host::{files, supervisor::Supervisor};
 use serde_json::json;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::wireguard::Switch;
+
+type Step = BoxFuture<'static, Result<(), String>>;
 
 /// A node polls until its watch of `cluster-info` works, which a server of an earlier release does not allow.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -164,6 +166,17 @@ impl BuiltIns {
         F: Future<Output = Result<(), E1>> + Send + 'static,
         R: Future<Output = Result<(), E2>> + Send + 'static,
     {
+        let run = move |stop| run(stop).map_err(|error| error.to_string()).boxed();
+        let remove = move || remove().map_err(|error| format!("{error:#}")).boxed();
+        self.switch_boxed(part, Box::new(run), Box::new(remove))
+    }
+
+    fn switch_boxed(
+        &self,
+        part: BuiltIn,
+        run: Box<dyn Fn(CancellationToken) -> Step + Send + Sync>,
+        remove: Box<dyn Fn() -> Step + Send + Sync>,
+    ) -> impl Fn(CancellationToken) -> Step + Send + Sync + use<> {
         let shared = Arc::new((self.clone(), run, remove));
         move |stop| {
             let shared = shared.clone();
@@ -175,13 +188,13 @@ impl BuiltIns {
                             () = this.until(part, false) => return Ok(()),
                             () = this.until(part, true) => {}
                         }
-                        remove().await.map_err(|error| format!("{part} is disabled, but not removed: {error:#}"))?;
+                        remove().await.map_err(|error| format!("{part} is disabled, but not removed: {error}"))?;
                         this.until(part, false).await;
                         Ok::<_, String>(())
                     };
                     let Some(()) = stop.run_until_cancelled(enabled).await.transpose()? else { return Ok(()) };
                     let stop_part = stop.child_token();
-                    let running = async { run(stop_part.clone()).await.map_err(|error| error.to_string()) };
+                    let running = async { run(stop_part.clone()).await };
                     let switched_off = async {
                         stop.run_until_cancelled(this.until(part, true)).await;
                         stop_part.cancel();

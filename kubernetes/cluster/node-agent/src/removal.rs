@@ -31,7 +31,7 @@ pub fn mark_pod_network() {
 pub async fn remove_node(options: &NodeOptions, kubelet: &kubelet::Options) -> anyhow::Result<()> {
     let stop = CancellationToken::new();
     let runtime =
-        options.container_runtime_endpoint.is_none().then(|| tokio::spawn(containerd::run(None, stop.clone())));
+        options.container_runtime_endpoint.is_none().then(|| host::task::spawn(containerd::run(None, stop.clone())));
     let removed = async {
         kubelet::remove_all(kubelet).await?;
         kubelet::runtime_settings(&kubelet.runtime_endpoint).await

@@ -29,6 +29,7 @@ use std::{sync::Arc, time::Duration};
 
 use api_client::{Client, Key};
 use futures::future::BoxFuture;
+use host::task::SpawnInSet as _;
 use time::OffsetDateTime;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -98,10 +99,10 @@ pub async fn run(instances: Vec<Instance>, reader: &Client, clock: fn() -> Offse
     for (instance, watches) in instances.into_iter().zip(watches) {
         let client = instance.client.clone().with_informers_of(reader);
         if let Some(standalone) = instance.controller.run_standalone(client, stop.clone()) {
-            running.spawn(standalone);
+            running.spawn_boxed(standalone);
         } else {
             let worker = Worker::new(instance, &watches, reader, clock);
-            running.spawn(Arc::new(worker).run(watches, stop.clone()));
+            running.spawn_boxed(Arc::new(worker).run(watches, stop.clone()));
         }
     }
     while running.join_next().await.is_some() {}

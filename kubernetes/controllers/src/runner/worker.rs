@@ -13,6 +13,7 @@ use api_client::{
 };
 use api_types::ApiObject;
 use futures::FutureExt;
+use host::task::SpawnInSet as _;
 use parking_lot::Mutex;
 use time::OffsetDateTime;
 use tokio::task::JoinSet;
@@ -98,13 +99,13 @@ impl Worker {
         let mut handlers = JoinSet::new();
         for (watch, informer) in watches.into_iter().zip(self.informers.iter()) {
             if watch.handler.is_some() {
-                handlers.spawn(self.clone().handle_events(watch, informer.subscribe()));
+                handlers.spawn_boxed(self.clone().handle_events(watch, informer.subscribe()));
             }
         }
         self.controller.initial_keys().into_iter().for_each(|key| self.queue.add(key));
         let mut workers = JoinSet::new();
         for _ in 0..self.controller.workers() {
-            workers.spawn(self.clone().process_keys(stop.clone()));
+            workers.spawn_boxed(self.clone().process_keys(stop.clone()));
         }
         stop.cancelled().await;
         self.queue.close();

@@ -69,7 +69,7 @@ struct Task(AbortHandle);
 
 impl Task {
     fn spawn(future: impl Future<Output = ()> + Send + 'static) -> Self {
-        Self(tokio::spawn(future).abort_handle())
+        Self(host::task::spawn(future).abort_handle())
     }
 }
 

@@ -84,7 +84,7 @@ impl Listeners {
         let port = listener.local_addr()?.port();
         if self.wanted.contains(&port) && !self.open.contains_key(&port) {
             let listener = Arc::new(listener);
-            let accepting = tokio::spawn(self.proxy.clone().accept(listener.clone(), port));
+            let accepting = host::task::spawn(self.proxy.clone().accept(listener.clone(), port));
             self.open.insert(port, (listener, accepting));
         }
         Ok(())

@@ -60,7 +60,7 @@ impl Proxy {
             log: AccessLog::new(access_log),
             is_draining: AtomicBool::new(false),
         });
-        tokio::spawn(maintain(Arc::downgrade(&proxy)));
+        host::task::spawn(maintain(Arc::downgrade(&proxy)));
         Ok(proxy)
     }
 
@@ -93,7 +93,7 @@ impl Proxy {
                 Ok((stream, client)) => {
                     let Some(frontend) = self.table().frontends.get(&port).copied() else { continue };
                     let account = self.budget.open();
-                    tokio::spawn(connection::serve(self.clone(), stream, client, port, frontend, account));
+                    host::task::spawn(connection::serve(self.clone(), stream, client, port, frontend, account));
                     if self.budget.is_tight() {
                         // The runtime first runs the tasks that are ready, up to 61 of them, and polls the sockets.
                         tokio::task::yield_now().await;

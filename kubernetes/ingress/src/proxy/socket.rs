@@ -130,7 +130,7 @@ impl Drop for ClientSocket {
             && Queues::of(socket.as_raw_fd()).sending > 0
             && let Ok(socket) = socket.try_clone()
         {
-            tokio::spawn(linger(socket, self.account.clone()));
+            host::task::spawn(linger(socket, self.account.clone()));
         }
     }
 }

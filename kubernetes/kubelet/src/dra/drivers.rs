@@ -109,7 +109,7 @@ impl Drivers {
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> DropGuard {
         let stop = self.0.stop.child_token();
-        tokio::spawn(stop.clone().run_until_cancelled_owned(task));
+        host::task::spawn(stop.clone().run_until_cancelled_owned(task));
         stop.drop_guard()
     }
 

@@ -145,7 +145,7 @@ impl ClaimManager {
     pub fn unprepare_orphans(self: &Arc<Self>, is_known: impl Fn(&str) -> bool) {
         for uid in self.claims.pods(|_| true).into_iter().filter(|uid| !is_known(uid)) {
             let manager = self.clone();
-            tokio::spawn(self.stop.clone().run_until_cancelled_owned(async move {
+            host::task::spawn(self.stop.clone().run_until_cancelled_owned(async move {
                 manager.unprepare(&uid, |error| warn!(%error, uid, "cannot unprepare an orphaned pod's claims")).await;
             }));
         }

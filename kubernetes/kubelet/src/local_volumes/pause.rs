@@ -68,7 +68,7 @@ impl LocalVolume {
 
         // The task outlives this future, and goes on when the sender is dropped.
         let (captured, is_captured) = oneshot::channel::<()>();
-        let post_hooks = tokio::spawn(resume(host.clone(), uids.clone(), guards, is_captured));
+        let post_hooks = host::task::spawn(resume(host.clone(), uids.clone(), guards, is_captured));
         let result = tokio::select! {
             result = protect(&host, &pods, capture) => result,
             () = gate::stop_requested(&uids) => Err(VolumeError::Interrupted),

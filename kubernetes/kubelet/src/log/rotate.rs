@@ -10,6 +10,7 @@ use std::{
 
 use api_types::ApiObject as _;
 use flate2::{Compression, write::GzEncoder};
+use host::task::SpawnInSet as _;
 
 use time::{OffsetDateTime, macros::format_description};
 use tokio::{
@@ -36,7 +37,7 @@ impl Rotations {
     fn start(&mut self, id: String, rotation: impl Future<Output = ()> + Send + 'static) {
         while self.tasks.try_join_next().is_some() {}
         self.running.retain(|_, task| !task.is_finished());
-        self.running.entry(id).or_insert_with(|| self.tasks.spawn(rotation));
+        self.running.entry(id).or_insert_with(|| self.tasks.spawn_boxed(rotation));
     }
 }
 

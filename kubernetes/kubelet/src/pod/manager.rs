@@ -10,6 +10,7 @@ use std::{
 use api_client::{Delta, Informer};
 use api_types::{ApiObject, Str, core::Pod};
 use futures::FutureExt;
+use host::task::SpawnInSet as _;
 use tokio::{
     sync::{Notify, mpsc, watch},
     task::JoinSet,
@@ -163,7 +164,7 @@ impl PodManager {
             }
         } else if self.static_pods.complete && self.informer.get(pod.namespace(), pod.name()).is_some() {
             let (client, pod) = (self.host.client.clone(), pod.clone());
-            tokio::spawn(async move {
+            host::task::spawn(async move {
                 if let Err(error) = source::force_delete(&client, &pod).await {
                     // The next change or relist causes another attempt.
                     debug!(%error, pod = pod.name(), "cannot delete an orphaned mirror pod");
@@ -225,7 +226,7 @@ impl PodManager {
         };
         let host = self.host.clone();
         self.workers.insert(uid.clone(), handle);
-        self.tasks.spawn(async move {
+        self.tasks.spawn_boxed(async move {
             restart_after_panics(&uid, move || Worker::new(host.clone(), signals.clone()).run()).await;
             uid
         });

@@ -13,6 +13,7 @@ use api_types::{
     core::{Container, Lifecycle, Pod, PodSpec},
     meta::ObjectMeta,
 };
+use host::task::SpawnInSet as _;
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
 
@@ -49,7 +50,7 @@ pub async fn find(host: &Arc<Host>, known: &HashSet<String>, clean_ups: &mut Joi
         if !found.contains_key(&uid)
             && let Some(owner) = host.volumes.try_own(&uid)
         {
-            clean_ups.spawn(clean_up(host.clone(), uid, owner));
+            clean_ups.spawn_boxed(clean_up(host.clone(), uid, owner));
         }
     }
     Some(found.into_values().collect())

@@ -40,7 +40,7 @@ impl Runtime {
         let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
         let runtime = self.clone();
         *self.relisted.lock() = Some(tokio::time::Instant::now());
-        tokio::spawn(async move {
+        host::task::spawn(async move {
             let follow = runtime.follow(&sender);
             tokio::select! {
                 () = follow => {}
@@ -109,7 +109,7 @@ impl Runtime {
             });
             let Some(exit) = exit.filter(|exit| exit.id == exit.container_id) else { continue };
             let (runtime, out) = (self.clone(), out.clone());
-            tokio::spawn(async move {
+            host::task::spawn(async move {
                 if let Some(uid) = runtime.wait_for_exit(&exit.container_id).await {
                     let _ = out.send(PlegEvent::Pod(uid)).await;
                 }

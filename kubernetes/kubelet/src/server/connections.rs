@@ -13,6 +13,7 @@ use std::{
 };
 
 use api_client::{Body, BoxError};
+use host::task::SpawnInSet as _;
 use http::{Request, Response};
 use http_body_util::BodyExt;
 use hyper::service::service_fn;
@@ -165,7 +166,7 @@ where
         let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
         let activity = Activity::default();
         let served = serve(stream, activity.clone());
-        let task = connections.spawn(async move {
+        let task = connections.spawn_boxed(async move {
             if let Err(error) = served.await {
                 debug!(%error, "connection ended");
             }

@@ -119,7 +119,7 @@ pub async fn handle(host: &Arc<Host>, names: (&str, &str, &str), query: &str) ->
     let path = path(host, &id).await?;
 
     let (sender, receiver) = mpsc::channel(BUFFERED_CHUNKS);
-    tokio::spawn(async move {
+    host::task::spawn(async move {
         let ended = query.follow.then(|| ended(pod, id));
         if let Err(error) = log::copy(&path, &query.options, ended, &sender).await {
             let _ = sender.send(Bytes::from(format!("failed to read the log: {error}\n"))).await;

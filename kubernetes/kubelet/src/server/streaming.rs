@@ -133,7 +133,7 @@ async fn proxy(
     url: impl Future<Output = Result<String, Status>> + Send + 'static,
     streams: Option<Streams>,
 ) -> Result<Response<Body>, HttpError> {
-    let task = tokio::spawn(async move {
+    let task = host::task::spawn(async move {
         let url = url.await.map_err(|status| runtime_error(&status))?;
         let response = forward(session, handshake(request), &url, streams).await;
         response.map_err(|error| HttpError::internal(format!("error dialing backend: {error}")))

@@ -44,7 +44,7 @@ pub async fn usage(volume: &MeteredVolume, interval: Duration, deadline: Instant
         last.running = true;
     }
     let (measurement, is_throttled) = (volume.measurement.clone(), count_files && volume.claim.is_some());
-    let task = tokio::spawn(async move {
+    let task = host::task::spawn(async move {
         let own = path.clone();
         let timed = move || {
             let start = Instant::now();

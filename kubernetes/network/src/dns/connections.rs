@@ -12,7 +12,7 @@ impl<const MAX: usize> Connections<MAX> {
     /// Beyond `MAX`, it closes the oldest connection of the client that has the most.
     pub async fn spawn(&mut self, client: IpAddr, serve: impl Future<Output = ()> + Send + 'static) {
         // A handle keeps the memory of a finished task, but not that of a boxed future.
-        self.0.push((client, tokio::spawn(Box::pin(serve))));
+        self.0.push((client, host::task::spawn(Box::pin(serve))));
         if self.0.len() > MAX {
             self.0.retain(|(_, task)| !task.is_finished());
         }

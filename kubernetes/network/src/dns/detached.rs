@@ -88,7 +88,7 @@ pub async fn serve_confined(
     let (lock, mirror) = (Lock::open(path).map_err(failed)?, Mirror::default());
     let server = new_server(&options, mirror.clone())?;
     let configured = server.clone();
-    let following = tokio::spawn(mirror.clone().follow(pipe, move |settings| configured.configure(settings)));
+    let following = host::task::spawn(mirror.clone().follow(pipe, move |settings| configured.configure(settings)));
     while !mirror.has_synced() && lock.holder().map_err(failed)?.is_some() {
         if following.is_finished() || stop.is_cancelled() {
             return Ok(());

@@ -42,7 +42,7 @@ impl Health {
         for (resolver, suspect) in &mut *suspects {
             if suspect.probed_at.is_none_or(|at| at.elapsed() >= PROBE_EVERY) {
                 suspect.probed_at = Some(Instant::now());
-                tokio::spawn(self.clone().probe(*resolver));
+                host::task::spawn(self.clone().probe(*resolver));
             }
         }
         resolvers

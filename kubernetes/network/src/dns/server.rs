@@ -108,7 +108,7 @@ impl<C: Cluster + Send + Sync + 'static> Server<C> {
                 progress => {
                     let (server, socket) = (self.clone(), socket.clone());
                     // The forwarder and `large_waiting` bound the number of these tasks.
-                    tokio::spawn(async move {
+                    host::task::spawn(async move {
                         if let Some(response) = server.complete(progress, false).await {
                             received.answered(&response);
                             // Nothing would bound the tasks that wait for room in the socket.

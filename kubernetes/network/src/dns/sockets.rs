@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use host::task::SpawnInSet as _;
 use socket2::{Domain, Socket, Type};
 use tokio::{
     net::{TcpListener, UdpSocket},
@@ -54,8 +55,8 @@ impl Sockets {
         for (socket, listener) in self.0 {
             let socket = Arc::new(socket);
             serving.sockets.push(socket.clone());
-            serving.udp.spawn(server.clone().serve_udp(socket));
-            serving.tcp.spawn(server.clone().serve_tcp(listener));
+            serving.udp.spawn_boxed(server.clone().serve_udp(socket));
+            serving.tcp.spawn_boxed(server.clone().serve_tcp(listener));
         }
         serving
     }

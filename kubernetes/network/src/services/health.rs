@@ -16,6 +16,7 @@ use api_types::{
     core::{Node, Service, ServiceExternalTrafficPolicy, ServiceType},
     discovery::EndpointSlice,
 };
+use host::task::SpawnInSet as _;
 use http::StatusCode;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -136,7 +137,7 @@ impl Health {
                 match TcpListener::bind((*address, check.port)).await {
                     Ok(listener) => {
                         let (health, service) = (self.clone(), service.clone());
-                        let task = tokio::spawn(serve(listener, move |_| health.serve_health_check(&service)));
+                        let task = host::task::spawn(serve(listener, move |_| health.serve_health_check(&service)));
                         tasks.push(task.abort_handle());
                     }
                     Err(error) => {
@@ -208,11 +209,11 @@ impl Health {
         let bind = |at: SocketAddr| listen(at).map_err(|source| Error::Listen { at, source });
         if let Some(at) = healthz {
             let health = self.clone();
-            servers.spawn(serve(bind(at)?, move |path| health.serve_health(path)));
+            servers.spawn_boxed(serve(bind(at)?, move |path| health.serve_health(path)));
         }
         if let Some(at) = metrics {
             let health = self.clone();
-            servers.spawn(serve(bind(at)?, move |path| health.serve_metrics(path)));
+            servers.spawn_boxed(serve(bind(at)?, move |path| health.serve_metrics(path)));
         }
         Ok(servers)
     }

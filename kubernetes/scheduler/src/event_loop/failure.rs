@@ -4,6 +4,7 @@ use std::{error::Error, sync::Arc};
 
 use api_client::{Client, DeleteOptions, Kind, Patch};
 use api_types::{ApiObject, Str, Time, core::Pod, resource::ResourceClaim};
+use host::task::SpawnInSet as _;
 use time::OffsetDateTime;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -82,7 +83,7 @@ impl Scheduler {
         let reason = if outcome == Outcome::Unschedulable { "Unschedulable" } else { "SchedulerError" };
         let Some(patch) = status::not_scheduled(&pod.object, reason, message, nominated, now()) else { return };
         let (client, permit) = (self.client.clone(), self.reserve_write());
-        self.writes.spawn(async move {
+        self.writes.spawn_boxed(async move {
             let _permit = permit.await;
             let error = patch_status(&client, &pod.object, &patch).await.err().filter(|error| !error.is_not_found())?;
             warn!(pod = %pod.key(), %error, "failed to update the pod's condition, retrying");
@@ -114,7 +115,7 @@ impl Scheduler {
             let message = format!("Preempted by pod {} on node {node_name}", preemptor.uid());
             let patch = status::preempted(&victim.object, &self.options.profiles[profile].name, now());
             let (permit, preemptor) = (self.reserve_write(), preemptor.key());
-            self.writes.spawn(async move {
+            self.writes.spawn_boxed(async move {
                 let _permit = permit.await;
                 let pod = &*victim.object;
                 let evict = async {

@@ -14,6 +14,7 @@ use api_client::{
 };
 use api_types::{core::PersistentVolumeClaim, resource::ResourceClaim, scheduling_v1alpha2::PodGroup};
 use event_handlers::Subscriptions;
+use host::task::SpawnInSet as _;
 use schedule_one::FinishedBinding;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -160,7 +161,7 @@ impl Scheduler {
 
     fn spawn_write(&mut self, write: impl Future<Output = ()> + Send + 'static) {
         let permit = self.reserve_write();
-        self.writes.spawn(async move {
+        self.writes.spawn_boxed(async move {
             let _permit = permit.await;
             write.await;
             None

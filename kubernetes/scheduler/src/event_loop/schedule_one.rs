@@ -5,6 +5,7 @@ use std::{collections::HashMap, panic::AssertUnwindSafe, sync::Arc};
 use api_client::Kind;
 use api_types::{ApiObject, Str, core::ObjectReference};
 use futures::FutureExt;
+use host::task::SpawnInSet as _;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -173,7 +174,7 @@ impl Scheduler {
         let extender = extender.cloned().map(Box::new);
         let pre_bind = self.pre_bind(&reservation, profile, quorum);
         let (permits, reserved) = (self.write_permits.clone(), self.reserve_write());
-        self.writes.spawn(async move {
+        self.writes.spawn_boxed(async move {
             let Reservation { pod, node_name, volumes, claims, .. } = &reservation;
             let bind = async {
                 let mut permit = reserved.await;

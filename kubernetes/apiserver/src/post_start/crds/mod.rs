@@ -9,6 +9,7 @@ mod names;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::StreamExt;
+use host::task::SpawnTracked as _;
 use schema::{Object, ObjectExt};
 use tokio::sync::oneshot;
 use tracing::warn;
@@ -32,7 +33,7 @@ const CLEANUP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Watches CRDs until shutdown. Returns once all CRDs of the initial list are served.
 pub async fn start(registry: &Arc<Registry>, tasks: &tokio_util::task::TaskTracker) {
     let (sender, ready) = oneshot::channel();
-    tasks.spawn(run_controller(LoopbackClient(registry.clone()), sender));
+    tasks.spawn_boxed(run_controller(LoopbackClient(registry.clone()), sender));
     // An error means that the server is already shutting down.
     let _ = ready.await;
 }
@@ -54,12 +55,12 @@ async fn run_controller(loopback: LoopbackClient, ready: oneshot::Sender<()>) {
                 if definition.outline.is_deleted() {
                     let is_new = known.get(&name).is_none_or(|before| !before.outline.is_deleted());
                     if is_new {
-                        tokio::spawn(finalize(loopback.clone(), definition.clone()));
+                        host::task::spawn(finalize(loopback.clone(), definition.clone()));
                     }
                 }
                 if definition.outline.text("/spec/names/plural") == "events" && !known.contains_key(&name) {
                     let repair = stop_expiry(loopback.0.clone(), definition.clone());
-                    tokio::spawn(loopback.0.stopping.clone().run_until_cancelled_owned(repair));
+                    host::task::spawn(loopback.0.stopping.clone().run_until_cancelled_owned(repair));
                 }
                 known.insert(name.clone(), definition);
                 // With a partial list, names that another CRD holds would appear to be free.

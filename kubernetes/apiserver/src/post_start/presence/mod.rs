@@ -11,6 +11,7 @@ mod lapses;
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use client::LeaseId;
+use host::task::SpawnTracked as _;
 use schema::ObjectExt;
 use serde_json::json;
 use tokio::{
@@ -42,7 +43,7 @@ const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 pub async fn start(registry: &Arc<Registry>, endpoint: Endpoint, tasks: &TaskTracker) {
     let (lease, term) = (watch::Sender::new(LeaseId(0)), watch::Sender::new(0));
     let (own, current_lease, mut contact) = (registry.clone(), lease.subscribe(), term.subscribe());
-    tasks.spawn(registry.shutting_down.clone().run_until_cancelled_owned(async move {
+    tasks.spawn_boxed(registry.shutting_down.clone().run_until_cancelled_owned(async move {
         let keep_alive = heartbeat::keep_alive(own.storage.client(), current_lease, &term);
         tokio::join!(keep_alive, heartbeat::detect_cut_off(&own, term.subscribe()))
     }));
@@ -54,7 +55,7 @@ pub async fn start(registry: &Arc<Registry>, endpoint: Endpoint, tasks: &TaskTra
         warn!(%status, "failed to add this server to the kubernetes Service's endpoints; retrying");
     }
     let registry = registry.clone();
-    tasks.spawn(async move {
+    tasks.spawn_boxed(async move {
         registry.shutting_down.run_until_cancelled(server.follow(&mut contact)).await;
         match timeout(WITHDRAW_TIMEOUT, server.withdraw()).await {
             Ok(Ok(others)) if others.is_empty() => {}

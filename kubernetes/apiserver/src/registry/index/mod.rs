@@ -230,7 +230,7 @@ fn find_or_start(registry: &Arc<Registry>, resource: &Arc<Resource>) -> Option<A
     let index = Arc::new(Index::new(resource, cache));
     by_prefix.insert(prefix.clone(), index.clone());
     let (registry, prefix, running) = (registry.clone(), prefix.clone(), index.clone());
-    tokio::spawn(async move {
+    host::task::spawn(async move {
         tokio::select! {
             biased;
             () = registry.stopping.cancelled() => {}

@@ -73,7 +73,7 @@ impl WatchReader {
             let fetch = async move {
                 hub.history.fetch(&hub.source, revision, floor, readers).await.map(|it| Arc::downgrade(&it))
             };
-            self.fetching = Some(AbortOnDropHandle::new(tokio::spawn(fetch)));
+            self.fetching = Some(AbortOnDropHandle::new(host::task::spawn(fetch)));
         };
         Poll::Ready(Ok(segment.read(id.topic, &mut self.revision)))
     }

@@ -47,7 +47,7 @@ impl SharedWatch {
     pub fn start(source: Source, revision: i64) -> SharedWatch {
         let (dispatcher, history, progress_wanted) = Default::default();
         let hub = Arc::new(Hub { source, dispatcher, history, progress_wanted });
-        SharedWatch { task: tokio::spawn(hub.clone().run(revision)).abort_handle(), hub }
+        SharedWatch { task: host::task::spawn(hub.clone().run(revision)).abort_handle(), hub }
     }
 
     pub fn request_progress(&self) {

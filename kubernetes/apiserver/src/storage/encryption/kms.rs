@@ -188,7 +188,7 @@ impl Kms {
         });
         plugin.probe().await;
         let probed = plugin.clone();
-        let task = tokio::spawn(async move {
+        let task = host::task::spawn(async move {
             loop {
                 // The KMS API has no notification for key rotation, so poll.
                 tokio::time::sleep(if probed.health.lock().is_ok() {

@@ -86,7 +86,7 @@ pub async fn open(socket: &str, address: String) -> Result<Connection, DialError
         return Err(DialError::Refused(dial_response.error));
     }
     let (local, tunneled) = tokio::io::duplex(BUFFER_BYTES);
-    tokio::spawn(relay(tunneled, dial_response.connection, sender, responses));
+    host::task::spawn(relay(tunneled, dial_response.connection, sender, responses));
     Ok(Box::new(local))
 }
 

@@ -55,7 +55,7 @@ impl Tunnel {
         let stream = self.dial_proxy().await.map_err(|error| io::Error::other(format!("its proxy: {error}")))?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
         // The task ends with the upgrade, or when the response future is dropped.
-        tokio::spawn(connection.with_upgrades());
+        host::task::spawn(connection.with_upgrades());
         let response = sender.send_request(request).await.map_err(io::Error::other)?;
         if response.status() != 200 {
             return Err(io::Error::other(format!("proxy error while dialing {target}: {}", response.status())));

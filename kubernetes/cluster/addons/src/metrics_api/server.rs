@@ -63,7 +63,7 @@ pub async fn serve(listener: TcpListener, tls: watch::Receiver<TlsAcceptor>, cli
         };
         let Ok(handshake) = handshakes.clone().try_acquire_owned() else { continue };
         let (tls, client, stop) = (tls.borrow().clone(), client.clone(), stop.clone());
-        tokio::spawn(async move {
+        host::task::spawn(async move {
             let Ok(Ok(stream)) = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await else { return };
             drop(handshake);
             // A stop closes open connections, so that the API server notices it with its next request.

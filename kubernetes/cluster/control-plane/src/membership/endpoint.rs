@@ -51,7 +51,7 @@ pub fn service(local: LocalMember, node: Node, api: api_client::Client, version:
     let endpoint = Arc::new(Endpoint { local, node, api, version, changing: Mutex::default() });
     apiserver::Service::new(tower::service_fn(move |request| {
         // In a task of its own a change is finished even if its client disconnects.
-        let response = tokio::spawn(endpoint.clone().respond(request));
+        let response = host::task::spawn(endpoint.clone().respond(request));
         async move { response.await.map_err(BoxError::from) }
     }))
 }

@@ -69,7 +69,7 @@ pub struct Port {
 
 impl Port {
     pub fn open(data_dir: &DataDir, address: SocketAddr) -> anyhow::Result<Self> {
-        let task = tokio::spawn(accept(bind(address)?, data_dir.store_peer_socket()));
+        let task = host::task::spawn(accept(bind(address)?, data_dir.store_peer_socket()));
         Ok(Self { _task: AbortOnDropHandle::new(task) })
     }
 }

@@ -243,7 +243,7 @@ async fn probe_again(link: &Link, last: Option<Readiness>, request_failed: &Noti
 /// an election in the store or under load, and both links may lead to the same one.
 async fn is_better(next: &Link, current: &Link) -> bool {
     let (began, current) = (Instant::now(), current.clone());
-    let probe = AbortOnDropHandle::new(tokio::spawn(async move { current.is_ready().await }));
+    let probe = AbortOnDropHandle::new(host::task::spawn(async move { current.is_ready().await }));
     next.is_ready_within(SEARCH_ROUND).await
         && !matches!(timeout(LAST_PROBE_TIMEOUT + began.elapsed(), probe).await, Ok(Ok(true)))
 }

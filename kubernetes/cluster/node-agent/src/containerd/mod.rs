@@ -45,7 +45,7 @@ pub async fn run(no_proxy: Option<String>, stop: CancellationToken) -> io::Resul
     loop {
         let started = tokio::time::Instant::now();
         let (mut child, ready) = start(no_proxy.as_deref())?;
-        let last_line = child.stderr.take().map(|stderr| tokio::spawn(log(stderr)));
+        let last_line = child.stderr.take().map(|stderr| host::task::spawn(log(stderr)));
         let prepare = async {
             // containerd reports its readiness once, through sd_notify.
             if ready.recv(&mut [0; 256]).await.is_ok() {

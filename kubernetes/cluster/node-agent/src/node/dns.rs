@@ -135,13 +135,13 @@ async fn serve(arguments: &[String], background: impl Future<Output = ()> + Send
     let input = pipe::Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?)?;
     let (stop, mut terminate) = (CancellationToken::new(), signal(SignalKind::terminate())?);
     let guard = stop.clone().drop_guard();
-    tokio::spawn(async move {
+    host::task::spawn(async move {
         terminate.recv().await;
         drop(guard);
     });
     let metrics = UnixStream::from_std(io::stdout().as_fd().try_clone_to_owned()?.into())?;
-    tokio::spawn(dns_metrics::answer(metrics));
-    tokio::spawn(background);
+    host::task::spawn(dns_metrics::answer(metrics));
+    host::task::spawn(background);
     let confine = |redirected: Vec<SocketAddr>| {
         let list: Vec<String> = redirected.iter().map(SocketAddr::to_string).collect();
         // If `rudder` has gone by now, the next one starts another process.

@@ -24,7 +24,7 @@ pub fn register(pages: &Pages, socket: UnixStream) -> Registration {
             let exchange = async {
                 let mut socket = socket.lock_owned().await;
                 // An exchange that has begun must end, even if the scrape is cancelled, or the next would read its rest.
-                tokio::spawn(async move { ask(&mut socket).await }).await?
+                host::task::spawn(async move { ask(&mut socket).await }).await?
             };
             Ok(timeout(TIMEOUT, exchange).await.map_err(|_| "the DNS process does not respond")??)
         }

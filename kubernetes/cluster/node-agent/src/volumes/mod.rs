@@ -59,7 +59,7 @@ where
                 for task in &tasks {
                     running.entry(key(task)).or_insert_with(|| {
                         let set = tasks.iter().filter(|other| other.request == task.request).cloned().collect();
-                        AbortOnDropHandle::new(tokio::spawn(start(task.clone(), set)))
+                        AbortOnDropHandle::new(host::task::spawn(start(task.clone(), set)))
                     });
                 }
                 (backoff, confirmed) = (BACKOFF_MIN, Instant::now());

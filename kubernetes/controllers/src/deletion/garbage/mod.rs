@@ -32,6 +32,7 @@ use api_client::{
 };
 use api_types::Str;
 use futures::future::BoxFuture;
+use host::task::SpawnInSet as _;
 use parking_lot::Mutex;
 use time::OffsetDateTime;
 use tokio::{
@@ -136,7 +137,7 @@ impl Collector {
                         while let Some(left) = self.sync_time_left() {
                             let _ = tokio::time::timeout(left, self.has_synced.notified()).await;
                         }
-                        (0..WORKERS).for_each(|_| drop(workers.spawn(self.clone().work())));
+                        (0..WORKERS).for_each(|_| drop(workers.spawn_boxed(self.clone().work())));
                         starting.take();
                     }
                     let is_complete = discovery.failures.is_empty();

@@ -62,7 +62,7 @@ impl Monitors {
             let stop = CancellationToken::new();
             collector.unsynced.lock().insert(resource.clone(), Instant::now() + sync_timeout);
             let feed = feed_graph(collector.clone(), Arc::new(resource.clone()), replaces_version, stop.clone());
-            tokio::spawn(stop.clone().run_until_cancelled_owned(feed));
+            host::task::spawn(stop.clone().run_until_cancelled_owned(feed));
             self.0.insert(id, Monitor { resource, _stop: stop.drop_guard() });
         }
     }

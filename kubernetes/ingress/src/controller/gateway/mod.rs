@@ -132,7 +132,7 @@ impl Writer {
             _ if caches.is_empty() => self.queue = None,
             _ => {
                 let (updates, receiver) = watch::channel(statuses);
-                tokio::spawn(queue::run(self.client.clone(), caches.clone(), receiver));
+                host::task::spawn(queue::run(self.client.clone(), caches.clone(), receiver));
                 self.queue = Some((caches, updates));
             }
         }

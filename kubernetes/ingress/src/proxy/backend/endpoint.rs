@@ -175,7 +175,7 @@ impl Endpoint {
         let mut builder = http1::Builder::new();
         builder.max_buf_size(BUFFER).title_case_headers(true);
         let (sender, connection) = builder.handshake(socket).await.or(Err(Failure::NotProcessed))?;
-        Ok(Exclusive { sender, task: Some(tokio::spawn(connection.with_upgrades()).abort_handle()) })
+        Ok(Exclusive { sender, task: Some(host::task::spawn(connection.with_upgrades()).abort_handle()) })
     }
 
     /// A server limits the streams of each connection (RFC 9113, section 5.1.2), and further ones would wait.
@@ -207,7 +207,7 @@ impl Endpoint {
         let _ = timeout(SETTINGS_WAIT, settings).await;
         let max_streams = Arc::new(AtomicUsize::new(connection.current_max_send_streams()));
         let shared = Arc::new(Shared { sender, max_streams: max_streams.clone() });
-        tokio::spawn(std::future::poll_fn(move |context| {
+        host::task::spawn(std::future::poll_fn(move |context| {
             max_streams.store(connection.current_max_send_streams(), Relaxed);
             Pin::new(&mut connection).poll(context)
         }));
@@ -262,7 +262,7 @@ impl Drop for Lease {
         if connection.sender.is_ready() {
             endpoint.idle.lock().push((connection, Instant::now()));
         } else if !connection.sender.is_closed() {
-            tokio::spawn(async move {
+            host::task::spawn(async move {
                 if connection.sender.ready().await.is_ok() {
                     endpoint.idle.lock().push((connection, Instant::now()));
                 }

@@ -156,7 +156,7 @@ impl Upload {
             shared.lock().complete();
         };
         // A client that goes on sending, or stops, causes no event.
-        tokio::spawn(timeout(DISCARD_TIMEOUT, reading));
+        host::task::spawn(timeout(DISCARD_TIMEOUT, reading));
     }
 
     /// Discards what the latest attempt leaves unread, as that of a backend that responds early does.

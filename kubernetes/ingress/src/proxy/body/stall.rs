@@ -31,7 +31,7 @@ pub struct StallLimit(pub Duration);
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StallLimit {
     fn execute(&self, stream: F) {
         // Each future around it would hold another copy of the large one.
-        tokio::spawn(BACKLOG.scope(RefCell::default(), until_stalled(Box::pin(stream), self.0)));
+        host::task::spawn(BACKLOG.scope(RefCell::default(), until_stalled(Box::pin(stream), self.0)));
     }
 }
 

@@ -266,7 +266,7 @@ fn pass_on(
         headers::add_upgrade(response.headers_mut(), protocol);
         let (backend, permits) = (hyper::upgrade::on(&mut response), std::mem::take(&mut record.permits));
         let tunnel = stream::tunnel(client, backend, record.connection.clone(), exchange.route.config.timeouts.read);
-        tokio::spawn(async move {
+        host::task::spawn(async move {
             let _permits = permits;
             tunnel.await;
         });

@@ -113,6 +113,6 @@ pub fn mirror(exchange: &mut Exchange<'_>, upload: &Upload, kind: Kind) {
             while let Some(Ok(_)) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {}
         };
         // A mirror that stops causes no event.
-        tokio::spawn(timeout(MIRROR_TIMEOUT, copy));
+        host::task::spawn(timeout(MIRROR_TIMEOUT, copy));
     }
 }

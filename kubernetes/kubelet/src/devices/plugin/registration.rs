@@ -102,7 +102,7 @@ async fn register(devices: &Arc<Devices>, name: &str, socket: &Path, versions: &
         (resource.needs_pre_start, resource.absent_since) = (plugin.options.pre_start_required, Some(Instant::now()));
     }
     let devices = devices.clone();
-    tokio::spawn(async move {
+    host::task::spawn(async move {
         tokio::select! {
             cause = watch(&devices, &plugin) => disconnect(&devices, &plugin, &cause),
             () = plugin.retired.cancelled() => {}

@@ -209,7 +209,7 @@ async fn exchange(
 ) -> Result<(Response, Option<String>), BoxError> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     // Also ends when a probe times out, so a server that never responds cannot pile up connections.
-    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let _connection = AbortOnDropHandle::new(host::task::spawn(connection));
     let response = async {
         let response = sender.send_request(request).await?;
         let status = response.status();

@@ -137,7 +137,7 @@ impl Probes {
 
     fn spawn(&self, worker: ProbeWorker) -> AbortOnDropHandle<()> {
         let (results, wake) = (self.results.clone(), self.wake.clone());
-        AbortOnDropHandle::new(tokio::spawn(async move {
+        AbortOnDropHandle::new(host::task::spawn(async move {
             let report = |result| {
                 let mut results = results.lock();
                 let stored = worker.type_.result(results.entry(worker.container_id.clone()).or_default());

@@ -47,9 +47,9 @@ impl StatusWriter {
         let (written_sender, written) = watch::channel(Written::Status(None));
         let task = Task { client: host.client.clone(), newest: newest_receiver, written: written_sender };
         let task = if spec::is_static(&pod) {
-            tokio::spawn(task.write_to_mirror(pod, host.node.clone(), mirror_changed))
+            host::task::spawn(task.write_to_mirror(pod, host.node.clone(), mirror_changed))
         } else {
-            tokio::spawn(task.write_to_pod(pod, desired))
+            host::task::spawn(task.write_to_pod(pod, desired))
         };
         Self { newest, written, _task: AbortOnDropHandle::new(task) }
     }

@@ -57,7 +57,7 @@ impl CsiMount {
             first_use,
             requires_republish: false,
         };
-        let task = Some(AbortOnDropHandle::new(tokio::spawn(task.run())));
+        let task = Some(AbortOnDropHandle::new(host::task::spawn(task.run())));
         Self { volume, mounted, measurement, stop, task }
     }
 

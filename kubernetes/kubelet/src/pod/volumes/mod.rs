@@ -271,7 +271,7 @@ impl PodVolumes {
             && let Some(name) = claim::name(pod, volume)
         {
             let task = local::follow_claim(host.clone(), pod.clone(), name, persistent.clone(), mounted.path.clone());
-            self.local.insert(persistent.name.clone(), AbortOnDropHandle::new(tokio::spawn(task)));
+            self.local.insert(persistent.name.clone(), AbortOnDropHandle::new(host::task::spawn(task)));
         }
         self.metrics.mounted(volume);
         self.mounted.insert(volume.name.to_string(), mounted);

@@ -7,6 +7,7 @@ use std::{
 };
 
 use api_types::Str;
+use host::task::SpawnInSet as _;
 use tokio::{
     sync::Semaphore,
     task::{Id, JoinSet},
@@ -54,7 +55,7 @@ impl Operations {
             return;
         }
         let slots = self.slots.clone();
-        let task = self.tasks.spawn(async move {
+        let task = self.tasks.spawn_boxed(async move {
             let _slot = slots.acquire().await;
             operation.await
         });

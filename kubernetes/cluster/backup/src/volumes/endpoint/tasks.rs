@@ -146,7 +146,7 @@ impl Endpoint {
             return repository.clone();
         }
         prepared.insert(volume.to_owned(), (due.request.clone(), None));
-        tokio::spawn(self.clone().prepare(node.to_owned(), volume.to_owned(), due.clone()));
+        host::task::spawn(self.clone().prepare(node.to_owned(), volume.to_owned(), due.clone()));
         None
     }
 
