@@ -2,6 +2,8 @@
 //! missing, set the variables of `script/env`, and run this program in the repository's root.
 
 mod command;
+#[cfg(test)]
+mod links;
 mod lint;
 #[cfg(test)]
 mod module_cycles;
