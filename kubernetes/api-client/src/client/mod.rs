@@ -90,14 +90,6 @@ pub struct List {
     pub resource_version: String,
 }
 
-enum Listed<'a> {
-    Item(&'a [u8]),
-    /// The list begins again, and the items so far are void.
-    Restart,
-}
-
-type Collect<'a> = &'a mut (dyn FnMut(Listed<'_>) -> Result<(), Error> + Send);
-
 pub enum Patch {
     /// A list of operations (RFC 6902).
     Json(Value),
@@ -239,62 +231,42 @@ impl Client {
         decode: &mut (dyn FnMut(&[u8]) -> Result<T, Error> + Send),
     ) -> Result<(Vec<T>, String), Error> {
         let mut items = Vec::new();
-        let mut collect = |listed: Listed<'_>| match listed {
-            Listed::Item(json) => decode(json).map(|item| items.push(item)),
-            Listed::Restart => {
-                items = Vec::new();
-                Ok(())
-            }
-        };
-        let resource_version = self.list_boxed(resource, selection, &mut collect).await?;
-        Ok((items, resource_version))
-    }
-
-    /// The box keeps the future's code in this crate. That of an `async fn` is compiled in each crate that awaits it.
-    fn list_boxed<'a>(
-        &'a self,
-        resource: &'a Resource,
-        selection: &'a Selection,
-        collect: Collect<'a>,
-    ) -> BoxFuture<'a, Result<String, Error>> {
-        Box::pin(self.list_pages(resource, selection, collect))
-    }
-
-    async fn list_pages(
-        &self,
-        resource: &Resource,
-        selection: &Selection,
-        collect: Collect<'_>,
-    ) -> Result<String, Error> {
         let mut next = String::new();
         let mut is_paged = true;
-        let lister = Self { accept: if self.accept == JSON { JSON } else { METADATA_LIST }, ..self.clone() };
         loop {
-            let mut query = Vec::new();
-            query.extend(is_paged.then_some(("limit", PAGE_SIZE)));
-            query.extend((!next.is_empty()).then_some(("continue", next.as_str())));
-            let response = match lister.request_bytes(Method::GET, &selection.path(resource, &query), None).await {
+            let response = match self.request_page(resource, selection, is_paged, &next).await {
                 // The revision was compacted between two pages. Paging again could fail the same way for ever.
                 Err(error) if error.is_gone() && is_paged && !next.is_empty() => {
-                    collect(Listed::Restart)?;
-                    (next, is_paged) = (String::new(), false);
+                    (items, next, is_paged) = (Vec::new(), String::new(), false);
                     continue;
                 }
                 response => response?,
             };
             let page = envelope::page(&response)?;
             for item in page.items {
-                collect(Listed::Item(item)).map_err(|error| {
-                    let message =
-                        format!("cannot decode {} {}: {}", resource.kind, envelope::name_of(item), error.cause());
-                    Error::from_status(500, json!({"kind": "Status", "reason": "InternalError", "message": message}))
-                })?;
+                items.push(decode(item).map_err(|error| undecodable(resource, item, &error))?);
             }
             next = page.metadata.continue_.into();
             if next.is_empty() {
-                return Ok(page.metadata.resource_version.into());
+                return Ok((items, page.metadata.resource_version.into()));
             }
         }
+    }
+
+    fn request_page(
+        &self,
+        resource: &Resource,
+        selection: &Selection,
+        is_paged: bool,
+        next: &str,
+    ) -> BoxFuture<'_, Result<Bytes, Error>> {
+        let mut query = Vec::new();
+        query.extend(is_paged.then_some(("limit", PAGE_SIZE)));
+        query.extend((!next.is_empty()).then_some(("continue", next)));
+        let accept = if self.accept == JSON { JSON } else { METADATA_LIST };
+        self.exchange(
+            Request::get(selection.path(resource, &query)).header(header::ACCEPT, accept).body(body(Bytes::new())),
+        )
     }
 
     /// Creates the object in its own namespace.
@@ -421,6 +393,7 @@ impl Client {
         self.exchange(request.body(body(json.unwrap_or_default()))).await
     }
 
+    /// The box keeps the code in this crate. That of an `async fn` is compiled in each crate that awaits it.
     fn exchange(&self, request: http::Result<Request<Body>>) -> BoxFuture<'_, Result<Bytes, Error>> {
         let whole = async {
             let response = self.send(request.map_err(transport)?).await?;
@@ -453,6 +426,11 @@ impl Client {
         }
         response
     }
+}
+
+fn undecodable(resource: &Resource, item: &[u8], error: &Error) -> Error {
+    let message = format!("cannot decode {} {}: {}", resource.kind, envelope::name_of(item), error.cause());
+    Error::from_status(500, json!({"kind": "Status", "reason": "InternalError", "message": message}))
 }
 
 async fn status_error(response: Response<Body>) -> Error {
