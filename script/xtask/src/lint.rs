@@ -99,7 +99,7 @@ fn linters(language: Language, file: &str, installed: &Path) -> Vec<Command> {
 
 fn rust(exempt: &HashSet<&str>) -> Result<()> {
     let clippy = test_build("clippy")
-        .args(["--workspace", "--no-deps", "--message-format", "json"])
+        .args(["--workspace", "--keep-going", "--no-deps", "--message-format", "json"])
         .args(workspace::all_code(&workspace::packages(Path::new("."))?))
         .args(["--", "--cap-lints", "warn"])
         .stderr(std::io::stderr())
