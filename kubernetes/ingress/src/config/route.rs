@@ -23,6 +23,9 @@ pub struct Route {
     /// Without it, only requests that no endpoint has processed, or idempotent ones without a response, are repeated.
     pub retry: Option<Retry>,
     pub affinity: Option<Affinity>,
+    /// Whether a body without a length is read to its end before an HTTP/1 backend gets it, with its length. Servers
+    /// that follow CGI, such as WSGI's, take a chunked body for an empty one.
+    pub buffers_requests: bool,
     /// Overrides [`super::Settings::has_access_log`].
     pub has_access_log: Option<bool>,
 }

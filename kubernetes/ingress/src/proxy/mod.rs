@@ -35,7 +35,7 @@ use parking_lot::RwLock;
 use tokio::{net::TcpListener, time::sleep};
 
 pub use self::backend::is_allowed;
-use self::{access_log::AccessLog, backend::Backends, budget::Budget, table::Table, tls::Keys};
+use self::{access_log::AccessLog, backend::Backends, body::Spool, budget::Budget, table::Table, tls::Keys};
 use crate::config::{Changes, Update};
 
 /// The pause after `accept` has failed.
@@ -46,17 +46,23 @@ pub struct Proxy {
     backends: Backends,
     keys: Keys,
     budget: Arc<Budget>,
+    spool: Arc<Spool>,
     log: AccessLog,
     is_draining: AtomicBool,
 }
 
 impl Proxy {
     pub fn new(access_log: PathBuf) -> io::Result<Arc<Self>> {
+        Self::with_spool(access_log, Spool::default())
+    }
+
+    fn with_spool(access_log: PathBuf, spool: Spool) -> io::Result<Arc<Self>> {
         let proxy = Arc::new(Self {
             table: RwLock::default(),
             backends: Backends::default(),
             keys: Keys::new()?,
             budget: Budget::new(),
+            spool: Arc::new(spool),
             log: AccessLog::new(access_log),
             is_draining: AtomicBool::new(false),
         });

@@ -45,6 +45,7 @@ pub fn add(entry: &Entry<'_>, context: &Context<'_>, routes: &mut Vec<Route>) {
         Action::Forward(backends, canary) => (backends, canary),
     };
     route.filters = filters(entry, context);
+    route.buffers_requests = !policy.nginx().is_some_and(|nginx| nginx.streams_requests);
     if let Some(nginx) = policy.nginx() {
         route.timeouts = nginx.upstream.timeouts;
         route.retry = nginx.upstream.retry.clone();

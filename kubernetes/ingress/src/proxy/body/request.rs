@@ -1,7 +1,8 @@
-//! A request's body: its limits, its replay for another attempt, and its copies for mirrors.
+//! A request's body: its limits, its buffering, its replay for another attempt, and its copies for mirrors.
 
 use std::{
     future::poll_fn,
+    io,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -9,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::{StreamExt as _, stream::BoxStream};
 use hyper::body::{Body, Frame, Incoming};
 use parking_lot::Mutex;
 use tokio::{
@@ -16,7 +18,10 @@ use tokio::{
     time::{Instant, Sleep, sleep, timeout},
 };
 
-use super::chunk::{Backlog, Chunk};
+use super::{
+    chunk::{Backlog, Chunk},
+    spool::{Spool, Spooled},
+};
 use crate::proxy::{
     budget::{Account, Charge, Use},
     connection::Connection,
@@ -43,6 +48,19 @@ pub enum UploadFault {
     Stalled,
     #[error("the request's body is incomplete")]
     Aborted,
+    #[error("the proxy's disk has no room for the request's body")]
+    NoRoom,
+    #[error("the proxy cannot keep the request's body in a temporary file: {0}")]
+    Disk(io::ErrorKind),
+}
+
+impl From<io::Error> for UploadFault {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::NoRoom,
+            kind => Self::Disk(kind),
+        }
+    }
 }
 
 /// A request's body, which can be sent again while little of it has been read. The default is an empty one.
@@ -51,6 +69,8 @@ pub struct Upload(Option<Arc<Mutex<Source>>>);
 
 struct Source {
     body: Incoming,
+    /// Once all of `body` has been buffered, attempts read this in its place. It comes with its size.
+    buffered: Option<(BoxStream<'static, io::Result<Bytes>>, u64)>,
     /// What has been read, or `None` if that was too much to keep.
     kept: Option<Vec<Bytes>>,
     kept_size: usize,
@@ -66,7 +86,7 @@ struct Source {
     size: u64,
     limit: u64,
     fault: Option<UploadFault>,
-    /// When the backend last took data, or `None` while it waits for the client.
+    /// When the backend last took data, or `None` while it waits for the client or the disk.
     taken_at: Option<Instant>,
     is_complete: bool,
     mirrors: Vec<(mpsc::UnboundedSender<Copied>, Arc<Semaphore>)>,
@@ -89,6 +109,7 @@ impl Upload {
         let replay = body.size_hint().exact().map_or(0, |size| size.min(REPLAY_LIMIT as u64) as usize);
         Self(Some(Arc::new(Mutex::new(Source {
             body,
+            buffered: None,
             kept: Some(Vec::new()),
             kept_size: 0,
             attempt: 0,
@@ -117,6 +138,28 @@ impl Upload {
         }
     }
 
+    /// Reads the body to its end, and returns its size. It must be called before [`Self::mirror`] and the attempts.
+    pub async fn buffer(&self, spool: &Arc<Spool>) -> Result<u64, UploadFault> {
+        let Some(shared) = &self.0 else { return Ok(0) };
+        let (account, buffers) = {
+            let mut source = shared.lock();
+            source.kept = None;
+            (source.account.clone(), source.buffers())
+        };
+        let mut spooled = Spooled::new(spool.clone(), account.clone());
+        while let Some(frame) = poll_fn(|context| shared.lock().poll_client(context)).await? {
+            // An HTTP/1 backend gets no trailers.
+            let Some(data) = frame.data_ref() else { break };
+            let _behind = account.charge_waiting(Use::Upload, data.len(), buffers);
+            spooled.append(data).await?;
+        }
+        let mut source = shared.lock();
+        let size = std::mem::take(&mut source.size);
+        source.buffered = Some((spooled.into_stream(), size));
+        (source.kept, source.kept_size, source.is_complete) = (Some(Vec::new()), 0, size == 0);
+        Ok(size)
+    }
+
     /// Returns a body that gets what the attempts read. It must be called before the first of them.
     pub fn mirror(&self) -> RequestBody {
         let Some(shared) = &self.0 else { return RequestBody::default() };
@@ -140,8 +183,9 @@ impl Upload {
         let Some(shared) = self.0 else { return };
         {
             let mut source = shared.lock();
+            let has_ended = source.is_complete || source.buffered.is_some();
             // Reading would ask a client that waits for `100 Continue` to begin.
-            if source.is_complete || source.may_stall || (expects_continue && source.size == 0) {
+            if has_ended || source.may_stall || (expects_continue && source.size == 0) {
                 return;
             }
             source.attempt += 1;
@@ -185,6 +229,18 @@ impl Upload {
 }
 
 impl Source {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, UploadFault>> {
+        let Some((buffered, _)) = &mut self.buffered else { return self.poll_client(context) };
+        self.taken_at = None;
+        let data = ready!(buffered.poll_next_unpin(context)).transpose()?;
+        self.taken_at = Some(Instant::now());
+        match &data {
+            Some(data) => self.note(data)?,
+            None => self.complete(),
+        }
+        Poll::Ready(Ok(data.map(Frame::data)))
+    }
+
     fn poll_client(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, UploadFault>> {
         let Poll::Ready(frame) = poll_nonempty(&mut self.body, context) else {
             self.taken_at = None;
@@ -226,7 +282,7 @@ impl Source {
             permit.is_ok_and(|permit| sender.send(Some((data.clone(), permit))).is_ok())
         });
         // hyper does not ask for the end of a body whose length it knows.
-        if self.body.size_hint().exact() == Some(0) {
+        if self.unread() == Some(0) {
             self.complete();
         }
         Ok(())
@@ -240,9 +296,16 @@ impl Source {
         }
     }
 
+    fn unread(&self) -> Option<u64> {
+        self.buffered.as_ref().map_or_else(|| self.body.size_hint().exact(), |(_, size)| Some(size - self.size))
+    }
+
+    fn buffers(&self) -> usize {
+        if self.is_http2 { HTTP2_BUFFERS } else { HTTP1_BUFFERS }
+    }
+
     fn chunk(&mut self, data: Bytes) -> Chunk {
-        let buffers = if self.is_http2 { HTTP2_BUFFERS } else { HTTP1_BUFFERS };
-        self.backlog.chunk(data, self.body.size_hint().exact(), buffers, &self.account, Use::Upload)
+        self.backlog.chunk(data, self.unread(), self.buffers(), &self.account, Use::Upload)
     }
 }
 
@@ -306,7 +369,7 @@ impl Body for RequestBody {
         }
         let frame = match source.kept.as_ref().and_then(|kept| kept.get(*position)) {
             Some(data) => Some(Frame::data(data.clone())),
-            None => ready!(source.poll_client(context)).inspect_err(|fault| {
+            None => ready!(source.poll_next(context)).inspect_err(|fault| {
                 (source.fault, source.kept) = (Some(*fault), None);
                 source.mirrors.clear();
             })?,

@@ -82,6 +82,8 @@ impl From<UploadFault> for Reply {
             UploadFault::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             UploadFault::Stalled => StatusCode::REQUEST_TIMEOUT,
             UploadFault::Aborted => StatusCode::BAD_REQUEST,
+            UploadFault::NoRoom => StatusCode::INSUFFICIENT_STORAGE,
+            UploadFault::Disk(_) => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self::error(status, &fault.to_string())
     }

@@ -11,7 +11,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use http::{
     HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
-    header::{CONNECTION, EXPECT, HOST, SERVER},
+    header::{CONNECTION, CONTENT_LENGTH, EXPECT, HOST, SERVER},
     request::Parts,
 };
 use hyper::{
@@ -39,6 +39,12 @@ enum Kind {
     Plain,
     Grpc,
     Upgrade,
+}
+
+impl Kind {
+    fn uses_http2(self, backend: &Backend) -> bool {
+        self == Self::Grpc || (self == Self::Plain && backend.is_http2())
+    }
 }
 
 /// The protocol that a request of [`Kind::Upgrade`] asks for, in its extensions.
@@ -202,11 +208,20 @@ async fn handle(
         standbys => [destination.target].into_iter().chain(standbys).find(is_ready).unwrap_or(destination.target),
     };
     target.filters.run(exchange).await?;
-    let backend = backends.get(target.backend.as_ref().ok_or_else(invalid)?);
-    let backend =
-        backend.ok_or_else(|| Reply::error(StatusCode::SERVICE_UNAVAILABLE, "see the events of the route"))?;
+    let name = target.backend.as_ref().ok_or_else(invalid)?;
+    let missing = || Reply::error(StatusCode::SERVICE_UNAVAILABLE, "see the events of the route");
+    let mut backend = backends.get(name).ok_or_else(missing)?;
     if let Some(bytes) = exchange.notes.body_limit {
         upload.limit(bytes);
+    }
+    // A call with HTTP/2 on both sides may wait for responses before it ends its body.
+    if exchange.body_size.is_none() && route.config.buffers_requests && !kind.uses_http2(&backend) {
+        // The box keeps the futures of all other requests small.
+        let size = Box::pin(upload.buffer(&exchange.connection.proxy.spool)).await?;
+        exchange.body_size = Some(size);
+        exchange.head.headers.insert(CONTENT_LENGTH, size.into());
+        // A backend that was removed in the meantime has outdated endpoints.
+        backend = backends.get(name).ok_or_else(missing)?;
     }
     hops::write(&mut exchange.head);
     subrequest::mirror(exchange, upload, kind);
@@ -226,7 +241,7 @@ async fn handle(
 /// Returns a copy of the head in the backend's protocol, which decides the framing and the place of the authority.
 fn head_for(backend: &Backend, head: &Parts, kind: Kind, body_size: Option<u64>) -> Result<Parts, Reply> {
     let invalid = || Reply::bad_request("the request's target is invalid");
-    let (mut head, is_http2) = (head.clone(), kind == Kind::Grpc || (kind == Kind::Plain && backend.is_http2()));
+    let (mut head, is_http2) = (head.clone(), kind.uses_http2(backend));
     let path = head.uri.path_and_query().ok_or_else(invalid)?.clone();
     headers::set_framing(&mut head.headers, body_size, is_http2);
     if is_http2 {

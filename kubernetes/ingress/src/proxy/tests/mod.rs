@@ -4,6 +4,7 @@ mod endings;
 mod load;
 mod loops;
 mod streams;
+mod uploads;
 
 use std::{convert::Infallible, net::SocketAddr};
 
@@ -107,8 +108,13 @@ fn site_at(port: u16, host: &str, site: Site) -> (SiteKey, Option<Site>) {
 impl Fixture {
     /// The hosts `a.test` and `*.b.test` have `/app`, and `/secure` with a redirect.
     async fn new(endpoints: &[SocketAddr]) -> Self {
+        Self::with_reserve(endpoints, 0).await
+    }
+
+    async fn with_reserve(endpoints: &[SocketAddr], reserve_percent: u64) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let proxy = Proxy::new(directory.path().join("access.log")).unwrap();
+        let spool = Spool::new(directory.path().into(), reserve_percent);
+        let proxy = Proxy::with_spool(directory.path().join("access.log"), spool).unwrap();
         let (http, https) =
             (Self::open(&proxy, 80, Transport::Http).await, Self::open(&proxy, 443, Transport::Tls).await);
         let fixture = Self { proxy, http, https, directory };

@@ -25,7 +25,7 @@ const MAX_ALIASES: usize = 20;
 const HARMLESS: &str = "affinity-canary-behavior affinity-mode auth-keepalive auth-keepalive-requests \
     auth-keepalive-share-vars auth-keepalive-timeout client-body-buffer-size disable-proxy-intercept-errors \
     http2-push-preload preserve-trailing-slash proxy-buffer-size proxy-buffering proxy-buffers-number \
-    proxy-busy-buffers-size proxy-max-temp-file-size proxy-request-buffering relative-redirects \
+    proxy-busy-buffers-size proxy-max-temp-file-size relative-redirects \
     session-cookie-change-on-failure ssl-prefer-server-ciphers use-port-in-redirects";
 /// The values that ask for what the proxy does.
 const DEFAULTS: [(&str, &str); 7] = [
@@ -37,12 +37,13 @@ const DEFAULTS: [(&str, &str); 7] = [
     ("proxy-http-version", "1.1"),
     ("proxy-next-upstream-timeout", "0"),
 ];
-/// The directives that ask for what the proxy does anyway. A snippet with any other may restrict access.
+const STREAMING_DIRECTIVE: &str = "proxy_request_buffering off";
+/// The directives that ask for what the proxy does. A snippet with any other may restrict access.
 const HARMLESS_DIRECTIVES: [&str; 9] = [
     "client_max_body_size 0",
     "proxy_buffering off",
     "proxy_http_version 1.1",
-    "proxy_request_buffering off",
+    STREAMING_DIRECTIVE,
     "proxy_set_header Connection \"upgrade\"",
     "proxy_set_header Connection $connection_upgrade",
     "proxy_set_header Connection upgrade",
@@ -70,6 +71,7 @@ pub struct Nginx<'a> {
     pub edits: Edits<'a>,
     pub canary: Option<Canary>,
     pub uses_regex: bool,
+    pub streams_requests: bool,
     /// Whether HTTP is redirected on a host with a TLS entry.
     pub prefers_https: bool,
     pub requires_https: bool,
@@ -98,6 +100,7 @@ impl<'a> Nginx<'a> {
             edits: Edits::read(reader, ingress.namespace()),
             canary: None,
             uses_regex: reader.is_on("use-regex"),
+            streams_requests: streams_requests(reader),
             prefers_https: reader.get("ssl-redirect", boolean).unwrap_or(redirects_by_default),
             requires_https: reader.is_on("force-ssl-redirect"),
             redirects_www: reader.is_on(WWW),
@@ -125,6 +128,17 @@ fn has(names: &str, name: &str) -> bool {
     names.split(' ').any(|known| known == name)
 }
 
+fn is_directive(text: &str, known: &str) -> bool {
+    known.split(' ').eq(text.split_ascii_whitespace())
+}
+
+fn streams_requests(reader: &mut Reader<'_>) -> bool {
+    reader.get("proxy-request-buffering", boolean).map(|is_on| !is_on).unwrap_or_else(|| {
+        let snippets = ["configuration-snippet", "server-snippet"].into_iter().filter_map(|it| reader.unread.get(it));
+        snippets.flat_map(|snippet| snippet.split(';')).any(|it| is_directive(it, STREAMING_DIRECTIVE))
+    })
+}
+
 fn is_harmless_snippet(name: &str, value: &str) -> bool {
     let known: &[&str] = match name {
         "configuration-snippet" | "server-snippet" => &HARMLESS_DIRECTIVES,
@@ -132,7 +146,7 @@ fn is_harmless_snippet(name: &str, value: &str) -> bool {
         _ => return false,
     };
     let mut directives = value.split(';').filter(|it| !it.trim().is_empty());
-    directives.all(|it| known.iter().any(|known| known.split(' ').eq(it.split_ascii_whitespace())))
+    directives.all(|it| known.iter().any(|known| is_directive(it, known)))
 }
 
 /// Judges an annotation that no parser has taken.

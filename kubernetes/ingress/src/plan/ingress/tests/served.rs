@@ -84,6 +84,25 @@ async fn addresses_passwords_and_limits() {
 }
 
 #[tokio::test]
+async fn a_chunked_upload_gets_a_length_unless_buffering_is_off() {
+    let proxy = Running::new(&[
+        ingress("site", &["plain / Prefix"]),
+        chart(&["default / Prefix"], &[]),
+        chart(&["on / Prefix"], &["proxy-request-buffering=on"]),
+        chart(&["off / Prefix"], &["proxy-request-buffering=off"]),
+        chart(&["snippet / Prefix"], &["server-snippet=client_max_body_size 0;\nproxy_request_buffering off;"]),
+    ])
+    .await;
+    let (buffered, streamed) = (["4", ""], ["", "chunked"]);
+    for (host, expected) in
+        [("plain", buffered), ("default", buffered), ("on", buffered), ("off", streamed), ("snippet", streamed)]
+    {
+        let answer = proxy.ask(&format!("PUT {host}/"), &["Transfer-Encoding: chunked\r\n\r\n4\r\ndata\r\n0"]).await;
+        assert_eq!(["got-content-length", "got-transfer-encoding"].map(|name| answer.header(name)), expected, "{host}");
+    }
+}
+
+#[tokio::test]
 async fn external_authentication_asks_a_service_or_the_own_host() {
     let guarded = |host: &str, url: &str| {
         let url = format!("auth-url={url}/verify");
