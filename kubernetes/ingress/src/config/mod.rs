@@ -29,7 +29,7 @@ pub struct Config {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Settings {
-    /// The networks whose forwarding headers are kept, and say who the client is.
+    /// The networks whose forwarding headers are believed, and say who the client is.
     pub trusted_proxies: Vec<IpNet>,
     pub has_access_log: bool,
     /// In bytes. Without it, the proxy derives a limit from its cgroup's or the machine's memory.

@@ -17,6 +17,7 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const ORIGINAL_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-original-forwarded-for");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 /// A name in the DNS is no longer, with its last dot.
 const MAX_HOST: usize = 254;
@@ -197,13 +198,16 @@ pub fn rewrite(headers: &mut HeaderMap, authority: &HeaderValue, connection: &Co
     }
     // HTTP/2 may split the cookies, which HTTP/1 does not allow.
     join(headers, &COOKIE, b"; ");
-    if headers.append(FORWARDED_FOR, connection.client_header.clone()) {
+    let client = forwarded.and_then(|client| HeaderValue::try_from(client.to_string()).ok());
+    let client = client.unwrap_or_else(|| connection.client_header.clone());
+    if is_trusted {
         join(headers, &FORWARDED_FOR, b", ");
     }
-    if let Some(client) = forwarded.and_then(|client| client.to_string().try_into().ok()) {
-        headers.insert(REAL_IP, client);
+    // Servers believe the first address of a list, which the client itself may have written.
+    if let Some(list) = headers.insert(FORWARDED_FOR, client.clone()) {
+        headers.insert(ORIGINAL_FORWARDED_FOR, list);
     }
-    headers.entry(REAL_IP).or_insert_with(|| connection.client_header.clone());
+    headers.insert(REAL_IP, client);
     headers.entry(FORWARDED_HOST).or_insert_with(|| authority.clone());
     // A trusted proxy's scheme would not fit our port.
     if !headers.contains_key(FORWARDED_PROTO) {

@@ -238,7 +238,7 @@ async fn headers_and_framing_are_rewritten() {
     check(&fixture.ask("GET /app", both).await, &["encoding=chunked\n", "body=data\n"], &["content-length="]);
 
     fixture.set_routing(None, &["127.0.0.0/8"]);
-    check(&fixture.ask("POST /secure", forged).await, &["for=192.0.2.1, 127.0.0.1\n", "proto=https\n"], &[]);
+    check(&fixture.ask("POST /secure", forged).await, &["\nx-forwarded-for=192.0.2.1\n", "proto=https\n"], &[]);
 }
 
 #[tokio::test]

@@ -306,3 +306,21 @@ async fn a_client_behind_a_trusted_proxy_cannot_choose_the_authentication_server
     let asked = ["host", "method", "uri"].map(|name| answer.header(&format!("got-got-x-forwarded-{name}")));
     assert_eq!((asked, answer.header("got-x-forwarded-uri")), (["a", "GET", ""], "/public"));
 }
+
+#[tokio::test]
+async fn a_client_behind_a_trusted_proxy_cannot_choose_its_address() {
+    let annotations = ["auth-url=http://auth.tools.svc/", "auth-response-headers=Got-X-Forwarded-For"];
+    let mut plan = planned(&[chart(&["a / Prefix"], &annotations)], "");
+    plan.config.settings.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    let proxy = Running::of(plan).await;
+    for (headers, client, original) in [
+        (&["X-Forwarded-For: 192.168.1.5, 203.0.113.9"][..], "203.0.113.9", "192.168.1.5, 203.0.113.9"),
+        (&["X-Forwarded-For: 192.168.1.5", "X-Forwarded-For: 2001:db8::9"], "2001:db8::9", "192.168.1.5, 2001:db8::9"),
+        (&["X-Forwarded-For: 192.168.1.5, unknown"], "127.0.0.1", "192.168.1.5, unknown"),
+        (&["X-Real-IP: 192.168.1.5"], "127.0.0.1", ""),
+    ] {
+        let answer = proxy.ask("a/", headers).await;
+        let seen = ["got-got-x-forwarded-for", "got-x-forwarded-for", "got-x-real-ip"].map(|name| answer.header(name));
+        assert_eq!((seen, answer.header("got-x-original-forwarded-for")), ([client; 3], original), "{headers:?}");
+    }
+}
