@@ -6,7 +6,7 @@ mod filter;
 mod route;
 mod update;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -35,6 +35,8 @@ pub struct Settings {
     /// In bytes. Without it, the proxy derives a limit from its cgroup's or the machine's memory.
     pub memory_limit: Option<u64>,
     pub reach: Reach,
+    /// The node's InternalIPs. Like other node ports, those of Gateways are served only there.
+    pub node_port_addresses: Vec<IpAddr>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

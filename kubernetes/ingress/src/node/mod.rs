@@ -31,7 +31,7 @@ use self::{
 };
 use crate::{
     config::Update,
-    objects::{NODE_PORTS, NODE_STATE, Objects, SERVING, Sources, Watched, is_chosen},
+    objects::{NODE_PORTS, NODE_STATE, Objects, SERVING, Sources, Watched, is_chosen, node_port_addresses},
     process,
 };
 
@@ -207,6 +207,8 @@ async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, e
             if let Some(mut plan) = sources.plan(objects) {
                 let reach = &mut plan.config.settings.reach;
                 (reach.cluster, reach.nodes) = (extras.ranges.clone(), addresses(&nodes.cache.list("")));
+                let node = nodes.cache.get("", &own.name);
+                plan.config.settings.node_port_addresses = node.iter().flat_map(|it| node_port_addresses(it)).collect();
                 update = link.replace(plan.config);
                 update.backends = backends.replace(plan.backends, &read);
                 has_plan = true;

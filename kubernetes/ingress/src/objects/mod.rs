@@ -6,12 +6,12 @@ mod sources;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use api_client::{Cached, Client, Delta, Informer, Key, Selection, Subscription};
 use api_types::{
     ApiObject as _, BuiltIn,
-    core::Node,
+    core::{Node, NodeAddressType},
     networking::{Ingress, IngressClass},
 };
 use tokio::task::AbortHandle;
@@ -51,6 +51,12 @@ pub fn is_chosen(node: &Node) -> bool {
 /// The ports that the node's proxy listens on.
 pub fn open_ports(node: &Node) -> impl Iterator<Item = u16> {
     node.annotation(NODE_PORTS).unwrap_or_default().split(',').filter_map(|port| port.parse().ok())
+}
+
+/// The addresses at which the node's proxy serves the node ports of Gateways.
+pub fn node_port_addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
+    let internal = node.status.addresses.iter().filter(|it| it.type_ == NodeAddressType::InternalIP);
+    internal.filter_map(|it| it.address.parse().ok())
 }
 
 /// The name of a certificate's copy.

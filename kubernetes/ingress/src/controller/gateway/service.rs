@@ -4,13 +4,13 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use api_types::{
     ApiObject as _,
-    core::{Node, NodeAddressType, NodeConditionType, Service},
+    core::{Node, NodeConditionType, Service},
 };
 use serde_json::{Value, json};
 
 use crate::{
     controller::status::addresses,
-    objects::{is_chosen, open_ports},
+    objects::{is_chosen, node_port_addresses, open_ports},
     plan::gateway::{ADDRESSES, Fault, GROUP, GatewayOutcome, node_port, service_key},
 };
 
@@ -76,9 +76,7 @@ pub fn slices(outcome: &GatewayOutcome, service: &Service, nodes: &[Arc<Node>]) 
     };
     let slice = |family: &str| {
         let endpoint = |node: &Arc<Node>| {
-            let internal = node.status.addresses.iter().filter(|it| it.type_ == NodeAddressType::InternalIP);
-            let mut addresses = internal.filter_map(|it| it.address.parse::<IpAddr>().ok());
-            let address = addresses.find(|it| it.is_ipv6() == (family == "IPv6"))?;
+            let address = node_port_addresses(node).find(|it| it.is_ipv6() == (family == "IPv6"))?;
             Some(json!({"addresses": [address.to_string()], "nodeName": node.name(), "conditions": {"ready": true}}))
         };
         let ports = ports

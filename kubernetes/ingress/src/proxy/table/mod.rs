@@ -13,7 +13,7 @@ use std::{
 };
 
 use http::request::Parts;
-use tokio::sync::Semaphore;
+use tokio::{net::TcpStream, sync::Semaphore};
 
 pub use self::route::{Route, Target, Targets};
 use self::routes::Routes;
@@ -102,6 +102,13 @@ impl Table {
         table.ports.retain(|_, hosts| !hosts.names.is_empty() || !hosts.wildcards.is_empty());
         table.shared.forget_unused();
         table
+    }
+
+    /// Returns the frontend for a new connection, unless it is not served at that address. The listeners have all
+    /// addresses, so that they outlast a change of the node's and can be taken over from any release.
+    pub fn frontend(&self, port: u16, stream: &TcpStream) -> Option<Frontend> {
+        let is_internal = |local: SocketAddr| self.settings.node_port_addresses.contains(&local.ip().to_canonical());
+        self.frontends.get(&port).copied().filter(|it| it.gateway == 0 || stream.local_addr().is_ok_and(is_internal))
     }
 
     /// Returns the site for a request's host or a handshake's server name, which may be empty.

@@ -40,6 +40,7 @@ async fn a_connection_in_a_loop_is_closed() {
     let (fixture, (listener, address)) = (Fixture::new(&[]).await, listener().await);
     let (port, mut settings) = (address.port(), Settings::default());
     settings.reach.nodes.insert(address.ip());
+    settings.node_port_addresses.push(address.ip());
     let source = Source { name: "loop-of-streams".into(), ..Source::default() };
     let site = Site { stream: Some(Stream { source, filters: vec![], targets: to_backend("web") }), ..Site::default() };
     fixture.set_endpoints(&[address]);

@@ -177,3 +177,32 @@ async fn only_the_shared_port_answers_an_unknown_server_name() {
         assert_eq!(error.kind() != std::io::ErrorKind::InvalidData, is_closed, "{error}");
     }
 }
+
+#[tokio::test]
+async fn a_gateways_node_port_is_served_only_at_the_nodes_internal_addresses() {
+    let fixture = Fixture::new(&[echo().await]).await;
+    // The last is the first as a listener for both IP families sees it.
+    let addresses = ["127.0.0.1", "127.0.0.2", "::ffff:127.0.0.1"];
+    for (gateway, transport, internal, expected) in [
+        (1, Transport::Http, "127.0.0.1", [true, false, true]),
+        (1, Transport::Tcp, "127.0.0.2", [false, true, false]),
+        (0, Transport::Http, "127.0.0.1", [true; 3]),
+    ] {
+        let routes = vec![Route { targets: to_backend("web"), ..Route::default() }];
+        let site =
+            if transport == Transport::Tcp { stream_site(None, vec![]) } else { Site { routes, ..Site::default() } };
+        fixture.proxy.update(Update {
+            settings: Some(Settings { node_port_addresses: vec![internal.parse().unwrap()], ..Settings::default() }),
+            frontends: vec![(30080, Some(Frontend { transport, public_port: 80, gateway }))],
+            sites: vec![site_at(30080, ANY_HOST, site)],
+            ..Update::default()
+        });
+        for (address, is_served) in addresses.into_iter().zip(expected) {
+            let listener = TcpListener::bind((address, 0)).await.unwrap();
+            let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            client.write_all(GET.as_bytes()).await.unwrap();
+            tokio::spawn(fixture.proxy.clone().accept(Arc::new(listener), 30080));
+            assert_eq!(client.read_u8().await.is_ok(), is_served, "{gateway} {transport:?} {address}");
+        }
+    }
+}
