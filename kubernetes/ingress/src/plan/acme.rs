@@ -169,7 +169,10 @@ pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
             continue;
         };
         if let Some(answer) = challenges.as_ref().and_then(|pending| pending.data.get_str(&key.name)) {
-            add_challenge(&mut plan.config.sites, SiteKey { port, host: host.clone() }, &subject, answer);
+            // A CDN may redirect the authority to HTTPS, and it follows (RFC 8555, section 8.3).
+            for port in [port, site.port] {
+                add_challenge(&mut plan.config.sites, SiteKey { port, host: host.clone() }, &subject, answer);
+            }
         }
         all.entry(key.name).or_insert_with(|| Wanted::new(&namespace, host, reference(&subject), port));
     }

@@ -89,7 +89,7 @@ fn only_the_owner_of_a_host_causes_or_prevents_an_order() {
     challenge(&mut cluster, "stranger", "t.k");
     let plan = cluster.plan();
     assert_eq!(wanted(&plan), ["owner web.example.com 80"]);
-    assert!(presented(&plan, 443).is_empty() && !answers(&plan, 80));
+    assert!(presented(&plan, 443).is_empty() && !answers(&plan, 80) && !answers(&plan, 443));
     cluster.settings.acme = None;
     assert_eq!(cluster.plan().acme.wanted, []);
 }
@@ -139,7 +139,7 @@ fn a_valid_challenge_is_answered_ahead_of_redirects_and_restrictions() {
     let mut cluster = Cluster { ingresses: vec![ingress("a", HOST, annotations)], ..cluster() };
     let before = cluster.plan().config;
     challenge(&mut cluster, "a", "t.k");
-    assert!(answers(&cluster.plan(), 80));
+    assert!(answers(&cluster.plan(), 80) && answers(&cluster.plan(), 443));
     for answer in ["", "t", ".k", "a/b.k", "t.<script>"] {
         challenge(&mut cluster, "a", answer);
         assert!(cluster.plan().config == before, "{answer}");
@@ -160,7 +160,7 @@ fn a_shared_gateway_needs_neither_a_secret_nor_an_http_listener() {
     challenge(&mut cluster, "a", "t.k");
     let plan = cluster.plan();
     assert_eq!((wanted(&plan), presented(&plan, 443)), (vec!["a web.example.com 80".to_owned()], vec![issued]));
-    assert!(answers(&plan, 80) && plan.config.frontends.contains_key(&80));
+    assert!(answers(&plan, 80) && answers(&plan, 443) && plan.config.frontends.contains_key(&80));
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn a_gateway_with_its_own_address_answers_there_and_keeps_a_name_that_it_has_pro
     };
     let plan = plan_with(&cluster, None, Some(30080));
     assert_eq!(wanted(&plan), ["a web.example.com 30080"]);
-    assert!(answers(&plan, 30080) && !answers(&plan, 80));
+    assert!(answers(&plan, 30080) && answers(&plan, 30443) && !answers(&plan, 80));
     assert_eq!(plan.config.sites[&key(30080, HOST)].fallback.as_deref(), Some("*.com"));
     for refused in [plan_with(&cluster, None, None), plan_with(&cluster, Some("b"), Some(30080))] {
         assert_eq!((refused.acme.wanted.len(), refused.problems.len()), (0, 1));
