@@ -125,6 +125,24 @@ fn is_covered(host: &str, domains: &[String]) -> bool {
         && if domains.is_empty() { !PRIVATE_DOMAINS.contains(&top) } else { domains.iter().any(is_below) }
 }
 
+/// Whether a host with these certificates of its own gets an issued one.
+fn needs_certificate(input: &Input<'_>, host: &str, certificates: &[String]) -> bool {
+    let is_usable = |name: &String| {
+        let own = name.split_once('/').and_then(|(space, name)| input.lookup.certificate(&Key::new(space, name)));
+        let suits = |leaf| certificate::covers(leaf, host) && certificate::is_current(leaf);
+        own.as_ref().and_then(|own| own.leaf.as_ref().ok()).is_some_and(suits)
+    };
+    // While the settings are invalid, the domains are unknown, and each stored certificate stays in use.
+    input.settings.acme.as_ref().is_none_or(|acme| is_covered(host, &acme.domains))
+        && !certificates.iter().any(is_usable)
+}
+
+/// Whether [`add`] will give a namespace's host an issued certificate in place of these.
+pub fn is_issued(input: &Input<'_>, namespace: &str, host: &str, certificates: &[String]) -> bool {
+    let stored = || input.lookup.certificate(&Key::new(NAMESPACE, secret_name(namespace, host)));
+    is_on(input) && needs_certificate(input, host, certificates) && stored().is_some_and(|stored| stored.leaf.is_ok())
+}
+
 /// A site that needs a certificate.
 struct Need {
     site: SiteKey,
@@ -192,16 +210,9 @@ fn needs(input: &Input<'_>, owners: &Owners, plan: &Plan) -> Vec<Need> {
             declined.extend(declines(&ingress.metadata).then_some(host));
         }
     }
-    // While the settings are invalid, the domains are unknown, and each stored certificate stays in use.
-    let domains = input.settings.acme.as_ref().map(|acme| &acme.domains);
     let need = |(key, site): (&SiteKey, &Site)| {
         let (host, tls) = (key.host.as_str(), site.tls.as_ref()?);
-        let is_usable = |name: &String| {
-            let own = name.split_once('/').and_then(|(space, name)| input.lookup.certificate(&Key::new(space, name)));
-            let suits = |leaf| certificate::covers(leaf, host) && certificate::is_current(leaf);
-            own.as_ref().and_then(|own| own.leaf.as_ref().ok()).is_some_and(suits)
-        };
-        if domains.is_some_and(|domains| !is_covered(host, domains)) || tls.certificates.iter().any(is_usable) {
+        if !needs_certificate(input, host, &tls.certificates) {
             return None;
         }
         let (subject, namespace, http_port) = if let Some(id) = &tls.listener {

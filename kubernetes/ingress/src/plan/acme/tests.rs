@@ -147,6 +147,31 @@ fn a_valid_challenge_is_answered_ahead_of_redirects_and_restrictions() {
 }
 
 #[test]
+fn without_a_tls_entry_an_issued_certificate_redirects_on_request_or_for_a_login() {
+    let (redirect, login) = ("nginx.ingress.kubernetes.io/ssl-redirect", "nginx.ingress.kubernetes.io/auth-url");
+    let redirects = |cluster: &Cluster| {
+        cluster.plan().config.sites[&key(80, HOST)].routes[0].filters.first()
+            == Some(&Filter::RequireHttps { status: 308 })
+    };
+    for (annotations, expected) in [
+        (json!({redirect: "true"}), true),
+        (json!({login: "https://$host/auth"}), true),
+        (json!({login: "https://$host/auth", redirect: "false"}), false),
+        (json!({"kubernetes.io/ingress.class": "nginx"}), false),
+    ] {
+        let mut plain = Arc::unwrap_or_clone(ingress("a", HOST, annotations.clone()));
+        plain.spec.tls = Default::default();
+        let mut cluster = Cluster { ingresses: vec![plain.into()], ..cluster() };
+        issue(&mut cluster, "stranger");
+        assert!(!redirects(&cluster), "{annotations}");
+        issue(&mut cluster, "a");
+        assert_eq!(redirects(&cluster), expected, "{annotations}");
+        cluster.settings.acme = None;
+        assert!(!redirects(&cluster), "{annotations}");
+    }
+}
+
+#[test]
 fn a_shared_gateway_needs_neither_a_secret_nor_an_http_listener() {
     let mut cluster = cluster();
     let class = json!({"metadata": {"name": "rudder"}, "spec": {"controllerName": CONTROLLER}});

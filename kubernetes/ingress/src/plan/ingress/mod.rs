@@ -165,7 +165,7 @@ pub fn add(input: &Input<'_>, refused: &[Arc<Ingress>], owners: &Owners, plan: &
     let mut wildcards = Wildcards::new();
     policies.iter().for_each(|policy| tls::add(policy.ingress, lookup, owners, (&mut hosts, &mut wildcards), plan));
     policies.iter().for_each(|policy| tls::add_by_names(policy, lookup, owners, &mut hosts, plan));
-    let mut builder = sites::Builder { hosts: &hosts, wildcards: &wildcards, owners, budget };
+    let mut builder = sites::Builder { input, hosts: &hosts, wildcards: &wildcards, owners, budget };
     hosts.iter().for_each(|(name, host)| builder.add(name, host, plan));
 }
 

@@ -17,6 +17,8 @@ const HSTS: &str = "max-age=31536000; includeSubDomains";
 pub struct Context<'a> {
     pub is_tls: bool,
     pub has_tls_entry: bool,
+    /// Whether the host has a certificate from ACME.
+    pub is_issued: bool,
     /// The checks of client certificates: the site's, and that of the host that the path is from.
     pub clients: [Option<&'a Filter>; 2],
 }
@@ -83,8 +85,10 @@ fn filters(entry: &Entry<'_>, context: &Context<'_>) -> Vec<Filter> {
     filters.extend(nginx.and_then(|nginx| nginx.edits.cors.clone()));
     // An authority asks for its challenge without TLS, a certificate or a password.
     if !is_challenge {
-        let prefers_https = nginx.is_some_and(|nginx| nginx.prefers_https && nginx.edits.redirect.is_none());
-        if !context.is_tls && (policy.options.requires_https || (prefers_https && context.has_tls_entry)) {
+        let prefers_https = nginx.filter(|nginx| nginx.edits.redirect.is_none()).is_some_and(|nginx| {
+            (nginx.prefers_https && context.has_tls_entry) || (nginx.asks_for_https && context.is_issued)
+        });
+        if !context.is_tls && (policy.options.requires_https || prefers_https) {
             filters.push(Filter::RequireHttps { status: 308 });
         }
         let own = policy.resolved.client.as_ref().map(|(_, filter)| filter);

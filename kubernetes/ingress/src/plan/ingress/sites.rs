@@ -14,7 +14,7 @@ use crate::{
     PORTS,
     config::{ANY_HOST, PathMatch, Route, Site, SiteKey, Source, Stream, Tls, wildcard_of},
     plan::{
-        Plan,
+        Input, Plan, acme,
         owners::{self, DEFAULT_CERTIFICATE, Owners},
     },
 };
@@ -23,6 +23,7 @@ use crate::{
 const ROUTE_SIZE: usize = 512;
 
 pub struct Builder<'a> {
+    pub input: &'a Input<'a>,
     pub hosts: &'a Hosts<'a>,
     pub wildcards: &'a Wildcards<'a>,
     pub owners: &'a Owners,
@@ -61,6 +62,9 @@ impl<'a> Builder<'a> {
         let is_closed = !is_affordable || owner.is_some_and(|owner| original.unwrap_or(own).closed.contains(owner));
         entries.retain(|(_, entry)| !is_closed || (entry.location.is_challenge() && entry.host == name));
 
+        // A worker waits for the copy of each certificate that is looked up.
+        let is_issued = entries.iter().any(|(_, entry)| entry.policy.nginx().is_some_and(|nginx| nginx.asks_for_https))
+            && owner.is_some_and(|owner| acme::is_issued(self.input, owner, name, certificate.as_slice()));
         let mut routes = [Vec::new(), Vec::new()];
         for (host, entry) in &entries {
             let namespace = entry.policy.namespace();
@@ -76,7 +80,8 @@ impl<'a> Builder<'a> {
             let inherited = host.client.and_then(|client| client.resolved.client.as_ref()).map(|(_, filter)| filter);
             for (is_tls, routes) in [false, true].into_iter().zip(&mut routes).take(2 - usize::from(is_plain_only)) {
                 if is_open {
-                    routes::add(entry, &Context { is_tls, has_tls_entry, clients: [client_filter, inherited] }, routes);
+                    let clients = [client_filter, inherited];
+                    routes::add(entry, &Context { is_tls, has_tls_entry, is_issued, clients }, routes);
                 } else {
                     routes.push(routes::closed(routes::source(entry), entry.location.path.clone()));
                 }

@@ -74,6 +74,9 @@ pub struct Nginx<'a> {
     pub streams_requests: bool,
     /// Whether HTTP is redirected on a host with a TLS entry.
     pub prefers_https: bool,
+    /// The same on a host with a certificate from ACME. The class alone does not ask for it: a site without a TLS entry
+    /// may be behind a load balancer that ends TLS.
+    pub asks_for_https: bool,
     pub requires_https: bool,
     pub redirects_www: bool,
     pub aliases: Vec<&'a str>,
@@ -92,8 +95,9 @@ impl<'a> Nginx<'a> {
         }
         // A redirect loops behind a load balancer that ends TLS, so a site of another class gets none unasked. A
         // password must not travel in plain text, though.
-        let redirects_by_default = class::name_in(ingress) == Some(class::NGINX)
-            || ["auth-type", "auth-url", "auth-tls-secret"].iter().any(|name| reader.unread.contains_key(name));
+        let has_login =
+            ["auth-type", "auth-url", "auth-tls-secret"].iter().any(|name| reader.unread.contains_key(name));
+        let redirects = reader.get("ssl-redirect", boolean);
         let nginx = Self {
             access: Access::read(reader, &Key::from_object(ingress)),
             upstream: Upstream::read(reader, ingress.namespace()),
@@ -101,7 +105,8 @@ impl<'a> Nginx<'a> {
             canary: None,
             uses_regex: reader.is_on("use-regex"),
             streams_requests: streams_requests(reader),
-            prefers_https: reader.get("ssl-redirect", boolean).unwrap_or(redirects_by_default),
+            prefers_https: redirects.unwrap_or(has_login || class::name_in(ingress) == Some(class::NGINX)),
+            asks_for_https: redirects.unwrap_or(has_login),
             requires_https: reader.is_on("force-ssl-redirect"),
             redirects_www: reader.is_on(WWW),
             aliases: reader.get(ALIAS, aliases).unwrap_or_default(),
