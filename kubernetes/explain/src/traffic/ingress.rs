@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 use api_types::{
     ApiObject, Json as _,
-    core::{Node, Pod, Protocol, Secret, Service, ServicePort},
-    networking::{Ingress, IngressClass, IngressServiceBackend, NetworkPolicy},
+    core::{ConfigMap, Node, Pod, Protocol, Secret, Service, ServicePort},
+    networking::{Ingress, IngressClass, IngressServiceBackend, IngressTLS, NetworkPolicy},
 };
 use network::policies::Direction;
 use serde_json::json;
@@ -53,6 +53,7 @@ pub async fn diagnose(reader: &mut Reader<'_>, ingress: &Ingress) -> Diagnosis {
     for tls in &spec.tls {
         let Some(name) = tls.secret_name.non_empty() else { continue };
         match reader.get::<Secret>(namespace, name).await {
+            Lookup::Missing if has_automatic_certificates(reader, ingress, tls).await => {}
             Lookup::Missing => {
                 let cause = format!("Its certificate should be in the Secret {name}, which does not exist.");
                 let next = "Create it with `kubectl create secret tls`, or ask about the Certificate that should.";
@@ -93,6 +94,25 @@ pub async fn diagnose(reader: &mut Reader<'_>, ingress: &Ingress) -> Diagnosis {
         text::count(backends.len(), "backend")
     );
     Diagnosis { state, findings }
+}
+
+/// Whether all hosts of a TLS entry have certificates from ACME, which stand in for its Secret.
+async fn has_automatic_certificates(reader: &mut Reader<'_>, ingress: &Ingress, tls: &IngressTLS) -> bool {
+    let mut hosts: Vec<&str> = tls.hosts.iter().map(|host| host.as_str()).collect();
+    if hosts.is_empty() {
+        hosts.extend(ingress.spec.rules.iter().map(|rule| rule.host.as_str()));
+    }
+    if hosts.is_empty() || !is_ours(reader, ingress).await {
+        return false;
+    }
+    let Lookup::Found(settings) = reader.get::<ConfigMap>("kube-system", "rudder-ingress").await else { return false };
+    for host in hosts {
+        let Some(key) = ::ingress::automatic_certificate(&settings, ingress, host) else { return false };
+        if !matches!(reader.get::<Secret>(&key.namespace, &key.name).await, Lookup::Found(_)) {
+            return false;
+        }
+    }
+    true
 }
 
 /// The deprecated annotation takes precedence.

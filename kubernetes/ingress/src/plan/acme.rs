@@ -10,10 +10,15 @@ mod tests;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use api_client::Key;
-use api_types::{ApiObject as _, core::ObjectReference, meta::ObjectMeta, networking::Ingress};
+use api_types::{
+    ApiObject as _,
+    core::{ConfigMap, ObjectReference},
+    meta::ObjectMeta,
+    networking::Ingress,
+};
 
 pub use super::settings::{Acme as Authority, NAMESPACE};
-use super::{Input, Plan, Subject, gateway::Gateway, ingress::further_hosts, owners::Owners};
+use super::{Input, Plan, Subject, gateway::Gateway, ingress::further_hosts, owners::Owners, settings::Settings};
 use crate::{
     PORTS, certificate,
     config::{ANY_HOST, Filter, PathMatch, Route, Site, SiteKey, Source, wildcard_of},
@@ -141,6 +146,14 @@ fn needs_certificate(input: &Input<'_>, host: &str, certificates: &[String]) -> 
 pub fn is_issued(input: &Input<'_>, namespace: &str, host: &str, certificates: &[String]) -> bool {
     let stored = || input.lookup.certificate(&Key::new(NAMESPACE, secret_name(namespace, host)));
     is_on(input) && needs_certificate(input, host, certificates) && stored().is_some_and(|stored| stored.leaf.is_ok())
+}
+
+/// Returns the Secret that has the automatic certificate of an Ingress's host once it is issued, or `None` if none is
+/// ordered for it. `settings` is the ConfigMap `kube-system/rudder-ingress`.
+pub fn automatic_certificate(settings: &ConfigMap, ingress: &Ingress, host: &str) -> Option<Key> {
+    let domains = Settings::parse(Some(settings), None).acme?.domains;
+    let is_ordered = is_covered(host, &domains) && !declines(&ingress.metadata);
+    is_ordered.then(|| Key::new(NAMESPACE, secret_name(ingress.namespace(), host)))
 }
 
 /// A site that needs a certificate.

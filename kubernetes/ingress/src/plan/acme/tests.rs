@@ -117,6 +117,21 @@ fn an_issued_certificate_stays_in_use_until_cert_manager_has_one() {
 }
 
 #[test]
+fn an_automatic_certificate_is_named_only_if_it_is_ordered() {
+    let (on, plain) = (json!({"acme-email": "a@example.com"}), json!({}));
+    let named = |settings: &Value, annotations: &Value, host| {
+        let settings = decode(&json!({"data": settings}));
+        automatic_certificate(&settings, &ingress("a", host, annotations.clone()), host).map(|key| key.to_string())
+    };
+    assert_eq!(named(&on, &plain, HOST), Some(issue(&mut cluster(), "a")));
+    let managed = json!({"cert-manager.io/issuer": "x"});
+    assert_eq!(
+        [named(&plain, &plain, HOST), named(&on, &managed, HOST), named(&on, &plain, "a.lan")],
+        [None, None, None]
+    );
+}
+
+#[test]
 fn aliases_and_www_twins_get_certificates_unless_another_namespace_has_them() {
     let alias = json!({"nginx.ingress.kubernetes.io/server-alias": format!("{HOST}, taken.example.com")});
     let twin = json!({"nginx.ingress.kubernetes.io/from-to-www-redirect": "true"});
