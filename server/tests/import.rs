@@ -511,3 +511,141 @@ async fn members_of_a_cluster_are_exchanged_one_after_the_other() {
     assert_eq!(hashes, [hashes[0]; 3]);
     drop((a, b, c));
 }
+
+/// Ids, peer URLs and who is a learner. Names and client URLs come with each member's start.
+fn roles(endpoint: &str) -> Vec<String> {
+    let role = |line: &str| {
+        let fields: Vec<&str> = line.split(", ").collect();
+        [fields[0], fields[3], fields[5]].join(" ")
+    };
+    etcdctl(&["--endpoints", endpoint, "member", "list"]).lines().map(role).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_was_once_restored_is_taken_over_with_its_voters_and_writes() {
+    let (places, dir) = (Places::new(), tempfile::tempdir().unwrap());
+    let url = |i: usize| format!("http://127.0.0.1:{}", places.peers[i]);
+    let endpoint = |i: usize| format!("http://127.0.0.1:{}", places.clients[i]);
+    // The first member gets its former id back, and the snapshot names it as the only voter.
+    let (former, file) =
+        (Etcd::start_on(&dir.path().join("etcd"), places.clients[0], places.peers[0], &[]), dir.path().join("db"));
+    save(&former.endpoint(), &file);
+    former.kill();
+    let cluster = format!("--initial-cluster=m0={},m1={},m2={}", url(0), url(1), url(2));
+    let restore = |i: usize| {
+        let (name, data_dir) = (format!("--name=m{i}"), places.dirs[i].path());
+        let own = ["--data-dir", data_dir.to_str().unwrap(), "--initial-advertise-peer-urls", &url(i)];
+        etcd::etcdutl(&[&["snapshot", "restore", file.to_str().unwrap(), &name, &cluster], &own[..]].concat());
+        Etcd::start_on(data_dir, places.clients[i], places.peers[i], &[&name])
+    };
+    let [a, b, c] = std::thread::scope(|scope| {
+        let restore = &restore;
+        [0, 1, 2].map(|i| scope.spawn(move || restore(i))).map(|started| started.join().unwrap())
+    });
+    let before = roles(&endpoint(1));
+
+    a.kill();
+    let _a = places.start(0, &[]);
+    let health = member::get(places.clients[0], "/health").1;
+    assert!(health.contains("RAFT NO LEADER"), "it leads beside etcd's majority: {health}");
+    while kv(&connect(endpoint(1)).await).put(put("meanwhile", "v")).await.is_err() {}
+    b.kill();
+    c.kill();
+    let _others = [1, 2].map(|i| places.start(i, &[]));
+    assert_eq!(etcdctl(&["--endpoints", &endpoint(0), "get", "meanwhile", "--print-value-only"]), "v\n");
+    assert_eq!(roles(&endpoint(0)), before);
+}
+
+/// Each step adds to the past of one etcd, of which a copy is then taken over.
+#[test]
+fn a_take_over_has_the_members_that_etcd_had_whatever_came_before() {
+    // The members come from the log alone, or mostly from snapshot files.
+    for snapshots in ["--snapshot-count=100000", "--snapshot-count=3"] {
+        let dir = tempfile::tempdir().unwrap();
+        let (data_dir, file) = (dir.path().join("etcd"), dir.path().join("db"));
+        let [client, peer, moved] = free_ports();
+        let endpoint = format!("http://127.0.0.1:{client}");
+        let [own, moved] = [peer, moved].map(|port| format!("http://127.0.0.1:{port}"));
+        let [first, second, third] = free_ports().map(|port| format!("--peer-urls=http://127.0.0.1:{port}"));
+        let start = |flags: &[&str]| {
+            Etcd::start_on(&data_dir, client, peer, &[&[snapshots, "--strict-reconfig-check=false"], flags].concat())
+        };
+        let change = |words: &[&str]| etcdctl(&[&["--endpoints", &endpoint, "member"], words].concat());
+        let refused = |words: &[&str]| etcd::refused(&[&["--endpoints", &endpoint, "member"], words].concat());
+        let id = |of_learner: bool| {
+            let role = roles(&endpoint).into_iter().find(|role| role.ends_with("true") == of_learner).unwrap();
+            role.split(' ').next().unwrap().to_string()
+        };
+        let compare = |etcd: Etcd, past: &str| {
+            let before = roles(&endpoint);
+            // A snapshot makes etcd write its database.
+            save(&endpoint, &file);
+            etcd.kill();
+            let copied = dir.path().join(past);
+            copy(&data_dir, &copied);
+            let _member = Member::start_on(&copied, client, peer, &[]);
+            assert_eq!(roles(&endpoint), before, "{past}, {snapshots}");
+            etcdctl(&["--endpoints", &endpoint, "put", "k", "v"]);
+        };
+
+        let etcd = start(&[]);
+        change(&["add", "first", "--learner", &first]);
+        // What etcd refuses stays in its log.
+        assert!(refused(&["add", "second", "--learner", &second]).contains("too many learner"));
+        refused(&["add", "twin", &first]);
+        refused(&["update", &id(true), &format!("--peer-urls={own}")]);
+        compare(etcd, "learners");
+
+        let etcd = start(&[]);
+        change(&["remove", &id(true)]);
+        change(&["add", "second", "--learner", &second]);
+        change(&["update", &id(false), &format!("--peer-urls={moved}")]);
+        compare(etcd, "replaced");
+
+        let etcd = start(&[]);
+        change(&["add", "voter", &third]);
+        etcd.kill();
+        compare(start(&["--force-new-cluster"]), "forced");
+
+        fs::remove_dir_all(&data_dir).unwrap();
+        etcd::etcdutl(&["snapshot", "restore", file.to_str().unwrap(), "--data-dir", data_dir.to_str().unwrap()]);
+        compare(start(&[]), "restored");
+    }
+}
+
+/// kubeadm adds members as learners. Once a learner's URLs were changed, etcd 3.5 lists it as a voter, but may
+/// refuse to promote it.
+#[test]
+fn a_learner_is_taken_over_as_a_voter_only_if_it_was_promoted() {
+    for is_updated in [false, true] {
+        let places = Places::new();
+        let url = |i: usize| launch::local_url(places.peers[i]);
+        let first = Etcd::start_on(places.dirs[0].path(), places.clients[0], places.peers[0], &[]);
+        let (endpoint, client) = (first.endpoint(), launch::local_url(places.clients[1]));
+        let added = etcdctl(&["--endpoints", &endpoint, "member", "add", "m1", "--learner", "--peer-urls", &url(1)]);
+        let id = added.split_whitespace().nth(1).unwrap();
+        let mut joining = launch::member(&launch::etcd(), places.dirs[1].path(), &client, &url(1));
+        joining.args(["--name=m1", &format!("--initial-cluster=n={},m1={}", url(0), url(1))]);
+        joining.arg("--initial-cluster-state=existing");
+        let second = launch::Process::start(joining);
+        if is_updated {
+            etcdctl(&["--endpoints", &endpoint, "member", "update", id, "--peer-urls", &url(1)]);
+        }
+        let ask = |i: usize, path: &str, body: &str| member::post(places.clients[i], path, &[], body).1;
+        let promotion = format!(r#"{{"ID":"{}"}}"#, u64::from_str_radix(id, 16).unwrap());
+        // Both are refused until the learner has caught up.
+        let mut answers = std::iter::repeat_with(|| ask(0, "/v3/cluster/member/promote", &promotion));
+        let answer = answers.find(|answer| !answer.contains("in sync with leader")).unwrap();
+        let is_learner = answer.contains("can only promote a learner member");
+        assert!(is_updated || !is_learner, "{answer}");
+        while ask(1, "/v3/kv/put", r#"{"key":"aw==","value":"dg=="}"#).contains("not supported for learner") {}
+        [&endpoint, &client].into_iter().for_each(|endpoint| save(endpoint, &places.dirs[2].path().join("db")));
+        first.kill();
+        drop(second);
+
+        let _members = [0, 1].map(|i| Member::start_on(places.dirs[i].path(), places.clients[i], places.peers[i], &[]));
+        assert_eq!(etcdctl(&["--endpoints", &endpoint, "get", "k", "--print-value-only"]), "v\n");
+        let roles = roles(&endpoint);
+        assert!(roles.len() == 2 && roles.contains(&format!("{id} {} {is_learner}", url(1))), "{roles:?}");
+    }
+}

@@ -20,11 +20,11 @@ use crate::{
     etcd_schema::{self, Lease, bucket, meta},
 };
 
-/// Of etcd's `raftpb.ConfState`, those who count for a majority.
+/// Of etcd's `raftpb.ConfState`, those who do not vote.
 #[derive(Deserialize)]
 struct ConfState {
     #[serde(default)]
-    voters: Vec<u64>,
+    learners: Vec<u64>,
 }
 
 /// etcd's `membership.Member`.
@@ -48,13 +48,11 @@ pub struct Described {
     pub index: u64,
     /// That entry's term; 0 where it is not said.
     pub term: u64,
-    /// Those who count for a majority.
-    pub voters: BTreeSet<u64>,
-    /// With etcd 3.4 a learner that was promoted may still be told to be one.
+    /// With `removed`, a copy that may be wrong: see `membership.rs`.
     pub members: Vec<raft::Member>,
-    /// It is Raft that says who counts.
-    pub is_sure_of_voters: bool,
     pub removed: Vec<MemberId>,
+    /// As Raft had them at its last change of members; releases before 3.5 do not say.
+    pub learners: Vec<u64>,
     pub compaction: Compaction,
 }
 
@@ -85,12 +83,6 @@ pub fn describe(reader: &Reader) -> Result<Described, ImportError> {
             _ => Ok(()),
         }
     })?;
-    // What comes from Raft counts; releases before 3.5 do not keep it there.
-    let Described { voters, members, .. } = &mut described;
-    if voters.is_empty() {
-        *voters = members.iter().filter(|member| !member.is_learner).map(|member| member.id.0).collect();
-    }
-    members.iter_mut().for_each(|member| member.is_learner = !voters.contains(&member.id.0));
     match [bucket::KEY, bucket::META].into_iter().find(|name| !found.contains(*name)) {
         Some(missing) => Err(ImportError::NotEtcds { path: reader.path().into(), missing }),
         None => Ok(described),
@@ -251,6 +243,11 @@ impl Auth {
 }
 
 impl Described {
+    /// Whether `id` is a member, or was one.
+    pub fn has_had(&self, id: MemberId) -> bool {
+        self.removed.contains(&id) || self.members.iter().any(|member| member.id == id)
+    }
+
     fn read_meta(&mut self, reader: &Reader, bucket: &ReadBucket<'_>) -> Result<(), ImportError> {
         let Compaction { mut revision, mut finished } = Compaction::default();
         let compaction = |place, value: &[u8]| {
@@ -266,8 +263,7 @@ impl Described {
                 meta::CONF_STATE => {
                     let state: ConfState = serde_json::from_slice(value)
                         .map_err(|error| reader.fault(place, format!("the membership does not decode: {error}")))?;
-                    self.voters = state.voters.into_iter().collect();
-                    self.is_sure_of_voters = true;
+                    self.learners = state.learners;
                 }
                 _ => {}
             }

@@ -39,7 +39,7 @@ pub(super) fn holds_writes(snap: &Path, wal_dir: &Path) -> Result<bool, ImportEr
             return Ok(false);
         }
         // etcd writes to its database some time after it has answered.
-        let tail = tail::read(wal_dir, &database::describe(&reader)?, &Progress::hidden())?;
+        let tail = tail::read(snap, wal_dir, &database::describe(&reader)?, &Progress::hidden())?;
         for entry in tail.entries().chain(tail.uncommitted()) {
             if replay::to_logged(&entry?)?.command.is_some() {
                 return Ok(true);

@@ -7,7 +7,8 @@
 //!                └> wal.rs: log ─> tail.rs: what db lacks ───┴─> replay.rs: applied ┘   of a new cluster
 //! ```
 //!
-//! A member that is started on etcd's data directory takes it over: takeover.rs. It stays in its cluster.
+//! A member that is started on etcd's data directory takes it over: takeover.rs. It stays in its cluster, whose members
+//! membership.rs finds.
 //! etcd_ran.rs deals with an etcd that was started on Pintle's data by mistake.
 //!
 //! Keys, revisions, leases, users, roles, alarms and compactions stay as they are; members and ids are those of a new
@@ -16,6 +17,7 @@
 mod command_line;
 mod database;
 mod etcd_ran;
+mod membership;
 mod progress;
 mod replay;
 mod source;

@@ -72,8 +72,8 @@ impl Source {
     pub fn owner(&self, progress: &Progress) -> Result<Owner, ImportError> {
         match self {
             Source::Snapshot(_) => Ok(Owner::default()),
-            Source::DataDir { wal, database, .. } => {
-                Ok(tail::read(wal, &database::describe(database)?, progress)?.owner)
+            Source::DataDir { snap, wal, database } => {
+                Ok(tail::read(snap, wal, &database::describe(database)?, progress)?.owner)
             }
         }
     }
@@ -112,7 +112,7 @@ fn fill_from_data_dir(
 ) -> Result<Filled, ImportError> {
     let (mut from, received) = (database, &mut None);
     let mut described = database::describe(from)?;
-    let mut tail = tail::read(wal, &described, progress)?;
+    let mut tail = tail::read(snap, wal, &described, progress)?;
     // A snapshot came from the leader, and etcd ended before it had put it in the database's place.
     if let Some(snapshot) = tail.snapshot.filter(|snapshot| *snapshot > described.index) {
         let path = snap.join(format!("{snapshot:016x}.snap.db"));
@@ -126,7 +126,7 @@ fn fill_from_data_dir(
         }
         from = received.insert(open_database(&path)?);
         described = database::describe(from)?;
-        tail = tail::read(wal, &described, progress)?;
+        tail = tail::read(snap, wal, &described, progress)?;
     }
     if let Some(error) = tail.gap.take() {
         return Err(error);

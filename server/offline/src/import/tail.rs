@@ -5,11 +5,7 @@
 //! counts, for the commit index in it may lag behind what clients have been told. Source: etcd,
 //! `server/storage/wal/wal.go` (ReadAll), `server/etcdserver/server.go` (applyEntryNormal, applyConfChange).
 
-use std::{
-    collections::{BTreeSet, VecDeque},
-    ops::Range,
-    path::Path,
-};
+use std::{collections::VecDeque, ops::Range, path::Path};
 
 use bytes::Bytes;
 use prost::Message;
@@ -17,13 +13,14 @@ use prost::Message;
 use super::{
     ImportError, Progress,
     database::Described,
+    membership::Membership,
     wal::{Kind, Log, Place, Torn},
 };
 
 /// raftpb's `Entry`.
 #[derive(Clone, PartialEq, Message)]
 pub struct Entry {
-    /// 0: a request, 1 and 2: a change of the membership.
+    /// 0: a request, 1: a change of the membership.
     #[prost(int32, optional, tag = "1")]
     kind: Option<i32>,
     #[prost(uint64, optional, tag = "2")]
@@ -63,34 +60,7 @@ struct Snapshot {
     term: Option<u64>,
 }
 
-/// raftpb's `ConfChange`.
-#[derive(Clone, PartialEq, Message)]
-struct Change {
-    #[prost(int32, optional, tag = "2")]
-    kind: Option<i32>,
-    #[prost(uint64, optional, tag = "3")]
-    node: Option<u64>,
-}
-
-/// raftpb's `ConfChangeV2`.
-#[derive(Clone, PartialEq, Message)]
-struct Changes {
-    #[prost(message, repeated, tag = "2")]
-    changes: Vec<SingleChange>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct SingleChange {
-    #[prost(int32, optional, tag = "1")]
-    kind: Option<i32>,
-    #[prost(uint64, optional, tag = "2")]
-    node: Option<u64>,
-}
-
 const REQUEST: i32 = 0;
-const CHANGE: i32 = 1;
-const ADD_VOTER: i32 = 0;
-const UPDATE: i32 = 2;
 
 /// What the log holds behind the database.
 pub struct Tail {
@@ -103,6 +73,8 @@ pub struct Tail {
     committed: usize,
     /// Of the entry that the database ends with; 0 where the log does not say it.
     pub term: u64,
+    /// At the entry that the database ends with.
+    pub membership: Membership,
     pub owner: Owner,
     pub state: HardState,
     /// The newest snapshot that the log goes on from.
@@ -120,27 +92,6 @@ impl Entry {
 
     fn is_change(&self) -> bool {
         self.kind() != REQUEST
-    }
-
-    fn follow(&self, voters: &mut BTreeSet<u64>) -> Result<(), prost::DecodeError> {
-        let data = self.data.clone().unwrap_or_default();
-        let changes = match self.kind() {
-            REQUEST => return Ok(()),
-            CHANGE => {
-                let Change { kind, node } = Change::decode(data)?;
-                vec![SingleChange { kind, node }]
-            }
-            _ => Changes::decode(data)?.changes,
-        };
-        for SingleChange { kind, node } in changes {
-            let node = node.unwrap_or_default();
-            match kind.unwrap_or_default() {
-                ADD_VOTER => voters.insert(node),
-                UPDATE => continue,
-                _ => voters.remove(&node),
-            };
-        }
-        Ok(())
     }
 }
 
@@ -181,17 +132,20 @@ impl Tail {
     }
 }
 
-/// Reads the log behind what the database has.
-pub fn read(dir: &Path, database: &Described, progress: &Progress) -> Result<Tail, ImportError> {
+/// Reads the log in `dir` behind what the database has. `snap` is the directory of the snapshot files.
+pub fn read(snap: &Path, dir: &Path, database: &Described, progress: &Progress) -> Result<Tail, ImportError> {
     let index = database.index;
+    let (after, membership) = Membership::of_snapshot(snap, index)?;
+    let mut changes = Changes { after, read_to: after, found: Vec::new() };
     // The database's last entry has its term, where the log still holds it.
-    let log = Log::open(dir, index).or_else(|_| Log::open(dir, index + 1))?;
+    let log = Log::open(dir, after).or_else(|_| Log::open(dir, index)).or_else(|_| Log::open(dir, index + 1))?;
     let mut tail = Tail {
         log,
         index,
         entries: VecDeque::new(),
         committed: 0,
         term: 0,
+        membership,
         owner: Owner::default(),
         state: HardState::default(),
         snapshot: None,
@@ -206,6 +160,9 @@ pub fn read(dir: &Path, database: &Described, progress: &Progress) -> Result<Tai
             Kind::Entry => {
                 let entry = decode(log, place, data)?;
                 last = entry.index();
+                if last <= index {
+                    changes.note(&entry, place);
+                }
                 if last == index {
                     *term = entry.term();
                 }
@@ -254,27 +211,62 @@ pub fn read(dir: &Path, database: &Described, progress: &Progress) -> Result<Tai
             path.display()
         ));
     }
-    tail.committed = tail.count_committed(commit, database.voters.clone())?;
+    if changes.read_to < index {
+        tail.membership = Membership::of_database(database);
+    } else {
+        for (_, place) in changes.found {
+            follow(&mut tail.membership, &tail.log, place, database)?;
+        }
+    }
+    tail.committed = tail.count_committed(commit, database)?;
     Ok(tail)
 }
 
 impl Tail {
-    fn count_committed(&self, commit: u64, mut voters: BTreeSet<u64>) -> Result<usize, ImportError> {
-        let mut committed = 0;
+    fn count_committed(&self, commit: u64, database: &Described) -> Result<usize, ImportError> {
+        let (mut committed, mut membership) = (0, self.membership.clone());
         while committed < self.entries.len() {
             let (place, is_change) = self.entries[committed];
-            if self.index + 1 + committed as u64 > commit && voters.len() != 1 {
+            if self.index + 1 + committed as u64 > commit && !membership.has_one_voter() {
                 break;
             }
             if is_change {
-                let entry = decode(&self.log, place, self.log.read(place)?)?;
-                let followed = entry.follow(&mut voters);
-                followed.map_err(|error| self.log.damaged(place, format!("a change of members: {error}")))?;
+                follow(&mut membership, &self.log, place, database)?;
             }
             committed += 1;
         }
         Ok(committed)
     }
+}
+
+/// The changes of members between a snapshot file and the end of the database.
+struct Changes {
+    /// The snapshot's index.
+    after: u64,
+    /// The log has all entries from there up to this one.
+    read_to: u64,
+    found: Vec<(u64, Place)>,
+}
+
+impl Changes {
+    /// Like the log, forgets what an entry overwrites.
+    fn note(&mut self, entry: &Entry, place: Place) {
+        let index = entry.index();
+        if index > self.read_to + 1 {
+            return;
+        }
+        self.read_to = index.max(self.after);
+        self.found.truncate(self.found.partition_point(|(earlier, _)| *earlier < index));
+        if index > self.after && entry.is_change() {
+            self.found.push((index, place));
+        }
+    }
+}
+
+fn follow(membership: &mut Membership, log: &Log, place: Place, database: &Described) -> Result<(), ImportError> {
+    let entry = decode(log, place, log.read(place)?)?;
+    let followed = membership.follow(entry.index(), entry.data.unwrap_or_default(), database);
+    followed.map_err(|error| log.damaged(place, format!("a change of members: {error}")))
 }
 
 fn decode(log: &Log, place: Place, data: Bytes) -> Result<Entry, ImportError> {

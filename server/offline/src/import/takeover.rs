@@ -187,12 +187,14 @@ fn beginning(etcd: &Path, member: MemberId, filled: Filled) -> Result<Beginning,
     if tail.changes_members() {
         return Err(unsettled("etcd has not written down yet how its members have changed"));
     }
-    if described.members.iter().all(|one| one.id != member || one.peer_urls.is_empty()) {
+    let members = tail.membership.members(&described);
+    if members.iter().all(|one| one.id != member || one.peer_urls.is_empty()) {
         return Err(unsettled("etcd has not written down yet that this member is one of the cluster's"));
     }
-    if !described.is_sure_of_voters && described.members.iter().any(|one| one.is_learner) {
-        let text = "etcd before 3.5 does not say for sure which members are learners; remove them before it is stopped";
-        return Err(ImportError::Flags(format!("{}: {text}", etcd.display())));
+    if tail.membership.is_copy && tail.membership.has_learners() {
+        let detail = "etcd's newest snapshot file is missing or damaged, and its database does not say for sure which \
+                      members are learners; put the file back, or replace this member while etcd runs on the others";
+        return Err(ImportError::refused(&etcd.join("member").join("snap"), detail));
     }
     let (mut index, mut term) = (described.index, tail.term.max(described.term));
     if let Some(last) = tail.entries().last() {
@@ -208,7 +210,7 @@ fn beginning(etcd: &Path, member: MemberId, filled: Filled) -> Result<Beginning,
         (promised, 0) => (promised.max(newest), member),
         (promised, to) => (promised.max(newest), MemberId(to)),
     };
-    Ok(Beginning::going_on((index, term), &described.members, described.removed, vote, entries)?)
+    Ok(Beginning::going_on((index, term), &members, tail.membership.removed(), vote, entries)?)
 }
 
 /// What was taken over, so that it is noticed when etcd goes on with it.
