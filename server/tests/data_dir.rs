@@ -217,6 +217,22 @@ fn an_empty_etcd_after_a_take_over_is_ignored() {
 }
 
 #[test]
+fn a_restore_after_a_take_over_is_not_ignored() {
+    for (flags, etcd, taken_over) in [(ONE_DISK, "data", "data/pintle"), (&[], "default.etcd", "default.pintle")] {
+        let mut setup = Setup::new(flags);
+        setup.run_etcd(&["a"]);
+        setup.run_pintle("b");
+        assert_eq!(setup.import(&["--data-dir=restored"]).0, 0);
+        setup.shell(&format!("mv {etcd}/member before; mv restored/member {etcd}"));
+        let said = setup.refused(pintle(), &[]);
+        assert!(said.contains(&format!("move {taken_over} away and start with --data-dir={etcd}")), "{said}");
+        setup.shell(&format!("mv {taken_over} aside"));
+        setup.flags = vec![format!("--data-dir={etcd}")];
+        assert_eq!(setup.keys_of_pintle(), ["imported"], "{flags:?}");
+    }
+}
+
+#[test]
 fn the_log_of_a_take_over_survives_etcd_and_a_second_take_over() {
     let setup = Setup::new(TWO_DISKS);
     setup.run_etcd(&["a"]);

@@ -52,6 +52,9 @@ pub fn take_over(place: &Place, begins: impl FnOnce(), progress: &Progress) -> R
         return Ok(Some(own));
     }
     if let Some(own) = resume(place, &place.data_dir, None)? {
+        if is_default {
+            refuse_restored(&beside, &own.data_dir)?;
+        }
         return Ok(Some(own));
     }
     let has_member = place.data_dir.join("member").exists();
@@ -86,9 +89,12 @@ pub fn take_over(place: &Place, begins: impl FnOnce(), progress: &Progress) -> R
 /// The member's place if `data_dir` was made by a take-over. `etcd` is etcd's data directory, where the caller knows it.
 ///
 /// # Errors
-/// When etcd has run there since, and has data.
+/// When etcd has run there since, and has data, or a snapshot was restored there.
 fn resume(place: &Place, data_dir: &Path, etcd: Option<&Path>) -> Result<Option<Place>, ImportError> {
     let Some(record) = Record::read(data_dir)? else { return Ok(None) };
+    if let Some(etcd) = etcd {
+        refuse_restored(etcd, data_dir)?;
+    }
     let etcd = etcd.map(PathBuf::from).or_else(|| record.find_etcd(data_dir));
     if let Some(etcd) = etcd.filter(|etcd| is_etcds(etcd))
         && Record::of(&etcd)?.stamp != record.stamp
@@ -104,6 +110,24 @@ fn resume(place: &Place, data_dir: &Path, etcd: Option<&Path>) -> Result<Option<
         );
     }
     Ok(Some(place.moved_to(data_dir.into())))
+}
+
+/// Runbooks restore a snapshot by replacing `member/`, which after a take-over is not where the data is. Either may be the
+/// newer one: earlier releases went on with the data of the take-over.
+fn refuse_restored(etcd: &Path, taken_over: &Path) -> Result<(), ImportError> {
+    let member = etcd.join("member");
+    if !member.join("identity").exists() {
+        return Ok(());
+    }
+    let detail = format!(
+        "this is the data of a restored member, but {0} has the data that Pintle took over from etcd and has used since. \
+         To serve the restored data, move {0} away and start with --data-dir={1}; to go on as before, move {2} away. \
+         Keep what you move",
+        taken_over.display(),
+        etcd.display(),
+        member.display()
+    );
+    Err(ImportError::refused(&member, detail))
 }
 
 /// `<name>.<to>`, for a directory `<name>.<from>`.
