@@ -99,7 +99,9 @@ impl DataDir {
         let mut is_joining = false;
         let (identity, is_restart, members) = match Identity::read(&path)? {
             Some(identity) => {
-                check(&identity, config)?;
+                if !identity.has_log && !is_filled(&wal) {
+                    check(&identity, config)?;
+                }
                 let described = initial_members(config)?;
                 let is_own = described.iter().any(|member| member.id == identity.member);
                 (identity, true, if is_own { described } else { Vec::new() })
@@ -109,6 +111,7 @@ impl DataDir {
             None => {
                 let cluster = discovery::complete(&config.cluster, &config.name).await?;
                 let config = &Config { cluster, ..config.clone() };
+                check_described(config)?;
                 is_joining = config.cluster.is_existing;
                 let (identity, members) = match is_joining {
                     true => {
@@ -181,12 +184,19 @@ fn initial_members(config: &Config) -> Result<Vec<raft::Member>, BootstrapError>
     Ok(members::described(&config.cluster.members, &config.cluster.token)?)
 }
 
-/// On a restart the flags need not say who the member is; where they do, they must say the same. A member that took the
-/// place of one that the cluster began with has the name and the flags of that one, and an id of its own.
+/// Flags that describe no cluster are let pass where there seems to be data, but cannot make a member.
+fn check_described(config: &Config) -> Result<(), BootstrapError> {
+    let not_a_member = || MembersError::NotAMember { name: config.name.clone(), cluster: "…".into() };
+    Ok(config.cluster.members.get(&config.name).map(drop).ok_or_else(not_a_member)?)
+}
+
+/// A member whose first start ended before it had a log still takes its cluster from the flags, so they must describe the
+/// same member. One that took the place of a first member has the name and the flags of that one, and an id of its own.
 fn check(identity: &Identity, config: &Config) -> Result<(), BootstrapError> {
     if !config.cluster.is_given || config.cluster.is_existing {
         return Ok(());
     }
+    check_described(config)?;
     let expected = Identity::new(&config.name, &config.cluster.members, &config.cluster.token);
     let is_in_its_place = expected.cluster == identity.cluster && expected.name == identity.name;
     if expected.member == identity.member || is_in_its_place {
@@ -286,7 +296,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn another_members_directory_is_refused() {
+    async fn another_members_directory_without_a_log_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         drop(open(&config(dir.path(), &[])).await.unwrap());
         let other = config(dir.path(), &["--initial-advertise-peer-urls=http://127.0.0.1:25001"]);

@@ -31,15 +31,19 @@ pub struct RetentionError {
 impl Retention {
     /// None where compaction is off.
     pub fn parse(mode: &str, retention: &str) -> Result<Option<Retention>, RetentionError> {
-        let whole = retention.parse::<u32>().ok();
+        let retention = if retention.is_empty() { "0" } else { retention };
         let wrong = |takes| RetentionError { flag: "auto-compaction-retention", takes };
         let retention = match mode {
             "periodic" => {
-                let hours = whole.map(|hours| HOUR * hours);
+                let hours = retention.parse::<u32>().ok().map(|hours| HOUR * hours);
                 let period = hours.or_else(|| flags::duration(retention));
                 Retention::Period(period.ok_or_else(|| wrong("hours, or a duration such as 30m"))?)
             }
-            "revision" => Retention::Revisions(whole.ok_or_else(|| wrong("a number of revisions"))?.into()),
+            "revision" => {
+                let whole = retention.parse::<i64>().ok().filter(|revisions| *revisions >= 0);
+                let revisions = whole.or_else(|| nanoseconds_as_revisions(retention));
+                Retention::Revisions(revisions.ok_or_else(|| wrong("a number of revisions"))?)
+            }
             _ => return Err(RetentionError { flag: "auto-compaction-mode", takes: "periodic or revision" }),
         };
         let is_off = matches!(retention, Retention::Period(Duration::ZERO) | Retention::Revisions(0));
@@ -52,6 +56,15 @@ impl Retention {
             Retention::Revisions(_) => REVISION_INTERVAL,
         }
     }
+}
+
+/// What etcd makes of a duration in the mode `revision`.
+fn nanoseconds_as_revisions(retention: &str) -> Option<i64> {
+    let revisions = i64::try_from(flags::duration(retention)?.as_nanos()).ok()?;
+    tracing::warn!(
+        "--auto-compaction-retention={retention} keeps {revisions} revisions; a time needs the mode periodic"
+    );
+    Some(revisions)
 }
 
 /// When to compact, and up to where: without a clock of its own.
@@ -156,7 +169,9 @@ mod tests {
         assert_eq!(parse("periodic", "10m"), Ok(Some(Retention::Period(10 * MINUTE))));
         assert_eq!(parse("revision", "1000"), Ok(Some(Retention::Revisions(1000))));
         assert_eq!(parse("periodic", "0"), Ok(None));
-        assert_eq!(parse("revision", "10m").unwrap_err().flag, "auto-compaction-retention");
+        assert_eq!(parse("periodic", ""), Ok(None));
+        assert_eq!(parse("revision", "5m"), Ok(Some(Retention::Revisions(300_000_000_000))));
+        assert_eq!(parse("revision", "-1").unwrap_err().flag, "auto-compaction-retention");
         assert_eq!(parse("hourly", "1").unwrap_err().flag, "auto-compaction-mode");
     }
 

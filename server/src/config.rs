@@ -3,7 +3,10 @@
 use std::{path::PathBuf, str::FromStr, time::Duration};
 
 use flags::duration;
-use offline::members::{self, MembersError};
+use offline::{
+    import::Place,
+    members::{self, Members, MembersError},
+};
 use raft::ChangePolicy;
 
 use crate::{
@@ -192,7 +195,8 @@ impl Config {
         }
         let retention = Retention::parse(flags.get("auto-compaction-mode"), flags.get("auto-compaction-retention"))
             .map_err(|error| invalid(flags, error.flag, error.takes))?;
-        let cluster = initial_cluster(flags, &name, &advertise_peer, is_existing)?;
+        let place = Place { name: name.clone(), data_dir: data_dir.clone(), wal_dir: wal_dir.clone() };
+        let cluster = initial_cluster(flags, &place, &advertise_peer, is_existing)?;
         let quota_backend_bytes = match number(flags, "quota-backend-bytes")? {
             0 => quota::DEFAULT_BYTES,
             bytes => bytes,
@@ -364,7 +368,7 @@ fn timing(flags: &Flags) -> Result<(Duration, Duration), ConfigError> {
 
 fn initial_cluster(
     flags: &Flags,
-    name: &str,
+    place: &Place,
     advertised: &[Url],
     is_existing: bool,
 ) -> Result<InitialCluster, ConfigError> {
@@ -373,7 +377,11 @@ fn initial_cluster(
         Source::Registry(registry) => registry.token.clone(),
         _ => flags.get("initial-cluster-token").into(),
     };
-    let members = members::initial(flags.get("initial-cluster"), name, advertised, is_existing)?;
+    let members = match members::initial(flags.get("initial-cluster"), &place.name, advertised, is_existing) {
+        // etcd reads these flags when it makes a member, and never again: they go stale as the cluster changes.
+        Err(_) if place.has_member() => Members::new(),
+        members => members?,
+    };
     let is_looked_up = !matches!(source, Source::Flags);
     let is_given =
         !is_looked_up && (flags.is_given("initial-cluster") || flags.is_given("initial-advertise-peer-urls"));

@@ -319,3 +319,26 @@ fn the_flags_of_etcd_3_4_are_taken() {
     assert_eq!(setup.keys_of_pintle(), ["a"]);
     assert!(setup.refused(pintle(), &["--proxy=on"]).contains("--proxy"));
 }
+
+#[test]
+fn a_snapshot_restored_with_only_a_data_dir_starts_with_the_members_flags() {
+    let setup = Setup::new(ONE_DISK);
+    let defaults =
+        ["--initial-advertise-peer-urls=http://localhost:2380", "--initial-cluster=default=http://localhost:2380"];
+    assert_eq!(setup.import(&defaults).0, 0);
+    assert_eq!(setup.keys_of_pintle(), ["imported"]);
+}
+
+#[test]
+fn a_take_over_accepts_the_stale_flags_that_etcd_runs_with() {
+    for flags in [ONE_DISK, &[]] {
+        let mut setup = Setup::new(flags);
+        setup.run_etcd(&["a"]);
+        let stale =
+            "--initial-cluster=gone=http://127.0.0.1:1, --auto-compaction-mode=revision --auto-compaction-retention=5m";
+        setup.flags.extend(stale.split(' ').map(String::from));
+        setup.run_etcd(&["b"]);
+        setup.run_pintle("c");
+        assert_eq!(setup.keys_of_pintle(), ["a", "b", "c"], "{flags:?}");
+    }
+}

@@ -36,10 +36,7 @@ fn start_imported(source: &Path, dir: &Path, flags: &[&str]) -> Member {
     let target = ["--data-dir", data_dir, "--initial-advertise-peer-urls", &peer_url];
     let (code, said) = import(&[&[source.to_str().unwrap()], &target[..], flags].concat());
     assert_eq!(code, 0, "{said}");
-    let mut command = command(dir, client, peer);
-    // What is in the directory is believed, and what is given must be the same.
-    command.arg(format!("--initial-cluster=default={peer_url}"));
-    Member::start_command(dir, client, peer, command)
+    Member::start_on(dir, client, peer, &[])
 }
 
 fn save(endpoint: &str, file: &Path) {

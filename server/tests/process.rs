@@ -136,15 +136,30 @@ fn a_directory_of_etcd_that_cannot_be_read_is_left_alone() {
 }
 
 #[test]
-fn a_directory_of_another_member_is_refused() {
+fn a_member_with_data_stays_who_it_is_whatever_the_founding_flags_say() {
     let dir = tempfile::tempdir().unwrap();
-    let member = Member::start(dir.path(), &[]);
-    let client = member.client;
-    assert_eq!(member.stop(), Some(0));
-    let [other_peer] = free_ports();
-    let (code, text) = refusal(&mut command(dir.path(), client, other_peer));
-    assert_eq!(code, 1);
-    assert!(text.contains("belongs to member"), "{text}");
+    let members = |flags: &[&str]| {
+        // On other ports each time.
+        let member = Member::start(dir.path(), flags);
+        let (_, text) = get(member.peer, "/members");
+        let listed: serde_json::Value = serde_json::from_str(&text).unwrap();
+        assert_eq!((member.get("/health").0, listed.as_array().unwrap().len()), (200, 1), "{flags:?}");
+        (listed[0]["id"].clone(), listed[0]["peerURLs"].clone())
+    };
+    let stale = [
+        "--initial-cluster=default=http://127.0.0.1:1",
+        "--initial-cluster=other=http://127.0.0.1:1",
+        "--initial-cluster=x",
+    ];
+    for flag in stale {
+        let [client, peer] = free_ports();
+        let (code, text) = refusal(command(dir.path(), client, peer).arg(flag));
+        assert!(code == 1 && text.contains("--initial-cluster"), "without data: {text}");
+    }
+    let first = members(&[]);
+    for flag in stale.into_iter().chain(["--name=renamed", "--initial-cluster-token=other"]) {
+        assert_eq!(members(&[flag]), first, "{flag}");
+    }
 }
 
 #[test]

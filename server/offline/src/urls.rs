@@ -196,7 +196,7 @@ pub fn has_duplicate<'a>(urls: impl IntoIterator<Item = &'a Url>) -> bool {
 /// `name=url,…`: a name may come several times, once for each of its URLs.
 pub fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<Url>>, UrlError> {
     let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
-    for part in text.split(',') {
+    for part in text.split(',').filter(|part| !part.is_empty()) {
         let (name, url) = part.trim().split_once('=').ok_or_else(|| UrlError::NoName(part.into()))?;
         if url.is_empty() {
             return Err(UrlError::Empty);
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn a_cluster_gathers_the_urls_of_each_name() {
-        let members = parse_cluster("a=http://h:2,b=http://h:3,a=http://h:1").unwrap();
+        let members = parse_cluster("a=http://h:2,b=http://h:3,,a=http://h:1,").unwrap();
         assert_eq!(to_strings(&members["a"]), ["http://h:1", "http://h:2"]);
         assert_eq!(to_strings(&members["b"]), ["http://h:3"]);
         assert_eq!(parse_cluster("http://h:1"), Err(UrlError::NoName("http://h:1".into())));

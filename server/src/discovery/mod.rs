@@ -13,14 +13,14 @@ use crate::urls::{self, Url, UrlError};
 /// The members of a new cluster, as the flags give them.
 #[derive(Debug, Clone)]
 pub struct InitialCluster {
-    /// Peer URLs by name, this member's among them.
+    /// Peer URLs by name, this member's among them. Empty where the member has data, and the flags describe no cluster.
     pub members: BTreeMap<String, Vec<Url>>,
     /// Where `members` are looked up first, unless the flags hold them.
     pub source: Source,
     pub token: String,
     /// The cluster runs already, and this member joins it.
     pub is_existing: bool,
-    /// Whether the flags say who this member is; on a restart they need not.
+    /// Whether the flags say who this member is. That matters only until it has a log.
     pub is_given: bool,
 }
 

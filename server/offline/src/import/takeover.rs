@@ -46,8 +46,7 @@ pub struct Place {
 /// there is data of etcd's and none of Pintle's; `begins` is called before that. Blocks.
 pub fn take_over(place: &Place, begins: impl FnOnce(), progress: &Progress) -> Result<Option<Place>, ImportError> {
     let inside = place.data_dir.join(OWN);
-    let is_default = place.data_dir == Path::new(&format!("{}.pintle", place.name));
-    let beside = PathBuf::from(format!("{}.etcd", place.name));
+    let (is_default, beside) = (place.is_default(), place.etcds_default());
     if let Some(own) = resume(place, &inside, Some(&place.data_dir))? {
         return Ok(Some(own));
     }
@@ -160,6 +159,21 @@ fn is_etcds(data_dir: &Path) -> bool {
 }
 
 impl Place {
+    /// Whether a member was made here before, by Pintle or by etcd.
+    pub fn has_member(&self) -> bool {
+        let has_member =
+            |dir: &Path| dir.join("member").join("identity").exists() || is_etcds(dir) || is_taken_over(&dir.join(OWN));
+        has_member(&self.data_dir) || (self.is_default() && has_member(&self.etcds_default()))
+    }
+
+    fn is_default(&self) -> bool {
+        self.data_dir == Path::new(&format!("{}.pintle", self.name))
+    }
+
+    fn etcds_default(&self) -> PathBuf {
+        format!("{}.etcd", self.name).into()
+    }
+
     /// Where the log is not in the data directory.
     fn own_wal_dir(&self) -> Option<PathBuf> {
         (self.wal_dir != self.data_dir.join("member").join("wal")).then(|| self.wal_dir.clone())
