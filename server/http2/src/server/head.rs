@@ -140,9 +140,11 @@ impl Reading {
         }
         let mut parts = uri::Parts::default();
         parts.path_and_query = Some(path.as_slice().try_into().ok()?);
-        if let Some(authority) = self.authority.filter(|authority| !authority.is_empty()) {
+        // gRPC clients send what they were given to connect to, such as a list of addresses or a socket's path. Go serves
+        // that, so it counts as no authority.
+        if let Some(authority) = self.authority.and_then(|authority| uri::Authority::try_from(authority).ok()) {
             parts.scheme = Some(scheme.as_slice().try_into().ok()?);
-            parts.authority = Some(authority.as_slice().try_into().ok()?);
+            parts.authority = Some(authority);
         }
         Some(Head { method, uri: Uri::from_parts(parts).ok()?, headers: self.headers, length: self.length })
     }
@@ -184,6 +186,16 @@ mod tests {
         assert_eq!(head.uri.authority().unwrap(), "a:1");
         assert_eq!(head.length, Some(7));
         assert_eq!(head.headers.get_all("a").iter().count(), 2);
+    }
+
+    #[test]
+    fn an_authority_that_is_no_host_and_port_is_left_out() {
+        for authority in
+            ["127.0.0.1:1,127.0.0.1:2", "#initially=[http://127.0.0.1:1]", "run%2Fetcd.sock", "/run/a b", ""]
+        {
+            let head = read(&[PUT[0], PUT[1], (":authority", authority), PUT[3]]).expect(authority);
+            assert_eq!(head.uri, "/etcdserverpb.KV/Put");
+        }
     }
 
     #[test]
