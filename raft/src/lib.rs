@@ -10,6 +10,7 @@
 //!  ├ change.rs, membership.rs       changes of the membership: the rules, and carrying them out
 //!  ├ handover.rs                    leadership to another member
 //!  ├ reachability.rs                a handover when the followers cannot reach the leader
+//!  ├ stall.rs                       a handover when the leader's disk hangs
 //!  ├ campaign.rs                    time between campaigns that gave no leader
 //!  ├ contact.rs                     who does not answer, for the log
 //!  ├ heartbeat.rs                   says to the others that the leader is there
@@ -58,6 +59,7 @@ mod removal;
 pub mod restored;
 mod roster;
 mod runtime;
+mod stall;
 mod state_machine;
 mod status;
 mod types;

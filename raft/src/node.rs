@@ -4,7 +4,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     ops::RangeInclusive,
     path::Path,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -34,6 +37,7 @@ use crate::{
     read_index::ReadIndex,
     removal::{self, Heard},
     roster::Roster,
+    stall,
     state_machine::{StateMachine, applied_id, roster_of},
     status::Leadership,
     types::{Entry, Payload, Peer, Raft, position},
@@ -59,6 +63,7 @@ struct Inner {
     log: WeakLog,
     /// Set once the entries that were applied again at the start are in the store's files.
     replay_flushed: OnceCell<()>,
+    is_disk_hung: Arc<AtomicBool>,
     store: Store,
     peers: Peers,
     leadership: Leadership,
@@ -171,6 +176,17 @@ impl Node {
             election_timeout: config.election_timeout,
         };
         host::spawn(monitor.run());
+        let is_disk_hung = Arc::<AtomicBool>::default();
+        let stalls = stall::Monitor {
+            raft: raft.clone(),
+            log: weak_log.clone(),
+            peers: peers.clone(),
+            leadership: leadership.clone(),
+            election_timeout: config.election_timeout,
+            write_max: REQUEST_TIMEOUT + 2 * config.election_timeout,
+            is_hung: is_disk_hung.clone(),
+        };
+        host::spawn(stalls.run());
         let (heard, prompt) = (Heard::now(), Arc::new(Notify::new()));
         let removal = removal::Watcher {
             member: config.member.0,
@@ -190,6 +206,7 @@ impl Node {
             raft,
             log: weak_log,
             replay_flushed: OnceCell::new(),
+            is_disk_hung,
             store,
             peers,
             leadership,
@@ -354,6 +371,11 @@ impl Node {
     /// What of the status nearly every request asks for. Costs next to nothing.
     pub fn standing(&self) -> Standing {
         self.inner.leadership.standing()
+    }
+
+    /// Whether one write of the log has been in progress for longer than a proposal waits for its answer.
+    pub fn is_disk_hung(&self) -> bool {
+        self.inner.is_disk_hung.load(Ordering::Relaxed)
     }
 
     /// Told of every change of leader, term and failure.

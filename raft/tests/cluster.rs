@@ -102,6 +102,72 @@ async fn members_whose_disks_are_slow_elect_a_leader() {
     assert!(began.elapsed() < 20 * ELECTION, "{:?}", began.elapsed());
 }
 
+/// Three members, each on a disk of its own. Who leads.
+async fn three_on_own_disks() -> (Cluster, [HoldingDisk; 3], usize) {
+    let mut cluster = Cluster::start(0).await;
+    let disks = [(); 3].map(|()| HoldingDisk::new());
+    for _ in &disks {
+        cluster.new_place().await;
+    }
+    for (i, disk) in disks.iter().enumerate() {
+        let running = try_start_member_on(Arc::new(disk.clone()), cluster.dirs[i].path(), i, &cluster.addresses, 3);
+        cluster.running[i] = Some(running.await.unwrap());
+    }
+    let leader = cluster.leader_among(&[0, 1, 2]).await;
+    put_on(cluster.node(leader), "before", "1").await;
+    (cluster, disks, leader)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_disk_hangs_is_replaced_and_says_so() {
+    let (cluster, disks, leader) = three_on_own_disks().await;
+    let others = [(leader + 1) % 3, (leader + 2) % 3];
+    disks[leader].0.send_replace(Syncs::Held);
+    let follower = cluster.node(others[0]).clone();
+    let held = tokio::spawn(async move { follower.propose(put("held", "1")).await });
+    timeout(60 * ELECTION, cluster.leader_among(&others)).await.expect("the leader whose disk hangs still leads");
+    for i in others {
+        put_on(cluster.node(i), "after", "2").await;
+    }
+    until(|| cluster.node(leader).is_disk_hung()).await;
+    assert!(!cluster.node(leader).status().is_leader && others.iter().all(|i| !cluster.node(*i).is_disk_hung()));
+
+    disks[leader].0.send_replace(Syncs::Done);
+    until(|| !cluster.node(leader).is_disk_hung()).await;
+    cluster.node(leader).read_index().await.unwrap();
+    assert_eq!(value(cluster.store(leader), "after").unwrap(), "2");
+    held.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn disks_that_are_slow_on_all_members_cause_no_election() {
+    let (cluster, disks, leader) = three_on_own_disks().await;
+    let term = cluster.node(leader).status().term;
+    // The leader's is the slowest, so that it is behind the others nearly all the time.
+    for (i, disk) in disks.iter().enumerate() {
+        disk.0.send_replace(Syncs::Slow(if i == leader { ELECTION / 2 } else { ELECTION / 10 }));
+    }
+    for _ in 0..12 {
+        put_on(cluster.node(leader), "a", "1").await;
+    }
+    for i in 0..3 {
+        assert_eq!((cluster.node(i).status().term, cluster.node(i).is_disk_hung()), (term, false));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_disk_hangs_stays_if_the_others_are_no_majority() {
+    let (mut cluster, disks, leader) = three_on_own_disks().await;
+    cluster.crash((leader + 1) % 3).await;
+    let node = cluster.node(leader);
+    let term = node.status().term;
+    disks[leader].0.send_replace(Syncs::Held);
+    timeout(5 * ELECTION, node.propose(put("held", "1"))).await.unwrap_err();
+    disks[leader].0.send_replace(Syncs::Done);
+    put_on(node, "after", "2").await;
+    assert_eq!(node.status().term, term);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_handed_over() {
     let cluster = Cluster::start(3).await;

@@ -283,6 +283,10 @@ async fn read(ctx: &Arc<Context>, is_serializable: bool) -> Result<(), Status> {
     if ctx.shutdown.is_cancelled() {
         return Err(EtcdError::Stopped.into());
     }
+    // Reads go on without the log, so they alone would not show it.
+    if ctx.node.is_disk_hung() {
+        return Err(Status::unavailable("a write of the log hangs"));
+    }
     if !is_serializable {
         ctx.read_barrier().await?;
     }

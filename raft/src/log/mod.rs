@@ -123,6 +123,22 @@ impl WeakLog {
     pub fn upgrade(&self) -> Option<Log> {
         Some(Log { shared: self.shared.upgrade()?, _closer: self.closer.upgrade()? })
     }
+
+    /// The write that is in progress, if any. This does not keep the log open, since whoever closes it waits for the disk.
+    pub fn writing(&self) -> Option<Writing> {
+        let shared = self.shared.upgrade()?;
+        let number = shared.turns.load(Ordering::Relaxed);
+        let first_unwritten = *shared.written.borrow().as_ref().ok()?;
+        (number % 2 == 1).then_some(Writing { number, first_unwritten })
+    }
+}
+
+/// A write in progress. Two are equal if the disk has finished nothing in between.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Writing {
+    number: u64,
+    /// The index behind the last entry that is synced.
+    pub first_unwritten: u64,
 }
 
 struct Closer {
@@ -142,6 +158,8 @@ struct Shared {
     syncs: bool,
     segment_bytes: u64,
     appended_bytes: AtomicU64,
+    /// How often the writer has begun or ended work on the disk: odd while it is at work.
+    turns: AtomicU64,
     /// The index behind the last entry that is written, and synced if anything is; or why nothing is written any more.
     written: watch::Sender<Result<u64, LogError>>,
 }
@@ -184,6 +202,7 @@ impl Log {
             syncs,
             segment_bytes: folder.segment_bytes,
             appended_bytes: AtomicU64::new(0),
+            turns: AtomicU64::new(0),
             written,
         });
         let writer = Writer {

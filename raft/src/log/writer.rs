@@ -4,7 +4,11 @@
 //! commit, without a timer. After a failed write or sync it stops for good: what the disk then holds is not known, so
 //! nothing is tried again.
 
-use std::{io, sync::Arc, time::Instant};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+    time::Instant,
+};
 
 use openraft::storage::IOFlushed;
 use storage::planted;
@@ -72,6 +76,7 @@ impl Writer {
     /// Works until the log is closed, or a write fails.
     pub async fn run(mut self) {
         while let Some((jobs, committed)) = self.shared.next_jobs(!self.has_purged()).await {
+            self.shared.turns.fetch_add(1, Ordering::Relaxed);
             let mut batch = Batch::default();
             for job in jobs {
                 match job {
@@ -98,6 +103,7 @@ impl Writer {
             if !self.write(batch, committed).await || !self.drop_purged() {
                 return;
             }
+            self.shared.turns.fetch_add(1, Ordering::Relaxed);
         }
     }
 
