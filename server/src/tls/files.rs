@@ -46,6 +46,8 @@ struct State<T> {
     current: Arc<T>,
     /// As the files were when they were last read, with success or without.
     seen: Vec<Option<Stamp>>,
+    /// One could not be read then. That may end without a change of its stamp: by `chown`, or when a descriptor is free.
+    is_unread: bool,
 }
 
 impl<T> Reloaded<T> {
@@ -55,20 +57,23 @@ impl<T> Reloaded<T> {
     ) -> Result<Self, TlsError> {
         let seen = stamps(&files);
         let current = Arc::new(make()?);
-        Ok(Reloaded { files, make: Box::new(make), state: Mutex::new(State { current, seen }) })
+        Ok(Reloaded { files, make: Box::new(make), state: Mutex::new(State { current, seen, is_unread: false }) })
     }
 
     pub fn get(&self) -> Arc<T> {
         // Before the files are read: what changes in between is seen next time.
         let now = stamps(&self.files);
         let mut state = self.state.lock();
-        if state.seen != now {
-            state.seen = now;
-            match (self.make)() {
+        let is_changed = state.seen != now;
+        if is_changed || state.is_unread {
+            let made = (self.make)();
+            (state.seen, state.is_unread) = (now, matches!(made, Err(TlsError::Io { .. })));
+            match made {
                 Ok(made) => {
                     state.current = Arc::new(made);
                     tracing::info!(files = ?self.files, "read the changed TLS files");
                 }
+                Err(_) if !is_changed && state.is_unread => {}
                 Err(error) => tracing::warn!(%error, "cannot use the changed TLS files; keeping what was read before"),
             }
         }
@@ -171,5 +176,26 @@ mod tests {
         assert_eq!(*number.get(), 1);
         fs::write(&path, "23").unwrap();
         assert_eq!(*number.get(), 23);
+    }
+
+    #[test]
+    fn a_file_that_could_not_be_read_is_tried_again_though_it_looks_the_same() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, forbidden) = (dir.path().join("key"), dir.path().join("forbidden"));
+        fs::write(&path, "old").unwrap();
+        // Permissions would not stop a test that runs as root.
+        let make = {
+            let (path, forbidden) = (path.clone(), forbidden.clone());
+            move || match forbidden.exists() {
+                true => Err(TlsError::Io { path: path.clone(), error: io::ErrorKind::PermissionDenied.into() }),
+                false => read(&path),
+            }
+        };
+        let key = Reloaded::new(vec![path.clone()], make).unwrap();
+        fs::write(&forbidden, "").unwrap();
+        fs::write(&path, "renewed").unwrap();
+        assert_eq!(*key.get(), b"old");
+        fs::remove_file(&forbidden).unwrap();
+        assert_eq!(*key.get(), b"renewed");
     }
 }
