@@ -4,7 +4,7 @@
 use std::{
     fs, io,
     mem::MaybeUninit,
-    net::SocketAddr,
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
     pin::Pin,
@@ -103,10 +103,14 @@ impl Drop for RemovedAtEnd {
 }
 
 impl Listener {
-    /// Binds without accepting yet.
-    pub fn bind(listen: &Listen, reuse_port: bool) -> Result<Listener, BindError> {
+    /// Binds without accepting yet. `all` is everything that the member listens on.
+    pub fn bind(listen: &Listen, all: &[&Listen], reuse_port: bool) -> Result<Listener, BindError> {
         let kind = match &listen.address {
-            Address::Tcp(address) => bind_tcp(*address, reuse_port).map(Kind::Tcp),
+            Address::Tcp(address) => {
+                // A host may have no IPv6, or another program may have the port there.
+                let both = for_both_families(*address, all).and_then(|both| bind_tcp(both, reuse_port).ok());
+                both.map_or_else(|| bind_tcp(*address, reuse_port), Ok).map(Kind::Tcp)
+            }
             Address::Unix(path) => {
                 bind_unix(path).map(|listener| Kind::Unix { listener, _file: RemovedAtEnd(path.clone()) })
             }
@@ -124,15 +128,26 @@ impl Listener {
                 if let Err(error) = stream.set_nodelay(true) {
                     tracing::debug!(%error, "TCP_NODELAY");
                 }
-                Ok((Socket::Tcp(stream), Some(address)))
+                Ok((Socket::Tcp(stream), Some(SocketAddr::new(address.ip().to_canonical(), address.port()))))
             }
             Kind::Unix { listener, .. } => Ok((Socket::Unix(listener.accept().await?.0), None)),
         }
     }
 }
 
+/// In Go `0.0.0.0` stands for all addresses, those of IPv6 too. Not here if the flags name one of those with the same port.
+fn for_both_families(address: SocketAddr, all: &[&Listen]) -> Option<SocketAddr> {
+    let is_named = |listen: &&Listen| matches!(listen.address, Address::Tcp(SocketAddr::V6(other)) if other.port() == address.port());
+    let is_wildcard = address.ip().is_unspecified() && !all.iter().any(is_named);
+    is_wildcard.then(|| SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), address.port()))
+}
+
 fn bind_tcp(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if address.ip() == Ipv6Addr::UNSPECIFIED {
+        // Whatever `net.ipv6.bindv6only` says.
+        SockRef::from(&socket).set_only_v6(false)?;
+    }
     socket.set_reuseaddr(true)?;
     if reuse_port {
         socket.set_reuseport(true)?;

@@ -64,10 +64,12 @@ struct Listeners {
 
 impl Listeners {
     fn bind(config: &Config) -> Result<Listeners, listen::BindError> {
+        let all = [&config.listen_peer, &config.listen_client, &config.listen_client_http, &config.listen_metrics];
+        let all: Vec<&Listen> = all.into_iter().flatten().collect();
         let bind = |listen: &[Listen]| {
             listen
                 .iter()
-                .map(|listen| Listener::bind(listen, config.connections.reuse_port))
+                .map(|listen| Listener::bind(listen, &all, config.connections.reuse_port))
                 .collect::<Result<Vec<_>, _>>()
         };
         Ok(Listeners {

@@ -61,6 +61,23 @@ fn http_may_have_a_listener_of_its_own() {
 }
 
 #[test]
+fn the_wildcard_address_serves_both_families() {
+    let dir = tempfile::tempdir().unwrap();
+    let [client, peer, metrics] = free_ports();
+    let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
+    let named = if has_ipv6 { format!(",http://[::1]:{metrics}") } else { String::new() };
+    let flags = [
+        format!("--listen-client-urls=http://0.0.0.0:{client}"),
+        format!("--listen-metrics-urls=http://0.0.0.0:{metrics}{named}"),
+    ];
+    let _member = Member::start_on(dir.path(), client, peer, &[&flags[0], &flags[1]]);
+    for port in [client, metrics] {
+        assert_eq!(get(port, "/health").0, 200);
+        assert_eq!(std::net::TcpStream::connect(("::1", port)).is_ok(), has_ipv6);
+    }
+}
+
+#[test]
 fn both_signals_end_it_in_order() {
     for signal in [libc::SIGTERM, libc::SIGINT] {
         let dir = tempfile::tempdir().unwrap();
