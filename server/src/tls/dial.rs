@@ -1,9 +1,9 @@
 //! The connecting end: streams to members. Source: etcd, `client/pkg/transport/listener.go` (ClientConfig),
 //! `unix_listener.go`.
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use futures::{FutureExt as _, future::BoxFuture};
+use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use raft::PeerStream;
 use rustls::{
     ClientConfig,
@@ -12,7 +12,7 @@ use rustls::{
     sign::SingleCertAndKey,
 };
 use socket2::SockRef;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio_rustls::TlsConnector;
 
 use super::{
@@ -22,6 +22,9 @@ use super::{
     verify::{ServerVerifier, Trust},
 };
 use crate::urls::{Target, Url};
+
+/// How long one address of a name is tried alone (RFC 8305, section 5).
+const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Connects to members by their URLs.
 pub struct Dialer {
@@ -65,7 +68,7 @@ impl Dialer {
         let url = Url::parse(url).map_err(|error| invalid(&error))?;
         let stream: Box<dyn PeerStream> = match url.target() {
             Target::Tcp(host, port) => {
-                let stream = TcpStream::connect((host, port)).await?;
+                let stream = connect_to_any(lookup_host((host, port)).await?).await?;
                 stream.set_nodelay(true)?;
                 SockRef::from(&stream).set_tcp_user_timeout(silence_max)?;
                 Box::new(stream)
@@ -81,6 +84,21 @@ impl Dialer {
         let name = ServerName::try_from(name).map_err(|error| invalid(&error))?;
         let stream = TlsConnector::from(config.get()).connect(name, stream).await?;
         Ok(Box::new(stream))
+    }
+}
+
+/// The connection that comes about first. An address whose packets are dropped must not use up the caller's timeout.
+async fn connect_to_any(mut addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {
+    let mut attempts = FuturesUnordered::new();
+    let mut failure = io::Error::new(io::ErrorKind::InvalidInput, "the name has no address");
+    loop {
+        attempts.extend(addresses.next().map(TcpStream::connect));
+        match tokio::time::timeout(HEAD_START, attempts.next()).await {
+            Ok(Some(Ok(stream))) => return Ok(stream),
+            Ok(Some(Err(error))) => failure = error,
+            Ok(None) => return Err(failure),
+            Err(_) => {}
+        }
     }
 }
 
@@ -135,6 +153,23 @@ mod tests {
     use tokio::{io::AsyncWriteExt as _, net::TcpListener};
 
     use super::*;
+
+    #[tokio::test]
+    async fn an_address_that_does_not_answer_does_not_hold_up_the_next() {
+        let bound = || {
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+            socket
+        };
+        let (refusing, silent, good) = (bound(), bound().listen(0).unwrap(), bound().listen(1).unwrap());
+        let addresses = [refusing.local_addr(), silent.local_addr(), good.local_addr()].map(Result::unwrap);
+        // Linux drops what comes to a listener whose queue is full.
+        let _queued = TcpStream::connect(addresses[1]).await.unwrap();
+        let connected = tokio::time::timeout(Duration::from_secs(30), connect_to_any(addresses.into_iter())).await;
+        assert_eq!(connected.unwrap().unwrap().peer_addr().unwrap(), addresses[2]);
+        let refused = connect_to_any(addresses.into_iter().take(1)).await;
+        assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+    }
 
     #[tokio::test]
     async fn a_connection_of_raft_ends_when_nothing_arrives() {
