@@ -86,6 +86,7 @@ impl Repository {
     ///
     /// `staging` is an existing directory outside of it, best on the same file system. The files in it have no names,
     /// so nothing is left to clean up. A file that cannot be read fails the backup; one that vanishes does not.
+    /// What the repository had in a pack that is missing or has the wrong size is stored again.
     pub async fn begin_backup(&self, directory: &Path, staging: &Path, tags: &[String]) -> Result<Backup, Error> {
         let operation = Operation::Backup { directory: directory.into(), staging: staging.into(), tags: tags.to_vec() };
         let mut process = Process::start(&self.worker, self.storage.clone())?;

@@ -1,7 +1,11 @@
 //! rustic's view of the storage. It holds snapshots back until they are committed, and saves requests: rustic reads
 //! each blob by itself, and each request may be one to S3.
 
-use std::{cell::RefCell, collections::VecDeque, ops::Range};
+use std::{
+    cell::RefCell,
+    collections::{HashMap, VecDeque},
+    ops::Range,
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -27,8 +31,10 @@ pub struct Backend {
     uncommitted: Mutex<Option<(Id, Bytes)>>,
     /// The most recently used is first.
     tree_packs: Mutex<VecDeque<(Id, Bytes)>>,
-    /// Replaces the listing of one kind.
-    listing: Mutex<Option<(FileKind, Vec<(Id, u64)>)>>,
+    /// Each is needed several times, and never changes.
+    index_files: Mutex<HashMap<Id, Bytes>>,
+    /// They replace those of the storage.
+    listings: Mutex<HashMap<FileKind, Vec<(Id, u64)>>>,
 }
 
 impl Backend {
@@ -41,10 +47,17 @@ impl Backend {
 
     /// Runs `action` while rustic sees only these files of a kind.
     pub fn with_listing<T>(&self, kind: FileKind, files: Vec<(Id, u64)>, action: impl FnOnce() -> T) -> T {
-        *self.listing.lock() = Some((kind, files));
+        self.listings.lock().insert(kind, files);
         let result = action();
-        *self.listing.lock() = None;
+        self.listings.lock().remove(&kind);
         result
+    }
+
+    fn index_file(&self, id: Id) -> RusticResult<Bytes> {
+        let cached = self.index_files.lock().get(&id).cloned();
+        let content = cached.map_or_else(|| read(FileKind::Index, id, None), Ok)?;
+        self.index_files.lock().insert(id, content.clone());
+        Ok(content)
     }
 
     fn tree_pack(&self, id: Id) -> RusticResult<Bytes> {
@@ -117,13 +130,16 @@ impl ReadBackend for Backend {
 
     fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(rustic_core::Id, u32)>> {
         let (kind, _) = file(kind, &rustic_core::Id::default());
-        let replaced = self.listing.lock().clone().filter(|listing| listing.0 == kind);
-        let files = replaced.map_or_else(|| parent::list(kind), |listing| listing.1);
+        let replaced = self.listings.lock().get(&kind).cloned();
+        let files = replaced.unwrap_or_else(|| parent::list(kind));
         Ok(files.into_iter().map(|(id, size)| (id.0, size.try_into().unwrap_or(u32::MAX))).collect())
     }
 
     fn read_full(&self, kind: FileType, id: &rustic_core::Id) -> RusticResult<Bytes> {
         let (kind, id) = file(kind, id);
+        if kind == FileKind::Index {
+            return self.index_file(id);
+        }
         let uncommitted = self.uncommitted.lock().clone().filter(|snapshot| snapshot.0 == id);
         uncommitted.map_or_else(|| read(kind, id, None), |snapshot| Ok(snapshot.1))
     }

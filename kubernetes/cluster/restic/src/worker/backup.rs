@@ -129,7 +129,7 @@ impl FirstPass {
             drop(repository);
             (repository, index_files) = index::load(backend, key)?;
         }
-        index::require_stored(index::require_complete(&repository, snapshot.tree)?)?;
+        index::require_complete(&repository, snapshot.tree)?;
         let entries = std::mem::take(&mut *fingerprints.lock());
         Ok(Self { snapshot, entries, repository: Arc::new(repository), index_files })
     }

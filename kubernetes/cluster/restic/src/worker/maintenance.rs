@@ -5,7 +5,12 @@ use std::time::{Duration, SystemTime};
 use rayon::prelude::*;
 use rustic_core::{CheckOptions, PruneOptions, jiff::Span, repofile::SnapshotFile};
 
-use super::{backend::damaged, keys::Open, parent};
+use super::{
+    backend::{Backend, damaged},
+    index,
+    keys::Open,
+    parent,
+};
 use crate::{
     error::Error,
     protocol::Request,
@@ -43,10 +48,11 @@ pub fn snapshots(repository: &Open) -> Result<Vec<Snapshot>, Error> {
     Ok(snapshots)
 }
 
-pub fn prune(repository: &Open, forget: &[Id], delay: Duration) -> Result<(), Error> {
+pub fn prune(backend: &Backend, repository: &Open, forget: &[Id], delay: Duration) -> Result<(), Error> {
     for &id in forget {
         parent::request(Request::Remove(FileKind::Snapshot, id), &[]);
     }
+    index::remove_lost(backend, repository)?;
     let delay = Span::try_from(delay).map_err(|error| Error::Failed(format!("the delay of pruning: {error}")))?;
     let options = PruneOptions::default().keep_pack(delay).keep_delete(delay).fast_repack(true);
     let plan = repository.prune_plan(&options).map_err(damaged)?;

@@ -81,7 +81,7 @@ fn run(
         Operation::SetPassword { password } => json(keys::set_password(&repository, &password)?),
         Operation::AddPassword { password } => json(keys::add_password(&repository, &password)?),
         Operation::Snapshots => json(maintenance::snapshots(&repository)?),
-        Operation::Prune { forget, delay } => json(maintenance::prune(&repository, &forget, delay)?),
+        Operation::Prune { forget, delay } => json(maintenance::prune(backend, &repository, &forget, delay)?),
         Operation::Check { read_data } => json(maintenance::check(&repository, read_data)?),
         Operation::Restore { snapshot, directory } => {
             json(restore::restore(backend, &key, snapshot, Path::new(&directory))?)

@@ -47,10 +47,7 @@ pub fn restore(backend: &Arc<Backend>, key: &MasterKey, snapshot: Id, directory:
         return Err(failed("restore into", directory, "it is not empty"));
     }
     let tree = read_snapshot(&keys::open(backend, key)?, snapshot)?.tree;
-    let complete = |repository| index::require_complete(&repository, tree).map(|_| repository);
-    // A prune beside the snapshot's backup may have marked packs that it needs, which only the next prune undoes.
-    let repository = (index::load(backend, key).and_then(|(repository, _)| complete(repository)))
-        .or_else(|_| complete(index::load_from_packs(backend, key)?))?;
+    let repository = index::load_complete(backend, key, tree)?;
     let top = repository.get_tree(&tree).map_err(damaged)?.nodes;
     let (node, tree) = match &top[..] {
         [node @ Node { subtree: Some(tree), .. }] if node.is_dir() && node.name == ROOT_NAME => (node, *tree),

@@ -8,6 +8,7 @@ use std::{
         fd::AsRawFd,
         unix::fs::{FileExt, PermissionsExt},
     },
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -197,24 +198,67 @@ async fn a_lost_index_stops_neither_restores_nor_backups() {
     assert_same(&fixture.restore_with_restic(&fixture.back_up().await), &describe(&fixture.volume));
 }
 
-#[tokio::test]
-async fn a_backup_that_needs_a_lost_pack_fails_until_that_is_back() {
-    let fixture = Fixture::new();
-    fixture.write("file", noise(1, MIB));
-    let first = fixture.back_up().await;
+fn largest_pack(fixture: &Fixture) -> PathBuf {
     let (pack, _) = fixture.storage.files(FileKind::Pack).unwrap().into_iter().max_by_key(|pack| pack.1).unwrap();
-    let content = fixture.storage.get(FileKind::Pack, pack, None).unwrap();
-    fixture.storage.delete(FileKind::Pack, pack).unwrap();
-    let error = fixture.back_up_to(&fixture.repository()).await.unwrap_err().to_string();
-    assert!(error.contains(&format!("has lost {}", FileKind::Pack.path(pack))), "{error}");
-    assert_eq!(fixture.repository().snapshots().await.unwrap(), [first]);
+    fixture.storage.path.join(FileKind::Pack.path(pack))
+}
 
-    fixture.storage.put(FileKind::Pack, pack, &content).unwrap();
-    assert_same(&fixture.restore(&fixture.back_up().await).await, &describe(&fixture.volume));
+fn cut(pack: &Path) {
+    let file = File::options().write(true).open(pack).unwrap();
+    file.set_len(file.metadata().unwrap().len() / 2).unwrap();
 }
 
 #[tokio::test]
-async fn a_flipped_bit_fails_the_check_and_the_restore() {
+async fn a_backup_stores_again_what_a_cut_or_missing_pack_had() {
+    let damages: [fn(&Path); 2] = [cut, |pack| fs::remove_file(pack).unwrap()];
+    // The largest pack has the contents, or else the trees.
+    for (damage, bytes) in damages.into_iter().flat_map(|damage| [(damage, MIB), (damage, 1)]) {
+        let fixture = Fixture::new();
+        fixture.write("file", noise(1, bytes));
+        fixture.back_up().await;
+        damage(&largest_pack(&fixture));
+        let snapshot = fixture.back_up().await;
+        assert_same(&fixture.restore(&snapshot).await, &describe(&fixture.volume));
+
+        let stored = fixture.bytes(FileKind::Pack);
+        fixture.back_up().await;
+        assert!(fixture.bytes(FileKind::Pack) < stored + MIB as u64 / 2, "it is stored a third time");
+    }
+}
+
+#[tokio::test]
+async fn a_prune_takes_a_cut_pack_out_of_the_repository() {
+    let fixture = Fixture::new();
+    fixture.write("file", noise(1, MIB));
+    let first = fixture.back_up().await;
+    let pack = largest_pack(&fixture);
+    cut(&pack);
+    let second = fixture.back_up().await;
+    assert!(matches!(fixture.repository().check(false).await, Err(Error::Damaged(_))));
+    for _ in 0..2 {
+        fixture.repository().with_prune_delay(Duration::ZERO).forget_and_prune(&[]).await.unwrap();
+    }
+    assert!(!pack.exists());
+    fixture.repository().check(true).await.unwrap();
+    assert_same(&fixture.restore(&first).await, &describe(&fixture.volume));
+    assert_same(&fixture.restore_with_restic(&second), &describe(&fixture.volume));
+}
+
+#[tokio::test]
+async fn a_cut_pack_stops_no_restore_without_an_index() {
+    let fixture = Fixture::new();
+    fixture.write("file", noise(1, MIB));
+    fixture.back_up().await;
+    cut(&largest_pack(&fixture));
+    fixture.storage.put(FileKind::Pack, Id::of(b"emptied"), b"").unwrap();
+    fixture.write("file", "content");
+    let snapshot = fixture.back_up().await;
+    fs::remove_dir_all(fixture.storage.path.join(FileKind::Index.name())).unwrap();
+    assert_same(&fixture.restore(&snapshot).await, &describe(&fixture.volume));
+}
+
+#[tokio::test]
+async fn a_flipped_bit_fails_the_check_and_the_restore_until_its_pack_is_deleted() {
     let fixture = Fixture::new();
     fixture.write("file", noise(1, MIB));
     let snapshot = fixture.back_up().await;
@@ -223,7 +267,12 @@ async fn a_flipped_bit_fails_the_check_and_the_restore() {
     let file = File::options().write(true).open(fixture.storage.path.join(FileKind::Pack.path(pack))).unwrap();
     file.write_all_at(&[byte ^ 1], 100).unwrap();
     fixture.repository().check(false).await.unwrap();
-    assert!(matches!(fixture.repository().check(true).await, Err(Error::Damaged(_))));
+    let found = fixture.repository().check(true).await;
+    assert!(matches!(&found, Err(Error::Damaged(why)) if why.contains(&format!("{pack:.8}"))), "{found:?}");
     let restored = fixture.repository().restore(snapshot.id, &fixture.empty_directory()).await;
     assert!(matches!(restored, Err(Error::Damaged(_))), "{restored:?}");
+
+    // Its size is right, so a backup avoids the pack only once that is deleted.
+    fixture.storage.delete(FileKind::Pack, pack).unwrap();
+    assert_same(&fixture.restore(&fixture.back_up().await).await, &describe(&fixture.volume));
 }
