@@ -113,7 +113,7 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     backed_up(&server, &client, &flags, 1).await;
     server.wipe();
     worker.wipe();
-    let printed = new.must(&format!("rudder restore {flags} --to {moment} --wait-for-nodes 1s"));
+    let printed = new.must(&format!("rudder restore {flags} --to {moment}"));
     let line =
         printed.lines().find(|line| line.contains("default/data on node")).unwrap_or_else(|| panic!("{printed}"));
     assert!(line.contains("a copy of") && line.ends_with("old at that moment"), "{line}");
@@ -121,9 +121,18 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     let list_originals = format!("find {SHARED}/backups/volumes -type f | sort");
     let originals = new.must(&list_originals);
     new.start(&flags).await;
+    let client = new.client();
+
+    // The former node might come back with newer data, so the claim waits until that is given up.
+    let cure = format!("`kubectl delete node {}`", server.name());
+    until("the claim waits for its node", async || {
+        assert!(!new.path(&log).exists(), "the claim has left its node unasked");
+        new.must("rudder volume list").contains(&cure)
+    })
+    .await;
+    client.delete(&NODES, "", server.name(), &DeleteOptions::default()).await.unwrap();
     let restored = grown(&new, &log, &written).await;
     grown(&new, &log, &restored).await;
-    let client = new.client();
     until("no restorer is left on the lost node", async || {
         let restorer = client.get(&PODS, "kube-system", &format!("restore-{volume}")).await;
         restorer.is_err_and(|error| error.is_not_found())

@@ -67,9 +67,10 @@ pub struct Options {
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
 
-    /// How long after the start a node may stay silent before its volumes are restored on another, or 'forever'.
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = Grace::parse)]
-    wait_for_nodes: Grace,
+    /// How long after the start a node may stay silent before its volumes get their copies on another, or 'forever'.
+    /// [default: until its Node is deleted]
+    #[arg(long, value_name = "DURATION", value_parser = Grace::parse)]
+    wait_for_nodes: Option<Grace>,
 
     /// Does all the checks, and changes nothing.
     #[arg(long)]
@@ -153,7 +154,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
          1. Start it: `systemctl enable --now rudder`, or `rudder` with your flags. Running workers follow.\n\
          2. Keep rudder off on the former servers: they could go on as a second cluster. On each run `rudder reset`, then\n   \
          the command that `rudder token --control-plane` prints here.\n\
-         3. Delete the Nodes of machines that are gone: `kubectl delete node NAME`."
+         3. Delete the Nodes of machines that are gone for good, and no others: `kubectl delete node NAME`."
     );
     Ok(())
 }
@@ -173,7 +174,7 @@ fn prepare(
 ) -> anyhow::Result<Prepared> {
     let succession = request.decide(store)?;
     let copies = Copies::of_lineage(request.source, &succession.former)?;
-    let recovery = Recovery { copies, goal: options.to, grace: options.wait_for_nodes };
+    let recovery = Recovery { copies, goal: options.to, grace: options.wait_for_nodes.unwrap_or(Grace::UntilDeleted) };
     let summary = state::prepare(store, decryptor, &recovery, &succession.lineage)?;
     Ok(Prepared { summary, recovery, succession })
 }

@@ -1,8 +1,6 @@
 //! Finds each local-path volume's copy for the restored moment, and marks the volume with it. The restored cluster's
 //! [controller](crate::volumes::controller) uses that copy unless the volume's node comes back with the directory.
 
-use std::time::Duration;
-
 use api_types::{
     Json as _,
     core::{Node, PersistentVolume, Pod},
@@ -25,14 +23,20 @@ use crate::{
     },
 };
 
-/// For how long a volume waits for its node. `None` is without limit.
-#[derive(Clone, Copy, Debug)]
-pub struct Grace(Option<Duration>);
+/// For how long a volume waits for its node, whose data may be newer than the copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Grace {
+    UntilDeleted,
+    Seconds(u64),
+    Forever,
+}
 
 impl Grace {
     pub fn parse(text: &str) -> Result<Self, &'static str> {
-        let duration = (text != "forever").then(|| parse_duration(text)).transpose();
-        duration.map(Self).map_err(|_| "a duration such as 10m, or forever")
+        if text == "forever" {
+            return Ok(Self::Forever);
+        }
+        parse_duration(text).map(|time| Self::Seconds(time.as_secs())).map_err(|_| "a duration such as 10m, or forever")
     }
 }
 
@@ -113,7 +117,7 @@ impl Recovery {
         listed: Option<anyhow::Result<Vec<VolumeCopy>>>,
         shared: Option<anyhow::Result<Chosen>>,
         revision: i64,
-        place_of: impl FnOnce(&str) -> Place,
+        place_of: impl Fn(&str) -> Option<Place>,
     ) -> Option<Finding> {
         let target = volume.transfer.as_ref().map(|transfer| transfer.to.node.clone());
         volume.forget_work();
@@ -160,14 +164,18 @@ impl Recovery {
         let later = later.and_then(|copy| copy.node.as_deref());
         if let Some(node) = later.filter(|node| *node != volume.home.node) {
             notes.push(format!("it was moved here from node {} afterwards, and stays", volume.home.node));
-            volume.home = place_of(node);
+            // A node that joined after the restored moment has the usual hostname label when it joins again.
+            volume.home = place_of(node).unwrap_or_else(|| Place { node: node.to_owned(), hostname: node.to_owned() });
         } else if let Some(node) = target.filter(|node| *node != volume.home.node) {
             notes.push(format!("it was on its way to node {node}; if it arrived, newer data is in {directory} there"));
         }
         if let Some(copy) = &copy {
-            let kind = Kind::Recovery { revision, grace_seconds: self.grace.0.map(|grace| grace.as_secs()) };
+            let grace_seconds = if let Grace::Seconds(seconds) = self.grace { Some(seconds) } else { None };
+            let kind = Kind::Recovery { revision, grace_seconds };
+            let mut transfer = Transfer::new(token(), kind, volume.home.clone(), Some(copy.snapshot.clone()));
+            transfer.leaves_deleted_node = self.grace == Grace::UntilDeleted && place_of(&volume.home.node).is_some();
             volume.set_repository(Some(copy.repository.clone()));
-            volume.begin(Transfer::new(token(), kind, volume.home.clone(), Some(copy.snapshot.clone())));
+            volume.begin(transfer);
         }
         let claim = format!("{}/{}", volume.namespace, volume.claim);
         Some(Finding { claim, node: volume.home.node.clone(), copy, notes })
@@ -180,11 +188,14 @@ impl Recovery {
             println!("The copies of the claims' data:\n  {}", lines.join("\n  "));
         }
         if findings.iter().any(|finding| finding.copy.is_some()) {
-            let lost = match self.grace.0.map(|grace| grace.as_secs()) {
-                Some(seconds) => {
+            let lost = match self.grace {
+                Grace::UntilDeleted => {
+                    "A claim waits for its node; if you delete that Node, another gets the copy".into()
+                }
+                Grace::Seconds(seconds) => {
                     format!("If a node has not reported {seconds} s after the start, another gets its claims")
                 }
-                None => "The claims of a lost node wait for `rudder volume restore --node`".into(),
+                Grace::Forever => "The claims of a lost node wait for `rudder volume restore --node`".into(),
             };
             println!(
                 "A copy is used only where the data is missing. {lost}.\n\
@@ -206,10 +217,10 @@ impl Finding {
     }
 }
 
-/// A node that joined after the restored moment has the usual hostname label when it joins again.
-fn place_of(name: &str, store: &Store, read: Read<'_>) -> Place {
+/// `None` if the restored state has no such Node.
+fn place_of(name: &str, store: &Store, read: Read<'_>) -> Option<Place> {
     let node = find(&format!("/registry/minions/{name}"), store, read).and_then(|node| Node::from_json(&node).ok());
-    node.map_or_else(|| Place { node: name.to_owned(), hostname: name.to_owned() }, |node| placement::place(&node))
+    node.as_ref().map(placement::place)
 }
 
 /// `None` also if the object cannot be read.
@@ -254,10 +265,15 @@ mod tests {
 
     /// A volume that is on its way from `a` to `b`, as a restore to the second 150 finds it.
     fn decide(listed: anyhow::Result<Vec<(i64, &str)>>) -> (Volume, String) {
+        decide_with(Grace::UntilDeleted, listed)
+    }
+
+    /// The restored state has the Nodes `a` and `b`.
+    fn decide_with(grace: Grace, listed: anyhow::Result<Vec<(i64, &str)>>) -> (Volume, String) {
         let matches = SourceOptions::augment_args(Command::new("test")).get_matches_from(["test"]);
         let copies = Copies::open(&SourceOptions::from_arg_matches(&matches).unwrap()).unwrap();
         let moment = Time { unix_ms: 150_000 };
-        let recovery = Recovery { copies, goal: Goal::Time(moment), grace: Grace::parse("2m").unwrap() };
+        let recovery = Recovery { copies, goal: Goal::Time(moment), grace };
         let mut volume = Volume { is_bound: true, home: place("a"), ..Volume::default() };
         volume.begin(Transfer::new(token(), Kind::Move { with: Vec::new() }, place("b"), None));
         volume.leftovers.push(Leftover { node: "c".into(), request: token() });
@@ -271,9 +287,23 @@ mod tests {
             moment: None,
         };
         let listed = listed.map(|all| all.into_iter().map(copy).collect());
-        let finding = recovery.decide(&mut volume, Some(listed), None, 7, place).unwrap();
+        let place_of = |node: &str| ["a", "b"].contains(&node).then(|| place(node));
+        let finding = recovery.decide(&mut volume, Some(listed), None, 7, place_of).unwrap();
         assert!(volume.leftovers.is_empty() && volume.transfer.as_ref().is_none_or(Transfer::is_recovery));
         (volume, finding.line(moment))
+    }
+
+    #[test]
+    fn only_the_flag_sets_a_timer_and_only_a_known_node_can_be_deleted() {
+        let ends = |grace, node| {
+            let transfer = decide_with(grace, Ok(vec![(100, "a"), (200, node)])).0.transfer.unwrap();
+            let Kind::Recovery { grace_seconds, .. } = transfer.kind else { panic!("{transfer:?}") };
+            (grace_seconds, transfer.leaves_deleted_node)
+        };
+        assert_eq!(ends(Grace::UntilDeleted, "a"), (None, true));
+        assert_eq!(ends(Grace::UntilDeleted, "joined-later"), (None, false));
+        assert_eq!(ends(Grace::parse("2m").unwrap(), "a"), (Some(120), false));
+        assert_eq!(ends(Grace::parse("forever").unwrap(), "a"), (None, false));
     }
 
     #[test]

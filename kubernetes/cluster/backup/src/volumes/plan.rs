@@ -266,8 +266,17 @@ impl Step<'_> {
             return Next::Enter(Phase::Returned);
         }
         let lost = format!("node {home} has not reported since the restore");
-        if !self.volume.is_bound || grace_seconds.is_none_or(|grace| self.clock.waited.as_secs() < grace) {
+        let is_given_up = (self.transfer.leaves_deleted_node && !cluster.nodes.contains_key(home))
+            || grace_seconds.is_some_and(|grace| self.clock.waited.as_secs() >= grace);
+        if !self.volume.is_bound {
             return Next::Wait(Some(lost));
+        } else if !is_given_up {
+            let cure = if self.transfer.leaves_deleted_node {
+                format!("kubectl delete node {home}")
+            } else {
+                format!("rudder volume restore -n {} {} --node NODE", self.volume.namespace, self.volume.claim)
+            };
+            return Next::Wait(Some(format!("{lost}; if its data is lost, `{cure}` uses the copy")));
         }
         let is_waiting = |other: &Volume| other.transfer.as_ref().is_some_and(|theirs| theirs.phase == Phase::Awaiting);
         let mut group = cluster.group(self.volume);

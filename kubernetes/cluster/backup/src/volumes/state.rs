@@ -163,6 +163,10 @@ pub struct Transfer {
     /// What the controller waits for.
     pub note: Option<String>,
     pub is_cancelled: bool,
+    /// Whether a recovery takes the volume elsewhere once its Node is gone. That is set only for a Node that the
+    /// restored state has, whose absence then shows that someone has deleted it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub leaves_deleted_node: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -173,8 +177,8 @@ pub enum Kind {
         with: Vec<String>,
     },
     Restore,
-    /// A node whose Lease is newer than `revision` has reported since the restore. Without `grace_seconds` the volume
-    /// waits for its own node.
+    /// A node whose Lease is newer than `revision` has reported since the restore. Only `--wait-for-nodes` sets
+    /// `grace_seconds`, after which a node that has not counts as lost.
     Recovery {
         revision: i64,
         grace_seconds: Option<u64>,
@@ -234,7 +238,18 @@ impl Transfer {
             Kind::Restore => Phase::Stopping { pods: None },
             Kind::Recovery { .. } => Phase::Awaiting,
         };
-        Self { id, kind, to, phase, snapshot, failures: 0, error: None, note: None, is_cancelled: false }
+        Self {
+            id,
+            kind,
+            to,
+            phase,
+            snapshot,
+            failures: 0,
+            error: None,
+            note: None,
+            is_cancelled: false,
+            leaves_deleted_node: false,
+        }
     }
 
     pub fn enter(&mut self, phase: Phase) {

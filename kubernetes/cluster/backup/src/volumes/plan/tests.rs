@@ -429,6 +429,25 @@ fn the_volumes_of_a_lost_node_go_to_one_other_node_after_the_grace_period() {
 }
 
 #[test]
+fn without_a_grace_period_a_volume_leaves_its_node_only_when_that_is_deleted() {
+    let mut world = World::new(0);
+    world.settle();
+    world.lose_all();
+    world.set_power("b", true);
+    let target = |world: &World, leaves_deleted_node| {
+        let mut volume = world.cluster.volumes[VOLUMES[0]].clone();
+        let transfer = volume.transfer.as_mut().unwrap();
+        let Kind::Recovery { grace_seconds, .. } = &mut transfer.kind else { panic!("{transfer:?}") };
+        (*grace_seconds, transfer.leaves_deleted_node) = (None, leaves_deleted_node);
+        let clock = Clock { now: 0, waited: 1000 * HOUR };
+        destination(&plan(&volume, &world.cluster, None, clock, String::new).next).to_owned()
+    };
+    assert_eq!([true, false].map(|leaves| target(&world, leaves)), ["a", "a"]);
+    world.delete_node("a");
+    assert_eq!([true, false].map(|leaves| target(&world, leaves)), ["b", "a"]);
+}
+
+#[test]
 fn a_claim_that_is_deleted_during_its_move_leaves_no_directory_on_the_target() {
     let mut world = World::new(0);
     world.settle();
