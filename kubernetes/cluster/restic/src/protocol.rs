@@ -31,6 +31,7 @@ pub enum Operation {
     Snapshots,
     Prune { forget: Vec<Id>, delay: Duration },
     Check { read_data: bool },
+    CheckSnapshot { snapshot: Id },
     Restore { snapshot: Id, directory: OsString },
     Backup { directory: OsString, staging: OsString, tags: Vec<String> },
 }

@@ -76,6 +76,12 @@ impl Repository {
         self.run(Operation::Check { read_data }).await
     }
 
+    /// Fails with [`Error::Damaged`] unless the packs that a restore of this snapshot needs exist, and have their sizes.
+    /// It does not read the files' contents.
+    pub async fn check_snapshot(&self, snapshot: Id) -> Result<(), Error> {
+        self.run(Operation::CheckSnapshot { snapshot }).await
+    }
+
     /// Writes a snapshot into an existing empty directory, which gets the owner, mode and attributes of the original.
     /// Runs of zeros become holes. The caller syncs the file system, and removes what a failure leaves.
     pub async fn restore(&self, snapshot: Id, directory: &Path) -> Result<(), Error> {

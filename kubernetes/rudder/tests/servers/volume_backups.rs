@@ -25,14 +25,7 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     worker.join_worker(&server, "").await;
     let client = server.client();
     cordon(&client, &server, true).await;
-    client.create(&PERSISTENT_VOLUME_CLAIMS, &claim("data")).await.unwrap();
-    client.create(&DEPLOYMENTS, &writer()).await.unwrap();
-    let volume = eventually("a pod has used the volume", async || {
-        let bound = client.get(&PERSISTENT_VOLUME_CLAIMS, "default", "data").await.unwrap();
-        let volume = client.get(&PERSISTENT_VOLUMES, "", bound["spec"]["volumeName"].as_str()?).await.ok()?;
-        (volume.annotation("rudder.io/directory") == Some("created")).then(|| volume.name().to_owned())
-    })
-    .await;
+    let volume = start_writer(&client).await;
     let log = format!("{VOLUMES}/{volume}/log");
     let written = grown(&worker, &log, "").await;
 
@@ -145,6 +138,40 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     new.must(&format!("timeout 300 rudder volume restore data --yes {flags}"));
     grown(&new, &log, &restored).await;
     assert_eq!(new.must(&list_originals), originals);
+}
+
+pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
+    let server = lab.machine();
+    let flags = format!("--backup-dir {SHARED}/backups");
+    server.must(&format!("mkdir {SHARED}/backups"));
+    server.start(&format!("{flags} --backup-volumes-interval 0")).await;
+    let client = server.client();
+    let volume = start_writer(&client).await;
+    grown(&server, &format!("{VOLUMES}/{volume}/log"), "").await;
+    let (repository, dry_run) =
+        (format!("{SHARED}/backups/volumes/{volume}"), format!("rudder restore --dry-run {flags}"));
+    server.must("timeout 300 rudder volume backup data");
+    backed_up(&server, &client, &flags, 1).await;
+
+    server.must(&format!("rm -r {repository}/data"));
+    server.refused(&dry_run, "this copy cannot be restored");
+    server.must("timeout 300 rudder volume backup data");
+    assert!(server.must(&dry_run).contains("It can be restored"));
+
+    server.must(&format!("rm -r {repository}"));
+    server.refused(&dry_run, "these backups have none of its copies");
+}
+
+/// Returns the name of its volume.
+async fn start_writer(client: &Client) -> String {
+    client.create(&PERSISTENT_VOLUME_CLAIMS, &claim("data")).await.unwrap();
+    client.create(&DEPLOYMENTS, &writer()).await.unwrap();
+    eventually("a pod has used the volume", async || {
+        let bound = client.get(&PERSISTENT_VOLUME_CLAIMS, "default", "data").await.unwrap();
+        let volume = client.get(&PERSISTENT_VOLUMES, "", bound["spec"]["volumeName"].as_str()?).await.ok()?;
+        (volume.annotation("rudder.io/directory") == Some("created")).then(|| volume.name().to_owned())
+    })
+    .await
 }
 
 fn writer() -> Object {

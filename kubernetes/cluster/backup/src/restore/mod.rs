@@ -123,6 +123,10 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     recovery.print(&summary.volumes.copies, restored.time);
     println!("{}", succession.describe());
     if options.dry_run {
+        ensure!(
+            !summary.volumes.copies.iter().any(|finding| finding.has_problem),
+            "the objects can be restored, but not the data of every claim: see the warnings above\nNothing was changed."
+        );
         println!("It can be restored. Nothing was changed.");
         return Ok(());
     }

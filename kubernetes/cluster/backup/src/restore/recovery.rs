@@ -54,6 +54,8 @@ pub struct Finding {
     node: String,
     copy: Option<Chosen>,
     notes: Vec<String>,
+    /// Whether it should have a copy that is missing, damaged or unreadable.
+    pub has_problem: bool,
 }
 
 /// Decrypts and decodes a stored value, given its key.
@@ -75,7 +77,14 @@ impl Recovery {
             });
             let former = volume.home.node.clone();
             let shared = self.shared_copy(volume, store, read);
-            let finding = self.decide(volume, listed, shared, store.revision(), |node| place_of(node, store, read));
+            let is_listed = matches!(listed, Some(Ok(_)));
+            let mut finding = self.decide(volume, listed, shared, store.revision(), |node| place_of(node, store, read));
+            if let Some(Finding { copy: Some(copy), notes, has_problem, .. }) = finding.as_mut().filter(|_| is_listed)
+                && let Err(error) = Handle::current().block_on(self.copies.check(copy))
+            {
+                notes.push(format!("WARNING: this copy cannot be restored: {error:#}"));
+                *has_problem = true;
+            }
             if volume.home.node != former {
                 writes.extend(stranded_pods(volume, store, read)?);
             }
@@ -147,8 +156,16 @@ impl Recovery {
             }
             _ => {}
         }
+        let problem = match &listed {
+            Some(Err(error)) => Some(format!("WARNING: its copies cannot be read: {error:#}")),
+            Some(Ok(all)) if all.is_empty() && choice::recorded(volume).is_some() => {
+                Some("WARNING: it was copied, but these backups have none of its copies".into())
+            }
+            _ => None,
+        };
+        let has_problem = problem.is_some();
+        notes.extend(problem);
         match &listed {
-            Some(Err(error)) => notes.push(format!("WARNING: its copies cannot be read: {error:#}")),
             None if copy.is_some() => notes.push("not checked, since no place with copies of volumes was given".into()),
             Some(Ok(all)) if copy.is_none() && !all.is_empty() => {
                 let (namespace, claim) = (&volume.namespace, &volume.claim);
@@ -178,7 +195,7 @@ impl Recovery {
             volume.begin(transfer);
         }
         let claim = format!("{}/{}", volume.namespace, volume.claim);
-        Some(Finding { claim, node: volume.home.node.clone(), copy, notes })
+        Some(Finding { claim, node: volume.home.node.clone(), copy, notes, has_problem })
     }
 
     pub fn print(&self, findings: &[Finding], moment: Time) {

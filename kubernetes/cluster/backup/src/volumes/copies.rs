@@ -32,6 +32,8 @@ pub struct Copies {
     passphrase_file: Option<PathBuf>,
     /// What [`Self::of`] has found. Each volume of a set asks for all the others.
     known: Mutex<BTreeMap<String, Vec<VolumeCopy>>>,
+    /// The repository of each of these copies, by its snapshot.
+    repositories: Mutex<BTreeMap<String, Repository>>,
 }
 
 /// One snapshot of a volume.
@@ -100,7 +102,7 @@ impl Copies {
             targets.extend(places.into_iter().take(options.from.len().max(1)).map(|target| (target, until)));
         }
         let passphrase_file = options.storage.backup_passphrase_file.clone();
-        Ok(Self { targets, passphrase_file, known: Mutex::default() })
+        Ok(Self { targets, passphrase_file, known: Mutex::default(), repositories: Mutex::default() })
     }
 
     /// Whether there is any place to read.
@@ -117,9 +119,11 @@ impl Copies {
         let mut all = Vec::new();
         for (target, until) in &self.targets {
             match self.read(target, volume).await.with_context(|| format!("{}/{volume}", target.place)) {
-                Ok(found) => {
-                    let copies = found.into_iter().flat_map(|(_, copies)| copies);
-                    all.extend(copies.filter(|copy| copy.time.unix_timestamp() <= *until));
+                Ok(None) => {}
+                Ok(Some((repository, copies))) => {
+                    let opened = copies.iter().map(|copy| (copy.snapshot.clone(), repository.clone()));
+                    self.repositories.lock().extend(opened);
+                    all.extend(copies.into_iter().filter(|copy| copy.time.unix_timestamp() <= *until));
                 }
                 // An original's repositories do not follow a trial's passphrase, and their copies are the older ones.
                 Err(error) if *until < i64::MAX && !all.is_empty() => {
@@ -131,6 +135,12 @@ impl Copies {
         all.sort_by_key(|copy| copy.time);
         self.known.lock().insert(volume.to_owned(), all.clone());
         Ok(all)
+    }
+
+    /// Fails unless the target has all files of a copy that [`Self::of`] has found. It does not read their contents.
+    pub async fn check(&self, copy: &Chosen) -> anyhow::Result<()> {
+        let repository = self.repositories.lock().get(&copy.snapshot).cloned().context("it was not found")?;
+        Ok(repository.check_snapshot(copy.snapshot.parse()?).await?)
     }
 
     /// The volume's copy of the newest moment up to `limit` of which all `partners` have one too.

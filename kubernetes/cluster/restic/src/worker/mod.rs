@@ -83,6 +83,10 @@ fn run(
         Operation::Snapshots => json(maintenance::snapshots(&repository)?),
         Operation::Prune { forget, delay } => json(maintenance::prune(backend, &repository, &forget, delay)?),
         Operation::Check { read_data } => json(maintenance::check(&repository, read_data)?),
+        Operation::CheckSnapshot { snapshot } => {
+            index::load_complete(backend, &key, maintenance::read_snapshot(&repository, snapshot)?.tree)?;
+            json(())
+        }
         Operation::Restore { snapshot, directory } => {
             json(restore::restore(backend, &key, snapshot, Path::new(&directory))?)
         }

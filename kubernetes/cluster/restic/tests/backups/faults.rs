@@ -215,9 +215,12 @@ async fn a_backup_stores_again_what_a_cut_or_missing_pack_had() {
     for (damage, bytes) in damages.into_iter().flat_map(|damage| [(damage, MIB), (damage, 1)]) {
         let fixture = Fixture::new();
         fixture.write("file", noise(1, bytes));
-        fixture.back_up().await;
+        let first = fixture.back_up().await;
         damage(&largest_pack(&fixture));
+        let checked = fixture.repository().check_snapshot(first.id).await;
+        assert!(matches!(checked, Err(Error::Damaged(_))), "{checked:?}");
         let snapshot = fixture.back_up().await;
+        fixture.repository().check_snapshot(snapshot.id).await.unwrap();
         assert_same(&fixture.restore(&snapshot).await, &describe(&fixture.volume));
 
         let stored = fixture.bytes(FileKind::Pack);
