@@ -34,6 +34,7 @@ impl Command {
             Self::Verify(ref options) => (options, true),
             Self::Promote(options) => return promotion::run(options, stop).await,
         };
+        let options = &options.or_recorded()?;
         let all = Collection::open(options, true).await?;
         all.require_any()?;
         let mut count = 0;

@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     history,
     keys::{self, Keys},
-    promotion,
+    promotion, recorded_target,
     s3::{Bucket, Retention, mirror::Mirror},
     scratch,
     series::{self, DAY, Info},
@@ -112,6 +112,9 @@ pub fn prepare(settings: &Settings) -> anyhow::Result<()> {
             tracing::error!("backups fail until this file can be read: {error:#}");
         }
         checked => checked?,
+    }
+    if let Err(error) = recorded_target::write(data_dir, &settings.backup.storage) {
+        tracing::warn!("commands need the backup flags, which cannot be recorded: {error:#}");
     }
     scratch::remove_abandoned(data_dir.path());
     scratch::remove_abandoned(&data_dir.store());

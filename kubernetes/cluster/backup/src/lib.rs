@@ -17,6 +17,7 @@
 //! | [`export`] | all objects of one moment, for `rudder dev --from-backup` |
 //! | [`volumes`] | backups of the contents of volumes, their restore, and moves between nodes |
 //! | [`collection`], [`source`], [`moment`] | the backups that a command reads, and which of them has a moment |
+//! | [`recorded_target`] | where this machine's server keeps its backups |
 //! | [`s3`] | the copy of a series in a bucket: its upload, its expiry and its download |
 //! | [`series`], [`keys`] | the backups of one store on one server; the saved `pki` directory |
 //! | [`scratch`] | temporary directories |
@@ -30,6 +31,7 @@ pub mod keys;
 mod moment;
 pub mod on_disk;
 mod promotion;
+mod recorded_target;
 pub mod replacement;
 pub mod restore;
 mod s3;

@@ -1,10 +1,13 @@
 //! The flags that choose which backups a command reads.
 
+use anyhow::Context as _;
 use clap::Args;
 use cluster_config::{
     data_dir::DataDir,
     options::{DataOptions, backup::StorageOptions},
 };
+
+use crate::{recorded_target, volumes::settings::has_target};
 
 /// Which backups a command reads.
 #[derive(Debug, Clone, Args)]
@@ -28,5 +31,15 @@ pub struct SourceOptions {
 impl SourceOptions {
     pub fn data_dir(&self) -> DataDir {
         DataDir::at(&self.data.data_dir)
+    }
+
+    /// These options if they name a place, and else with the places of this machine's server.
+    pub(crate) fn or_recorded(&self) -> anyhow::Result<Self> {
+        if has_target(&self.storage) || !self.from.is_empty() {
+            return Ok(self.clone());
+        }
+        let recorded = recorded_target::read(&self.data_dir(), &self.storage)
+            .context("cannot tell where the server's backups are (--backup-dir, --backup-s3 or --from names them)")?;
+        Ok(Self { storage: recorded.unwrap_or_else(|| self.storage.clone()), ..self.clone() })
     }
 }

@@ -148,18 +148,20 @@ pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
     let client = server.client();
     let volume = start_writer(&client).await;
     grown(&server, &format!("{VOLUMES}/{volume}/log"), "").await;
-    let (repository, dry_run) =
-        (format!("{SHARED}/backups/volumes/{volume}"), format!("rudder restore --dry-run {flags}"));
+    let (repository, dry_run) = (format!("{SHARED}/backups/volumes/{volume}"), "rudder restore --dry-run");
     server.must("timeout 300 rudder volume backup data");
     backed_up(&server, &client, &flags, 1).await;
+    // The commands have none of the server's flags.
+    assert!(server.must("rudder backup verify").contains("checked all data"));
 
     server.must(&format!("rm -r {repository}/data"));
-    server.refused(&dry_run, "this copy cannot be restored");
+    server.refused("rudder backup verify", "the repository is damaged");
+    server.refused(dry_run, "this copy cannot be restored");
     server.must("timeout 300 rudder volume backup data");
-    assert!(server.must(&dry_run).contains("It can be restored"));
+    assert!(server.must(dry_run).contains("It can be restored"));
 
     server.must(&format!("rm -r {repository}"));
-    server.refused(&dry_run, "these backups have none of its copies");
+    server.refused(dry_run, "these backups have none of its copies");
 }
 
 /// Returns the name of its volume.

@@ -52,7 +52,7 @@ use crate::{
 /// The name prefix of a directory with the store and the keys that a restore has replaced.
 const SET_ASIDE: &str = "before-restore-";
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 #[group(skip)]
 pub struct Options {
     /// The moment to go back to: '10 minutes ago', 2026-11-21T18:00:00Z, or a revision.
@@ -102,6 +102,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     let data_dir = options.source.data_dir();
     ensure!(!data_dir.is_worker(), "this machine is a worker: take it out with `rudder reset` first");
     data_dir.check_is_free()?;
+    let options = &Options { source: options.source.or_recorded()?, ..options.clone() };
     let mut backups = Collection::open(&options.source, true).await?;
     backups.select_cluster(options.cluster.as_deref().unwrap_or_default())?;
     let cluster = backups.series.iter().find_map(|series| Some(series.info.as_ref()?.cluster.clone()));

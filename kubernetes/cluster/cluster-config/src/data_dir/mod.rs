@@ -182,6 +182,11 @@ impl DataDir {
         self.0.join("backup-series")
     }
 
+    /// Where the server's last start was told to keep its backups.
+    pub fn backup_target(&self) -> PathBuf {
+        self.0.join("backup-target.json")
+    }
+
     /// Has the master keys of the volumes' repositories that this server has opened.
     pub fn volume_keys(&self) -> PathBuf {
         self.0.join("volume-keys")
@@ -216,7 +221,7 @@ impl DataDir {
         let mut files = vec![self.0.join("store.sock"), self.store_peer_socket(), self.server_state()];
         files.extend([self.sealing_key(), self.wireguard_key(), self.disk_reserve()]);
         files.extend([self.disabled(), self.imported_images(), self.replacement_marker(), self.lock_file()]);
-        files.extend([self.backup_series(), self.restore_marker(), self.runtime_endpoint()]);
+        files.extend([self.backup_series(), self.backup_target(), self.restore_marker(), self.runtime_endpoint()]);
         if self.node_conf().exists() || self.join_conf().exists() {
             files.extend([self.known_servers(), self.authority(), self.ranges(), self.join_conf(), self.node_conf()]);
         }

@@ -9,6 +9,7 @@ use crate::data_dir::DataDir;
 
 /// With less, a busy minute would push out everything else.
 const MIN_SIZE: i64 = 64 << 20;
+pub const DEFAULT_REGION: &str = "us-east-1";
 
 /// The backup settings of a server.
 #[derive(Debug, Clone, Args)]
@@ -69,7 +70,7 @@ pub struct StorageOptions {
     pub backup_s3_virtual_host: bool,
 
     /// The bucket's region.
-    #[arg(long, env = "RUDDER_BACKUP_S3_REGION", default_value = "us-east-1")]
+    #[arg(long, env = "RUDDER_BACKUP_S3_REGION", default_value = DEFAULT_REGION)]
     pub backup_s3_region: String,
 
     /// A file with aws_access_key_id and aws_secret_access_key. [default: the variables of these names, in capitals]
