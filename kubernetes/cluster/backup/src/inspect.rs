@@ -1,21 +1,26 @@
 //! `rudder backup`, with its commands `list` and `verify`.
 
-use std::fmt::Write as _;
+use std::{fmt::Write as _, time::Duration};
 
 use anyhow::ensure;
+use api_client::{Client, Selection};
+use api_types::core::PersistentVolume;
 use clap::Subcommand;
+use cluster_config::options::backup::StorageOptions;
 use offline::{backup::verify, import::Progress};
 use terminal::{output::print, progress};
-use tokio::task::block_in_place;
+use tokio::{task::block_in_place, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     collection::{Collection, Series},
     keys::{self, Keys},
-    promotion,
+    promotion, recorded_target,
     source::SourceOptions,
-    volumes::copies::Copies,
+    volumes::{choice, copies::Copies, state::Volume},
 };
+
+const API_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -53,11 +58,57 @@ impl Command {
             print(&text)?;
         }
         if options.from_server.is_none() {
-            count += Copies::open(options)?.inspect(verifies).await?;
+            let copies = Copies::open(options)?;
+            count += copies.inspect(verifies).await?;
+            if verifies && options.from.is_empty() {
+                count += check_claims(options, &copies).await?;
+            }
         }
         ensure!(count == 0, "the backups have {count} problem{}", if count == 1 { "" } else { "s" });
         Ok(())
     }
+}
+
+/// A repository that is gone leaves no trace in the target, so this asks the cluster which copies there should be.
+/// Returns how many are missing.
+async fn check_claims(options: &SourceOptions, copies: &Copies) -> anyhow::Result<usize> {
+    let not_checked = |why: &str| -> anyhow::Result<usize> {
+        print(&format!("Not checked that each claim has its last copy: {why}.\n"))?;
+        Ok(0)
+    };
+    let place = |flags: &StorageOptions| {
+        let dir = flags.backup_dir.as_ref().map(|dir| dir.display().to_string());
+        flags.backup_s3.as_ref().map(ToString::to_string).or(dir)
+    };
+    let recorded = recorded_target::read(&options.data_dir(), &options.storage).ok().flatten();
+    match (place(&options.storage), recorded.as_ref().and_then(place)) {
+        (None, _) => return not_checked("volumes are copied only to --backup-s3 or --backup-dir"),
+        (Some(read), Some(own)) if read != own => return not_checked(&format!("the server copies volumes to {own}")),
+        _ => {}
+    }
+    let list = async {
+        let client = Client::from_kubeconfig(&options.data_dir().admin_conf())?;
+        // A server that hangs gives no event.
+        anyhow::Ok(timeout(API_TIMEOUT, client.api::<PersistentVolume>().list(&Selection::all())).await??)
+    };
+    let stored = match list.await {
+        Ok(stored) => stored,
+        Err(error) => return not_checked(&format!("no server answers on this machine ({error:#})")),
+    };
+    let mut missing = 0;
+    for volume in stored.iter().filter_map(|stored| Volume::read(stored).ok()).filter(|volume| volume.is_bound) {
+        if let Some(last) = choice::recorded(&volume)
+            && !copies.has(&volume.name, &last).await?
+        {
+            let (namespace, claim) = (&volume.namespace, &volume.claim);
+            print(&format!(
+                "{namespace}/{claim}\n  PROBLEM: its last copy is gone; `rudder volume backup -n {namespace} {claim}` \
+                 makes a new one\n"
+            ))?;
+            missing += 1;
+        }
+    }
+    Ok(missing)
 }
 
 fn describe(series: &Series, problems: &mut Vec<String>) -> anyhow::Result<String> {

@@ -162,6 +162,9 @@ pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
 
     server.must(&format!("rm -r {repository}"));
     server.refused(dry_run, "these backups have none of its copies");
+    server.refused("rudder backup verify", "its last copy is gone; `rudder volume backup -n default data`");
+    server.must("timeout 300 rudder volume backup -n default data");
+    assert!(!server.must("rudder backup verify").contains("Not checked"));
 }
 
 /// Returns the name of its volume.

@@ -137,6 +137,17 @@ impl Copies {
         Ok(all)
     }
 
+    /// Whether the target has the file of the copy's snapshot. That needs no key.
+    pub async fn has(&self, volume: &str, copy: &Chosen) -> anyhow::Result<bool> {
+        for (target, _) in &self.targets {
+            let stored = RepositoryFiles::new(target, volume).listed(FileKind::Snapshot).await?;
+            if stored.iter().any(|(id, _)| id.to_string() == copy.snapshot) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Fails unless the target has all files of a copy that [`Self::of`] has found. It does not read their contents.
     pub async fn check(&self, copy: &Chosen) -> anyhow::Result<()> {
         let repository = self.repositories.lock().get(&copy.snapshot).cloned().context("it was not found")?;
