@@ -31,6 +31,7 @@ pub enum Protection {
     /// No container ran with the volume.
     Unused,
     Frozen,
+    /// A pod has turned the freeze off, and its pre hook has succeeded.
     Hooks,
     /// A pod has turned the freeze off, and has no pre hook that succeeded.
     None,
@@ -127,7 +128,7 @@ async fn protect<F: Future>(
     let (mut protections, mut to_freeze, mut limit) = (Vec::new(), Vec::new(), CAPTURE_TIMEOUT);
     for (pod, policy) in pods.iter().zip(&policies) {
         let is_prepared = prepare(host, pod, policy).await?;
-        protections.push(match policy.freeze_limit(is_prepared) {
+        protections.push(match policy.freeze_limit() {
             Some(own_limit) => {
                 to_freeze.push(pod.uid.as_str());
                 limit = limit.min(own_limit);

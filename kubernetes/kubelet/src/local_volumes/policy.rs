@@ -43,9 +43,10 @@ impl Policy {
         Ok(Self { pre: hook(pod, "pre")?, post: hook(pod, "post")?, freeze: freeze.transpose()? })
     }
 
-    /// The longest freeze, or `None` if the pod is not frozen. `is_prepared` says whether its pre hook has succeeded.
-    pub fn freeze_limit(&self, is_prepared: bool) -> Option<Duration> {
-        self.freeze.or((!is_prepared).then_some(FREEZE_DEFAULT)).filter(|limit| !limit.is_zero())
+    /// The longest freeze, or `None` if the pod is not frozen. Hooks do not count: one that writes a dump leaves the
+    /// pod's other files changing.
+    pub fn freeze_limit(&self) -> Option<Duration> {
+        Some(self.freeze.unwrap_or(FREEZE_DEFAULT)).filter(|limit| !limit.is_zero())
     }
 }
 
@@ -83,14 +84,12 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_frozen_unless_its_hook_has_succeeded_or_its_annotation_decides() {
-        let limits = |annotations| {
-            let policy = policy(annotations).unwrap();
-            [false, true].map(|is_prepared| policy.freeze_limit(is_prepared).map(|limit| limit.as_secs()))
-        };
-        assert_eq!(limits(json!({})), [Some(10), None]);
-        assert_eq!(limits(json!({FREEZE: "1m"})), [Some(60); 2]);
-        assert_eq!(limits(json!({FREEZE: "0"})), [None; 2]);
+    fn a_pod_is_frozen_unless_its_annotation_turns_that_off() {
+        let seconds = |annotations| policy(annotations).unwrap().freeze_limit().map(|limit| limit.as_secs());
+        assert_eq!(seconds(json!({})), Some(10));
+        assert_eq!(seconds(json!({"pre.hook.backup.velero.io/command": "dump"})), Some(10));
+        assert_eq!(seconds(json!({FREEZE: "1m"})), Some(60));
+        assert_eq!(seconds(json!({FREEZE: "0"})), None);
     }
 
     #[test]

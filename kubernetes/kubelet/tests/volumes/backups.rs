@@ -92,6 +92,7 @@ pub async fn hooks_surround_a_capture(api: &Api, kubelet: &Kubelet) {
     pod.object["metadata"]["annotations"] = json!({
         "pre.hook.backup.velero.io/command": r#"["sh", "-c", "cd /pvc-hooks; touch locked; test ! -e broken"]"#,
         "post.hook.backup.velero.io/command": r#"["sh", "-c", "rm /pvc-hooks/locked"]"#,
+        FREEZE: "0",
     });
     let pod = pod.create();
     pod.output().await;

@@ -25,6 +25,9 @@ pub async fn the_claims_of_one_pod_are_copied_and_restored_together(lab: Lab) {
     let mut deployment = workloads::deployment("db", "");
     deployment["spec"]["replicas"] = 1.into();
     deployment["spec"]["template"]["spec"] = spec;
+    // A hook that writes a dump does not keep the pod from writing.
+    deployment["spec"]["template"]["metadata"]["annotations"] =
+        json!({"pre.hook.backup.velero.io/command": r#"["sh", "-c", "cat /data/rows >/data/dump"]"#});
     client.create(&DEPLOYMENTS, &deployment).await.unwrap();
     for name in names {
         client.create(&PERSISTENT_VOLUME_CLAIMS, &claim(name)).await.unwrap();
@@ -46,6 +49,7 @@ pub async fn the_claims_of_one_pod_are_copied_and_restored_together(lab: Lab) {
     server.refused(&format!("rudder volume restore data --together --yes --to '1 hour ago' {flags}"), "share a pod");
     let printed = server.must(&format!("timeout 300 rudder volume restore data --together --yes {flags}"));
     assert!(printed.contains("data is restored") && printed.contains("log is restored"), "{printed}");
+    server.must("test -s /var/lib/rudder/volumes/pvc-*/dump");
     let (log, data) = eventually("the pod starts on the restored claims", async || {
         let (_, lengths) = server.run("cat /var/lib/rudder/volumes/pvc-*/start");
         let (log, data) = lengths.trim().split_once(' ')?;

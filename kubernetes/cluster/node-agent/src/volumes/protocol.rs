@@ -193,7 +193,7 @@ pub enum Consistency {
     Unused,
     /// The containers that use it were frozen.
     Frozen,
-    /// A pod's hooks ran before and after.
+    /// A pod was not frozen, but its hooks ran before and after.
     Hooks,
     /// It may not: a pod has turned the freeze off, and has no hook.
     None,
