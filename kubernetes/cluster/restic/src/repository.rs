@@ -84,7 +84,9 @@ impl Repository {
 
     /// Writes a snapshot into an existing empty directory, which gets the owner, mode and attributes of the original.
     /// Runs of zeros become holes. The caller syncs the file system, and removes what a failure leaves.
-    pub async fn restore(&self, snapshot: Id, directory: &Path) -> Result<(), Error> {
+    ///
+    /// Extended attributes that the file system does not support are left out. It returns up to 16 of their names.
+    pub async fn restore(&self, snapshot: Id, directory: &Path) -> Result<Vec<String>, Error> {
         self.run(Operation::Restore { snapshot, directory: directory.into() }).await
     }
 

@@ -337,7 +337,10 @@ impl Runner {
         let (repository, snapshot) = (self.repository(task)?, id.parse()?);
         let turn = self.lanes.turn(volume.root(), None).await?;
         let scratch = volume.scratch().await?;
-        volume.within_space(repository.restore(snapshot, &scratch.path())).await??;
+        let left_out = volume.within_space(repository.restore(snapshot, &scratch.path())).await??;
+        if !left_out.is_empty() {
+            warn!(volume = task.volume, ?left_out, "the file system does not support some extended attributes");
+        }
         drop(turn);
         let replace = match existing {
             Existing::Keep | Existing::Adopt => None,

@@ -2,12 +2,14 @@
 //! on the host.
 
 use std::{
+    collections::BTreeSet,
     ffi::OsStr,
     io,
     os::{fd::AsFd, unix::ffi::OsStrExt},
     path::Path,
 };
 
+use parking_lot::Mutex;
 use rustic_core::{
     jiff::Timestamp,
     repofile::{Metadata, Node, NodeType},
@@ -23,6 +25,10 @@ use super::files::proc_path;
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
 /// Linux's limit for a value, and for the list of names.
 pub const XATTR_BYTES_MAX: usize = 64 << 10;
+/// How many names [`unsupported_xattrs`] keeps.
+const UNSUPPORTED_MAX: usize = 16;
+
+static UNSUPPORTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// Describes the file behind a handle. `buffer` has [`XATTR_BYTES_MAX`] bytes.
 pub fn read(handle: impl AsFd, name: &OsStr, stat: &Stat, buffer: &mut [u8]) -> io::Result<Node> {
@@ -89,14 +95,28 @@ fn read_xattrs(path: &str, buffer: &mut [u8], meta: &mut Metadata) -> io::Result
     Ok(())
 }
 
+/// The names of the extended attributes that [`write`] has left out in this process.
+pub fn unsupported_xattrs() -> BTreeSet<String> {
+    UNSUPPORTED.lock().clone()
+}
+
 /// Gives a complete file its attributes. The owner is first, since a change of it drops setuid bits and capabilities.
 pub fn write(handle: impl AsFd, node: &Node) -> io::Result<()> {
     let (path, meta) = (proc_path(&handle), &node.meta);
     std::os::unix::fs::chown(&path, meta.uid, meta.gid)?;
     for attribute in &meta.extended_attributes {
         let value = attribute.value.as_deref().unwrap_or_default();
-        rustix::fs::setxattr(&path, &attribute.name, value, XattrFlags::empty())
-            .map_err(|error| io::Error::other(format!("extended attribute {}: {error}", attribute.name)))?;
+        match rustix::fs::setxattr(&path, &attribute.name, value, XattrFlags::empty()) {
+            Ok(()) => {}
+            // It may belong to the former file system, as `btrfs.compression` does.
+            Err(Errno::NOTSUP) => {
+                let mut names = UNSUPPORTED.lock();
+                if names.len() < UNSUPPORTED_MAX {
+                    names.insert(attribute.name.clone());
+                }
+            }
+            Err(error) => return Err(io::Error::other(format!("extended attribute {}: {error}", attribute.name))),
+        }
     }
     if let Some(mode) = meta.mode.filter(|_| !node.is_symlink()) {
         let special_bits: u32 = SPECIAL_BITS.iter().filter(|bits| mode & bits.1 != 0).map(|bits| bits.0).sum();

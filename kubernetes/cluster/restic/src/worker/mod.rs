@@ -88,7 +88,8 @@ fn run(
             json(())
         }
         Operation::Restore { snapshot, directory } => {
-            json(restore::restore(backend, &key, snapshot, Path::new(&directory))?)
+            restore::restore(backend, &key, snapshot, Path::new(&directory))?;
+            json(metadata::unsupported_xattrs())
         }
         Operation::Backup { directory, staging, tags } => {
             *backup = Some(Backup::begin(backend, key, Path::new(&directory), Path::new(&staging), tags)?);

@@ -72,6 +72,11 @@ impl Fixture {
         Self::new().mount(&["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"])
     }
 
+    /// ramfs has no extended attributes.
+    pub fn on_ramfs() -> Self {
+        Self::new().mount(&["-t", "ramfs", "ramfs"])
+    }
+
     /// XFS has reflinks.
     pub fn on_xfs() -> Self {
         let fixture = Self::new();

@@ -132,3 +132,17 @@ async fn a_later_backup_uploads_the_changes_and_misses_none() {
     assert!(fixture.bytes(FileKind::Pack) - first < MIB as u64);
     assert_same(&fixture.restore(&snapshot).await, &describe(&fixture.volume));
 }
+
+#[tokio::test]
+async fn an_attribute_that_the_file_system_does_not_support_is_left_out_and_named() {
+    let (source, target) = (Fixture::new(), Fixture::on_ramfs());
+    source.write("file", "content");
+    for path in [source.volume.join("file"), source.volume.clone()] {
+        rustix::fs::setxattr(path, "trusted.origin", b"here", XattrFlags::empty()).unwrap();
+    }
+    let snapshot = source.back_up().await;
+    assert_eq!(source.repository().restore(snapshot.id, &target.volume).await.unwrap(), ["trusted.origin"]);
+    assert_eq!(fs::read(target.volume.join("file")).unwrap(), b"content");
+    let [before, after] = [&source, &target].map(|fixture| fs::metadata(fixture.volume.join("file")).unwrap());
+    assert_eq!((after.mode(), after.mtime()), (before.mode(), before.mtime()));
+}
