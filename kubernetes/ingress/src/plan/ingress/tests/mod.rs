@@ -175,6 +175,7 @@ async fn echo(name: String) -> SocketAddr {
 /// The proxy's port 80 for a plan, with an [`echo`] for each Service but `none`.
 struct Running {
     address: SocketAddr,
+    #[cfg_attr(not(feature = "system-tests"), allow(dead_code, reason = "the comparison with nginx reads it"))]
     services: BTreeMap<String, SocketAddr>,
     record: String,
 }
