@@ -7,7 +7,11 @@ use cluster_config::{
     options::{DataOptions, backup::StorageOptions},
 };
 
-use crate::{recorded_target, volumes::settings::has_target};
+use crate::recorded_target;
+
+pub(crate) fn has_target(flags: &StorageOptions) -> bool {
+    flags.backup_s3.is_some() || flags.backup_dir.is_some()
+}
 
 /// Which backups a command reads.
 #[derive(Debug, Clone, Args)]

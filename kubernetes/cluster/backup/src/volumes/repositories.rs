@@ -13,12 +13,11 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use super::{
     key_cache::{KeyCache, Opened, fingerprint},
-    settings::has_target,
     storage::RepositoryFiles,
     target::Target,
     worker,
 };
-use crate::keys;
+use crate::{keys, source::has_target};
 
 /// The file in the target with the password of all repositories, unless there is a passphrase.
 pub const PASSWORD: &str = "password";

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use cluster_config::options::backup::{Options, StorageOptions};
+use cluster_config::options::backup::Options;
+
+use crate::source::has_target;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Settings {
@@ -18,8 +20,4 @@ impl Settings {
         let (has_target, interval) = (has_target(&flags.storage), flags.backup_volumes_interval);
         Self { has_target, interval: (has_target && flags.backup && !interval.is_zero()).then_some(interval) }
     }
-}
-
-pub fn has_target(flags: &StorageOptions) -> bool {
-    flags.backup_s3.is_some() || flags.backup_dir.is_some()
 }
