@@ -43,10 +43,19 @@ mod tests {
 
     use super::*;
 
-    /// Each package that a selection compiles, with its features.
+    /// Each package that a selection compiles, with its features. Build scripts and macros have features of their own.
     fn resolved(edges: &str, selection: &str) -> BTreeSet<String> {
         let mut tree = Command::new("cargo");
-        tree.args(["tree", "--locked", "--offline", "--prefix=none", "--format={p} [{f}]", "--edges", edges]);
+        tree.args([
+            "tree",
+            "--locked",
+            "--offline",
+            "--prefix=none",
+            "--format={p} [{f}]",
+            "--edges=no-proc-macro",
+            "--edges",
+            edges,
+        ]);
         let tree = command::output(tree.args(selection.split(' '))).unwrap();
         tree.lines().filter(|line| !line.starts_with("features ")).map(|line| line.replace(" (*)", "")).collect()
     }
@@ -60,15 +69,15 @@ mod tests {
 
     #[test]
     fn the_programs_share_one_set_of_features_without_the_test_clock() {
-        let programs = resolved("no-dev", "-p features -p server -p pintlectl -p rudder -p benches -p instructions");
-        assert_shared(&programs, &resolved("no-dev", "-p features"));
+        let programs = resolved("normal", "-p features -p server -p pintlectl -p rudder -p benches -p instructions");
+        assert_shared(&programs, &resolved("normal", "-p features"));
         assert!(programs.iter().any(|line| line.starts_with("tokio v")));
         assert!(!programs.iter().any(|line| line.contains("test-util")));
     }
 
     #[test]
     fn the_tests_of_one_package_have_the_features_of_all() {
-        let one = resolved("no-dev", "-p features --features tests");
-        assert_shared(&resolved("normal,build,dev", "--workspace --features features/tests"), &one);
+        let one = resolved("normal", "-p features --features tests");
+        assert_shared(&resolved("normal,dev", "--workspace --features features/tests"), &one);
     }
 }
