@@ -297,7 +297,10 @@ impl Snapshot<'_> {
         limit: usize,
         mut visit: impl FnMut(&[u8], Revision, &[u8], &[u8]) -> Result<bool, StorageError>,
     ) -> Result<(), StorageError> {
-        debug_assert!(self.pending.is_empty(), "a scan sees what is written only");
+        debug_assert!(
+            self.pending.iter().all(|event| event.revision.main > revision),
+            "a scan sees what is written only"
+        );
         let mut cursor = self.db.cursor(DATA);
         cursor.seek(&keys::data_prefix(range.start()));
         let mut left = limit;
