@@ -6,6 +6,7 @@ use std::process::{Command, Output};
 #[cfg(feature = "system-tests")]
 const SEEDS: &str = "300";
 /// About one for each case that allows crashes.
+#[cfg(feature = "system-tests")]
 const CASE_SEEDS: &str = "78";
 
 fn simulate(arguments: &[&str]) -> Output {
@@ -41,11 +42,13 @@ fn the_seeds_pass_and_each_repeats_alone() {
     }
 }
 
+#[cfg(feature = "system-tests")]
 #[test]
 fn the_cases_pass_with_and_without_crashes() {
     passing(&["--cases", "--seeds", CASE_SEEDS]);
 }
 
+#[cfg(feature = "system-tests")]
 #[test]
 fn generated_objects_are_refused_or_stored_and_harm_nobody() {
     // One seed for each base object.
