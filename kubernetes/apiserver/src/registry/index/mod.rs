@@ -18,7 +18,7 @@ mod follow;
 mod reader;
 mod state;
 mod terms;
-#[cfg(test)]
+#[cfg(all(test, feature = "system-tests"))]
 mod tests;
 
 use std::{

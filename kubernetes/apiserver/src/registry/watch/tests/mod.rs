@@ -1,6 +1,8 @@
 mod model;
+#[cfg(feature = "system-tests")]
 #[path = "../../../../tests/common/mod.rs"]
 pub mod store;
+#[cfg(feature = "system-tests")]
 mod with_store;
 
 use rand::{Rng, rngs::StdRng};
