@@ -19,10 +19,11 @@ pub fn pintle() -> PathBuf {
     pintle
 }
 
-/// pintlectl as it was built beside the harness.
+/// pintlectl as `PINTLE_TEST_PINTLECTL` names it, or as it was built beside the harness.
 #[allow(dead_code, reason = "one test runs it")]
 pub fn pintlectl() -> PathBuf {
-    let pintlectl = harness().with_file_name("pintlectl");
+    let named = env::var_os("PINTLE_TEST_PINTLECTL").map(PathBuf::from);
+    let pintlectl = named.unwrap_or_else(|| harness().with_file_name("pintlectl"));
     assert!(
         pintlectl.is_file(),
         "no pintlectl at {}: build it with `cargo build --release -p pintlectl`",

@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn the_programs_share_one_set_of_features_without_the_test_clock() {
-        let programs = resolved("normal", "-p features -p server -p pintlectl -p rudder -p benches -p instructions");
+        let programs = resolved("normal", "-p features -p server -p pintlectl -p rudder -p benches");
         assert_shared(&programs, &resolved("normal", "-p features"));
         assert!(programs.iter().any(|line| line.starts_with("tokio v")));
         assert!(!programs.iter().any(|line| line.contains("test-util")));

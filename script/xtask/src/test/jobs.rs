@@ -1,6 +1,10 @@
 //! Builds the test programs of each tier, and lists them with the other checks.
 
-use std::{env, fs, path::Path, process::Command};
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
@@ -11,8 +15,8 @@ use crate::{
     workspace,
 };
 
-/// The package and its program. It counts instructions, so it needs the release build.
-pub const INSTRUCTIONS: &str = "instructions";
+/// The programs that need the release build: one counts instructions, and the other simulates days of a cluster.
+pub const OPTIMIZED: [&str; 2] = ["instructions", "jepsen"];
 const ALERT_TESTS: [&str; 2] =
     ["server/packaging/monitoring/alerts_test.yaml", "kubernetes/rudder/packaging/monitoring/alerts_test.yaml"];
 
@@ -34,17 +38,15 @@ pub fn quick(packages: &[Value]) -> Result<Vec<Job>> {
 
 /// The tests that are not among the `quick` ones.
 pub fn system(packages: &[Value], quick: &[Job]) -> Result<Vec<Job>> {
-    // The tests of the clients and the runs with faults start the pintle that users get.
-    command::run(Command::new("script/build-programs").arg("pintle"))?;
+    let mut jobs = build(optimized("test")?.args(OPTIMIZED.map(|program| format!("--test={program}"))))?;
     let pintle = env::var_os("PINTLE_TEST_BIN").unwrap_or(target_directory()?.join("release/pintle").into());
-    let mut jobs = build(&mut instructions())?;
 
     command::run(test_build("build").args(["--workspace", "--bins"]))?;
-    let programs = packages.iter().flat_map(workspace::system_programs).filter(|program| *program != INSTRUCTIONS);
+    let programs = packages.iter().flat_map(workspace::system_programs).filter(|program| !OPTIMIZED.contains(program));
     let mut test = test_build("test");
     jobs.extend(build(test.arg("--workspace").args(programs.map(|program| format!("--test={program}"))))?);
     for job in &mut jobs {
-        job.command.env("PINTLE_TEST_BIN", &pintle);
+        job.command.env("PINTLE_TEST_BIN", &pintle).env("PINTLE_TEST_PINTLECTL", pintlectl()?);
     }
 
     // One package at a time, because a feature would otherwise compile all that depends on the package again.
@@ -75,10 +77,18 @@ pub fn mixed_targets(package: &Value) -> Option<Vec<&str>> {
     Some(package["metadata"]["system-tests"].as_array()?.iter().filter_map(Value::as_str).collect())
 }
 
-pub fn instructions() -> Command {
-    let mut test = Command::new("script/build");
-    test.args(["test", "--release", "--locked", "-p", "features", "-p", INSTRUCTIONS, "--test", INSTRUCTIONS]);
-    test
+/// A cargo command for the programs of [`OPTIMIZED`].
+pub fn optimized(verb: &str) -> Result<Command> {
+    let mut command = test_build(verb);
+    command.args(["--release", "-p", "server", "-p", "jepsen"]).env("PINTLE_TEST_PINTLECTL", pintlectl()?);
+    // The harness is large, and little of the time is spent in it.
+    command
+        .args(["opt-level=1", "codegen-units=16"].map(|key| format!("--config=profile.release.package.jepsen.{key}")));
+    Ok(command)
+}
+
+fn pintlectl() -> Result<PathBuf> {
+    Ok(target_directory()?.join("debug/pintlectl"))
 }
 
 /// Builds what a `cargo test` would run.

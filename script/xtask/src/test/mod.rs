@@ -43,7 +43,7 @@ const LONGEST: [&str; 5] = [
 const COMPUTING: [&str; 7] = [
     "lint",
     "documentation",
-    "server/instructions:",
+    "server:instructions",
     "kubernetes/simulation:",
     "kubernetes/schema:",
     "kubernetes/cel:",
@@ -89,11 +89,12 @@ fn run_selection(options: &Options, packages: &[Value]) -> Result<()> {
     let system_programs = || selected.iter().flat_map(|package| workspace::system_programs(package));
     if options.tiers != Tiers::Quick || system_programs().any(|program| programs.contains(&program)) {
         setup(&["--test"])?;
-        if programs == [jobs::INSTRUCTIONS] {
-            return command::run(&mut jobs::instructions());
-        }
         // These tests start the programs of other packages.
         command::run(test_build("build").args(["--workspace", "--bins"]))?;
+        if !programs.is_empty() && programs.iter().all(|program| jobs::OPTIMIZED.contains(program)) {
+            command::run(jobs::optimized("build")?.args(["--bin", "pintle"]))?;
+            return command::run(jobs::optimized("test")?.args(&options.selection));
+        }
     }
 
     let mut test = test_build("test");
@@ -103,7 +104,7 @@ fn run_selection(options: &Options, packages: &[Value]) -> Result<()> {
         let mixed = selected.iter().filter(|package| jobs::mixed_targets(package).is_some());
         test.args(mixed.map(|package| format!("--features={}/system-tests", workspace::name(package))));
         if !options.names_targets() {
-            let programs = system_programs().filter(|program| *program != jobs::INSTRUCTIONS);
+            let programs = system_programs().filter(|program| !jobs::OPTIMIZED.contains(program));
             test.arg("--tests").args(programs.map(|program| format!("--test={program}")));
         }
     }

@@ -69,7 +69,7 @@ fn check() -> anyhow::Result<()> {
         !cfg!(debug_assertions),
         "what is recorded is of the release profile: script/test --test instructions"
     );
-    let recorded_in = Path::new("tests/recorded.txt");
+    let recorded_in = Path::new("tests/instructions/recorded.txt");
     let profiles = Path::new(env!("CARGO_TARGET_TMPDIR")).join("instructions");
     let dir = tempfile::tempdir()?;
     let found = counts::count((COUNTED_IN, dir.path()), &profiles)?;
