@@ -98,16 +98,21 @@ fn linters(language: Language, file: &str, installed: &Path) -> Vec<Command> {
 }
 
 fn rust(exempt: &HashSet<&str>) -> Result<()> {
-    let clippy = test_build("clippy")
-        .args(["--workspace", "--keep-going", "--no-deps", "--message-format", "json"])
-        .args(workspace::all_code(&workspace::packages(Path::new("."))?))
-        .args(["--", "--cap-lints", "warn"])
-        .stderr(std::io::stderr())
-        .output()
-        .context("cannot start clippy")?;
-    let findings = findings(&String::from_utf8_lossy(&clippy.stdout), exempt);
+    let (mut messages, mut has_compiled) = (String::new(), true);
+    for targets in workspace::all_code(&workspace::packages(Path::new("."))?) {
+        let clippy = test_build("clippy")
+            .args(["--workspace", "--keep-going", "--no-deps", "--message-format", "json"])
+            .args(targets)
+            .args(["--", "--cap-lints", "warn"])
+            .stderr(std::io::stderr())
+            .output()
+            .context("cannot start clippy")?;
+        messages += &String::from_utf8_lossy(&clippy.stdout);
+        has_compiled &= clippy.status.success();
+    }
+    let findings = findings(&messages, exempt);
     findings.iter().for_each(|finding| eprintln!("{finding}"));
-    ensure!(clippy.status.success(), "clippy failed with {}", clippy.status);
+    ensure!(has_compiled, "clippy has failed");
     ensure!(findings.is_empty(), "clippy has {} warnings", findings.len());
     Ok(())
 }

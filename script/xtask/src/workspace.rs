@@ -14,27 +14,28 @@ pub fn packages(root: &Path) -> Result<Vec<Value>> {
     serde_json::from_value(metadata["packages"].take()).context("cargo has listed no packages")
 }
 
-/// The arguments that make `cargo check` and `cargo clippy` read all code of these packages. `--all-targets` leaves out
-/// the programs with `test = false`.
-pub fn all_code(packages: &[Value]) -> Vec<String> {
-    let mut arguments: Vec<String> = ["--lib", "--bins", "--tests", "--examples"].map(str::to_owned).into();
-    for package in packages {
-        let name = name(package);
-        arguments.extend(system_programs(package).map(|program| format!("--test={program}")));
-        let features = ["system-tests", "stock"].into_iter().filter(|feature| package["features"][feature].is_array());
-        arguments.extend(features.map(|feature| format!("--features={name}/{feature}")));
-    }
-    arguments
+/// The arguments of the runs of `cargo check` or `cargo clippy` that together read all code of these packages.
+/// `--all-targets` leaves out the programs with `test = false`, even if they are named beside it.
+pub fn all_code(packages: &[Value]) -> [Vec<String>; 2] {
+    let features = packages.iter().flat_map(|package| {
+        let declared = ["system-tests", "stock"].into_iter().filter(|feature| package["features"][feature].is_array());
+        declared.map(|feature| format!("--features={}/{feature}", name(package)))
+    });
+    let programs = packages.iter().flat_map(system_programs).map(|program| format!("--test={program}"));
+    [features.clone().chain(["--all-targets".to_owned()]).collect(), features.chain(programs).collect()]
 }
 
 pub fn name(package: &Value) -> &str {
     package["name"].as_str().unwrap_or_default()
 }
 
+pub fn targets<'a>(package: &'a Value, kind: &'a str) -> impl Iterator<Item = &'a Value> {
+    package["targets"].as_array().into_iter().flatten().filter(move |target| target["kind"][0] == kind)
+}
+
 /// The test programs with `test = false`, which cargo builds only when they are named.
 pub fn system_programs(package: &Value) -> impl Iterator<Item = &str> {
-    let targets = package["targets"].as_array().into_iter().flatten();
-    targets.filter(|target| target["kind"][0] == "test" && target["test"] == false).map(name)
+    targets(package, "test").filter(|target| target["test"] == false).map(name)
 }
 
 #[cfg(test)]

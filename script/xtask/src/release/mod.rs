@@ -150,19 +150,22 @@ impl Release {
         let mut packages = workspace::packages(Path::new("."))?;
         packages.retain(|package| package["features"][STORE_FEATURE].is_array());
         ensure!(!packages.is_empty(), "no package has the feature {STORE_FEATURE}");
-        let mut check = Command::new("script/build");
-        check.args(["check", "--locked", "--keep-going", "--no-default-features"]).args(workspace::all_code(&packages));
-        check.args(packages.iter().flat_map(|package| ["-p", workspace::name(package)]));
-        command::run(check.env("CARGO_TARGET_DIR", self.directory.join("features")))
+        workspace::all_code(&packages).iter().try_for_each(|targets| {
+            let mut check = Command::new("script/build");
+            check.args(["check", "--locked", "--keep-going", "--no-default-features"]).args(targets);
+            check.args(packages.iter().flat_map(|package| ["-p", workspace::name(package)]));
+            command::run(check.env("CARGO_TARGET_DIR", self.directory.join("features")))
+        })
     }
 
     fn check_with_minimum_rust(&self) -> Result<()> {
         setup(&["--release", "minimum-rust"])?;
-        let mut check = Command::new("script/build");
-        check.arg(concat!("+", env!("CARGO_PKG_RUST_VERSION")));
-        check.args(["check", "--locked", "--keep-going", "--workspace"]);
-        check.args(workspace::all_code(&workspace::packages(Path::new("."))?));
-        command::run(check.env("CARGO_TARGET_DIR", self.directory.join("minimum-rust")))
+        workspace::all_code(&workspace::packages(Path::new("."))?).iter().try_for_each(|targets| {
+            let mut check = Command::new("script/build");
+            check.arg(concat!("+", env!("CARGO_PKG_RUST_VERSION")));
+            check.args(["check", "--locked", "--keep-going", "--workspace"]).args(targets);
+            command::run(check.env("CARGO_TARGET_DIR", self.directory.join("minimum-rust")))
+        })
     }
 
     /// Runs the scenario of `kubernetes/rudder/tests/servers` that `filter` selects, with the last release's program.

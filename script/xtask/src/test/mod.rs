@@ -104,8 +104,13 @@ fn run_selection(options: &Options, packages: &[Value]) -> Result<()> {
         let mixed = selected.iter().filter(|package| jobs::mixed_targets(package).is_some());
         test.args(mixed.map(|package| format!("--features={}/system-tests", workspace::name(package))));
         if !options.names_targets() {
-            let programs = system_programs().filter(|program| !jobs::OPTIMIZED.contains(program));
-            test.arg("--tests").args(programs.map(|program| format!("--test={program}")));
+            // Cargo ignores `--test` beside `--tests`, so each kind of target is named.
+            let targets =
+                |kind: &'static str| selected.iter().flat_map(move |package| workspace::targets(package, kind));
+            test.args(targets("lib").next().map(|_| "--lib")).args(targets("bin").next().map(|_| "--bins"));
+            let programs = targets("test").filter(|target| target["required-features"].is_null()).map(workspace::name);
+            let programs = programs.filter(|program| !jobs::OPTIMIZED.contains(program));
+            test.args(programs.map(|program| format!("--test={program}")));
         }
     }
     test.args(&options.selection);
