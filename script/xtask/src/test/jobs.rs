@@ -64,8 +64,7 @@ pub fn system(packages: &[Value], quick: &[Job]) -> Result<Vec<Job>> {
         }
     }
 
-    let mut lint = Command::new(env::current_exe()?);
-    lint.arg("lint");
+    let lint = Command::new("script/lint");
     let mut alerts = Command::new(env::var_os("PINTLE_TEST_PROMTOOL").context("PINTLE_TEST_PROMTOOL is not set")?);
     alerts.args(["test", "rules"]).args(ALERT_TESTS);
     jobs.extend([("lint", lint), ("alerts", alerts)].map(|(name, command)| Job { name: name.to_owned(), command }));

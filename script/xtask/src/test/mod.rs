@@ -68,7 +68,7 @@ pub fn run(arguments: &[String]) -> Result<()> {
         selected.retain(|_| options.tiers == Tiers::Both);
         selected.extend(system);
     }
-    selected.sort_by_key(|job| LONGEST.iter().position(|name| *name == job.name).unwrap_or(LONGEST.len()));
+    selected.sort_by_key(|job| LONGEST.iter().position(|name| job.name.starts_with(name)).unwrap_or(LONGEST.len()));
 
     let logs = target_directory()?.join("test-logs");
     fs::create_dir_all(&logs).with_context(|| format!("cannot create {}", logs.display()))?;
