@@ -117,7 +117,7 @@ impl EmbeddedKv {
 }
 
 /// Keys and values are not copied: they share the buffer of their event.
-fn with_decoded_events(response: raw::WatchResponse) -> Result<WatchResponse, Status> {
+pub(crate) fn with_decoded_events(response: raw::WatchResponse) -> Result<WatchResponse, Status> {
     let raw::WatchResponse { header, watch_id, created, canceled, compact_revision, cancel_reason, fragment, events } =
         response;
     let events = events.into_iter().map(mvccpb::Event::decode).collect::<Result<_, _>>();

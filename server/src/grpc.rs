@@ -3,14 +3,15 @@
 //! ```text
 //! request ── counted, metered ──> a unary call of KV: message in, message out
 //!                             ├─> LeaseKeepAlive, Watch: a stream of messages, encoded where they are made
-//!                             ├─> what else there is of KV, Lease and Watch: called at once
-//!                             └─> the others, which are called seldom: a router
-//! answer  <── etcd's words, counted, held until it is sent
+//!                             ├─> etcd's other methods: the table of `methods.rs`
+//!                             └─> health and reflection: tonic's router
+//! answer  <── counted, held until it is sent
 //! ```
 //! What happens to every request is done here in one place and not by layers: each layer would put request, answer and
 //! what computes it into boxes of its own, which costs as much as the work it does.
 
 use std::{
+    collections::{BTreeSet, HashMap},
     convert::Infallible,
     pin::Pin,
     sync::Arc,
@@ -27,18 +28,7 @@ use futures::{
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http2::{BoxError, server::Message};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
-use proto::{
-    etcdserverpb::{
-        auth_server::AuthServer,
-        cluster_server::ClusterServer,
-        kv_server::{Kv as _, KvServer},
-        lease_server::LeaseServer,
-        maintenance_server::MaintenanceServer,
-    },
-    raw::watch_server::WatchServer,
-    v3electionpb::election_server::ElectionServer,
-    v3lockpb::lock_server::LockServer,
-};
+use proto::{etcdserverpb::kv_server::Kv as _, raw::watch_server};
 use tonic::{
     Status,
     body::Body,
@@ -50,9 +40,7 @@ use tower::Service;
 
 use crate::{
     admit::voters_only,
-    auth::AuthService,
-    cluster::ClusterService,
-    concurrency::{self, ElectionService, LockService},
+    concurrency,
     context::Context,
     embedded::EmbeddedKv,
     guard::{
@@ -61,10 +49,9 @@ use crate::{
     },
     kv::KvService,
     lease::{self, LeaseService},
-    maintenance::MaintenanceService,
+    methods::{self, Method, Reply},
     rpc_count::{Kind, Received, RpcCount, Sent},
     streaming::{self, Encoded},
-    too_large,
     tracing_export::Spans,
     unary,
     watch::{self, WatchService},
@@ -82,12 +69,9 @@ type RequestBody<B> = Received<Metered<B>>;
 #[derive(Clone)]
 pub struct Grpc {
     kv_service: Arc<KvService>,
-    /// What of it is no unary call in plain bytes.
-    kv: KvServer<KvService>,
     lease_service: Arc<LeaseService>,
-    lease: LeaseServer<LeaseService>,
     watch_service: Arc<WatchService>,
-    watch: WatchServer<WatchService>,
+    methods: Arc<HashMap<&'static str, Method>>,
     others: Router,
     names: Arc<Vec<&'static str>>,
     requests: Requests,
@@ -104,16 +88,6 @@ impl Grpc {
         slow: Duration,
     ) -> anyhow::Result<Grpc> {
         let max = ctx.limits.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
-        let local = concurrency::Local::new(ctx.clone(), hub.clone(), clock.clone());
-        // Answers are of any size, as in etcd.
-        macro_rules! limited {
-            ($server:ident, $service:expr) => {
-                limited!($server, new, $service)
-            };
-            ($server:ident, $new:ident, $service:expr) => {
-                $server::$new($service).max_decoding_message_size(max).max_encoding_message_size(usize::MAX)
-            };
-        }
         let (health, health_server) = tonic_health::server::health_reporter();
         health.set_service_status("", tonic_health::ServingStatus::Serving).await;
         let reflection = || {
@@ -122,26 +96,20 @@ impl Grpc {
                 .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         };
         let mut others = Others::default();
-        others.add(limited!(ClusterServer, ClusterService::new(ctx.clone())));
-        others.add(limited!(MaintenanceServer, MaintenanceService::new(ctx.clone(), health)));
-        others.add(limited!(AuthServer, AuthService::new(ctx.clone())));
-        others.add_admitted(&ctx, limited!(ElectionServer, ElectionService::new(local.clone())));
-        others.add_admitted(&ctx, limited!(LockServer, LockService::new(local)));
         others.add_admitted(&ctx, health_server);
         others.add(reflection().build_v1()?);
         others.add(reflection().build_v1alpha()?);
         let kv = Arc::new(KvService::new(ctx.clone()));
         let watch = Arc::new(WatchService::new(ctx.clone(), hub));
         let lease = Arc::new(LeaseService::new(ctx.clone(), clock));
+        let local = concurrency::Local::new(kv.clone(), watch.clone(), lease.clone());
         Ok(Grpc {
             message_bytes_max: max,
             count: RpcCount { metrics: ctx.metrics.clone(), slow, spans: None },
             requests: Requests::new(max),
-            kv: limited!(KvServer, from_arc, kv.clone()),
+            methods: Arc::new(methods::table(&ctx, kv.clone(), lease.clone(), local, health)),
             kv_service: kv,
-            watch: limited!(WatchServer, from_arc, watch.clone()),
             watch_service: watch,
-            lease: limited!(LeaseServer, from_arc, lease.clone()),
             lease_service: lease,
             others: others.routes.routes().prepare().into_axum_router(),
             names: Arc::new(others.names),
@@ -158,21 +126,21 @@ impl Grpc {
         EmbeddedKv::new(&self.kv_service, &self.watch_service, &self.count)
     }
 
-    /// Whether this path is one of those that are called often, and so worth a way of its own.
-    pub fn is_direct(path: &str) -> bool {
-        Direct::of(path).is_some()
+    /// Whether this request is one of those that are made often, and so worth a way of its own.
+    pub fn is_direct(path: &str, headers: &HeaderMap) -> bool {
+        Direct::of(path).is_some() && unary::is_plain(headers)
     }
 
     /// The services as routes among others.
     pub fn routes(self) -> Router {
-        let direct =
-            [KvServer::<KvService>::NAME, LeaseServer::<LeaseService>::NAME, WatchServer::<WatchService>::NAME];
-        let names = self.names.clone();
-        let add = |routes: Router, name: &&str| routes.route_service(&format!("/{name}/{{*method}}"), self.clone());
-        names.iter().chain(&direct).fold(Router::new(), add)
+        let services = self.methods.keys().filter_map(|path| path.split('/').nth(1));
+        let names: BTreeSet<&str> =
+            services.chain([watch_server::SERVICE_NAME]).chain(self.names.iter().copied()).collect();
+        let add = |routes: Router, name: &str| routes.route_service(&format!("/{name}/{{*method}}"), self.clone());
+        names.into_iter().fold(Router::new(), add)
     }
 
-    /// Carries a request out.
+    /// Carries a request out, whose messages are not compressed.
     pub fn answer<B>(&self, request: Request<B>) -> impl Future<Output = Response<Answer>> + Send + use<B>
     where
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
@@ -187,10 +155,9 @@ impl Grpc {
         });
         let answer = self.call(request);
         async move {
-            let response = answer.await;
+            let mut response = answer.await;
             // A unary call has been carried out; a stream goes on with what it holds.
             share.lock().take();
-            let mut response = too_large::in_etcds_words(response);
             let held = answers::held(&mut response);
             let sent = sent.and_then(|sent: Sent| sent.unless_ended(response.headers()));
             response.map(|content| Answer { content, sent, _held: held })
@@ -202,24 +169,27 @@ impl Grpc {
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<BoxError>,
     {
-        let of_service = |answer: Result<Response<Body>, Infallible>| infallible(answer).map(Content::Stream);
-        let answer = match Direct::of(request.uri().path()) {
-            Some(Direct::Unary(call)) if unary::is_plain(request.headers()) => {
-                return Either::Left(Either::Left(self.call_unary(call, request)));
+        match Direct::of(request.uri().path()) {
+            Some(Direct::Unary(call)) => Either::Left(Either::Left(self.call_unary(call, request))),
+            Some(Direct::Streaming(call)) => {
+                Either::Left(Either::Right(std::future::ready(self.call_streaming(call, request))))
             }
-            Some(Direct::Streaming(call)) if unary::is_plain(request.headers()) => {
-                return Either::Left(Either::Right(std::future::ready(self.call_streaming(call, request))));
-            }
-            Some(Direct::Unary(_) | Direct::Kv) => self.kv.clone().call(request),
-            Some(Direct::Streaming(Streaming::KeepAlive) | Direct::Lease) => self.lease.clone().call(request),
-            Some(Direct::Streaming(Streaming::Watch) | Direct::Watch) => self.watch.clone().call(request),
-            None => {
-                let answer = self.others.clone().call(request.map(axum::body::Body::new));
-                let answer = answer.map(|answer| infallible(answer).map(|body| Content::Stream(Body::new(body))));
-                return Either::Right(Either::Right(answer));
-            }
+            Some(Direct::Other) | None => Either::Right(self.call_other(request.map(axum::body::Body::new))),
+        }
+    }
+
+    fn call_other(&self, request: Request<axum::body::Body>) -> BoxFuture<'static, Response<Content>> {
+        let Some(method) = self.methods.get(request.uri().path()).cloned() else {
+            let answer = self.others.clone().call(request);
+            return answer.map(|answer| infallible(answer).map(|body| Content::Stream(Body::new(body)))).boxed();
         };
-        Either::Right(Either::Left(answer.map(of_service)))
+        let max = self.message_bytes_max;
+        let answer = async move { method(receive(request, max).await?).await };
+        let content = |reply| match reply {
+            Reply::Message(message) => Content::Message(message),
+            Reply::Messages(messages) => Content::Messages(messages),
+        };
+        answer.map(move |answer| respond(answer.map(|answer| answer.map(content)))).boxed()
     }
 
     fn call_unary<B>(
@@ -233,23 +203,11 @@ impl Grpc {
     {
         let (kv, max) = (self.kv_service.clone(), self.message_bytes_max);
         async move {
-            let (parts, body) = request.into_parts();
-            let message = match unary::receive(body, max).await {
-                Ok(message) => message,
-                Err(status) => return status.into_http(),
+            let answer = match receive(request, max).await {
+                Ok(request) => call.carry_out(kv, request, std::convert::identity).await,
+                Err(status) => Err(status),
             };
-            let metadata = MetadataMap::from_headers(parts.headers);
-            let request = tonic::Request::from_parts(metadata, parts.extensions, message);
-            match call.carry_out(kv, request, std::convert::identity).await {
-                Ok(answer) => {
-                    let (metadata, message, extensions) = answer.into_parts();
-                    let mut answer = answer_of(Content::Message(message));
-                    answer.headers_mut().extend(metadata.into_headers());
-                    *answer.extensions_mut() = extensions;
-                    answer
-                }
-                Err(status) => status.into_http(),
-            }
+            respond(answer.map(|answer| answer.map(Content::Message)))
         }
     }
 
@@ -343,9 +301,7 @@ enum Streaming {
 enum Direct {
     Unary(Unary),
     Streaming(Streaming),
-    Kv,
-    Lease,
-    Watch,
+    Other,
 }
 
 impl Direct {
@@ -356,14 +312,34 @@ impl Direct {
             ("KV", "Put") => Direct::Unary(Unary::Put),
             ("KV", "DeleteRange") => Direct::Unary(Unary::DeleteRange),
             ("KV", "Txn") => Direct::Unary(Unary::Txn),
-            ("KV", _) => Direct::Kv,
             ("Lease", "LeaseKeepAlive") => Direct::Streaming(Streaming::KeepAlive),
-            ("Lease", _) => Direct::Lease,
             ("Watch", "Watch") => Direct::Streaming(Streaming::Watch),
-            ("Watch", _) => Direct::Watch,
+            ("KV" | "Lease", _) => Direct::Other,
             _ => return None,
         })
     }
+}
+
+/// Reads the only message of a request.
+async fn receive<B>(request: Request<B>, bytes_max: usize) -> Result<tonic::Request<Bytes>, Status>
+where
+    B: HttpBody<Data = Bytes> + Unpin,
+    B::Error: Into<BoxError>,
+{
+    let (parts, body) = request.into_parts();
+    let message = unary::receive(body, bytes_max).await?;
+    Ok(tonic::Request::from_parts(MetadataMap::from_headers(parts.headers), parts.extensions, message))
+}
+
+fn respond(answer: Result<tonic::Response<Content>, Status>) -> Response<Content> {
+    let (metadata, content, extensions) = match answer {
+        Ok(answer) => answer.into_parts(),
+        Err(status) => return status.into_http(),
+    };
+    let mut answer = answer_of(content);
+    answer.headers_mut().extend(metadata.into_headers());
+    *answer.extensions_mut() = extensions;
+    answer
 }
 
 fn answer_of(content: Content) -> Response<Content> {

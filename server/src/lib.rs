@@ -13,7 +13,7 @@
 //! embedded.rs                                  calls of the program that the member is a part of
 //! workers.rs                                   how many of the process's threads work
 //! listen.rs, tls/, guard/                      ports, Unix sockets, TLS, and clients that do harm
-//! serve.rs, origin.rs, grpc.rs, too_large.rs,
+//! serve.rs, origin.rs, grpc.rs, methods.rs,
 //! http.rs, plain.rs                            listeners, gRPC and HTTP on one port
 //! admit.rs, checks.rs, quota.rs, context.rs    before a request; what all services share
 //! auth/                                        who makes a request, and what it may do; the Auth service
@@ -74,6 +74,7 @@ mod listen;
 pub mod logging;
 mod maintenance;
 pub mod member;
+mod methods;
 mod metrics;
 mod observer;
 mod origin;
@@ -88,7 +89,6 @@ mod streaming;
 mod systemd;
 mod takeover;
 mod tls;
-mod too_large;
 mod tracing_export;
 mod tuning;
 mod turned_away;

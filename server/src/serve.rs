@@ -383,7 +383,7 @@ impl server::Handler for Caller {
         &self,
         mut request: Request<server::Body>,
     ) -> impl Future<Output = Response<server::Content>> + Send + 'static {
-        if let Some(grpc) = self.grpc.as_ref().filter(|_| Grpc::is_direct(request.uri().path())) {
+        if let Some(grpc) = self.grpc.as_ref().filter(|_| Grpc::is_direct(request.uri().path(), request.headers())) {
             request.extensions_mut().insert(self.origin.clone());
             return Either::Left(grpc.answer(request).map(|answer| answer.map(boxed)));
         }

@@ -19,8 +19,6 @@ use hyper::body::Body as HttpBody;
 use prost::Message;
 use tonic::{Response, Status};
 
-use crate::too_large;
-
 /// Whether the message of a request with these headers stands there as it is.
 pub fn is_plain(headers: &HeaderMap) -> bool {
     headers.get("grpc-encoding").is_none_or(|encoding| encoding == "identity")
@@ -59,7 +57,7 @@ pub fn encoded(answer: Response<impl Message>) -> Encoded {
     Ok(Response::from_parts(metadata, with_prefix(&answer)?, extensions))
 }
 
-fn decode<Q: Message + Default>(request: tonic::Request<Bytes>) -> Result<tonic::Request<Q>, Status> {
+pub fn decode<Q: Message + Default>(request: tonic::Request<Bytes>) -> Result<tonic::Request<Q>, Status> {
     let (metadata, extensions, message) = request.into_parts();
     let message = Q::decode(message).map_err(|error| Status::internal(error.to_string()))?;
     Ok(tonic::Request::from_parts(metadata, extensions, message))
@@ -93,7 +91,9 @@ where
 pub fn length_in(Prefix { flag, length }: Prefix, bytes_max: usize) -> Result<usize, Status> {
     match flag {
         0 if length <= bytes_max => Ok(length),
-        0 => Err(too_large::refusal(length, bytes_max)),
+        0 => Err(Status::resource_exhausted(format!(
+            "grpc: received message larger than max ({length} vs. {bytes_max})"
+        ))),
         1 => Err(Status::internal("the message is compressed, but no grpc-encoding is named")),
         _ => Err(Status::internal(format!("a message begins with the flag {flag}, and not with 0 or 1"))),
     }

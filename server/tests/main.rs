@@ -29,6 +29,7 @@ mod failover;
 mod floods;
 mod footprint;
 mod gateway;
+mod grpc;
 #[cfg(feature = "system-tests")]
 mod import;
 mod kv;

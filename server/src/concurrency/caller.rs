@@ -5,51 +5,41 @@
 
 use std::sync::Arc;
 
-use proto::{
-    etcdserverpb::{
-        DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, RangeRequest, RangeResponse, TxnRequest,
-        TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse, kv_client::KvClient, kv_server::KvServer,
-        lease_client::LeaseClient, lease_server::LeaseServer, watch_client::WatchClient, watch_request::RequestUnion,
-    },
-    raw::watch_server::WatchServer,
+use futures::{StreamExt as _, stream::BoxStream};
+use proto::etcdserverpb::{
+    DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+    WatchCreateRequest, WatchRequest, WatchResponse, kv_server::Kv as _, lease_server::Lease as _,
+    watch_request::RequestUnion,
 };
 use tonic::{
-    Code, Extensions, Request, Status, Streaming,
+    Code, Extensions, Request, Status,
     metadata::{KeyRef, MetadataMap},
-    service::Routes,
 };
 
-use crate::{
-    context::Context,
-    kv::KvService,
-    lease::{self, LeaseService},
-    watch::{self, WatchService},
-};
+use crate::{embedded::with_decoded_events, kv::KvService, lease::LeaseService, watch::WatchService};
 
 /// The TTL of a lease that the client leaves to the service. (etcd: `concurrency/session.go`.)
 const SESSION_TTL_SECONDS: i64 = 60;
 
+pub(super) type WatchResponses = BoxStream<'static, Result<WatchResponse, Status>>;
+
 /// The services, for whichever client.
 #[derive(Clone)]
 pub struct Local {
-    services: Routes,
+    kv: Arc<KvService>,
+    watch: Arc<WatchService>,
+    lease: Arc<LeaseService>,
 }
 
 impl Local {
-    pub fn new(ctx: Arc<Context>, hub: Arc<watch::Hub>, clock: Arc<lease::Clock>) -> Local {
-        let mut services = Routes::builder();
-        // The client's message was bounded when it came in.
-        let kv = KvServer::new(KvService::new(ctx.clone())).max_decoding_message_size(usize::MAX);
-        services.add_service(kv);
-        services.add_service(WatchServer::new(WatchService::new(ctx.clone(), hub)));
-        services.add_service(LeaseServer::new(LeaseService::new(ctx, clock)));
-        Local { services: services.routes().prepare() }
+    pub fn new(kv: Arc<KvService>, watch: Arc<WatchService>, lease: Arc<LeaseService>) -> Local {
+        Local { kv, watch, lease }
     }
 
     /// The services for the client that sent `request`.
     pub(super) fn for_caller<T>(&self, request: Request<T>) -> (Caller, T) {
         let (metadata, extensions, message) = request.into_parts();
-        (Caller { services: self.services.clone(), metadata: passed_on(&metadata), extensions }, message)
+        (Caller { services: self.clone(), metadata: passed_on(&metadata), extensions }, message)
     }
 }
 
@@ -71,30 +61,30 @@ fn passed_on(metadata: &MetadataMap) -> MetadataMap {
 /// The services in the name of one client.
 #[derive(Clone)]
 pub(super) struct Caller {
-    services: Routes,
+    services: Local,
     metadata: MetadataMap,
     extensions: Extensions,
 }
 
 impl Caller {
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        self.answer(self.kv().range(self.request(request)).await)
+        self.answer(self.services.kv.range(self.request(request)).await)
     }
 
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        self.answer(self.kv().txn(self.request(request)).await)
+        self.answer(self.services.kv.txn(self.request(request)).await)
     }
 
     pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
-        self.answer(self.kv().delete_range(self.request(request)).await)
+        self.answer(self.services.kv.delete_range(self.request(request)).await)
     }
 
-    pub async fn watch(&self, create: WatchCreateRequest) -> Result<Streaming<WatchResponse>, Status> {
+    pub fn watch(&self, create: WatchCreateRequest) -> Result<WatchResponses, Status> {
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // A watch outlives its stream of requests.
-        let request = self.request(futures::stream::iter([create]));
-        let mut client = WatchClient::new(self.services.clone()).max_decoding_message_size(usize::MAX);
-        self.answer(client.watch(request).await)
+        let request = self.request(futures::stream::iter([Ok(create)]).boxed());
+        let responses = self.services.watch.watch_embedded(request).map_err(|status| in_etcds_code(&status))?;
+        Ok(responses.map(|response| with_decoded_events(response?)).boxed())
     }
 
     /// The lease that was asked for, or a new one where the client leaves that to the service.
@@ -103,12 +93,7 @@ impl Caller {
             return Ok(lease);
         }
         let grant = LeaseGrantRequest { ttl: SESSION_TTL_SECONDS, id: 0 };
-        let mut client = LeaseClient::new(self.services.clone());
-        Ok(self.answer(client.lease_grant(self.request(grant)).await)?.id)
-    }
-
-    fn kv(&self) -> KvClient<Routes> {
-        KvClient::new(self.services.clone()).max_decoding_message_size(usize::MAX)
+        Ok(self.answer(self.services.lease.lease_grant(self.request(grant)).await)?.id)
     }
 
     fn request<T>(&self, message: T) -> Request<T> {

@@ -9,9 +9,12 @@ use proto::{
     mvccpb::{KeyValue, event::EventType},
     v3electionpb::LeaderResponse,
 };
-use tonic::{Status, Streaming};
+use tonic::Status;
 
-use super::{caller::Caller, queue};
+use super::{
+    caller::{Caller, WatchResponses},
+    queue,
+};
 
 /// Each leader, and each value that it proclaims, from the present one on. Past ones may be left out, the last never.
 /// As in etcd the stream just ends when the store cannot be read any more.
@@ -35,7 +38,7 @@ enum State {
     /// The leader's key was found in the state of a revision, and is not watched yet.
     Found { key: Vec<u8>, revision: i64 },
     /// The leader's key is watched; `pending` has yet to be told.
-    Watching { responses: Box<Streaming<WatchResponse>>, pending: VecDeque<LeaderResponse>, is_deleted: bool },
+    Watching { responses: WatchResponses, pending: VecDeque<LeaderResponse>, is_deleted: bool },
 }
 
 impl Observer {
@@ -54,7 +57,7 @@ impl Observer {
                         start_revision: *revision + 1,
                         ..Default::default()
                     };
-                    let responses = Box::new(self.caller.watch(create).await.ok()?);
+                    let responses = self.caller.watch(create).ok()?;
                     self.state = State::Watching { responses, pending: VecDeque::new(), is_deleted: false };
                 }
                 State::Watching { responses, pending, is_deleted } => {
@@ -73,7 +76,7 @@ impl Observer {
     }
 
     /// The present leader, or the next one if there is none.
-    async fn seek(&self) -> Option<(ResponseHeader, KeyValue)> {
+    async fn seek(&mut self) -> Option<(ResponseHeader, KeyValue)> {
         let mut found = self.caller.range(queue::first(&self.prefix)).await.ok()?;
         let header = found.header?;
         match found.kvs.pop() {
@@ -83,14 +86,14 @@ impl Observer {
     }
 
     /// The first key that is put below the prefix, as of the put's revision.
-    async fn first_put(&self, from_revision: i64) -> Option<(ResponseHeader, KeyValue)> {
+    async fn first_put(&mut self, from_revision: i64) -> Option<(ResponseHeader, KeyValue)> {
         let create = WatchCreateRequest {
             key: self.prefix.clone().into(),
             range_end: queue::prefix_end(&self.prefix).into(),
             start_revision: from_revision,
             ..Default::default()
         };
-        let mut responses = self.caller.watch(create).await.ok()?;
+        let mut responses = self.caller.watch(create).ok()?;
         loop {
             let response = responses.next().await?.ok().filter(|response| !response.canceled)?;
             let header = response.header?;

@@ -105,7 +105,7 @@ pub async fn wait_for_turn(caller: &Caller, prefix: &[u8], create_revision_max: 
 
 async fn wait_for_delete(caller: &Caller, key: &[u8], from_revision: i64) -> Result<(), Status> {
     let create = WatchCreateRequest { key: key.to_vec().into(), start_revision: from_revision, ..Default::default() };
-    let mut responses = caller.watch(create).await?;
+    let mut responses = caller.watch(create)?;
     while let Some(response) = responses.next().await {
         let response = response.map_err(|status| in_etcds_code(&status))?;
         if response.events.iter().any(|event| event.r#type() == EventType::Delete) {

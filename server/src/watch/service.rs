@@ -6,11 +6,11 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _, stream::BoxStream};
 use proto::{
     EtcdError, KeyRange,
     etcdserverpb::{ResponseHeader, WatchRequest},
-    raw::{WatchResponse, watch_server::Watch},
+    raw::WatchResponse,
 };
 use storage::StorageError;
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Status};
 
 use super::{
     Hub, Member, leader_lost,
@@ -69,15 +69,6 @@ impl WatchService {
         let requests = request.into_inner();
         let requests = requests.inspect_err(move |status| metrics.rpc.receive_failed("watch", status));
         Ok(stream::open(&self.hub, context.clone(), requests, leader_lost, permission))
-    }
-}
-
-#[tonic::async_trait]
-impl Watch for WatchService {
-    type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
-
-    async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {
-        Ok(Response::new(self.open(request)?.one_by_one().boxed()))
     }
 }
 

@@ -1,0 +1,41 @@
+//! How gRPC requests reach their methods.
+
+use http_body_util::Full;
+use prost_reflect::DescriptorPool;
+use tonic::{Code, Status, body::Body, transport::Channel};
+use tower::ServiceExt as _;
+
+use crate::member::Member;
+
+async fn connect(member: &Member) -> Channel {
+    Channel::from_shared(member.endpoint()).unwrap().connect().await.unwrap()
+}
+
+/// The status in the response's headers, which only a call that fails at once has.
+async fn refusal(channel: &Channel, path: &str, encoding: &str, body: Vec<u8>) -> Option<Code> {
+    let request =
+        http::Request::post(path).header("content-type", "application/grpc").header("grpc-encoding", encoding);
+    let request = request.body(Body::new(Full::new(bytes::Bytes::from(body)))).unwrap();
+    Status::from_header_map(channel.clone().oneshot(request).await.unwrap().headers()).map(|status| status.code())
+}
+
+#[tokio::test]
+async fn every_method_of_the_api_is_served_and_no_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = Member::start(dir.path(), &[]);
+    let channel = connect(&member).await;
+    // An invalid message gets as far as the method's decoder, and changes nothing.
+    let call = async |path: String| refusal(&channel, &path, "identity", vec![0, 0, 0, 0, 1, 0xff]).await;
+    for service in DescriptorPool::decode(proto::FILE_DESCRIPTOR_SET).unwrap().services() {
+        for method in service.methods() {
+            let expected = (!method.is_client_streaming()).then_some(Code::Internal);
+            assert_eq!(
+                call(format!("/{}/{}", service.full_name(), method.name())).await,
+                expected,
+                "{}",
+                method.name()
+            );
+        }
+        assert_eq!(call(format!("/{}/Other", service.full_name())).await, Some(Code::Unimplemented));
+    }
+}
