@@ -47,6 +47,7 @@ use crate::{
         answers::{self, Held},
         requests::{Metered, Requests, Share},
     },
+    gzip,
     kv::KvService,
     lease::{self, LeaseService},
     methods::{self, Method, Reply},
@@ -398,7 +399,19 @@ impl Service<Request<axum::body::Body>> for Grpc {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<axum::body::Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<axum::body::Body>) -> Self::Future {
+        match request.headers_mut().remove("grpc-encoding").filter(|encoding| encoding != "identity") {
+            None => {}
+            Some(encoding) if encoding == "gzip" => {
+                // The compressed bytes are buffered, so they count against the bound too.
+                let metered = |body| axum::body::Body::new(Metered::new(body, self.requests.clone(), Share::default()));
+                request = request.map(|body| gzip::decompressed(metered(body), self.message_bytes_max));
+            }
+            Some(encoding) => {
+                let reason = format!("grpc: Decompressor is not installed for grpc-encoding {encoding:?}");
+                return std::future::ready(Ok(Status::unimplemented(reason).into_http())).boxed();
+            }
+        }
         self.answer(request).map(Ok).boxed()
     }
 }
@@ -419,6 +432,7 @@ enum Content {
 }
 
 /// The body of an answer: what a service gives, counted, and held until it is sent.
+#[derive(Default)]
 pub struct Answer {
     content: Content,
     sent: Option<Sent>,

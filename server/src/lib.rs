@@ -14,7 +14,7 @@
 //! workers.rs                                   how many of the process's threads work
 //! listen.rs, tls/, guard/                      ports, Unix sockets, TLS, and clients that do harm
 //! serve.rs, origin.rs, grpc.rs, methods.rs,
-//! http.rs, plain.rs                            listeners, gRPC and HTTP on one port
+//! gzip.rs, http.rs, plain.rs                   listeners, gRPC and HTTP on one port
 //! admit.rs, checks.rs, quota.rs, context.rs    before a request; what all services share
 //! auth/                                        who makes a request, and what it may do; the Auth service
 //! kv.rs, watch/, lease/, maintenance.rs,
@@ -65,6 +65,7 @@ mod gates;
 mod gateway;
 mod grpc;
 mod guard;
+mod gzip;
 mod http;
 mod join;
 mod json_response;

@@ -100,7 +100,7 @@ pub fn length_in(Prefix { flag, length }: Prefix, bytes_max: usize) -> Result<us
 }
 
 /// The next bytes of a body that is none of trailers.
-async fn next<B>(body: &mut B) -> Result<Option<Bytes>, Status>
+pub async fn next<B>(body: &mut B) -> Result<Option<Bytes>, Status>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: Into<BoxError>,

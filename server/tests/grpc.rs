@@ -1,7 +1,12 @@
 //! How gRPC requests reach their methods.
 
+use std::io::Read as _;
+
+use flate2::{Compression, bufread::GzEncoder};
 use http_body_util::Full;
+use prost::Message as _;
 use prost_reflect::DescriptorPool;
+use proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 use tonic::{Code, Status, body::Body, transport::Channel};
 use tower::ServiceExt as _;
 
@@ -38,4 +43,23 @@ async fn every_method_of_the_api_is_served_and_no_other() {
         }
         assert_eq!(call(format!("/{}/Other", service.full_name())).await, Some(Code::Unimplemented));
     }
+}
+
+#[tokio::test]
+async fn a_request_may_be_compressed_with_gzip() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = Member::start(dir.path(), &[]);
+    let channel = connect(&member).await;
+    let put = async |encoding: &str, bytes: usize| {
+        let put = PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..Default::default() }.encode_to_vec();
+        let mut message = Vec::new();
+        GzEncoder::new(&put[..], Compression::fast()).read_to_end(&mut message).unwrap();
+        let body = [&[1][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), &message].concat();
+        refusal(&channel, "/etcdserverpb.KV/Put", encoding, body).await
+    };
+    assert_eq!(put("gzip", 100_000).await, None);
+    assert_eq!(put("gzip", 3 << 20).await, Some(Code::ResourceExhausted));
+    assert_eq!(put("snappy", 1).await, Some(Code::Unimplemented));
+    let found = KvClient::new(channel).range(RangeRequest { key: "k".into(), ..Default::default() }).await.unwrap();
+    assert_eq!(found.get_ref().kvs[0].value, vec![7; 100_000]);
 }
