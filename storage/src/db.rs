@@ -51,6 +51,8 @@ const LEFT_FREE_BYTES: u64 = 64 << 20;
 /// RocksDB takes memory for writes in such pieces, and counts them whole in the size that the quota is held against.
 const ARENA_BLOCK_BYTES: usize = 64 << 10;
 const OPEN_FILES_MAX: i32 = 4096;
+/// How far a cursor steps before it seeks instead.
+pub(crate) const STEPS_MAX: usize = 8;
 
 pub(crate) struct Db {
     raw: DB,
@@ -228,6 +230,13 @@ impl Db {
     /// A cursor over a column family as it is now.
     pub fn cursor(&self, family: &'static str) -> Cursor<'_> {
         self.cursor_at(family, None)
+    }
+
+    pub fn versions(&self) -> Versions<'_> {
+        let mut options = ReadOptions::default();
+        // A deleted version is two records: itself and its deletion marker.
+        options.set_max_skippable_internal_keys(2 * STEPS_MAX as u64);
+        Versions(self.cursor_with(DATA, options))
     }
 
     /// A cursor over a column family as it was at `point`.
@@ -509,6 +518,52 @@ impl Cursor<'_> {
         }
         self.raw.status().map_err(|e| self.db.error(e))?;
         Ok(None)
+    }
+}
+
+/// A cursor over `data` for a reader that knows which key it wants next.
+///
+/// Compacted versions stay in RocksDB until it merges their tables, and an ordinary step reads all of them. This cursor
+/// gives such a step up, and seeks.
+pub(crate) struct Versions<'a>(Cursor<'a>);
+
+impl Versions<'_> {
+    /// The next record, if it is near. After `None`, [`Versions::advance_to`] must follow, which reports any error.
+    pub fn step(&mut self) -> Option<(&[u8], &[u8])> {
+        self.0.next();
+        self.0.raw.item()
+    }
+
+    /// Moves to the first key not below `target`: by steps while it is near and ahead, else by a seek.
+    pub fn advance_to(&mut self, target: &[u8]) -> Result<(), StorageError> {
+        for step in 0..STEPS_MAX {
+            match self.0.raw.key() {
+                Some(at) if at < target => self.0.next(),
+                // Not below the target, but only a cursor that came from below it stands at the first such key.
+                Some(at) if at == target || step > 0 => return Ok(()),
+                _ => break,
+            }
+        }
+        // A seek would clear the error of a step.
+        self.has_given_up()?;
+        self.0.seek(target);
+        if self.has_given_up()? {
+            // The target itself is among deleted records, so only reading them finds the next key.
+            self.0 = self.0.db.cursor(DATA);
+            self.0.seek(target);
+        }
+        Ok(())
+    }
+
+    pub fn item(&self) -> Result<Option<(&[u8], &[u8])>, StorageError> {
+        self.0.item()
+    }
+
+    fn has_given_up(&self) -> Result<bool, StorageError> {
+        match self.0.raw.status() {
+            Err(error) if error.kind() == rocksdb::ErrorKind::Incomplete => Ok(true),
+            status => status.map(|()| false).map_err(|error| self.0.db.error(error)),
+        }
     }
 }
 

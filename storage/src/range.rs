@@ -20,7 +20,7 @@ use proto::{
 };
 
 use crate::{
-    db::{Cursor, DATA, Db},
+    db::{DATA, Db, STEPS_MAX},
     error::{ReadError, StorageError},
     event::Event,
     index::{Entry, Index},
@@ -29,8 +29,6 @@ use crate::{
     stream::after,
 };
 
-/// How far a cursor steps before it seeks instead.
-const STEPS_MAX: usize = 8;
 /// How many keys [`Snapshot::page`] reads before it looks at their size.
 const PAGE_STEP_KEYS: usize = 16;
 
@@ -198,17 +196,16 @@ impl Snapshot<'_> {
             }
             return Ok(());
         }
-        let mut cursor = self.db.cursor(DATA);
+        let mut cursor = self.db.versions();
         let mut wanted = Vec::new();
         for (i, (key, entry)) in entries.enumerate() {
             wanted.clear();
             keys::put_data_key(key, entry.mod_revision, &mut wanted);
             // Mostly it is the next one.
-            cursor.next();
-            let item = match cursor.item()? {
+            let item = match cursor.step() {
                 Some((at, value)) if at == wanted => Some(value),
                 _ => {
-                    advance_to(&mut cursor, &wanted)?;
+                    cursor.advance_to(&wanted)?;
                     cursor.item()?.and_then(|(at, value)| (at == wanted).then_some(value))
                 }
             };
@@ -301,8 +298,8 @@ impl Snapshot<'_> {
             self.pending.iter().all(|event| event.revision.main > revision),
             "a scan sees what is written only"
         );
-        let mut cursor = self.db.cursor(DATA);
-        cursor.seek(&keys::data_prefix(range.start()));
+        let mut cursor = self.db.versions();
+        cursor.advance_to(&keys::data_prefix(range.start()))?;
         let mut left = limit;
         while left > 0
             && let Some((at, value)) = cursor.item()?
@@ -314,13 +311,13 @@ impl Snapshot<'_> {
             }
             if version.main > revision {
                 let newest = Revision::new(revision, i64::MAX);
-                advance_to(&mut cursor, &keys::data_key(&key, newest))?;
+                cursor.advance_to(&keys::data_key(&key, newest))?;
                 continue;
             }
             if visit(&key, version, at, value)? {
                 left -= 1;
             }
-            advance_to(&mut cursor, &keys::after_versions(&key))?;
+            cursor.advance_to(&keys::after_versions(&key))?;
         }
         Ok(())
     }
@@ -334,13 +331,13 @@ impl Snapshot<'_> {
             }
             return Ok(());
         }
-        let mut cursor = self.db.cursor(DATA);
+        let mut cursor = self.db.versions();
         for found in found.iter_mut().filter(|found| !found.has_value) {
             if let Some(kv) = self.pending(found.at) {
                 found.kv = kv.clone();
             } else {
                 let wanted = keys::data_key(&found.kv.key, found.at);
-                advance_to(&mut cursor, &wanted)?;
+                cursor.advance_to(&wanted)?;
                 let kv = match cursor.item()? {
                     Some((at, value)) if at == wanted => self.db.decode_version(at, value, &found.kv.key)?,
                     _ => None,
@@ -408,20 +405,6 @@ impl Encoded {
 pub fn is_plain(request: &RangeRequest) -> bool {
     let is_in_order = request.sort_target() == SortTarget::Key && request.sort_order() != SortOrder::Descend;
     is_in_order && !is_filtered(request) && !request.count_only && !request.keys_only
-}
-
-/// Moves to the first key not below `target`: by steps while it is near and ahead, else by a seek.
-fn advance_to(cursor: &mut Cursor<'_>, target: &[u8]) -> Result<(), StorageError> {
-    for step in 0..STEPS_MAX {
-        match cursor.item()? {
-            Some((at, _)) if at < target => cursor.next(),
-            // Not below the target, but only a cursor that came from below it stands at the first such key.
-            Some((at, _)) if at == target || step > 0 => return Ok(()),
-            _ => break,
-        }
-    }
-    cursor.seek(target);
-    Ok(())
 }
 
 fn is_filtered(request: &RangeRequest) -> bool {
