@@ -24,7 +24,9 @@ const ZERO: &str = "0001-01-01T00:00:00Z";
 
 /// Returns the canonical form of a `metav1.Time`, or `None` for the zero time.
 pub(super) fn time(text: Cow<'_, str>) -> Result<Option<Cow<'_, str>>, TimeError> {
-    if text.len() == ZERO.len() && text.ends_with('Z') && time::parse(&text).is_some() {
+    // Go cannot parse a leap second, so it becomes the second before. Rejecting it would block every patch of an object
+    // that an earlier release stored with one.
+    if text.len() == ZERO.len() && text.ends_with('Z') && !text.ends_with("60Z") && time::parse(&text).is_some() {
         return Ok(Some(text).filter(|text| text != ZERO));
     }
     let read = time::parse(&text).ok_or_else(|| parse_error(&text, false))?;
@@ -137,6 +139,14 @@ mod tests {
             r#"parsing time "2026-01-02T00:00:00Z" as "2006-01-02T15:04:05.000000Z07:00": cannot parse "Z" as ".000000""#
         );
         assert_eq!(time(Cow::Borrowed(ZERO)), Ok(None));
+    }
+
+    #[test]
+    fn no_leap_second_is_written() {
+        for text in ["2016-12-31T23:59:60Z", "2016-12-31T23:59:60.5Z", "2017-01-01T00:59:60+01:00"] {
+            assert_eq!(time(text.into()), Ok(Some("2016-12-31T23:59:59Z".into())));
+        }
+        assert_eq!(micro_time("2016-12-31T23:59:60.000000Z".into()), Ok(Some("2016-12-31T23:59:59.999999Z".into())));
     }
 
     #[test]
