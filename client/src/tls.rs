@@ -10,8 +10,8 @@ use std::{
 
 use rustls::{
     ClientConfig, RootCertStore,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
+    sign::SingleCertAndKey,
 };
 use trust::ServerVerifier;
 
@@ -52,7 +52,7 @@ impl Tls {
     }
 
     pub(crate) fn config(&self) -> Result<Arc<ClientConfig>> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(trust::provider());
         let verifier =
             if self.insecure_skip_verify { ServerVerifier::any_certificate() } else { trusting(self.ca.as_deref())? };
         let builder = ClientConfig::builder_with_provider(provider)
@@ -65,8 +65,10 @@ impl Tls {
             Some((certificate, key)) => {
                 let chain = certificates(certificate)?;
                 let der = PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|error| of_file(key, error))?;
-                let fits = builder.with_client_auth_cert(chain, der);
-                fits.map_err(|error| of_file(certificate, format!("with the key {}: {error}", key.display())))?
+                let fits = trust::certified_key(chain, der);
+                let identity =
+                    fits.map_err(|error| of_file(certificate, format!("with the key {}: {error}", key.display())))?;
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
             }
         };
         config.alpn_protocols = vec![b"h2".to_vec()];

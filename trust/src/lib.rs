@@ -1,23 +1,28 @@
-//! Certificates that are marked as an authority's (`CA:TRUE`) and shown as somebody's own.
+//! The keys and certificates that Go's TLS accepts, for both products. [`provider`] has the algorithms.
 //!
+//! Some certificates are marked as an authority's (`CA:TRUE`) and shown as somebody's own.
 //! webpki refuses them; Go, and so etcd and its clients, takes them. `openssl req -x509` makes such certificates, and so
 //! does many a script that has one configuration for all it makes. So webpki decides, and where it has refused one of
 //! these, it is looked at here by the rules of Go: it is trusted when it stands among the authorities itself, or one of
 //! them has signed it, directly or through others.
 //!
-//! The same holds for those of X.509's version 1, which `openssl x509 -req` makes where no extension is asked for.
+//! The same holds for those of X.509's version 1, which `openssl x509 -req` makes where no extension is asked for, and
+//! for those whose extended key usage is "any".
 //!
 //! Constraints of names are not evaluated: an authority that has some cannot vouch for these certificates.
 
+mod algorithms;
+mod keys;
 mod server;
 
 use std::{cell::Cell, collections::HashSet};
 
 use rustls::{
-    CertificateError, DigitallySignedStruct, Error, PeerMisbehaved,
+    CertificateError, DigitallySignedStruct, Error, InconsistentKeys, PeerMisbehaved,
     client::danger::HandshakeSignatureValid,
-    crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key},
-    pki_types::{CertificateDer, UnixTime},
+    crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key},
+    pki_types::{CertificateDer, PrivateKeyDer, UnixTime},
+    sign::CertifiedKey,
 };
 use x509_parser::{
     certificate::X509Certificate, extensions::ParsedExtension, prelude::FromDer as _, x509::X509Version,
@@ -29,6 +34,28 @@ pub use self::server::ServerVerifier;
 const SIGNATURES_MAX: usize = 100;
 /// Certificates between the one that is shown and an authority, at most.
 const BETWEEN_MAX: u32 = 8;
+
+/// rustls's provider for `ring`, with P-521, ECDSA with SHA-512, and private RSA keys of up to 8192 bits added.
+pub fn provider() -> CryptoProvider {
+    CryptoProvider {
+        signature_verification_algorithms: *algorithms::ALL,
+        key_provider: &keys::Loader,
+        ..rustls::crypto::ring::default_provider()
+    }
+}
+
+/// Like [`CertifiedKey::from_der`] with [`provider`], but it also takes a certificate of version 1.
+///
+/// # Errors
+/// If the key or the first certificate cannot be parsed, or they do not belong together.
+pub fn certified_key(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<CertifiedKey, Error> {
+    let key = provider().key_provider.load_private_key(key)?;
+    let leaf = parse(chain.first().ok_or(Error::NoCertificatesPresented)?)?;
+    if key.public_key().is_some_and(|public| public.as_ref() != leaf.public_key().raw) {
+        return Err(InconsistentKeys::KeyMismatch.into());
+    }
+    Ok(CertifiedKey::new(chain, key))
+}
 
 /// What a certificate is to be good for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,7 +96,8 @@ impl Authorities {
     ) -> Result<(), Error> {
         let certificate = parse(shown.certificate)?;
         let is_authority = self.0.contains(shown.certificate);
-        if !is_authority && !certificate.is_ca() && certificate.version() != X509Version::V1 {
+        let is_for_anything = matches!(certificate.extended_key_usage(), Ok(Some(uses)) if uses.value.any);
+        if !is_authority && !is_for_anything && !certificate.is_ca() && certificate.version() != X509Version::V1 {
             return Err(refused);
         }
         let now = i64::try_from(shown.now.as_secs()).unwrap_or(i64::MAX);

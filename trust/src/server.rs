@@ -6,7 +6,7 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
-    crypto::{WebPkiSupportedAlgorithms, ring},
+    crypto::WebPkiSupportedAlgorithms,
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::ParsedCertificate,
 };
@@ -53,7 +53,7 @@ impl ServerVerifier {
     }
 
     fn with(check: Check) -> Self {
-        Self { check, algorithms: ring::default_provider().signature_verification_algorithms }
+        Self { check, algorithms: *crate::algorithms::ALL }
     }
 }
 
@@ -112,6 +112,7 @@ mod tests {
     use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
     use rustls::{
         ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection, SupportedProtocolVersion,
+        crypto::ring,
         sign::{CertifiedKey, SingleCertAndKey},
     };
 

@@ -4,12 +4,10 @@ use std::sync::Arc;
 
 use rustls::{
     ClientConfig,
-    crypto::CryptoProvider,
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use trust::ServerVerifier;
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The trusted certificate authorities and the client's own identity, in PEM.
 #[derive(Clone, Default)]
@@ -33,7 +31,9 @@ pub(crate) enum TlsError {
     EncryptedKey,
     #[error("client-key holds no valid PEM private key")]
     InvalidKey,
-    #[error("client-key is damaged or not supported; use RSA with 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519")]
+    #[error(
+        "client-key is damaged or not supported; use RSA with 2048 to 8192 bits, ECDSA P-256, P-384 or P-521, or Ed25519"
+    )]
     UnsupportedKey,
     #[error("client-key does not belong to client-certificate")]
     KeyMismatch,
@@ -42,7 +42,7 @@ pub(crate) enum TlsError {
 }
 
 pub(crate) fn config(trust: &Trust, skip_verify: bool) -> Result<ClientConfig, TlsError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(trust::provider());
     let verifier = match (&trust.authorities, skip_verify) {
         (Some(_), true) => return Err(TlsError::SkipVerifyWithAuthority),
         (None, true) => ServerVerifier::any_certificate(),
@@ -52,31 +52,28 @@ pub(crate) fn config(trust: &Trust, skip_verify: bool) -> Result<ClientConfig, T
     if trust.authorities.is_some() && verifier.trusts_nobody() {
         return Err(TlsError::InvalidAuthority);
     }
-    let builder = ClientConfig::builder_with_provider(provider.clone())
+    let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(TlsError::Protocol)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
     let Some((chain, key)) = &trust.identity else { return Ok(builder.with_no_client_auth()) };
-    Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity(chain, key, &provider)?))))
+    Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity(chain, key)?))))
 }
 
-/// Built here because rustls refuses certificates of X.509 version 1, which `openssl x509 -req` makes.
-fn identity(chain: &[u8], key: &[u8], provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
+fn identity(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, TlsError> {
     let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>().unwrap_or_default();
-    let leaf = chain.first().and_then(|leaf| X509Certificate::from_der(leaf).ok());
-    let (_, leaf) = leaf.ok_or(TlsError::InvalidCertificate)?;
-
+    if chain.is_empty() {
+        return Err(TlsError::InvalidCertificate);
+    }
     let text = String::from_utf8_lossy(key);
     if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
         return Err(TlsError::EncryptedKey);
     }
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsError::InvalidKey)?;
-    // As in Go, the content decides the format, not the label of the PEM block.
-    let key = PrivateKeyDer::try_from(key.secret_der().to_vec()).unwrap_or(key);
-    let key = provider.key_provider.load_private_key(key).map_err(|_| TlsError::UnsupportedKey)?;
-    if key.public_key().is_some_and(|public| public.as_ref() != leaf.public_key().raw) {
-        return Err(TlsError::KeyMismatch);
-    }
-    Ok(CertifiedKey::new(chain.clone(), key))
+    trust::certified_key(chain, key).map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => TlsError::KeyMismatch,
+        rustls::Error::InvalidCertificate(_) => TlsError::InvalidCertificate,
+        _ => TlsError::UnsupportedKey,
+    })
 }

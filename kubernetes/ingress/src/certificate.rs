@@ -4,7 +4,6 @@ use api_types::core::Secret;
 use rustls::{
     InconsistentKeys,
     client::verify_server_name,
-    crypto::ring::default_provider,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
     server::ParsedCertificate,
     sign::CertifiedKey,
@@ -40,12 +39,12 @@ impl Pem {
         let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or("has no PEM certificate in tls.crt")?;
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes())
             .map_err(|_| "has no unencrypted PEM private key in tls.key")?;
-        CertifiedKey::from_der(chain, key, &default_provider()).map_err(|error| match error {
+        CertifiedKey::from_der(chain, key, &trust::provider()).map_err(|error| match error {
             rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
                 "has a key that does not belong to its first certificate"
             }
             rustls::Error::InvalidCertificate(_) => "has a certificate that is not valid X.509 version 3",
-            _ => "has a key that is not RSA (2048 to 4096 bits), ECDSA (P-256, P-384) or Ed25519",
+            _ => "has a key that is not RSA (2048 to 8192 bits), ECDSA (P-256, P-384, P-521) or Ed25519",
         })
     }
 }

@@ -40,7 +40,7 @@ impl Acceptor {
     pub fn new(settings: &Settings, pair: &Pair) -> Result<Acceptor, TlsError> {
         if let Some(shown) = &settings.client_pair {
             // Nothing connects to clients' ports with it; like etcd, Pintle looks whether it could.
-            files::certified_key(shown, &settings.protocol)?;
+            files::certified_key(shown)?;
         }
         let (settings_kept, pair_kept) = (settings.clone(), pair.clone());
         let config = Reloaded::new(files_of(settings, pair), move || server_config(&settings_kept, &pair_kept))?;
@@ -116,7 +116,7 @@ fn server_config(settings: &Settings, pair: &Pair) -> Result<ServerConfig, TlsEr
     let builder = ServerConfig::builder_with_provider(protocol.provider.clone())
         .with_protocol_versions(&protocol.versions)
         .map_err(|error| wrong(&error))?;
-    let key = files::certified_key(pair, protocol)?;
+    let key = files::certified_key(pair)?;
     let builder = if settings.asks_for_certificate() {
         let roots = Arc::new(files::authorities(settings.trusted_ca_file.as_deref())?);
         let inner = WebPkiClientVerifier::builder_with_provider(roots, protocol.provider.clone());

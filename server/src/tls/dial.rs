@@ -136,7 +136,7 @@ fn client_config(settings: &Settings, shown: Option<&Pair>) -> Result<ClientConf
         .with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = match shown {
         Some(pair) => {
-            let key = files::certified_key(pair, protocol)?;
+            let key = files::certified_key(pair)?;
             builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
         }
         None => builder.with_no_client_auth(),

@@ -16,7 +16,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use super::{TlsError, protocol::Protocol, settings::Pair};
+use super::{TlsError, settings::Pair};
 
 /// How a file looked. A link that points elsewhere shows another inode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,11 +97,11 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsErro
 }
 
 /// A certificate with its chain and key, which fit together.
-pub fn certified_key(pair: &Pair, protocol: &Protocol) -> Result<Arc<CertifiedKey>, TlsError> {
+pub fn certified_key(pair: &Pair) -> Result<Arc<CertifiedKey>, TlsError> {
     let certificates = certificates(&pair.cert)?;
     let key = PrivateKeyDer::from_pem_slice(&read(&pair.key)?)
         .map_err(|error| TlsError::File { path: pair.key.clone(), reason: error.to_string() })?;
-    let key = CertifiedKey::from_der(certificates, key, &protocol.provider);
+    let key = trust::certified_key(certificates, key);
     let key = key.map_err(|error| TlsError::Pair { cert: pair.cert.clone(), key: pair.key.clone(), error })?;
     Ok(Arc::new(key))
 }

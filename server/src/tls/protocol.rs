@@ -51,7 +51,7 @@ impl Protocol {
         if lowest > highest {
             return Err(SettingsError::VersionsCrossed { min: min.into(), max: max.into() });
         }
-        let mut provider = ring::default_provider();
+        let mut provider = trust::provider();
         if !suites.is_empty() {
             if lowest == 13 {
                 return Err(SettingsError::SuitesOfTls13);

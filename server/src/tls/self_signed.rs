@@ -69,14 +69,14 @@ fn write(path: &Path, text: &str) -> Result<(), TlsError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::{files, protocol::Protocol};
+    use crate::tls::files;
 
     #[test]
     fn a_pair_is_made_once_and_kept() {
         let dir = tempfile::tempdir().unwrap();
         let auto = Auto { hosts: vec!["127.0.0.1".into()], validity_years: 2 };
         let pair = ensure(dir.path(), Side::Client, &auto).unwrap();
-        assert!(files::certified_key(&pair, &Protocol::parse("", "", "").unwrap()).is_ok());
+        assert!(files::certified_key(&pair).is_ok());
         let written = fs::read(&pair.cert).unwrap();
         assert_eq!(ensure(dir.path(), Side::Client, &auto).unwrap(), pair);
         assert_eq!(fs::read(&pair.cert).unwrap(), written);

@@ -40,7 +40,7 @@ impl Authorities {
                 added.map_err(CertificateError::InvalidAuthority)?;
             }
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(trust::provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
         let verifier = verifier.map_err(CertificateError::NoAuthority)?;
         Ok(Self(verifier, all.into_iter().collect()))
@@ -51,11 +51,7 @@ impl Authorities {
         let (first, others) = chain.split_first().ok_or(CertificateError::Missing)?;
         let verified = self.0.verify_client_cert(first, others, now).map(drop).or_else(|error| {
             let presented = trust::Shown { certificate: first, intermediates: others, wanted: trust::Use::Client, now };
-            self.1.reconsider(
-                error,
-                presented,
-                &rustls::crypto::ring::default_provider().signature_verification_algorithms,
-            )
+            self.1.reconsider(error, presented, &trust::provider().signature_verification_algorithms)
         });
         verified.map_err(CertificateError::Verification)
     }

@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc};
 use rustls::{
     DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
     client::danger::HandshakeSignatureValid,
-    crypto::{CryptoProvider, ring},
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
     server::{
         ClientHello, ResolvesServerCert,
@@ -94,7 +94,7 @@ fn provider(allowed: &[String], curves: &[u16]) -> Result<CryptoProvider, Error>
     if let Some(name) = allowed.iter().find(|name| !name.starts_with("TLS_")) {
         return Err(Error::Tls(format!("Cipher suite {name} not supported or doesn't exist")));
     }
-    let mut provider = ring::default_provider();
+    let mut provider = trust::provider();
     provider.cipher_suites.retain(|suite| {
         let name = suite.suite().as_str().unwrap_or("");
         // Go also accepts the ChaCha20 suite names without the hash suffix.

@@ -6,8 +6,8 @@ use http::Uri;
 use hyper_util::client::legacy::{connect as pool, connect::Connected};
 use rustls::{
     ClientConfig,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
+    sign::SingleCertAndKey,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
@@ -91,7 +91,7 @@ pub fn tls(identity: Option<&Identity>, ca: Option<&[u8]>) -> Result<Arc<ClientC
 }
 
 pub fn client_config(trust: Trust<'_>, identity: Option<&Identity>) -> Result<ClientConfig, TlsError> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(trust::provider());
     let verifier = match trust {
         Trust::Insecure => ServerVerifier::any_certificate(),
         Trust::System => ServerVerifier::new(rustls_native_certs::load_native_certs().certs),
@@ -108,7 +108,7 @@ pub fn client_config(trust: Trust<'_>, identity: Option<&Identity>) -> Result<Cl
     let Some(identity) = identity else { return Ok(builder.with_no_client_auth()) };
     let chain = CertificateDer::pem_slice_iter(&identity.certificates).collect::<Result<Vec<_>, _>>()?;
     let key = PrivateKeyDer::from_pem_slice(&identity.key)?;
-    Ok(builder.with_client_auth_cert(chain, key)?)
+    Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(trust::certified_key(chain, key)?))))
 }
 
 #[cfg(test)]

@@ -55,7 +55,7 @@ impl Tls {
 
     /// The algorithms that are both supported and allowed.
     pub fn provider(&self) -> CryptoProvider {
-        let mut provider = rustls::crypto::ring::default_provider();
+        let mut provider = trust::provider();
         provider.cipher_suites.retain(|suite| {
             suite.tls13().is_some()
                 || (!self.only_tls13 && (self.suites.is_empty() || self.suites.contains(&name(suite))))

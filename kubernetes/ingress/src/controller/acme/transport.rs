@@ -114,7 +114,7 @@ fn proxy_for(directory: &str, proxies: &Matcher) -> Option<Intercept> {
 }
 
 fn builder(roots: RootCertStore) -> Result<reqwest::ClientBuilder, Failure> {
-    let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let tls = ClientConfig::builder_with_provider(Arc::new(trust::provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();

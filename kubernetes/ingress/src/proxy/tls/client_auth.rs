@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
     client::danger::HandshakeSignatureValid,
-    crypto::{WebPkiSupportedAlgorithms, ring::default_provider},
+    crypto::WebPkiSupportedAlgorithms,
     pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime, pem::PemObject as _},
     server::{
         WebPkiClientVerifier,
@@ -48,9 +48,9 @@ impl Verifier {
                     lists.ok().filter(|lists| !lists.is_empty())?
                 }
             };
-            WebPkiClientVerifier::builder(roots?).with_crls(lists).build().ok()
+            WebPkiClientVerifier::builder_with_provider(roots?, trust::provider().into()).with_crls(lists).build().ok()
         };
-        let algorithms = default_provider().signature_verification_algorithms;
+        let algorithms = trust::provider().signature_verification_algorithms;
         let lenient = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().filter(|_| config.revoked.is_none());
         Self { inner: build(), lenient: lenient.collect(), is_required: config.is_required, algorithms }
     }

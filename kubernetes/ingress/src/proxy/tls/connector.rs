@@ -8,7 +8,7 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
-    crypto::{WebPkiSupportedAlgorithms, ring::default_provider, verify_tls12_signature, verify_tls13_signature},
+    crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::ParsedCertificate,
     sign::{CertifiedKey, SingleCertAndKey},
@@ -49,7 +49,7 @@ impl Keys {
         {
             return old.clone();
         }
-        let algorithms = default_provider().signature_verification_algorithms;
+        let algorithms = trust::provider().signature_verification_algorithms;
         let verifier = Arc::new(Verifier { config: config.clone(), roots: roots.clone(), algorithms });
         let builder = ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier);
         let client = match identity.clone() {
