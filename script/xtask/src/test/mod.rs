@@ -4,7 +4,8 @@
 //! programs with `test = false`, the tests behind a package's feature `system-tests`, and the lint.
 //!
 //! Most tests wait for timers, elections and containers. Pintle's have timeouts of a second or less, and run one at a
-//! time; Rudder's follow, a few at a time. The work that only computes runs beside Pintle's at the lowest priority.
+//! time; Rudder's follow, a few at a time, and those with whole clusters come last, alone. The work that only computes
+//! runs beside Pintle's at the lowest priority.
 
 mod jobs;
 mod options;
@@ -29,13 +30,15 @@ use crate::{
 /// Prefixes of the names of Rudder's programs, and how many of them run at a time.
 const RUDDER: [&str; 2] = ["kubernetes/", "jepsen/cluster:"];
 const RUDDER_PROGRAMS: usize = 3;
+/// These start several unoptimized servers, which fill two cores. Beside other programs they lose their leaders.
+const CLUSTERS: [&str; 2] = ["jepsen/cluster:short", "kubernetes/rudder:servers"];
 /// How many programs that only compute run at a time.
 const COMPUTING_PROGRAMS: usize = 2;
 /// The programs that take longest start first, in this order, so that the run does not end with one of them alone.
 const LONGEST: [&str; 5] = [
     "lint",
     "kubernetes/simulation:seeds",
-    "kubernetes/rudder:servers",
+    "kubernetes/apiserver:serving",
     "kubernetes/kubelet:containers",
     "kubernetes/apiserver:answers",
 ];
@@ -76,8 +79,10 @@ pub fn run(arguments: &[String]) -> Result<()> {
     let matches = |job: &Job, prefixes: &[&str]| prefixes.iter().any(|prefix| job.name.starts_with(prefix));
     let (computing, waiting): (Vec<Job>, Vec<Job>) = selected.into_iter().partition(|job| matches(job, &COMPUTING));
     let (rudder, pintle): (Vec<Job>, Vec<Job>) = waiting.into_iter().partition(|job| matches(job, &RUDDER));
+    let (clusters, rudder): (Vec<Job>, Vec<Job>) = rudder.into_iter().partition(|job| matches(job, &CLUSTERS));
     queue::run(&[Queue::new(pintle, 1, 0), Queue::new(computing, COMPUTING_PROGRAMS, 19)], &logs, &mut report);
     queue::run(&[Queue::new(rudder, RUDDER_PROGRAMS, 0)], &logs, &mut report);
+    queue::run(&[Queue::new(clusters, 1, 0)], &logs, &mut report);
     report.finish(&left_out(options.tiers, &packages))
 }
 
