@@ -44,6 +44,8 @@ async fn acknowledged_writes_survive_a_killed_leader_which_catches_up() {
 
     put(&members[0], "during").await;
     members.push(places.start(leader, &[]));
+    // The start script of Bitnami's image waits for this line, without a time limit.
+    members[2].wait_for_log("established TCP streaming connection with remote peer");
     put(&members[2], "rejoined").await;
     for member in &members {
         assert_eq!(keys(member).await, ["before", "during", "rejoined"]);

@@ -82,13 +82,16 @@ fn over_connections(
                 if timed_out_at.lock().is_some_and(|at| at.elapsed() < SHARED_TIMEOUT) {
                     return Err(io::ErrorKind::TimedOut.into());
                 }
-                let stream = timeout(limit, connect.connect(url)).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+                let stream =
+                    timeout(limit, connect.connect(url.clone())).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
                 let stream = stream.inspect_err(|error| {
                     failures.fetch_add(1, Ordering::Relaxed);
                     if error.kind() == io::ErrorKind::TimedOut {
                         *timed_out_at.lock() = Some(Instant::now());
                     }
                 })?;
+                // etcd's words: the start script of Bitnami's image waits for them.
+                tracing::info!(url, "established TCP streaming connection with remote peer");
                 Ok::<_, io::Error>(TokioIo::new(stream))
             }
         }));
