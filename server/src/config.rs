@@ -226,7 +226,11 @@ impl Config {
                 quota_backend_bytes,
             },
             connections: Connections {
-                max_concurrent_streams: number(flags, "max-concurrent-streams")?,
+                max_concurrent_streams: match number(flags, "max-concurrent-streams")? {
+                    // In etcd's gRPC library, 0 sets no limit.
+                    0 => u32::MAX,
+                    limit => limit,
+                },
                 keepalive_interval: Some(time(flags, "grpc-keepalive-interval")?).filter(|time| !time.is_zero()),
                 keepalive_timeout: time(flags, "grpc-keepalive-timeout")?,
                 ping_min_time: match time(flags, "grpc-keepalive-min-time")? {

@@ -63,3 +63,12 @@ async fn a_request_may_be_compressed_with_gzip() {
     let found = KvClient::new(channel).range(RangeRequest { key: "k".into(), ..Default::default() }).await.unwrap();
     assert_eq!(found.get_ref().kvs[0].value, vec![7; 100_000]);
 }
+
+#[tokio::test]
+async fn zero_concurrent_streams_means_no_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = Member::start(dir.path(), &["--max-concurrent-streams=0"]);
+    let mut kv = KvClient::new(connect(&member).await);
+    let put = kv.put(PutRequest { key: "k".into(), ..Default::default() });
+    tokio::time::timeout(std::time::Duration::from_secs(30), put).await.unwrap().unwrap();
+}
