@@ -165,6 +165,9 @@ impl Mirror {
             None => {
                 let mirrored = status.borrow().mirrored_revision;
                 eprintln!("Stopped; revision {mirrored} is mirrored. The same command goes on from there.");
+                if self.cut_over {
+                    bail!("the cut-over was interrupted before the stores were compared: keep using the source");
+                }
                 Ok(())
             }
         }

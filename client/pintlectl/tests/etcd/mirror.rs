@@ -557,3 +557,18 @@ fn assert_waits_saying(source: &Etcd, destination: &Etcd, flags: &[String], reas
     }
     panic!("it does not say {reason:?}: {said:?}");
 }
+
+/// `pintlectl mirror --cut-over && switch` must not switch the clients to an incomplete copy.
+#[test]
+fn an_interrupted_cut_over_fails() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", silent.local_addr().unwrap());
+    let mut command = Command::new(env!("CARGO_BIN_EXE_pintlectl"));
+    command.args(["mirror", "--cut-over", "--from", &url, "--to", &url]);
+    let mirror = command.stderr(Stdio::piped()).spawn().unwrap();
+    // It handles signals by the time it sends a request.
+    let (connection, _) = silent.accept().unwrap();
+    connection.peek(&mut [0]).unwrap();
+    assert!(Command::new("sh").args(["-c", &format!("kill {}", mirror.id())]).status().unwrap().success());
+    assert_refused(&mirror.wait_with_output().unwrap(), "the cut-over was interrupted");
+}
