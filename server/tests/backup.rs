@@ -320,7 +320,9 @@ async fn damage_to_any_file_is_named_and_nothing_is_restored_from_it() {
     assert_whole(backups.path());
     let oldest = Catalog::read(backups.path()).unwrap().members[0].chains[0].spans()[0].first.revision;
     let mut kinds = BTreeSet::new();
-    for path in files(backups.path()).into_iter().filter(|path| kinds.insert(kind(path))) {
+    // The member may have stopped while it copied a file, which then belongs to no backup.
+    let is_finished = |path: &Path| !path.to_string_lossy().contains(".partial");
+    for path in files(backups.path()).into_iter().filter(|path| is_finished(path) && kinds.insert(kind(path))) {
         let whole = fs::read(&path).unwrap();
         let damaged = match whole.len() {
             0 => vec![Some(vec![1]), None],
