@@ -23,7 +23,7 @@ pub struct Prepared {
 /// Checks the flags against the stored cluster, and opens its keys. It is safe to repeat.
 pub async fn prepare(options: &ClusterOptions, data_dir: &DataDir, local: &LocalMember) -> Result<Prepared, Halt> {
     local.wait_for_store().await?;
-    local.check_generation().await?;
+    local.check_successors().await?;
     let (node, installer) = settle(options, data_dir, local).await?;
     local.register(&node, &options.tls_san).await?;
     installer.register().await?;

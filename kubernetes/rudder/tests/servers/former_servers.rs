@@ -1,4 +1,4 @@
-//! A former server stops, and is not recovered, although its saved list of the others is out of date.
+//! Which servers stop after a recovery or a restore, also if their saved list of the others is out of date.
 
 use serde_json::{Value, json};
 use testkit::{Lab, Machine, lan::SHARED, until};
@@ -46,4 +46,40 @@ pub async fn a_server_without_a_majority_learns_of_its_replacement(lab: Lab) {
     tokio::join!(first.stop(), second.stop());
     new.must(&format!("rudder restore {target} --replace"));
     stops_because(&first, &flags, "this cluster was replaced by a restore on").await;
+}
+
+pub async fn only_a_replacement_stops_a_serving_majority(lab: Lab) {
+    let [a, b, c] = lab.servers("").await;
+    c.stop().await;
+    c.cut_off();
+    c.must("rudder member recover --yes");
+    c.start("").await;
+    c.heal();
+    for server in [&a, &b] {
+        until("the majority warns", async || {
+            assert!(server.is_running(), "{}", server.log());
+            server.log().contains("two clusters run with the same keys")
+        })
+        .await;
+    }
+    a.restart().await;
+
+    // A trial does not even stop a server that has been off since before it.
+    backed_up(&c, &c.client(), "", 1).await;
+    tokio::join!(a.stop(), c.stop());
+    let restore = format!("rudder restore --force --from-server {}", c.must("cat /var/lib/rudder/backup-series"));
+    assert!(c.must(&restore).contains("is a TRIAL"));
+    c.start("--backup=false").await;
+    a.start("").await;
+
+    c.stop().await;
+    c.must(&format!("{restore} --replace"));
+    c.start("").await;
+    for server in [&a, &b] {
+        server.exited().await;
+        assert!(server.log().contains("was replaced by a restore"), "{}", server.log());
+    }
+    // The claims of a deleted Node would go back to their copies.
+    let printed = a.must("rudder reset --yes");
+    assert!(!printed.contains("delete node"), "{printed}");
 }

@@ -74,6 +74,7 @@ fn main() -> ExitCode {
             volume_sets::the_claims_of_one_pod_are_copied_and_restored_together,
             volume_backups::lost_copies_are_noticed_and_made_again,
             membership::a_lost_majority_is_recovered,
+            former_servers::only_a_replacement_stops_a_serving_majority,
             former_servers::a_server_that_was_not_saved_is_asked_all_the_same,
             former_servers::a_server_without_a_majority_learns_of_its_replacement,
             membership::servers_share_an_external_store,

@@ -108,6 +108,11 @@ impl DataDir {
         self.0.join("server.json")
     }
 
+    /// When a server of several was last seen to have a majority, in Unix seconds.
+    pub fn last_served(&self) -> PathBuf {
+        self.0.join("last-served")
+    }
+
     pub fn admin_conf(&self) -> PathBuf {
         self.0.join("admin.conf")
     }
@@ -219,7 +224,7 @@ impl DataDir {
     /// The files that Rudder creates directly in the directory. Those that identify it as Rudder's come last.
     pub fn files(&self) -> Vec<PathBuf> {
         let mut files = vec![self.0.join("store.sock"), self.store_peer_socket(), self.server_state()];
-        files.extend([self.sealing_key(), self.wireguard_key(), self.disk_reserve()]);
+        files.extend([self.sealing_key(), self.wireguard_key(), self.disk_reserve(), self.last_served()]);
         files.extend([self.disabled(), self.imported_images(), self.replacement_marker(), self.lock_file()]);
         files.extend([self.backup_series(), self.backup_target(), self.restore_marker(), self.runtime_endpoint()]);
         if self.node_conf().exists() || self.join_conf().exists() {

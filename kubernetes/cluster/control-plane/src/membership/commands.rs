@@ -98,7 +98,7 @@ pub async fn leave(data_dir: &DataDir, is_confirmed: bool, stop: &CancellationTo
         confirm::ask(&format!("This takes {name} out of the cluster, and stops it."), stop).await?;
     }
     hand_over(&store, &roster, &name, data_dir).await;
-    let other = protocol::any_server(&state.others, data_dir).await?;
+    let other = protocol::any_server(&state, data_dir).await?;
     other.call::<()>("remove", &Removal { name: name.clone(), member: state.member }).await?;
     let _lock = match lock {
         Some(lock) => lock,
@@ -162,8 +162,10 @@ pub async fn leave_for_reset(data_dir: &DataDir) -> anyhow::Result<()> {
         }
         Reset::LeaveFirst => {}
     }
-    let Ok(other) = protocol::any_server(&state.others, data_dir).await else {
-        println!("no other server answers: if the cluster still exists, run `rudder member remove {name}` there");
+    let Ok(other) = protocol::any_server(&state, data_dir).await else {
+        println!(
+            "no other server of this cluster answers: if one still lists {name}, run `rudder member remove {name}` there"
+        );
         return Ok(());
     };
     if let Err(error) = other.call::<()>("remove", &Removal { name: name.clone(), member: state.member }).await {

@@ -104,11 +104,10 @@ impl Endpoint {
     async fn handle(&self, operation: &str, content: Body) -> anyhow::Result<Value> {
         let (store, data_dir, state) = (self.local.store(), self.local.data_dir(), self.local.state());
         Ok(match operation {
-            "status" => json!(Status {
-                generation: state.generation,
-                version: self.version.to_owned(),
-                stalled: api_client::progress::stalls().iter().map(|stall| stall.component.to_owned()).collect(),
-            }),
+            "status" => {
+                let stalled = api_client::progress::stalls().iter().map(|stall| stall.component.to_owned()).collect();
+                json!(Status::new(&state, self.version, stalled))
+            }
             "settings" => json!(Settings {
                 ranges: self.node.ranges.to_string(),
                 port: self.local.api_port(),

@@ -94,7 +94,7 @@ pub async fn observe(data_dir: &DataDir) -> anyhow::Result<Disk> {
 
 /// Where the other servers know this one to be. That is elsewhere if a copy of this directory has been adopted.
 async fn listed_address(state: &State, data_dir: &DataDir) -> Option<IpAddr> {
-    let other = protocol::any_server(&state.others, data_dir).await.ok()?;
+    let other = protocol::any_server(state, data_dir).await.ok()?;
     let url: Option<String> = other.call("locate", &data_dir.node_name(None).ok()?).await.ok()?;
     Some(peer::address(&url?)?.ip())
 }

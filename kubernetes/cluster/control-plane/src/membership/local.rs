@@ -17,7 +17,6 @@ use cluster_config::{
     options::{NodeOptions, StoreOptions},
     ranges::Ranges,
 };
-use futures::future::join_all;
 use host::systemd;
 use lifecycle::{disk::Disk, lineage::Lineage};
 use node_agent::{machine, node::Node};
@@ -132,6 +131,10 @@ impl LocalMember {
         self.0.state.lock().clone()
     }
 
+    pub(super) fn is_registered(&self) -> bool {
+        self.0.is_registered.load(Ordering::Relaxed)
+    }
+
     pub(super) fn update(&self, change: impl FnOnce(&mut State)) -> anyhow::Result<()> {
         let mut state = self.0.state.lock();
         let mut changed = state.clone();
@@ -152,7 +155,7 @@ impl LocalMember {
     }
 
     pub(super) async fn other_server(&self) -> anyhow::Result<Remote> {
-        protocol::any_server(&self.state().others, self.data_dir()).await
+        protocol::any_server(&self.state(), self.data_dir()).await
     }
 
     /// An external store that does not answer the first request is not waited for: its address may be wrong.
@@ -325,20 +328,6 @@ impl LocalMember {
         changes::update_address(self.store(), &Move { member, peer }).await
     }
 
-    /// Fails if another server has been recovered or restored since this one last ran. Former members that still are a
-    /// majority among themselves would otherwise go on as a second cluster.
-    pub async fn check_generation(&self) -> Result<(), Removed> {
-        let state = self.state();
-        let statuses = join_all(state.others.iter().map(|url| protocol::status(url, self.data_dir()))).await;
-        let is_ahead = |status: &Option<protocol::Status>| {
-            status.as_ref().is_some_and(|status| status.generation > state.generation)
-        };
-        match state.others.iter().zip(statuses).find(|(_, status)| is_ahead(status)) {
-            Some((url, _)) => Err(Removed(format!("the cluster was recovered at {url} without this server"))),
-            None => Ok(()),
-        }
-    }
-
     /// Fails if this start has created a cluster on a machine that is a member of another. It runs beside the start,
     /// which would otherwise take seconds longer for everyone.
     pub async fn check_first_start(&self, address: IpAddr) -> Result<(), Removed> {
@@ -353,20 +342,30 @@ impl LocalMember {
         tokio::select! {
             removed = self.poll_others() => removed,
             never = self.follow_records() => match never {},
+            never = self.note_service() => match never {},
         }
     }
 
     async fn poll_others(&self) -> Removed {
+        let mut reminder = Instant::now();
         loop {
             // A learner's copy is incomplete, and the member's record may still have a former name.
-            let is_registered = self.0.is_registered.load(Ordering::Relaxed);
-            match if is_registered { self.refresh().await } else { self.recall_others().await } {
+            match if self.is_registered() { self.refresh().await } else { self.recall_others().await } {
                 Ok(()) => {}
                 Err(Halt::Removed(removed)) => return removed,
                 Err(other) => tracing::debug!("the list of servers is not current: {:#}", other.into_error()),
             }
-            if let Err(removed) = self.check_generation().await {
-                return removed;
+            match self.check_successors().await {
+                Err(removed) => return removed,
+                Ok(rivals) if !rivals.is_empty() && reminder <= Instant::now() => {
+                    reminder = Instant::now() + REMINDER_INTERVAL;
+                    tracing::warn!(
+                        recovered = rivals.join(" "),
+                        "two clusters run with the same keys: a server was recovered while this majority went on. \
+                         Stop the servers of the one that you give up, run `rudder reset` on each, and join them again"
+                    );
+                }
+                Ok(_) => {}
             }
             // Poll: a recovered server tells no former one, and a change of the members has no event.
             sleep(CHECK_INTERVAL).await;
@@ -383,7 +382,7 @@ impl LocalMember {
             }
         };
         loop {
-            if self.0.is_registered.load(Ordering::Relaxed) {
+            if self.is_registered() {
                 let Err(error) = follow().await;
                 tracing::debug!("the servers' records are not watched: {error:#}");
             }

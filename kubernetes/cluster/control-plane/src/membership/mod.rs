@@ -15,6 +15,7 @@
 //! | [`local`] | this machine's server: waits for a majority, registers, notices its removal |
 //! | [`identity`] | what the plans of the crate `lifecycle` decide on: the record, the disk and the store |
 //! | [`survey`] | asks whether the cluster still serves elsewhere |
+//! | [`successors`] | whether it gives way to a recovered or restored server |
 //! | [`enrollment`] | its way from learner to voter |
 //! | [`changes`] | the rules for adding and removing members |
 //! | [`protocol`] | the requests between servers, and their client |
@@ -34,6 +35,7 @@ pub mod peer;
 pub mod protocol;
 pub mod servers;
 pub mod state;
+mod successors;
 pub mod survey;
 pub mod token;
 
@@ -57,7 +59,7 @@ pub(crate) fn has_other_servers(data_dir: &DataDir) -> anyhow::Result<bool> {
     Ok(State::read(data_dir)?.is_some_and(|state| !state.others.is_empty()))
 }
 
-/// Records that the store was rebuilt with this server as its only member. Former servers that reach it will stop.
+/// Records that the store was rebuilt with this server as its only member.
 /// `restored` has the id and the lineage of a restored cluster.
 #[cfg(feature = "embedded-store")]
 pub fn begin_alone(

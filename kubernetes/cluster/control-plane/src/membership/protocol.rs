@@ -6,10 +6,11 @@ use anyhow::Context as _;
 use api_client::{ClientConfig, Error, Token};
 use cluster_config::data_dir::DataDir;
 use http::Method;
+use lifecycle::lineage::Lineage;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::timeout;
 
-use super::{peer, token};
+use super::{peer, state::State, token};
 use crate::transient::Unavailable;
 
 pub const PREFIX: &str = "/rudder/v1/";
@@ -99,11 +100,50 @@ pub struct Removal {
 /// The answer to `status`, which needs no credential.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Status {
-    pub generation: i64,
+    /// A trial gives 0, because servers of earlier releases stop for any generation above their own.
+    generation: i64,
+    /// The generation and the lineage. Missing if the server is of an earlier release.
+    descent: Option<(i64, Lineage)>,
     pub version: String,
     /// The controllers and the scheduler, as far as they have stopped making progress.
     #[serde(default)]
     pub stalled: Vec<String>,
+}
+
+/// What a server with the same keys is to this one.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Relation {
+    Peer,
+    /// A trial, the original of this trial, or a former server.
+    Separate,
+    /// It was recovered without this server, at this Unix time.
+    Recovered {
+        at: i64,
+    },
+    /// It comes from `rudder restore --replace`.
+    Replacement,
+}
+
+impl Status {
+    pub(crate) fn new(state: &State, version: &str, stalled: Vec<String>) -> Self {
+        let lineage = state.lineage.clone().unwrap_or_default();
+        let generation = if lineage.branch().is_some() { 0 } else { state.generation };
+        Self { generation, descent: Some((state.generation, lineage)), version: version.to_owned(), stalled }
+    }
+
+    pub(crate) fn relation_to(&self, state: &State) -> Relation {
+        let own = state.lineage.clone().unwrap_or_default();
+        let (generation, lineage) = self.descent.clone().unwrap_or((self.generation, own.clone()));
+        if generation == state.generation {
+            Relation::Peer
+        } else if generation < state.generation || lineage.branch() != own.branch() {
+            Relation::Separate
+        } else if own.is_replaced_by(lineage.epoch) {
+            Relation::Replacement
+        } else {
+            Relation::Recovered { at: generation }
+        }
+    }
 }
 
 /// What servers show each other. It is derived from a shared key, and does not yield the keys.
@@ -169,9 +209,10 @@ pub async fn status(url: &str, data_dir: &DataDir) -> Option<Status> {
     timeout(STATUS_TIMEOUT, Remote::as_server(url, data_dir).ok()?.call("status", &())).await.ok()?.ok()
 }
 
-/// Returns a client of the server that answers first.
-pub(crate) async fn any_server(urls: &[String], data_dir: &DataDir) -> anyhow::Result<Remote> {
-    let probes = urls.iter().map(|url| async move { status(url, data_dir).await.map(|_| url) });
+/// Returns a client of the peer that answers first. A trial or a recovered server cannot speak for this cluster.
+pub(crate) async fn any_server(state: &State, data_dir: &DataDir) -> anyhow::Result<Remote> {
+    let (urls, is_peer) = (&state.others, |status: &Status| status.relation_to(state) == Relation::Peer);
+    let probes = urls.iter().map(|url| async move { status(url, data_dir).await.filter(is_peer).map(|_| url) });
     let mut probes: futures::stream::FuturesUnordered<_> = probes.collect();
     while let Some(answered) = futures::StreamExt::next(&mut probes).await {
         if let Some(url) = answered {
@@ -179,4 +220,42 @@ pub(crate) async fn any_server(urls: &[String], data_dir: &DataDir) -> anyhow::R
         }
     }
     Err(Unavailable(format!("no other server answers ({})", urls.join(", "))).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn state(generation: i64, trials: &[&str], epoch: i64) -> State {
+        let lineage = Lineage { trials: trials.iter().map(ToString::to_string).collect(), epoch };
+        State { generation, lineage: Some(lineage), ..State::default() }
+    }
+
+    #[test]
+    fn only_a_later_server_of_the_same_branch_is_a_successor() {
+        let (original, trial) = (state(5, &[], 1), state(6, &["a"], 0));
+        let joining = State { lineage: None, ..trial.clone() };
+        for (other, own, expected) in [
+            (&original, &original, Relation::Peer),
+            (&trial, &joining, Relation::Peer),
+            (&trial, &original, Relation::Separate),
+            (&state(4, &[], 1), &original, Relation::Separate),
+            (&state(7, &[], 1), &original, Relation::Recovered { at: 7 }),
+            (&state(7, &[], 2), &original, Relation::Replacement),
+            (&state(7, &[], 2), &trial, Relation::Separate),
+            (&state(7, &["a"], 0), &trial, Relation::Recovered { at: 7 }),
+            (&state(7, &["a"], 2), &original, Relation::Separate),
+        ] {
+            assert_eq!(Status::new(other, "", Vec::new()).relation_to(own), expected, "{other:?} to {own:?}");
+        }
+    }
+
+    #[test]
+    fn earlier_releases_are_understood_and_not_stopped_by_a_trial() {
+        let earlier: Status = serde_json::from_str(r#"{"generation": 7, "version": ""}"#).unwrap();
+        assert_eq!(earlier.relation_to(&state(7, &["a"], 0)), Relation::Peer);
+        assert_eq!(earlier.relation_to(&state(5, &[], 0)), Relation::Recovered { at: 7 });
+        let told = |trials| Status::new(&state(7, trials, 0), "", Vec::new()).generation;
+        assert_eq!((told(&[]), told(&["a"])), (7, 0));
+    }
 }

@@ -26,7 +26,7 @@ pub struct State {
     pub ranges: Option<String>,
     /// The URLs of the other servers.
     pub others: Vec<String>,
-    /// Grows with each recovery and restore. A server that meets a larger one has been left behind.
+    /// The Unix time of the last recovery or restore. All servers of a cluster have the same.
     pub generation: i64,
     /// A copy of the store's, for commands. `None` until a start has read it.
     pub lineage: Option<Lineage>,

@@ -12,7 +12,7 @@ use tokio::{net::TcpStream, time::timeout};
 use super::{
     changes::NO_MAJORITY,
     identity,
-    protocol::{self, Remote},
+    protocol::{self, Relation, Remote},
     servers::Roster,
     state::State,
 };
@@ -52,7 +52,8 @@ pub(crate) async fn check_unsaved_servers(
 
 async fn ask_others(state: &State, data_dir: &DataDir) -> anyhow::Result<Vec<(String, Answer)>> {
     let ask_other = async |url: &String| {
-        if protocol::status(url, data_dir).await.is_some_and(|status| status.generation > state.generation) {
+        let relation = protocol::status(url, data_dir).await.map(|status| status.relation_to(state));
+        if matches!(relation, Some(Relation::Recovered { .. } | Relation::Replacement)) {
             return Ok((url.clone(), Answer::Recovered));
         }
         let remote = Remote::as_server(url, data_dir)?;

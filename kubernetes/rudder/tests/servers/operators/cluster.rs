@@ -21,7 +21,7 @@ pub const DATA: &str = "/var/lib/rudder";
 pub const DISK_SIZE: &str = "1g";
 pub const CLAIM: &str = "data";
 /// The claim stays on its node, where the checks look for its data, however long that node is away.
-pub const RESTORE: &str = "rudder restore --yes --wait-for-nodes forever";
+pub const RESTORE: &str = "rudder restore --replace --yes --wait-for-nodes forever";
 const BUCKET: &str = "s3://bucket/site";
 const S3_PORT: u16 = 8333;
 const VALUE: &str = "a2VwdA==";
