@@ -1,15 +1,25 @@
 //! The step between the start of the store and that of the API server.
 
+use std::net::SocketAddr;
+
 use anyhow::{Context as _, ensure};
+use client::{Client, Compare, Get, Op, Put, Txn};
 use cluster_config::{built_ins::Disabled, data_dir::DataDir, options::ClusterOptions};
 use credentials::{certificates, encryption, generation::KeyGeneration};
 use host::files;
 use node_agent::node::Node;
 
 use crate::{
-    checks::checked_node, halt::Halt, key_reloader, membership::local::LocalMember, rotation::installer::KeyInstaller,
+    checks::checked_node,
+    halt::{Halt, unless_full},
+    key_reloader,
+    membership::local::LocalMember,
+    rotation::installer::KeyInstaller,
     stored_cluster, virtual_ip,
 };
+
+/// Names the server that has generated the keys of a cluster in an external store.
+const FOUNDER_KEY: &str = "/rudder/founder";
 
 /// What the API server and the other components are started with.
 pub struct Prepared {
@@ -52,7 +62,6 @@ async fn settle(
         "{setting} holds no cluster, but this server is one of several"
     );
     stored.disabled.into_iter().for_each(|disabled| node.built_ins.set(disabled));
-    node.virtual_ip = virtual_ip::resolve(options.virtual_ip, store, &node).await?;
     if !data_dir.is_rudders() {
         data_dir.save_node_name(&name)?;
     }
@@ -61,6 +70,9 @@ async fn settle(
     }
 
     let is_replaced = data_dir.replacement_marker().exists();
+    if stored.authority.is_none() && !is_replaced && !options.store.is_embedded() && !data_dir.is_server() {
+        claim(store, format!("{name} at {}", SocketAddr::new(node.address, options.port))).await?;
+    }
     let installer = KeyInstaller::open(store.clone(), data_dir, &name, options.store.is_embedded()).await?;
     if let Some(announced) = stored.authority.filter(|_| !is_replaced && !options.store.is_embedded()) {
         let own = files::read_if_exists(&data_dir.pki().join("ca.crt"))?;
@@ -75,5 +87,22 @@ async fn settle(
     if is_replaced {
         stored_cluster::revoke_enrollment(store).await?;
     }
+    node.virtual_ip = virtual_ip::resolve(options.virtual_ip, store, &node).await?;
     Ok((node, installer))
+}
+
+/// Lets one of the servers that find no authority in a store generate the keys. It can repeat an interrupted start.
+async fn claim(store: &Client, own: String) -> anyhow::Result<()> {
+    let put = Op::put(Put::new(FOUNDER_KEY, own.clone()));
+    let claimed = store.txn(Txn::new().when(Compare::version(FOUNDER_KEY).equals(0)).then(put)).await;
+    unless_full(claimed.map(drop).map_err(Into::into), "this server cannot claim it")?;
+    if let Some(founder) = store.get(Get::key(FOUNDER_KEY)).await?.kvs.first() {
+        let founder = String::from_utf8_lossy(&founder.value);
+        ensure!(
+            founder == own,
+            "the server {founder} has created a cluster in --etcd-servers: join it with `rudder join \
+             --control-plane`, or run `rudder replace-authority` if its keys are gone"
+        );
+    }
+    Ok(())
 }

@@ -166,6 +166,11 @@ pub async fn servers_share_an_external_store(lab: Lab) {
     let store = a.background("etcd", &format!("exec etcd {flags}"));
     until("the store is ready", async || store.log().contains("ready to serve")).await;
     let external = format!("--etcd-servers {url}");
+    // The first server has claimed the store and not yet announced its authority when the second starts.
+    a.must("mkdir -p /var/lib/rudder/pki/sa.key");
+    a.refused(&format!("timeout 100 rudder {external}"), "sa.key");
+    b.refused(&format!("timeout 100 rudder {external}"), "m1 at 10.88.0.1:6443 has created a cluster");
+    a.must("rmdir /var/lib/rudder/pki/sa.key; rm /var/lib/rudder/server.json");
     a.start(&external).await;
     b.refused(&format!("rudder {}", a.join_arguments("--control-plane")), "--etcd-servers is missing");
     b.join_server(&a, &external).await;
