@@ -41,17 +41,24 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Leaves the data directory ready for a start.
 pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool) -> anyhow::Result<()> {
     data_dir.check_is_free()?;
-    let server = discovery::server_url(&options.server)?;
-    let token = options.token.as_deref().filter(|token| !token.is_empty()).map(str::parse::<Token>).transpose()?;
+    let is_boot = options.foreground || systemd::is_main_process();
+    let given = options.token.as_deref().filter(|token| !token.is_empty());
+    let parse = || anyhow::Ok((discovery::server_url(&options.server)?, given.map(str::parse::<Token>).transpose()?));
+    let (server, token) = match parse() {
+        Err(error) if is_boot && data_dir.is_server() => {
+            tracing::warn!("the settings for joining are not used: {error:#}");
+            return Ok(());
+        }
+        parsed => parsed?,
+    };
     let (disk, state) = (identity::observe(data_dir).await?, State::read(data_dir)?);
     let given = token.as_ref().map(|token| plan::Token { id: token.id().to_owned(), is_typed: as_service });
+    let is_new = plan::has_new_token(&disk, given.as_ref());
     let reply = match (&state, &token) {
-        (Some(state), Some(token)) if plan::has_new_token(&disk, given.as_ref()) || state.is_joining() => {
-            ask(&server, token, state, data_dir).await?
-        }
+        (Some(state), Some(token)) if is_new || state.is_joining() => ask(&server, token, state, data_dir).await?,
         _ => Reply::Unknown,
     };
-    let join = plan::join_server(&disk, given.as_ref(), reply)?;
+    let join = plan::join_server(&disk, given.as_ref(), reply, is_boot)?;
     let token_id = given.map(|token| token.id);
     match (join, &state) {
         (Join::Fetch, _) => {}
@@ -60,7 +67,13 @@ pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool
             return State { stage: joining(options), token, ..state.clone() }.write(data_dir);
         }
         (Join::Start | Join::Resume, _) => {
-            if reply == Reply::IsMember
+            let is_only_server = disk.record().is_some_and(|record| !record.has_others);
+            if token.is_some() && (reply == Reply::OtherCluster || is_only_server && reply == Reply::Unknown) {
+                tracing::warn!("this machine starts the cluster that it has, and does not join {server}");
+            }
+            // After a restore on a new machine, the token in its settings is not a request to join either.
+            let is_left_over = is_boot && is_only_server && disk.store.is_some() && reply == Reply::Unknown;
+            if (reply == Reply::IsMember || is_left_over && is_new)
                 && let Err(error) = record_token(token_id, data_dir)
             {
                 tracing::debug!("the token is not recorded: {error:#}");

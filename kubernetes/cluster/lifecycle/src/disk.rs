@@ -41,7 +41,6 @@ pub struct Record {
     pub member: Option<u64>,
     /// Whether the cluster had further servers when this one last ran.
     pub has_others: bool,
-    pub has_had_others: bool,
     /// Whether its store has been open to other members since it was created or rebuilt.
     pub has_peer_port: bool,
     /// The id of the last token that this server was a member with.
@@ -94,7 +93,6 @@ mod tests {
             cluster: Some("ours".into()),
             member: Some(1),
             has_others: true,
-            has_had_others: true,
             has_peer_port: true,
             ..Record::default()
         };
@@ -108,7 +106,7 @@ mod tests {
             };
             assert_eq!(plan::start(&disk, StoreKind::Embedded).is_ok(), is_own);
             assert_eq!(plan::recover(&disk, &[], false).is_ok(), is_own);
-            let join = plan::join_server(&disk, Some(&token), Reply::IsMember);
+            let join = plan::join_server(&disk, Some(&token), Reply::IsMember, false);
             assert_eq!(join, Ok(if is_own { Join::Start } else { Join::Fetch }));
         }
     }

@@ -29,6 +29,7 @@ pub async fn an_only_server_waits_for_its_disk_and_moves_with_it(lab: Lab) {
     old.start("").await;
     let object = json!({"metadata": {"name": "kept", "namespace": "default"}});
     old.client().create(&CONFIG_MAPS, &object).await.unwrap();
+    let boot = format!("{} --foreground", old.join_arguments("--control-plane"));
     old.stop().await;
 
     refused_without_a_change(&old, "--etcd-servers unix:///run/none", "set --etcd-servers as it was");
@@ -36,11 +37,12 @@ pub async fn an_only_server_waits_for_its_disk_and_moves_with_it(lab: Lab) {
     {
         old.must(&format!("mount -t tmpfs -o mode=755 none {disk}"));
         refused_without_a_change(&old, "", cause);
+        refused_without_a_change(&old, &boot, cause);
         old.must(&format!("umount {disk}"));
     }
     copy_data(&old, &new);
     old.must("hostname renamed");
-    old.start("").await;
+    old.start(&boot).await;
     has_the_object(&old).await;
 
     refused_without_a_change(&new, "", "is a copy: its node runs at 10.88.0.1");

@@ -74,7 +74,6 @@ fn record(state: State) -> Record {
         store: Some(if state.external.is_some() { StoreKind::External } else { StoreKind::Embedded }),
         member: state.member,
         has_others: !state.others.is_empty(),
-        has_had_others: state.has_had_others,
         has_peer_port: state.peer.is_some(),
         token: state.token,
         lineage: state.lineage.unwrap_or_default(),

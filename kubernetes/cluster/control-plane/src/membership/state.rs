@@ -16,7 +16,7 @@ pub struct State {
     pub cluster: Option<String>,
     /// The id of the last token that it was a member with.
     pub token: Option<String>,
-    /// Whether it has ever been one of several servers, so that `rudder join` may start it.
+    /// Read only after a downgrade: 0.2.0 refuses to start a server through `rudder join` without it.
     pub has_had_others: bool,
     /// The id of its member in the embedded store.
     pub member: Option<u64>,

@@ -1,6 +1,9 @@
 //! `rudder join`, which is also how a machine that has joined is started.
 
-use super::{check_owner, start::interrupted_restore};
+use super::{
+    check_owner,
+    start::{interrupted_restore, missing_data},
+};
 use crate::{
     disk::{Disk, Role, Stage, StoreKind},
     refusal::{Cure, Refusal},
@@ -43,28 +46,38 @@ pub fn has_new_token(disk: &Disk, token: Option<&Token>) -> bool {
     token.is_some_and(|token| token.is_typed || used != Some(&token.id))
 }
 
-pub fn join_server(disk: &Disk, token: Option<&Token>, reply: Reply) -> Result<Join, Refusal> {
+/// `is_boot` is whether the command is known to be the machine's service, which repeats its settings unattended.
+pub fn join_server(disk: &Disk, token: Option<&Token>, reply: Reply, is_boot: bool) -> Result<Join, Refusal> {
     let record = match &disk.role {
         Role::Worker => return Err(Refusal::new("this machine is a worker, to be drained first", &[Cure::Reset])),
         _ if disk.is_restoring => return Err(interrupted_restore()),
         Role::Unused if disk.store.is_some() => return Err(own_cluster()),
+        // A new member would displace the one on a disk that is only not mounted.
+        Role::Unused if is_boot && disk.has_pod_network => return Err(missing_data(disk, Cure::Join)),
         Role::Unused if token.is_none() => return Err(Refusal::new("--token is missing", &[Cure::GiveToken])),
         Role::Unused => return Ok(Join::Fetch),
         Role::Server(record) => record,
     };
     check_owner(disk)?;
-    if record.stage == Stage::Member && !record.has_had_others {
-        return Err(own_cluster());
-    }
     if reply == Reply::OtherCluster {
+        if is_boot && record.stage == Stage::Member {
+            return Ok(Join::Start);
+        }
         let cause = "--token is for another cluster than the one whose keys this machine has";
         return Err(Refusal::new(cause, &[Cure::Reset]));
     }
     let has_lost_store = record.store != Some(StoreKind::External) && (disk.store.is_none() || disk.has_other_store());
+    // The command would report a join that has not happened.
+    let is_only_server = record.stage == Stage::Member && !record.has_others && !has_lost_store;
+    if is_only_server && reply == Reply::Unknown && token.is_some_and(|token| token.is_typed) {
+        return Err(own_cluster());
+    }
     let is_left_behind = matches!(reply, Reply::IsNoMember | Reply::RejectsKeys);
     let fetches = match record.stage {
         Stage::Joining if disk.store.is_some() && !is_left_behind => return Ok(Join::Resume),
         Stage::Copying | Stage::Joining => token.is_some(),
+        // An only server has nobody to get its store from, unless one answers.
+        Stage::Member if is_boot && !record.has_others && reply == Reply::Unknown => false,
         Stage::Member => has_new_token(disk, token) && (has_lost_store || is_left_behind),
         Stage::Recovering | Stage::Removed(_) => has_new_token(disk, token),
     };
@@ -87,5 +100,23 @@ pub fn keeps_store(disk: &Disk) -> bool {
 }
 
 fn own_cluster() -> Refusal {
-    Refusal::new("this machine has a cluster of its own", &[Cure::Reset])
+    Refusal::new("this machine has a cluster of its own", &[Cure::RunServer, Cure::Reset])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::{Record, StoreFiles};
+
+    #[test]
+    fn an_only_server_boots_with_any_settings_for_joining() {
+        let store = Some(StoreFiles { member: None });
+        let disk = Disk { role: Role::Server(Record::default()), store, ..Disk::default() };
+        let [stored, typed] = [false, true].map(|is_typed| Token { id: "new".into(), is_typed });
+        for reply in [Reply::Unknown, Reply::OtherCluster] {
+            assert_eq!(join_server(&disk, Some(&stored), reply, true), Ok(Join::Start));
+            assert!(join_server(&disk, Some(&typed), reply, false).is_err());
+        }
+        assert_eq!(join_server(&disk, None, Reply::Unknown, true), Ok(Join::Start));
+    }
 }

@@ -85,11 +85,12 @@ pub fn open_store(disk: &Disk, kind: StoreKind, stored: &Stored) -> Result<(), R
 
 /// The node of a new cluster would end the pods that are there, and delete their emptyDirs.
 fn check_may_found(disk: &Disk) -> Result<(), Refusal> {
-    if disk.has_pod_network {
-        let cause = format!("this machine has the pod network of a cluster, but {} holds none", disk.path);
-        return Err(Refusal::new(cause, &[Cure::MountDisk, Cure::Restore, Cure::Reset]));
-    }
-    Ok(())
+    if disk.has_pod_network { Err(missing_data(disk, Cure::Restore)) } else { Ok(()) }
+}
+
+pub(super) fn missing_data(disk: &Disk, if_lost: Cure) -> Refusal {
+    let cause = format!("this machine has the pod network of a cluster, but {} holds none", disk.path);
+    Refusal::new(cause, &[Cure::MountDisk, if_lost, Cure::Reset])
 }
 
 fn lost_store(cause: String, record: &Record, kind: StoreKind, has_another: bool) -> Refusal {

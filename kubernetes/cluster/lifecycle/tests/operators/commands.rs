@@ -24,7 +24,7 @@ impl World {
         }
         let outcome = match (&host.data.role, &host.token) {
             (Role::Worker, _) if host.mount == Mount::Own => self.join_worker(index),
-            (_, Some(token)) => self.join(index, token, ALL),
+            (_, Some(token)) => self.join(index, token, ALL, true),
             (_, None) => self.start(index),
         };
         let is_member = host.stage() == Some(&Stage::Member) && host.data.keys == self.groups[host.data.group].keys;
@@ -32,8 +32,7 @@ impl World {
         let is_sound = is_member && is_undisturbed && !host.is_copy && host.changes < 2;
         self.require(outcome.is_ok() || !is_sound, "a sound server always starts");
         let has_joined = self.hosts[index].data.member != host.data.member;
-        let may_join =
-            host.mount == Mount::NoDataDir || matches!(host.stage(), None | Some(Stage::Copying | Stage::Joining));
+        let may_join = matches!(host.stage(), None | Some(Stage::Copying | Stage::Joining));
         self.require(!has_joined || may_join, "a boot undoes no removal, and gives up no store");
         outcome
     }
@@ -87,10 +86,10 @@ impl World {
     pub fn join_with_new_token(&mut self, index: usize, steps: Steps) -> Outcome {
         let token = Token { id: self.id().to_string(), is_typed: false };
         self.hosts[index].is_running = false;
-        self.join(index, &token, steps)
+        self.join(index, &token, steps, false)
     }
 
-    fn join(&mut self, index: usize, token: &Token, steps: Steps) -> Outcome {
+    fn join(&mut self, index: usize, token: &Token, steps: Steps, is_boot: bool) -> Outcome {
         let (disk, data) = (self.observe(index), self.hosts[index].data.clone());
         let reply = match self.serving().filter(|group| *group >= data.group) {
             None => Reply::Unknown,
@@ -98,7 +97,7 @@ impl World {
             Some(group) if self.groups[group].keys != data.keys => Reply::RejectsKeys,
             Some(_) => Reply::IsMember,
         };
-        let join = plan::join_server(&disk, Some(token), reply)?;
+        let join = plan::join_server(&disk, Some(token), reply, is_boot)?;
         let no_server = || Refusal { cause: "no server answers".into(), cures: vec![Cure::MountDisk, Cure::Reset] };
         let is_unfinished = disk.record().is_some_and(|record| record.stage == Stage::Joining);
         if join != Join::Fetch && !(is_unfinished && self.kind == StoreKind::Embedded && disk.store.is_none()) {
@@ -113,8 +112,7 @@ impl World {
 
         let (member, keys, kind) = (self.id(), self.groups[group].keys, self.kind);
         let (token_id, store) = (Some(token.id.clone()), Some(kind));
-        let record =
-            Record { stage: Stage::Copying, store, has_had_others: true, token: token_id, ..Record::default() };
+        let record = Record { stage: Stage::Copying, store, token: token_id, ..Record::default() };
         let host = &mut self.hosts[index];
         host.data = Data { role: Role::Server(record), node: member, group, member, keys, ..Data::default() };
         (host.token, host.mount, host.has_wrong_kind, host.is_copy) = (Some(token.clone()), Mount::Own, false, false);
@@ -207,13 +205,12 @@ impl World {
         let (member, group) = (self.id(), self.groups.len());
         self.groups.push(Group { members: vec![member], writes, keys, is_retired: false });
         self.acknowledged = writes;
-        let former = self.observe(index).record().cloned().unwrap_or_default();
-        let (store, has_had_others, token) = (Some(StoreKind::Embedded), former.has_had_others, former.token);
-        let role = Role::Server(Record { store, has_had_others, token, ..Record::default() });
+        // The first boot records the token in its settings.
+        let (store, token) = (Some(StoreKind::Embedded), self.hosts[index].token.clone().map(|token| token.id));
+        let role = Role::Server(Record { store, token, ..Record::default() });
         let host = &mut self.hosts[index];
         host.data = Data { role, node: member, group, member, keys, store: Some(writes), ..Data::default() };
         (host.mount, host.is_copy, host.has_wrong_kind) = (Mount::Own, false, false);
-        host.token = host.token.take().filter(|_| has_had_others);
         host.record_machine();
         self.start(index)
     }

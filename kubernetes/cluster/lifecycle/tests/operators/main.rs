@@ -226,7 +226,7 @@ impl World {
             Cure::Join => self.serving().is_some(),
             Cure::Restore => !is_external && self.serving().is_none(),
             Cure::Repeat | Cure::StopOthers | Cure::Reset => true,
-            Cure::AdoptStore | Cure::Force | Cure::GiveToken | Cure::RunWorker => false,
+            Cure::AdoptStore | Cure::Force | Cure::GiveToken | Cure::RunServer | Cure::RunWorker => false,
             Cure::RemoveDeadServer | Cure::RecoverElsewhere => false,
         }
     }

@@ -205,7 +205,6 @@ impl World {
                 }
                 let record = host.record();
                 record.has_others = group.members.len() > 1;
-                record.has_had_others |= record.has_others;
                 record.has_peer_port |= record.has_others;
             }
         }

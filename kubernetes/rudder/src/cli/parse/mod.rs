@@ -52,7 +52,21 @@ pub fn parse() -> CommandLine {
     }
 }
 
-fn parse_from(mut arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, Files)> {
+fn parse_from(arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, Files)> {
+    let parsed = parse_as(arguments.clone(), true)?;
+    match &parsed.0.command {
+        // A server stays one with a worker's settings, as after a restore on a former worker.
+        Some(Command::Join(join))
+            if !join.control_plane && DataDir::at(&join.cluster.node.data.data_dir).is_server() =>
+        {
+            parse_as(arguments, false)
+        }
+        _ => Ok(parsed),
+    }
+}
+
+/// With `may_join`, the setting `server` turns plain `rudder` into `rudder join`.
+fn parse_as(mut arguments: Vec<OsString>, may_join: bool) -> anyhow::Result<(CommandLine, Files)> {
     let mut program = help::terminal::program();
     let keys = keys::all(&program);
     // The file may supply what is required, so errors wait for the second pass. `--help` ends here.
@@ -68,7 +82,7 @@ fn parse_from(mut arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, File
     // The package's unit runs `rudder` without arguments on every kind of machine.
     let has_server =
         files.settings.contains_key("server") || env::var_os("RUDDER_SERVER").is_some_and(|url| !url.is_empty());
-    if names.is_empty() && has_server {
+    if names.is_empty() && has_server && may_join {
         let typed = arguments.clone();
         arguments.splice(1..1, ["join".into(), "--foreground".into()]);
         matches = first_pass(&arguments)?;

@@ -29,6 +29,14 @@ fn options(text: &str, arguments: &str) -> ClusterOptions {
 }
 
 #[test]
+fn a_server_stays_one_with_a_workers_settings() {
+    let files: [(&str, &[u8]); 2] = [("c.yaml", b"server: https://a:6443\ndata-dir: DIR"), ("server.json", b"{}")];
+    assert!(parse_with(&files, "").unwrap().command.is_none());
+    assert!(parse_with(&files, "join").unwrap().command.is_some());
+    assert!(parse_with(&files[..1], "").unwrap().command.is_some());
+}
+
+#[test]
 fn drop_ins_replace_or_append_and_flags_win() {
     let files: [(&str, &[u8]); 7] = [
         ("c.yaml", b"port: 1\nmtu: 1400\nvxlan: yes\ntls-san: [a]\nnode-label: {a: b}\nnode-name: x\ndisable: dns"),
