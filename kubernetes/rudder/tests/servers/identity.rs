@@ -26,6 +26,9 @@ async fn has_the_object(server: &Machine) {
 
 pub async fn an_only_server_waits_for_its_disk_and_moves_with_it(lab: Lab) {
     let [old, new] = lab.machines();
+    for variable in ["RUDDER_TOKEN", "RUDDER_TOKEN_FILE"] {
+        old.refused(&format!("{variable}=x timeout 30 rudder"), "is for joining a cluster: set server too");
+    }
     old.start("").await;
     let object = json!({"metadata": {"name": "kept", "namespace": "default"}});
     old.client().create(&CONFIG_MAPS, &object).await.unwrap();

@@ -22,7 +22,7 @@ use cluster_config::{
         mentions, put_in_use,
     },
     data_dir::DataDir,
-    options::{ClusterOptions, JoinOptions, NodeOptions, parts::Document},
+    options::{ClusterOptions, JoinOptions, NodeOptions, TOKEN_VARIABLE, parts::Document},
     yaml,
 };
 use host::privileges;
@@ -242,10 +242,11 @@ fn supply(flag: Arg, setting: &Setting, arguments: &mut Vec<String>) -> Arg {
 fn refuse_join_keys(files: &Files, options: &ClusterOptions) -> anyhow::Result<()> {
     let data_dir = DataDir::at(&options.node.data.data_dir);
     let has_started = data_dir.is_server() || data_dir.is_worker();
-    match ["token", "token-file"].into_iter().find_map(|key| Some((key, files.settings.get(key)?))) {
-        Some((key, setting)) if !has_started => {
-            bail!("{}: {key} is for joining a cluster: set server too", setting.place)
-        }
+    let in_file = |key: &str| Some(format!("{}: {key}", files.settings.get(key)?.place));
+    let is_set = |name: &&str| env::var_os(name).is_some_and(|value| !value.is_empty());
+    let variable = [TOKEN_VARIABLE, "RUDDER_TOKEN_FILE"].into_iter().find(is_set).map(str::to_owned);
+    match ["token", "token-file"].into_iter().find_map(in_file).or(variable) {
+        Some(setting) if !has_started => bail!("{setting} is for joining a cluster: set server too"),
         _ => Ok(()),
     }
 }
