@@ -37,7 +37,7 @@ pub async fn check_start(options: &ClusterOptions, data_dir: &DataDir) -> Result
 async fn check_no_cluster_calls(options: &ClusterOptions, data_dir: &DataDir) -> anyhow::Result<()> {
     let Ok(node) = checked_node(options, data_dir, &StoredCluster::default()) else { return Ok(()) };
     let peer = SocketAddr::new(node.address, options.store.peer_port.unwrap_or(peer::DEFAULT_PORT));
-    if let Some(former) = lost_disk::former_cluster(peer).await {
+    if let Some(former) = lost_disk::former_cluster(peer, options.port).await {
         bail!(
             "{former}: mount the data directory's disk, or run the command that `rudder token --control-plane` prints there"
         );

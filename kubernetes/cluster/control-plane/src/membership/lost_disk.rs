@@ -8,24 +8,39 @@ use std::{
     time::Duration,
 };
 
+use api_client::ClientConfig;
+use http::Method;
 use tokio::{io::AsyncReadExt as _, net::TcpListener, time::timeout};
 
-use super::peer;
+use super::{peer, protocol};
 
 /// Members that have no leader call about once a second.
 const WINDOW: Duration = Duration::from_secs(3);
 const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first byte of a TLS ClientHello.
 const HANDSHAKE_RECORD: u8 = 22;
 
-/// Listens on the peer port for a moment, and describes the cluster that calls it. Nothing is sent.
-pub async fn former_cluster(address: SocketAddr) -> Option<String> {
+/// Listens on the peer port for a moment, and describes the cluster that calls it.
+pub async fn former_cluster(address: SocketAddr, api_port: u16) -> Option<String> {
     // A port that is in use belongs to another program.
     let caller = timeout(WINDOW, repeated_caller(peer::bind(address).ok()?)).await.ok()??;
+    // The members of a former etcd call too.
+    timeout(STATUS_TIMEOUT, status(SocketAddr::new(caller, api_port))).await.ok()??;
     Some(format!(
         "the server at {caller} takes this machine for a member of its cluster, so no second cluster is created here \
          (if one is intended, run `rudder member remove` there first)"
     ))
+}
+
+/// This machine has no authority to verify the server with, and sends no credential.
+async fn status(api: SocketAddr) -> Option<protocol::Status> {
+    let mut config = ClientConfig::default();
+    config.server = peer::url(api);
+    config.insecure_skip_tls_verify = true;
+    let (client, path) = (config.connect().ok()?, format!("{}status", protocol::PREFIX));
+    let answer = client.request_bytes(Method::POST, &path, None).await.ok()?;
+    serde_json::from_slice(&answer).ok()
 }
 
 /// A single handshake may be a port scan.
