@@ -46,6 +46,8 @@ pub struct Record {
     /// The id of the last token that this server was a member with.
     pub token: Option<String>,
     pub lineage: Lineage,
+    /// Whether the start that created this cluster found the machine to be a member of another.
+    pub is_abandoned: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -156,7 +156,6 @@ async fn first_server_returns_without_its_disk(first: &Machine, other: &Machine,
     first.must("test ! -e /var/lib/rudder/store");
     first.wipe();
     first.refused("rudder", cause);
-    first.must("rudder reset --yes");
 
     // The remaining majority is away for a moment.
     let join = other.join_arguments("--control-plane");

@@ -76,6 +76,7 @@ fn record(state: State) -> Record {
         has_others: !state.others.is_empty(),
         has_peer_port: state.peer.is_some(),
         token: state.token,
+        is_abandoned: state.is_abandoned,
         lineage: state.lineage.unwrap_or_default(),
     }
 }

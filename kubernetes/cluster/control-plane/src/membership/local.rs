@@ -332,9 +332,10 @@ impl LocalMember {
     /// which would otherwise take seconds longer for everyone.
     pub async fn check_first_start(&self, address: IpAddr) -> Result<(), Removed> {
         let _listening = self.0.listening.lock().await;
-        let former = lost_disk::former_cluster(SocketAddr::new(address, self.0.peer_port));
-        let former = self.0.first_start.run_until_cancelled(former).await.flatten();
-        former.map_or(Ok(()), |former| Err(Removed(former)))
+        let former = lost_disk::former_cluster(SocketAddr::new(address, self.0.peer_port), self.0.api_port);
+        let Some(former) = self.0.first_start.run_until_cancelled(former).await.flatten() else { return Ok(()) };
+        self.remember(|state| (state.stage, state.is_abandoned) = (Stage::Removed { reason: former.clone() }, true));
+        Err(Removed(former))
     }
 
     /// Keeps the list of the other servers current, until this one is found to be out of the cluster.

@@ -31,6 +31,8 @@ pub struct State {
     /// A copy of the store's, for commands. `None` until a start has read it.
     pub lineage: Option<Lineage>,
     pub external: Option<ExternalStore>,
+    /// Whether the start that created this cluster found the machine to be a member of another.
+    pub is_abandoned: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -59,7 +59,7 @@ pub fn join_server(disk: &Disk, token: Option<&Token>, reply: Reply, is_boot: bo
         Role::Server(record) => record,
     };
     check_owner(disk)?;
-    if reply == Reply::OtherCluster {
+    if reply == Reply::OtherCluster && !record.is_abandoned {
         if is_boot && record.stage == Stage::Member {
             return Ok(Join::Start);
         }
