@@ -37,6 +37,8 @@ pub struct StoreFiles {
 pub struct Record {
     pub stage: Stage,
     pub cluster: Option<String>,
+    /// The id in the running store that the last start has refused, for `rudder adopt`.
+    pub refused_cluster: Option<String>,
     pub store: Option<StoreKind>,
     pub member: Option<u64>,
     /// Whether the cluster had further servers when this one last ran.

@@ -108,6 +108,7 @@ pub async fn an_only_server_takes_no_other_keys_or_store(lab: Lab) {
     let keys = || server.must(&format!("cd {DATA}/pki; cat ca.key sa.key | cksum"));
     let before = keys();
 
+    server.must("rudder adopt --yes");
     other.must(&format!("tar -C {DATA} -Scf {SHARED}/store.tar store"));
     server.must(&format!("cd {DATA}; mv store own; tar -xf {SHARED}/store.tar; rm {SHARED}/store.tar"));
     refused_without_a_change(&server, "", "is not this server's store");

@@ -193,6 +193,15 @@ pub async fn servers_share_an_external_store(lab: Lab) {
     a.must("rudder member remove m2");
     stops_because(&b, "removed from the cluster").await;
     assert_eq!(members(&a), "m1");
+
+    // Only a store that a start has refused is adopted.
+    until("the removal is saved", async || !a.must("cat /var/lib/rudder/server.json").contains(&b.url())).await;
+    a.stop().await;
+    a.must("rudder adopt --yes");
+    client::Client::connect([url]).unwrap().put(client::Put::new("/rudder/cluster-id", "other")).await.unwrap();
+    a.refused(&format!("timeout 100 rudder {external}"), "run `rudder adopt`");
+    a.must("rudder adopt --yes; rudder adopt --yes");
+    a.start(&external).await;
 }
 
 pub async fn a_lost_majority_is_recovered(lab: Lab) {

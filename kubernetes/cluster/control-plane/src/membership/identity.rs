@@ -71,6 +71,7 @@ fn record(state: State) -> Record {
             Stage::Removed { reason } => disk::Stage::Removed(reason),
         },
         cluster: state.cluster,
+        refused_cluster: state.refused_cluster,
         store: Some(if state.external.is_some() { StoreKind::External } else { StoreKind::Embedded }),
         member: state.member,
         has_others: !state.others.is_empty(),
@@ -109,7 +110,7 @@ pub(crate) fn plan_start(disk: &Disk, store: &StoreOptions) -> Result<Start, Hal
 }
 
 /// Checks that the running store is the one that `disk` names.
-pub(super) async fn check_store(disk: &Disk, state: &State, store: &Client) -> anyhow::Result<()> {
+pub(super) async fn check_store(disk: &Disk, state: &State, store: &Client, data_dir: &DataDir) -> anyhow::Result<()> {
     let mut stored = cluster_id(store).await?.map_or(Stored::Nothing, Stored::Cluster);
     for prefix in ["/registry/namespaces/", servers::PREFIX] {
         if stored == Stored::Nothing && !store.get(Get::prefix(prefix).keys_only().limit(1)).await?.kvs.is_empty() {
@@ -117,7 +118,13 @@ pub(super) async fn check_store(disk: &Disk, state: &State, store: &Client) -> a
         }
     }
     let kind = if state.external.is_some() { StoreKind::External } else { StoreKind::Embedded };
-    Ok(plan::open_store(disk, kind, &stored)?)
+    let opened = plan::open_store(disk, kind, &stored);
+    if let (Err(_), Stored::Cluster(found)) = (&opened, stored)
+        && let Some(saved) = State::read(data_dir)?
+    {
+        State { refused_cluster: Some(found), ..saved }.write(data_dir)?;
+    }
+    Ok(opened?)
 }
 
 async fn cluster_id(store: &Client) -> anyhow::Result<Option<String>> {
@@ -189,19 +196,20 @@ pub async fn adopt(data_dir: &DataDir, is_confirmed: bool, stop: &CancellationTo
                 "This machine takes the place of the one that has used {path}.\n\
                  Any other machine with a copy of that directory must stay off, or be reset."
             ),
-            Adoption::MachineAndStore => format!(
+            Adoption::Store { .. } => format!(
                 "{path} is this machine's already. Its next start accepts the store of another cluster.\n\
                  The pods that this store does not have then end, on all nodes."
             ),
         };
         confirm::ask(&consequences, stop).await?;
     }
-    if adoption == Adoption::MachineAndStore
+    if let Adoption::Store { cluster, member } = adoption
         && let Some(state) = State::read(data_dir)?
     {
         // Another cluster must not continue this one's backups.
         files::remove(&data_dir.backup_series())?;
-        State { cluster: None, member: None, ..state }.write(data_dir)?;
+        State { cluster, member, refused_cluster: None, ..state }.write(data_dir)?;
+        println!("The next start accepts the store that has replaced this server's.");
     }
     machine::adopt(data_dir)?;
     println!("{path} now belongs to this machine. Start rudder.");

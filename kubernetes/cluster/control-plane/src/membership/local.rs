@@ -85,7 +85,7 @@ impl LocalMember {
         let peer = saved.peer.filter(|_| external.is_none());
         let peer = peer.map(|_| address()).transpose()?.map(|address| SocketAddr::new(address, peer_port));
         let port = peer.map(|peer| Port::open(data_dir, peer)).transpose()?;
-        let state = State { peer, external, ..saved.clone() };
+        let state = State { peer, external, refused_cluster: None, ..saved.clone() };
         if state.peer != saved.peer {
             state.write(data_dir)?;
         }
@@ -174,7 +174,7 @@ impl LocalMember {
         if state.external.is_none() {
             self.wait_for_vote(&state).await?;
         }
-        identity::check_store(&self.0.disk, &state, self.store()).await
+        identity::check_store(&self.0.disk, &state, self.store(), self.data_dir()).await
     }
 
     /// Waits for the store, and reads which of the restored copies of the cluster this is.

@@ -14,6 +14,8 @@ pub struct State {
     pub stage: Stage,
     /// The cluster's id, once the store has it too.
     pub cluster: Option<String>,
+    /// The id in the running store that the last start has refused, for `rudder adopt`.
+    pub refused_cluster: Option<String>,
     /// The id of the last token that it was a member with.
     pub token: Option<String>,
     /// Read only after a downgrade: 0.2.0 refuses to start a server through `rudder join` without it.

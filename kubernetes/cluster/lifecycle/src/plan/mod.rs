@@ -61,8 +61,11 @@ pub fn leave(disk: &Disk) -> Result<(), Refusal> {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Adoption {
     Machine,
-    /// The machine, and whichever store the next start finds.
-    MachineAndStore,
+    /// The store that is there in the place of the recorded one.
+    Store {
+        cluster: Option<String>,
+        member: Option<u64>,
+    },
 }
 
 pub fn adopt(disk: &Disk) -> Result<Adoption, Refusal> {
@@ -72,7 +75,34 @@ pub fn adopt(disk: &Disk) -> Result<Adoption, Refusal> {
     match &disk.role {
         Role::Unused => Err(Refusal::new(format!("{} holds no cluster", disk.path), &[Cure::MountDisk])),
         // One run accepts one change: a disk that has moved must not take a wrong store with it.
-        Role::Server(record) if !record.has_others && disk.owner == Owner::ThisMachine => Ok(Adoption::MachineAndStore),
+        Role::Server(record) if !record.has_others && disk.owner == Owner::ThisMachine => {
+            let cluster = disk.store_cluster.clone().or(record.refused_cluster.clone());
+            let is_other = disk.has_other_store() || cluster.is_some() && cluster == record.refused_cluster;
+            let member = disk.store.and_then(|store| store.member);
+            Ok(if is_other { Adoption::Store { cluster, member } } else { Adoption::Machine })
+        }
         Role::Server(_) | Role::Worker => Ok(Adoption::Machine),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::Record;
+
+    #[test]
+    fn only_a_store_that_is_known_to_differ_is_adopted() {
+        let id = |id: &str| (!id.is_empty()).then(|| id.to_owned());
+        let other = Adoption::Store { cluster: id("other"), member: None };
+        for (noted, refused, expected) in [
+            ("", "", &Adoption::Machine),
+            ("ours", "", &Adoption::Machine),
+            ("ours", "other", &Adoption::Machine),
+            ("other", "", &other),
+            ("", "other", &other),
+        ] {
+            let role = Role::Server(Record { cluster: id("ours"), refused_cluster: id(refused), ..Record::default() });
+            assert_eq!(adopt(&Disk { role, store_cluster: id(noted), ..Disk::default() }).as_ref(), Ok(expected));
+        }
     }
 }

@@ -168,8 +168,8 @@ impl World {
         let adoption = plan::adopt(&self.observe(index))?;
         self.require(!self.twins(index).any(|twin| twin.is_running), "a running node is not adopted");
         let host = &mut self.hosts[index];
-        if adoption == Adoption::MachineAndStore {
-            (host.record().cluster, host.record().member) = (None, None);
+        if let Adoption::Store { cluster, member } = adoption {
+            (host.record().cluster, host.record().member) = (cluster, member);
         }
         host.is_copy = false;
         host.record_machine();
