@@ -175,6 +175,8 @@ pub async fn leave_for_reset(data_dir: &DataDir) -> anyhow::Result<()> {
         );
     }
     State { stage: Stage::Removed { reason: Removed::from_cluster().0 }, ..state }.write(data_dir)?;
-    println!("{name} is no longer a server of the cluster; `kubectl delete node {name}` removes its node");
+    println!(
+        "{name} is no longer a server of the cluster. Unless it will join again, run `kubectl delete node {name}`"
+    );
     Ok(())
 }

@@ -183,8 +183,8 @@ impl Endpoint {
             || displaced.iter().any(|server| server.name == *name);
         ensure!(
             is_own || !node.status.conditions.is_true(NodeConditionType::Ready),
-            "the cluster has a Ready node named {name}: give another --node-name, or run `kubectl delete node {name}` \
-             if this machine replaces it"
+            "the cluster has a Ready node named {name}: give another --node-name. If this machine takes its place, \
+             repeat the command when that node is NotReady, about a minute after it has stopped or was restored"
         );
         Ok(())
     }
