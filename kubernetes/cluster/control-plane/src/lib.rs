@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`join`], [`recover`], [`replace_authority`] | the commands that change what the next start is |
 //! | [`start`], [`checks`], [`stored_cluster`] | what a start checks against the machine and the store |
+//! | [`address`] | when a server moves to another address |
 //! | [`components`] | starts the controllers, the scheduler, the add-ons and the server's own node |
 //! | [`key_reloader`], [`rotation`] | new keys on a running server; their way through the store |
 //! | [`setup`] | the cluster's own objects, and `admin.conf` |
@@ -18,6 +19,7 @@
 //! | [`transient`] | the errors that a start or a join waits out |
 //! | [`halt`] | why a server stops by itself |
 
+pub mod address;
 pub mod api_server;
 pub mod checks;
 pub mod components;

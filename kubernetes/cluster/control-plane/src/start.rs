@@ -35,6 +35,9 @@ pub async fn prepare(options: &ClusterOptions, data_dir: &DataDir, local: &Local
     local.wait_for_store().await?;
     local.check_successors().await?;
     let (node, installer) = settle(options, data_dir, local).await?;
+    if local.state().peer.is_some_and(|peer| peer.ip() != node.address) {
+        return Err(Halt::NewAddress(node.address));
+    }
     local.register(&node, &options.tls_san).await?;
     installer.register().await?;
     let current = KeyGeneration::open(&data_dir.pki())?;

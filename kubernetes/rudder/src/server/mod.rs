@@ -25,13 +25,13 @@ use api_client::{Client, Patch};
 use api_types::core;
 use cluster_config::{data_dir::DataDir, options::ClusterOptions, preflight};
 use control_plane::{
-    api_server,
+    address, api_server,
     checks::{check_start, joining_node},
     components,
     halt::Halt,
     key_reloader,
     loopback::Loopback,
-    membership::{self, ROLE_LABEL, local::LocalMember},
+    membership::{self, ROLE_LABEL, local::LocalMember, state::State},
     monitoring,
     setup::Setup,
     start::{Prepared, prepare},
@@ -100,6 +100,8 @@ async fn start_and_serve(options: &ClusterOptions, stop: &CancellationToken) -> 
     StoreSupport::prepare(options)?;
     key_files::recover(&data_dir.pki())?;
 
+    let options = &mut options.clone();
+    options.node.recorded_address = State::read(&data_dir)?.and_then(|state| state.recorded_address());
     let local = LocalMember::open(&data_dir, disk, &options.node, &options.store, options.port)?;
     let result = run_member(options, &data_dir, &local, stop).await;
     if let Err(Halt::Removed(removed)) = &result {
@@ -169,6 +171,7 @@ async fn serve(
         failure = store.failed() => return Err(after_store_exit(failure)),
         removed = local.monitor() => return Err(removed.into()),
         removed = replaced => return Err(removed.into()),
+        address = address::changed_while_waiting(&options.node, local.state()) => return Err(Halt::NewAddress(address)),
     };
     let server = store.start_api_server(config).await?;
     let (components, credentials) = watch::channel(Arc::new(current));
@@ -223,7 +226,7 @@ async fn serve(
         removed = local.monitor() => Err(removed.into()),
         removed = support.replaced(&lineage) => Err(removed.into()),
         Err(removed) = local.check_first_start(node.address) => Err(removed.into()),
-        address = node.address_changed() => Err(Halt::NewAddress(address)),
+        address = address::changed_while_serving(&options.node, &node) => Err(Halt::NewAddress(address)),
         never = installer.run(has_own_encryption, async |current| reloader.apply(current).await) => match never {},
         never = announce(client, &node.name, &startup, support.first_backup(), &admin_conf) => match never {},
     };

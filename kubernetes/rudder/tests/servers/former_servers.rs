@@ -13,9 +13,26 @@ async fn stops_because(server: &Machine, flags: &str, cause: &str) {
     assert!(server.log().contains(cause), "{}", server.log());
 }
 
+/// The server waits at its tunnel's address. It returns to its own although the tunnel keeps the default route.
+async fn boots_before_its_router(server: &Machine) {
+    let address = format!("{}/24 dev eth0", server.address());
+    let listens_at = |host: &str| server.must("ss -Hltn").contains(&format!("{host}:2380"));
+    server.must(&format!(
+        "ip address delete {address}; ip link add wg0 up type veth peer name far; ip link set far up
+         ip address add 10.77.0.1/24 dev wg0; ip route replace default dev wg0"
+    ));
+    server.spawn("");
+    until("it listens on the tunnel", async || listens_at("10.77.0.1")).await;
+    server.must(&format!("ip address add {address}"));
+    until("it listens at its recorded address", async || listens_at(&server.address().to_string())).await;
+    server.stop().await;
+    server.must("ip link delete wg0; ip route replace default dev eth0");
+}
+
 pub async fn a_server_that_was_not_saved_is_asked_all_the_same(lab: Lab) {
     let [former, survivor] = lab.servers("").await;
     tokio::join!(former.stop(), survivor.stop());
+    boots_before_its_router(&former).await;
     survivor.must("rudder member recover --yes");
     survivor.start("").await;
 

@@ -14,7 +14,7 @@ use std::{net::IpAddr, path::PathBuf, time::Duration};
 use clap::{Args, FromArgMatches as _};
 use host::{
     address,
-    families::{Family, PerFamily},
+    families::{Family, HasFamily as _, PerFamily},
 };
 use ipnet::IpNet;
 
@@ -48,9 +48,13 @@ pub struct NodeOptions {
     pub data: DataOptions,
 
     /// This machine's address, or one of each IP family with a comma between. By default the source address of
-    /// outgoing connections, also after it changes.
+    /// outgoing connections. A server keeps its address for as long as the machine has it.
     #[arg(long, env = "RUDDER_NODE_IP")]
     pub node_ip: Option<PerFamily<IpAddr>>,
+
+    /// The address that a server has recorded.
+    #[arg(skip)]
+    pub recorded_address: Option<IpAddr>,
 
     /// The node's name. By default the host name at the first start.
     #[arg(long, env = "RUDDER_NODE_NAME")]
@@ -81,10 +85,17 @@ pub struct NodeOptions {
 }
 
 impl NodeOptions {
-    /// The node's address in this family: the one from `--node-ip`, or else the machine's.
+    /// The node's address in this family: the one from `--node-ip`, the recorded one, or else the machine's.
     pub fn address(&self, family: Family, ranges: &Ranges) -> Result<IpAddr, address::NoAddress> {
         let given = self.node_ip.as_ref().and_then(|given| given.of(family));
-        given.map_or_else(|| address::find(family, &ranges.both(), &network::floating::held()), Ok)
+        let chosen = given.or_else(|| self.kept_address(family));
+        chosen.map_or_else(|| address::find(family, &ranges.both(), &network::floating::held()), Ok)
+    }
+
+    /// The recorded address, if it is of this family and the machine has it.
+    pub fn kept_address(&self, family: Family) -> Option<IpAddr> {
+        let is_local = |address| address::is_local(address, &network::floating::held()).unwrap_or(false);
+        self.recorded_address.filter(|address| address.family() == family && is_local(*address))
     }
 
     pub fn runtime_endpoint(&self) -> String {

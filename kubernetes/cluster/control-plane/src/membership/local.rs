@@ -17,7 +17,7 @@ use cluster_config::{
     options::{NodeOptions, StoreOptions},
     ranges::Ranges,
 };
-use host::systemd;
+use host::{address::default_source, families::HasFamily as _, systemd};
 use lifecycle::{disk::Disk, lineage::Lineage};
 use node_agent::{machine, node::Node};
 use parking_lot::Mutex;
@@ -85,7 +85,7 @@ impl LocalMember {
         let peer = saved.peer.filter(|_| external.is_none());
         let peer = peer.map(|_| address()).transpose()?.map(|address| SocketAddr::new(address, peer_port));
         let port = peer.map(|peer| Port::open(data_dir, peer)).transpose()?;
-        let state = State { peer, external, refused_cluster: None, ..saved.clone() };
+        let state = State { address: saved.recorded_address(), peer, external, refused_cluster: None, ..saved.clone() };
         if state.peer != saved.peer {
             state.write(data_dir)?;
         }
@@ -278,7 +278,12 @@ impl LocalMember {
         peer::authority(self.data_dir())?;
         machine::record(self.data_dir(), node);
         let (ranges, lineage) = (Some(node.ranges.to_string()), Some(identity::lineage(store).await?));
-        self.remember(|state| (state.cluster, state.ranges, state.lineage) = (cluster, ranges, lineage));
+        // Without a default route or a server that reaches it, the address may be a stand-in until the network is up.
+        let is_lasting = default_source(node.address.family()).is_ok() || !state.others.is_empty();
+        self.remember(|state| {
+            (state.cluster, state.ranges, state.lineage) = (cluster, ranges, lineage);
+            state.address = is_lasting.then_some(node.address).or(state.address);
+        });
         Ok(())
     }
 
@@ -320,7 +325,7 @@ impl LocalMember {
         let _listening = self.0.listening.lock().await;
         if self.0.port.lock().is_none() {
             let port = Port::open(self.data_dir(), peer)?;
-            self.update(|state| state.peer = Some(peer))?;
+            self.update(|state| (state.address, state.peer) = (Some(address), Some(peer)))?;
             peer::write_identity(self.data_dir(), &peer::authority(self.data_dir())?)?;
             *self.0.port.lock() = Some(port);
             tracing::info!(%peer, "listening for the stores of other servers");

@@ -1,6 +1,9 @@
 //! `server.json`: what a server must know about its place in the cluster before its store has a majority.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+};
 
 use anyhow::Context as _;
 use cluster_config::{data_dir::DataDir, options::StoreOptions};
@@ -22,6 +25,8 @@ pub struct State {
     pub has_had_others: bool,
     /// The id of its member in the embedded store.
     pub member: Option<u64>,
+    /// The address that it has last served at.
+    pub address: Option<IpAddr>,
     /// Where it listens for the other members. A cluster that never had a second server has none.
     pub peer: Option<SocketAddr>,
     /// The cluster's address ranges, which this machine's own address is chosen to avoid.
@@ -110,6 +115,11 @@ impl State {
         }
         self.has_had_others |= !self.others.is_empty();
         self.others.len() > known
+    }
+
+    /// A join and earlier releases record only the peer address.
+    pub fn recorded_address(&self) -> Option<IpAddr> {
+        self.address.or(self.peer.map(|peer| peer.ip()))
     }
 
     pub fn is_joining(&self) -> bool {
