@@ -21,8 +21,7 @@ use std::{
     time::Duration,
 };
 
-use api_client::{Client, Patch};
-use api_types::core;
+use api_client::Client;
 use cluster_config::{data_dir::DataDir, options::ClusterOptions, preflight};
 use control_plane::{
     address, api_server,
@@ -31,7 +30,7 @@ use control_plane::{
     halt::Halt,
     key_reloader,
     loopback::Loopback,
-    membership::{self, ROLE_LABEL, local::LocalMember, state::State},
+    membership::{self, local::LocalMember, state::State},
     monitoring,
     setup::Setup,
     start::{Prepared, prepare},
@@ -41,7 +40,6 @@ use control_plane::{
 use credentials::{certificates::Keys, key_files};
 use host::{files, supervisor::Supervisor, systemd};
 use node_agent::{balancer::announcement::AddressAnnouncer, node::readiness::Startup, wireguard};
-use serde_json::json;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -245,7 +243,7 @@ fn after_store_exit(cause: Halt) -> Halt {
     Halt::StoreFailed
 }
 
-/// Waits until the node is Ready and backups have begun, labels the node if it is new, and prints how to use the cluster.
+/// Waits until the node is Ready and backups have begun, and prints how to use the cluster.
 async fn announce(
     client: Client,
     name: &str,
@@ -253,13 +251,7 @@ async fn announce(
     first_backup: impl Future<Output = ()>,
     kubeconfig: &Path,
 ) -> std::convert::Infallible {
-    let node = startup.ready(&client, name).await;
-    if node.metadata.creation_timestamp >= Some(startup.began) {
-        let role = Patch::Merge(json!({"metadata": {"labels": {ROLE_LABEL: ""}}}));
-        if let Err(error) = client.with_retries().api::<core::Node>().patch("", name, &role).await {
-            tracing::warn!(node = name, %error, "the node could not be labelled with its role");
-        }
-    }
+    startup.ready(&client, name).await;
     first_backup.await;
     systemd::notify_started("The cluster is ready");
     let kubeconfig = kubeconfig.display();

@@ -1,6 +1,9 @@
 //! A start, a join, a reset and a recovery check the identity record. Each refusal's cure is run.
 
-use api_client::resource::CONFIG_MAPS;
+use api_client::{
+    Patch,
+    resource::{CONFIG_MAPS, NODES},
+};
 use serde_json::json;
 use testkit::{Lab, Machine, lan::SHARED, until};
 
@@ -22,6 +25,16 @@ fn copy_data(from: &Machine, to: &Machine) {
 
 async fn has_the_object(server: &Machine) {
     server.client().get(&CONFIG_MAPS, "default", "kept").await.unwrap();
+}
+
+async fn gets_its_role_back(server: &Machine) {
+    const ROLE: &str = "node-role.kubernetes.io/control-plane";
+    let (client, removal) = (server.client(), Patch::Merge(json!({"metadata": {"labels": {ROLE: null}}})));
+    client.patch(&NODES, "", server.name(), &removal).await.unwrap();
+    until("the Node has its role", async || {
+        client.get(&NODES, "", server.name()).await.is_ok_and(|node| node["metadata"]["labels"][ROLE] == "")
+    })
+    .await;
 }
 
 pub async fn an_only_server_waits_for_its_disk_and_moves_with_it(lab: Lab) {
@@ -47,6 +60,7 @@ pub async fn an_only_server_waits_for_its_disk_and_moves_with_it(lab: Lab) {
     old.must("hostname renamed");
     old.start(&boot).await;
     has_the_object(&old).await;
+    gets_its_role_back(&old).await;
 
     refused_without_a_change(&new, "", "is a copy: its node runs at 10.88.0.1");
     refused_without_a_change(&new, "adopt --yes", "is a copy");

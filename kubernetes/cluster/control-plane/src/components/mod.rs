@@ -4,6 +4,7 @@ mod announced;
 mod built_in_objects;
 mod load_balancers;
 mod reserved;
+mod role;
 
 use std::{collections::HashMap, net::SocketAddr, sync::Arc};
 
@@ -144,6 +145,11 @@ pub fn start(
             async move { stop.run_until_cancelled(followed).await.unwrap_or(Ok(())) }
         });
     }
+    let (labeller, name) = (setup.clone(), node.name.clone());
+    supervisor.spawn("role label", move |stop| {
+        let kept = role::keep_labelled(labeller.clone(), name.clone());
+        async move { stop.run_until_cancelled(kept).await.unwrap_or(Ok(())) }
+    });
     let upgrader = setup.clone();
     singletons.spawn(supervisor, "upgrade", move |term, stop| {
         let revoked = old_nodes::revoke(term.fence(&upgrader));
