@@ -3,10 +3,7 @@
 use std::{
     convert::Infallible,
     net::{IpAddr, SocketAddr},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -21,6 +18,7 @@ use host::{address::default_source, families::HasFamily as _, systemd};
 use lifecycle::{disk::Disk, lineage::Lineage};
 use node_agent::{machine, node::Node};
 use parking_lot::Mutex;
+use time::OffsetDateTime;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -53,7 +51,8 @@ struct Shared {
     store: Client,
     state: Mutex<State>,
     port: Mutex<Option<Port>>,
-    is_registered: AtomicBool,
+    /// In Unix seconds.
+    registered_at: OnceLock<i64>,
     /// Cancelled unless this start has created the cluster, and when the cluster grows.
     first_start: CancellationToken,
     /// Held while a first start listens on the peer port.
@@ -105,7 +104,7 @@ impl LocalMember {
             store: state.connect(data_dir)?,
             state: Mutex::new(state),
             port: Mutex::new(port),
-            is_registered: AtomicBool::new(false),
+            registered_at: OnceLock::new(),
             first_start,
             listening: tokio::sync::Mutex::default(),
         })))
@@ -132,7 +131,11 @@ impl LocalMember {
     }
 
     pub(super) fn is_registered(&self) -> bool {
-        self.0.is_registered.load(Ordering::Relaxed)
+        self.registered_at().is_some()
+    }
+
+    pub(super) fn registered_at(&self) -> Option<i64> {
+        self.0.registered_at.get().copied()
     }
 
     pub(super) fn update(&self, change: impl FnOnce(&mut State)) -> anyhow::Result<()> {
@@ -238,7 +241,7 @@ impl LocalMember {
         let roster = Roster::read(self.store()).await.context("store")?;
         self.check_is_member(&roster)?;
         self.write_record(&roster, node, tls_san).await?;
-        self.0.is_registered.store(true, Ordering::Relaxed);
+        self.0.registered_at.get_or_init(|| OffsetDateTime::now_utc().unix_timestamp());
         self.refresh().await
     }
 

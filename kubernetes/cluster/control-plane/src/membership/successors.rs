@@ -31,7 +31,11 @@ impl LocalMember {
                     return Err(Removed(format!("this cluster was replaced by a restore on {url}")));
                 }
                 Some(Relation::Recovered { at }) => {
-                    if self.last_served() <= Some(at) && !self.note_if_serving(now().max(at + 1)).await {
+                    // Former servers that merely boot faster than the recovered one have a majority too.
+                    let ran_before = self.registered_at().is_some_and(|registered| registered <= at);
+                    let has_served_since =
+                        self.last_served() > Some(at) || (ran_before && self.note_if_serving(now().max(at + 1)).await);
+                    if !has_served_since {
                         return Err(Removed(format!("the cluster was recovered at {url} without this server")));
                     }
                     rivals.push(url.clone());
