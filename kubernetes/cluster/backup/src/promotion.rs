@@ -21,8 +21,6 @@ use crate::{
     volumes::copies,
 };
 
-/// It has the id of the promoted trial, so a later trial of that cluster does not inherit the promotion.
-const KEY: &str = "/rudder/promoted";
 const INFO_BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Debug, Args)]
@@ -56,7 +54,7 @@ pub(crate) async fn run(options: Options, stop: &CancellationToken) -> anyhow::R
     }
     let epoch = Statement::next_epoch(&targets, &cluster).await?;
     let places = targets.iter().map(|target| &*target.place).collect::<Vec<_>>().join(", ");
-    println!("This trial REPLACES its original, whose servers stop for good if they back up to: {places}.");
+    println!("This trial REPLACES its original, whose servers stop for good if they reach it or back up to: {places}.");
     if !yes {
         confirm::ask("The original's backups of objects then expire.", stop).await?;
     }
@@ -65,7 +63,7 @@ pub(crate) async fn run(options: Options, stop: &CancellationToken) -> anyhow::R
     for target in &targets {
         statement.write(target, &cluster).await.with_context(|| format!("{}; repeat the command", target.place))?;
     }
-    store.put(Put::new(KEY, trial.to_owned())).await.context("store")?;
+    store.put(Put::new(identity::PROMOTED_KEY, trial.to_owned())).await.context("store")?;
     println!("The trial is promoted. Its copies of volumes stay in volumes-trial-{trial}: do not delete that.");
     Ok(())
 }
@@ -104,8 +102,14 @@ async fn has_series(bucket: &Bucket, cluster: &str) -> anyhow::Result<bool> {
 pub(crate) async fn wait(store: &Client) -> anyhow::Result<()> {
     let lineage = identity::lineage(store).await?;
     let Some(trial) = lineage.branch() else { return Ok(()) };
-    let mut changes = store.watch(Watch::key(KEY)).await?;
-    while store.get(Get::key(KEY)).await?.kvs.first().is_none_or(|pair| pair.value != trial.as_bytes()) {
+    let mut changes = store.watch(Watch::key(identity::PROMOTED_KEY)).await?;
+    while store
+        .get(Get::key(identity::PROMOTED_KEY))
+        .await?
+        .kvs
+        .first()
+        .is_none_or(|pair| pair.value != trial.as_bytes())
+    {
         changes.next().await?;
     }
     Ok(())

@@ -34,6 +34,8 @@ use crate::halt::{Halt, Removed};
 pub const CLUSTER_KEY: &str = "/rudder/cluster-id";
 /// Only a restore writes it.
 pub const LINEAGE_KEY: &str = "/rudder/lineage";
+/// It has the id of the promoted trial, so a later trial of that cluster does not inherit the promotion.
+pub const PROMOTED_KEY: &str = "/rudder/promoted";
 /// How long the other servers may delay a command with the question where this server is.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -136,6 +138,13 @@ pub async fn lineage(store: &Client) -> anyhow::Result<Lineage> {
     let found = store.get(Get::key(LINEAGE_KEY)).await.context("store")?;
     let parsed = found.kvs.first().map(|pair| serde_json::from_slice(&pair.value)).transpose();
     Ok(parsed.context(LINEAGE_KEY)?.unwrap_or_default())
+}
+
+/// Whether this member's copy of the store says that the cluster is a promoted trial.
+pub(super) async fn is_promoted(store: &Client, state: &State) -> anyhow::Result<bool> {
+    let Some(trial) = state.lineage.as_ref().and_then(Lineage::branch) else { return Ok(false) };
+    let found = store.get(Get::key(PROMOTED_KEY).serializable()).await.context("store")?;
+    Ok(found.kvs.first().is_some_and(|pair| pair.value == trial.as_bytes()))
 }
 
 /// Returns the cluster's id. A store without one gets the `recorded` id or a new one, unless it is full.

@@ -296,11 +296,13 @@ impl LocalMember {
         if is_removed && self.state().external.is_some() { Err(Removed::from_cluster()) } else { Ok(()) }
     }
 
-    /// Saves the list of the other servers.
+    /// Saves the list of the other servers, and a trial's promotion.
     pub async fn refresh(&self) -> Result<(), Halt> {
+        let is_promoted = identity::is_promoted(self.store(), &self.state()).await?;
         let roster = Roster::read_local(self.store()).await?;
         self.check_is_member(&roster)?;
         self.remember(|state| {
+            state.is_promoted = is_promoted;
             state.others.clear();
             state.add_others(roster.other_urls(&self.0.name, state.member));
         });

@@ -100,10 +100,12 @@ pub struct Removal {
 /// The answer to `status`, which needs no credential.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Status {
-    /// A trial gives 0, because servers of earlier releases stop for any generation above their own.
+    /// An unpromoted trial gives 0, because servers of earlier releases stop for any generation above their own.
     generation: i64,
     /// The generation and the lineage. Missing if the server is of an earlier release.
     descent: Option<(i64, Lineage)>,
+    #[serde(default)]
+    is_promoted: bool,
     pub version: String,
     /// The controllers and the scheduler, as far as they have stopped making progress.
     #[serde(default)]
@@ -120,22 +122,31 @@ pub(crate) enum Relation {
     Recovered {
         at: i64,
     },
-    /// It comes from `rudder restore --replace`.
+    /// It comes from `rudder restore --replace` or `rudder backup promote`.
     Replacement,
 }
 
 impl Status {
     pub(crate) fn new(state: &State, version: &str, stalled: Vec<String>) -> Self {
         let lineage = state.lineage.clone().unwrap_or_default();
-        let generation = if lineage.branch().is_some() { 0 } else { state.generation };
-        Self { generation, descent: Some((state.generation, lineage)), version: version.to_owned(), stalled }
+        let generation = if lineage.branch().is_some() && !state.is_promoted { 0 } else { state.generation };
+        Self {
+            generation,
+            descent: Some((state.generation, lineage)),
+            is_promoted: state.is_promoted,
+            version: version.to_owned(),
+            stalled,
+        }
     }
 
     pub(crate) fn relation_to(&self, state: &State) -> Relation {
         let own = state.lineage.clone().unwrap_or_default();
         let (generation, lineage) = self.descent.clone().unwrap_or((self.generation, own.clone()));
+        let is_descendant = lineage.trials.len() > own.trials.len() && lineage.trials.starts_with(&own.trials);
         if generation == state.generation {
             Relation::Peer
+        } else if generation > state.generation && self.is_promoted && is_descendant {
+            Relation::Replacement
         } else if generation < state.generation || lineage.branch() != own.branch() {
             Relation::Separate
         } else if own.is_replaced_by(lineage.epoch) {
@@ -247,6 +258,22 @@ mod tests {
             (&state(7, &["a"], 2), &original, Relation::Separate),
         ] {
             assert_eq!(Status::new(other, "", Vec::new()).relation_to(own), expected, "{other:?} to {own:?}");
+        }
+    }
+
+    #[test]
+    fn a_promoted_trial_replaces_only_its_ancestors() {
+        let promoted = Status::new(&State { is_promoted: true, ..state(7, &["a", "b"], 0) }, "", Vec::new());
+        assert_eq!(promoted.generation, 7);
+        for (own, expected) in [
+            (state(5, &[], 1), Relation::Replacement),
+            (state(6, &["a"], 0), Relation::Replacement),
+            (state(6, &["c"], 0), Relation::Separate),
+            (state(8, &[], 2), Relation::Separate),
+            (state(7, &["a", "b"], 0), Relation::Peer),
+            (state(6, &["a", "b"], 0), Relation::Recovered { at: 7 }),
+        ] {
+            assert_eq!(promoted.relation_to(&own), expected, "{own:?}");
         }
     }
 

@@ -37,6 +37,8 @@ pub struct State {
     pub generation: i64,
     /// A copy of the store's, for commands. `None` until a start has read it.
     pub lineage: Option<Lineage>,
+    /// Whether the store has said that this cluster is a promoted trial.
+    pub is_promoted: bool,
     pub external: Option<ExternalStore>,
     /// Whether the start that created this cluster found the machine to be a member of another.
     pub is_abandoned: bool,
