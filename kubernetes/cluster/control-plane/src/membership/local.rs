@@ -11,7 +11,7 @@ use anyhow::{Context as _, bail, ensure};
 use client::{Client, Get, Watch};
 use cluster_config::{
     data_dir::DataDir,
-    options::{NodeOptions, StoreOptions},
+    options::{ClusterOptions, NodeOptions, StoreOptions},
     ranges::Ranges,
 };
 use host::{address::default_source, families::HasFamily as _, systemd};
@@ -237,21 +237,21 @@ impl LocalMember {
     }
 
     /// Checks this server against the others, and writes its record.
-    pub async fn register(&self, node: &Node, tls_san: &[String]) -> Result<(), Halt> {
+    pub async fn register(&self, node: &Node, options: &ClusterOptions) -> Result<(), Halt> {
         let roster = Roster::read(self.store()).await.context("store")?;
         self.check_is_member(&roster)?;
-        self.write_record(&roster, node, tls_san).await?;
+        self.write_record(&roster, node, options).await?;
         self.0.registered_at.get_or_init(|| OffsetDateTime::now_utc().unix_timestamp());
         self.refresh().await
     }
 
-    async fn write_record(&self, roster: &Roster, node: &Node, tls_san: &[String]) -> anyhow::Result<()> {
+    async fn write_record(&self, roster: &Roster, node: &Node, options: &ClusterOptions) -> anyhow::Result<()> {
         let (store, state, port) = (self.store(), self.state(), self.0.api_port);
         let url = peer::url(SocketAddr::new(node.address, port));
         let member = state.member.filter(|_| state.external.is_none());
         // The server that approves certificates may not know these addresses itself.
         let further = node.addresses.iter().filter(|address| **address != node.address).chain(&node.virtual_ip);
-        let tls_san = tls_san.iter().cloned().chain(further.map(IpAddr::to_string)).collect();
+        let tls_san = options.tls_san.iter().cloned().chain(further.map(IpAddr::to_string)).collect();
         let own = Server { name: self.0.name.clone(), url, tls_san, member, is_removed: false };
         let former_name = self.data_dir().node_name(None)?;
         let is_own = |server: &Server| match member {
@@ -281,8 +281,11 @@ impl LocalMember {
         peer::authority(self.data_dir())?;
         machine::record(self.data_dir(), node);
         let (ranges, lineage) = (Some(node.ranges.to_string()), Some(identity::lineage(store).await?));
-        // Without a default route or a server that reaches it, the address may be a stand-in until the network is up.
-        let is_lasting = default_source(node.address.family()).is_ok() || !state.others.is_empty();
+        // The address that an only server finds may be a stand-in until its network is up, even with a default route.
+        let family = node.address.family();
+        let is_given = options.node.node_ip.as_ref().and_then(|given| given.of(family)).is_some();
+        let is_first = state.address.is_none() && default_source(family).is_ok();
+        let is_lasting = is_given || is_first || !state.others.is_empty();
         self.remember(|state| {
             (state.cluster, state.ranges, state.lineage) = (cluster, ranges, lineage);
             state.address = is_lasting.then_some(node.address).or(state.address);

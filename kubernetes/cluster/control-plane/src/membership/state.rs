@@ -25,7 +25,7 @@ pub struct State {
     pub has_had_others: bool,
     /// The id of its member in the embedded store.
     pub member: Option<u64>,
-    /// The address that it has last served at.
+    /// The address that it serves at whenever the machine has it.
     pub address: Option<IpAddr>,
     /// Where it listens for the other members. A cluster that never had a second server has none.
     pub peer: Option<SocketAddr>,
