@@ -59,7 +59,16 @@ fn parse_from(arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, Files)> 
         Some(Command::Join(join))
             if !join.control_plane && DataDir::at(&join.cluster.node.data.data_dir).is_server() =>
         {
-            parse_as(arguments, false)
+            let (line, files) = parse_as(arguments, false)?;
+            // A typed `rudder join` is refused later.
+            if line.command.is_none() {
+                eprintln!(
+                    "rudder: this machine starts the cluster that it has, and does not join {}. To make it a worker, \
+                     run `rudder reset`, which deletes this server's data",
+                    join.server
+                );
+            }
+            Ok((line, files))
         }
         _ => Ok(parsed),
     }
