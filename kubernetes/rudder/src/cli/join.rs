@@ -62,7 +62,9 @@ pub async fn run(options: JoinOptions, stop: CancellationToken) -> anyhow::Resul
     check_is_for_worker(&options)?;
     let data_dir = DataDir::at(&options.cluster.node.data.data_dir);
     identity::check_worker(&data_dir).await?;
+    let as_service = is_for_service(&options);
     let Some(planned) = stop.run_until_cancelled(Membership::plan(&options, &data_dir)).await else {
+        ensure!(!as_service, "interrupted; the command can be repeated");
         return Ok(Ending::SUCCESS);
     };
     let membership = planned?;
@@ -74,7 +76,6 @@ pub async fn run(options: JoinOptions, stop: CancellationToken) -> anyhow::Resul
                             If that is another cluster, the pods of this node end.";
         confirm::ask(consequences, &stop).await?;
     }
-    let as_service = is_for_service(&options);
     if as_service && data_dir.is_worker() {
         systemd::stop().await?;
     }
