@@ -36,6 +36,9 @@ const RESPONSE_BYTES_MAX: usize = 16 << 20;
 const ATTEMPTS_MAX: u32 = 5;
 const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
 
+/// As in client-go. Each idle connection to a dead replica can cost one call.
+const IDLE_CONNECTIONS_MAX: usize = 25;
+
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A client for one server, with a connection pool.
@@ -103,7 +106,8 @@ impl WebhookClient {
                 peer.identity.as_ref(),
             )?)
             .https_or_http()
-            .enable_all_versions()
+            // HTTP/2 would send all calls to one replica, and keep its connection after calls have timed out.
+            .enable_http1()
             .wrap_connector(Connector {
                 view: Arc::downgrade(view),
                 egress: view.egress(),
@@ -112,7 +116,7 @@ impl WebhookClient {
             });
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
-            .timer(TokioTimer::new())
+            .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
             .build(connector);
         let authorization = peer.token.as_deref().map(bearer).transpose()?;
         Ok(Self { client, url: with_clean_path(&peer.url), authorization, initial_backoff: INITIAL_BACKOFF })
