@@ -103,6 +103,16 @@ impl Discovery {
     }
 }
 
+/// The group versions of one API group, the preferred one first.
+pub fn versions_of(view: &View, group: &str) -> Result<Result<Vec<Str>, Arc<Error>>, Stop> {
+    let groups = view.read(Read::<APIGroupList>::path(GROUPS_PATH.to_owned()))?;
+    Ok(groups.map(|groups| group_versions(&groups).into_iter().filter(|version| group_of(version) == group).collect()))
+}
+
+pub fn group_of(api_version: &str) -> &str {
+    api_version.split_once('/').map_or("", |(group, _)| group)
+}
+
 /// The path of a group version's `APIResourceList`.
 pub fn path(api_version: &str) -> String {
     if api_version.contains('/') { format!("/apis/{api_version}") } else { format!("/api/{api_version}") }

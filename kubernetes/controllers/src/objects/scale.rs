@@ -39,6 +39,24 @@ pub fn resource(view: &View, api_version: &str, kind: &str) -> Result<Result<Res
     Ok(found.ok_or_else(|| MappingError::NoMatch { group: group.into(), kind: kind.into() }))
 }
 
+/// Like [`resource`], but any version of the group will do: an autoscaler's references outlive API versions.
+pub fn resource_in_group(view: &View, api_version: &str, kind: &str) -> Result<Result<Resource, MappingError>, Stop> {
+    let mut mapped = resource(view, if api_version.is_empty() { "v1" } else { api_version }, kind)?;
+    if mapped.is_err() {
+        let versions = match discovery::versions_of(view, discovery::group_of(api_version))? {
+            Ok(versions) => versions,
+            Err(error) => return Ok(Err(MappingError::Discovery(error))),
+        };
+        for version in versions {
+            mapped = resource(view, &version, kind)?;
+            if mapped.is_ok() {
+                break;
+            }
+        }
+    }
+    Ok(mapped)
+}
+
 /// Reads an object's scale from the API server.
 pub fn get(view: &View, resource: &Resource, namespace: &str, name: &str) -> Result<Response<Scale>, Stop> {
     view.read(Read::path(format!("{}/scale", resource.path(namespace, name))))

@@ -9,7 +9,12 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 use time::{Duration, OffsetDateTime};
 
-use crate::runner::{Read, Stop, View};
+use crate::{
+    objects::discovery,
+    runner::{Read, Stop, View},
+};
+
+const CUSTOM_GROUP: &str = "custom.metrics.k8s.io";
 
 /// The window of a custom metric that does not state one.
 const DEFAULT_WINDOW_SECONDS: i64 = 60;
@@ -26,6 +31,8 @@ pub enum FetchError {
          the server could not find the requested resource (get pods.metrics.k8s.io)"
     )]
     NoMetricsServer,
+    #[error("unable to fetch metrics from custom metrics API: no custom metrics API ({CUSTOM_GROUP}) registered")]
+    NoCustomMetricsServer,
     #[error("no metrics returned from {api} metrics API")]
     Empty { api: &'static str },
     #[error(transparent)]
@@ -84,12 +91,13 @@ struct ContainerMetrics {
     usage: Option<BTreeMap<String, Milli>>,
 }
 
-/// From `custom.metrics.k8s.io/v1beta2`. Of an external metric only `value` is used.
+/// From `custom.metrics.k8s.io`, `v1beta1` or `v1beta2`. Of an external metric only `value` is used.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct MetricValue {
     described_object: Named,
     timestamp: Option<String>,
+    #[serde(alias = "window")]
     window_seconds: Option<i64>,
     value: Milli,
 }
@@ -139,7 +147,9 @@ impl MetricsClient<'_> {
 
     /// A custom metric of one object. `resource` includes the group.
     pub fn object_metric(&self, metric: &MetricIdentifier, resource: &str, name: &str) -> Fetched<i64> {
-        let items = self.custom(&format!("{resource}/{name}"), metric, &[])?;
+        // A namespace's metrics have their own path. Whatever the name, an autoscaler reads only its own namespace's.
+        let object = if resource == "namespaces" { "metrics".to_owned() } else { format!("{resource}/{name}") };
+        let items = self.custom(&object, metric, &[])?;
         Ok(items.map(|items| items.first().and_then(|item| item.value.0).unwrap_or(0)))
     }
 
@@ -161,10 +171,16 @@ impl MetricsClient<'_> {
             Err(error) => return Ok(Err(error)),
         };
         let (namespace, name) = (self.namespace, &metric.name);
-        self.list(
-            "custom",
-            format!("/apis/custom.metrics.k8s.io/v1beta2/namespaces/{namespace}/{objects}/{name}?{query}"),
-        )
+        let versions = match discovery::versions_of(self.view, CUSTOM_GROUP)? {
+            Ok(versions) => versions,
+            Err(source) => return Ok(Err(FetchError::Request { api: "custom", source })),
+        };
+        match versions.iter().find(|version| version.ends_with("/v1beta1") || version.ends_with("/v1beta2")) {
+            Some(version) => {
+                self.list("custom", format!("/apis/{version}/namespaces/{namespace}/{objects}/{name}?{query}"))
+            }
+            None => Ok(Err(FetchError::NoCustomMetricsServer)),
+        }
     }
 
     /// An empty list is an error.

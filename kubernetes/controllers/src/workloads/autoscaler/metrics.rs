@@ -174,7 +174,7 @@ impl Evaluator<'_> {
 
     fn object(&self, source: &ObjectMetricSource) -> Evaluated<(i32, MetricValueStatus)> {
         let ObjectMetricSource { described_object: object, metric, target, .. } = source;
-        let resource = match scale::resource(self.client.view, &object.api_version, &object.kind)? {
+        let resource = match scale::resource_in_group(self.client.view, &object.api_version, &object.kind)? {
             Ok(resource) => scale::qualified_name(&resource),
             Err(error) => return Ok(Err(MetricError::Mapping(error))),
         };

@@ -130,7 +130,7 @@ impl AutoscalerSync<'_> {
     /// The target's resource and scale. A failure is reported in the status.
     fn get_scale(&mut self) -> Result<Option<(Resource, Arc<Scale>)>, Stop> {
         let target = &self.hpa.spec.scale_target_ref;
-        let error = match scale::resource(self.view, &target.api_version, &target.kind)? {
+        let error = match scale::resource_in_group(self.view, &target.api_version, &target.kind)? {
             Ok(resource) => match scale::get(self.view, &resource, self.hpa.namespace(), &target.name)? {
                 Ok(scale) => {
                     let message = "the HPA controller was able to get the target's current scale";

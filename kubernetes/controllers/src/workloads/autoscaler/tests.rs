@@ -1,6 +1,10 @@
 //! Evaluates each type of metric against fixed responses of the metrics APIs.
 
-use api_types::{Json, autoscaling::MetricSpec};
+use api_types::{
+    Json,
+    autoscaling::MetricSpec,
+    meta::{APIGroupList, APIResourceList},
+};
 use serde_json::{Value, json};
 
 use super::{metrics::MetricError, *};
@@ -8,7 +12,7 @@ use crate::runner::Read;
 
 const RESOURCE_PATH: &str = "/apis/metrics.k8s.io/v1beta1/namespaces/ns/pods?labelSelector=app%3Dweb";
 
-/// The target has the ready pods `a` and `b`, which request 100Mi each.
+/// The target has the ready pods `a` and `b`, which request 100Mi each. The server has `apps/v1` and the API of `path`.
 fn evaluate(metric: &Value, path: &str, items: &Value) -> Result<Proposal, Box<MetricError>> {
     let pods = ["a", "b"].map(|name| {
         let pod = json!({
@@ -18,7 +22,13 @@ fn evaluate(metric: &Value, path: &str, items: &Value) -> Result<Proposal, Box<M
         });
         Arc::new(Pod::from_json(&pod).unwrap())
     });
-    let view = View::fixed().with_response(Read::json(path.into()), Ok(json!({"items": items})));
+    let metrics_api = path.trim_start_matches("/apis/").split_once("/namespaces").unwrap().0;
+    let groups = ["apps/v1", metrics_api].map(|version| json!({"versions": [{"groupVersion": version}]}));
+    let not_found = api_client::Error::from_status(404, json!({}));
+    let view = View::fixed()
+        .with_response(Read::path("/apis".into()), Ok(APIGroupList::from_json(&json!({"groups": groups})).unwrap()))
+        .with_response(Read::<APIResourceList>::path("/apis/apps/v1beta2".into()), Err(not_found))
+        .with_response(Read::json(path.into()), Ok(json!({"items": items})));
     let tolerances = Tolerances::of(&HorizontalPodAutoscaler::default().spec);
     let now = OffsetDateTime::UNIX_EPOCH;
     let evaluator = Evaluator {
@@ -73,6 +83,22 @@ fn an_object_metric_scales_the_ready_pods() {
         evaluate(&metric, path, &Value::Null).err().unwrap().to_string(),
         "unable to get metric depth: no metrics returned from custom metrics API on Deployment ns/queue"
     );
+}
+
+#[test]
+fn paths_follow_what_the_server_has() {
+    for (api_version, kind, served, objects) in [
+        ("v1", "Service", "v1beta1", "services/other"),
+        ("", "Service", "v1beta2", "services/other"),
+        ("apps/v1beta2", "Deployment", "v1beta2", "deployments.apps/other"),
+        ("v1", "Namespace", "v1beta2", "metrics"),
+    ] {
+        let object = json!({"apiVersion": api_version, "kind": kind, "name": "other"});
+        let source = json!({"describedObject": object, "metric": {"name": "depth"}, "target": {"value": "10"}});
+        let path = format!("/apis/custom.metrics.k8s.io/{served}/namespaces/ns/{objects}/depth?");
+        let proposal = evaluate(&json!({"type": "Object", "object": source}), &path, &json!([{"value": "25"}]));
+        assert_eq!(proposal.unwrap().replicas, 5, "{path}");
+    }
 }
 
 #[test]
