@@ -108,30 +108,36 @@ fn conflict(directory: &Path, name: &str, text: &str) -> Option<PathBuf> {
     preferred.filter(|path| path.exists()).or(link).or_else(|| entries.find(is_in_the_way))
 }
 
-/// Refuses what would need a change to the user's own files. Returns the directory for Rudder's, if it has any.
-pub fn check(registries: &Registries) -> anyhow::Result<Option<PathBuf>> {
-    let wanted = registries.hosts_files();
+/// The directory for Rudder's files, if it has any.
+fn directory_for(wanted: &BTreeMap<String, String>) -> anyhow::Result<Option<PathBuf>> {
     if wanted.is_empty() {
         return Ok(None);
     }
     let config = files::read_if_exists(Path::new(CONFIG))?;
-    let directory = dump().and_then(|dump| hosts_directory(&dump, config.as_deref())).context("--registries")?;
-    for (name, text) in &wanted {
-        if let Some(path) = conflict(&directory, name, text) {
-            bail!("--registries: {} is not Rudder's: move it away, or leave that registry out", path.display());
-        }
-    }
-    Ok(Some(directory))
+    dump().and_then(|dump| hosts_directory(&dump, config.as_deref())).context("--registries").map(Some)
+}
+
+fn check_registry(directory: &Path, name: &str, text: &str) -> anyhow::Result<()> {
+    let Some(path) = conflict(directory, name, text) else { return Ok(()) };
+    bail!("--registries: {} is not Rudder's: move it away, or leave that registry out", path.display())
+}
+
+/// Refuses what would need a change to the user's own files.
+pub fn check(registries: &Registries) -> anyhow::Result<()> {
+    let wanted = registries.hosts_files();
+    let Some(directory) = directory_for(&wanted)? else { return Ok(()) };
+    wanted.iter().try_for_each(|(name, text)| check_registry(&directory, name, text))
 }
 
 /// Writes the files, and removes those of an earlier configuration. containerd reads them at each pull.
 pub fn install(registries: &Registries) -> anyhow::Result<()> {
-    let Some(directory) = check(registries)? else {
+    let wanted = registries.hosts_files();
+    let Some(directory) = directory_for(&wanted)? else {
         // Asking containerd for its directory takes a moment, for which most starts need not wait.
         tokio::task::spawn_blocking(|| uninstall().inspect_err(|error| tracing::warn!("{error:#}")));
         return replace_files(Path::new(DIRECTORY), &BTreeMap::new());
     };
-    replace_files(&directory, &registries.hosts_files())
+    replace_files(&directory, &wanted)
 }
 
 /// Removes Rudder's `hosts.toml` files.
@@ -151,6 +157,10 @@ fn replace_files(directory: &Path, wanted: &BTreeMap<String, String>) -> anyhow:
         }
     }
     for (name, text) in wanted {
+        if let Err(error) = check_registry(directory, name, text) {
+            tracing::warn!("{error}");
+            continue;
+        }
         let (path, text) = (directory.join(name).join(HOSTS), signed(name, text));
         if files::read_if_exists(&path)?.as_ref() != Some(&text) {
             files::write(&path, &text, 0o644)?;
@@ -218,6 +228,10 @@ mod tests {
         assert!(["alias", "link"].iter().all(|name| conflict(root, name, "").is_some()));
         assert!(["ours", "new"].iter().all(|name| conflict(root, name, "").is_none()));
         assert_eq!(conflict(root, "docker", &format!("ca = \"{}/docker/ca.crt\"", root.display())), None);
+
+        let names = users.iter().map(|(name, ..)| *name).chain(["link", "ours", "unaffected"]);
+        replace_files(root, &names.map(|name| (name.to_owned(), "[host]\n".to_owned())).collect()).unwrap();
+        assert!(root.join("unaffected/hosts.toml").exists() && !root.join("docker/hosts.toml").exists());
 
         replace_files(root, &BTreeMap::new()).unwrap();
         assert!(!root.join("ours").exists() && root.join("link/hosts.toml").is_symlink());

@@ -76,6 +76,12 @@ pub async fn mirrors_get_only_their_own_credentials(lab: Lab) {
     assert!(!server.run("grep -rw -e one -e two /etc/containerd/certs.d").0);
     assert!(server.log().contains("readable by all users"));
 
+    // As if an add-on had rewritten one of Rudder's files.
+    server.write(CONFIG, REGISTRIES.replace("r.example", "mine.example"));
+    server.restart().await;
+    assert!(server.log().contains("mine.example/hosts.toml is not Rudder's"));
+    assert_eq!(server.must("cat /etc/containerd/certs.d/mine.example/hosts.toml"), "# mine");
+
     server.write(CONFIG, "");
     server.restart().await;
     until("only the user's file is left", async || server.must("ls /etc/containerd/certs.d") == "mine.example").await;
