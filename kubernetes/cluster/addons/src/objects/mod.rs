@@ -36,7 +36,7 @@ pub const BOOTSTRAP_GROUP: &str = "system:bootstrappers:kubeadm:default-node-tok
 const DEFAULT_CLASS: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 
-fn cluster_roles() -> [ClusterRole; 3] {
+fn cluster_roles() -> [ClusterRole; 4] {
     let network = [
         rule(&["list", "watch"], "", &["namespaces", "nodes", "services"]),
         rule(&["list", "watch"], "rudder.io", &["podnetworks"]),
@@ -44,7 +44,12 @@ fn cluster_roles() -> [ClusterRole; 3] {
         rule(&["list", "watch"], "networking.k8s.io", &["networkpolicies"]),
         rule(&["create", "patch"], "", &["events"]),
     ];
+    // `edit` and `admin` include `view`. Helm would refuse metrics-server's chart if this had the name of its role.
+    let usage = rule(&["get", "list", "watch"], "metrics.k8s.io", &["nodes", "pods"]);
+    let mut usage_reader = cluster_role("rudder:aggregated-metrics-reader", [usage]);
+    usage_reader.metadata.labels.insert("rbac.authorization.k8s.io/aggregate-to-view", "true");
     [
+        usage_reader,
         cluster_role(NETWORK_USER, network),
         cluster_role(METRICS_USER, [rule(&["list"], "", &["nodes", "pods"]), rule(&["get"], "", &["nodes/proxy"])]),
         // A machine that joins checks whether its name is taken.
