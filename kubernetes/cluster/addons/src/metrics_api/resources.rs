@@ -3,12 +3,14 @@
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
+    time::Duration,
 };
 
 use api_client::{Client, Error, Selection, resource::NODES};
 use api_types::{
     ApiObject, BuiltIn, Json as _,
-    core::{Node, Pod},
+    core::{Node, NodeConditionType, Pod},
+    meta::ConditionStatus,
 };
 use futures::{StreamExt as _, stream};
 use http::Method;
@@ -20,6 +22,8 @@ pub const ROOT: &str = "/apis/metrics.k8s.io/v1beta1";
 const WINDOW: &str = "10s";
 /// How many kubelets one request asks at a time. Each call needs a connection and room for a whole summary.
 const CONCURRENT_SUMMARIES: usize = 128;
+/// As in metrics-server. It bounds the wait for a node that has died, until the cluster notices that.
+const SUMMARY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The nodes or pods that a request selects. An empty part selects all.
 #[derive(Default)]
@@ -115,14 +119,23 @@ async fn pods(client: &Client, query: Query<'_>) -> Result<Vec<Value>, Error> {
 }
 
 /// Fetches one field of the summaries, by node name. Kubelets that do not respond are left out.
-async fn summaries(client: &Client, nodes: BTreeSet<String>, field: &'static str) -> HashMap<String, Value> {
+async fn summaries(client: &Client, mut nodes: BTreeSet<String>, field: &'static str) -> HashMap<String, Value> {
+    if let Some(informer) = client.running_informer::<Node>() {
+        nodes.retain(|name| !informer.get("", name).is_some_and(|node| is_unreachable(&node)));
+    }
     let calls = stream::iter(nodes).map(|node| summary(client.clone(), node, field));
     calls.buffer_unordered(CONCURRENT_SUMMARIES).filter_map(std::future::ready).collect().await
 }
 
+/// A kubelet that reports itself as not ready still answers.
+fn is_unreachable(node: &Node) -> bool {
+    node.status.conditions.find(NodeConditionType::Ready).is_some_and(|ready| ready.status == ConditionStatus::Unknown)
+}
+
 async fn summary(client: Client, node: String, field: &'static str) -> Option<(String, Value)> {
     let path = format!("{}/proxy/stats/summary", NODES.path("", &node));
-    match client.ask(Method::GET, &path, None).await {
+    let response = tokio::time::timeout(SUMMARY_TIMEOUT, client.ask(Method::GET, &path, None)).await;
+    match response.unwrap_or_else(|elapsed| Err(Error::Transport(elapsed.into()))) {
         Ok(mut summary) => Some((node, Value::get_mut(&mut summary, field)?.take())),
         Err(error) => {
             tracing::warn!(node, %error, "a kubelet's summary could not be fetched");
@@ -207,7 +220,7 @@ mod tests {
                 let (current, most) = *calls.lock();
                 *calls.lock() = (current + 1, usize::max(most, current + 1));
                 // The response time of a kubelet, on the paused clock, so that the requests overlap.
-                tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+                tokio::time::sleep(Duration::from_millis(1)).await;
                 calls.lock().0 -= 1;
                 Ok::<_, BoxError>(Response::new(body(r#"{"node":{"nodeName":"a"},"pods":[]}"#)))
             }
@@ -215,6 +228,29 @@ mod tests {
         let found = summaries(&client, (0..1000).map(|number| format!("n{number}")).collect(), "node").await;
         assert_eq!((found.len(), &found["n999"]), (1000, &json!({"nodeName": "a"})));
         assert_eq!(calls.lock().1, CONCURRENT_SUMMARIES);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_node_does_not_hold_up_the_others() {
+        let client = Client::over(Service::new(tower::service_fn(|request: Request<Body>| async move {
+            let uri = request.uri().to_string();
+            if ["watch=", "/dead/", "/dying/"].iter().any(|part| uri.contains(part)) {
+                std::future::pending::<()>().await;
+            }
+            let nodes = [("dead", "Unknown"), ("dying", "True"), ("unready", "False")].map(|(name, ready)| {
+                json!({"metadata": {"name": name}, "status": {"conditions": [{"type": "Ready", "status": ready}]}})
+            });
+            let list = json!({"metadata": {"resourceVersion": "1"}, "items": nodes});
+            let response = if uri.contains("/proxy/") { json!({"node": {}}) } else { list };
+            Ok::<_, BoxError>(Response::new(body(response.to_string())))
+        })));
+        let informer = client.informer::<Node>();
+        informer.synced().await;
+        for (silent, seconds) in [("dead", 0), ("dying", 10)] {
+            let began = tokio::time::Instant::now();
+            let found = summaries(&client, [silent, "unready"].map(str::to_owned).into(), "node").await;
+            assert_eq!((found.len(), began.elapsed().as_secs()), (1, seconds), "{silent}");
+        }
     }
 
     #[test]
