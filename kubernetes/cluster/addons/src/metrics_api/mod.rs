@@ -50,15 +50,19 @@ pub async fn run(
     let port = listener.local_addr()?.port();
     let mut options = Options::new(address, &mut credentials)?;
     let (renewed, tls) = watch::channel(server::tls(&options)?);
-    let follow_keys = async {
-        while register::run(&setup, &options, port).await? && credentials.changed().await.is_ok() {
+    let stay_registered = async {
+        loop {
+            register::run(&setup, &options, port).await?;
+            tokio::select! {
+                () = register::until_missing(&setup) => continue,
+                Ok(()) = credentials.changed() => {}
+            }
             options = Options::new(address, &mut credentials)?;
             renewed.send_replace(server::tls(&options)?);
         }
-        Ok(())
     };
     tokio::select! {
-        ended = follow_keys => ended,
+        ended = stay_registered => ended,
         () = server::serve(listener, tls, client, stop) => Ok(()),
     }
 }

@@ -1,7 +1,9 @@
 //! The APIService, Service and Endpoints through which the API server reaches this server.
 
+use std::time::Duration;
+
 use api_client::{
-    Client, Error, Patch,
+    Client, Error, Informer, Patch, Selection,
     resource::{API_SERVICES, ENDPOINTS, SERVICES},
 };
 use api_types::apiregistration::APIService;
@@ -13,15 +15,29 @@ use super::Options;
 const NAMESPACE: &str = "kube-system";
 pub const NAME: &str = "rudder-metrics";
 const API: &str = "v1beta1.metrics.k8s.io";
+/// Leaves time for `kubectl replace --force`, which deletes the APIService and then creates another server's.
+const RESTORE_DELAY: Duration = Duration::from_secs(10);
 
-/// Applies the objects. Returns false if another server provides the group.
-pub async fn run(client: &Client, options: &Options, port: u16) -> Result<bool, Error> {
+/// Returns a while after the APIService is found missing, as when metrics-server's manifest was deleted.
+pub async fn until_missing(client: &Client) {
+    let informer =
+        Informer::<APIService>::start(client.clone(), Selection::all().fields(format!("metadata.name={API}")));
+    let mut changes = informer.subscribe();
+    informer.synced().await;
+    while informer.get("", API).is_some() {
+        changes.recv().await;
+    }
+    tokio::time::sleep(RESTORE_DELAY).await;
+}
+
+/// Applies the objects, unless another server provides the group.
+pub async fn run(client: &Client, options: &Options, port: u16) -> Result<(), Error> {
     match client.api::<APIService>().get("", API).await {
         Ok(existing) => {
             let service = existing.spec.service.as_ref().map_or("", |service| service.name.as_str());
             if service != NAME {
                 tracing::info!(service, "another server provides metrics.k8s.io");
-                return Ok(false);
+                return Ok(());
             }
         }
         Err(error) if error.is_not_found() => {}
@@ -52,5 +68,5 @@ pub async fn run(client: &Client, options: &Options, port: u16) -> Result<bool, 
             .patch(resource, namespace, name, &Patch::Apply { object, manager: "rudder".into(), force: true })
             .await?;
     }
-    Ok(true)
+    Ok(())
 }
