@@ -1,5 +1,7 @@
 //! The default PriorityLevelConfigurations and FlowSchemas of API Priority and Fairness.
 
+use std::time::Duration;
+
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
@@ -9,6 +11,8 @@ pub(crate) const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 /// The field manager of the bootstrap FlowSchemas and PriorityLevelConfigurations.
 pub(crate) const CONFIG_PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
 const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
+/// Leaves time for `kubectl replace --force`, which waits until the object is gone and then creates its own.
+const RESTORE_DELAY: Duration = Duration::from_secs(10);
 
 /// Name, nominal concurrency shares, lendable percent, queues, hand size. A level without queues rejects excess load.
 const LEVELS: [(&str, u32, u32, u32, u32); 7] = [
@@ -134,13 +138,14 @@ pub(crate) fn schemas() -> Vec<Object> {
 }
 
 /// Creates a deleted object again, if it is one of the defaults.
-pub(crate) async fn restore(view: &dyn View, resource: &str, name: &str) -> Result<(), Status> {
+pub(crate) async fn restore(view: impl View, resource: &'static str, name: String) {
     let all = if resource == "flowschemas" { schemas() } else { levels() };
-    let Some(object) = all.into_iter().find(|object| object.name() == name) else { return Ok(()) };
-    match view.create(GROUP, resource, object).await {
-        // Every API server sees the deletion.
-        Err(status) if !status.is_already_exists() => Err(status),
-        _ => Ok(()),
+    let Some(object) = all.into_iter().find(|object| object.name() == name) else { return };
+    tokio::time::sleep(RESTORE_DELAY).await;
+    if let Err(status) = view.create(GROUP, resource, object).await
+        && !status.is_already_exists()
+    {
+        tracing::warn!(%status, resource, name, "failed to restore a default of flow control");
     }
 }
 

@@ -214,7 +214,7 @@ fn dangling(schema: &Object, levels: &HashMap<String, Arc<Object>>) -> Option<Ob
 /// Starts the controller that watches FlowSchemas and PriorityLevelConfigurations.
 pub fn start(registry: &Arc<Registry>, flow: &Arc<FlowController>, tasks: &TaskTracker) {
     let loopback = LoopbackClient(registry.clone());
-    let flow = flow.clone();
+    let (flow, restores) = (flow.clone(), tasks.clone());
     tasks.spawn_boxed(async move {
         let changes = |plural: &'static str| loopback.watch(GROUP, plural).map(move |change| (plural, change));
         let mut changes = futures::stream::select(changes("flowschemas"), changes("prioritylevelconfigurations"));
@@ -234,9 +234,8 @@ pub fn start(registry: &Arc<Registry>, flow: &Arc<FlowController>, tasks: &TaskT
                     if !is_mandatory(name) {
                         objects.remove(name);
                     }
-                    if let Err(status) = restore(&loopback, plural, name).await {
-                        warn!(%status, resource = plural, name, "failed to restore a default of flow control");
-                    }
+                    let restoring = restore(loopback.clone(), plural, name.to_owned());
+                    restores.spawn_boxed(loopback.0.stopping.clone().run_until_cancelled_owned(restoring));
                 }
                 Change::Synced => drop(synced.insert(plural)),
             }

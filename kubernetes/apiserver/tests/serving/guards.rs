@@ -159,19 +159,32 @@ async fn system_priority_classes_and_mandatory_flow_control_objects_are_protecte
 }
 
 #[tokio::test]
-async fn deleted_defaults_of_flow_control_come_back() {
+async fn deleted_defaults_of_flow_control_can_be_replaced_or_come_back() {
     let server = Server::start(|_| {}).await;
     let flow = "/apis/flowcontrol.apiserver.k8s.io/v1";
     // The condition shows that the server follows these objects.
     let exempt = format!("{flow}/flowschemas/exempt");
     soon(async || server.get(&exempt).await.1.condition("Dangling").is_some()).await;
-    for plural in ["flowschemas", "prioritylevelconfigurations"] {
-        let all = format!("{flow}/{plural}");
-        let count = async || server.get(&all).await.1.items("/items").len();
-        let defaults = count().await;
-        assert_eq!(server.ask(Method::DELETE, &all, "", "").await.0, 200);
-        soon(async || count().await == defaults).await;
+    let [schemas, levels] = ["flowschemas", "prioritylevelconfigurations"].map(|plural| format!("{flow}/{plural}"));
+    let count = async |all: &str| server.get(all).await.1.items("/items").len();
+    let defaults = (count(&schemas).await, count(&levels).await);
+    assert_eq!(server.ask(Method::DELETE, &format!("{schemas}/probes"), "", "").await.0, 200);
+    // The first one's condition shows that the server has seen the deletion.
+    for name in ["other", "probes"] {
+        let spec = json!({"priorityLevelConfiguration": {"name": "catch-all"}});
+        let (code, _) = server.post(&schemas, &json!({"metadata": {"name": name}, "spec": spec})).await;
+        assert_eq!(code, 201, "{name}");
+        soon(async || server.get(&format!("{schemas}/{name}")).await.1.condition("Dangling").is_some()).await;
     }
+    for all in [&schemas, &levels] {
+        assert_eq!(server.ask(Method::DELETE, all, "", "").await.0, 200);
+    }
+    soon(async || {
+        // The wait is too long for polling without a pause.
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        (count(&schemas).await, count(&levels).await) == defaults
+    })
+    .await;
 }
 
 #[tokio::test]
