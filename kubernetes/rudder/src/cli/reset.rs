@@ -52,10 +52,11 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
     let backups = Vec::<PathBuf>::new();
     let has_pod_network = removal::has_pod_network();
     // A start that finds a pod network without a cluster leaves its lock file, and names this command as the cure.
-    // The directory may have other entries, such as a new disk's `lost+found`. They stay.
+    // The directory may have other entries. They stay.
     let was_start_refused = has_pod_network && data_dir.lock_file().exists();
     if !is_rudders && !was_start_refused {
-        let mut kept = vec![VOLUMES.into(), data_dir.lock_file(), data_dir.images()];
+        let mut kept =
+            vec![VOLUMES.into(), data_dir.lock_file(), data_dir.images(), data_dir.path().join("lost+found")];
         if data_dir.external_store_marker().exists() {
             kept.extend([data_dir.external_store_marker(), data_dir.pki()]);
         }
