@@ -78,7 +78,7 @@ impl Keys {
         Ok(Self {
             authority: Arc::new(Authority::open(pki, "ca", "kubernetes")?),
             front_proxy: Authority::open(pki, "front-proxy-ca", "front-proxy-ca")?,
-            service_accounts: key_pair(&pki.join("sa.key"))?.serialize_pem(),
+            service_accounts: token_key(&pki.join("sa.key"))?,
         })
     }
 }
@@ -233,6 +233,13 @@ fn issue_error(name: &str, error: impl Into<BoxError>) -> Error {
 
 fn invalid(path: &Path, error: impl Into<BoxError>) -> Error {
     Error::Invalid { path: path.to_owned(), error: error.into() }
+}
+
+/// Reads the service account key (PEM) in any form that the API server takes, or generates it.
+fn token_key(path: &Path) -> Result<String, Error> {
+    let Some(text) = files::read_if_exists(path)? else { return Ok(key_pair(path)?.serialize_pem()) };
+    jwt::Signer::from_pem(text.as_bytes()).map_err(|error| invalid(path, error))?;
+    Ok(text)
 }
 
 /// Reads the private key in this file, or generates it.
@@ -414,5 +421,15 @@ mod tests {
             fs::write(&path, damaged).unwrap();
             assert!(is_written(&other, "10.0.0.1"));
         }
+    }
+
+    #[test]
+    fn kubeadms_token_key_is_read_and_a_damaged_one_is_named() {
+        let directory = tempfile::tempdir().unwrap();
+        let pkcs1 = include_str!("../../../apiserver/src/authentication/testdata/rsa.pem");
+        fs::write(directory.path().join("sa.key"), pkcs1).unwrap();
+        assert_eq!(Keys::open(directory.path()).unwrap().service_accounts, pkcs1);
+        fs::write(directory.path().join("sa.key"), "").unwrap();
+        assert!(Keys::open(directory.path()).err().unwrap().to_string().contains("sa.key"));
     }
 }
