@@ -129,13 +129,14 @@ fn config(flags: &Flags) -> anyhow::Result<Config> {
     Ok(config)
 }
 
-/// The settings that `--apiserver-arg` takes too: all but the store, the address and the service account keys.
+/// The settings that `--apiserver-arg` takes too: all but the store, the listener and the service account keys.
 pub fn tunable(flags: &Flags, port: u16) -> anyhow::Result<Config> {
     let enabled = flags.get(ENABLE_ADMISSION_PLUGINS)?.into_iter().map(|name| (name, true));
     let disabled = flags.get(DISABLE_ADMISSION_PLUGINS)?.into_iter().map(|name| (name, false));
     let curves = flags.get(TLS_CURVE_PREFERENCES)?.into_iter().map(|number| number.parse());
     let PortRange(first_node_port, last_node_port) = flags.get(NODE_PORT_RANGE)?;
     let mut config = Config {
+        advertise: flags.get(ADVERTISE_ADDRESS)?.filter(|address| !address.is_unspecified()),
         shares_port: flags.get(PERMIT_PORT_SHARING)?,
         offers_http2: !flags.get(DISABLE_HTTP2)?,
         needs_tls13: serving::requires_tls13(flags)?,

@@ -18,8 +18,14 @@ pub fn hosts(options: &ClusterOptions, node: &Node) -> anyhow::Result<Vec<String
     hosts.extend(["127.0.0.1".into(), "::1".into()]);
     hosts.extend(node.virtual_ip.map(|address| address.to_string()));
     hosts.push(node.ranges.api_server()?.to_string());
-    hosts.extend(options.tls_san.iter().filter(|name| !name.is_empty()).cloned());
+    hosts.extend(configured_hosts(options)?);
     Ok(hosts)
+}
+
+/// Those of [`hosts`] that come from this server's settings.
+pub(crate) fn configured_hosts(options: &ClusterOptions) -> anyhow::Result<Vec<String>> {
+    let advertised = parts::quietly(|| parts::api_server_config(options))?.advertise.map(|address| address.to_string());
+    Ok(options.tls_san.iter().filter(|name| !name.is_empty()).cloned().chain(advertised).collect())
 }
 
 pub fn config(options: &ClusterOptions, node: &Node, keys: &Keys) -> anyhow::Result<apiserver::Config> {
@@ -43,7 +49,7 @@ pub fn config(options: &ClusterOptions, node: &Node, keys: &Keys) -> anyhow::Res
             options.port,
         )),
         serving: Some(serving),
-        advertise: Some(address),
+        advertise: base.advertise.or(Some(address)),
         client_ca: Some(authority.certificate().into()),
         front_proxy: Some(FrontProxy::usual(front_proxy.certificate().into(), "front-proxy-client")),
         service_accounts: Some(ServiceAccounts { signing_key: service_accounts.clone().into(), ..accounts }),

@@ -38,7 +38,7 @@ pub async fn prepare(options: &ClusterOptions, data_dir: &DataDir, local: &Local
     if local.state().peer.is_some_and(|peer| peer.ip() != node.address) {
         return Err(Halt::NewAddress(node.address));
     }
-    local.register(&node, options).await?;
+    local.register(&node, options, &crate::api_server::configured_hosts(options)?).await?;
     installer.register().await?;
     let current = KeyGeneration::open(&data_dir.pki())?;
     let mut config = key_reloader::api_config(options, &node, &current)?;

@@ -19,7 +19,6 @@ use crate::options::ClusterOptions;
 const API_SERVER: Part = Part {
     key: "apiserver-arg",
     owned: &[
-        "advertise-address",
         "bind-address",
         "cert-dir",
         "client-ca-file",
@@ -43,7 +42,7 @@ const API_SERVER: Part = Part {
     ],
 };
 
-/// The API server's settings, without its store, addresses, certificates and keys. `service_accounts` has the
+/// The API server's settings, without its store, listener, certificates and keys. `service_accounts` has the
 /// issuers and audiences that were given.
 pub fn api_server_config(options: &ClusterOptions) -> anyhow::Result<Config> {
     read(options, |_, _| Ok(()))
@@ -108,6 +107,8 @@ fn keeps_rudder_working(flags: &Flags, config: &Config) -> anyhow::Result<()> {
         has(|mode| matches!(mode, AuthorizationMode::Node)) && has(|mode| matches!(mode, AuthorizationMode::Rbac));
     ensure!(has_both || config.authorization_file.is_some(), "Rudder's own parts need the modes Node and RBAC");
     ensure!(!config.plugins.contains(&("NodeRestriction".to_owned(), false)), "Rudder always runs NodeRestriction");
+    let is_loopback = config.advertise.is_some_and(|address| address.is_loopback());
+    ensure!(!is_loopback, "pods and other machines cannot reach a loopback address");
     for backend in ["audit-log-path", "audit-webhook-config-file"] {
         ensure!(
             !flags.is_given(backend) || config.audit.is_some(),

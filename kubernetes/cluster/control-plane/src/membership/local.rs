@@ -237,21 +237,27 @@ impl LocalMember {
     }
 
     /// Checks this server against the others, and writes its record.
-    pub async fn register(&self, node: &Node, options: &ClusterOptions) -> Result<(), Halt> {
+    pub async fn register(&self, node: &Node, options: &ClusterOptions, hosts: &[String]) -> Result<(), Halt> {
         let roster = Roster::read(self.store()).await.context("store")?;
         self.check_is_member(&roster)?;
-        self.write_record(&roster, node, options).await?;
+        self.write_record(&roster, node, options, hosts).await?;
         self.0.registered_at.get_or_init(|| OffsetDateTime::now_utc().unix_timestamp());
         self.refresh().await
     }
 
-    async fn write_record(&self, roster: &Roster, node: &Node, options: &ClusterOptions) -> anyhow::Result<()> {
+    async fn write_record(
+        &self,
+        roster: &Roster,
+        node: &Node,
+        options: &ClusterOptions,
+        hosts: &[String],
+    ) -> anyhow::Result<()> {
         let (store, state, port) = (self.store(), self.state(), self.0.api_port);
         let url = peer::url(SocketAddr::new(node.address, port));
         let member = state.member.filter(|_| state.external.is_none());
         // The server that approves certificates may not know these addresses itself.
         let further = node.addresses.iter().filter(|address| **address != node.address).chain(&node.virtual_ip);
-        let tls_san = options.tls_san.iter().cloned().chain(further.map(IpAddr::to_string)).collect();
+        let tls_san = hosts.iter().cloned().chain(further.map(IpAddr::to_string)).collect();
         let own = Server { name: self.0.name.clone(), url, tls_san, member, is_removed: false };
         let former_name = self.data_dir().node_name(None)?;
         let is_own = |server: &Server| match member {
