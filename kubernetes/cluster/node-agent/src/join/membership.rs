@@ -1,19 +1,26 @@
 //! A worker's credentials and the server that they are for: obtained with a token, then kept in the data directory.
 
-use std::path::Path;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context as _, bail, ensure};
 use api_client::{Client, Trust};
 use api_types::core::{self, NodeConditionType};
 use cluster_config::{cluster_info, data_dir::DataDir, options::JoinOptions, ranges::Ranges};
 use credentials::{certificates, kubeconfig};
-use host::{files, name};
+use host::{atomic, files, name};
 use schema::ObjectExt as _;
 use terminal::progress::Step;
 use time::OffsetDateTime;
 
 use super::{discovery, token::Token};
 use crate::{node::Node, wireguard};
+
+/// The kubelet's links to its current certificates.
+const CLIENT_LINK: &str = "kubelet-client-current.pem";
+const SERVER_LINK: &str = "kubelet-server-current.pem";
 
 pub struct Membership {
     pub name: String,
@@ -124,18 +131,37 @@ impl Membership {
             let (kubeconfig, bootstrap_kubeconfig) = (Some(next.clone()), Some(data_dir.join_conf()));
             kubelet::connect(&kubelet::Options { kubeconfig, bootstrap_kubeconfig, ..self.kubelet(data_dir, node) })
                 .await?;
-            files::remove(&data_dir.pki().join("kubelet-server-current.pem"))?;
+            files::remove(&data_dir.pki().join(SERVER_LINK))?;
             files::write(&data_dir.authority(), &self.authority, 0o644)?;
             files::write(&data_dir.ranges(), &self.ranges.to_string(), 0o644)?;
             files::write(&node_conf, &read(&next)?, 0o600)?;
             files::remove(&next)?;
         }
+        self.update_locations(data_dir)?;
         kubelet::convert_client_key(&self.kubelet(data_dir, node));
-        let mut config = parse(&node_conf)?;
-        if let Some(server) = config.pointer_mut("/clusters/0/cluster/server").filter(|server| **server != *self.server)
-        {
+        Ok(())
+    }
+
+    /// Follows a new address of the server, and a move of the data directory: the kubelet writes absolute paths.
+    fn update_locations(&self, data_dir: &DataDir) -> anyhow::Result<()> {
+        let links = [CLIENT_LINK, SERVER_LINK].map(|name| data_dir.pki().join(name));
+        for link in &links {
+            if let Some(target) = moved_target(link) {
+                atomic::replace_link(link, &target).with_context(|| link.display().to_string())?;
+            }
+        }
+        let saved = parse(&data_dir.node_conf())?;
+        let mut config = saved.clone();
+        if let Some(server) = config.pointer_mut("/clusters/0/cluster/server") {
             *server = self.server.as_str().into();
-            files::write(&node_conf, &config.to_string(), 0o600)?;
+        }
+        for field in ["/users/0/user/client-certificate", "/users/0/user/client-key"] {
+            if let Some(path) = config.pointer_mut(field).filter(|_| saved.text(field).ends_with(CLIENT_LINK)) {
+                *path = links[0].to_string_lossy().into();
+            }
+        }
+        if config != saved {
+            files::write(&data_dir.node_conf(), &config.to_string(), 0o600)?;
         }
         Ok(())
     }
@@ -153,8 +179,16 @@ impl Membership {
     }
 }
 
+/// The file beside `link`, if the link still leads to the directory from which both were moved or copied.
+fn moved_target(link: &Path) -> Option<PathBuf> {
+    let target = fs::read_link(link).ok()?;
+    let beside = link.with_file_name(target.file_name()?);
+    (beside != target && beside != link && beside.exists()).then_some(beside)
+}
+
 fn saved(data_dir: &DataDir) -> anyhow::Result<Option<Saved>> {
-    let certificate = files::read_if_exists(&data_dir.pki().join("kubelet-client-current.pem"))?.unwrap_or_default();
+    let link = data_dir.pki().join(CLIENT_LINK);
+    let certificate = files::read_if_exists(&moved_target(&link).unwrap_or(link))?.unwrap_or_default();
     let user = certificates::subject(&certificate).map(|subject| subject.common_name);
     let Some(name) = user.as_deref().and_then(|user| user.strip_prefix("system:node:")) else { return Ok(None) };
     if !data_dir.node_conf().exists() {
