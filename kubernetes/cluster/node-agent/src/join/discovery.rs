@@ -163,5 +163,6 @@ mod tests {
         assert!(authority(&serve(&other).await, &known).await.is_err());
         let error = authority(&serve(&ours).await, &"0".repeat(64)).await.unwrap_err();
         assert!(format!("{error:#}").contains("not the cluster"), "{error:#}");
+        assert!(!crate::join::retry::is_unanswered(&error));
     }
 }

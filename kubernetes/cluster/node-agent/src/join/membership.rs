@@ -15,7 +15,7 @@ use schema::ObjectExt as _;
 use terminal::progress::Step;
 use time::OffsetDateTime;
 
-use super::{discovery, token::Token};
+use super::{discovery, retry, token::Token};
 use crate::{node::Node, wireguard};
 
 /// The kubelet's links to its current certificates.
@@ -62,7 +62,9 @@ impl Membership {
             options.cluster.node.node_name.as_deref().map(|name| name::node_name(Some(name))).transpose()?;
         let Some(Saved { membership, certificate, is_expired }) = saved(data_dir)? else {
             let token = token.context("--token is missing: `rudder token` on a server prints it")?;
-            return Self::enroll(server, token, name::node_name(given_name.as_deref())?, true).await;
+            let name = name::node_name(given_name.as_deref())?;
+            let _step = Step::begin(&format!("Contacting {server}"));
+            return retry::until_answered(|| Self::enroll(server.clone(), &token, name.clone(), true)).await;
         };
         if let Some(name) = given_name.filter(|name| *name != membership.name) {
             bail!("--node-name {name}: this machine has joined as {}; `rudder reset` takes it out", membership.name);
@@ -70,7 +72,10 @@ impl Membership {
         let fingerprint = certificates::pem_fingerprint(&membership.authority)?;
         let is_needed = |token: &Token| needs_token(&token.authority, &membership.authority, &certificate);
         if let Some(token) = token.filter(|token| is_expired || is_needed(token)) {
-            let enrolled = Self::enroll(server.clone(), token, membership.name.clone(), false).await;
+            let _step = Step::begin(&format!("Contacting {server}"));
+            let enroll = || Self::enroll(server.clone(), &token, membership.name.clone(), false);
+            // A node with a valid certificate starts without a server.
+            let enrolled = if is_expired { retry::until_answered(enroll).await } else { enroll().await };
             match enrolled {
                 // A token from before `rudder replace-authority` may still be in a unit or in the environment.
                 Err(error) if !is_expired => tracing::warn!("--token is not used: {error:#}"),
@@ -85,14 +90,15 @@ impl Membership {
         Ok(Self { server, ..membership })
     }
 
-    async fn enroll(server: String, token: Token, name: String, is_new: bool) -> anyhow::Result<Self> {
-        let _step = Step::begin(&format!("Contacting {server}"));
+    async fn enroll(server: String, token: &Token, name: String, is_new: bool) -> anyhow::Result<Self> {
         let authority = discovery::authority(&server, &token.authority).await?;
         let trust = Trust { authorities: Some(authority.clone().into()), ..Trust::default() };
         let client =
             Client::connect(&server, &trust, Some(api_client::Token::Fixed(token.secret.clone())))?.with_retries();
-        let ranges = cluster_info::read(&client).await;
-        let ranges = ranges.context("the cluster does not take the token: `rudder token` prints a new one")?;
+        let ranges = match cluster_info::read(&client).await {
+            Err(error) if retry::is_unanswered(&error) => return Err(error),
+            ranges => ranges.context("the cluster does not take the token: `rudder token` prints a new one")?,
+        };
         if is_new {
             wireguard::check_can_join(&client).await?;
         }
@@ -109,7 +115,7 @@ impl Membership {
             Err(error) if error.is_not_found() || error.code() == Some(403) => {}
             Err(error) => return Err(error.into()),
         }
-        Ok(Self { name, server, authority, ranges, token: Some(token.secret) })
+        Ok(Self { name, server, authority, ranges, token: Some(token.secret.clone()) })
     }
 
     /// Whether this replaces a membership under another authority.

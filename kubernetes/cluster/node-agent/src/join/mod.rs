@@ -9,4 +9,5 @@
 
 pub mod discovery;
 pub mod membership;
+pub mod retry;
 pub mod token;

@@ -1,0 +1,56 @@
+//! A join waits for its server: automation runs the command once, perhaps while the server restarts.
+
+use std::{io, time::Duration};
+
+use tokio::time::{Instant, error::Elapsed, sleep};
+
+/// As in kubeadm.
+const PATIENCE: Duration = Duration::from_secs(300);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Repeats `request` while the server cannot be reached or cannot answer, for a limited time.
+pub async fn until_answered<T, F: Future<Output = anyhow::Result<T>>>(request: impl Fn() -> F) -> anyhow::Result<T> {
+    let (deadline, mut last_logged) = (Instant::now() + PATIENCE, String::new());
+    loop {
+        let message = match request().await {
+            Err(error) if is_unanswered(&error) && Instant::now() < deadline => format!("{error:#}"),
+            result => return result,
+        };
+        if message != last_logged {
+            tracing::warn!("{message}; trying again");
+            last_logged = message;
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+pub(super) fn is_unanswered(error: &anyhow::Error) -> bool {
+    if let Some(error) = error.downcast_ref::<api_client::Error>() {
+        return matches!(error, api_client::Error::Transport(_)) || matches!(error.code(), Some(429 | 500..));
+    }
+    // A certificate that is refused arrives as `InvalidData`.
+    let is_network = |error: &io::Error| error.kind() != io::ErrorKind::InvalidData;
+    error.is::<Elapsed>() || error.downcast_ref().is_some_and(is_network)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn waited(error: fn() -> anyhow::Error) -> Duration {
+        let began = Instant::now();
+        until_answered(|| async { Err::<(), _>(error().context("server")) }).await.unwrap_err();
+        began.elapsed()
+    }
+
+    fn status(code: u16) -> anyhow::Error {
+        api_client::Error::from_status(code, serde_json::json!({})).into()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_join_waits_for_an_answer_but_not_after_a_refusal() {
+        assert_eq!(waited(|| io::Error::from(io::ErrorKind::ConnectionRefused).into()).await, PATIENCE);
+        assert_eq!(waited(|| status(503)).await, PATIENCE);
+        assert_eq!(waited(|| status(401)).await, Duration::ZERO);
+    }
+}
