@@ -17,7 +17,10 @@ use credentials::{
 };
 use host::{files, systemd};
 use lifecycle::plan::{self, Join, Reply};
-use node_agent::{join::discovery, machine};
+use node_agent::{
+    join::{discovery, retry},
+    machine,
+};
 use terminal::progress::Step;
 use time::OffsetDateTime;
 use tokio::time::timeout;
@@ -83,7 +86,7 @@ pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool
     }
     let token = token.context("--token is missing")?;
     let _step = Step::begin(&format!("Fetching the cluster's keys from {server}"));
-    let authority = discovery::authority(&server, &token.authority).await?;
+    let authority = retry::until_answered(|| discovery::authority(&server, &token.authority)).await?;
     let remote = Remote::new(&server, authority, token.credential)?;
     let settings: Settings = wait_for_server(|| remote.call("settings", &())).await?;
     check_settings(&options.cluster, &settings)?;
