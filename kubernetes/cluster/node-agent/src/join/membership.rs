@@ -7,15 +7,23 @@ use std::{
 
 use anyhow::{Context as _, bail, ensure};
 use api_client::{Client, Trust};
-use api_types::core::{self, NodeConditionType};
-use cluster_config::{cluster_info, data_dir::DataDir, options::JoinOptions, ranges::Ranges};
+use api_types::{
+    ApiObject as _,
+    core::{self, NodeConditionType},
+};
+use cluster_config::{
+    cluster_info,
+    data_dir::{DataDir, removal::remove_if_empty},
+    options::JoinOptions,
+    ranges::Ranges,
+};
 use credentials::{certificates, kubeconfig};
 use host::{atomic, files, name};
 use schema::ObjectExt as _;
 use terminal::progress::Step;
 use time::OffsetDateTime;
 
-use super::{discovery, retry, token::Token};
+use super::{claim::claim, discovery, retry, token::Token};
 use crate::{node::Node, wireguard};
 
 /// The kubelet's links to its current certificates.
@@ -30,6 +38,8 @@ pub struct Membership {
     pub ranges: Ranges,
     /// The bootstrap token, if the node has yet to request its certificate.
     token: Option<String>,
+    /// The uid of the Node that had the name when the token was checked.
+    known_node: Option<String>,
 }
 
 /// The membership that an earlier `rudder join` has saved.
@@ -102,20 +112,23 @@ impl Membership {
         if is_new {
             wireguard::check_can_join(&client).await?;
         }
-        match client.api::<core::Node>().get("", &name).await {
+        let known_node = match client.api::<core::Node>().get("", &name).await {
             Ok(node) if is_new && node.status.conditions.is_true(NodeConditionType::Ready) => bail!(
                 "the cluster has a Ready node named {name}: give another --node-name, or run \
                  `kubectl delete node {name}` if this machine replaces it"
             ),
-            Ok(_) => tracing::warn!(
-                "the cluster has a node named {name}, so an administrator must approve this machine's request: \
-                 `kubectl get csr`, then `kubectl certificate approve NAME`"
-            ),
+            Ok(node) => {
+                tracing::warn!(
+                    "the cluster has a node named {name}, so an administrator must approve this machine's request: \
+                     `kubectl get csr`, then `kubectl certificate approve NAME`"
+                );
+                Some(node.uid().to_owned())
+            }
             // A server of the first release does not let tokens read nodes.
-            Err(error) if error.is_not_found() || error.code() == Some(403) => {}
+            Err(error) if error.is_not_found() || error.code() == Some(403) => None,
             Err(error) => return Err(error.into()),
-        }
-        Ok(Self { name, server, authority, ranges, token: Some(token.secret.clone()) })
+        };
+        Ok(Self { name, server, authority, ranges, token: Some(token.secret.clone()), known_node })
     }
 
     /// Whether this replaces a membership under another authority.
@@ -135,8 +148,16 @@ impl Membership {
             files::remove(&next)?;
             files::write(&data_dir.join_conf(), &kubeconfig::with_token(&self.server, &self.authority, token), 0o600)?;
             let (kubeconfig, bootstrap_kubeconfig) = (Some(next.clone()), Some(data_dir.join_conf()));
-            kubelet::connect(&kubelet::Options { kubeconfig, bootstrap_kubeconfig, ..self.kubelet(data_dir, node) })
-                .await?;
+            let options = kubelet::Options { kubeconfig, bootstrap_kubeconfig, ..self.kubelet(data_dir, node) };
+            let client = kubelet::connect(&options).await?;
+            let claim_name = || claim(&client, &self.name, self.known_node.as_deref());
+            if !data_dir.is_worker() && !retry::until_answered(claim_name).await? {
+                // The certificate would let this machine act as the other one.
+                let link = data_dir.pki().join(CLIENT_LINK);
+                [link.canonicalize()?, link, next].iter().try_for_each(|file| files::remove(file))?;
+                remove_if_empty(&data_dir.pki());
+                bail!("another machine has just joined as {}: give another --node-name", self.name);
+            }
             files::remove(&data_dir.pki().join(SERVER_LINK))?;
             files::write(&data_dir.authority(), &self.authority, 0o644)?;
             files::write(&data_dir.ranges(), &self.ranges.to_string(), 0o644)?;
@@ -206,6 +227,7 @@ fn saved(data_dir: &DataDir) -> anyhow::Result<Option<Saved>> {
         authority: read(&data_dir.authority())?,
         ranges: read(&data_dir.ranges())?.parse().with_context(|| data_dir.ranges().display().to_string())?,
         token: None,
+        known_node: None,
     };
     let is_expired = certificates::validity(&certificate).is_ok_and(|(_, until)| until < OffsetDateTime::now_utc());
     Ok(Some(Saved { membership, certificate, is_expired }))

@@ -7,6 +7,7 @@
 //!
 //! Once the worker has its certificate it needs no token, and it starts even while the API server is unreachable.
 
+mod claim;
 pub mod discovery;
 pub mod membership;
 pub mod retry;
