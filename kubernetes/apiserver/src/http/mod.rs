@@ -12,6 +12,7 @@ pub mod document;
 pub mod encode;
 mod for_nodes;
 mod health;
+pub mod kubelet_tls;
 mod list;
 mod long_running;
 pub mod negotiate;

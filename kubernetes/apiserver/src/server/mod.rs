@@ -35,9 +35,10 @@ use crate::{
     http::{
         answer,
         body::{Body, BoxError},
+        kubelet_tls::KubeletTls,
         openapi::OpenApiCache,
         readiness_stream::SharedCheck,
-        state::{KubeletTls, Server},
+        state::Server,
     },
     metrics::Metrics,
     post_start,

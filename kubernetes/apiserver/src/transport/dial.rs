@@ -90,21 +90,24 @@ pub fn tls(identity: Option<&Identity>, ca: Option<&[u8]>) -> Result<Arc<ClientC
     client_config(ca.map_or(Trust::Insecure, Trust::CaBundle), identity).map(Arc::new)
 }
 
-pub fn client_config(trust: Trust<'_>, identity: Option<&Identity>) -> Result<ClientConfig, TlsError> {
-    let provider = Arc::new(trust::provider());
-    let verifier = match trust {
+pub fn verifier(trust: Trust<'_>) -> Result<ServerVerifier, TlsError> {
+    Ok(match trust {
         Trust::Insecure => ServerVerifier::any_certificate(),
         Trust::System => ServerVerifier::new(rustls_native_certs::load_native_certs().certs),
         Trust::CaBundle(pem) => {
             let read = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok();
             ServerVerifier::new(read.filter(|read| !read.is_empty()).ok_or(TlsError::CaBundle)?)
         }
-    };
+    })
+}
+
+pub fn client_config(trust: Trust<'_>, identity: Option<&Identity>) -> Result<ClientConfig, TlsError> {
+    let provider = Arc::new(trust::provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("the provider has the default versions")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier));
+        .with_custom_certificate_verifier(Arc::new(verifier(trust)?));
     let Some(identity) = identity else { return Ok(builder.with_no_client_auth()) };
     let chain = CertificateDer::pem_slice_iter(&identity.certificates).collect::<Result<Vec<_>, _>>()?;
     let key = PrivateKeyDer::from_pem_slice(&identity.key)?;

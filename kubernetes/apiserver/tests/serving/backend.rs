@@ -20,7 +20,10 @@ use crate::{Server, connections::identity};
 
 /// Starts the backend and returns its port and `caBundle`.
 pub async fn start(name: &str, handler: fn(Request<Bytes>) -> Response<String>) -> (u16, String) {
-    let own = identity(name);
+    start_as(identity(name), handler).await
+}
+
+pub async fn start_as(own: apiserver::Identity, handler: fn(Request<Bytes>) -> Response<String>) -> (u16, String) {
     let chain = vec![CertificateDer::from_pem_slice(&own.certificates).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(&own.key).unwrap();
     let mut config = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).unwrap();

@@ -168,6 +168,46 @@ async fn the_kubelet_ca_is_reloaded() {
 }
 
 #[tokio::test]
+async fn a_kubelet_is_known_by_its_subject_or_its_address() {
+    use rcgen::{
+        CertificateParams,
+        ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth},
+        KeyPair,
+    };
+
+    let [ours, foreign] = [(); 2].map(|()| {
+        let mut params = CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        rcgen::CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    });
+    let server = Server::start(|config| config.kubelet_ca = Some(ours.pem().into())).await;
+    for (node, subject, host, issuer, usage, until, code) in [
+        ("a", "system:node:a", "elsewhere", &ours, ServerAuth, 3000, 200),
+        ("b", "b", "127.0.0.1", &ours, ServerAuth, 3000, 200),
+        ("c", "c", "elsewhere", &ours, ServerAuth, 3000, 503),
+        ("d", "system:node:a", "127.0.0.1", &ours, ServerAuth, 3000, 503),
+        ("e", "system:node:e", "elsewhere", &foreign, ServerAuth, 3000, 503),
+        ("f", "system:node:f", "elsewhere", &ours, ClientAuth, 3000, 503),
+        ("g", "system:node:g", "elsewhere", &ours, ServerAuth, 2000, 503),
+    ] {
+        let (mut params, key) = (CertificateParams::new([host.to_owned()]).unwrap(), KeyPair::generate().unwrap());
+        params.distinguished_name.push(rcgen::DnType::CommonName, subject);
+        (params.extended_key_usages, params.not_after) = (vec![usage], rcgen::date_time_ymd(until, 1, 1));
+        let certificates = params.signed_by(&key, issuer).unwrap().pem().into();
+        let own = Identity { certificates, key: key.serialize_pem().into() };
+        let (port, _) = backend::start_as(own, |_| Response::new(String::new())).await;
+        let addresses = json!([{"type": "InternalIP", "address": "127.0.0.1"}]);
+        let status = json!({"addresses": addresses, "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}});
+        server.create("/api/v1/nodes", &json!({"metadata": {"name": node}, "status": status})).await;
+        let mut pod = pod(node);
+        pod["spec"]["nodeName"] = node.into();
+        server.create(PODS, &pod).await;
+        assert_eq!(server.get(&format!("{PODS}/{node}/log")).await.0, code, "{node}");
+    }
+    assert_eq!(server.get(&format!("{PODS}/g/log?insecureSkipTLSVerifyBackend=true")).await.0, 200);
+}
+
+#[tokio::test]
 async fn requests_that_wait_do_not_stall_the_writes_of_their_connection() {
     let listening = Listening::start(|_| {}).await;
     let (server, flow, name) = (&listening.server, "/apis/flowcontrol.apiserver.k8s.io/v1", json!({"name": "none"}));

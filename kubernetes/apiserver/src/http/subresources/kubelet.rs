@@ -6,11 +6,9 @@ use rustls::pki_types::ServerName;
 use schema::{Object, ObjectExt};
 use serde_json::json;
 use streams::{Streams, forward};
-use tokio_rustls::TlsConnector;
 
 use crate::{
     api::{Cause, Status, Verb},
-    authentication::common_name,
     authorization::Action,
     http::{
         body::{self, Body},
@@ -49,27 +47,11 @@ impl<'a> Kubelet<'a> {
     pub async fn connect(&self, request: &Request<'_>, address: &str) -> Result<Connection, Status> {
         let is_log = request.context.target.info.subresource == "log";
         let skip_verify = is_log && request.context.query.flag("insecureSkipTLSVerifyBackend") == Some(true);
-        let tls = TlsConnector::from(request.server.kubelet_tls.read().with(skip_verify));
+        let tls = request.server.kubelet_tls.read().clone();
         let name = ServerName::try_from(self.host.clone()).map_err(|error| unreachable(&error))?;
         let stream = connect(&request.server.registry.config.egress, (address, self.port), None, "").await?;
-        let stream = tokio::time::timeout(CONNECT, tls.connect(name, stream)).await;
-        let stream = stream.map_err(|elapsed| unreachable(&elapsed))?.map_err(|error| unreachable(&error))?;
-        // A node can report the address and port of another node or of an API server, which would then run requests
-        // with this server's permissions.
-        let leaf = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        if leaf.is_some_and(|leaf| request.server.kubelet_tls.read().is_own(leaf)) {
-            let why = format!("the address that node {:?} reports shows this API server's certificate", self.node);
-            return Err(unreachable(&std::io::Error::other(why)));
-        }
-        let peer_name = leaf.and_then(common_name);
-        let is_other = |name: &String| {
-            name == "kube-apiserver" || name.strip_prefix("system:node:").is_some_and(|node| node != self.node)
-        };
-        if let Some(other) = peer_name.filter(is_other) {
-            let why = format!("the address that node {:?} reports is served by {other:?}", self.node);
-            return Err(unreachable(&std::io::Error::other(why)));
-        }
-        Ok(Box::new(stream))
+        let stream = tokio::time::timeout(CONNECT, tls.handshake(stream, self.node, name, skip_verify)).await;
+        stream.map_err(|elapsed| unreachable(&elapsed))?.map_err(|error| unreachable(&error))
     }
 }
 
