@@ -32,6 +32,10 @@ use crate::{
 };
 
 pub const RETRY: Duration = Duration::from_secs(10);
+/// The annotation in which Rudder's approver lists the names and addresses for which it withholds a request.
+const DISPUTED: &str = "rudder.io/disputed-names";
+/// A serving certificate needs a name. The approver grants this one, which no host has, to every node.
+const NO_NAME: &str = "_no-name.kubelet.invalid";
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -150,13 +154,28 @@ pub async fn renewed(client: &Client, options: &Options, purpose: Purpose, addre
         // The sleep is short because the clock may be changed in the meantime.
         tokio::time::sleep(Duration::from_secs(60)).await;
     }
-    get(client, options, purpose, addresses).await;
+    get(client, options, purpose, addresses, &|| ()).await;
 }
 
-/// Requests a certificate until one is issued.
-pub async fn get(client: &Client, options: &Options, purpose: Purpose, addresses: &[IpAddr]) {
+/// Requests a certificate until one is issued for all names. `on_partial` is called when one for fewer is stored.
+pub async fn get(
+    client: &Client,
+    options: &Options,
+    purpose: Purpose,
+    addresses: &[IpAddr],
+    on_partial: &(dyn Fn() + Sync),
+) {
     loop {
-        match request(client, options, purpose, addresses).await {
+        let complete = async {
+            while let Some(mut withheld) = request(client, options, purpose, addresses).await? {
+                on_partial();
+                if withheld.wait(client).await? {
+                    return withheld.store(options, purpose);
+                }
+            }
+            Ok::<_, Error>(())
+        };
+        match complete.await {
             Ok(()) => return info!(purpose = purpose.name(), "a certificate was issued"),
             Err(error) => warn!(purpose = purpose.name(), %error, "no certificate yet, retrying"),
         }
@@ -169,51 +188,103 @@ pub async fn get(client: &Client, options: &Options, purpose: Purpose, addresses
     }
 }
 
-pub async fn request(client: &Client, options: &Options, purpose: Purpose, addresses: &[IpAddr]) -> Result<(), Error> {
-    let mut params = CertificateParams::default();
-    params.distinguished_name = rcgen::DistinguishedName::new();
-    params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
-    params.distinguished_name.push(DnType::CommonName, format!("system:node:{}", options.node_name));
-    if purpose == Purpose::Server {
-        params.subject_alt_names.push(SanType::DnsName(options.node_name.clone().try_into()?));
-        params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
+/// Gets a certificate and stores it. Disputed names are left out, since the API server needs only the subject. The
+/// request for all names is then returned: it is approved when the dispute ends, or by an administrator.
+pub async fn request(
+    client: &Client,
+    options: &Options,
+    purpose: Purpose,
+    addresses: &[IpAddr],
+) -> Result<Option<Pending>, Error> {
+    let (mut name, mut addresses, mut withheld) = (Some(options.node_name.as_str()), addresses.to_vec(), None);
+    loop {
+        let mut pending = Pending::submit(client, options, purpose, name, &addresses).await?;
+        if pending.wait(client).await? {
+            return pending.store(options, purpose).map(|()| withheld);
+        }
+        let disputed = pending.request.annotation(DISPUTED).unwrap_or_default();
+        let is_free = |host: &str| disputed.split(',').all(|listed| listed != host);
+        let before = (name, addresses.len());
+        name = name.filter(|name| is_free(name));
+        addresses.retain(|address| is_free(&address.to_string()));
+        if (name, addresses.len()) == before {
+            return Err(Error::Denied(disputed.into()));
+        }
+        warn!(disputed, request = pending.request.name(), "names are left out of the serving certificate for now");
+        withheld.get_or_insert(pending);
     }
-    let key = KeyPair::generate()?;
-    let mut request = CertificateSigningRequest::default();
-    request.metadata.generate_name = "csr-".into();
-    request.spec.request = params.serialize_request(&key)?.pem()?.into_bytes().into();
-    request.spec.signer_name = purpose.signer().into();
-    request.spec.usages = [KeyUsage::DigitalSignature, purpose.usage()].into();
-    let chain = wait_for_certificate(client, client.api().create(&request).await?).await?;
-    Ok(store(options, purpose, &chain, &key.serialize_pem()).map_err(at(&options.cert_dir))?)
 }
 
-async fn wait_for_certificate(client: &Client, mut request: CertificateSigningRequest) -> Result<String, Error> {
-    let resource = Resource::of::<CertificateSigningRequest>();
-    let selection = Selection::all().fields(format!("metadata.name={}", request.name()));
-    loop {
-        let mut changes = client.watch(&resource, &selection, request.resource_version()).await?;
+/// A CertificateSigningRequest that was submitted, and its private key (PEM).
+pub struct Pending {
+    request: CertificateSigningRequest,
+    key: String,
+}
+
+impl Pending {
+    async fn submit(
+        client: &Client,
+        options: &Options,
+        purpose: Purpose,
+        name: Option<&str>,
+        addresses: &[IpAddr],
+    ) -> Result<Self, Error> {
+        let mut params = CertificateParams::default();
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
+        params.distinguished_name.push(DnType::CommonName, format!("system:node:{}", options.node_name));
+        if purpose == Purpose::Server {
+            if let Some(name) = name.or(addresses.is_empty().then_some(NO_NAME)) {
+                params.subject_alt_names.push(SanType::DnsName(name.try_into()?));
+            }
+            params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
+        }
+        let key = KeyPair::generate()?;
+        let mut request = CertificateSigningRequest::default();
+        request.metadata.generate_name = "csr-".into();
+        request.spec.request = params.serialize_request(&key)?.pem()?.into_bytes().into();
+        request.spec.signer_name = purpose.signer().into();
+        request.spec.usages = [KeyUsage::DigitalSignature, purpose.usage()].into();
+        Ok(Self { request: client.api().create(&request).await?, key: key.serialize_pem() })
+    }
+
+    /// Returns true when the request has its certificate, and false when the list of disputed names changes.
+    async fn wait(&mut self, client: &Client) -> Result<bool, Error> {
+        let disputed = self.request.annotation(DISPUTED).map(str::to_owned);
+        let (request, resource) = (&mut self.request, Resource::of::<CertificateSigningRequest>());
+        let selection = Selection::all().fields(format!("metadata.name={}", request.name()));
         loop {
-            if let Some(condition) = request.status.conditions.find(RequestConditionType::Denied) {
-                return Err(Error::Denied(condition.message.clone()));
-            }
-            if let Some(condition) = request.status.conditions.find(RequestConditionType::Failed) {
-                return Err(Error::Failed(condition.message.clone()));
-            }
-            if !request.status.certificate.is_empty() {
-                return Ok(String::from_utf8(request.status.certificate.to_vec())?);
-            }
-            match changes.next().await {
-                Some(Ok(WatchEvent::Added(new) | WatchEvent::Modified(new))) => {
-                    request = CertificateSigningRequest::from_json(&new).map_err(api_client::Error::from)?;
+            let mut changes = client.watch(&resource, &selection, request.resource_version()).await?;
+            loop {
+                if let Some(condition) = request.status.conditions.find(RequestConditionType::Denied) {
+                    return Err(Error::Denied(condition.message.clone()));
                 }
-                Some(Ok(WatchEvent::Bookmark(version))) => request.metadata.resource_version = version.into(),
-                Some(Ok(WatchEvent::Deleted(_))) => return Err(Error::Deleted),
-                Some(Err(error)) => return Err(error.into()),
-                // The server ends watches after some minutes.
-                None => break,
+                if let Some(condition) = request.status.conditions.find(RequestConditionType::Failed) {
+                    return Err(Error::Failed(condition.message.clone()));
+                }
+                if !request.status.certificate.is_empty() {
+                    return Ok(true);
+                }
+                if request.annotation(DISPUTED) != disputed.as_deref() {
+                    return Ok(false);
+                }
+                match changes.next().await {
+                    Some(Ok(WatchEvent::Added(new) | WatchEvent::Modified(new))) => {
+                        *request = CertificateSigningRequest::from_json(&new).map_err(api_client::Error::from)?;
+                    }
+                    Some(Ok(WatchEvent::Bookmark(version))) => request.metadata.resource_version = version.into(),
+                    Some(Ok(WatchEvent::Deleted(_))) => return Err(Error::Deleted),
+                    Some(Err(error)) => return Err(error.into()),
+                    // The server ends watches after some minutes.
+                    None => break,
+                }
             }
         }
+    }
+
+    fn store(&self, options: &Options, purpose: Purpose) -> Result<(), Error> {
+        let chain = String::from_utf8(self.request.status.certificate.to_vec())?;
+        Ok(store(options, purpose, &chain, &self.key).map_err(at(&options.cert_dir))?)
     }
 }
 

@@ -86,7 +86,7 @@ pub async fn reload(host: &Host, current: watch::Sender<Option<TlsAcceptor>>) {
         if !certificate::is_valid(&file) || !certificate::names_exactly(&file, &options.node_name, &addresses) {
             // An approver compares the request with the addresses in the Node's status.
             let _ = host.node.clone().wait_for(Option::is_some).await.map(drop);
-            certificate::get(&host.client, options, Purpose::Server, &addresses).await;
+            certificate::get(&host.client, options, Purpose::Server, &addresses, &|| issued.send_replace(())).await;
         }
         loop {
             issued.send_replace(());

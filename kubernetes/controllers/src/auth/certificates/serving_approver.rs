@@ -2,7 +2,8 @@
 //! the administrator, so this controller is disabled by default.
 //!
 //! A node chooses its name and reports its addresses itself, and the signing CA is the one that pods trust for the API
-//! server. So a name or address is approved only if it is not known to belong to something else.
+//! server. So a name or address is approved only if it is not known to belong to something else. An annotation tells
+//! the kubelet which ones are disputed, so that it can ask for a certificate without them.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -21,7 +22,14 @@ use super::{
     approver::{approve, pending_keys, withhold},
     request::{NODE_SERVING, NODES_GROUP, is_pending, node_name, validate},
 };
-use crate::runner::{Controller, Plan, Planned, View, Watch};
+use crate::runner::{Controller, Plan, Planned, View, Watch, Write};
+
+/// The names and addresses for which a request is withheld, separated by commas.
+const DISPUTED: &str = "rudder.io/disputed-names";
+/// Bounds the work for one request. A kubelet asks for its name and two addresses.
+const DISPUTED_MAX: usize = 8;
+/// The name that a kubelet asks for if all its own are disputed. No node or host can have it.
+const NO_NAME: &str = "_no-name.kubelet.invalid";
 
 pub struct ServingApprover {
     pub options: CertificateOptions,
@@ -75,14 +83,27 @@ impl Controller for ServingApprover {
         let Some(node) = view.get::<Node>("", name).filter(|node| !node.status.addresses.is_empty()) else {
             return Ok(Plan::none());
         };
-        let checked = Cluster::read(self, view, node).and_then(|cluster| {
-            request.alt_names.dns_names.iter().try_for_each(|name| cluster.check_name(name))?;
-            request.alt_names.addresses.iter().try_for_each(|address| cluster.check_address(*address))
-        });
-        Ok(match checked {
-            Ok(()) => approve(&csr, "Auto approving kubelet serving certificate for the node's own addresses.", now),
-            Err(cause) => withhold(&csr, &cause, view),
-        })
+        let cluster = match Cluster::read(self, view, node) {
+            Ok(cluster) => cluster,
+            Err(cause) => return Ok(withhold(&csr, &cause, view)),
+        };
+        let names = request.alt_names.dns_names.iter().map(|name| (name.clone(), cluster.check_name(name)));
+        let addresses = request.alt_names.addresses.iter().map(|ip| (ip.to_string(), cluster.check_address(*ip)));
+        let (disputed, causes): (Vec<_>, Vec<_>) = names
+            .chain(addresses)
+            .filter_map(|(host, checked)| Some((host, checked.err()?)))
+            .take(DISPUTED_MAX)
+            .unzip();
+        let Some(cause) = causes.first() else {
+            return Ok(approve(&csr, "Auto approving kubelet serving certificate for the node's own addresses.", now));
+        };
+        let (mut plan, disputed) = (withhold(&csr, cause, view), disputed.join(","));
+        if csr.annotation(DISPUTED) != Some(&disputed) {
+            let mut annotated = (*csr).clone();
+            annotated.metadata.annotations.insert(DISPUTED, disputed);
+            plan.write(Write::update_status(annotated));
+        }
+        Ok(plan)
     }
 }
 
@@ -126,6 +147,7 @@ impl<'a> Cluster<'a> {
             None => host.trim_end_matches('.').eq_ignore_ascii_case(name),
         };
         let cause = match () {
+            () if name == NO_NAME => return Ok(()),
             () if name != self.node.name() => "is not the node's name",
             () if labels.contains(&"localhost") => "is a loopback name",
             () if labels[0] == "kubernetes" || self.api_server_hosts.iter().any(|host| is_listed(host)) => {

@@ -35,7 +35,13 @@ fn plan(mut view: View, controller: &dyn Controller, request: &Value) -> Plan {
 /// `Ok` if the request is approved, else the warning.
 fn approval(view: View, controller: &dyn Controller, request: &Value) -> Result<(), String> {
     let plan = plan(view, controller, request);
-    if plan.steps.is_empty() { Err(plan.events[0].message.clone()) } else { Ok(()) }
+    let is_approved = written(&plan).is_some_and(|csr| csr.status.conditions.is_true(RequestConditionType::Approved));
+    if is_approved { Ok(()) } else { Err(plan.events[0].message.clone()) }
+}
+
+fn written(plan: &Plan) -> Option<&CertificateSigningRequest> {
+    let Step::One(write) = plan.steps.first()? else { panic!("one write is planned") };
+    write.object()
 }
 
 /// A request for up to two groups and two common names; rcgen takes a custom type as a further attribute.
@@ -181,4 +187,22 @@ fn a_serving_certificate_has_no_name_of_something_else() {
     }
     assert!(approval("a", "other").is_err());
     assert!(approval("system:node:other", "other").is_err());
+}
+
+#[test]
+fn a_withheld_request_says_what_to_leave_out() {
+    let approver = ServingApprover { options: CertificateOptions::default(), cluster_cidrs: Vec::new() };
+    let view = || cluster().with(node("alias", &["192.0.2.2", "192.0.2.3"]));
+    let request = |user: &str, hosts: &str| {
+        let params = CertificateParams::new(hosts.split(' ').map(str::to_owned).collect::<Vec<_>>()).unwrap();
+        csr(NODE_SERVING, user, &pem(&[NODES_GROUP], &["system:node:alias"], &params.subject_alt_names))
+    };
+    let planned = plan(view(), &approver, &request("system:node:alias", "alias 192.0.2.2 192.0.2.3"));
+    let annotated = written(&planned).unwrap().to_json();
+    assert_eq!(annotated["metadata"]["annotations"]["rudder.io/disputed-names"], "alias,192.0.2.2");
+    assert!(plan(view(), &approver, &annotated).steps.is_empty());
+    for rest in ["192.0.2.3", "_no-name.kubelet.invalid"] {
+        assert_eq!(approval(view(), &approver, &request("system:node:alias", rest)), Ok(()));
+        assert!(approval(view(), &approver, &request("system:node:other", rest)).is_err());
+    }
 }
