@@ -39,6 +39,7 @@ mod volume_sets;
 #[cfg(feature = "embedded-store")]
 mod volumes;
 mod why;
+mod workers;
 
 use std::process::{Command, ExitCode};
 
@@ -99,6 +100,7 @@ fn main() -> ExitCode {
             families::pods_and_services_have_both_families,
             families::servers_and_a_worker_need_no_ipv4,
             starts::a_server_starts_without_cluster_info_free_space_or_a_right_clock,
+            workers::a_worker_joins_an_untidy_cluster_and_moves,
             machines::a_worker_returns_after_each_fault,
             status::status_shows_failing_backups_and_a_full_store,
             monitoring::every_component_has_its_metrics,
