@@ -17,7 +17,7 @@ use offline::backup::{
 use proto::etcdserverpb::RangeRequest;
 
 use crate::{
-    keys,
+    keys, recorded_target,
     s3::{
         Bucket, Objects as _,
         uploaded::{self, UploadedSeries},
@@ -96,6 +96,9 @@ impl Collection {
         }
         if options.from.is_empty() {
             all.add_directory(&options.storage.dir(&options.data_dir()))?;
+            if let Some(series) = stand_in(options) {
+                all.add_directory(&series)?;
+            }
             if let Some(location) = options.storage.backup_s3.as_ref().filter(|_| with_s3) {
                 all.add_bucket(location, options).await.context("--backup-s3 (--from DIRECTORY does without it)")?;
             }
@@ -266,6 +269,15 @@ impl Collection {
         lines.extend(self.problems());
         anyhow!(lines.join("\n  "))
     }
+}
+
+/// The series in the data directory that the server writes to while this `--backup-dir` is away.
+fn stand_in(options: &SourceOptions) -> Option<PathBuf> {
+    let data_dir = options.data_dir();
+    let own = recorded_target::read(&data_dir, &options.storage).ok()??.backup_dir?;
+    let series = std::fs::read_link(data_dir.backup_link()).ok()?;
+    let is_elsewhere = series.starts_with(data_dir.backups()) && !series.starts_with(&own);
+    (is_elsewhere && options.storage.backup_dir == Some(own)).then_some(series)
 }
 
 impl Series {

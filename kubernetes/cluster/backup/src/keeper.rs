@@ -2,10 +2,8 @@
 //! reports on all of it. A failure is logged and counted, and never stops or slows the cluster.
 
 use std::{
-    fs::DirBuilder,
     io,
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
-    path::{Path, PathBuf},
+    path::{Path, PathBuf, absolute},
     sync::{
         Arc, LazyLock,
         atomic::{AtomicBool, Ordering},
@@ -13,7 +11,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use client::Get;
 use cluster_config::{data_dir::DataDir, options::backup::Options};
 use control_plane::membership::{self, state::State};
@@ -28,6 +26,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    destination::Destination,
     history,
     keys::{self, Keys},
     promotion, recorded_target,
@@ -44,6 +43,10 @@ const KEYS_INTERVAL: Duration = Duration::from_secs(1);
 const CLUSTER_ID_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a backup directory that hangs may delay the report that the server is ready.
 const FIRST_SAVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long it may delay the start of the store.
+const DISK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a backup directory may hang before that is reported, and be away before the data directory stands in.
+const PATIENCE: Duration = Duration::from_secs(60);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// The backup counts as failing if the store has not added to it for this long. A cluster writes every few seconds.
 pub const STALE: Duration = Duration::from_secs(120);
@@ -118,27 +121,30 @@ pub fn prepare(settings: &Settings) -> anyhow::Result<()> {
     }
     scratch::remove_abandoned(data_dir.path());
     scratch::remove_abandoned(&data_dir.store());
-    // With a new backup disk or another --backup-dir a new series begins: the former one may come back.
-    if !data_dir.has_store() || own_series(settings).is_some_and(|(series, _)| !series.exists()) {
+    if !data_dir.has_store() {
         files::remove(&data_dir.backup_series())?;
+        files::remove(&data_dir.backup_link())?;
     }
     Ok(())
 }
 
-/// This server's series, and its node name. None if backups are off, or cannot begin.
-fn own_series(settings: &Settings) -> Option<(PathBuf, String)> {
-    let data_dir = &settings.data_dir;
+/// None if backups are off, or cannot begin.
+fn destination(settings: &Settings, check: fn(&Destination) -> anyhow::Result<()>) -> Option<Destination> {
     let open = || {
+        let data_dir = settings.data_dir.clone();
         let server = data_dir.node_name(settings.node_name.as_deref())?;
-        anyhow::Ok((settings.backup.storage.dir(data_dir).join(series::current(data_dir, &server)?), server))
+        let destination = Destination { dir: absolute(settings.backup.storage.dir(&data_dir))?, data_dir, server };
+        check(&destination).map(|()| destination)
     };
     settings.is_on().then(open)?.inspect_err(|error| tracing::error!("no backups are made: {error:#}")).ok()
 }
 
-pub fn store_arguments(settings: &Settings) -> Vec<String> {
-    let Some((series, _)) = own_series(settings) else { return Vec::new() };
+pub async fn store_arguments(settings: &Settings) -> Vec<String> {
+    let Some(destination) = destination(settings, Destination::link) else { return Vec::new() };
+    // This only spares the store a failed first attempt. The keeper repeats it, and reports what fails or hangs.
+    let _ = timeout(DISK_TIMEOUT, spawn_blocking(move || destination.follow())).await;
     vec![
-        format!("--backup-dir={}", series.display()),
+        format!("--backup-dir={}", settings.data_dir.backup_link().display()),
         // The oldest of N daily full backups is only N - 1 days old when the newest is taken.
         format!("--backup-keep={}", u32::from(settings.backup.backup_keep) + 1),
         format!("--backup-log-interval={}s", LOG_INTERVAL.as_secs()),
@@ -155,7 +161,7 @@ pub struct Keeper {
 
 impl Keeper {
     pub fn start(settings: Settings) -> Self {
-        let Some((series, server)) = own_series(&settings) else {
+        let Some(destination) = destination(&settings, |linked| linked.series().map(drop)) else {
             if settings.is_on() {
                 // Backups that cannot begin must raise the alert for old ones.
                 LAST_SUCCESS.with_label_values(&["directory"]).set(0);
@@ -169,10 +175,10 @@ impl Keeper {
             let data_dir = settings.data_dir.clone();
             let get = Get::key(history::CLUSTER_KEY);
             let cluster = stopped.run_until_cancelled(cluster_id(&data_dir, get.clone().serializable())).await;
-            let Some(info) = cluster.map(|cluster| Info::new(cluster, server)) else { return };
+            let Some(info) = cluster.map(|cluster| Info::new(cluster, destination.server.clone())) else { return };
             let work = Arc::new(Work {
                 settings,
-                series,
+                destination,
                 info,
                 changed: Notify::new(),
                 is_current: false.into(),
@@ -207,7 +213,7 @@ impl Keeper {
     /// restored, and `rudder restore` takes it for a damaged backup of any cluster in the same directory.
     pub async fn first_save(&self) {
         if self.task.is_some() && timeout(FIRST_SAVE_TIMEOUT, self.first_save.cancelled()).await.is_err() {
-            tracing::warn!("the backups have not begun yet");
+            tracing::warn!("the backups have not begun yet; their directory may not answer");
         }
     }
 
@@ -245,7 +251,7 @@ async fn cluster_id(data_dir: &DataDir, get: Get) -> String {
 
 struct Work {
     settings: Settings,
-    series: PathBuf,
+    destination: Destination,
     info: Info,
     /// Something was saved that should not wait for the next regular upload.
     changed: Notify,
@@ -263,14 +269,15 @@ struct Directory {
     /// The last write that was seen. A new chain has none until its full backup is complete.
     written: Option<SystemTime>,
     expired: Option<Instant>,
-    /// The device and inode of the directory that the series is in.
-    parent: Option<(u64, u64)>,
+    /// The series that the fields above are about, and since when this process writes to it.
+    series: PathBuf,
+    began: Option<SystemTime>,
 }
 
 impl Work {
     /// The age at which ended series are removed. None while they may be the better backups.
-    fn retention(&self) -> Option<Duration> {
-        let retention = series::retention(&self.series, self.settings.backup.backup_keep, self.started.elapsed());
+    fn retention(&self, series: &Path) -> Option<Duration> {
+        let retention = series::retention(series, self.settings.backup.backup_keep, self.started.elapsed());
         retention.filter(|_| self.is_current.load(Ordering::Relaxed))
     }
 
@@ -282,14 +289,20 @@ impl Work {
 
     /// Saves once more after `stop`: the end of the store's log may have Secrets that only the newest keys decrypt.
     async fn keep_directory(self: Arc<Self>, first_save: CancellationToken, stop: &CancellationToken) {
-        let (mut report, began) = (Report::new("directory"), SystemTime::now());
-        let mut state = Directory::default();
+        let mut report = Report::new("directory");
+        let (mut state, mut seen) = (Directory::default(), Instant::now());
         loop {
             let (work, is_last) = (self.clone(), stop.is_cancelled());
-            let Ok((result, kept)) = spawn_blocking(move || (work.save(&mut state, began), state)).await else {
-                return;
+            let mut saving = spawn_blocking(move || (work.follow_and_save(&mut state, &mut seen), state, seen));
+            let saved = loop {
+                // A disk that hangs gives no event.
+                match timeout(PATIENCE, &mut saving).await {
+                    Ok(saved) => break saved,
+                    Err(_) => report.note(Err(anyhow!("{} does not answer", self.destination.dir.display()))),
+                }
             };
-            state = kept;
+            let Ok((result, kept, last_seen)) = saved else { return };
+            (state, seen) = (kept, last_seen);
             report.note(result);
             first_save.cancel();
             if is_last {
@@ -300,12 +313,26 @@ impl Work {
         }
     }
 
+    /// `seen` is when the backup directory was last there. It fails while that is away, wherever it has saved.
+    fn follow_and_save(&self, state: &mut Directory, seen: &mut Instant) -> anyhow::Result<Option<SystemTime>> {
+        let Err(error) = self.destination.follow() else {
+            *seen = Instant::now();
+            return self.save(state);
+        };
+        if seen.elapsed() >= PATIENCE && self.destination.fall_back().with_context(|| format!("{error:#}"))? {
+            self.save(state).with_context(|| format!("{error:#}"))?;
+        }
+        Err(error)
+    }
+
     /// Returns up to when the series is complete.
-    fn save(&self, state: &mut Directory, began: SystemTime) -> anyhow::Result<Option<SystemTime>> {
-        let (backup, series) = (&self.settings.backup, self.series.as_path());
+    fn save(&self, state: &mut Directory) -> anyhow::Result<Option<SystemTime>> {
+        let (backup, series) = (&self.settings.backup, &self.destination.series()?);
+        if state.series != *series {
+            *state = Directory { series: series.clone(), began: Some(SystemTime::now()), ..Directory::default() };
+        }
         if state.saved.is_none() || keys::versions(series)?.is_empty() {
             state.saved = None;
-            self.create(series, &mut state.parent).with_context(|| series.display().to_string())?;
             room::set_limit(series, backup.backup_max_size)?;
             self.info.write(series)?;
         }
@@ -324,44 +351,28 @@ impl Work {
             state.expired = Some(Instant::now());
             SIZE.set(room::size(series) as i64);
             if backup.storage.backup_dir.is_none() || self.may_expire_shared() {
-                series::expire(series, &self.info, self.retention(), backup.backup_max_size)?;
+                series::expire(series, &self.info, self.retention(series), backup.backup_max_size)?;
             }
         }
-        let age = state.written.unwrap_or(began).max(began).elapsed().unwrap_or_default();
+        let age = state.written.max(state.began).and_then(|time| time.elapsed().ok()).unwrap_or_default();
         ensure!(age < STALE, "the store adds nothing to {}; its own messages say why", series.display());
         Ok(written)
     }
 
-    /// A `--backup-dir` that has vanished, or has another directory in its place, may be a file system that is not
-    /// mounted. The series is not created again there.
-    fn create(&self, series: &Path, parent: &mut Option<(u64, u64)>) -> anyhow::Result<()> {
-        let identify = || series.parent()?.metadata().ok().map(|dir| (dir.dev(), dir.ino()));
-        if !series.is_dir() {
-            ensure!(
-                parent.zip(identify()).is_none_or(|(before, now)| before == now),
-                "the backups' disk is no longer mounted; mount it again, or restart rudder to begin new backups here"
-            );
-            let is_default = self.settings.backup.storage.backup_dir.is_none();
-            DirBuilder::new().recursive(is_default).mode(0o700).create(series)?;
-        }
-        *parent = identify();
-        Ok(())
-    }
-
     /// Keys from before there was a passphrase stay in the series until it could be read. They must not be uploaded.
-    fn check_is_sealed(&self) -> anyhow::Result<()> {
+    fn check_is_sealed(&self, series: &Path) -> anyhow::Result<()> {
         if self.settings.backup.storage.backup_passphrase_file.is_some() {
             let is_plain = |path: &PathBuf| keys::is_sealed(path).is_ok_and(|is_sealed| !is_sealed);
-            let has_plain = keys::versions(&self.series)?.iter().any(is_plain);
+            let has_plain = keys::versions(series)?.iter().any(is_plain);
             ensure!(!has_plain, "the keys are not sealed with --backup-passphrase-file yet");
         }
         Ok(())
     }
 
-    async fn keep_bucket(&self, stop: &CancellationToken) {
+    async fn keep_bucket(self: &Arc<Self>, stop: &CancellationToken) {
         let backup = &self.settings.backup;
         let Some(location) = &backup.storage.backup_s3 else { return };
-        let (mut report, mut mirror) = (Report::new("s3"), Mirror::new(self.series.clone()));
+        let (mut report, mut mirror) = (Report::new("s3"), Mirror::new(PathBuf::new()));
         loop {
             stop.run_until_cancelled(timeout(backup.backup_s3_interval, self.changed.notified())).await;
             let is_last = stop.is_cancelled();
@@ -369,7 +380,11 @@ impl Work {
                 return;
             }
             let upload = async {
-                self.check_is_sealed()?;
+                let (work, series) = (self.clone(), self.destination.series()?);
+                if mirror.dir != series {
+                    mirror = Mirror::new(series.clone());
+                }
+                spawn_blocking(move || work.check_is_sealed(&series)).await??;
                 // The credentials are read each time, so they can be replaced without a restart.
                 let bucket = Bucket::new(location, &backup.storage)?;
                 let may_expire = self.is_current.load(Ordering::Relaxed) && self.may_expire_shared();
@@ -436,11 +451,13 @@ mod tests {
         Settings { backup, data_dir: DataDir::at(data_dir), node_name: Some("a".into()), has_embedded_store: true }
     }
 
-    fn work(settings: Settings, series: PathBuf) -> Work {
+    fn work(settings: Settings) -> Work {
+        let destination = destination(&settings, Destination::link).unwrap();
+        destination.follow().unwrap();
         let info = Info::new("ours".into(), "a".into());
         Work {
             settings,
-            series,
+            destination,
             info,
             changed: Notify::new(),
             is_current: false.into(),
@@ -453,24 +470,24 @@ mod tests {
     fn nothing_is_uploaded_until_a_new_passphrase_has_sealed_the_keys() {
         let dir = tempfile::tempdir().unwrap();
         let passphrase = dir.path().join("passphrase");
-        let work = work(settings(dir.path(), "--backup-passphrase-file", &passphrase), dir.path().join("series"));
-        let pki = work.settings.data_dir.pki();
+        let work = work(settings(dir.path(), "--backup-passphrase-file", &passphrase));
+        let (pki, series) = (work.settings.data_dir.pki(), work.destination.series().unwrap());
         for name in ["ca.crt", "ca.key", "sa.key"] {
             files::write(&pki.join(name), name, 0o600).unwrap();
         }
-        Keys::read_pki(&pki).unwrap().save(&work.series, None).unwrap();
+        Keys::read_pki(&pki).unwrap().save(&series, None).unwrap();
         let mut state = Directory::default();
-        assert!(work.save(&mut state, SystemTime::now()).is_err() && work.check_is_sealed().is_err());
+        assert!(work.save(&mut state).is_err() && work.check_is_sealed(&series).is_err());
         fs::write(passphrase, "sesame").unwrap();
-        work.save(&mut state, SystemTime::now()).unwrap();
-        work.check_is_sealed().unwrap();
+        work.save(&mut state).unwrap();
+        work.check_is_sealed(&series).unwrap();
     }
 
     #[tokio::test]
     async fn keys_that_change_just_before_the_stop_are_saved() {
         let dir = tempfile::tempdir().unwrap();
-        let work = Arc::new(work(settings(dir.path(), "--backup-dir", dir.path()), dir.path().join("series")));
-        let pki = work.settings.data_dir.pki();
+        let work = Arc::new(work(settings(dir.path(), "--backup-dir", dir.path())));
+        let (pki, series) = (work.settings.data_dir.pki(), work.destination.series().unwrap());
         for name in ["ca.crt", "ca.key", "sa.key"] {
             files::write(&pki.join(name), name, 0o600).unwrap();
         }
@@ -481,7 +498,7 @@ mod tests {
             stop.cancel();
         };
         tokio::join!(work.clone().keep_directory(first_save.clone(), &stop), rotate_and_stop);
-        let newest = keys::versions(&work.series).unwrap().pop().unwrap();
+        let newest = keys::versions(&series).unwrap().pop().unwrap();
         assert!(Keys::load(&newest, None).unwrap() == Keys::read_pki(&pki).unwrap());
     }
 
@@ -494,28 +511,25 @@ mod tests {
         prepare(&settings).unwrap();
     }
 
-    /// A rename stands in for a mount: both put another directory at the path.
     #[test]
-    fn no_series_is_created_where_the_backup_disk_was() {
+    fn backups_go_on_in_the_data_directory_once_their_own_has_stayed_away() {
         let dir = tempfile::tempdir().unwrap();
-        let (mount_point, disk) = (dir.path().join("backups"), dir.path().join("disk"));
-        let work = work(settings(dir.path(), "--backup-dir", &mount_point), mount_point.join("series"));
-        let mut parent = None;
-        let mut create = || work.create(&work.series, &mut parent);
-        assert!(create().is_err() && !mount_point.exists());
-        fs::create_dir(&mount_point).unwrap();
-        create().unwrap();
-
-        fs::rename(&mount_point, &disk).unwrap();
-        assert!(create().is_err() && !mount_point.exists());
-        fs::create_dir(&mount_point).unwrap();
-        assert!(create().unwrap_err().to_string().contains("no longer mounted"));
-
-        // The mount point is still empty. The disk comes back, and has been emptied.
-        fs::remove_dir(&mount_point).unwrap();
-        fs::rename(&disk, &mount_point).unwrap();
-        fs::remove_dir(&work.series).unwrap();
-        create().unwrap();
-        assert!(work.series.is_dir());
+        let share = dir.path().join("share");
+        let work = work(settings(dir.path(), "--backup-dir", &share));
+        for name in ["ca.crt", "ca.key", "sa.key"] {
+            files::write(&work.settings.data_dir.pki().join(name), name, 0o600).unwrap();
+        }
+        let mut state = Directory::default();
+        let mut save = |mut seen| {
+            let is_ok = work.follow_and_save(&mut state, &mut seen).is_ok();
+            let series = work.destination.series().unwrap();
+            (is_ok, series.starts_with(&share), keys::versions(&series).map_or(0, |all| all.len()))
+        };
+        fs::remove_dir_all(&share).unwrap();
+        fs::write(&share, "").unwrap();
+        assert_eq!(save(Instant::now()), (false, true, 0));
+        assert_eq!(save(Instant::now() - PATIENCE), (false, false, 1));
+        fs::remove_file(&share).unwrap();
+        assert_eq!(save(Instant::now()), (true, true, 1));
     }
 }

@@ -13,6 +13,7 @@
 //! | [`replacement`], [`promotion`] | the statement that a restored cluster has replaced its original; `rudder backup promote` |
 //! | [`on_disk`] | the backups on this machine, for `rudder status` and `rudder reset` |
 //! | [`keeper`] | what a running server does besides its store |
+//! | [`destination`] | which series it writes to, while a disk comes and goes |
 //! | [`history`] | the past of objects: `rudder history` and `rudder undelete` |
 //! | [`export`] | all objects of one moment, for `rudder dev --from-backup` |
 //! | [`volumes`] | backups of the contents of volumes, their restore, and moves between nodes |
@@ -23,6 +24,7 @@
 //! | [`scratch`] | temporary directories |
 
 mod collection;
+mod destination;
 pub mod export;
 pub mod history;
 pub mod inspect;

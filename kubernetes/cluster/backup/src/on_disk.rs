@@ -31,7 +31,8 @@ pub fn reset(data_dir: &DataDir, delete: bool) -> anyhow::Result<()> {
             );
         } else if dir == data_dir.backups() {
             // It may be a disk of its own, or a link to one, with other files.
-            series::list(&dir)?.iter().try_for_each(|series| series::remove(series))?;
+            let is_series = |path: &&PathBuf| series::is_name(series::name(path)) && path.is_dir();
+            series::entries(&dir)?.iter().filter(is_series).try_for_each(|series| series::remove(series))?;
             for repositories in [s3::VOLUMES, volumes::target::MOVES] {
                 kubelet::remove_tree(&dir.join(repositories))?;
             }

@@ -67,10 +67,14 @@ pub fn current(data_dir: &DataDir, server: &str) -> anyhow::Result<String> {
     if let Some(name) = files::read_if_exists(&data_dir.backup_series())?.filter(|name| is_name(name)) {
         return Ok(name);
     }
-    let time = schema::time::format(schema::time::now()).replace(['-', ':'], "");
-    let name = format!("{time}-{server:.40}-{:08x}", rand::random::<u32>());
+    let name = new_name(server);
     files::write(&data_dir.backup_series(), &name, 0o600)?;
     Ok(name)
+}
+
+pub fn new_name(server: &str) -> String {
+    let time = schema::time::format(schema::time::now()).replace(['-', ':'], "");
+    format!("{time}-{server:.40}-{:08x}", rand::random::<u32>())
 }
 
 /// Whether the series of that name was begun by this server.
@@ -119,9 +123,10 @@ pub fn entries(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// The series in a directory, oldest first.
+/// The series in a directory, oldest first. One whose store has never started is empty, and left out.
 pub fn list(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    Ok(entries(dir)?.into_iter().filter(|path| is_name(name(path)) && path.is_dir()).collect())
+    let is_empty = |path: &Path| entries(path).is_ok_and(|entries| entries.is_empty());
+    Ok(entries(dir)?.into_iter().filter(|path| is_name(name(path)) && path.is_dir() && !is_empty(path)).collect())
 }
 
 /// When the store last added to the series. None unless its current chain has a full backup.

@@ -34,8 +34,10 @@ impl<'a> StoreSupport<'a> {
         if !options.store.is_embedded() {
             return Ok(Store::external());
         }
-        let arguments =
-            [keeper::store_arguments(&backup_settings(options)), cluster_config::parts::store_arguments(options)?];
+        let arguments = [
+            keeper::store_arguments(&backup_settings(options)).await,
+            cluster_config::parts::store_arguments(options)?,
+        ];
         Store::start(data_dir, admission, arguments.concat(), stop).await
     }
 

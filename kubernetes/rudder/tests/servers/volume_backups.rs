@@ -165,6 +165,10 @@ pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
     server.refused("rudder backup verify", "its last copy is gone; `rudder volume backup -n default data`");
     server.must("timeout 300 rudder volume backup -n default data");
     assert!(!server.must("rudder backup verify").contains("Not checked"));
+
+    // The store's backups follow a disk that is mounted after the start.
+    server.must(&format!("mount -t tmpfs tmpfs {SHARED}/backups"));
+    backed_up(&server, &client, &flags, 1).await;
 }
 
 /// Returns the name of its volume.

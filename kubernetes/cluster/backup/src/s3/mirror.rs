@@ -124,7 +124,7 @@ impl Known {
 
 /// Uploads one series.
 pub struct Mirror {
-    dir: PathBuf,
+    pub dir: PathBuf,
     /// None after a failure.
     known: Option<Known>,
     /// Whether an upload of this process has been completed.

@@ -187,6 +187,16 @@ impl DataDir {
         self.0.join("backup-series")
     }
 
+    /// The link to that series, through which the store writes.
+    pub fn backup_link(&self) -> PathBuf {
+        self.0.join("backup-link")
+    }
+
+    /// Has the mount point of the backup directory's disk.
+    pub fn backup_mount(&self) -> PathBuf {
+        self.0.join("backup-mount")
+    }
+
     /// Where the server's last start was told to keep its backups.
     pub fn backup_target(&self) -> PathBuf {
         self.0.join("backup-target.json")
@@ -226,6 +236,7 @@ impl DataDir {
         let mut files = vec![self.0.join("store.sock"), self.store_peer_socket(), self.server_state()];
         files.extend([self.sealing_key(), self.wireguard_key(), self.disk_reserve(), self.last_served()]);
         files.extend([self.disabled(), self.imported_images(), self.replacement_marker(), self.lock_file()]);
+        files.extend([self.backup_link(), self.backup_mount()]);
         files.extend([self.backup_series(), self.backup_target(), self.restore_marker(), self.runtime_endpoint()]);
         if self.node_conf().exists() || self.join_conf().exists() {
             files.extend([self.known_servers(), self.authority(), self.ranges(), self.join_conf(), self.node_conf()]);
