@@ -20,7 +20,7 @@ pub enum Command {
     Open { key: MasterKey, operation: Operation },
     // These two follow `Operation::Backup`.
     Capture { limit: Duration },
-    Finish { is_captured: bool },
+    Finish { is_captured: bool, tags: Vec<String> },
 }
 
 #[derive(Serialize, Deserialize)]

@@ -121,7 +121,7 @@ impl Backup {
     /// It lists the directory, and clones each file that changed since the first pass. Without reflinks it reads those
     /// files, and copies their changed blocks to the staging directory, of whose free space it takes half at most.
     ///
-    /// After an error it can be repeated, or [`finish`](Self::finish) gives the first pass.
+    /// After an error or a cancellation it can be repeated, or [`finish`](Self::finish) gives the first pass.
     pub async fn capture(&mut self, limit: Duration) -> Result<(), Error> {
         self.is_captured = false;
         let command = Command::Capture { limit };
@@ -133,7 +133,12 @@ impl Backup {
     }
 
     /// Writes the snapshot: of the captured state, or else of what the first pass read.
-    pub async fn finish(mut self) -> Result<Snapshot, Error> {
-        self.process.call(&Command::Finish { is_captured: self.is_captured }).await
+    pub async fn finish(self) -> Result<Snapshot, Error> {
+        self.finish_with(Vec::new()).await
+    }
+
+    /// Like [`finish`](Self::finish), with further tags.
+    pub async fn finish_with(mut self, tags: Vec<String>) -> Result<Snapshot, Error> {
+        self.process.call(&Command::Finish { is_captured: self.is_captured, tags }).await
     }
 }

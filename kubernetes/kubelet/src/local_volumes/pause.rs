@@ -31,9 +31,9 @@ pub enum Protection {
     /// No container ran with the volume.
     Unused,
     Frozen,
-    /// A pod has turned the freeze off, and its pre hook has succeeded.
+    /// A pod was not frozen, and its pre hook has succeeded.
     Hooks,
-    /// A pod has turned the freeze off, and has no pre hook that succeeded.
+    /// A pod was not frozen, and has no pre hook that succeeded.
     None,
 }
 
@@ -53,14 +53,33 @@ impl LocalVolume {
         others: &[&Self],
         capture: impl FnOnce(Duration) -> F,
     ) -> Result<(Protection, Option<F::Output>), VolumeError> {
+        self.pause(others, true, |limit, _| capture(limit)).await
+    }
+
+    /// Like [`Self::paused_with`], but it runs only the hooks, and freezes no pod. After its own limit, `capture` gets
+    /// that of the freeze which is left out, if any, so the caller can tell whether that would have been long enough.
+    pub async fn unfrozen_with<F: Future>(
+        &self,
+        others: &[&Self],
+        capture: impl FnOnce(Duration, Option<Duration>) -> F,
+    ) -> Result<(Protection, Option<F::Output>), VolumeError> {
+        self.pause(others, false, capture).await
+    }
+
+    async fn pause<F: Future>(
+        &self,
+        others: &[&Self],
+        freezes: bool,
+        capture: impl FnOnce(Duration, Option<Duration>) -> F,
+    ) -> Result<(Protection, Option<F::Output>), VolumeError> {
         let (host, volumes) = (self.kubelet.host().await, [&[self], others].concat());
         let mut space_checks = Vec::new();
         for volume in &volumes {
             space_checks.push(volume.while_space_lasts(volume.least_space().await?, pending::<Infallible>()));
         }
-        let capture = |limit| async move {
+        let capture = |limit, freeze| async move {
             tokio::select! {
-                output = capture(limit) => Ok(output),
+                output = capture(limit, freeze) => Ok(output),
                 Err(error) = try_join_all(space_checks) => Err(error),
             }
         };
@@ -71,7 +90,7 @@ impl LocalVolume {
         let (captured, is_captured) = oneshot::channel::<()>();
         let post_hooks = host::task::spawn(resume(host.clone(), uids.clone(), guards, is_captured));
         let result = tokio::select! {
-            result = protect(&host, &pods, capture) => result,
+            result = protect(&host, &pods, freezes, capture) => result,
             () = gate::stop_requested(&uids) => Err(VolumeError::Interrupted),
         };
         drop(captured);
@@ -117,7 +136,8 @@ async fn resume(
 async fn protect<F: Future>(
     host: &Host,
     pods: &[RunningPod],
-    capture: impl FnOnce(Duration) -> F,
+    freezes: bool,
+    capture: impl FnOnce(Duration, Option<Duration>) -> F,
 ) -> Result<(Protection, Option<F::Output>), VolumeError> {
     let known = host.pods.list("");
     // An orphan has no annotations.
@@ -125,13 +145,12 @@ async fn protect<F: Future>(
         |uid: &str| known.iter().find(|pod| pod.uid() == uid).map_or(Ok(Policy::default()), |pod| Policy::of(pod));
     let policies = pods.iter().map(|pod| policy(&pod.uid)).collect::<Result<Vec<_>, _>>()?;
 
-    let (mut protections, mut to_freeze, mut limit) = (Vec::new(), Vec::new(), CAPTURE_TIMEOUT);
+    let (mut protections, mut to_freeze) = (Vec::new(), Vec::new());
     for (pod, policy) in pods.iter().zip(&policies) {
         let is_prepared = prepare(host, pod, policy).await?;
-        protections.push(match policy.freeze_limit() {
-            Some(own_limit) => {
+        protections.push(match policy.freeze_limit().filter(|_| freezes) {
+            Some(_) => {
                 to_freeze.push(pod.uid.as_str());
-                limit = limit.min(own_limit);
                 Protection::Frozen
             }
             None if is_prepared => Protection::Hooks,
@@ -139,15 +158,18 @@ async fn protect<F: Future>(
         });
     }
     let weakest = protections.iter().copied().max().unwrap_or(Protection::Unused);
-    if protections.iter().min() == Some(&Protection::None) {
-        return Ok((weakest, None));
-    }
+    let freeze = policies.iter().filter_map(Policy::freeze_limit).min();
+    let limit = match (protections.iter().min(), freeze) {
+        (Some(Protection::None), None) => return Ok((weakest, None)),
+        (Some(Protection::Frozen | Protection::None), Some(limit)) => limit,
+        _ => CAPTURE_TIMEOUT,
+    };
     let output = if to_freeze.is_empty() {
-        timeout(limit, capture(limit)).await.map_err(|_| VolumeError::TooSlow(limit))?
+        timeout(limit, capture(limit, freeze)).await.map_err(|_| VolumeError::TooSlow(limit))?
     } else {
         let while_frozen = async {
             let frozen = host.cgroups.freeze(&to_freeze, limit).await?;
-            let output = capture(limit).await;
+            let output = capture(limit, freeze).await;
             if frozen.is_lifted()? { Err(io::Error::other("something else has thawed them")) } else { Ok(output) }
         };
         timeout(limit, while_frozen)

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use api_client::{
-    Client, ClientConfig, DeleteOptions, Patch,
+    Client, ClientConfig, DeleteOptions, Patch, Selection,
     resource::{DEPLOYMENTS, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, POD_DISRUPTION_BUDGETS, PODS},
 };
 use http::Method;
@@ -166,9 +166,38 @@ pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
     server.must("timeout 300 rudder volume backup -n default data");
     assert!(!server.must("rudder backup verify").contains("Not checked"));
 
+    an_overrun_leaves_a_marked_copy(&server, &flags, &format!("{VOLUMES}/{volume}")).await;
+
     // The store's backups follow a disk that is mounted after the start.
     server.must(&format!("mount -t tmpfs tmpfs {SHARED}/backups"));
     backed_up(&server, &client, &flags, 1).await;
+}
+
+async fn an_overrun_leaves_a_marked_copy(server: &Machine, flags: &str, directory: &str) {
+    let client = server.client();
+    let pod =
+        client.api::<api_types::core::Pod>().list(&Selection::all().namespace("default")).await.unwrap().remove(0);
+    let copy_with = async |annotations: Object, consistency: &str| {
+        let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+        client.patch(&PODS, "default", &pod.metadata.name, &patch).await.unwrap();
+        eventually("the kubelet follows the pod's annotations", async || {
+            let printed = server.must("timeout 300 rudder volume backup data");
+            printed.contains(&format!("consistency: {consistency}")).then(|| printed.contains("may be inconsistent"))
+        })
+        .await
+    };
+    let (freeze, hook) = ("rudder.io/backup-freeze", "pre.hook.backup.velero.io/command");
+    server.must(&format!("head -c 16M /dev/zero >>{directory}/log"));
+    assert!(copy_with(json!({freeze: "1ms"}), "none").await);
+    assert!(server.run("rudder status").1.contains("may be inconsistent: default/data"));
+    assert!(!copy_with(json!({freeze: "5m"}), "frozen").await);
+
+    // The hook also puts the next copy into a later second, which `--to` needs to tell them apart.
+    assert!(copy_with(json!({freeze: "1ms", hook: r#"["sh", "-c", "sleep 1; echo >/data/dump"]"#}), "hooks").await);
+    let restore = format!("timeout 300 rudder volume restore data --yes {flags}");
+    let printed = server.must(&format!("{restore} && test -e {directory}/dump"));
+    let time = printed.split_once("CLAIM --to ").and_then(|(_, rest)| rest.split_once('`')).expect(&printed).0;
+    assert!(!server.must(&format!("{restore} --to {time}")).contains("inconsistent"));
 }
 
 /// Returns the name of its volume.

@@ -165,6 +165,7 @@ impl Recovery {
         };
         let has_problem = problem.is_some();
         notes.extend(problem);
+        notes.extend(copy.as_ref().and_then(|copy| self.copies.warning(&volume.name, copy)));
         match &listed {
             None if copy.is_some() => notes.push("not checked, since no place with copies of volumes was given".into()),
             Some(Ok(all)) if copy.is_none() && !all.is_empty() => {
@@ -302,6 +303,7 @@ mod tests {
             bytes: 1,
             node: Some(node.into()),
             moment: None,
+            may_be_inconsistent: false,
         };
         let listed = listed.map(|all| all.into_iter().map(copy).collect());
         let place_of = |node: &str| ["a", "b"].contains(&node).then(|| place(node));

@@ -1,7 +1,8 @@
 //! Which of a volume's copies a command restores.
 
 use anyhow::{Context as _, ensure};
-use schema::time::human_duration;
+use node_agent::volumes::protocol::Consistency;
+use schema::time::{format, human_duration};
 
 use super::{copies::VolumeCopy, state::Volume};
 
@@ -14,6 +15,7 @@ pub struct Chosen {
     pub snapshot: String,
     /// In seconds since the epoch.
     pub time: i64,
+    pub may_be_inconsistent: bool,
 }
 
 /// `copies` is sorted by time, and `moment` is in seconds since the epoch.
@@ -22,7 +24,12 @@ pub fn newest_at(copies: &[VolumeCopy], moment: i64) -> Option<Chosen> {
 }
 
 fn chosen(copy: &VolumeCopy) -> Chosen {
-    Chosen { repository: copy.repository.clone(), snapshot: copy.snapshot.clone(), time: copy.time.unix_timestamp() }
+    Chosen {
+        repository: copy.repository.clone(),
+        snapshot: copy.snapshot.clone(),
+        time: copy.time.unix_timestamp(),
+        may_be_inconsistent: copy.may_be_inconsistent,
+    }
 }
 
 /// The newest of `own` that was captured with a copy of each partner, all by `moment`. `None` without partners.
@@ -61,7 +68,24 @@ pub fn choose(copies: &[VolumeCopy], last: Option<Chosen>, moment: i64) -> Optio
 /// The last copy that the volume itself records, for a command that cannot read the repository. It may have expired.
 pub fn recorded(volume: &Volume) -> Option<Chosen> {
     let (repository, last) = (volume.backups.repository.clone()?, volume.backups.last.as_ref()?);
-    Some(Chosen { repository, snapshot: last.snapshot.clone(), time: last.moment.unwrap_or(last.time) })
+    Some(Chosen {
+        repository,
+        snapshot: last.snapshot.clone(),
+        time: last.moment.unwrap_or(last.time),
+        may_be_inconsistent: last.doubt.is_some() || last.consistency == Consistency::None,
+    })
+}
+
+/// Says that the copy may be inconsistent, if so, and names the last consistent one before it.
+pub fn warning(copies: &[VolumeCopy], copy: &Chosen) -> Option<String> {
+    let is_sound = |other: &&VolumeCopy| {
+        !other.may_be_inconsistent && other.snapshot != copy.snapshot && other.time.unix_timestamp() <= copy.time
+    };
+    let cure = copies.iter().rfind(is_sound).map_or(String::new(), |sound| {
+        format!("; `rudder volume restore CLAIM --to {}` takes the last consistent one", format(sound.time))
+    });
+    copy.may_be_inconsistent
+        .then(|| format!("WARNING: this copy may be inconsistent, since its pods were writing{cure}"))
 }
 
 #[cfg(test)]
@@ -76,6 +100,7 @@ mod tests {
             time: schema::time::Time::from_unix_timestamp(*seconds).unwrap(),
             bytes: 0,
             node: None,
+            may_be_inconsistent: false,
             moment: (!moment.is_empty()).then(|| (*moment).into()),
         };
         all.iter().map(copy).collect()

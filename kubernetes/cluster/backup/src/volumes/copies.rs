@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context as _, anyhow, ensure};
 use control_plane::membership::state::State;
 use lifecycle::lineage::Lineage;
-use node_agent::volumes::protocol::MOMENT_TAG;
+use node_agent::volumes::protocol::{INCONSISTENT_TAG, MOMENT_TAG};
 use parking_lot::Mutex;
 use restic::{FileKind, Repository};
 use schema::time::{Time, format};
@@ -53,6 +53,7 @@ pub struct VolumeCopy {
     pub node: Option<String>,
     /// What it has in common with the copies of other volumes that show the same moment.
     pub moment: Option<String>,
+    pub may_be_inconsistent: bool,
 }
 
 /// The id of a trial that begins now.
@@ -135,6 +136,11 @@ impl Copies {
         all.sort_by_key(|copy| copy.time);
         self.known.lock().insert(volume.to_owned(), all.clone());
         Ok(all)
+    }
+
+    /// What a command must say before it restores a copy that may be inconsistent.
+    pub fn warning(&self, volume: &str, copy: &Chosen) -> Option<String> {
+        choice::warning(self.known.lock().get(volume).map_or(&[], Vec::as_slice), copy)
     }
 
     /// Whether the target has the file of the copy's snapshot. That needs no key.
@@ -235,6 +241,7 @@ impl Copies {
                 bytes: snapshot.bytes,
                 node: tag("node="),
                 moment: tag(MOMENT_TAG),
+                may_be_inconsistent: snapshot.tags.iter().any(|tag| tag == INCONSISTENT_TAG),
             })
         });
         let copies = copies.collect();

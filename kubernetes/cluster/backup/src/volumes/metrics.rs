@@ -29,6 +29,7 @@ struct Gauges {
     last_success: IntGaugeVec,
     overdue: IntGaugeVec,
     separate: IntGaugeVec,
+    inconsistent: IntGaugeVec,
 }
 
 impl Gauges {
@@ -44,6 +45,10 @@ impl Gauges {
                 "When the last copy was made.",
             )?,
             overdue: by_claim("rudder_volume_backup_overdue", "1 for each claim without a recent copy.")?,
+            inconsistent: by_claim(
+                "rudder_volume_backup_inconsistent",
+                "1 for each claim whose pods could not be kept still for its last copy.",
+            )?,
             separate: by_claim(
                 "rudder_volume_backup_separate",
                 "1 for each claim that was last copied apart from the others of its pod.",
@@ -57,9 +62,13 @@ impl Gauges {
             return;
         };
         let is_separate = volume.backups.last.as_ref().is_some_and(|last| last.is_separate);
+        let has_doubt = volume.backups.last.as_ref().is_some_and(|last| last.doubt.is_some());
         let (claim, last) =
             (format!("{}/{}", volume.namespace, volume.claim), volume.backups.last.map(|last| last.time));
         self.last_success.with_label_values(&[&claim]).set(last.unwrap_or(0));
+        if has_doubt {
+            self.inconsistent.with_label_values(&[&claim]).set(1);
+        }
         if is_separate {
             self.separate.with_label_values(&[&claim]).set(1);
         }
@@ -80,8 +89,8 @@ impl Metrics {
 
 impl Collector for Metrics {
     fn desc(&self) -> Vec<&Desc> {
-        let Gauges { interval, last_success, overdue, separate } = &self.described;
-        [interval.desc(), last_success.desc(), overdue.desc(), separate.desc()].concat()
+        let Gauges { interval, last_success, overdue, separate, inconsistent } = &self.described;
+        [interval.desc(), last_success.desc(), overdue.desc(), separate.desc(), inconsistent.desc()].concat()
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
@@ -89,7 +98,13 @@ impl Collector for Metrics {
         let (interval, now) = (server.settings.interval, schema::time::now().unix_timestamp());
         gauges.interval.set(interval.unwrap_or_default().as_secs() as i64);
         server.volumes.list("").iter().for_each(|object| gauges.add(object, interval, now));
-        [gauges.interval.collect(), gauges.last_success.collect(), gauges.overdue.collect(), gauges.separate.collect()]
-            .concat()
+        [
+            gauges.interval.collect(),
+            gauges.last_success.collect(),
+            gauges.overdue.collect(),
+            gauges.separate.collect(),
+            gauges.inconsistent.collect(),
+        ]
+        .concat()
     }
 }

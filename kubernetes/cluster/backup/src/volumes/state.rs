@@ -145,6 +145,9 @@ pub struct LastCopy {
     /// Whether it has another moment than the copies of the volumes that share a pod with it.
     #[serde(default, rename = "isSeparate", skip_serializing_if = "std::ops::Not::not")]
     pub is_separate: bool,
+    /// Why its pods were not kept as still as they have asked for, so that it may be inconsistent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub doubt: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -229,6 +232,11 @@ pub enum Access {
 /// A new request or transfer id.
 pub fn token() -> String {
     format!("{:016x}", rand::random::<u64>())
+}
+
+/// A node's text, as it is kept and shown.
+pub fn printable(text: &str) -> String {
+    text.chars().take(ERROR_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 impl Transfer {
@@ -413,7 +421,10 @@ impl Volume {
         let Some(due) = self.due(node, 0).filter(|due| due.request == request) else { return false };
         match (due.action, outcome) {
             (Action::Discard { .. }, Outcome::Discarded) => self.leftovers.retain(|leftover| leftover.node != node),
-            (Action::Backup { is_final }, Outcome::BackedUp { snapshot, time, bytes, consistency, is_separate }) => {
+            (
+                Action::Backup { is_final },
+                Outcome::BackedUp { snapshot, time, bytes, consistency, is_separate, doubt },
+            ) => {
                 if snapshot.len() != 64 || !snapshot.bytes().all(|byte| byte.is_ascii_hexdigit()) {
                     return false;
                 }
@@ -428,6 +439,7 @@ impl Volume {
                     consistency,
                     node,
                     is_separate,
+                    doubt: doubt.as_deref().map(printable),
                 });
                 (self.backups.request, self.backups.error) = (None, None);
                 if let Some(transfer) = &mut self.transfer {
@@ -455,8 +467,7 @@ impl Volume {
             }
             (Action::Backup { .. } | Action::Restore { .. }, Outcome::Failed { error })
             | (Action::Backup { .. }, Outcome::Uploaded { error, .. }) => {
-                let error = error.chars().take(ERROR_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c });
-                let error = Some(format!("node {node}: {}", error.collect::<String>()));
+                let error = Some(format!("node {node}: {}", printable(error)));
                 match &mut self.transfer {
                     Some(transfer) => {
                         (transfer.error, transfer.failures) = (error, transfer.failures.saturating_add(1))

@@ -28,6 +28,13 @@ pub(super) fn read(metrics: &str, findings: &mut Vec<Finding>) -> Option<Volumes
              16 claims are copied together",
         ));
     }
+    let inconsistent = claims("rudder_volume_backup_inconsistent");
+    if !inconsistent.is_empty() {
+        findings.push(Finding::warning(
+            format!("claims whose last copy may be inconsistent: {}", names(&inconsistent)),
+            "`rudder volume list` shows the cause and the cure",
+        ));
+    }
     let oldest_age_seconds = times.iter().min().map(|time| (OffsetDateTime::now_utc().unix_timestamp() - time).max(0));
     Some(Volumes { claims: last.len(), interval_seconds, copied: times.len(), oldest_age_seconds, overdue, separate })
 }

@@ -6,8 +6,10 @@
 //! | [`protocol`] | the requests and their bodies |
 //! | `server` | sends them, and is the storage of a repository |
 //! | `task` | carries out one task |
+//! | `capture` | pins the moment of a backup, with or without a freeze |
 //! | [`worker`] | the child process that reads and writes restic's format |
 
+mod capture;
 pub mod protocol;
 mod server;
 mod task;

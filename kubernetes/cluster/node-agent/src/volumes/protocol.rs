@@ -26,6 +26,8 @@ pub const PREFIX: &str = "/rudder/volumes/v1/";
 pub const POLL_TIME: Duration = Duration::from_secs(45);
 /// How the tag begins that the snapshots of one capture of several volumes have in common.
 pub const MOMENT_TAG: &str = "moment=";
+/// The tag of a snapshot whose files may be of different moments.
+pub const INCONSISTENT_TAG: &str = "inconsistent";
 pub const REPEAT_DELAY: Duration = Duration::from_secs(30);
 
 /// While a PersistentVolume has this annotation, no kubelet sets it up for a pod that has not started yet. The value
@@ -113,6 +115,9 @@ pub struct Task {
     pub action: Action,
     /// Whether only the schedule asks for it. Such backups take turns, and hold up no other task.
     pub is_scheduled: bool,
+    /// Whether the last backup has overrun its freeze, so that this one first tries without.
+    #[serde(default)]
+    pub rehearses: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -168,12 +173,14 @@ pub enum Outcome {
         /// Whether it was to be captured with other volumes, and has a moment of its own instead.
         #[serde(default)]
         is_separate: bool,
+        /// Why the pods were not kept as still as they have asked for.
+        doubt: Option<String>,
     },
     /// The files of a backup are uploaded, but the pods could not be kept still for it, so there is no snapshot. That
     /// is enough for the first copy of a move, and a failure otherwise.
     Uploaded {
         error: String,
-        /// Whether the pods were held up until a time limit, as they probably would be by the next attempt.
+        /// Whether the pods were held up until a time limit, which only older nodes take for a failure.
         has_stalled: bool,
     },
     Restored,
@@ -195,7 +202,7 @@ pub enum Consistency {
     Frozen,
     /// A pod was not frozen, but its hooks ran before and after.
     Hooks,
-    /// It may not: a pod has turned the freeze off, and has no hook.
+    /// It may not: a pod was not frozen, and has no hook.
     None,
 }
 

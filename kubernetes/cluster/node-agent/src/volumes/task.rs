@@ -10,9 +10,9 @@ use std::{
 use anyhow::Context as _;
 use futures::{
     FutureExt as _,
-    future::{BoxFuture, WeakShared, try_join_all},
+    future::{BoxFuture, WeakShared},
 };
-use kubelet::{LocalVolume, LocalVolumes, Protection, Unused, VolumeError};
+use kubelet::{LocalVolume, LocalVolumes, Unused, VolumeError};
 use parking_lot::Mutex;
 use restic::{Backup, Repository};
 use tokio::{
@@ -22,7 +22,8 @@ use tokio::{
 use tracing::{debug, info, warn};
 
 use super::{
-    protocol::{Action, Consistency, Existing, MOMENT_TAG, Outcome, REPEAT_DELAY, Report, Task},
+    capture::{self, Captured},
+    protocol::{Action, Consistency, Existing, INCONSISTENT_TAG, MOMENT_TAG, Outcome, REPEAT_DELAY, Report, Task},
     server::Server,
     worker,
 };
@@ -96,39 +97,26 @@ fn describe(error: &anyhow::Error) -> String {
 }
 
 /// The outcome of a backup that has failed between its two passes.
-fn uploaded(error: &anyhow::Error) -> Outcome {
-    let cause = error.downcast_ref::<VolumeError>();
-    let has_stalled = matches!(cause, Some(VolumeError::FreezeExceeded(_) | VolumeError::TooSlow(_)));
-    Outcome::Uploaded { error: describe(error), has_stalled }
-}
-
-/// Whether a failed pause may succeed with fewer volumes. An error of another type is one volume's capture.
-fn may_succeed_alone(error: &anyhow::Error) -> bool {
-    matches!(
-        error.downcast_ref::<VolumeError>(),
-        None | Some(VolumeError::FreezeExceeded(_) | VolumeError::TooSlow(_) | VolumeError::NoSpace(_))
-    )
+fn uploaded(error: VolumeError) -> Outcome {
+    Outcome::Uploaded { error: describe(&error.into()), has_stalled: false }
 }
 
 fn failed(error: &anyhow::Error) -> Outcome {
     Outcome::Failed { error: describe(error) }
 }
 
-async fn finish(backup: Backup, protection: Protection) -> anyhow::Result<Outcome> {
-    let snapshot = backup.finish().await?;
+async fn finish(backup: Backup, captured: Captured, moment: Option<String>) -> anyhow::Result<Outcome> {
+    let Captured { consistency, doubt } = captured;
+    let mark = (doubt.is_some() || consistency == Consistency::None).then(|| INCONSISTENT_TAG.to_owned());
+    let snapshot = backup.finish_with(moment.into_iter().chain(mark).collect()).await?;
     let time = snapshot.time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs().try_into()?;
-    let consistency = match protection {
-        Protection::Unused => Consistency::Unused,
-        Protection::Frozen => Consistency::Frozen,
-        Protection::Hooks => Consistency::Hooks,
-        _ => Consistency::None,
-    };
     Ok(Outcome::BackedUp {
         snapshot: snapshot.id.to_string(),
         time,
         bytes: snapshot.bytes,
         consistency,
         is_separate: false,
+        doubt: doubt.map(|doubt| describe(&anyhow::Error::msg(doubt))),
     })
 }
 
@@ -215,7 +203,7 @@ impl Runner {
             sets.get(&task.request).and_then(WeakShared::upgrade).unwrap_or_else(|| {
                 let (runner, mut set) = (self.clone(), set.to_vec());
                 set.retain(|other| other.action == task.action);
-                let work = async move { runner.back_up_together(&set).await }.boxed().shared();
+                let work = async move { runner.back_up(&set, false).await }.boxed().shared();
                 sets.extend(work.downgrade().map(|weak| (task.request.clone(), weak)));
                 work
             })
@@ -227,85 +215,60 @@ impl Runner {
         }
     }
 
-    /// If the volumes cannot be captured at once, each is tried by itself. That takes a new first pass,
-    /// because the former one has the tag of the common moment.
-    async fn back_up_together(&self, set: &[Task]) -> Outcomes {
-        let (mut outcomes, again) = self.back_up(set, false).await;
-        for task in set {
-            if again.contains(&task.volume) {
-                let volume = &task.volume;
-                warn!(volume, "the claims of a pod cannot be copied at one moment; copying each by itself");
-                let outcome = self.back_up_alone(task, false).await;
-                outcomes.insert(volume.clone(), separate(outcome));
-            }
-        }
-        outcomes
-    }
-
     async fn back_up_alone(&self, task: &Task, is_unused: bool) -> Outcome {
-        let (outcomes, _) = self.back_up(std::slice::from_ref(task), is_unused).await;
+        let outcomes = self.back_up(std::slice::from_ref(task), is_unused).await;
         outcomes.into_values().next().expect("each task has an outcome")
     }
 
-    /// A volume whose first pass fails does not keep the others from their copies. Also returns the volumes that
-    /// have failed together, and are worth a try by themselves.
-    async fn back_up(&self, tasks: &[Task], is_unused: bool) -> (Outcomes, Vec<String>) {
-        let (mut outcomes, mut volumes, mut backups) = (Outcomes::new(), Vec::new(), Vec::new());
-        // The tag comes from here and not from the request, which may be carried out again for some of the volumes.
-        let moment = (tasks.len() > 1).then(|| format!("{MOMENT_TAG}{:016x}", rand::random::<u64>()));
-        let mut turn = None;
+    /// A volume whose first pass fails does not keep the others from their copies. If they cannot be captured at once,
+    /// each is tried by itself.
+    async fn back_up(&self, tasks: &[Task], is_unused: bool) -> Outcomes {
+        let (mut outcomes, mut turn) = (Outcomes::new(), None);
+        let (mut names, mut volumes, mut backups) = (Vec::new(), Vec::new(), Vec::new());
         for task in tasks {
-            match self.first_pass(task, moment.as_deref(), &mut turn).await {
+            match self.first_pass(task, &mut turn).await {
                 Ok((volume, backup)) => {
+                    names.push(task.volume.clone());
                     volumes.push(volume);
-                    backups.push((task.volume.clone(), backup));
+                    backups.push(backup);
                 }
                 Err(error) => drop(outcomes.insert(task.volume.clone(), failed(&error))),
             }
         }
-        let volumes: Vec<&LocalVolume> = volumes.iter().collect();
-        let Some((first, others)) = volumes.split_first() else { return (outcomes, Vec::new()) };
-        let protection: anyhow::Result<Protection> = if is_unused {
-            Ok(Protection::Unused)
+        let common = if is_unused || volumes.is_empty() {
+            Ok(Captured { consistency: Consistency::Unused, doubt: None })
         } else {
-            // The pause keeps the limit itself, and its error names the cure.
-            let all = backups.iter_mut();
-            let capture = |limit: Duration| {
-                let mut captures = Vec::new();
-                for (_, backup) in all {
-                    captures.push(backup.capture(2 * limit));
-                }
-                try_join_all(captures)
-            };
-            match first.paused_with(others, capture).await {
-                Ok((_, Some(Err(error)))) => Err(error.into()),
-                Ok((protection, _)) => Ok(protection),
-                Err(error) => Err(error.into()),
-            }
+            let rehearses = tasks.iter().any(|task| task.rehearses);
+            capture::run(&volumes, &mut backups, rehearses).await.map_err(uploaded)
         };
-        let mut again = Vec::new();
-        if let Err(error) = &protection
-            && !others.is_empty()
-            && may_succeed_alone(error)
-        {
-            warn!(error = describe(error), "the common capture of several volumes has failed");
-            again.extend(backups.iter().map(|(volume, _)| volume.clone()));
-        }
-        for (volume, backup) in backups {
-            let outcome = match &protection {
-                Ok(protection) => finish(backup, *protection).await.unwrap_or_else(|error| failed(&error)),
-                Err(error) => uploaded(error),
+        let splits =
+            volumes.len() > 1 && matches!(common, Ok(Captured { consistency: Consistency::None, doubt: Some(_) }));
+        // The tag comes from here and not from the request, which may be carried out again for some of the volumes.
+        let moment = (tasks.len() > 1 && !splits).then(|| format!("{MOMENT_TAG}{:016x}", rand::random::<u64>()));
+        for ((name, volume), mut backup) in names.into_iter().zip(volumes).zip(backups) {
+            let captured = if splits {
+                warn!(
+                    volume = name,
+                    ?common,
+                    "the claims of a pod cannot be copied at one moment; copying each by itself"
+                );
+                capture::run(&[volume], std::slice::from_mut(&mut backup), true).await.map_err(uploaded)
+            } else {
+                common.clone()
             };
-            outcomes.insert(volume, outcome);
+            let outcome = match captured {
+                Ok(captured) => finish(backup, captured, moment.clone()).await.unwrap_or_else(|error| failed(&error)),
+                Err(outcome) => outcome,
+            };
+            outcomes.insert(name, if splits { separate(outcome) } else { outcome });
         }
-        (outcomes, again)
+        outcomes
     }
 
     /// Volumes that are captured together share one `turn`, since each waits for the others.
     async fn first_pass(
         &self,
         task: &Task,
-        moment: Option<&str>,
         turn: &mut Option<Vec<OwnedSemaphorePermit>>,
     ) -> anyhow::Result<(LocalVolume, Backup)> {
         let volume = self.volumes.volume(&task.volume, &task.directory).await?;
@@ -314,8 +277,7 @@ impl Runner {
         }
         volume.check_exists().await?;
         let tags = [("namespace", &*task.namespace), ("claim", &*task.claim), ("node", volume.node())];
-        let mut tags = tags.map(|(name, value)| format!("{name}={value}")).to_vec();
-        tags.extend(moment.map(str::to_owned));
+        let tags = tags.map(|(name, value)| format!("{name}={value}"));
         // The staged files have no names, so they need no directory of their own, and go with the worker.
         let backup = self.repository(task)?.begin_backup(&volume.directory(), volume.root(), &tags).await?;
         Ok((volume, backup))
@@ -360,23 +322,6 @@ mod tests {
         assert!(text.starts_with("cannot read é/") && text.ends_with("é/: it is too deep"), "{text}");
         assert_eq!(text.chars().count(), 801);
         assert_eq!(describe(&anyhow::anyhow!("short")), "short");
-    }
-
-    #[test]
-    fn only_an_exceeded_limit_counts_as_a_stall() {
-        let stalls = [VolumeError::FreezeExceeded(Duration::ZERO), VolumeError::Interrupted]
-            .map(|error| matches!(uploaded(&error.into()), Outcome::Uploaded { has_stalled: true, .. }));
-        assert_eq!(stalls, [true, false]);
-    }
-
-    #[test]
-    fn volumes_are_tried_alone_only_if_the_others_may_be_the_cause() {
-        assert!(may_succeed_alone(&restic::Error::Failed("no staging space".into()).into()));
-        assert!(may_succeed_alone(&VolumeError::NoSpace("/a".into()).into()));
-        assert!(may_succeed_alone(&VolumeError::FreezeExceeded(Duration::ZERO).into()));
-        assert!(!may_succeed_alone(&VolumeError::Interrupted.into()));
-        let hook = VolumeError::Hook { pod: "db".into(), phase: "pre", cause: "exit code 1".into() };
-        assert!(!may_succeed_alone(&hook.into()));
     }
 
     #[test]

@@ -75,7 +75,7 @@ impl Backup {
         Ok(())
     }
 
-    pub fn finish(&mut self, is_captured: bool) -> Result<Snapshot, Error> {
+    pub fn finish(&mut self, is_captured: bool, tags: Vec<String>) -> Result<Snapshot, Error> {
         let mut snapshot = self.first.snapshot.clone();
         self.first.entries = HashSet::new();
         if let Some(capture) = self.capture.take().filter(|_| is_captured) {
@@ -89,6 +89,7 @@ impl Backup {
             index::require_complete(&index::load(&self.backend, &self.key)?.0, snapshot.tree)?;
         }
         (snapshot.parent, snapshot.parents) = (self.first.snapshot.parent, self.first.snapshot.parents.clone());
+        tags.into_iter().for_each(|tag| snapshot.tags.add(tag));
         self.first.repository.save_snapshots(vec![snapshot.clone()]).map_err(damaged)?;
         Ok(summarize(self.backend.commit_snapshot(), &snapshot))
     }

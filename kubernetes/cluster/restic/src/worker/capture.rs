@@ -36,6 +36,7 @@ use super::{
     files::{self, failed},
     index::Indexed,
     keys::BLOCK_BYTES,
+    parent,
     walk::{Entry, Walk},
 };
 use crate::{error::Error, storage::Id};
@@ -101,7 +102,7 @@ impl Capture {
         limit: Duration,
     ) -> Result<Self, Error> {
         let start = Instant::now();
-        let is_late = || start.elapsed() >= limit;
+        let is_late = || start.elapsed() >= limit || parent::has_moved_on();
         let staging_failed = |error| Error::Failed(format!("cannot write to the staging directory: {error}"));
         let mut capture = Self::new(repository, files::open_root(directory)?, staging).map_err(staging_failed)?;
         let mut listing = BufWriter::new(capture.listing.try_clone().map_err(staging_failed)?);

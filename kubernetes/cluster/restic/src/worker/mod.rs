@@ -60,7 +60,7 @@ pub fn worker_main() -> ! {
             (Command::Unlock { password }, _) => keys::unlock(&backend, password).and_then(json),
             (Command::Open { key, operation }, backup) => run(&backend, key, operation, backup),
             (Command::Capture { limit }, Some(backup)) => backup.capture(limit).and_then(json),
-            (Command::Finish { is_captured }, Some(backup)) => backup.finish(is_captured).and_then(json),
+            (Command::Finish { is_captured, tags }, Some(backup)) => backup.finish(is_captured, tags).and_then(json),
             (_, None) => Err(Error::Worker("no backup has begun".to_owned())),
         });
     }

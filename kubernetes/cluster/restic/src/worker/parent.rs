@@ -21,6 +21,8 @@ use crate::{
 
 static SOCKET: Mutex<Option<BufWriter<UnixStream>>> = Mutex::new(None);
 static NEXT_TAG: AtomicU64 = AtomicU64::new(0);
+/// How many commands have no reply yet.
+static UNANSWERED: AtomicU64 = AtomicU64::new(0);
 /// The threads that wait for a response, by its tag.
 static WAITING: Mutex<BTreeMap<u64, mpsc::Sender<Option<Bytes>>>> = Mutex::new(BTreeMap::new());
 
@@ -41,7 +43,10 @@ pub fn connect() -> io::Result<mpsc::Receiver<Command>> {
         let mut socket = BufReader::new(socket);
         while let Ok((header, body)) = read_frame(&mut socket) {
             match header {
-                ToWorker::Command(command) => drop(commands.send(command)),
+                ToWorker::Command(command) => {
+                    UNANSWERED.fetch_add(1, Ordering::SeqCst);
+                    drop(commands.send(command));
+                }
                 ToWorker::Response { tag, is_found } => {
                     if let Some(thread) = WAITING.lock().remove(&tag) {
                         let _ = thread.send(is_found.then_some(body));
@@ -72,7 +77,13 @@ fn send(header: &ToParent, body: &[Bytes]) -> io::Result<()> {
     socket.flush()
 }
 
+/// Whether the parent has given up on the present command, and sent another.
+pub fn has_moved_on() -> bool {
+    UNANSWERED.load(Ordering::SeqCst) > 1
+}
+
 pub fn reply(result: Result<serde_json::Value, Error>) {
+    UNANSWERED.fetch_sub(1, Ordering::SeqCst);
     if let Err(error) = send(&ToParent::Reply(result), &[]) {
         abort(Error::Worker(error.to_string()));
     }

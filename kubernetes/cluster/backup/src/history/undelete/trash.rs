@@ -147,6 +147,9 @@ async fn restore_copy(client: &Client, past: &Past, stored: &Object) -> anyhow::
         recorded_copy(stored)
     };
     let Some(copy) = copy else { return Ok(None) };
+    if let Some(warning) = copies.warning(stored.name(), &copy) {
+        eprintln!("{}: {warning}", stored.name());
+    }
     let begin = |volume: &mut Volume| {
         if volume.transfer.is_none() {
             let kind = Kind::Recovery { revision: 0, grace_seconds: None };

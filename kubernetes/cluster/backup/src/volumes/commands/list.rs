@@ -75,6 +75,8 @@ fn state(volume: &Volume) -> String {
         format!("the last move or restore was abandoned: {failure}")
     } else if volume.backups.is_excluded {
         "excluded from scheduled backups".into()
+    } else if let Some(doubt) = volume.backups.last.as_ref().and_then(|last| last.doubt.as_ref()) {
+        format!("the last copy may be inconsistent: {doubt}")
     } else {
         "ok".into()
     }

@@ -117,6 +117,9 @@ async fn await_copy(client: &Client, before: &Volume, asked: &Volume) -> anyhow:
         if let Some(last) = volume.backups.last.filter(|_| is_answered) {
             let (id, size) = (short_id(&last.snapshot), list::size(last.bytes));
             println!("{} is copied: snapshot {id}, {size}, consistency: {}", volume.claim, last.consistency.as_str());
+            if let Some(doubt) = &last.doubt {
+                println!("WARNING: the copy may be inconsistent: {doubt}");
+            }
             return Ok(());
         }
     }

@@ -56,10 +56,12 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     let partners = sets::copied_with(&found, &cluster);
     let volumes: Vec<&Volume> =
         [&found].into_iter().chain(partners.iter().copied().filter(|_| options.together)).collect();
-    let copies = choose(options, &volumes).await?;
+    let (data, storage) = (options.scope.data.clone(), options.storage.clone());
+    let copies = Copies::open(&SourceOptions { data, storage, from: Vec::new(), from_server: None })?;
+    let chosen = choose(options, &copies, &volumes).await?;
 
     let (mut begun, mut transfers) = (Vec::new(), Vec::new());
-    for (volume, copy) in volumes.iter().copied().zip(copies) {
+    for (volume, copy) in volumes.iter().copied().zip(chosen) {
         let node = options.node.as_deref().unwrap_or(&volume.home.node);
         let is_repeated = |transfer: &Transfer| {
             transfer.kind == Kind::Restore
@@ -88,6 +90,9 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         cluster.check_controllers(volume)?;
         let age = human_duration(time::now().unix_timestamp().saturating_sub(copy.time));
         println!("The copy of {} is {age} old: snapshot {}.", volume.claim, short_id(&copy.snapshot));
+        if let Some(warning) = copies.warning(&volume.name, &copy) {
+            println!("{warning}");
+        }
         transfers.push((volume, copy.repository, Transfer::new(token(), Kind::Restore, to, Some(copy.snapshot))));
     }
     if !options.together && !partners.is_empty() {
@@ -124,16 +129,14 @@ fn ensure_free(volume: &Volume) -> anyhow::Result<()> {
 }
 
 /// A copy for each volume, all of one moment.
-async fn choose(options: &Options, volumes: &[&Volume]) -> anyhow::Result<Vec<Chosen>> {
-    let (data, storage) = (options.scope.data.clone(), options.storage.clone());
-    let copies = Copies::open(&SourceOptions { data, storage, from: Vec::new(), from_server: None })?;
+async fn choose(options: &Options, copies: &Copies, volumes: &[&Volume]) -> anyhow::Result<Vec<Chosen>> {
     let moment = match options.to {
         Goal::Newest => i64::MAX,
         Goal::Time(time) => time.unix_ms.div_euclid(1000),
         Goal::Revision(_) => bail!("--to takes a time, not a revision"),
     };
     if let [volume] = volumes {
-        return Ok(vec![choose_alone(&copies, volume, moment).await?]);
+        return Ok(vec![choose_alone(copies, volume, moment).await?]);
     }
     // Without the target, the volumes' records show whether their last copies answer one request.
     let is_answered = |volume: &&Volume| {

@@ -18,12 +18,11 @@ use super::{Endpoint, Node};
 use crate::volumes::{
     repositories::Wanted,
     sets,
-    state::{Due, Volume},
+    state::{Due, Volume, printable},
 };
 
 /// How many tasks a node gets at a time.
 const TASKS_MAX: usize = 256;
-const EVENT_CHARS_MAX: usize = 1000;
 
 /// The repositories of the tasks that are due.
 pub struct Preparations {
@@ -121,6 +120,7 @@ impl Endpoint {
                     continue;
                 }
             }
+            let last = volume.backups.last.as_ref();
             tasks.push(Task {
                 volume: volume.name,
                 directory: volume.directory.into(),
@@ -130,6 +130,8 @@ impl Endpoint {
                 request: due.request,
                 action: due.action,
                 is_scheduled: due.is_scheduled,
+                rehearses: last
+                    .is_some_and(|last| last.doubt.is_some() || (last.is_separate && volume.backups.set.is_some())),
             });
         }
         tasks.retain(|task| {
@@ -240,17 +242,17 @@ impl Endpoint {
             volume.report(node, request, outcome, now);
             due
         };
-        if let (Some(Some(due)), Outcome::Failed { error } | Outcome::Uploaded { error, .. }) =
-            (self.server.change(name, record).await?, outcome)
-        {
+        let Some(Some(due)) = self.server.change(name, record).await? else { return Ok(()) };
+        if let Outcome::BackedUp { doubt: Some(doubt), .. } = outcome {
+            let message = format!("the copy may be inconsistent: {}", printable(doubt));
+            self.server.warn(name, "VolumeBackupInconsistent", &message);
+        } else if let Outcome::Failed { error } | Outcome::Uploaded { error, .. } = outcome {
             let reason = match due.action {
                 Action::Backup { .. } => "VolumeBackupFailed",
                 Action::Restore { .. } => "VolumeRestoreFailed",
                 Action::Discard { .. } => "VolumeDiscardFailed",
             };
-            let error: String =
-                error.chars().take(EVENT_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
-            self.server.warn(name, reason, &format!("node {node}: {error}"));
+            self.server.warn(name, reason, &format!("node {node}: {}", printable(error)));
         }
         Ok(())
     }

@@ -210,7 +210,14 @@ impl World {
             (Action::Backup { .. }, Some(data)) => {
                 let snapshot = format!("{:064x}", self.number());
                 self.snapshots.insert(snapshot.clone(), data);
-                Outcome::BackedUp { snapshot, time: 0, bytes: 1, consistency: Consistency::Frozen, is_separate: false }
+                Outcome::BackedUp {
+                    snapshot,
+                    time: 0,
+                    bytes: 1,
+                    consistency: Consistency::Frozen,
+                    is_separate: false,
+                    doubt: None,
+                }
             }
             (Action::Restore { snapshot, .. }, _) => {
                 let (volume, copied) = (&self.cluster.volumes[name], self.snapshots[snapshot]);
@@ -533,6 +540,7 @@ fn the_last_copy_has_its_own_moment_and_stays_the_newest_under_a_wrong_clock() {
         bytes: 1,
         node: None,
         moment: None,
+        may_be_inconsistent: false,
     };
     for (time, expected) in [(5, 1000), (1010, 1010), (9000, 1060)] {
         let mut volume = Volume::read(&stored(VOLUMES[0])).unwrap();
@@ -544,6 +552,7 @@ fn the_last_copy_has_its_own_moment_and_stays_the_newest_under_a_wrong_clock() {
             bytes: 1,
             consistency: Consistency::Frozen,
             is_separate: false,
+            doubt: None,
         };
         assert!(volume.report("a", "request", &outcome, 1060));
         assert_eq!(choice::recorded(&volume).unwrap().time, expected);

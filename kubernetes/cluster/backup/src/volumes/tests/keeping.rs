@@ -151,11 +151,33 @@ async fn a_separate_copy_is_reported_until_the_next_common_one() {
         let task = one.task().await.unwrap();
         one.change(|volume| volume.backups.is_set_too_large = is_too_large).await;
         let (snapshot, consistency) = ("0".repeat(64), Consistency::Frozen);
-        one.report("a", &task, Outcome::BackedUp { snapshot, time: 0, bytes: 0, consistency, is_separate }).await;
+        one.report(
+            "a",
+            &task,
+            Outcome::BackedUp { snapshot, time: 0, bytes: 0, consistency, is_separate, doubt: None },
+        )
+        .await;
         one.state().await;
         let mut families = Metrics::new(&one.server).unwrap().collect();
         families.retain(|family| !family.get_metric().is_empty());
         let sample = "rudder_volume_backup_separate{claim=\"default/of-pvc-1\"} 1";
         assert_eq!(api_client::metrics::encode(families).contains(sample), is_separate || is_too_large);
+    }
+}
+
+#[tokio::test]
+async fn after_an_overrun_the_next_backup_is_rehearsed() {
+    let cluster = Cluster::new().await;
+    let one = cluster.start("one", 1, &[cluster.directory("target")]);
+    for (rehearses, doubt) in [(false, Some("too slow".to_owned())), (true, None), (false, None)] {
+        let task = one.task().await.unwrap();
+        assert_eq!(task.rehearses, rehearses);
+        let (snapshot, consistency) = ("0".repeat(64), Consistency::Hooks);
+        one.report(
+            "a",
+            &task,
+            Outcome::BackedUp { snapshot, time: 0, bytes: 0, consistency, is_separate: false, doubt },
+        )
+        .await;
     }
 }

@@ -215,6 +215,7 @@ impl Running {
             bytes: 0,
             consistency: Consistency::Unused,
             is_separate: false,
+            doubt: None,
         };
         self.report("a", &task, outcome).await;
         id
