@@ -56,8 +56,10 @@ impl Controller {
         let mut changes = volumes.subscribe();
         loop {
             while changes.try_recv().is_some() {}
-            let stored = volumes.list("");
+            let mut stored = volumes.list("");
             let mut cluster = Cluster::new(&stored, nodes.list(""));
+            // Replicas take turns, and the one that has waited longest is next.
+            stored.sort_by_key(|stored| cluster.volumes.get(stored.name()).map(|volume| volume.backups.requested_at));
             for claim in claims.list("") {
                 // A claim's author may name any volume, so the volume must name the claim too.
                 let volume = cluster.volumes.get(claim.spec.volume_name.as_str());
@@ -99,12 +101,10 @@ impl Controller {
         }
     }
 
-    /// Whether the next step depends on which pods use the volume. A backup does if it may be part of a set.
+    /// Whether the next step depends on which pods use the volume. A backup does if it may have a set or replicas.
     fn needs_pods(&self, volume: &Volume, cluster: &Cluster, now: i64) -> bool {
         let is_due = self.settings.interval.is_some_and(|interval| plan::is_backup_due(volume, cluster, interval, now));
-        let is_neighbour = |other: &Volume| {
-            other.name != volume.name && other.namespace == volume.namespace && other.home.node == volume.home.node
-        };
+        let is_neighbour = |other: &Volume| other.name != volume.name && other.namespace == volume.namespace;
         volume.transfer.is_some() || (is_due && cluster.volumes.values().any(is_neighbour))
     }
 

@@ -85,6 +85,16 @@ impl Cluster {
         self.pods.iter().filter(|pod| uses(pod, &volume.namespace, &volume.claim) && is_live(pod)).collect()
     }
 
+    /// Whether pods of both have one controller, or one image: some operators make a StatefulSet for each replica.
+    pub fn are_replicas(&self, one: &Volume, other: &Volume) -> bool {
+        let are_alike = |a: &Pod, b: &Pod| {
+            a.controller().zip(b.controller()).is_some_and(|(a, b)| a.uid == b.uid)
+                || a.spec.containers.first().zip(b.spec.containers.first()).is_some_and(|(a, b)| a.image == b.image)
+        };
+        let theirs = self.users(other);
+        self.users(one).iter().any(|own| theirs.iter().any(|pod| are_alike(own, pod)))
+    }
+
     fn volume_of(&self, namespace: &str, claim: &str) -> Option<&Volume> {
         self.volumes.values().find(|volume| volume.is_bound && volume.namespace == namespace && volume.claim == claim)
     }

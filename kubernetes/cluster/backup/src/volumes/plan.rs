@@ -19,6 +19,8 @@ pub const RETRY_DELAY: Duration = Duration::from_secs(10);
 const ATTEMPTS: u32 = 5;
 /// The pause before a scheduled backup that failed is tried again, unless the interval is shorter.
 const BACKUP_RETRY_DELAY: Duration = Duration::from_secs(300);
+/// How long a backup holds up those of its replicas. One whose disk hangs must not leave them all without copies.
+const TURN_SECONDS: u64 = 3600;
 /// A request that lies further in the future was made under a wrong date, or is read under one.
 const CLOCK_SKEW_SECONDS: i64 = 60;
 
@@ -56,7 +58,9 @@ pub fn plan(
         Some(transfer) => Step { volume, transfer, cluster, clock }.take(&mut plan, token),
         None if interval.is_some_and(|interval| is_backup_due(volume, cluster, interval, clock.now)) => {
             let members = sets::members(volume, cluster);
-            if members.iter().all(|member| member.backups.request.is_none()) {
+            let is_free =
+                |member: &&Volume| member.backups.request.is_none() && !awaits_replica(member, cluster, clock.now);
+            if members.iter().all(is_free) {
                 sets::request(&mut plan.next, &members, token(), true, clock.now);
                 plan.next.backups.is_set_too_large = sets::is_too_large(volume, cluster);
             }
@@ -86,6 +90,17 @@ pub fn is_backup_due(volume: &Volume, cluster: &Cluster, interval: Duration, now
         && backups.request.is_none()
         && (age < -CLOCK_SKEW_SECONDS || u64::try_from(age).is_ok_and(|age| age >= pause.as_secs()))
         && cluster.working_node(&volume.home.node).is_ok()
+}
+
+/// Whether another replica of the volume's workload is being copied, and so may be frozen at any time.
+fn awaits_replica(volume: &Volume, cluster: &Cluster, now: i64) -> bool {
+    cluster.volumes.values().any(|other| {
+        other.backups.request.is_some()
+            && other.namespace == volume.namespace
+            && now.abs_diff(other.backups.requested_at) < TURN_SECONDS
+            && cluster.working_node(&other.home.node).is_ok()
+            && cluster.are_replicas(volume, other)
+    })
 }
 
 struct Step<'a> {
