@@ -31,7 +31,8 @@ pub enum Error {
     HostPathType { path: PathBuf, expected: &'static str },
     #[error(
         "the volume's directory is missing on the node, and is not created again: mount the disk that has it, or, if \
-         the data is lost, start empty with `mkdir -p -m 777 '{}'`",
+         the data is lost, restore its copy with `rudder volume restore -n NAMESPACE CLAIM` on a server; if it has \
+         none, start empty with `mkdir -p -m 777 '{}'`",
         .0.display()
     )]
     DirectoryLost(PathBuf),

@@ -148,7 +148,7 @@ pub async fn a_lost_directory_is_not_created_again(api: &Api) {
     let [second, older, gone] = waiting;
     sh(mount_disk);
     let message = api.events("lost-gone").into_iter().find(|message| message.contains('`')).unwrap();
-    sh(message.split('`').nth(1).unwrap());
+    sh(message.rsplit('`').nth(1).unwrap());
     assert_eq!([second.output().await, older.output().await], ["row", "old"]);
     gone.output().await;
     assert_eq!(sh("cat /run/data/lost-disk/volumes/pvc-gone/rows"), "row");

@@ -104,6 +104,7 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     // Both machines lose their disks, and the new one has another name.
     let moment = schema::time::format_micro(time::OffsetDateTime::now_utc());
     backed_up(&server, &client, &flags, 1).await;
+    copies_have_ended(&server).await;
     server.wipe();
     worker.wipe();
     let printed = new.must(&format!("rudder restore {flags} --to {moment}"));
@@ -138,6 +139,12 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     new.must(&format!("timeout 300 rudder volume restore data --yes {flags}"));
     grown(&new, &log, &restored).await;
     assert_eq!(new.must(&list_originals), originals);
+    copies_have_ended(&new).await;
+}
+
+/// A copy follows each restore. Under cgroup v1 a frozen pod cannot be killed, so its machine would never go off.
+async fn copies_have_ended(server: &Machine) {
+    until("no copy is under way", async || !server.must("rudder volume list").contains("a backup is due")).await;
 }
 
 pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
@@ -197,7 +204,9 @@ async fn an_overrun_leaves_a_marked_copy(server: &Machine, flags: &str, director
     let restore = format!("timeout 300 rudder volume restore data --yes {flags}");
     let printed = server.must(&format!("{restore} && test -e {directory}/dump"));
     let time = printed.split_once("CLAIM --to ").and_then(|(_, rest)| rest.split_once('`')).expect(&printed).0;
-    assert!(!server.must(&format!("{restore} --to {time}")).contains("inconsistent"));
+    // A restore is also the cure for a directory that is lost.
+    server.must(&format!("mv {directory} {VOLUMES}/lost"));
+    assert!(!server.must(&format!("{restore} --to {time} && test -s {directory}/log")).contains("inconsistent"));
 }
 
 /// Returns the name of its volume.
