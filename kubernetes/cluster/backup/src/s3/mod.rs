@@ -15,18 +15,20 @@ mod files;
 pub(crate) mod mirror;
 pub(crate) mod uploaded;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context as _, anyhow, ensure};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use cluster_config::options::{
     backup::StorageOptions,
     s3_location::{Location, is_plain_name},
 };
-use http::Uri;
+use http::{HeaderMap, Uri};
+use md5::{Digest as _, Md5};
 use object_store::{
-    BackoffConfig, ObjectMeta, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig,
-    aws::{AmazonS3, AmazonS3Builder, Checksum},
+    BackoffConfig, ClientOptions, ObjectMeta, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig,
+    aws::{AmazonS3, AmazonS3Builder},
     path::Path,
 };
 
@@ -88,6 +90,8 @@ fn is_not_implemented(error: &anyhow::Error) -> bool {
 #[derive(Clone)]
 pub struct Bucket {
     store: AmazonS3,
+    /// Makes clients that share the connections and credentials of `store`.
+    builder: Arc<AmazonS3Builder>,
     host: String,
     prefix: String,
 }
@@ -101,14 +105,13 @@ impl Bucket {
             .with_region(&options.backup_s3_region)
             .with_endpoint(format!("{scheme}://{host}"))
             .with_virtual_hosted_style_request(is_virtual)
-            // A bucket with Object Lock requires a checksum.
-            .with_checksum_algorithm(Checksum::SHA256)
             // Not every server has DeleteObjects, and the order of deletes matters.
             .with_disable_bulk_delete(true)
             .with_retry(RETRY)
             .with_http_connector(Connector::new(options.backup_s3_ca_file.as_deref())?);
-        let store = credentials::configure(builder, options, |name| std::env::var(name).ok())?.build()?;
-        Ok(Self { store, host, prefix: location.prefix.clone() })
+        let store = credentials::configure(builder.clone(), options, |name| std::env::var(name).ok())?.build()?;
+        let builder = Arc::new(builder.with_credentials(store.credentials().clone()));
+        Ok(Self { store, builder, host, prefix: location.prefix.clone() })
     }
 
     fn path(&self, name: &str) -> Path {
@@ -125,7 +128,14 @@ impl Bucket {
     }
 
     async fn write(&self, name: &str, bytes: Bytes, mode: PutMode) -> anyhow::Result<bool> {
-        match self.store.put_opts(&self.path(name), bytes.clone().into(), mode.into()).await {
+        // Object Lock requires a checksum, and this is the one that all servers know. `object_store` has no headers for
+        // a single request, so each write has a client of its own.
+        let (mut headers, content) = (HeaderMap::new(), bytes.clone());
+        let checksum = tokio::task::spawn_blocking(move || BASE64_STANDARD.encode(Md5::digest(&content))).await?;
+        headers.insert("content-md5", checksum.try_into()?);
+        let options = ClientOptions::new().with_default_headers(headers);
+        let store = AmazonS3Builder::clone(&self.builder).with_client_options(options).build()?;
+        match store.put_opts(&self.path(name), bytes.clone().into(), mode.into()).await {
             Ok(_) => Ok(true),
             Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
             // Any web server may answer with 200, so the object is read back.

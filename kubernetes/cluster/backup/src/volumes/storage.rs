@@ -73,9 +73,11 @@ impl Storage for RepositoryFiles {
 
     fn write(&self, kind: FileKind, id: Id, content: Bytes) -> BoxFuture<'_, io::Result<()>> {
         async move {
+            if kind != FileKind::Config {
+                return self.target.add_by_hash(&self.name(kind, id), content).await.map_err(failure);
+            }
             let is_new = self.target.add(&self.name(kind, id), content).await.map_err(failure)?;
-            // Any other file is named after its contents.
-            if is_new || kind != FileKind::Config { Ok(()) } else { Err(io::ErrorKind::AlreadyExists.into()) }
+            if is_new { Ok(()) } else { Err(io::ErrorKind::AlreadyExists.into()) }
         }
         .boxed()
     }

@@ -194,6 +194,14 @@ impl Target {
         }
     }
 
+    /// Writes a file that is named after its contents. A bucket gets no condition, which some refuse after the upload.
+    pub async fn add_by_hash(&self, name: &str, bytes: Bytes) -> anyhow::Result<()> {
+        match &self.kind {
+            Kind::Directory(_) => self.add(name, bytes).await.map(drop),
+            Kind::Bucket(_) => self.replace(name, bytes).await,
+        }
+    }
+
     pub async fn replace(&self, name: &str, bytes: Bytes) -> anyhow::Result<()> {
         let name = name.to_owned();
         match &self.kind {

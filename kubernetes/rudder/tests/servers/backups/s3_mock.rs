@@ -1,5 +1,5 @@
 //! An S3 server in memory with the bucket `bucket`. It lists in short pages, requires checksums as with Object Lock,
-//! and checks no signature.
+//! knows only Content-MD5 for that, and checks no signature.
 
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 
@@ -21,6 +21,9 @@ pub struct State {
     /// The status and the code of the errors that the next requests get, from the last to the first.
     pub errors: Vec<(u16, &'static str)>,
     pub omits_etag: bool,
+    pub refuses_conditions: bool,
+    /// Those of the last request.
+    pub headers: http::HeaderMap,
     /// The objects that are listed, but cannot be read.
     pub archived: Vec<String>,
 }
@@ -65,13 +68,15 @@ impl State {
         let error =
             |status, code: &str| (status, format!("<Error><Code>{code}</Code><Token>secret</Token></Error>").into());
         self.requests += 1;
+        self.headers = head.headers.clone();
         if let Some((status, code)) = self.errors.pop() {
             return error(status, code);
         }
         let Some(name) = head.uri.path().strip_prefix("/bucket") else { return error(404, "NoSuchBucket") };
         let (name, has) = (name.trim_start_matches('/'), |header| head.headers.contains_key(header));
         match head.method {
-            Method::PUT if !has("x-amz-checksum-sha256") => return error(400, "InvalidRequest"),
+            Method::PUT if !has("content-md5") || has("x-amz-checksum-sha256") => return error(400, "InvalidRequest"),
+            Method::PUT if has("if-none-match") && self.refuses_conditions => return error(501, "NotImplemented"),
             Method::PUT if has("if-none-match") && self.objects.contains_key(name) => {
                 return error(412, "PreconditionFailed");
             }

@@ -160,7 +160,7 @@ impl Endpoint {
                         format!("the disk of {} is nearly full; free space, or lower --backup-keep", target.place);
                     return Err(Refusal(StatusCode::CONFLICT, why));
                 }
-                target.add(&files.name(kind, id), bytes).await.with_context(|| files.place())?;
+                target.add_by_hash(&files.name(kind, id), bytes).await.with_context(|| files.place())?;
                 Ok(Bytes::new())
             }
         }

@@ -153,3 +153,18 @@ async fn a_volumes_own_directory_never_becomes_its_repository() {
     assert!(one.repository_id().await.unwrap_err().contains("has the volumes themselves"));
     assert_eq!(fs::read_dir(directory).unwrap().count(), 0);
 }
+
+#[tokio::test]
+async fn a_bucket_without_conditional_writes_gets_a_pack_once_with_a_signed_checksum() {
+    let cluster = Cluster::new().await;
+    let (flags, s3) = bucket(&cluster).await;
+    let one = cluster.start("one", 1, &flags);
+    let task = one.task().await.unwrap();
+    s3.lock().refuses_conditions = true;
+    s3.lock().requests = 0;
+    assert_eq!(one.put("a", &task, FileKind::Pack, b"abc").await, 200);
+    let s3 = s3.lock();
+    assert_eq!(s3.requests, 1);
+    assert_eq!(s3.headers["content-md5"], "kAFQmDzST7DWlj99KOF/cg==");
+    assert!(s3.headers["authorization"].to_str().unwrap().contains("content-md5"));
+}
