@@ -33,7 +33,7 @@ pub enum Operation {
     Check { read_data: bool },
     CheckSnapshot { snapshot: Id },
     Restore { snapshot: Id, directory: OsString },
-    Backup { directory: OsString, staging: OsString, tags: Vec<String> },
+    Backup { directory: OsString, staging: OsString, tags: Vec<String>, parent: Option<Id> },
 }
 
 /// A call of the storage.

@@ -31,16 +31,22 @@ pub struct Repository {
     storage: Arc<dyn Storage>,
     key: MasterKey,
     prune_delay: Duration,
+    parent: Option<Id>,
 }
 
 impl Repository {
     pub fn new(worker: &Worker, storage: Arc<dyn Storage>, key: MasterKey) -> Self {
-        Self { worker: worker.clone(), storage, key, prune_delay: Duration::from_secs(23 * 3600) }
+        Self { worker: worker.clone(), storage, key, prune_delay: Duration::from_secs(23 * 3600), parent: None }
     }
 
     /// Replaces the 23 hours of [`forget_and_prune`](Self::forget_and_prune).
     pub fn with_prune_delay(self, prune_delay: Duration) -> Self {
         Self { prune_delay, ..self }
+    }
+
+    /// Names the snapshot whose unchanged files a backup does not read. Without it, all are read to find the newest.
+    pub fn with_parent(self, parent: Option<Id>) -> Self {
+        Self { parent, ..self }
     }
 
     /// The repository's id. It proves that the key fits.
@@ -96,7 +102,12 @@ impl Repository {
     /// so nothing is left to clean up. A file that cannot be read fails the backup; one that vanishes does not.
     /// What the repository had in a pack that is missing or has the wrong size is stored again.
     pub async fn begin_backup(&self, directory: &Path, staging: &Path, tags: &[String]) -> Result<Backup, Error> {
-        let operation = Operation::Backup { directory: directory.into(), staging: staging.into(), tags: tags.to_vec() };
+        let operation = Operation::Backup {
+            directory: directory.into(),
+            staging: staging.into(),
+            tags: tags.to_vec(),
+            parent: self.parent,
+        };
         let mut process = Process::start(&self.worker, self.storage.clone())?;
         process.call::<()>(&Command::Open { key: self.key.clone(), operation }).await?;
         Ok(Backup { process, is_captured: false })

@@ -118,6 +118,8 @@ pub struct Task {
     /// Whether the last backup has overrun its freeze, so that this one first tries without.
     #[serde(default)]
     pub rehearses: bool,
+    /// The id of the volume's last snapshot.
+    pub parent: Option<String>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

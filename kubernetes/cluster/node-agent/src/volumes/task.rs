@@ -192,7 +192,8 @@ impl Runner {
     fn repository(&self, task: &Task) -> anyhow::Result<Repository> {
         let repository = task.repository.as_ref().context("the task has no repository")?;
         let files = self.server.repository(&task.volume, &repository.id);
-        Ok(Repository::new(&worker::command(), Arc::new(files), repository.key.clone()))
+        let parent = task.parent.as_ref().and_then(|id| id.parse().ok());
+        Ok(Repository::new(&worker::command(), Arc::new(files), repository.key.clone()).with_parent(parent))
     }
 
     /// Backs up the volumes of `set` together. The first of their tasks begins the work, and the last one cancels it.

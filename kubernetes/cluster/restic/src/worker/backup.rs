@@ -55,12 +55,13 @@ impl Backup {
         directory: &Path,
         staging: &Path,
         tags: Vec<String>,
+        parent: Option<Id>,
     ) -> Result<Self, Error> {
         let staging = files::open_root(staging)?;
         let mut snapshot = SnapshotFile::default();
         tags.into_iter().for_each(|tag| snapshot.tags.add(tag));
         let pass = |parent| FirstPass::run(backend, &key, directory, snapshot.clone(), parent);
-        let first = match pass(ParentOptions::default()) {
+        let first = match pass(ParentOptions::default().parents(Vec::from_iter(parent.map(|id| id.to_string())))) {
             // rustic takes an unchanged tree over from the parent snapshot, even if the index has lost it.
             Err(Error::Damaged(_)) => pass(ParentOptions::default().force(true))?,
             first => first?,

@@ -91,8 +91,8 @@ fn run(
             restore::restore(backend, &key, snapshot, Path::new(&directory))?;
             json(metadata::unsupported_xattrs())
         }
-        Operation::Backup { directory, staging, tags } => {
-            *backup = Some(Backup::begin(backend, key, Path::new(&directory), Path::new(&staging), tags)?);
+        Operation::Backup { directory, staging, tags, parent } => {
+            *backup = Some(Backup::begin(backend, key, Path::new(&directory), Path::new(&staging), tags, parent)?);
             json(())
         }
     }

@@ -279,3 +279,16 @@ async fn a_flipped_bit_fails_the_check_and_the_restore_until_its_pack_is_deleted
     fixture.storage.delete(FileKind::Pack, pack).unwrap();
     assert_same(&fixture.restore(&fixture.back_up().await).await, &describe(&fixture.volume));
 }
+
+#[tokio::test]
+async fn a_backup_reads_only_its_parent_snapshot_and_does_without_a_missing_one() {
+    let fixture = Fixture::new();
+    let (mut parent, mut calls) = (Id::of(b"missing"), Vec::new());
+    for _ in 0..4 {
+        let storage = Faulty::new(&fixture, Fault::FailsCall(usize::MAX));
+        let repository = Repository::new(&worker(), storage.clone(), fixture.key.clone()).with_parent(Some(parent));
+        parent = fixture.back_up_to(&repository).await.unwrap().id;
+        calls.push(storage.calls.load(Ordering::Relaxed));
+    }
+    assert_eq!(calls[2], calls[3]);
+}
