@@ -30,6 +30,7 @@ pub enum Operation {
     AddPassword { password: String },
     Snapshots,
     Prune { forget: Vec<Id>, delay: Duration },
+    RemoveUnindexed { packs: Vec<Id> },
     Check { read_data: bool },
     CheckSnapshot { snapshot: Id },
     Restore { snapshot: Id, directory: OsString },

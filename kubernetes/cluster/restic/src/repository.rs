@@ -77,6 +77,12 @@ impl Repository {
         self.run(Operation::Prune { forget: snapshots.to_vec(), delay: self.prune_delay }).await
     }
 
+    /// Removes those of `packs` that no index file names, which a prune does only if it rewrites the index. They must be
+    /// too old for a running backup. Call it after a prune has succeeded: that shows that no snapshot needs them.
+    pub async fn remove_unindexed(&self, packs: Vec<Id>) -> Result<(), Error> {
+        self.run(Operation::RemoveUnindexed { packs }).await
+    }
+
     /// Fails with [`Error::Damaged`] unless all that the snapshots need exists, and with `read_data` is intact.
     pub async fn check(&self, read_data: bool) -> Result<(), Error> {
         self.run(Operation::Check { read_data }).await

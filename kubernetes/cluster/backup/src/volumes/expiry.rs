@@ -81,7 +81,27 @@ async fn expire(server: &Server, name: &str, now: i64, days: u16) -> anyhow::Res
     let repository = Repository::new(&worker(), files.storage(), opened.key);
     // A prune that hangs gives no event, and would keep all other repositories from theirs.
     timeout(PRUNE_TIMEOUT, repository.forget_and_prune(&old)).await.context("the prune takes too long")??;
+    let packs = files.listed(FileKind::Pack).await?;
+    repository
+        .remove_unindexed(packs.iter().filter(|(_, file)| now - file.modified > DAY).map(|(id, _)| *id).collect())
+        .await?;
     target.replace(&pruned, "\n".into()).await
+}
+
+/// Removes what the backup `request` has uploaded, if the volume has no copy yet.
+pub async fn discard_first_upload(server: &Server, name: &str, node: &str, request: &str) -> anyhow::Result<()> {
+    let (target, _locked) = (&server.repositories.target, server.repositories.lock(name).await);
+    let is_first =
+        |volume: Volume| volume.backups.last.is_none() && volume.due(node, 0).is_some_and(|due| due.request == request);
+    let files = RepositoryFiles::new(target, name);
+    if server.current_state(name).await?.is_some_and(is_first) && files.listed(FileKind::Snapshot).await?.is_empty() {
+        for kind in [FileKind::Index, FileKind::Pack] {
+            for (_, file) in files.listed(kind).await? {
+                target.remove(&file.name).await?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// In a cluster without a target: removes the repositories that no move needs any more.

@@ -111,7 +111,7 @@ pub struct Backups {
     /// Why the latest backup failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// Whether it held the pods up until a time limit. Such a backup is not tried again early.
+    /// Whether it held the pods up until a time limit, or filled the target. Such a backup is not tried again early.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_stalled: bool,
     /// Whether a restore has replaced the data since the latest backup was requested.

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     error::Error,
+    protocol::Request,
     storage::{FileKind, Id},
     types::MasterKey,
 };
@@ -133,6 +134,15 @@ pub fn remove_lost(backend: &Backend, repository: &Open) -> Result<(), Error> {
             let repair = || backend.with_listing(FileKind::Pack, survey.sound, repair);
             backend.with_listing(FileKind::Index, vec![file], repair).map_err(damaged)?;
         }
+    }
+    Ok(())
+}
+
+pub fn remove_unindexed(repository: &Open, packs: Vec<Id>) -> Result<(), Error> {
+    let survey = Survey::of(repository, &parent::list(FileKind::Index), &stored_packs()).map_err(damaged)?;
+    let indexed: HashSet<Id> = survey.sound.into_iter().map(|(id, _)| id).chain(survey.lost).collect();
+    for id in packs.into_iter().filter(|id| !indexed.contains(id)) {
+        parent::request(Request::Remove(FileKind::Pack, id), &[]);
     }
     Ok(())
 }

@@ -82,6 +82,7 @@ fn run(
         Operation::AddPassword { password } => json(keys::add_password(&repository, &password)?),
         Operation::Snapshots => json(maintenance::snapshots(&repository)?),
         Operation::Prune { forget, delay } => json(maintenance::prune(backend, &repository, &forget, delay)?),
+        Operation::RemoveUnindexed { packs } => json(index::remove_unindexed(&repository, packs)?),
         Operation::Check { read_data } => json(maintenance::check(&repository, read_data)?),
         Operation::CheckSnapshot { snapshot } => {
             index::load_complete(backend, &key, maintenance::read_snapshot(&repository, snapshot)?.tree)?;

@@ -32,6 +32,9 @@ const REQUEST_BYTES: usize = 1 << 20;
 /// What a list or a file of unknown size counts as at first.
 const USUAL_BYTES: usize = 8 << 20;
 
+/// The end of the refusal of a full target. Nodes quote it in their reports.
+pub const FULL: &str = "is nearly full; free space, or lower --backup-keep";
+
 pub struct Memory {
     shared: Arc<Semaphore>,
     /// For one file at a time that is larger than a node's share.
@@ -156,8 +159,7 @@ impl Endpoint {
                     return Err(Refusal::bad_request("the id is not the hash of the contents"));
                 }
                 if !target.has_room(bytes.len() as u64).await.with_context(|| files.place())? {
-                    let why =
-                        format!("the disk of {} is nearly full; free space, or lower --backup-keep", target.place);
+                    let why = format!("the disk of {} {FULL}", target.place);
                     return Err(Refusal(StatusCode::CONFLICT, why));
                 }
                 target.add_by_hash(&files.name(kind, id), bytes).await.with_context(|| files.place())?;

@@ -14,8 +14,9 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{Endpoint, Node};
+use super::{Endpoint, Node, files::FULL};
 use crate::volumes::{
+    expiry,
     repositories::Wanted,
     sets,
     state::{Due, Volume, printable},
@@ -237,10 +238,16 @@ impl Endpoint {
         if !self.server.cached(name).is_some_and(|volume| volume.nodes().any(|other| other == node)) {
             return Ok(());
         }
+        // A volume that does not fit must leave room for the others.
+        let is_full = matches!(outcome, Outcome::Failed { error } if error.contains(FULL));
+        if is_full && let Err(error) = expiry::discard_first_upload(&self.server, name, node, request).await {
+            tracing::warn!(volume = name, "an unfinished copy stays in the full target: {error:#}");
+        }
         let now = schema::time::now().unix_timestamp();
         let record = |volume: &mut Volume| {
             let due = volume.due(node, 0).filter(|due| due.request == *request);
             volume.report(node, request, outcome, now);
+            volume.backups.has_stalled |= is_full && due.is_some();
             due
         };
         let Some(Some(due)) = self.server.change(name, record).await? else { return Ok(()) };

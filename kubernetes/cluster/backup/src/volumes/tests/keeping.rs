@@ -181,3 +181,31 @@ async fn after_an_overrun_the_next_backup_is_rehearsed() {
         .await;
     }
 }
+
+#[tokio::test]
+async fn what_a_failed_backup_has_uploaded_is_removed() {
+    let cluster = Cluster::new().await;
+    let one = cluster.start("one", 1, &[cluster.directory("target")]);
+    let files = RepositoryFiles::new(&one.server.repositories.target, VOLUME);
+    let path = |kind, id| cluster.path("target/volumes").join(files.name(kind, id));
+    let stays = async |content: &[u8], error: &str| {
+        let task = one.task().await.unwrap();
+        assert_eq!(one.put("a", &task, FileKind::Pack, content).await, 200);
+        one.report("a", &task, Outcome::Failed { error: error.into() }).await;
+        path(FileKind::Pack, Id::of(content)).exists()
+    };
+    let full = "the disk of /b is nearly full; free space, or lower --backup-keep";
+    assert!(stays(b"old", "the link is down").await);
+    assert!(!stays(b"old", full).await);
+    one.back_up("text").await;
+    assert!(stays(b"old", full).await);
+
+    let packs = files.listed(FileKind::Pack).await.unwrap();
+    for file in packs.iter().map(|(id, _)| path(FileKind::Pack, *id)).chain([path(FileKind::Config, Id::default())]) {
+        fs::File::open(file).unwrap().set_modified(SystemTime::now() - Duration::from_secs(2 * 86_400)).unwrap();
+    }
+    assert!(stays(b"new", full).await);
+    assert!(expiry::run(&one.server, 7).await.unwrap().is_empty());
+    assert_eq!([b"old", b"new"].map(|content| path(FileKind::Pack, Id::of(content)).exists()), [false, true]);
+    assert_eq!(copies(&one.flags).inspect(true).await.unwrap(), 0);
+}
