@@ -72,6 +72,11 @@ pub fn plan(
     plan
 }
 
+/// Only a recovery goes on after [`ATTEMPTS`]. Each attempt may download the whole volume, so it backs off.
+fn retry_delay(failures: u32) -> Duration {
+    failures.checked_sub(ATTEMPTS).map_or(RETRY_DELAY, |more| Duration::from_secs((60u64 << more.min(6)).min(3600)))
+}
+
 pub fn is_backup_due(volume: &Volume, cluster: &Cluster, interval: Duration, now: i64) -> bool {
     let backups = &volume.backups;
     let pause = match &backups.last {
@@ -127,7 +132,7 @@ impl Step<'_> {
         match self.end().unwrap_or_else(|| self.advance(plan)) {
             Next::Wait(note) => {
                 transfer.note = note;
-                transfer.error = transfer.error.filter(|_| self.clock.waited < RETRY_DELAY);
+                transfer.error = transfer.error.filter(|_| self.clock.waited < retry_delay(transfer.failures));
             }
             Next::Enter(phase) => transfer.enter(phase),
             Next::Retarget(to, phase) => {
@@ -159,7 +164,10 @@ impl Step<'_> {
         let abandon = |reason: &str| Some(Next::Abandon(reason.to_owned()));
         if transfer.is_recovery() {
             // The volume's own node may come back, and must not find it held for a restore that cannot succeed.
-            let is_hopeless = transfer.is_held() && (transfer.failures >= ATTEMPTS || !volume.is_bound);
+            let has_other_way = self.cluster.working_node(&volume.home.node).is_ok()
+                || self.cluster.check_target(volume, &transfer.to.node, |_| true).is_err();
+            let is_hopeless =
+                transfer.is_held() && ((transfer.failures >= ATTEMPTS && has_other_way) || !volume.is_bound);
             let starts_over = transfer.phase != Phase::Awaiting && (is_hopeless || is_gone(&transfer.to.node));
             if transfer.is_cancelled {
                 return abandon("it was cancelled");

@@ -675,3 +675,25 @@ fn a_replica_waits_while_another_is_copied() {
     assert!(is_requested(1, |cluster| drop(cluster.nodes.insert("a".into(), node("a", false)))));
     assert!(is_requested(1, |cluster| Arc::make_mut(&mut cluster.pods[0]).metadata.owner_references.clear()));
 }
+
+#[test]
+fn a_recovery_that_keeps_failing_backs_off_until_its_own_node_returns() {
+    let mut world = World::new(0);
+    world.settle();
+    world.lose_all();
+    world.set_power("b", true);
+    (0..4).for_each(|_| world.control(VOLUMES[0]));
+    let next = |world: &World, failures, seconds| {
+        let mut volume = world.cluster.volumes[VOLUMES[0]].clone();
+        let transfer = volume.transfer.as_mut().unwrap();
+        (transfer.failures, transfer.error) = (failures, Some("the disk is full".into()));
+        let clock = Clock { now: 0, waited: Duration::from_secs(seconds) };
+        plan(&volume, &world.cluster, None, clock, String::new).next
+    };
+    for (failures, delay) in [(4, 10), (5, 60), (6, 120), (999, 3600)] {
+        let is_due = |seconds| next(&world, failures, seconds).due("b", 0).is_some();
+        assert_eq!([delay - 1, delay].map(is_due), [false, true], "after {failures} failures");
+    }
+    world.set_power("a", true);
+    assert_eq!(destination(&next(&world, 5, 0)), "a");
+}
