@@ -9,7 +9,7 @@ use api_client::{Client, Selection};
 use api_types::{
     ApiObject,
     core::{Node, NodeConditionType, NodeSelector, PersistentVolume, Pod, Taint},
-    meta::ConditionStatus,
+    meta::{ConditionStatus, LabelSelector},
     rules::{ParsedNodeSelector, RequiredNodeAffinity, find_untolerated_taint},
 };
 
@@ -33,6 +33,8 @@ pub enum Refusal {
     Affinity { pod: String, node: String },
     #[error("pod {pod} does not tolerate the taint {taint} of node {node}")]
     Taint { pod: String, node: String, taint: String },
+    #[error("pod {pod} must not run beside pod {other}, as it would on node {node}")]
+    AntiAffinity { pod: String, other: String, node: String },
     #[error("pod {0} has no controller that would create it again: delete it first, and create it afterwards")]
     NoController(String),
     #[error("pod {pod} also uses the claim {claim}, which would stay on node {node}: move both in one command")]
@@ -133,6 +135,27 @@ impl Cluster {
         bare.map_or(Ok(()), |pod| Err(Refusal::NoController(pod.name().to_owned())))
     }
 
+    /// Checks the required anti-affinity between the volume's pods and those that other volumes of their namespace tie
+    /// to a node. The scheduler cannot part them afterwards.
+    pub fn check_apart(&self, volume: &Volume, to: &str) -> Result<(), Refusal> {
+        let (target, group, users) = (self.working_node(to)?, self.group(volume), self.users(volume));
+        let is_other =
+            |other: &&Volume| other.is_bound && other.namespace == volume.namespace && !group.contains(other);
+        for other in self.volumes.values().filter(is_other) {
+            // A claim that still waits for a lost node is checked against this one when its turn comes.
+            let Ok(theirs) = self.working_node(destination(other)) else { continue };
+            let is_shared = |key: &str| target.label(key).is_some() && target.label(key) == theirs.label(key);
+            for pod in self.users(other) {
+                if let Some(own) = users.iter().find(|own| repels(own, pod, &is_shared) || repels(pod, own, &is_shared))
+                {
+                    let (pod, other, node) = (own.name().to_owned(), pod.name().to_owned(), to.to_owned());
+                    return Err(Refusal::AntiAffinity { pod, other, node });
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that the volume's pods can run on the node, if the volumes for which `follows` holds go there too.
     pub fn check_target(&self, volume: &Volume, to: &str, follows: impl Fn(&Volume) -> bool) -> Result<Place, Refusal> {
         let target = self.working_node(to)?;
@@ -161,6 +184,17 @@ impl Cluster {
         }
         Ok(place(target))
     }
+}
+
+/// `is_shared` says whether the two pods' nodes have the same value for a topology key.
+fn repels(pod: &Pod, other: &Pod, is_shared: &dyn Fn(&str) -> bool) -> bool {
+    let own = pod.spec.affinity.iter().flat_map(|all| &all.pod_anti_affinity);
+    own.flat_map(|own| own.required_during_scheduling_ignored_during_execution.iter()).any(|term| {
+        let selector = LabelSelector::to_selector_or_nothing(term.label_selector.as_deref());
+        is_shared(&term.topology_key)
+            && (term.namespaces.is_empty() || term.namespaces.iter().any(|name| name.as_str() == other.namespace()))
+            && selector.is_ok_and(|selector| selector.matches_by(|key| other.label(key)))
+    })
 }
 
 pub fn place(node: &Node) -> Place {

@@ -314,7 +314,8 @@ impl Step<'_> {
                 obstacle = obstacle.or(Some(format!(": node {node} may have a former directory; {cure}")));
                 continue;
             }
-            let check = |member: &Volume| cluster.check_target(member, node, is_waiting);
+            let check =
+                |member: &Volume| cluster.check_apart(member, node).and(cluster.check_target(member, node, is_waiting));
             match group.iter().try_for_each(|member| check(member).map(drop)).and(check(self.volume)) {
                 Ok(to) => return Next::Retarget(to, Phase::Stopping { pods: None }),
                 Err(refusal) => obstacle = obstacle.or(Some(format!(": {refusal}"))),

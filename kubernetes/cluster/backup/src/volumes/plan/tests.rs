@@ -697,3 +697,16 @@ fn a_recovery_that_keeps_failing_backs_off_until_its_own_node_returns() {
     world.set_power("a", true);
     assert_eq!(destination(&next(&world, 5, 0)), "a");
 }
+
+#[test]
+fn a_recovery_waits_for_a_node_without_another_replica() {
+    let mut cluster = replicas();
+    let mut volume = cluster.volumes[VOLUMES[0]].clone();
+    let kind = Kind::Recovery { revision: 0, grace_seconds: Some(0) };
+    volume.begin(Transfer::new("id".into(), kind, volume.home.clone(), Some("snapshot".into())));
+    for (reported, expected) in [("b", "a"), ("c", "c")] {
+        cluster.heartbeats.insert(reported.into(), 1);
+        let next = plan(&volume, &cluster, None, Clock { now: 0, waited: HOUR }, String::new).next;
+        assert_eq!(destination(&next), expected);
+    }
+}
