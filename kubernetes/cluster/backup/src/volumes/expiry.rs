@@ -1,15 +1,16 @@
 //! Removes from the target what [`retention`] gives up, and the temporary repositories of moves.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context as _;
-use restic::{FileKind, Id, Repository};
+use node_agent::volumes::protocol::{INCONSISTENT_TAG, MOMENT_TAG, SCHEDULED_TAG};
+use restic::{FileKind, Id, Repository, Snapshot};
 use tokio::time::timeout;
 
 use super::{
     directory::PARTIAL,
     repositories::{DELETED, PASSWORD},
-    retention::{self, DAY, Deleted},
+    retention::{self, DAY, Deleted, Stored},
     server::Server,
     state::Volume,
     storage::RepositoryFiles,
@@ -74,11 +75,18 @@ async fn expire(server: &Server, name: &str, now: i64, days: u16) -> anyhow::Res
     let (volume, Some(opened)) = (Volume::read(&object)?, locked.find().await?) else { return Ok(()) };
     drop(locked);
     let snapshots = files.listed(FileKind::Snapshot).await?;
-    let stored: Vec<i64> = snapshots.iter().map(|(_, file)| file.modified).collect();
-    let named = [volume.pinned_snapshot(), volume.backups.last.as_ref().map(|last| last.snapshot.as_str())];
-    let mut old: Vec<Id> = retention::expired(&stored, now, days).into_iter().map(|index| snapshots[index].0).collect();
-    old.retain(|id| !named.contains(&Some(id.to_string().as_str())));
     let repository = Repository::new(&worker(), files.storage(), opened.key);
+    let contents = match repository.snapshots().await {
+        // A damaged snapshot must still expire.
+        Err(restic::Error::Damaged(_)) => Vec::new(),
+        contents => contents?,
+    };
+    let stored: Vec<Stored> =
+        snapshots.iter().map(|(id, file)| describe(file.modified, contents.iter().find(|one| one.id == *id))).collect();
+    let named = [volume.pinned_snapshot(), volume.backups.last.as_ref().map(|last| last.snapshot.as_str())];
+    let mut old: Vec<Id> =
+        retention::unwanted(&stored, now, days).into_iter().map(|index| snapshots[index].0).collect();
+    old.retain(|id| !named.contains(&Some(id.to_string().as_str())));
     // A prune that hangs gives no event, and would keep all other repositories from theirs.
     timeout(PRUNE_TIMEOUT, repository.forget_and_prune(&old)).await.context("the prune takes too long")??;
     let packs = files.listed(FileKind::Pack).await?;
@@ -86,6 +94,18 @@ async fn expire(server: &Server, name: &str, now: i64, days: u16) -> anyhow::Res
         .remove_unindexed(packs.iter().filter(|(_, file)| now - file.modified > DAY).map(|(id, _)| *id).collect())
         .await?;
     target.replace(&pruned, "\n".into()).await
+}
+
+fn describe(stored: i64, snapshot: Option<&Snapshot>) -> Stored {
+    let Some(snapshot) = snapshot else { return Stored { stored, ..Stored::default() } };
+    let has = |name: &str| snapshot.tags.iter().any(|tag| tag.starts_with(name));
+    Stored {
+        stored,
+        captured: snapshot.time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64,
+        is_scheduled: has(SCHEDULED_TAG),
+        is_consistent: !has(INCONSISTENT_TAG),
+        is_of_set: has(MOMENT_TAG),
+    }
 }
 
 /// Removes what the backup `request` has uploaded, if the volume has no copy yet.

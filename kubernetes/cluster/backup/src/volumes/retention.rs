@@ -1,13 +1,15 @@
-//! What is old enough to go. All times are the target's, in seconds: a node's clock and a snapshot's own time never
+//! What is old enough to go. All ages are the target's, in seconds: a node's clock and a snapshot's own time never
 //! count. A jump of that clock ages nothing by more than a day.
+
+use std::collections::HashSet;
 
 pub const DAY: i64 = 86_400;
 
-/// The indexes of the snapshots that no moment of the last `days` needs, given when each was stored.
+/// The indexes of the snapshots that no moment of the last `days` needs, newest first, given when each was stored.
 ///
 /// Ages are counted back from the newest snapshot, so nothing expires while backups fail, and the time between two
 /// snapshots counts as a day at most. A snapshot from the future stays, and ages no other.
-pub fn expired(stored: &[i64], now: i64, days: u16) -> Vec<usize> {
+fn expired(stored: &[i64], now: i64, days: u16) -> Vec<usize> {
     let mut past: Vec<(i64, usize)> = stored.iter().copied().zip(0..).filter(|(time, _)| *time <= now).collect();
     past.sort_unstable_by(|a, b| b.cmp(a));
     let mut age = 0;
@@ -19,6 +21,39 @@ pub fn expired(stored: &[i64], now: i64, days: u16) -> Vec<usize> {
         }
     }
     Vec::new()
+}
+
+/// What decides whether a snapshot stays.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Stored {
+    pub stored: i64,
+    /// By the node's clock. Unlike `stored` it is the same for the volumes of a set, which so keep the same moments.
+    pub captured: i64,
+    pub is_scheduled: bool,
+    pub is_consistent: bool,
+    pub is_of_set: bool,
+}
+
+/// The indexes of the snapshots that have [`expired`] or are thinned out. The newest consistent one always stays.
+///
+/// After a day, the first scheduled one of every six hours stays, and after three days the first of each day. An
+/// inconsistent snapshot displaces no consistent one, and a separate one none of a set.
+pub fn unwanted(all: &[Stored], now: i64, days: u16) -> HashSet<usize> {
+    let stored: Vec<i64> = all.iter().map(|one| one.stored).collect();
+    let mut unwanted = HashSet::from_iter(expired(&stored, now, days));
+    for (age, window) in [(1, DAY / 4), (3, DAY)] {
+        let mut taken = HashSet::new();
+        for index in expired(&stored, now, age).into_iter().rev() {
+            let one = &all[index];
+            let kind = (one.captured / window, one.is_consistent, one.is_of_set);
+            if one.is_scheduled && !unwanted.contains(&index) && !taken.insert(kind) {
+                unwanted.insert(index);
+            }
+        }
+    }
+    let consistent = (0..all.len()).filter(|index| all[*index].is_consistent).max_by_key(|index| stored[*index]);
+    unwanted.retain(|index| Some(*index) != consistent);
+    unwanted
 }
 
 /// What to do with the repository of a volume that does not exist.
@@ -112,5 +147,32 @@ mod tests {
         }
         assert_eq!(deleted(Some((3, DAY)), Some(DAY + 1), 2 * DAY, 3), Deleted::Mark(0));
         assert_eq!(deleted(Some((2, 999 * DAY)), None, DAY, 3), Deleted::Mark(2));
+    }
+
+    /// The hours whose copies are left after twenty days with a daily expiry.
+    fn hours_kept(change: impl Fn(i64, &mut Stored)) -> Vec<i64> {
+        let mut kept = Vec::new();
+        for hour in 0..=480 {
+            let time = hour * HOUR;
+            let mut new =
+                Stored { stored: time, captured: time, is_scheduled: true, is_consistent: true, is_of_set: false };
+            change(hour, &mut new);
+            kept.push(new);
+            if hour % 24 == 0 {
+                let old = unwanted(&kept, new.stored, 7);
+                kept = (0..kept.len()).filter(|index| !old.contains(index)).map(|index| kept[index]).collect();
+            }
+        }
+        kept.iter().map(|one| one.captured / HOUR).collect()
+    }
+
+    #[test]
+    fn scheduled_copies_are_thinned_with_age_and_the_last_consistent_one_stays() {
+        let usual: Vec<i64> = (312..408).step_by(24).chain((408..456).step_by(6)).chain(456..=480).collect();
+        assert_eq!(hours_kept(|_, _| {}), usual);
+        assert_eq!(hours_kept(|_, one| one.stored += 2 * HOUR), usual, "a slow upload keeps the same moments");
+        assert!(hours_kept(|hour, one| one.is_scheduled = hour != 333).contains(&333));
+        assert!(hours_kept(|hour, one| one.is_consistent = hour != 336).contains(&337));
+        assert_eq!(hours_kept(|hour, one| one.is_consistent = hour <= 5), [vec![5], usual].concat());
     }
 }

@@ -28,6 +28,8 @@ pub const POLL_TIME: Duration = Duration::from_secs(45);
 pub const MOMENT_TAG: &str = "moment=";
 /// The tag of a snapshot whose files may be of different moments.
 pub const INCONSISTENT_TAG: &str = "inconsistent";
+/// The tag of a snapshot that only the schedule has asked for. Such ones are thinned with age.
+pub const SCHEDULED_TAG: &str = "scheduled";
 pub const REPEAT_DELAY: Duration = Duration::from_secs(30);
 
 /// While a PersistentVolume has this annotation, no kubelet sets it up for a pod that has not started yet. The value

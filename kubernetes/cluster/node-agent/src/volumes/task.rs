@@ -23,7 +23,9 @@ use tracing::{debug, info, warn};
 
 use super::{
     capture::{self, Captured},
-    protocol::{Action, Consistency, Existing, INCONSISTENT_TAG, MOMENT_TAG, Outcome, REPEAT_DELAY, Report, Task},
+    protocol::{
+        Action, Consistency, Existing, INCONSISTENT_TAG, MOMENT_TAG, Outcome, REPEAT_DELAY, Report, SCHEDULED_TAG, Task,
+    },
     server::Server,
     worker,
 };
@@ -278,7 +280,8 @@ impl Runner {
         }
         volume.check_exists().await?;
         let tags = [("namespace", &*task.namespace), ("claim", &*task.claim), ("node", volume.node())];
-        let tags = tags.map(|(name, value)| format!("{name}={value}"));
+        let mut tags = tags.map(|(name, value)| format!("{name}={value}")).to_vec();
+        tags.extend(task.is_scheduled.then(|| SCHEDULED_TAG.to_owned()));
         // The staged files have no names, so they need no directory of their own, and go with the worker.
         let backup = self.repository(task)?.begin_backup(&volume.directory(), volume.root(), &tags).await?;
         Ok((volume, backup))
