@@ -96,7 +96,7 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
         client.get(&PERSISTENT_VOLUMES, "", &volume).await.is_err_and(|error| error.is_not_found())
     })
     .await;
-    let printed = server.must(&format!("rm -r {VOLUMES}/.trash/{volume}.*; rudder undelete pvc/data {flags}"));
+    let printed = server.must(&format!("rm -r {VOLUMES}/.trash/{volume}.*; rudder undelete pvc/data"));
     assert!(printed.contains("gets its COPY"), "{printed}");
     client.create(&DEPLOYMENTS, &writer()).await.unwrap();
     grown(&server, &log, &grown(&server, &log, &written).await).await;
@@ -173,14 +173,14 @@ pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
     server.must("timeout 300 rudder volume backup -n default data");
     assert!(!server.must("rudder backup verify").contains("Not checked"));
 
-    an_overrun_leaves_a_marked_copy(&server, &flags, &format!("{VOLUMES}/{volume}")).await;
+    an_overrun_leaves_a_marked_copy(&server, &format!("{VOLUMES}/{volume}")).await;
 
     // The store's backups follow a disk that is mounted after the start.
     server.must(&format!("mount -t tmpfs tmpfs {SHARED}/backups"));
     backed_up(&server, &client, &flags, 1).await;
 }
 
-async fn an_overrun_leaves_a_marked_copy(server: &Machine, flags: &str, directory: &str) {
+async fn an_overrun_leaves_a_marked_copy(server: &Machine, directory: &str) {
     let client = server.client();
     let pod =
         client.api::<api_types::core::Pod>().list(&Selection::all().namespace("default")).await.unwrap().remove(0);
@@ -201,7 +201,7 @@ async fn an_overrun_leaves_a_marked_copy(server: &Machine, flags: &str, director
 
     // The hook also puts the next copy into a later second, which `--to` needs to tell them apart.
     assert!(copy_with(json!({freeze: "1ms", hook: r#"["sh", "-c", "sleep 1; echo >/data/dump"]"#}), "hooks").await);
-    let restore = format!("timeout 300 rudder volume restore data --yes {flags}");
+    let restore = "timeout 300 rudder volume restore data --yes";
     let printed = server.must(&format!("{restore} && test -e {directory}/dump"));
     let time = printed.split_once("CLAIM --to ").and_then(|(_, rest)| rest.split_once('`')).expect(&printed).0;
     // A restore is also the cure for a directory that is lost.

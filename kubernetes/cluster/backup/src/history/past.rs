@@ -61,7 +61,7 @@ pub struct Past {
 impl Past {
     pub async fn open(options: &Options, stop: &CancellationToken) -> anyhow::Result<Self> {
         let data_dir = options.source.data_dir();
-        let mut backups = Collection::open(&options.source, false).await?;
+        let mut backups = Collection::open(&options.source.or_recorded()?, false).await?;
         let connect = async {
             let store = membership::connect(&data_dir)?;
             let found = timeout(CONNECT_TIMEOUT, store.get(Get::key(CLUSTER_KEY))).await??.kvs;

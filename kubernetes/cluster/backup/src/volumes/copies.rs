@@ -95,6 +95,19 @@ impl Copies {
         Self::of_lineage(options, &state.and_then(|state| state.lineage).unwrap_or_default())
     }
 
+    /// Like [`Self::open`], but without a named place it reads the server's target, if it can. The credentials may be
+    /// only in the server's environment, and the command can do with the copy that the volume records.
+    pub async fn for_volume(options: &SourceOptions, volume: &str) -> anyhow::Result<Self> {
+        let (named, own) = (Self::open(options)?, Self::open(&options.or_recorded()?)?);
+        if !named.has_target()
+            && let Err(error) = own.of(volume).await
+        {
+            eprintln!("Only the last copy is known, since the server's target cannot be read: {error:#}");
+            return Ok(named);
+        }
+        Ok(own)
+    }
+
     pub fn of_lineage(options: &SourceOptions, lineage: &Lineage) -> anyhow::Result<Self> {
         let mut targets = Vec::new();
         let ends = lineage.trials.iter().rev().map(|trial| trial_began(trial));

@@ -136,7 +136,7 @@ async fn fit_partners(copies: &Copies, stored: &Object, newest: Chosen) -> Chose
 
 /// Has the volume's node restore the newest copy, if there is one. Its pods wait for the directory meanwhile.
 async fn restore_copy(client: &Client, past: &Past, stored: &Object) -> anyhow::Result<Option<Data>> {
-    let copies = Copies::open(&past.source)?;
+    let copies = Copies::for_volume(&past.source, stored.name()).await?;
     // The servers restore from their own target, which the command need not be given, and which `--from` need not be.
     let copy = if copies.has_target() && past.source.from.is_empty() {
         match choice::choose(&copies.of(stored.name()).await?, recorded_copy(stored), i64::MAX) {

@@ -57,7 +57,8 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     let volumes: Vec<&Volume> =
         [&found].into_iter().chain(partners.iter().copied().filter(|_| options.together)).collect();
     let (data, storage) = (options.scope.data.clone(), options.storage.clone());
-    let copies = Copies::open(&SourceOptions { data, storage, from: Vec::new(), from_server: None })?;
+    let copies =
+        Copies::for_volume(&SourceOptions { data, storage, from: Vec::new(), from_server: None }, &found.name).await?;
     let chosen = choose(options, &copies, &volumes).await?;
 
     let (mut begun, mut transfers) = (Vec::new(), Vec::new());
