@@ -96,8 +96,8 @@ impl Collection {
         }
         if options.from.is_empty() {
             all.add_directory(&options.storage.dir(&options.data_dir()))?;
-            if let Some(series) = stand_in(options) {
-                all.add_directory(&series)?;
+            if is_recorded_directory(options) {
+                all.add_stand_ins(&options.data_dir().backups())?;
             }
             if let Some(location) = options.storage.backup_s3.as_ref().filter(|_| with_s3) {
                 all.add_bucket(location, options).await.context("--backup-s3 (--from DIRECTORY does without it)")?;
@@ -114,6 +114,23 @@ impl Collection {
         let found = if dir.join(series::INFO_FILE).exists() { vec![dir.to_owned()] } else { series::list(dir)? };
         self.series.extend(found.into_iter().map(|dir| Series::read(dir.display().to_string(), dir, None)));
         self.places.push(dir.display().to_string());
+        Ok(())
+    }
+
+    /// Adds the series that the server wrote to `dir` while its backup directory was away: those of the clusters found
+    /// so far, or all if there are none.
+    fn add_stand_ins(&mut self, dir: &Path) -> anyhow::Result<()> {
+        let clusters: Vec<String> =
+            self.series.iter().filter_map(|found| Some(found.info.as_ref()?.cluster.clone())).collect();
+        for path in series::list(dir)? {
+            let is_known = self.series.iter().any(|found| found.dir.file_name() == path.file_name());
+            let is_foreign =
+                !clusters.is_empty() && Info::read(&path).is_ok_and(|info| !clusters.contains(&info.cluster));
+            if !is_known && !is_foreign {
+                self.places.push(path.display().to_string());
+                self.series.push(Series::read(path.display().to_string(), path, None));
+            }
+        }
         Ok(())
     }
 
@@ -271,13 +288,10 @@ impl Collection {
     }
 }
 
-/// The series in the data directory that the server writes to while this `--backup-dir` is away.
-fn stand_in(options: &SourceOptions) -> Option<PathBuf> {
-    let data_dir = options.data_dir();
-    let own = recorded_target::read(&data_dir, &options.storage).ok()??.backup_dir?;
-    let series = std::fs::read_link(data_dir.backup_link()).ok()?;
-    let is_elsewhere = series.starts_with(data_dir.backups()) && !series.starts_with(&own);
-    (is_elsewhere && options.storage.backup_dir == Some(own)).then_some(series)
+/// Whether the options name the `--backup-dir` of this machine's server.
+fn is_recorded_directory(options: &SourceOptions) -> bool {
+    let recorded = recorded_target::read(&options.data_dir(), &options.storage).ok().flatten();
+    recorded.is_some_and(|own| own.backup_dir.is_some() && own.backup_dir == options.storage.backup_dir)
 }
 
 impl Series {
@@ -375,5 +389,22 @@ mod tests {
         }
         assert!(!booted(25).has_rival(&period(20, 30, 5)), "the moments from before the restore");
         assert!(booted(35).has_rival(&period(20, 30, 5)), "the last boot makes it seem the newest");
+    }
+
+    #[test]
+    fn local_series_are_added_once_unless_they_are_of_another_cluster() {
+        let root = tempfile::tempdir().unwrap();
+        for (dir, server, cluster) in [("nas", "a", "own"), ("local", "b", "own"), ("local", "c", "other")] {
+            let path = root.path().join(dir).join(series::new_name(server));
+            std::fs::create_dir_all(&path).unwrap();
+            let info = serde_json::to_vec(&Info::new(cluster.into(), server.into())).unwrap();
+            std::fs::write(path.join(series::INFO_FILE), info).unwrap();
+        }
+        for (dir, servers) in [("nas", ["a", "b"]), ("unmounted", ["b", "c"]), ("local", ["b", "c"])] {
+            let mut all = Collection { series: Vec::new(), places: Vec::new(), downloads: None };
+            all.add_directory(&root.path().join(dir)).unwrap();
+            all.add_stand_ins(&root.path().join("local")).unwrap();
+            assert_eq!(all.series.iter().map(Series::server).collect::<Vec<_>>(), servers, "{dir}");
+        }
     }
 }
