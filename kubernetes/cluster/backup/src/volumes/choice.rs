@@ -82,7 +82,8 @@ pub fn warning(copies: &[VolumeCopy], copy: &Chosen) -> Option<String> {
         !other.may_be_inconsistent && other.snapshot != copy.snapshot && other.time.unix_timestamp() <= copy.time
     };
     let cure = copies.iter().rfind(is_sound).map_or(String::new(), |sound| {
-        format!("; `rudder volume restore CLAIM --to {}` takes the last consistent one", format(sound.time))
+        let together = if sound.moment.is_some() { " --together" } else { "" };
+        format!("; `rudder volume restore CLAIM --to {}{together}` takes the last consistent one", format(sound.time))
     });
     copy.may_be_inconsistent
         .then(|| format!("WARNING: this copy may be inconsistent, since its pods were writing{cure}"))

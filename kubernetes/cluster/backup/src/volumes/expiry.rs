@@ -84,8 +84,9 @@ async fn expire(server: &Server, name: &str, now: i64, days: u16) -> anyhow::Res
     let stored: Vec<Stored> =
         snapshots.iter().map(|(id, file)| describe(file.modified, contents.iter().find(|one| one.id == *id))).collect();
     let named = [volume.pinned_snapshot(), volume.backups.last.as_ref().map(|last| last.snapshot.as_str())];
+    let is_separate = volume.backups.last.as_ref().is_some_and(|last| last.is_separate);
     let mut old: Vec<Id> =
-        retention::unwanted(&stored, now, days).into_iter().map(|index| snapshots[index].0).collect();
+        retention::unwanted(&stored, now, days, is_separate).into_iter().map(|index| snapshots[index].0).collect();
     old.retain(|id| !named.contains(&Some(id.to_string().as_str())));
     // A prune that hangs gives no event, and would keep all other repositories from theirs.
     timeout(PRUNE_TIMEOUT, repository.forget_and_prune(&old)).await.context("the prune takes too long")??;

@@ -35,10 +35,11 @@ pub struct Stored {
 }
 
 /// The indexes of the snapshots that have [`expired`] or are thinned out. The newest consistent one always stays.
+/// While the last copy `is_separate`, so does the newest consistent one of a set, which a partner may depend on.
 ///
 /// After a day, the first scheduled one of every six hours stays, and after three days the first of each day. An
 /// inconsistent snapshot displaces no consistent one, and a separate one none of a set.
-pub fn unwanted(all: &[Stored], now: i64, days: u16) -> HashSet<usize> {
+pub fn unwanted(all: &[Stored], now: i64, days: u16, is_separate: bool) -> HashSet<usize> {
     let stored: Vec<i64> = all.iter().map(|one| one.stored).collect();
     let mut unwanted = HashSet::from_iter(expired(&stored, now, days));
     for (age, window) in [(1, DAY / 4), (3, DAY)] {
@@ -51,8 +52,10 @@ pub fn unwanted(all: &[Stored], now: i64, days: u16) -> HashSet<usize> {
             }
         }
     }
-    let consistent = (0..all.len()).filter(|index| all[*index].is_consistent).max_by_key(|index| stored[*index]);
-    unwanted.retain(|index| Some(*index) != consistent);
+    let consistent = (0..all.len()).filter(|index| all[*index].is_consistent);
+    let of_set = consistent.clone().filter(|index| is_separate && all[*index].is_of_set);
+    let kept = [consistent.max_by_key(|index| stored[*index]), of_set.max_by_key(|index| stored[*index])];
+    unwanted.retain(|index| !kept.contains(&Some(*index)));
     unwanted
 }
 
@@ -159,7 +162,7 @@ mod tests {
             change(hour, &mut new);
             kept.push(new);
             if hour % 24 == 0 {
-                let old = unwanted(&kept, new.stored, 7);
+                let old = unwanted(&kept, new.stored, 7, false);
                 kept = (0..kept.len()).filter(|index| !old.contains(index)).map(|index| kept[index]).collect();
             }
         }
@@ -174,5 +177,14 @@ mod tests {
         assert!(hours_kept(|hour, one| one.is_scheduled = hour != 333).contains(&333));
         assert!(hours_kept(|hour, one| one.is_consistent = hour != 336).contains(&337));
         assert_eq!(hours_kept(|hour, one| one.is_consistent = hour <= 5), [vec![5], usual].concat());
+    }
+
+    #[test]
+    fn the_last_common_moment_stays_while_a_set_is_split() {
+        let copy =
+            |day: i64| Stored { stored: day * DAY, is_consistent: true, is_of_set: day < 2, ..Stored::default() };
+        let all: Vec<Stored> = (0..=10).map(copy).collect();
+        assert_eq!(unwanted(&all, 10 * DAY, 7, true), HashSet::from([0, 2]));
+        assert_eq!(unwanted(&all, 10 * DAY, 7, false), HashSet::from([0, 1, 2]));
     }
 }
