@@ -76,11 +76,8 @@ async fn expire(server: &Server, name: &str, now: i64, days: u16) -> anyhow::Res
     drop(locked);
     let snapshots = files.listed(FileKind::Snapshot).await?;
     let repository = Repository::new(&worker(), files.storage(), opened.key);
-    let contents = match repository.snapshots().await {
-        // A damaged snapshot must still expire.
-        Err(restic::Error::Damaged(_)) => Vec::new(),
-        contents => contents?,
-    };
+    // Without the tags, any snapshot may be the last consistent one.
+    let contents = repository.snapshots().await?;
     let stored: Vec<Stored> =
         snapshots.iter().map(|(id, file)| describe(file.modified, contents.iter().find(|one| one.id == *id))).collect();
     let named = [volume.pinned_snapshot(), volume.backups.last.as_ref().map(|last| last.snapshot.as_str())];
