@@ -246,6 +246,12 @@ impl Runner {
         };
         let splits =
             volumes.len() > 1 && matches!(common, Ok(Captured { consistency: Consistency::None, doubt: Some(_) }));
+        if splits {
+            for backup in &mut backups {
+                // A capture that times out at once stops the abandoned one, and frees its staged blocks.
+                let _ = backup.capture(Duration::ZERO).await;
+            }
+        }
         // The tag comes from here and not from the request, which may be carried out again for some of the volumes.
         let moment = (tasks.len() > 1 && !splits).then(|| format!("{MOMENT_TAG}{:016x}", rand::random::<u64>()));
         for ((name, volume), mut backup) in names.into_iter().zip(volumes).zip(backups) {
