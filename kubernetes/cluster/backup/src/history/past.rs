@@ -61,7 +61,14 @@ pub struct Past {
 impl Past {
     pub async fn open(options: &Options, stop: &CancellationToken) -> anyhow::Result<Self> {
         let data_dir = options.source.data_dir();
-        let mut backups = Collection::open(&options.source.or_recorded()?, false).await?;
+        let recorded = options.source.or_recorded()?;
+        let mut backups = match Collection::open(&recorded, false).await {
+            Err(error) if recorded.storage.backup_dir != options.source.storage.backup_dir => {
+                eprintln!("Some of the past may be missing: {error:#}");
+                Collection::open(&options.source, false).await?
+            }
+            opened => opened?,
+        };
         let connect = async {
             let store = membership::connect(&data_dir)?;
             let found = timeout(CONNECT_TIMEOUT, store.get(Get::key(CLUSTER_KEY))).await??.kvs;
