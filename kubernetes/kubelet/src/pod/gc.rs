@@ -58,6 +58,7 @@ pub async fn collect(host: &Host, pod: &Pod, observed: &Observed, state: &mut Wo
             remove_sandbox(host, sandbox).await;
         }
     }
+    state.replaced.retain(|id| observed.containers.iter().any(|container| container.id == *id));
     state.stopped_sandboxes.retain(|id| observed.sandboxes.iter().any(|sandbox| sandbox.id == *id));
 }
 

@@ -33,7 +33,7 @@ pub struct WorkerState {
     pub container_errors: HashMap<String, SyncError>,
     /// By container name.
     pub restart_backoff: HashMap<String, Backoff>,
-    /// Ids of containers that were stopped because their spec changed. They restart regardless of the restart policy.
+    /// Ids of containers that were stopped in order to run again. They restart whatever their exit code.
     pub replaced: HashSet<String>,
     /// Ids of containers that a `RestartAllContainers` rule replaces.
     pub outdated: HashSet<String>,
@@ -56,6 +56,13 @@ impl WorkerState {
     /// Whether the pod must not start anything any more.
     pub fn is_terminating(&self, pod: &Pod) -> bool {
         pod.is_deleted() || self.termination.is_some() || pod.is_terminal()
+    }
+
+    /// Takes over the restarts that an earlier kubelet has reported as waiting.
+    pub fn recover_restarts(&mut self, pod: &Pod) {
+        let waiting = pod.status.container_statuses.iter().filter(|status| status.state.waiting.is_some());
+        let exited = waiting.filter_map(|status| status.last_state.terminated.as_ref()?.container_id.split_once("://"));
+        self.replaced.extend(exited.map(|(_, id)| id.to_owned()));
     }
 
     /// Whether the container with this id is restarted regardless of the restart policy.

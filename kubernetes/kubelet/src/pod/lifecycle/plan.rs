@@ -32,7 +32,7 @@ pub enum Step {
     Start {
         container: String,
     },
-    /// Stops one container. The next step decides whether it restarts.
+    /// Stops one container.
     Stop {
         id: String,
         container: String,
@@ -51,6 +51,22 @@ pub enum Step {
     Finish,
 }
 
+impl Step {
+    /// The ids of the containers that this step stops in order to run them again. Their exit codes say nothing about
+    /// their work: many programs exit with 0 on SIGTERM.
+    pub fn replaces(&self, pod: &Pod, observed: &Observed) -> Vec<String> {
+        let is_replaced = |running: &&RuntimeContainer| {
+            let reason = match self {
+                Self::Stop { id, reason, .. } if *id == running.id => *reason,
+                Self::StopPod { recreate: true } if running.may_run() => StopReason::Unknown,
+                _ => return false,
+            };
+            spec::container(pod, &running.name).is_some_and(|(_, container)| reason.restarts(pod, container))
+        };
+        observed.containers.iter().filter(is_replaced).map(|container| container.id.clone()).collect()
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopReason {
     Changed,
@@ -58,6 +74,12 @@ pub enum StopReason {
     StartupProbe,
     RestartAll,
     Unknown,
+}
+
+impl StopReason {
+    fn restarts(self, pod: &Pod, container: &Container) -> bool {
+        self == Self::Changed || spec::restart_policy(pod, container) != RestartPolicy::Never
+    }
 }
 
 pub fn next(pod: &Pod, observed: &Observed, state: &WorkerState, now: Time) -> Step {
@@ -212,10 +234,8 @@ impl Planner<'_> {
         } else {
             return None;
         };
-        let restarts =
-            reason == StopReason::Changed || spec::restart_policy(self.pod, container) != RestartPolicy::Never;
         let (subject, suffix) = match spec::role(self.pod, &running.name) {
-            Some(Role::Regular) if restarts => ("Container", ", will be restarted"),
+            Some(Role::Regular) if reason.restarts(self.pod, container) => ("Container", ", will be restarted"),
             Some(Role::Regular) => ("Container", ""),
             _ => ("Init container", ""),
         };

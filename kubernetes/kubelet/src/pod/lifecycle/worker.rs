@@ -18,7 +18,7 @@ use tonic::Status;
 use tracing::{debug, info, warn};
 
 use super::{
-    plan::{self, Step, StopReason},
+    plan::{self, Step},
     resize, start, stop,
 };
 use crate::{
@@ -108,6 +108,7 @@ impl Worker {
         let is_actionable = |pod: &Arc<Pod>| !pod.is_unreadable() || pod.is_deleted();
         drop(self.signals.desired.wait_for(is_actionable).await);
         let first_seen = Instant::now();
+        self.state.recover_restarts(&self.signals.desired.borrow());
         let uid = self.signals.desired.borrow().metadata.uid.clone();
         let volume_owner = self.host.volumes.own(&uid).await;
         loop {
@@ -179,6 +180,7 @@ impl Worker {
                     }
                 }
                 step => {
+                    self.state.replaced.extend(step.replaces(&pod, &observed));
                     let (mut desired, mut termination) =
                         (self.signals.desired.clone(), self.signals.termination.clone());
                     let earlier = self.state.termination.clone();
@@ -310,9 +312,6 @@ impl Worker {
                 }
             }
             Step::Stop { id, container, message, reason } => {
-                if reason == StopReason::Changed {
-                    self.state.replaced.insert(id.clone());
-                }
                 let (address, _stopping) = (observed.pod_address(), gate::stop(pod.uid()).await);
                 let stopped = stop::container(&self.host, pod, &id, &container, address, &message, reason).await;
                 back_off_on_error(pod, stopped).await;

@@ -15,6 +15,8 @@ struct World {
     observed: Observed,
     state: WorkerState,
     now: Time,
+    /// The exit code of a container that is stopped.
+    stop_code: i32,
 }
 
 impl World {
@@ -27,7 +29,13 @@ impl World {
         }
         spec.as_object_mut().unwrap().retain(|_, value| !value.is_null());
         let pod = fixture(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec}));
-        Self { pod, observed: Observed::default(), state: WorkerState::default(), now: Time(1_000_000_000_000_000_000) }
+        Self {
+            pod,
+            observed: Observed::default(),
+            state: WorkerState::default(),
+            now: Time(1_000_000_000_000_000_000),
+            stop_code: 137,
+        }
     }
 
     /// Takes all steps up to the next wait, and describes them. A wait with a deadline is listed with its seconds.
@@ -63,6 +71,7 @@ impl World {
     }
 
     fn take(&mut self, step: Step) {
+        self.state.replaced.extend(step.replaces(&self.pod, &self.observed));
         match step {
             Step::Fail(termination) => self.state.termination = Some(termination),
             Step::MountVolumes => self.state.volumes = VolumeState::Mounted,
@@ -99,15 +108,11 @@ impl World {
                 };
                 self.observed.containers.insert(0, container);
             }
-            Step::Stop { container, id, reason, .. } => {
-                if reason == StopReason::Changed {
-                    self.state.replaced.insert(id);
-                }
-                self.exit(&container, 137);
-            }
+            Step::Stop { container, .. } => self.exit(&container, self.stop_code),
             Step::StopPod { .. } => {
                 for container in self.observed.containers.iter_mut().filter(|one| one.state == RuntimeState::Running) {
-                    (container.state, container.exit_code, container.finished) = (RuntimeState::Exited, 137, self.now);
+                    (container.state, container.exit_code, container.finished) =
+                        (RuntimeState::Exited, self.stop_code, self.now);
                 }
                 self.observed.sandboxes.iter_mut().for_each(|sandbox| sandbox.ready = false);
                 self.state.stopped_sandboxes.extend(self.observed.sandboxes.iter().map(|sandbox| sandbox.id.clone()));
@@ -354,4 +359,37 @@ fn a_pod_does_not_finish_before_its_claims_are_unprepared() {
     }
     world.state.has_prepared_claims = false;
     assert_eq!(world.phase(), "Succeeded");
+}
+
+#[test]
+fn a_clean_exit_after_a_failed_probe_does_not_complete_the_pod() {
+    let none = ProbeResults::default();
+    for failed in [ProbeResults { liveness: Some(false), ..none }, ProbeResults { startup: Some(false), ..none }] {
+        let stopped = |policy: &str| {
+            let mut world = World::new(json!({"restartPolicy": policy, "containers": [{"name": "c"}]}));
+            world.stop_code = 0;
+            world.state.probes.extend([("c0".into(), failed), ("c1".into(), failed)]);
+            world.run();
+            world
+        };
+        assert_eq!(stopped("Never").phase(), "Succeeded");
+        let mut world = stopped("OnFailure");
+        assert_eq!((world.phase().as_str(), world.observed.containers.len()), ("Running", 2));
+        // The kubelet restarts during the backoff.
+        world.state = WorkerState::default();
+        world.state.recover_restarts(&world.pod);
+        assert_eq!(world.run(), ["mount", "start c"]);
+        world.exit("c", 0);
+        assert_eq!(world.phase(), "Succeeded");
+    }
+}
+
+#[test]
+fn a_clean_exit_for_a_new_sandbox_does_not_complete_the_pod() {
+    let mut world = World::new(json!({"restartPolicy": "OnFailure", "containers": [{"name": "c"}, {"name": "done"}]}));
+    world.stop_code = 0;
+    world.run();
+    world.exit("done", 0);
+    world.observed.sandboxes[0].ready = false;
+    assert_eq!(world.run(), ["stop all, go on", "sandbox 1", "start c"]);
 }
