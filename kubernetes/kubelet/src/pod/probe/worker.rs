@@ -46,38 +46,7 @@ impl ProbeWorker {
             let jitter = rand::rng().random::<f64>();
             sleep(period.mul_f64(jitter)).await;
         }
-        if self.type_ == ProbeType::Liveness {
-            // The process gets a moment to start before a liveness probe can fail.
-            sleep(Duration::from_secs(1)).await;
-        }
-        let mut next = Instant::now();
-        if self.type_ != ProbeType::Liveness && self.probe.exec.is_none() {
-            for delay in WARM_UP_DELAYS.map(Duration::from_millis) {
-                if next.elapsed() + delay > period {
-                    break;
-                }
-                if matches!(self.check().await, Outcome::Success | Outcome::Warning(_)) {
-                    next = Instant::now();
-                    break;
-                }
-                sleep(delay).await;
-            }
-        }
-        let (mut last, mut consecutive) = (None, 0_i32);
-        loop {
-            if let Some(passed) = self.attempt().await {
-                consecutive = if last == Some(passed) { consecutive.saturating_add(1) } else { 1 };
-                last = Some(passed);
-                if consecutive >= if passed { self.probe.success_threshold } else { self.probe.failure_threshold } {
-                    report(passed);
-                    if self.type_ == ProbeType::Startup || (self.type_ == ProbeType::Liveness && !passed) {
-                        return;
-                    }
-                }
-            }
-            next = (next + period).max(Instant::now());
-            sleep_until(next).await;
-        }
+        repeat(&self.probe, self.type_, || self.check(), || self.attempt(), report).await;
     }
 
     async fn check(&self) -> Outcome {
@@ -116,5 +85,75 @@ impl ProbeWorker {
         };
         self.host.metrics.record_probe(&self.pod, &self.container.name, name, passed, started.elapsed());
         passed
+    }
+}
+
+/// Probes from the end of the initial delay on. Unlike `attempt`, `check` leaves no event.
+async fn repeat<C: Future<Output = Outcome>, A: Future<Output = Option<bool>>>(
+    probe: &Probe,
+    type_: ProbeType,
+    check: impl Fn() -> C,
+    attempt: impl Fn() -> A,
+    report: impl Fn(bool),
+) {
+    let period = seconds(probe.period_seconds.max(1));
+    // Upstream's first attempt comes up to a period after the delay, so no failure before that may stop a container.
+    let counts_from = Instant::now() + if type_ == ProbeType::Readiness { Duration::ZERO } else { period };
+    if type_ == ProbeType::Liveness {
+        sleep_until(counts_from).await;
+    }
+    let mut next = Instant::now();
+    if type_ != ProbeType::Liveness && probe.exec.is_none() {
+        for delay in WARM_UP_DELAYS.map(Duration::from_millis) {
+            if next.elapsed() + delay > period {
+                break;
+            }
+            if matches!(check().await, Outcome::Success | Outcome::Warning(_)) {
+                next = Instant::now();
+                break;
+            }
+            sleep(delay).await;
+        }
+    }
+    let (mut last, mut consecutive) = (None, 0_i32);
+    loop {
+        if let Some(passed) = attempt().await.filter(|passed| *passed || next >= counts_from) {
+            consecutive = if last == Some(passed) { consecutive.saturating_add(1) } else { 1 };
+            last = Some(passed);
+            if consecutive >= if passed { probe.success_threshold } else { probe.failure_threshold } {
+                report(passed);
+                if type_ == ProbeType::Startup || (type_ == ProbeType::Liveness && !passed) {
+                    return;
+                }
+            }
+        }
+        next = (next + period).max(Instant::now());
+        sleep_until(next).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_container_gets_a_whole_period_for_each_failure() {
+        for (type_, failure_threshold, up_after, expected) in [
+            (ProbeType::Liveness, 3, 99, (false, 60)),
+            (ProbeType::Liveness, 1, 99, (false, 20)),
+            (ProbeType::Startup, 1, 99, (false, 20)),
+            (ProbeType::Startup, 3, 45, (true, 60)),
+            (ProbeType::Startup, 3, 0, (true, 0)),
+        ] {
+            let probe = Probe { period_seconds: 20, failure_threshold, ..Probe::default() };
+            let (began, result) = (Instant::now(), std::cell::Cell::new(None));
+            let is_up = || began.elapsed() >= seconds(up_after);
+            let check = || ready(if is_up() { Outcome::Success } else { Outcome::Failure(String::new()) });
+            let report = |passed| result.set(Some((passed, began.elapsed().as_secs())));
+            repeat(&probe, type_, check, || ready(Some(is_up())), report).await;
+            assert_eq!(result.get(), Some(expected), "{type_:?}");
+        }
     }
 }
