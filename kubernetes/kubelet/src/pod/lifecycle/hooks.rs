@@ -19,7 +19,7 @@ use crate::{
 
 /// No exec hook runs longer, whatever the pod's grace period.
 const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
-const USER_AGENT: &str = concat!("kube-lifecycle/", env!("CARGO_PKG_VERSION"));
+const USER_AGENT: &str = "kube-lifecycle/1.36";
 
 /// The message may contain the container's output. `target` names the container and the pod.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +58,8 @@ pub async fn run(
         let address = if pod.spec.host_network { host.node_addresses.first().map(String::as_str) } else { address };
         // Any status code counts as success.
         let response = http::get(action, container, address.unwrap_or_default(), USER_AGENT).await;
-        return response.map(drop).map_err(|source| Error::Http { path: action.path.to_string(), target, source });
+        response.map_err(|source| Error::Http { path: action.path.to_string(), target, source })?.text().await;
+        return Ok(());
     }
     if let Some(sleep) = &handler.sleep {
         tokio::time::sleep(Duration::from_secs(u64::try_from(sleep.seconds).unwrap_or(0))).await;

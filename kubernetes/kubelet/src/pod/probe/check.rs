@@ -3,7 +3,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use api_types::core::{Container, ExecAction, HTTPGetAction, Probe};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, transport::Endpoint};
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
 
@@ -82,13 +82,16 @@ async fn http_get(action: &HTTPGetAction, container: &Container, address: &str, 
         Ok(url) => url,
         Err(error) => return Outcome::Unknown(error.to_string()),
     };
-    match timeout(limit, http::get(action, container, address, USER_AGENT)).await {
-        Ok(Ok(response)) if response.status.is_redirection() => {
-            Outcome::Warning(format!("Probe terminated redirects, Response body: {}", response.body))
-        }
-        Ok(Ok(response)) if response.status.is_success() => Outcome::Success,
+    let deadline = Instant::now() + limit;
+    match timeout_at(deadline, http::get(action, container, address, USER_AGENT)).await {
         Ok(Ok(response)) => {
-            Outcome::Failure(format!("HTTP probe failed with statuscode: {}", response.status.as_u16()))
+            let code = response.status.as_u16();
+            let body = timeout_at(deadline, response.text()).await.unwrap_or_default();
+            match code {
+                200..300 => Outcome::Success,
+                300..400 => Outcome::Warning(format!("Probe terminated redirects, Response body: {body}")),
+                _ => Outcome::Failure(format!("HTTP probe failed with statuscode: {code}")),
+            }
         }
         Ok(Err(error)) => Outcome::Failure(error.to_string()),
         Err(_) => Outcome::Failure(format!(
@@ -131,4 +134,55 @@ async fn grpc(target: &str, service: &str, limit: Duration) -> Outcome {
             "timeout: failed to connect service \"{target}\" within {limit}: context deadline exceeded"
         ))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tokio::{
+        io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+        net::TcpListener,
+    };
+
+    use super::*;
+    use crate::spec::fixture;
+
+    /// Probes a server that sends `response` and closes. Returns whether the probe passed, and the request's head.
+    async fn probe(path: &str, response: &str) -> (bool, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (port, container) = (listener.local_addr().unwrap().port(), Container::default());
+        let action = fixture(json!({"port": port, "path": path, "httpHeaders": [{"name": "Host", "value": ""}]}));
+        let serve = async {
+            let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
+            while stream.read_line(&mut head).await.unwrap() > 2 {}
+            stream.write_all(response.as_bytes()).await.unwrap();
+            head
+        };
+        let (outcome, head) = tokio::join!(http_get(&action, &container, "127.0.0.1", Duration::from_secs(60)), serve);
+        (matches!(outcome, Outcome::Success), head)
+    }
+
+    #[tokio::test]
+    async fn only_the_status_of_a_response_counts() {
+        let many = "A: b\r\n".repeat(200);
+        for headers in ["Content-Length: 9\r\n", "A: b\r\n c\r\n", "A b: c\r\n", "A : b\r\n", &many] {
+            for code in [200, 500] {
+                let (passed, _) = probe("/", &format!("HTTP/1.1 {code} X\r\n{headers}\r\nok")).await;
+                assert_eq!(passed, code == 200, "{headers}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn the_request_is_written_as_upstream_writes_it() {
+        for (path, sent) in
+            [("a?b=http://c/d", "/a?b=http://c/d"), ("http://localhost:1/a?b", "/a?b"), ("//a", "/"), ("///a", "///a")]
+        {
+            let (_, head) = probe(path, "HTTP/1.1 200 OK\r\n\r\n").await;
+            for part in [&format!("GET {sent} "), "\nConnection: close\r", "\nHost: 127.0.0.1:", "\nUser-Agent: kube-"]
+            {
+                assert!(head.contains(part), "{head}");
+            }
+        }
+    }
 }

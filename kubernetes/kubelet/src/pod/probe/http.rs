@@ -15,6 +15,7 @@ use api_types::{
 use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty};
+use hyper::{body::Incoming, client::conn::http1};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rustls::{ClientConfig, pki_types::ServerName};
@@ -83,7 +84,25 @@ fn errno_text(error: &io::Error) -> String {
 
 pub struct Response {
     pub status: StatusCode,
-    pub body: String,
+    body: Incoming,
+    /// Also ends when a probe times out, so a server that never responds cannot pile up connections.
+    _connection: AbortOnDropHandle<hyper::Result<()>>,
+}
+
+impl Response {
+    /// The start of the body, as far as it arrives. Many servers end it by closing TCP without TLS's `close_notify`.
+    /// A body that nobody needs is read too, or the server would log a broken pipe.
+    pub async fn text(mut self) -> String {
+        let mut kept = Vec::new();
+        while kept.len() < MAX_BODY
+            && let Some(Ok(frame)) = self.body.frame().await
+        {
+            if let Some(data) = frame.data_ref() {
+                kept.extend_from_slice(&data[..data.len().min(MAX_BODY - kept.len())]);
+            }
+        }
+        String::from_utf8_lossy(&kept).into_owned()
+    }
 }
 
 /// Sends the request of an `httpGet`. The request comes from the node's network and the response from the container, so
@@ -111,6 +130,7 @@ pub async fn get(action: &HTTPGetAction, container: &Container, address: &str, a
         if !matches!(to.scheme(), "http" | "https") {
             return Err(Error::RedirectScheme { url });
         }
+        response.text().await;
         if Url::parse(&location).is_ok() {
             // A custom Host header survives only relative redirects.
             headers.remove(header::HOST);
@@ -121,10 +141,14 @@ pub async fn get(action: &HTTPGetAction, container: &Container, address: &str, a
     Err(Error::TooManyRedirects)
 }
 
-/// The request target: no fragment, and escaped where a request line needs it.
+/// The request target: no scheme, host or fragment, and escaped where a request line needs it.
 fn path(action: &HTTPGetAction) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
     let path = action.path.split('#').next().unwrap_or_default();
+    // Upstream parses the path as a URL, and replaces its host.
+    let authority = ["http://", "https://", "//"].into_iter().find_map(|prefix| path.strip_prefix(prefix));
+    let authority = authority.filter(|_| !path.starts_with("///"));
+    let path = authority.map_or(path, |rest| rest.trim_start_matches(|character| !matches!(character, '/' | '?')));
     format!("/{}", utf8_percent_encode(path.strip_prefix('/').unwrap_or(path), ESCAPED))
 }
 
@@ -195,7 +219,11 @@ async fn send(
     let stream = dial(host, port).await.map_err(|error| DialError::new(host, port, error))?;
     let mut request = Request::get(path).body(Empty::<Bytes>::new())?;
     request.headers_mut().clone_from(headers);
-    request.headers_mut().entry(header::HOST).or_insert(join_host_port(host, port).parse()?);
+    if headers.get(header::HOST).is_none_or(|given| given.is_empty()) {
+        request.headers_mut().insert(header::HOST, join_host_port(host, port).parse()?);
+    }
+    // A response without a length ends only when the server closes the connection.
+    request.headers_mut().entry(header::CONNECTION).or_insert("close".parse()?);
     if !secure {
         return exchange(stream, request).await;
     }
@@ -207,27 +235,18 @@ async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: Request<Empty<Bytes>>,
 ) -> Result<(Response, Option<String>), BoxError> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    // Also ends when a probe times out, so a server that never responds cannot pile up connections.
-    let _connection = AbortOnDropHandle::new(host::task::spawn(connection));
-    let response = async {
-        let response = sender.send_request(request).await?;
-        let status = response.status();
-        let location = response.headers().get(header::LOCATION).and_then(|to| to.to_str().ok()).map(str::to_owned);
-        let mut body = response.into_body();
-        let mut kept = Vec::new();
-        while let Some(frame) = body.frame().await {
-            if let Some(data) = frame?.data_ref() {
-                kept.extend_from_slice(&data[..data.len().min(MAX_BODY - kept.len())]);
-            }
-            if kept.len() == MAX_BODY {
-                break;
-            }
-        }
-        let body = String::from_utf8_lossy(&kept).into_owned();
-        Ok((Response { status, body }, location))
-    };
-    response.await
+    // Hand-written health endpoints are tested only against Go's client, so this one writes and accepts the same.
+    let (mut sender, connection) = http1::Builder::new()
+        .title_case_headers(true)
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .ignore_invalid_headers_in_responses(true)
+        .max_headers(MAX_HEADERS)
+        .handshake(TokioIo::new(stream))
+        .await?;
+    let connection = AbortOnDropHandle::new(host::task::spawn(connection));
+    let (head, body) = sender.send_request(request).await?.into_parts();
+    let location = head.headers.get(header::LOCATION).and_then(|to| to.to_str().ok()).map(str::to_owned);
+    Ok((Response { status: head.status, body, _connection: connection }, location))
 }
 
 /// As upstream, probes do not verify certificates: those of pods rarely name the pod's address.
