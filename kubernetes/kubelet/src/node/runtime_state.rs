@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 use tonic::Status;
 use tracing::{info, warn};
 
@@ -22,14 +22,18 @@ pub struct RuntimeState {
 }
 
 impl RuntimeState {
+    fn down() -> Self {
+        let runtime = Some("container runtime is down".to_owned());
+        Self { network: runtime.clone(), runtime }
+    }
+
     pub async fn of(runtime: &Runtime) -> Self {
         let response = tokio::time::timeout(MAX_WAIT, runtime.status()).await;
         let status = match response.unwrap_or_else(|late| Err(Status::deadline_exceeded(late.to_string()))) {
             Ok(response) => response.status.unwrap_or_default(),
             Err(status) => {
                 tracing::debug!(error = %status.message(), "the runtime does not respond");
-                let runtime = Some("container runtime is down".to_owned());
-                return Self { network: runtime.clone(), runtime };
+                return Self::down();
             }
         };
         let error = |kind: &str| match status.conditions.iter().find(|condition| condition.r#type == kind) {
@@ -50,8 +54,16 @@ impl RuntimeState {
 
 /// Keeps `state` up to date until the caller drops the future.
 pub async fn monitor_runtime(runtime: Runtime, state: watch::Sender<RuntimeState>) {
+    let mut answered = Instant::now();
     loop {
         let now = RuntimeState::of(&runtime).await;
+        if now != RuntimeState::down() {
+            answered = Instant::now();
+        } else if answered.elapsed() < MAX_WAIT {
+            // Containers keep serving while the runtime restarts, and a node that is not ready loses its traffic.
+            tokio::time::sleep(NOT_READY_INTERVAL).await;
+            continue;
+        }
         let interval = if now == RuntimeState::default() { READY_INTERVAL } else { NOT_READY_INTERVAL };
         let before = state.borrow().runtime.clone();
         match (&before, &now.runtime) {
@@ -61,5 +73,23 @@ pub async fn monitor_runtime(runtime: Runtime, state: watch::Sender<RuntimeState
         }
         state.send_if_modified(|state| std::mem::replace(state, now.clone()) != now);
         tokio::time::sleep(interval).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_runtime_that_refuses_connections_gets_time_to_restart() {
+        let directory = tempfile::tempdir().unwrap();
+        let runtime = Runtime::new(directory.path().join("absent").to_str().unwrap()).unwrap();
+        let ((sender, mut state), began) = (watch::channel(RuntimeState::default()), Instant::now());
+        tokio::select! {
+            () = monitor_runtime(runtime, sender) => unreachable!(),
+            changed = state.changed() => changed.unwrap(),
+        }
+        assert_eq!(state.borrow().runtime.as_deref(), Some("container runtime is down"));
+        assert_eq!(began.elapsed().as_secs(), 30);
     }
 }
