@@ -8,7 +8,7 @@ use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use schema::{Object, ObjectExt};
-use tokio::net::UnixListener;
+use tokio::{net::UnixListener, sync::watch};
 use tonic::{Status, body::Body, server::Grpc, transport::Endpoint};
 use tonic_prost::ProstCodec;
 use tower::ServiceExt;
@@ -31,6 +31,8 @@ struct CheckpointRequest {
 #[derive(Clone, Default)]
 pub struct Proxy {
     requests: Arc<Mutex<Option<Vec<CheckpointRequest>>>>,
+    /// While it is true, each request for a new sandbox waits, as a receiver.
+    pub holds_sandboxes: watch::Sender<bool>,
 }
 
 impl Proxy {
@@ -39,7 +41,11 @@ impl Proxy {
         let (serving, containerd) = (proxy.clone(), Endpoint::from_static(ENDPOINT).connect_lazy());
         let service = service_fn(move |request: Request<Incoming>| {
             let (requests, containerd) = (serving.requests.clone(), containerd.clone());
+            let holds_sandboxes = serving.holds_sandboxes.clone();
             async move {
+                if request.uri().path().ends_with("/RunPodSandbox") {
+                    holds_sandboxes.subscribe().wait_for(|holds| !holds).await?;
+                }
                 if !request.uri().path().ends_with("/CheckpointContainer") || requests.lock().is_none() {
                     return Ok::<_, BoxError>(containerd.oneshot(request.map(Body::new)).await?);
                 }

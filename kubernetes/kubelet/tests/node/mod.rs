@@ -281,7 +281,17 @@ async fn the_pages_and_checkpoints_are_served() {
     kubelet.container_state("running").await;
     pages::the_kubelet_describes_itself(&kubelet).await;
     checkpoint::a_container_is_checkpointed(&kubelet, &proxy).await;
+
+    // A deletion does not cancel the creation of a sandbox. The other pod's end shows that the kubelet has seen it.
+    proxy.holds_sandboxes.send_replace(true);
+    let starting = Path::new(MANIFESTS).join("starting.json");
+    fs::write(&starting, pod.to_string().replace("idle", "starting")).unwrap();
+    until("the request for a sandbox", async || proxy.holds_sandboxes.receiver_count() == 1).await;
+    fs::remove_file(starting).unwrap();
     fs::remove_file(manifest).unwrap();
+    until("the other pod's end", async || !kubelet.text(Method::GET, "/pods").await.1.contains("idle-test")).await;
+    assert_eq!(proxy.holds_sandboxes.receiver_count(), 1, "the request was cancelled");
+    proxy.holds_sandboxes.send_replace(false);
     eventually("no pods", async || kubelet.document("/pods").await?.items("/items").is_empty().then_some(())).await;
     kubelet.stop().await;
 }

@@ -79,20 +79,20 @@ fn sandbox_config(host: &Host, pod: &Pod, attempt: u32) -> Result<cri::PodSandbo
     Ok(cri_config::sandbox(pod, attempt, dns, host.cgroups.cgroup_parent(pod), users.as_ref(), &host.options)?)
 }
 
-pub async fn sandbox(host: &Host, pod: &Pod, attempt: u32) -> Result<(), SyncError> {
+pub async fn sandbox(host: &Host, pod: &Pod, attempt: u32, state: &WorkerState) -> Result<(), SyncError> {
     Box::pin(host.dra.prepare(pod)).await.map_err(|error| {
         let message = format!("Failed to prepare dynamic resources: {error}");
         host.events.record(pod, Kind::Warning, "FailedPrepareDynamicResources", &message);
         sync_error("", message)
     })?;
-    run_sandbox(host, pod, attempt).await.map_err(|error| {
+    run_sandbox(host, pod, attempt, state).await.map_err(|error| {
         let message = format!("Failed to create pod sandbox: {error}");
         host.events.record(pod, Kind::Warning, "FailedCreatePodSandBox", &message);
         sync_error("", message)
     })
 }
 
-async fn run_sandbox(host: &Host, pod: &Pod, attempt: u32) -> Result<(), Error> {
+async fn run_sandbox(host: &Host, pod: &Pod, attempt: u32, state: &WorkerState) -> Result<(), Error> {
     user_namespace::allocate(&host.options, pod).await?;
     let config = sandbox_config(host, pod, attempt)?;
     create_log_directory(config.log_directory.clone().into()).await?;
@@ -102,6 +102,8 @@ async fn run_sandbox(host: &Host, pod: &Pod, attempt: u32) -> Result<(), Error> 
     if pod.spec.host_users == Some(false) {
         runtime_features::check_user_namespaces(host, &handler).await?;
     }
+    // containerd kills `runc create` when the call is cancelled, which leaves `runc init` and its cgroups behind.
+    let _uninterruptible = state.uninterruptible.lock().await;
     host.runtime.run_sandbox(config, &handler).await.map_err(RpcError)?;
     Ok(())
 }

@@ -1,9 +1,6 @@
 //! Stops containers gracefully: the `preStop` hook, then the stop signal, then SIGKILL when the grace period is over.
 
-use std::{
-    collections::{HashMap, HashSet},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use api_client::Kind;
 use api_types::{
@@ -17,6 +14,7 @@ use tonic::Status;
 use super::{hooks, plan::StopReason};
 use crate::{
     host::Host,
+    pod::state::WorkerState,
     runtime::observed::{Observed, RuntimeContainer},
     spec,
 };
@@ -86,14 +84,14 @@ async fn pre_stop(
 
 /// Stops all containers in parallel. Sidecars get their signal after the other containers have exited, in reverse
 /// order. Then it stops the sandboxes, dead ones too, because only that releases their addresses, and adds their ids to
-/// `stopped_sandboxes`.
+/// `state.stopped_sandboxes`.
 pub async fn pod(
     host: &Host,
     pod: &Pod,
     observed: &Observed,
     grace: i64,
     stop_times: &mut StopTimes,
-    stopped_sandboxes: &mut HashSet<String>,
+    state: &mut WorkerState,
 ) -> Result<(), Status> {
     let running: Vec<&RuntimeContainer> = observed.containers.iter().filter(|container| container.may_run()).collect();
     let sidecar_index = |name: &str| pod.spec.sidecars().position(|sidecar| sidecar.name == name);
@@ -132,10 +130,12 @@ pub async fn pod(
     for stopped in join_all(stops).await {
         stopped?;
     }
+    // A cancelled call would kill the CNI plugins halfway.
+    let _uninterruptible = state.uninterruptible.lock().await;
     for sandbox in &observed.sandboxes {
-        if sandbox.ready || !stopped_sandboxes.contains(&sandbox.id) {
+        if sandbox.ready || !state.stopped_sandboxes.contains(&sandbox.id) {
             host.runtime.stop_sandbox(&sandbox.id).await?;
-            stopped_sandboxes.insert(sandbox.id.clone());
+            state.stopped_sandboxes.insert(sandbox.id.clone());
         }
     }
     Ok(())

@@ -319,7 +319,9 @@ impl Worker {
             Step::StopPod { recreate } => back_off_on_error(pod, self.stop_pod(pod, observed, recreate).await).await,
             Step::Purge => {
                 gc::remove_logs(&self.host.options, pod).await;
+                let uninterruptible = self.state.uninterruptible.lock().await;
                 if !gc::remove_from_runtime(&self.host, observed).await {
+                    drop(uninterruptible);
                     tokio::time::sleep(REMOVE_RETRY).await;
                 }
             }
@@ -336,7 +338,7 @@ impl Worker {
         }
         let grace_override = state.termination.as_ref().and_then(|termination| termination.grace_period);
         let grace = grace_override.unwrap_or(i64::MAX).min(spec::grace_period(pod));
-        let stopped = stop::pod(host, pod, observed, grace, &mut self.stop_times, &mut state.stopped_sandboxes).await;
+        let stopped = stop::pod(host, pod, observed, grace, &mut self.stop_times, state).await;
         stopped.inspect_err(|status| {
             host.events.record(pod, Kind::Warning, "FailedKillPod", format!("error killing pod: {}", status.message()));
         })?;
@@ -404,7 +406,7 @@ impl Worker {
             self.host.events.record(pod, Kind::Warning, "NetworkNotReady", format!("network is not ready: {error}"));
             let _ = network_error.wait_for(Option::is_none).await;
         }
-        self.state.pod_error = start::sandbox(&self.host, pod, attempt).await.err();
+        self.state.pod_error = start::sandbox(&self.host, pod, attempt, &self.state).await.err();
     }
 
     async fn start(&mut self, pod: &Pod, observed: &Observed, name: String) {
