@@ -14,6 +14,7 @@ pub mod activity;
 mod dbus;
 mod freezer;
 mod huge_pages;
+mod orphans;
 pub mod pressure;
 mod reconcile;
 mod systemd;
@@ -245,13 +246,16 @@ impl Cgroups {
 
     /// Removes the pod's cgroup and those below it. There must be no process left in them.
     pub fn remove_pod(&self, pod: &Pod) -> io::Result<()> {
-        // The pod's QoS class may no longer be known.
-        let own = format!("pod{}", pod.uid());
-        let paths = [self.path(&[&own]), self.path(&["burstable", &own]), self.path(&["besteffort", &own])];
         let began = Instant::now();
-        blocking(|| paths.iter().try_for_each(|path| self.remove(path)))?;
+        blocking(|| self.possible_paths(pod.uid()).iter().try_for_each(|path| self.remove(path)))?;
         OPERATIONS.cgroup("destroy", began);
         Ok(())
+    }
+
+    /// A pod's path in each QoS class, since its own may no longer be known.
+    fn possible_paths(&self, uid: &str) -> [String; 3] {
+        let own = format!("pod{uid}");
+        [self.path(&[&own]), self.path(&["burstable", &own]), self.path(&["besteffort", &own])]
     }
 
     /// Removes the cgroups of all pods and those above them. There must be no process left in them.

@@ -132,7 +132,7 @@ fn processes(directory: &Path) -> u64 {
 
 /// The child cgroups. The type comes from the directory entry: a `stat` of each of a cgroup's dozens of files would
 /// make the kernel create an inode for it.
-fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+pub(super) fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path())
 }

@@ -157,8 +157,7 @@ fn remove_unknown_logs(options: &Options, known: &HashSet<String>) {
         let name = entry.file_name().to_string_lossy().into_owned();
         let [_namespace, _name, uid] = name.split('_').collect::<Vec<_>>()[..] else { continue };
         // The directory may be shared with other programs: only what is named like a pod's is ours.
-        let is_uid = uid.len() >= 32 && uid.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
-        if is_uid && !known.contains(uid) && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+        if spec::is_uid(uid) && !known.contains(uid) && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             warn_if_logs_stay(tree::remove_tree(&entry.path()));
         }
     }

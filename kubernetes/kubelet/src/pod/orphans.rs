@@ -1,5 +1,5 @@
-//! Orphaned pods: those in the runtime or on disk that no source has. A worker terminates them like any other pod, with
-//! a spec that is restored from the runtime's labels and annotations.
+//! Orphaned pods: those with a sandbox, a directory or a cgroup that no source has. A worker terminates them like any
+//! other pod, with a spec that is restored from the runtime's labels and annotations.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -31,7 +31,7 @@ pub const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// runtime fails or hangs.
 pub async fn find(host: &Arc<Host>, known: &HashSet<String>, clean_ups: &mut JoinSet<()>) -> Option<Vec<Pod>> {
     let mut found: HashMap<String, Pod> = HashMap::new();
-    let unknown: Vec<String> = on_disk(host).await.difference(known).cloned().collect();
+    let unknown: Vec<String> = (&on_disk(host).await | &host.cgroups.pod_uids()).difference(known).cloned().collect();
     let runtime = &host.runtime;
     let list = |uid: Option<String>| async move { runtime.sandboxes(uid.as_deref()).await };
     let listed = tokio::time::timeout(LIST_TIMEOUT, list_all(unknown.clone(), list)).await.ok()?;
@@ -70,6 +70,7 @@ async fn clean_up(host: Arc<Host>, uid: String, _owner: Owner) {
         return warn!(%error, uid, "cannot tear down the volumes of an orphaned pod");
     }
     let pod = Pod { metadata: ObjectMeta { uid: uid.into(), ..ObjectMeta::default() }, ..Pod::default() };
+    host.cgroups.kill_pod(uid).await;
     if let Err(error) = host.cgroups.remove_pod(&pod) {
         warn!(%error, uid, "cannot remove the cgroup of an orphaned pod");
     }

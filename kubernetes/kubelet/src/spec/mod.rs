@@ -71,6 +71,11 @@ pub fn container_reference(pod: &Pod, name: &str) -> ObjectReference {
     ObjectReference { field_path: format!("spec.{list}{{{name}}}").into(), ..pod.object_reference() }
 }
 
+/// Whether the text has the form of a pod's uid: a UUID, or a static pod's hash.
+pub fn is_uid(text: &str) -> bool {
+    text.len() >= 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
+}
+
 pub fn is_static(pod: &Pod) -> bool {
     pod.annotation(CONFIG_SOURCE).is_some_and(|source| source != "api")
 }

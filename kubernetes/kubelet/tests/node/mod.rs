@@ -38,6 +38,7 @@ pub fn the_kubelet_serves_as_a_node() {
         image::import(&[image::NAME, image::SANDBOX]).expect("containerd runs");
         a_followed_log_is_whole_and_survives_a_restart_of_the_runtime(&mut containerd).await;
         the_server_keeps_to_its_settings().await;
+        the_cgroup_of_an_unknown_pod_is_emptied_and_removed().await;
         the_pages_and_checkpoints_are_served().await;
         the_node_follows_its_address_and_stays_deleted().await;
     });
@@ -265,6 +266,19 @@ async fn the_server_keeps_to_its_settings() {
     if std::net::TcpListener::bind("[::1]:0").is_ok() {
         TcpStream::connect("[::1]:10250").expect("the server listens on IPv6 too");
     }
+    kubelet.stop().await;
+}
+
+/// An interrupted `runc create` leaves such a cgroup.
+async fn the_cgroup_of_an_unknown_pod_is_emptied_and_removed() {
+    let hierarchy = ["/sys/fs/cgroup/pids", "/sys/fs/cgroup"].map(Path::new).into_iter().find(|path| path.exists());
+    let cgroup = hierarchy.unwrap().join("kubepods/besteffort/pod0badf00d-0000-4000-8000-000000000000");
+    let mut stray = Command::new("sleep").arg("1000").spawn().unwrap();
+    fs::create_dir_all(cgroup.join("sandbox")).unwrap();
+    fs::write(cgroup.join("sandbox/cgroup.procs"), stray.id().to_string()).unwrap();
+    let kubelet = Kubelet::start("");
+    until("the cgroup's removal", async || !cgroup.exists()).await;
+    assert!(!stray.wait().unwrap().success());
     kubelet.stop().await;
 }
 
