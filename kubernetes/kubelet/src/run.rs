@@ -196,7 +196,7 @@ async fn run_parts(
         disks: volume::scsi::Disks::new(options.root_dir.clone()),
         images: images.clone(),
         credential_providers: crate::credential_provider::plugins(&options),
-        image_pulls: Semaphore::new(options.pulls),
+        image_pulls: Arc::new(Semaphore::new(options.pulls)),
         network_error,
         node: cached_node,
         pressure,

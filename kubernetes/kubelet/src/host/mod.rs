@@ -73,7 +73,7 @@ pub struct Host {
     pub images: Images,
     pub credential_providers: Vec<credential_provider::Plugin>,
     /// Limits the number of parallel image pulls.
-    pub image_pulls: Semaphore,
+    pub image_pulls: Arc<Semaphore>,
     /// `None` until the node is registered.
     pub node: watch::Receiver<Option<Arc<Node>>>,
     /// The pressure conditions that are true.

@@ -65,6 +65,7 @@ pub async fn run() {
         resources::a_pod_is_resized_as_a_whole(&api),
         resources::a_critical_pod_evicts_another(&api),
     );
+    a_pull_outlasts_its_pod(&api).await;
     // Afterwards, because another case counts the addresses in use.
     a_container_waits_at_the_network_gate(&api, arrivals).await;
     stop.cancel();
@@ -230,6 +231,25 @@ async fn a_private_image_needs_credentials(api: &Api) {
     fs::write(Path::new(ROOT).join("kubelet/config.json"), config(&format!("{server}/base"))).unwrap();
     assert_eq!(start("of-node", "base", "IfNotPresent", json!([])).await, "Running");
     assert_eq!(start("of-plugin", "provided", "IfNotPresent", json!([])).await, "Running");
+}
+
+/// Uses the registry and the secret of `a_private_image_needs_credentials`.
+async fn a_pull_outlasts_its_pod(api: &Api) {
+    let image = format!("{}/slow:1", registry::ADDRESS);
+    let spec = |policy: &str| {
+        let container = json!({"name": "c", "image": image, "imagePullPolicy": policy});
+        json!({"containers": [container], "imagePullSecrets": [{"name": "login"}]})
+    };
+    registry::STALLS.send_replace(true);
+    create(api, "impatient", spec("IfNotPresent"));
+    until("the pull begins", || registry::STALLS.receiver_count() > 0).await;
+    api.delete("pods", "impatient");
+    until("the pod is removed", || in_runtime("impatient", "sandbox").is_empty()).await;
+    assert!(registry::STALLS.receiver_count() > 0, "the pull was cancelled");
+    registry::STALLS.send_replace(false);
+    until("the image arrives", || ctr(&["images", "ls", "-q"]).contains(&image)).await;
+    create(api, "successor", spec("Never"));
+    pod(api, "successor", |pod| pod["status"]["phase"] == "Running").await;
 }
 
 async fn a_pod_follows_a_new_node_label(api: &Api) {

@@ -1,6 +1,6 @@
 //! A registry that requires a password. Each repository has an image of its own, made of the test image's layer.
 
-use std::{convert::Infallible, fs};
+use std::{convert::Infallible, fs, sync::LazyLock};
 
 use bytes::Bytes;
 use http::{Request, Response, header};
@@ -9,13 +9,16 @@ use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use serde_json::json;
 use sha2::{Digest, Sha256};
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, sync::watch};
 
 /// `me:secret`
 pub const AUTH: &str = "bWU6c2VjcmV0";
 /// The test has a network namespace of its own, so the port is free.
 pub const ADDRESS: &str = "127.0.0.1:5000";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+
+/// While it is true, each request for the repository `slow` waits, as a receiver.
+pub static STALLS: LazyLock<watch::Sender<bool>> = LazyLock::new(watch::Sender::default);
 
 /// Returns `address:port`.
 pub async fn start() -> String {
@@ -31,7 +34,15 @@ pub async fn start() -> String {
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let layer = layer.clone();
-            let service = service_fn(move |request| std::future::ready(Ok::<_, Infallible>(serve(&request, &layer))));
+            let service = service_fn(move |request| {
+                let (response, is_slow) = (serve(&request, &layer), request.uri().path().starts_with("/v2/slow/"));
+                async move {
+                    if is_slow {
+                        STALLS.subscribe().wait_for(|stalls| !stalls).await.unwrap();
+                    }
+                    Ok::<_, Infallible>(response)
+                }
+            });
             tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
         }
     });

@@ -5,7 +5,7 @@ mod providers;
 pub mod pull_records;
 mod reference;
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use api_client::Kind;
 use api_types::{
@@ -18,8 +18,9 @@ use tracing::warn;
 use super::state::{Backoff, SyncError, WorkerState};
 use crate::{
     host::Host,
+    images::Images,
     options::Verification,
-    runtime::{RpcError, cri, crio, rpc_text},
+    runtime::{RpcError, Runtime, cri, crio, rpc_text},
     time::{Time, duration_text},
 };
 use pull_records::{Pull, Records};
@@ -128,6 +129,15 @@ async fn find_usable(host: &Host, pod: &Pod, image: &str) -> Result<Option<cri::
     Ok(allowed.then_some(found))
 }
 
+/// What a pull needs of the node and the pod. It may outlast both the pod and this run of the kubelet.
+struct Puller {
+    runtime: Runtime,
+    images: Images,
+    root_dir: PathBuf,
+    verification: Verification,
+    namespace: String,
+}
+
 /// Returns the image, and the durations and the size for the `Pulled` event.
 async fn pull(
     host: &Host,
@@ -139,16 +149,31 @@ async fn pull(
     let secrets = credentials::of_pod(host, pod, &credentials::repository(image)).await.matching;
     // A slow plugin must not hold up the pulls of other pods.
     let provided = providers::of_node(host, pod, &credentials::repository(image)).await;
-    let _permit = host.image_pulls.acquire().await;
+    let permit = host.image_pulls.clone().acquire_owned().await;
     let started = Time::now();
-    let found = pull_with_any(host, pod, image, &secrets, provided, sandbox).await?;
-    let now = Time::now();
-    if host.runtime_name == crio::NAME {
-        let id = found.id.clone();
-        if let Err(error) = Records::update(&host.options.root_dir, move |records| records.add_own(id, now)).await {
-            warn!(%error, image, "cannot record the pull, so garbage collection will keep the image");
+    let puller = Puller {
+        runtime: host.runtime.clone(),
+        images: host.images.clone(),
+        root_dir: host.options.root_dir.clone(),
+        verification: host.options.verification(image),
+        namespace: pod.namespace().to_owned(),
+    };
+    let (image, sandbox, is_crio) = (image.to_owned(), sandbox.clone(), host.runtime_name == crio::NAME);
+    // The runtime discards the unfinished layers of a cancelled pull, so pods that are replaced after a timeout would
+    // never get a large image.
+    let task = host::task::spawn(async move {
+        let _permit = permit;
+        let found = pull_with_any(&puller, &image, &secrets, provided, &sandbox).await?;
+        if is_crio {
+            let (id, now) = (found.id.clone(), Time::now());
+            if let Err(error) = Records::update(&puller.root_dir, move |records| records.add_own(id, now)).await {
+                warn!(%error, image, "cannot record the pull, so garbage collection will keep the image");
+            }
         }
-    }
+        Ok::<_, Status>(found)
+    });
+    let found = task.await.map_err(|error| Status::internal(error.to_string()))??;
+    let now = Time::now();
     let (pulled, waited) = (duration_text(now.since(started)), duration_text(now.since(requested)));
     let summary = format!("{pulled} ({waited} including waiting). Image size: {} bytes.", found.size);
     Ok((found, summary))
@@ -156,29 +181,28 @@ async fn pull(
 
 /// Tries the pod's secrets, then the node's credentials, and records which pods may use the image.
 async fn pull_with_any(
-    host: &Host,
-    pod: &Pod,
+    puller: &Puller,
     image: &str,
     secrets: &[credentials::FromSecret],
     provided: Vec<cri::AuthConfig>,
     sandbox: &cri::PodSandboxConfig,
 ) -> Result<cri::Image, Status> {
-    let (root_dir, repository) = (&host.options.root_dir, credentials::repository(image));
+    let (Puller { runtime, root_dir, .. }, repository) = (puller, credentials::repository(image));
     let unrecorded = |error: pull_records::Error| Status::internal(format!("cannot record the pull: {error}"));
-    let (verification, mut first_error) = (host.options.verification(image), None);
+    let (verification, mut first_error) = (puller.verification, None);
     if !secrets.is_empty() {
-        let mut images = if verification == Verification::Always { Vec::new() } else { host.runtime.images().await? };
+        let mut images = if verification == Verification::Always { Vec::new() } else { runtime.images().await? };
         images.retain(|image| pull_records::repositories(image).any(|other| other == repository));
         let present = images.into_iter().map(|image| image.id).collect();
         let pull = Pull { repository: repository.clone(), reference: image.to_owned(), present, begun: Time::now().0 };
         let begun = pull.clone();
         Records::update(root_dir, move |records| records.begin(&begun)).await.map_err(unrecorded)?;
         for secret in secrets {
-            let auth = host.images.restrict(secret.auth.clone(), &repository);
-            match host.runtime.pull_image(image, Some(auth), Some(sandbox.clone())).await {
+            let auth = puller.images.restrict(secret.auth.clone(), &repository);
+            match runtime.pull_image(image, Some(auth), Some(sandbox.clone())).await {
                 Ok(reference) => {
-                    let found = pulled(host, &reference).await?;
-                    let (image, namespace, secret) = (found.clone(), pod.namespace().to_owned(), secret.clone());
+                    let found = pulled(runtime, &reference).await?;
+                    let (image, namespace, secret) = (found.clone(), puller.namespace.clone(), secret.clone());
                     let recorded = Records::update(root_dir, move |records| {
                         records.end(&pull);
                         records.pulled_with(&pull, &image, &namespace, &secret);
@@ -192,13 +216,13 @@ async fn pull_with_any(
     }
     // An expired `docker login` on the node must not block public images.
     let anonymous = secrets.is_empty().then_some(None);
-    let mut logins = host.images.logins(&repository);
+    let mut logins = puller.images.logins(&repository);
     let of_node = credentials::of_node(root_dir, &repository);
-    logins.extend(of_node.into_iter().chain(provided).map(|auth| host.images.restrict(auth, &repository)));
+    logins.extend(of_node.into_iter().chain(provided).map(|auth| puller.images.restrict(auth, &repository)));
     for auth in logins.into_iter().map(Some).chain(anonymous) {
-        match host.runtime.pull_image(image, auth, Some(sandbox.clone())).await {
+        match runtime.pull_image(image, auth, Some(sandbox.clone())).await {
             Ok(reference) => {
-                let found = pulled(host, &reference).await?;
+                let found = pulled(runtime, &reference).await?;
                 let image = found.clone();
                 Records::update(root_dir, move |records| records.pulled_openly(&image, &repository, verification))
                     .await
@@ -211,6 +235,6 @@ async fn pull_with_any(
     Err(first_error.unwrap_or_else(|| Status::internal("no way to pull was tried")))
 }
 
-async fn pulled(host: &Host, reference: &str) -> Result<cri::Image, Status> {
-    host.runtime.image(reference).await?.ok_or_else(|| Status::not_found("the image is gone right after its pull"))
+async fn pulled(runtime: &Runtime, reference: &str) -> Result<cri::Image, Status> {
+    runtime.image(reference).await?.ok_or_else(|| Status::not_found("the image is gone right after its pull"))
 }
