@@ -127,6 +127,12 @@ fn pods_from_an_api_server_run() {
 }
 
 fn a_static_pod_lives_and_ends_with_its_manifest() {
+    // As on Raspberry Pi OS, where a pod with a memory limit must start too. Only version 1 can hide a controller.
+    let memory = Path::new("/sys/fs/cgroup/memory");
+    if memory.exists() {
+        assert!(Command::new("umount").arg(memory).status().unwrap().success());
+        fs::remove_dir(memory).unwrap();
+    }
     with_containerd(static_pod());
 }
 
@@ -145,6 +151,7 @@ spec:
   - name: c
     image: busybox:test
     command: [sh, -c, echo hello; sleep 1000]
+    resources: {limits: {memory: 128Mi}}
     readinessProbe: {exec: {command: ['true']}}
 ";
     fs::write(&manifest, text).unwrap();

@@ -77,9 +77,10 @@ impl Cgroups {
     /// Without it no memory limit is enforced. Raspberry Pi OS turns it off by default.
     pub fn has_memory_controller(&self) -> bool {
         if !self.unified {
-            return self.root.join("memory").exists();
+            return self.root.join("memory").try_exists().unwrap_or(true);
         }
-        let controllers = fs::read_to_string(self.root.join("cgroup.controllers")).unwrap_or_default();
+        // A failed read must not lift a container's limit.
+        let Ok(controllers) = fs::read_to_string(self.root.join("cgroup.controllers")) else { return true };
         controllers.split_whitespace().any(|controller| controller == "memory")
     }
 

@@ -25,6 +25,10 @@ use crate::{
 /// A container's resources, with this node's settings and kernel features.
 pub fn on_node(host: &Host, pod: &Pod, container: &Container) -> cri::LinuxContainerResources {
     let mut resources = of_container(pod, container, host.machine.memory);
+    if !host.cgroups.has_memory_controller() {
+        // runc fails on a limit that it cannot set.
+        resources.memory_limit_in_bytes = 0;
+    }
     resources.unified = memory_controls(&Path::new("/sys/fs/cgroup").join(host.cgroups.pod_path(pod)));
     let swap = || swap_share(pod, container, host.machine.memory, machine::swap_capacity());
     apply_options(&mut resources, &host.options, swap);
