@@ -11,7 +11,7 @@ use std::{
     io::{self, Write},
     os::{
         fd::{AsFd, OwnedFd},
-        unix::fs::{PermissionsExt, chown, fchown, symlink},
+        unix::fs::{PermissionsExt, fchown, symlink},
     },
     path::{Component, Path, PathBuf},
 };
@@ -22,6 +22,7 @@ use rustix::{
 };
 use time::{OffsetDateTime, macros::format_description};
 
+use super::ownership::set_access;
 use crate::tree::{Kind, open_child, open_directory, proc_path, read_file, remove_tree, walk};
 
 const DATA: &str = "..data";
@@ -131,9 +132,7 @@ pub(super) fn create_directory(parent: impl AsFd, name: &OsStr, group: Option<u3
         Err(error) => return Err(error.into()),
     }
     let directory = open_child(parent, name)?;
-    chown(proc_path(&directory), None, group)?;
-    let mode = if group.is_some() { 0o2775 } else { 0o755 };
-    fs::set_permissions(proc_path(&directory), Permissions::from_mode(mode))?;
+    set_access(&proc_path(&directory), group, if group.is_some() { 0o2775 } else { 0o755 })?;
     Ok(directory)
 }
 

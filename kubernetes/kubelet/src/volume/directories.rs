@@ -7,13 +7,13 @@ use std::{
     collections::HashSet,
     fs::{self, DirBuilder, DirEntry, Permissions},
     io,
-    os::unix::fs::{DirBuilderExt, PermissionsExt, chown},
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::Path,
 };
 
 use tracing::warn;
 
-use super::{mounter, trash};
+use super::{mounter, ownership::set_access, trash};
 use crate::{Options, paths::pod_directory, tree::at};
 
 pub const PRIVATE: u32 = 0o750;
@@ -76,8 +76,7 @@ pub(super) fn open_to_containers(path: &Path, group: Option<u32>) -> io::Result<
     let setgid = if group.is_some() { 0o2000 } else { 0 };
     // As upstream, the root of a tmpfs keeps its sticky bit.
     let sticky = fs::metadata(path).map_err(at(path))?.permissions().mode() & 0o1000;
-    chown(path, None, group).map_err(at(path))?;
-    fs::set_permissions(path, Permissions::from_mode(0o777 | setgid | sticky)).map_err(at(path))
+    set_access(path, group, 0o777 | setgid | sticky).map_err(at(path))
 }
 
 /// Removes the permissions that `mode` does not have.

@@ -176,4 +176,31 @@ mod tests {
         assert_eq!(std::fs::read(mounted.path.join("a")).unwrap(), [1; 5000]);
         assert_eq!(existing(&options, "u", "v"), Some(mounted));
     }
+
+    #[test]
+    fn an_unchanged_volume_wakes_no_watcher() {
+        use inotify::{Inotify, WatchMask};
+
+        let root = tempfile::tempdir().unwrap();
+        let options = crate::Options { root_dir: root.path().to_owned(), ..Default::default() };
+        let mounts = json!([{"name": "v", "mountPath": "/v"}, {"name": "inner", "mountPath": "/v/inner"}]);
+        let security = json!({"fsGroup": rustix::process::getegid().as_raw()});
+        let spec = json!({"securityContext": security, "containers": [{"volumeMounts": mounts}]});
+        let pod = fixture(json!({"metadata": {"namespace": "watched", "uid": "w"}, "spec": spec}));
+        let volume = fixture(json!({"name": "v", "configMap": {}}));
+        let (sources, tokens, context) = Default::default();
+        let content = &Content { sources: &sources, tokens: &tokens, context: &context, user: None, has_group: true };
+        let request =
+            Request { options: &options, pod: &pod, volume: &volume, persistent: None, content, first_use: true };
+        let write =
+            |data| write(&request, "configmap", Medium::Disk, &[("a".into(), file(data, None))].into()).unwrap();
+
+        let mut watcher = Inotify::init().unwrap();
+        let changes = WatchMask::ALL_EVENTS - WatchMask::ACCESS - WatchMask::OPEN - WatchMask::CLOSE_NOWRITE;
+        watcher.watches().add(write(b"1").path, changes).unwrap();
+        for (data, wakes) in [(b"1", false), (b"2", true)] {
+            write(data);
+            assert_eq!(watcher.read_events(&mut [0; 4096]).is_ok(), wakes);
+        }
+    }
 }

@@ -2,7 +2,15 @@
 
 #![allow(clippy::disallowed_methods, reason = "runs on the volume manager's threads")]
 
-use std::{io, os::fd::OwnedFd, path::Path};
+use std::{
+    fs::{self, Permissions},
+    io,
+    os::{
+        fd::OwnedFd,
+        unix::fs::{MetadataExt, PermissionsExt, chown},
+    },
+    path::Path,
+};
 
 use api_types::core::{Pod, PodFSGroupChangePolicy};
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Stat};
@@ -64,6 +72,16 @@ pub fn apply(path: &Path, group: u32, on_root_mismatch: bool) -> io::Result<()> 
         warn!(%error, files = refusals, volume = %path.display(), "fsGroup could not be applied to some files");
     }
     Ok(())
+}
+
+/// Gives a directory this group and mode. Even a call that changes nothing would wake the programs that watch it.
+pub(super) fn set_access(path: &Path, group: Option<u32>, mode: u32) -> io::Result<()> {
+    let present = fs::metadata(path)?;
+    if present.mode() & 0o7777 == mode && group.is_none_or(|group| group == present.gid()) {
+        return Ok(());
+    }
+    chown(path, None, group)?;
+    fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
 fn change_ownership(file: &OwnedFd, stat: &Stat, group: u32) -> rustix::io::Result<()> {
