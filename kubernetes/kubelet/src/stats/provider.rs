@@ -28,6 +28,7 @@ use crate::{
     disk::Disk,
     host::Host,
     paths::{log_directory, pod_directory},
+    runtime::cri,
     spec,
     time::Time,
     volume::{
@@ -56,7 +57,7 @@ pub struct StatsProvider {
     cpu_samples: Mutex<HashMap<String, CpuSample>>,
     /// The measurements of the volumes that are neither claims nor CSI volumes, by path.
     volumes: Mutex<HashMap<PathBuf, Arc<Mutex<Measurement>>>>,
-    pause_image: OnceCell<Option<String>>,
+    pause_image: OnceCell<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -106,10 +107,16 @@ impl StatsProvider {
         snapshot
     }
 
-    /// The image of the sandboxes. It is empty if the runtime does not report it.
+    /// The image of the sandboxes, for labels. It is empty while the runtime neither reports nor pins one.
     pub async fn pause_image(&self) -> &str {
-        let image = self.pause_image.get_or_try_init(|| self.host.runtime.sandbox_image()).await;
-        image.ok().and_then(Option::as_deref).unwrap_or_default()
+        let runtime = &self.host.runtime;
+        let find = || async {
+            match runtime.sandbox_image().await.map_err(drop)? {
+                Some(image) => Ok(image),
+                None => pinned_name(runtime.images().await.map_err(drop)?).ok_or(()),
+            }
+        };
+        self.pause_image.get_or_try_init(find).await.map_or("", String::as_str)
     }
 
     /// The usage of all pods together. Eviction does not need it, so it is not part of a snapshot.
@@ -235,6 +242,12 @@ impl StatsProvider {
     }
 }
 
+/// containerd 2 only pins its pause image. Any pod can add a name to that image, so nothing may be run by this one.
+fn pinned_name(images: Vec<cri::Image>) -> Option<String> {
+    let pinned = images.into_iter().filter(|image| image.pinned);
+    pinned.flat_map(|image| [image.repo_tags, image.repo_digests].concat()).min_by_key(|name| !name.contains("pause"))
+}
+
 /// The hosts file and the termination messages in a pod's directory.
 fn own_files(directory: &Path) -> DiskUsage {
     ["etc-hosts", "containers"].into_iter().map(|name| disk_usage(&directory.join(name))).sum()
@@ -303,5 +316,14 @@ mod tests {
             let found = PlainVolume::at(&pod, &path);
             assert_eq!(found.is_some_and(|volume| volume.ephemeral), ephemeral, "{source}");
         }
+    }
+
+    #[test]
+    fn the_pause_image_is_among_the_pinned_ones() {
+        let images = [("other/pause:1", false), ("app:1", true), ("mirror/pause:3", true)];
+        let images =
+            images.map(|(name, pinned)| cri::Image { repo_tags: vec![name.into()], pinned, ..Default::default() });
+        assert_eq!(pinned_name(images[..1].to_vec()), None);
+        assert_eq!(pinned_name(images.to_vec()).unwrap(), "mirror/pause:3");
     }
 }
