@@ -4,6 +4,7 @@
 
 use std::{fs, io, process::Stdio, sync::Arc, time::Duration};
 
+use api_client::Kind;
 use api_types::{ApiObject, core::Pod};
 use serde_json::Value;
 use tokio::{
@@ -13,12 +14,13 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::{Options, host::Host, termination::Termination};
+use crate::{Options, host::Host, node, termination::Termination};
 
 /// Pods from this priority on are stopped last.
 const CRITICAL: i64 = 2_000_000_000;
 const SIGNAL: &str = "type='signal',interface='org.freedesktop.login1.Manager',member='PrepareForShutdown'";
 const LOGIND_CONFIG: &str = "/etc/systemd/logind.conf.d/99-kubelet.conf";
+const RELOAD_TIME: Duration = Duration::from_secs(1);
 const RETRY_PERIOD: Duration = Duration::from_secs(30);
 
 /// Runs until the caller drops the future.
@@ -38,7 +40,18 @@ pub async fn run(host: Arc<Host>, shutting_down: watch::Sender<bool>) {
 }
 
 async fn monitor_logind(host: &Host, shutting_down: &watch::Sender<bool>) -> io::Result<()> {
-    raise_inhibit_delay(total(&host.options)).await?;
+    let wanted = total(&host.options);
+    let granted = raise_inhibit_delay(wanted).await?;
+    if granted.as_secs() < wanted.as_secs() {
+        let message = format!("logind gives pods only {granted:?} of {wanted:?}: it has not applied {LOGIND_CONFIG}");
+        warn!("{message}");
+        host.events.record_for(
+            node::reference(&host.options.node_name),
+            Kind::Warning,
+            "ShutdownDelayTooShort",
+            message,
+        );
+    }
     let mut lock = Some(inhibit_shutdown()?);
     let mut monitor = Command::new("busctl")
         .args(["--system", "--json=short", "monitor", &format!("--match={SIGNAL}")])
@@ -87,20 +100,28 @@ fn parse_signal(line: &str) -> Option<bool> {
     message.pointer("/payload/data/0")?.as_bool()
 }
 
-/// Raises logind's `InhibitDelayMaxSec` to `time` if it is lower.
-#[allow(clippy::disallowed_methods, reason = "the node's own files, never a volume")]
-async fn raise_inhibit_delay(time: Duration) -> io::Result<()> {
+async fn inhibit_delay() -> io::Result<Duration> {
     let logind = ["org.freedesktop.login1", "/org/freedesktop/login1", "org.freedesktop.login1.Manager"];
     let output = Command::new("busctl").arg("get-property").args(logind).arg("InhibitDelayMaxUSec").output().await?;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     let limit = stdout.split_whitespace().nth(1).and_then(|number| number.parse().ok()).map(Duration::from_micros);
-    let limit = limit.ok_or_else(|| io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))?;
+    limit.ok_or_else(|| io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+}
+
+/// Raises logind's `InhibitDelayMaxSec` to `time` if it is lower. Returns the value in force, which a later drop-in
+/// file may override.
+#[allow(clippy::disallowed_methods, reason = "the node's own files, never a volume")]
+async fn raise_inhibit_delay(time: Duration) -> io::Result<Duration> {
+    let limit = inhibit_delay().await?;
     if limit >= time {
-        return Ok(());
+        return Ok(limit);
     }
     fs::create_dir_all("/etc/systemd/logind.conf.d")?;
     fs::write(LOGIND_CONFIG, format!("# Kubelet logind override\n[Login]\nInhibitDelayMaxSec={}\n", time.as_secs()))?;
-    Command::new("systemctl").args(["kill", "-s", "HUP", "systemd-logind"]).status().await.map(drop)
+    Command::new("systemctl").args(["kill", "-s", "HUP", "systemd-logind"]).status().await?;
+    // A delay: nothing announces that logind has read its files again.
+    tokio::time::sleep(RELOAD_TIME).await;
+    inhibit_delay().await
 }
 
 /// The grace period of the pods from each priority on, in ascending order.

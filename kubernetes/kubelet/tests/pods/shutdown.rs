@@ -10,7 +10,7 @@ use super::{Api, create, devices::GPU, outcome, pod, until};
 
 const DIRECTORY: &str = "/run/logind-mock";
 const BUSCTL: &str = r#"
-[ "$1" = get-property ] && exec echo t 600000000
+[ "$1" = get-property ] && exec echo t 30000000
 until [ -e "${0%/*}/shutdown" ]; do sleep 0.1; done
 echo '{"member": "PrepareForShutdown", "payload": {"data": [true]}}'
 exec sleep 1000
@@ -19,7 +19,7 @@ exec sleep 1000
 /// It must be called before any thread starts.
 pub fn mock_logind() {
     fs::create_dir(DIRECTORY).unwrap();
-    for (name, script) in [("busctl", BUSCTL), ("systemd-inhibit", "exec sleep 1000")] {
+    for (name, script) in [("busctl", BUSCTL), ("systemctl", ""), ("systemd-inhibit", "exec sleep 1000")] {
         let path = Path::new(DIRECTORY).join(name);
         fs::write(&path, format!("#!/bin/sh\n{script}")).unwrap();
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
@@ -33,6 +33,7 @@ pub async fn running_and_waiting_pods_are_ended(options: Options) {
     let (api, stop) = (&Api::start(), CancellationToken::new());
     let options = Options { shutdown_grace: (Duration::from_secs(60), Duration::ZERO), ..options };
     let running = tokio::spawn(kubelet::run(api.client(), options, stop.clone()));
+    until("the short delay is reported", || api.has_event("test", "ShutdownDelayTooShort")).await;
     create(api, "interrupted", json!({}));
     create(api, "too-late", json!({"containers": [{"name": "c", "resources": {"limits": {GPU: "1"}}}]}));
     assert_eq!(outcome(api, "interrupted").await, "Running");
