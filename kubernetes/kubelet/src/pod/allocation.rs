@@ -31,12 +31,12 @@ impl Allocation {
         }
     }
 
-    /// The allocation at the kubelet's start: what the status reports for what runs, and otherwise the spec.
+    /// The allocation at the kubelet's start: what the status reports for what runs or is being resized, and otherwise
+    /// the spec.
     pub fn recover(pod: &Pod) -> Self {
         let mut allocation = Self::of_spec(pod);
         let statuses = pod.status.container_statuses.iter().chain(&pod.status.init_container_statuses);
-        let running: Vec<_> = statuses.filter(|status| status.state.running.is_some()).collect();
-        for status in &running {
+        for status in statuses.filter(|status| status.state.running.is_some() || may_be_resizing(pod)) {
             if let Some((own, reported)) = allocation.containers.get_mut(&status.name).zip(status.resources.as_deref())
             {
                 own.clone_from(reported);
@@ -44,7 +44,6 @@ impl Allocation {
         }
         // Upstream's kubelet reports rounded cgroup values, so the status counts only if a resize is outstanding.
         if let Some((own, reported)) = allocation.pod_level.as_mut().zip(pod.status.resources.as_deref())
-            && !running.is_empty()
             && may_be_resizing(pod)
         {
             recover_list(&mut own.requests, &reported.requests, &pod.spec.overhead);
@@ -76,6 +75,11 @@ impl Allocation {
         pod.spec.resources = self.pod_level.clone().map(Into::into);
         pod
     }
+}
+
+/// The pod with the resources that its status says it has.
+pub fn as_reported(pod: &Pod) -> Pod {
+    Allocation::recover(pod).apply_to(pod)
 }
 
 fn may_be_resizing(pod: &Pod) -> bool {
@@ -161,5 +165,17 @@ mod tests {
         let (old, new) = (pod("2Mi"), pod("3Mi"));
         assert!(Allocation::of_spec(&old).differs_from(&new));
         assert_eq!(changed_containers(&old, &new), [(&new.spec.containers[0], vec!["memory"])]);
+    }
+
+    #[test]
+    fn a_container_in_backoff_does_not_get_its_deferred_resize() {
+        let pod: Pod = fixture(json!({
+            "spec": {"containers": [{"name": "a", "resources": cpu("2")}]},
+            "status": {
+                "conditions": [{"type": "PodResizePending", "status": "True"}],
+                "containerStatuses": [{"name": "a", "state": {"waiting": {}}, "resources": cpu("1")}],
+            },
+        }));
+        assert!(Allocation::recover(&pod).differs_from(&pod));
     }
 }

@@ -68,6 +68,7 @@ pub async fn run() {
     a_pull_outlasts_its_pod(&api).await;
     // Afterwards, because another case counts the addresses in use.
     a_container_waits_at_the_network_gate(&api, arrivals).await;
+    resources::a_resize_is_deferred(&api).await;
     stop.cancel();
     running.await.unwrap().unwrap();
     a_pod_comes_back_after_a_power_cut(&api, options.clone()).await;
@@ -196,6 +197,7 @@ async fn a_pod_comes_back_after_a_power_cut(api: &Api, options: Options) {
     let stop = CancellationToken::new();
     let running = tokio::spawn(kubelet::run(api.client(), options, stop.clone()));
     only_lease(api, 3).await;
+    resources::the_resize_is_still_deferred(api).await;
     stop.cancel();
     running.await.unwrap().unwrap();
 }

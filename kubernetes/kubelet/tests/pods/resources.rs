@@ -48,6 +48,26 @@ pub async fn a_pod_is_resized_as_a_whole(api: &Api) {
     assert_eq!(memory_limits(&refused), ["96Mi", "96Mi"]);
 }
 
+/// The pod asks for all memory, of which the pod `resized` has a little.
+pub async fn a_resize_is_deferred(api: &Api) {
+    create(api, "deferred", json!({"containers": [{"name": "c", "resources": {"requests": {"memory": "1Mi"}}}]}));
+    assert_eq!(outcome(api, "deferred").await, "Running");
+    let all = api.get("nodes", "test").unwrap()["status"]["allocatable"]["memory"].clone();
+    api.change("pods", "deferred", |pod| pod["spec"]["containers"][0]["resources"]["requests"]["memory"] = all);
+    pod(api, "deferred", is_deferred).await;
+}
+
+fn is_deferred(pod: &Object) -> bool {
+    pod.condition("PodResizePending").is_some_and(|condition| condition["reason"] == "Deferred")
+}
+
+/// The kubelet has restarted since [`a_resize_is_deferred`].
+pub async fn the_resize_is_still_deferred(api: &Api) {
+    create(api, "modest", json!({"containers": [{"name": "c", "resources": {"requests": {"memory": "1Mi"}}}]}));
+    assert_eq!(outcome(api, "modest").await, "Running");
+    pod(api, "deferred", is_deferred).await;
+}
+
 pub async fn a_critical_pod_evicts_another(api: &Api) {
     until("the node registers", || api.get("nodes", "test").is_some()).await;
     let cpus = api.get("nodes", "test").unwrap()["status"]["allocatable"]["cpu"].clone();

@@ -1,6 +1,6 @@
 //! In-place resize of the CPU and memory of a pod and its running containers.
 
-use std::io;
+use std::{collections::HashSet, io, sync::Arc};
 
 use api_client::Kind;
 use api_types::{
@@ -14,7 +14,7 @@ use crate::{
     host::Host,
     pod::{
         admission::check_resources,
-        allocation::{Allocation, changed_containers},
+        allocation::{Allocation, as_reported, changed_containers},
         cri_config,
         state::{ResizeCondition, WorkerState},
     },
@@ -46,13 +46,26 @@ fn pending(host: &Host, pod: &Pod, allocated: &Pod) -> Option<ResizeCondition> {
     } else if let Err(rejection) = check_resources(pod, &node, &[]) {
         ("Infeasible", rejection.message)
     } else {
-        let rejection = host.admitted.admit_resize(pod, |pod, others| check_resources(pod, &node, others)).err()?;
+        let bound = host.pods.list("");
+        let fits = |pod: &Pod, admitted: &[Arc<Pod>]| check_resources(pod, &node, &neighbours(pod, admitted, &bound));
+        let rejection = host.admitted.admit_resize(pod, fits).err()?;
         ("Deferred", rejection.message)
     };
     if reason == "Infeasible" {
         leave_queue(host, pod);
     }
     Some(ResizeCondition { type_: PodConditionType::PodResizePending, reason, message })
+}
+
+/// The pods that hold resources beside `pod`. After the kubelet's start, that includes those of the `bound` pods that
+/// an earlier kubelet has admitted, and that no worker has taken over yet.
+fn neighbours(pod: &Pod, admitted: &[Arc<Pod>], bound: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
+    // A mirror pod has the name of its static pod, but not its uid.
+    let counted: HashSet<_> =
+        admitted.iter().map(|one| &**one).chain([pod]).map(|one| (one.namespace(), one.name())).collect();
+    let started = bound.iter().filter(|one| one.status.start_time.is_some() && !one.is_terminal());
+    let missing = started.filter(|one| !counted.contains(&(one.namespace(), one.name())));
+    missing.map(|one| Arc::new(as_reported(one))).chain(admitted.iter().cloned()).collect()
 }
 
 /// Deferred resizes may fit once the pod's own has been applied or given up.
@@ -98,6 +111,9 @@ pub async fn sync(host: &Host, pod: Pod, observed: &Observed, state: &mut Worker
             state.resize = Some(condition);
         }
     };
+    if !spec::is_static(&pod) {
+        host.pods.synced().await;
+    }
     if let Some(condition) = pending(host, &pod, &allocated) {
         let prefix = format!("Pod resize {}", condition.reason);
         set_condition(state, condition, &prefix);
@@ -183,4 +199,20 @@ fn needs_restart(container: &Container, changed: &[&str]) -> bool {
         policy.restart_policy == ResourceResizeRestartPolicy::RestartContainer
             && changed.contains(&policy.resource_name.as_str())
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pods_that_no_worker_has_taken_over_hold_their_resources() {
+        let pod =
+            |name: &str, status| Arc::new(spec::fixture::<Pod>(json!({"metadata": {"name": name}, "status": status})));
+        let started = |name, phase: &str| pod(name, json!({"startTime": "2026-01-01T00:00:00Z", "phase": phase}));
+        let mut bound = ["own", "admitted", "earlier"].map(|name| started(name, "Running")).to_vec();
+        bound.extend([started("done", "Succeeded"), pod("new", json!({}))]);
+        let found = neighbours(&bound[0], &bound[1..2], &bound);
+        assert_eq!(found.iter().map(|pod| pod.name()).collect::<Vec<_>>(), ["earlier", "admitted"]);
+    }
 }

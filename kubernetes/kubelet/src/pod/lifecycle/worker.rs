@@ -25,7 +25,7 @@ use crate::{
     host::Host,
     metrics::operations::OPERATIONS,
     pod::{
-        admission, gc,
+        admission, allocation, gc,
         preemption::Preemption,
         restart_all, source,
         state::{SyncError, VolumeState, WorkerState},
@@ -224,6 +224,7 @@ impl Worker {
             self.host.admitted.remove(pod.uid());
         } else if !self.admission_done && observed.is_new() && !self.state.is_terminating(pod) {
             self.created = Some(Time::from_api(pod.metadata.creation_timestamp)).filter(|time| *time != Time(0));
+            let pod = &allocation::as_reported(pod);
             if let Some(rejection) = admission::admit(&self.host, pod).await? {
                 if rejection.reason.starts_with("OutOf")
                     && spec::is_critical(pod)
@@ -235,7 +236,7 @@ impl Worker {
                 self.state.termination = Some(rejection.into());
             }
         } else if !self.admission_done && !pod.is_deleted() {
-            self.host.admitted.insert(pod);
+            self.host.admitted.insert(&allocation::as_reported(pod));
         }
         self.admission_done = true;
         Ok(())
