@@ -42,7 +42,7 @@ pub fn of_pod(
         }
     }
     if pending {
-        PodPhase::Pending
+        if terminated { PodPhase::Failed } else { PodPhase::Pending }
     } else if running {
         PodPhase::Running
     } else if failed {

@@ -393,3 +393,12 @@ fn a_clean_exit_for_a_new_sandbox_does_not_complete_the_pod() {
     world.observed.sandboxes[0].ready = false;
     assert_eq!(world.run(), ["stop all, go on", "sandbox 1", "start c"]);
 }
+
+#[test]
+fn a_pod_that_is_deleted_during_its_initialization_fails() {
+    let mut world = World::new(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "c"}]}));
+    world.run();
+    world.pod.metadata.deletion_timestamp = Some(world.now.api());
+    assert_eq!(world.run(), ["stop all", "unmount", "finish"]);
+    assert_eq!(world.phase(), "Failed");
+}
