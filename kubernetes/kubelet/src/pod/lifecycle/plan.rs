@@ -145,7 +145,7 @@ impl Planner<'_> {
             }
             let step = match current(container) {
                 Some(last) if last.state == RuntimeState::Running => {
-                    if let Some(step) = self.stop_if_needed(container, last) {
+                    if sidecar && let Some(step) = self.stop_if_needed(container, last) {
                         return Some(step);
                     }
                     if passed || (sidecar && state.is_started(container, last)) {

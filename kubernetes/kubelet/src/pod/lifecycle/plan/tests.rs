@@ -402,3 +402,11 @@ fn a_pod_that_is_deleted_during_its_initialization_fails() {
     assert_eq!(world.run(), ["stop all", "unmount", "finish"]);
     assert_eq!(world.phase(), "Failed");
 }
+
+#[test]
+fn a_new_image_does_not_interrupt_an_init_container() {
+    let mut world = World::new(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "c"}]}));
+    world.run();
+    world.pod.spec.init_containers[0].image = "other".into();
+    assert_eq!(world.run(), Vec::<String>::new());
+}
