@@ -89,7 +89,9 @@ fn initialized(pod: &Pod, phase: &PodPhase, init: &[ContainerStatus], regular: &
     if *phase == PodPhase::Succeeded {
         return condition(true, "PodCompleted", "");
     }
-    if regular.iter().any(|status| status.state.running.is_some() || status.state.terminated.is_some()) {
+    if pod.status.conditions.is_true(PodConditionType::Initialized)
+        || regular.iter().any(|status| status.state.running.is_some() || status.state.terminated.is_some())
+    {
         return condition(true, "", "");
     }
     let incomplete = pod.spec.init_containers.iter().zip(init).filter_map(|(container, status)| {

@@ -53,7 +53,9 @@ pub fn status(
     let error = state.container_errors.get(name).map(|error| waiting(error.reason, &error.message));
     let creating = if pod.spec.init_containers.is_empty() { "ContainerCreating" } else { "PodInitializing" };
     let not_started = || error.clone().unwrap_or_else(|| waiting(creating, ""));
-    let Some(latest) = observed.latest(name) else { return without_container(pod, container, old, not_started()) };
+    let Some(latest) = observed.latest(name) else {
+        return without_container(pod, container, old, observed, not_started());
+    };
 
     let role = spec::role(pod, name);
     let (exited, succeeded) = (latest.state == RuntimeState::Exited, latest.exit_code == 0);
@@ -101,11 +103,19 @@ fn without_container(
     pod: &Pod,
     container: &Container,
     old: Option<&ContainerStatus>,
+    observed: &Observed,
     waiting: ContainerState,
 ) -> ContainerStatus {
     let old = old.cloned().unwrap_or_default();
     if old.state.terminated.is_some() {
         return old;
+    }
+    let is_initialized = || pod.spec.containers.iter().any(|regular| observed.latest(&regular.name).is_some());
+    if spec::role(pod, &container.name) == Some(Role::Init) && is_initialized() {
+        let completed = ContainerStateTerminated { reason: "Completed".into(), ..Default::default() };
+        let state = ContainerState { terminated: Some(completed.into()), ..ContainerState::default() };
+        let (name, image) = (container.name.clone(), container.image.clone());
+        return ContainerStatus { name, image, state, ready: true, started: Some(false), ..old };
     }
     let was_running = old.state.running.is_some();
     let message = "The container could not be located when the pod was deleted.  The container used to be Running";

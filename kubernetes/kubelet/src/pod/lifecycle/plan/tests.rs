@@ -410,3 +410,27 @@ fn a_new_image_does_not_interrupt_an_init_container() {
     world.pod.spec.init_containers[0].image = "other".into();
     assert_eq!(world.run(), Vec::<String>::new());
 }
+
+#[test]
+fn a_pod_runs_although_nothing_records_its_init_container() {
+    let mut world = World::new(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "c"}]}));
+    world.run();
+    world.exit("i", 0);
+    world.run();
+    // A static pod has no status after the kubelet's restart.
+    world.pod.status = Default::default();
+    world.observed.containers.retain(|container| container.name == "c");
+    assert_eq!(world.phase(), "Running");
+}
+
+#[test]
+fn a_pod_stays_initialized_while_its_containers_are_in_backoff() {
+    let sidecar = json!({"name": "s", "restartPolicy": "Always"});
+    let mut world = World::new(json!({"initContainers": [sidecar], "containers": [{"name": "c"}]}));
+    world.run();
+    for name in ["s", "c", "s", "c"] {
+        world.exit(name, 1);
+        world.run();
+    }
+    assert!(world.pod.status.conditions.is_true(PodConditionType::Initialized));
+}
