@@ -1,4 +1,4 @@
-//! A cgroup's CPU throttling and block I/O, in v1 and v2. Only `/metrics/cadvisor` reads them.
+//! A cgroup's CPU settings, throttling, peak memory and block I/O, in v1 and v2. Only `/metrics/cadvisor` reads them.
 
 use std::{collections::BTreeMap, fs};
 
@@ -20,7 +20,45 @@ pub struct BlockIo {
     pub written_bytes: u64,
 }
 
+/// A field is `None` if the cgroup has no such limit, or the kernel no such counter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Details {
+    pub shares: Option<u64>,
+    pub quota_microseconds: Option<u64>,
+    pub period_microseconds: Option<u64>,
+    pub user_nanoseconds: u64,
+    pub system_nanoseconds: u64,
+    pub memory_peak: Option<u64>,
+}
+
 impl Cgroups {
+    pub fn details(&self, path: &str) -> Details {
+        let word = |controller, file, index| {
+            self.read(controller, path, file).split_whitespace().nth(index)?.parse::<u64>().ok()
+        };
+        if self.unified {
+            let stat = self.read("", path, "cpu.stat");
+            return Details {
+                shares: word("", "cpu.weight", 0).map(|weight| 2 + weight.saturating_sub(1) * 262_142 / 9999),
+                quota_microseconds: word("", "cpu.max", 0),
+                period_microseconds: word("", "cpu.max", 1),
+                user_nanoseconds: field(&stat, "user_usec").saturating_mul(1000),
+                system_nanoseconds: field(&stat, "system_usec").saturating_mul(1000),
+                memory_peak: word("", "memory.peak", 0),
+            };
+        }
+        // It counts hundredths of a second.
+        let stat = self.read("cpuacct", path, "cpuacct.stat");
+        Details {
+            shares: word("cpu", "cpu.shares", 0),
+            quota_microseconds: word("cpu", "cpu.cfs_quota_us", 0),
+            period_microseconds: word("cpu", "cpu.cfs_period_us", 0),
+            user_nanoseconds: field(&stat, "user").saturating_mul(10_000_000),
+            system_nanoseconds: field(&stat, "system").saturating_mul(10_000_000),
+            memory_peak: word("memory", "memory.max_usage_in_bytes", 0),
+        }
+    }
+
     /// Returns `None` if the cgroup has never run under a CPU limit.
     pub fn throttling(&self, path: &str) -> Option<Throttling> {
         let stat = self.read("cpu", path, "cpu.stat");
@@ -93,12 +131,22 @@ mod tests {
     #[test]
     fn both_versions_give_the_same_counters() {
         let v1 = [
+            ("cpu/pod/cpu.shares", "998\n"),
+            ("cpu/pod/cpu.cfs_quota_us", "500\n"),
+            ("cpu/pod/cpu.cfs_period_us", "1000\n"),
+            ("cpu/other/cpu.cfs_quota_us", "-1\n"),
+            ("cpuacct/pod/cpuacct.stat", "user 2\nsystem 1\n"),
+            ("memory/pod/memory.max_usage_in_bytes", "9\n"),
             ("cpu/pod/cpu.stat", "nr_periods 10\nnr_throttled 4\nthrottled_time 7000\n"),
             ("blkio/pod/blkio.throttle.io_serviced_recursive", "8:0 Read 3\n8:0 Write 4\n8:0 Total 7\nTotal 7\n"),
             ("blkio/pod/blkio.throttle.io_service_bytes_recursive", "8:0 Read 1\n8:0 Write 2\n8:0 Sync 3\nTotal 3\n"),
         ];
         let v2 = [
-            ("pod/cpu.stat", "usage_usec 1\nnr_periods 10\nnr_throttled 4\nthrottled_usec 7\n"),
+            ("pod/cpu.weight", "39\n"),
+            ("pod/cpu.max", "500 1000\n"),
+            ("other/cpu.max", "max 1000\n"),
+            ("pod/memory.peak", "9\n"),
+            ("pod/cpu.stat", "user_usec 20000\nsystem_usec 10000\nnr_periods 10\nnr_throttled 4\nthrottled_usec 7\n"),
             ("pod/io.stat", "7:1 8:0 rbytes=1 wbytes=2 rios=3 wios=4 dbytes=5 dios=6\n"),
         ];
         for (unified, files) in [(false, &v1[..]), (true, &v2[..])] {
@@ -111,6 +159,15 @@ mod tests {
             let cgroups = Cgroups { root: root.path().into(), unified, ..Cgroups::new(false) };
             let throttling = Throttling { periods: 10, throttled_periods: 4, throttled_nanoseconds: 7000 };
             assert_eq!([cgroups.throttling("/pod"), cgroups.throttling("/other")], [Some(throttling), None]);
+            let details = Details {
+                shares: Some(998),
+                quota_microseconds: Some(500),
+                period_microseconds: Some(1000),
+                user_nanoseconds: 20_000_000,
+                system_nanoseconds: 10_000_000,
+                memory_peak: Some(9),
+            };
+            assert_eq!((cgroups.details("/pod"), cgroups.details("/other").quota_microseconds), (details, None));
             let io = BlockIo { reads: 3, writes: 4, read_bytes: 1, written_bytes: 2 };
             assert_eq!(cgroups.block_io("/pod"), BTreeMap::from([("8:0".to_owned(), io)]));
         }

@@ -3,7 +3,7 @@
 mod admitted;
 mod exclusive_volumes;
 
-use std::{path::Path, sync::Arc, time::Instant};
+use std::{path::PathBuf, sync::Arc, time::Instant};
 
 use api_client::{Client, EventRecorder, Informer, Kind};
 use api_types::{
@@ -131,8 +131,13 @@ impl Host {
 
     /// The file system on which the runtime keeps images and writable layers.
     pub async fn image_disk(&self) -> Disk {
+        disk(&self.image_directory().await).unwrap_or_default()
+    }
+
+    /// A directory on [`Self::image_disk`].
+    pub async fn image_directory(&self) -> PathBuf {
         let filesystems = self.runtime.image_filesystems().await.unwrap_or_default();
-        let found = filesystems.into_iter().find_map(|usage| disk(Path::new(&usage.fs_id?.mountpoint)).ok());
-        found.or_else(|| disk(&self.options.root_dir).ok()).unwrap_or_default()
+        let mut reported = filesystems.into_iter().filter_map(|usage| Some(PathBuf::from(usage.fs_id?.mountpoint)));
+        reported.find(|path| disk(path).is_ok()).unwrap_or_else(|| self.options.root_dir.clone())
     }
 }

@@ -177,8 +177,9 @@ async fn metrics(Server { host, stats, .. }: &Server, page: &str) -> Result<Stri
         "slis" => host.metrics.slis(host.start_time),
         "resource" => stats::resource::text(&stats.cpu_and_memory()),
         "cadvisor" => {
-            let (snapshot, pause_image) = tokio::join!(stats.snapshot(), stats.pause_image());
-            stats::cadvisor::text(host, &snapshot, pause_image)
+            let (snapshot, pause_image, images) =
+                tokio::join!(stats.snapshot(), stats.pause_image(), host.image_directory());
+            stats::cadvisor::text(host, &snapshot, pause_image, &images)
         }
         other => {
             let text = host.options.metrics_pages.render(other).await.ok_or_else(unknown_path)?;

@@ -1,15 +1,18 @@
 //! `/metrics/cadvisor`: the series that dashboards use, under cAdvisor's names.
 
-use std::collections::HashMap;
+use std::{
+    collections::{BTreeMap, HashMap},
+    path::Path,
+};
 
 use api_types::{ApiObject, core::Pod};
 use prometheus::proto::MetricType::{self, COUNTER, GAUGE};
 
-use super::{DiskUsage, Snapshot};
+use super::{DiskUsage, Snapshot, disk::file_system, proc::interfaces};
 use crate::{
     cgroup::{
         Usage,
-        activity::{BlockIo, Throttling, device_path},
+        activity::{BlockIo, Details, Throttling, device_path},
         pressure,
     },
     host::Host,
@@ -22,6 +25,7 @@ struct Cgroup<'a> {
     path: &'a str,
     labels: [(&'a str, &'a str); 6],
     usage: Usage,
+    details: Details,
     started: Time,
     root: Option<DiskUsage>,
 }
@@ -31,7 +35,7 @@ type Series = (&'static str, MetricType, &'static str, fn(&Cgroup) -> Option<f64
 
 const CPU_USAGE: &str = "container_cpu_usage_seconds_total";
 
-const SERIES: [Series; 14] = [
+const SERIES: [Series; 19] = [
     (CPU_USAGE, COUNTER, "CPU time", |cgroup| Some(seconds(cgroup.usage.cpu))),
     ("container_memory_usage_bytes", GAUGE, "Memory in use", |cgroup| Some(number(cgroup.usage.memory))),
     ("container_memory_working_set_bytes", GAUGE, "Working set", |cgroup| Some(number(cgroup.usage.working_set))),
@@ -50,7 +54,16 @@ const SERIES: [Series; 14] = [
     ("container_spec_memory_limit_bytes", GAUGE, "Memory limit, 0 for none", |cgroup| {
         Some(number(cgroup.usage.memory_limit))
     }),
-    ("container_fs_usage_bytes", GAUGE, "Bytes in the writable layer", |cgroup| Some(number(cgroup.root?.bytes))),
+    ("container_spec_cpu_shares", GAUGE, "CPU shares", |cgroup| cgroup.details.shares.map(number)),
+    ("container_spec_cpu_quota", GAUGE, "CPU quota", |cgroup| cgroup.details.quota_microseconds.map(number)),
+    ("container_spec_cpu_period", GAUGE, "CPU period", |cgroup| cgroup.details.period_microseconds.map(number)),
+    ("container_cpu_user_seconds_total", COUNTER, "CPU time in user mode", |cgroup| {
+        Some(seconds(cgroup.details.user_nanoseconds))
+    }),
+    ("container_cpu_system_seconds_total", COUNTER, "CPU time in the kernel", |cgroup| {
+        Some(seconds(cgroup.details.system_nanoseconds))
+    }),
+    ("container_memory_max_usage_bytes", GAUGE, "Peak memory", |cgroup| cgroup.details.memory_peak.map(number)),
     ("container_fs_inodes_total", GAUGE, "Inodes in the writable layer", |cgroup| Some(number(cgroup.root?.files))),
     ("container_threads", GAUGE, "Threads", |cgroup| Some(number(cgroup.usage.threads))),
     ("container_oom_events_total", COUNTER, "OOM kills", |cgroup| Some(number(cgroup.usage.oom_kills))),
@@ -82,9 +95,9 @@ const BLOCK_IO: [(&str, &str, fn(&BlockIo) -> u64); 4] = [
 ];
 
 /// As upstream, a pod's network counters have the label of `pause_image`, because many queries select `image!=""`.
-pub fn text(host: &Host, snapshot: &Snapshot, pause_image: &str) -> String {
+pub fn text(host: &Host, snapshot: &Snapshot, pause_image: &str, image_directory: &Path) -> String {
     let (machine, mut page) = (&host.machine, Page::default());
-    let cgroups = cgroups(snapshot);
+    let cgroups = cgroups(host, snapshot);
     let time = Some(snapshot.time);
     for (name, kind, help, value) in SERIES {
         let mut family = page.family(name, kind, help);
@@ -98,6 +111,7 @@ pub fn text(host: &Host, snapshot: &Snapshot, pause_image: &str) -> String {
         }
     }
     add_activity(&mut page, host, &cgroups, time);
+    add_file_systems(&mut page, host, &cgroups, image_directory, time);
     for resource in pressure::RESOURCES {
         let measured =
             cgroups.iter().filter_map(|cgroup| Some((cgroup, host.cgroups.pressure(cgroup.path, resource)?)));
@@ -113,11 +127,17 @@ pub fn text(host: &Host, snapshot: &Snapshot, pause_image: &str) -> String {
             }
         }
     }
+    let mut of_node = interfaces(Path::new("/proc/net/dev"));
+    // These are the other ends of the pods' interfaces.
+    of_node.retain(|interface| !interface.name.starts_with("veth"));
+    let of_pods =
+        snapshot.pods.iter().map(|pod| (labels(&pod.cgroup, "", "", pause_image, Some(&pod.pod)), &pod.interfaces));
+    let networks: Vec<_> = of_pods.chain([(labels("/", "", "", "", None), &of_node)]).collect();
     for (index, name) in NETWORK.into_iter().enumerate() {
-        let mut family = page.family(name, COUNTER, "A counter of a pod's network interface");
-        for pod in &snapshot.pods {
-            for interface in &pod.interfaces {
-                let mut labels = labels(&pod.cgroup, "", "", pause_image, Some(&pod.pod)).to_vec();
+        let mut family = page.family(name, COUNTER, "A counter of a network interface");
+        for (labels, interfaces) in &networks {
+            for interface in *interfaces {
+                let mut labels = labels.to_vec();
                 labels.insert(3, ("interface", &interface.name));
                 family.sample(&labels, number(interface.counters[index]), time);
             }
@@ -126,6 +146,29 @@ pub fn text(host: &Host, snapshot: &Snapshot, pause_image: &str) -> String {
     page.gauge("machine_cpu_cores", "Logical CPUs").sample(&[], number(machine.cpus.unsigned_abs()), None);
     page.gauge("machine_memory_bytes", "Memory capacity").sample(&[], number(machine.memory.unsigned_abs()), None);
     page.encode()
+}
+
+/// The node's file systems, and the containers' writable layers.
+fn add_file_systems(page: &mut Page, host: &Host, cgroups: &[Cgroup], image_directory: &Path, time: Option<Time>) {
+    let images = file_system(image_directory);
+    let others = [Path::new("/"), &host.options.root_dir].into_iter().filter_map(file_system);
+    let disks: BTreeMap<_, _> = others.chain(images.clone()).collect();
+    let mut rows = Vec::new();
+    for (device, disk) in &disks {
+        let mut labels = labels("/", "", "", "", None).to_vec();
+        labels.insert(1, ("device", device));
+        rows.push((labels, [disk.capacity - disk.free, disk.capacity].map(|bytes| Some(bytes.unsigned_abs()))));
+    }
+    let capacity = images.map(|(_, disk)| disk.capacity.unsigned_abs());
+    rows.extend(cgroups.iter().filter_map(|one| Some((one.labels.to_vec(), [Some(one.root?.bytes), capacity]))));
+    let series =
+        [("container_fs_usage_bytes", "Bytes in use"), ("container_fs_limit_bytes", "Size of the file system")];
+    for (index, (name, help)) in series.into_iter().enumerate() {
+        let mut family = page.gauge(name, help);
+        for (labels, bytes) in rows.iter().filter_map(|(labels, values)| Some((labels, values[index]?))) {
+            family.sample(labels, number(bytes), time);
+        }
+    }
 }
 
 fn add_activity(page: &mut Page, host: &Host, cgroups: &[Cgroup], time: Option<Time>) {
@@ -165,9 +208,15 @@ fn labels<'a>(
     [("container", container), ("id", id), ("image", image), ("name", name), ("namespace", namespace), ("pod", pod)]
 }
 
-fn cgroups(snapshot: &Snapshot) -> Vec<Cgroup<'_>> {
-    let parent =
-        |path, pod, usage| Cgroup { path, labels: labels(path, "", "", "", pod), usage, started: Time(0), root: None };
+fn cgroups<'a>(host: &Host, snapshot: &'a Snapshot) -> Vec<Cgroup<'a>> {
+    let parent = |path, pod, usage| Cgroup {
+        path,
+        labels: labels(path, "", "", "", pod),
+        usage,
+        details: host.cgroups.details(path),
+        started: Time(0),
+        root: None,
+    };
     let mut cgroups = vec![parent("/", None, snapshot.node.usage)];
     for pod in &snapshot.pods {
         cgroups.push(parent(&pod.cgroup, Some(&pod.pod), pod.measured.usage));
@@ -175,6 +224,7 @@ fn cgroups(snapshot: &Snapshot) -> Vec<Cgroup<'_>> {
             path: &container.cgroup,
             labels: labels(&container.cgroup, &container.name, &container.id, &container.image, Some(&pod.pod)),
             usage: container.measured.usage,
+            details: host.cgroups.details(&container.cgroup),
             started: container.started,
             root: Some(container.root),
         }));

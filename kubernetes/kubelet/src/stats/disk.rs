@@ -1,12 +1,14 @@
 //! Measures disk usage.
 
-#![allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
+#![allow(clippy::disallowed_methods, reason = "runs through `blocking`, or on the node's own directories")]
 
 use std::{fs, os::unix::fs::MetadataExt, path::Path};
 
 use rustix::fs::{AtFlags, StatxFlags};
 
 use crate::{
+    cgroup::activity::device_path,
+    disk::{Disk, disk},
     runtime::cri,
     tree::{self, Kind},
 };
@@ -36,6 +38,13 @@ impl std::iter::Sum for DiskUsage {
     fn sum<I: Iterator<Item = Self>>(usages: I) -> Self {
         usages.fold(Self::default(), |sum, usage| sum + usage)
     }
+}
+
+/// The device and the space of the file system that holds one of the node's own directories.
+pub fn file_system(path: &Path) -> Option<(String, Disk)> {
+    let device = fs::metadata(path).ok()?.dev();
+    let number = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
+    Some((device_path(&number).unwrap_or(number), disk(path).ok()?))
 }
 
 /// Measures everything below a directory that is on the same mount. A pod may be changing the tree, and may have made

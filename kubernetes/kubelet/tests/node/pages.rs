@@ -32,5 +32,14 @@ pub async fn the_kubelet_describes_itself(kubelet: &Kubelet) {
     let has_pressure = fs::read("/proc/pressure/io").is_ok();
     assert_eq!(summary.int("/node/io/psi/some/total").is_some(), has_pressure);
     let series = "container_pressure_cpu_waiting_seconds_total{container=\"\",id=\"/\"";
-    assert_eq!(get("/metrics/cadvisor").await.1.contains(series), has_pressure);
+    let page = get("/metrics/cadvisor").await.1;
+    assert_eq!(page.contains(series), has_pressure);
+    for (label, names) in [
+        ("container=\"c\"", &["spec_cpu_shares", "cpu_user_seconds_total", "fs_usage_bytes", "fs_limit_bytes"][..]),
+        ("id=\"/\"", &["fs_usage_bytes", "fs_limit_bytes", "network_receive_bytes_total"]),
+    ] {
+        for name in names.iter().map(|name| format!("container_{name}{{")) {
+            assert!(page.lines().any(|line| line.starts_with(&name) && line.contains(label)), "{name}{label}");
+        }
+    }
 }
