@@ -134,7 +134,7 @@ async fn reconcile(mut router: Router, pods: &Informer<Pod>, options: &NodeNetwo
         // A new Node has no range until the controller has allocated one.
         if observed.is_some() && !router.plan.own_ranges.is_empty() {
             let network = pod_network(options, &router);
-            let configure = configurator.sync(&network, &options.service_ranges);
+            let configure = configurator.sync(&network, &options.service_ranges, &router.plan.ingress_proxies);
             configuration = configuring.run("the pod network is not configured", configure).await.or(configuration);
             let is_ours = matches!(configuration, Some(Configuration::Ours(_)));
             let is_foreign = matches!(configuration, Some(Configuration::Foreign(_)));

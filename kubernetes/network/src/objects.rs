@@ -82,6 +82,11 @@ pub fn affects_network(delta: &Delta<Node>) -> bool {
         || is_ready(old) != is_ready(new)
 }
 
+/// Whether the built-in Ingress proxy has the node's ports 80 and 443.
+pub fn serves_ingresses(node: &Node) -> bool {
+    node.annotation("rudder.io/ingress") == Some("serving")
+}
+
 /// Returns a Service's cluster IPs. A headless Service has none.
 pub fn cluster_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
     let spec = &service.spec;

@@ -42,7 +42,7 @@ pub fn share(
         let had_candidates = !candidates.is_empty();
         // A Service that had such a port of a node before the proxy keeps the proxy off, also while its pods restart.
         if ports().any(is_ingress_port) {
-            candidates.retain(|node| !serves_ingresses(node));
+            candidates.retain(|node| !objects::serves_ingresses(node));
         }
         let yields = (had_candidates && candidates.is_empty()) || yields_to_ingress(service, nodes);
         let conflict = ports().find_map(|(protocol, port)| {
@@ -75,16 +75,12 @@ fn is_ingress_port((protocol, port): (&Protocol, i32)) -> bool {
     *protocol == Protocol::TCP && matches!(port, 80 | 443)
 }
 
-fn serves_ingresses(node: &Node) -> bool {
-    node.annotation("rudder.io/ingress") == Some("serving")
-}
-
 /// Whether the Service is new, and wants all nodes while one runs the Ingress proxy. With the policy `Local` it cannot
 /// be told from one whose pods are restarting, so it still gets the nodes without a proxy.
 fn yields_to_ingress(service: &Service, nodes: &[Arc<Node>]) -> bool {
     service.status.load_balancer.ingress.is_empty()
         && !is_local(service)
-        && nodes.iter().any(|node| serves_ingresses(node))
+        && nodes.iter().any(|node| objects::serves_ingresses(node))
 }
 
 /// The nodes to which the Service's clients may be sent.

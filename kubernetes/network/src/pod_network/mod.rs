@@ -7,7 +7,7 @@ pub mod advertisements;
 pub mod bridge;
 pub mod cni;
 
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, time::Duration};
 
 use ipnet::IpNet;
 use tokio::time::Instant;
@@ -26,6 +26,12 @@ pub const BRIDGE: &str = "cni0";
 pub const TABLE: &str = "rudder-pods";
 /// Another network's installer may remove or rewrite its configuration and plugin during an upgrade.
 const FOREIGN_GRACE: Duration = Duration::from_secs(300);
+
+/// The addresses of Ingress proxies, each with the destination that pods' connections to it get.
+///
+/// Those connections are not masqueraded, or a pod would pass an allow-list for the nodes' network. If the nodes use a
+/// tunnel, they go to its other end, since the network between the nodes may not carry pods' addresses.
+pub type IngressProxies = BTreeMap<IpAddr, IpAddr>;
 
 #[derive(Clone, Debug)]
 pub struct PodNetwork {
@@ -66,7 +72,7 @@ pub enum Configuration {
 
 /// Sets up the node's pod network, or removes it if another one is installed. The call is idempotent.
 pub async fn pods(network: &PodNetwork) -> Result<Configuration, Error> {
-    Configurator::default().sync(network, &[]).await
+    Configurator::default().sync(network, &[], &IngressProxies::new()).await
 }
 
 /// Does what [`pods`] does, cheaply enough to be repeated every second.
@@ -90,7 +96,12 @@ impl Configurator {
         self.bridged == Some(true)
     }
 
-    pub async fn sync(&mut self, network: &PodNetwork, service_ranges: &[IpNet]) -> Result<Configuration, Error> {
+    pub async fn sync(
+        &mut self,
+        network: &PodNetwork,
+        service_ranges: &[IpNet],
+        proxies: &IngressProxies,
+    ) -> Result<Configuration, Error> {
         let mut directory = cni::scan(network)?;
         let foreign = self.foreign(&mut directory);
         self.warnings.set(directory.warnings);
@@ -113,7 +124,7 @@ impl Configurator {
             }
         }
         let bridged = self.is_bridged();
-        self.table.ensure(&definition(network)).await?;
+        self.table.ensure(&definition(network, proxies)).await?;
         let file = network.conf_dir.join(directory.file);
         if cni::write(&network.conf_dir, directory.file, cni::conflist(network, service_ranges, bridged)?)? {
             info!(configuration = %file.display(), bridged, mtu = network.mtu, "pod network configured");
@@ -162,17 +173,31 @@ async fn filter_bridges(ranges: &[IpNet]) -> Result<(), Error> {
 }
 
 /// Returns the table that masquerades traffic that leaves the cluster, and keeps pods from the node's loopback address.
-fn definition(network: &PodNetwork) -> String {
+fn definition(network: &PodNetwork, proxies: &IngressProxies) -> String {
     let mut text = String::new();
     for family in Family::available().filter(|family| !family.ranges(&network.ranges).is_empty()) {
         let ip = family.name();
         if network.masquerade {
             let from = nft::list(family.ranges(&network.ranges));
             let inside = nft::list(family.ranges(&[&network.ranges[..], &network.cluster_ranges].concat()));
+            let (mut exempt, mut translate) = (String::new(), String::new());
+            for (address, target) in proxies.iter().filter(|(address, _)| Family::of(**address) == family) {
+                let to_proxy = format!("{ip} daddr {address} tcp dport {{ 80, 443 }}");
+                if address == target {
+                    exempt += &format!("{to_proxy} accept\n");
+                } else {
+                    translate += &format!("{to_proxy} {ip} saddr {{ {inside} }} dnat to {target}\n");
+                }
+            }
             text += &format!(
                 "table {ip} {TABLE} {{
+    chain prerouting {{
+        type nat hook prerouting priority -98; policy accept;
+        {translate}
+    }}
     chain postrouting {{
         type nat hook postrouting priority srcnat; policy accept;
+        {exempt}
         {ip} saddr {{ {from} }} {ip} daddr != {{ {inside}, {} }} masquerade fully-random
     }}
 }}
@@ -223,11 +248,13 @@ mod tests {
     fn only_traffic_that_leaves_the_cluster_is_masqueraded() {
         let mut network = PodNetwork::new(vec!["10.1.2.0/24".parse().unwrap()]);
         network.cluster_ranges = vec!["10.1.0.0/16".parse().unwrap()];
-        let text = definition(&network);
+        let text = definition(&network, &IngressProxies::new());
         assert!(
             text.contains("ip saddr { 10.1.2.0/24 } ip daddr != { 10.1.0.0/16, 224.0.0.0/4 } masquerade"),
             "{text}"
         );
-        assert!(!definition(&PodNetwork { masquerade: false, ..network }).contains("masquerade"));
+        assert!(
+            !definition(&PodNetwork { masquerade: false, ..network }, &IngressProxies::new()).contains("masquerade")
+        );
     }
 }

@@ -20,7 +20,7 @@ use crate::{
         wireguard::{Key, Peer},
     },
     objects,
-    pod_network::BRIDGE,
+    pod_network::{BRIDGE, IngressProxies},
 };
 
 /// The annotation that lists the networks in which a node sends pod traffic without a tunnel, separated by commas. Two
@@ -49,6 +49,7 @@ pub struct Plan {
     pub encrypted_peers: BTreeMap<Key, Peer>,
     /// The addresses of the other nodes.
     pub peers: BTreeSet<IpAddr>,
+    pub ingress_proxies: IngressProxies,
     pub warnings: Vec<String>,
 }
 
@@ -88,6 +89,7 @@ pub fn plan(own: &Node, nodes: &[Arc<Node>], links: &[Link], settings: &Settings
         plan.peers.extend(&addresses);
         for range in ranges(node) {
             let family = Family::of(range.addr());
+            let proxy_address = first_of_family(&addresses, family).filter(|_| has_ingress_proxy(node));
             let mut refuse = |reason: &str| plan.warnings.push(format!("no route to {range} of node {name}: {reason}"));
             if !in_cluster(&range) {
                 refuse("it is outside the cluster's range");
@@ -111,6 +113,7 @@ pub fn plan(own: &Node, nodes: &[Arc<Node>], links: &[Link], settings: &Settings
                         let peer = plan.encrypted_peers.entry(key).or_default();
                         peer.endpoint = Some(SocketAddr::new(address, wireguard::PORT));
                         peer.ranges.insert(range);
+                        plan.ingress_proxies.extend(proxy_address.zip(Some(range.network())));
                     }
                 }
                 continue;
@@ -137,12 +140,14 @@ pub fn plan(own: &Node, nodes: &[Arc<Node>], links: &[Link], settings: &Settings
             };
             if is_direct {
                 plan.routes.insert(Route { range, node: address, mac: None });
+                plan.ingress_proxies.extend(proxy_address.zip(Some(address)));
                 continue;
             }
             plan.tunnels.insert(family);
             match mac {
                 Some(mac) if *macs.entry((family, mac.clone())).or_insert(name) == name => {
                     plan.routes.insert(Route { range, node: address, mac: Some(mac) });
+                    plan.ingress_proxies.extend(proxy_address.zip(Some(range.network())));
                 }
                 Some(_) => refuse("its tunnel has the MAC address of another node's"),
                 // The other node announces its tunnel endpoint as soon as it sees this node.
@@ -151,6 +156,12 @@ pub fn plan(own: &Node, nodes: &[Arc<Node>], links: &[Link], settings: &Settings
         }
     }
     plan
+}
+
+/// A node can write its annotations and addresses, but not these labels, so it cannot attract others' traffic.
+fn has_ingress_proxy(node: &Node) -> bool {
+    let roles = ["node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/ingress"];
+    objects::serves_ingresses(node) && roles.iter().any(|role| node.label(role).is_some())
 }
 
 pub fn first_of_family(addresses: &[IpAddr], family: Family) -> Option<IpAddr> {

@@ -1,8 +1,8 @@
 //! What crosses the wire between two nodes with WireGuard. On a kernel without it, nothing of the pods may.
 
 use std::{
-    io::Read as _,
-    net::UdpSocket,
+    io::{Read as _, Write as _},
+    net::{TcpListener, UdpSocket},
     sync::{Arc, Mutex},
 };
 
@@ -24,6 +24,7 @@ struct Node {
     pod: Host,
     files: tempfile::TempDir,
     api: Api,
+    force_vxlan: bool,
     /// Stops the running network, and reports its end.
     running: Option<(CancellationToken, std::sync::mpsc::Receiver<()>)>,
 }
@@ -53,7 +54,15 @@ impl Node {
         addresses.rotate_left(usize::from(number - 1));
         let spec = json!({"podCIDRs": [format!("10.1.{number}.0/24"), format!("fd00:1:0:{number}::/64")]});
         api.put("nodes", json!({"metadata": {"name": name}, "spec": spec, "status": {"addresses": addresses}}));
-        Self { name, host, pod, files: tempfile::tempdir().unwrap(), api: api.clone(), running: None }
+        Self {
+            name,
+            host,
+            pod,
+            files: tempfile::tempdir().unwrap(),
+            api: api.clone(),
+            force_vxlan: false,
+            running: None,
+        }
     }
 
     fn stop(&mut self) {
@@ -66,6 +75,7 @@ impl Node {
     fn run(&mut self, key: Option<WireGuardKey>) {
         self.stop();
         let (options, stop) = (node_options(self.name, self.files.path()), CancellationToken::new());
+        let options = network::NodeNetwork { force_vxlan: self.force_vxlan, ..options };
         let (guard, ended) = std::sync::mpsc::channel();
         start(&self.host, &self.api, stop.clone(), move |client, stop| async move {
             let _guard = guard;
@@ -130,6 +140,45 @@ fn connected(first: &Node, second: &Node) {
     expect(&first.pod, "[fd00:1:0:2::2]:8080", "second fd00:1:0:1::2");
     expect(&second.pod, "10.1.1.2:8080", "first 10.1.2.2");
     expect(&second.pod, "[fd00:1:0:1::2]:8080", "first fd00:1:0:2::2");
+}
+
+#[test]
+fn another_nodes_ingress_proxy_sees_a_pods_address_with_every_kind_of_route() {
+    for route in ["direct", "vxlan", "wireguard"] {
+        let (api, switch) = (Api::start(), Host::new());
+        if route == "wireguard"
+            && let Err(error) = switch.run(network::check_wireguard)
+        {
+            testkit::skip("the WireGuard tunnel", error);
+            continue;
+        }
+        switch.sh("ip link add switch type bridge; ip link set switch up");
+        let (mut first, mut second) = (Node::new(&api, &switch, "first", 1), Node::new(&api, &switch, "second", 2));
+        for node in [&mut first, &mut second] {
+            node.host.sh("echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter");
+            node.force_vxlan = route == "vxlan";
+            node.run((route == "wireguard").then(WireGuardKey::generate));
+        }
+        serve(&second.host, "other");
+        let proxy = second.host.run(|| TcpListener::bind("[::]:443").unwrap());
+        std::thread::spawn(move || {
+            while let Ok((mut client, address)) = proxy.accept() {
+                let _ = write!(client, "proxy {}", address.ip().to_canonical());
+            }
+        });
+        expect(&first.pod, "10.0.1.2:443", "proxy 10.0.1.1");
+
+        let labels = json!({"node-role.kubernetes.io/ingress": ""});
+        api.merge(
+            "nodes",
+            "second",
+            json!({"metadata": {"labels": labels, "annotations": {"rudder.io/ingress": "serving"}}}),
+        );
+        expect(&first.pod, "10.0.1.2:443", "proxy 10.1.1.2");
+        expect(&first.pod, "[fd00:7::2]:443", "proxy fd00:1:0:1::2");
+        expect(&first.host, "10.0.1.2:443", "proxy 10.0.1.1");
+        expect(&first.pod, "10.0.1.2:8080", "other 10.0.1.1");
+    }
 }
 
 #[test]
