@@ -12,6 +12,9 @@ use crate::{
     plan::Plan,
 };
 
+/// With the value `false`, a route streams request bodies that have no length.
+const REQUEST_BUFFERING: &str = "rudder.io/request-buffering";
+
 #[derive(Default)]
 pub struct Compiled {
     pub routes: Vec<(Rank, config::Route)>,
@@ -31,9 +34,10 @@ pub fn compile(route: &Route, via: Option<Via<'_>>, backends: &mut Backends<'_>,
             None
         })
     };
+    let buffers_requests = route.metadata.annotations.get_str(REQUEST_BUFFERING) != Some("false");
     for (index, rule) in route.spec.rules.iter().enumerate() {
         let source = route.source(rule.name.clone().unwrap_or_else(|| index.to_string()));
-        let action = action(rule, &mut backend);
+        let action = action(rule, &mut backend).map(|action| config::Route { buffers_requests, ..action });
         if let Kind::TlsRoute | Kind::TcpRoute = route.kind {
             let stream = compiled.stream.get_or_insert(Stream { source, filters: Vec::new(), targets: Vec::new() });
             stream.targets.extend(action.into_iter().flat_map(|action| action.targets));

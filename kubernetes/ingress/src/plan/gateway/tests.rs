@@ -655,3 +655,15 @@ fn a_retrys_backoff_is_bounded() {
         assert_eq!(filters::retry(&spec).unwrap().backoff.as_secs(), seconds);
     }
 }
+
+#[test]
+fn uploads_are_buffered_unless_the_route_opts_out() {
+    for (annotations, expected) in [(json!({}), true), (json!({"rudder.io/request-buffering": "false"}), false)] {
+        let mut cluster = cluster();
+        gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "a.test")]);
+        let mut route = object("a/r", json!({"parentRefs": [{"name": "g"}], "rules": [{}]}));
+        route["metadata"]["annotations"] = annotations;
+        cluster.gateways.set(Kind::HttpRoute, key("a/r"), Some(&route));
+        assert_eq!(site(&cluster.plan(), 80, "a.test").routes[0].buffers_requests, expected);
+    }
+}
