@@ -30,7 +30,10 @@ mod plan;
 pub mod process;
 mod proxy;
 
-pub use plan::{acme::automatic_certificate, ingress::unhonoured_annotations};
+pub use plan::{
+    acme::automatic_certificate,
+    ingress::{backend_port, unhonoured_annotations},
+};
 
 /// The ports for HTTP and HTTPS.
 const PORTS: [u16; 2] = [80, 443];

@@ -187,6 +187,7 @@ async fn backend_findings(
     let ports = &service.spec.ports;
     let port =
         ports.iter().find(|it| if wanted.name.is_empty() { it.port == wanted.number } else { it.name == wanted.name });
+    let port = port.or_else(|| ::ingress::backend_port(ingress, wanted, &service));
     if port.is_none() {
         let wanted = wanted.name.non_empty().map_or_else(|| wanted.number.to_string(), str::to_owned);
         let finding =

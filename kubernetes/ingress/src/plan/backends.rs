@@ -9,6 +9,7 @@ use std::{
 
 use api_client::Key;
 use api_types::{
+    IntOrString,
     core::{Protocol, Service, ServiceAffinity, ServicePort, ServiceType},
     discovery::{AddressType, Endpoint, EndpointSlice},
     networking::ServiceBackendPort,
@@ -138,6 +139,7 @@ fn of_service(service: &Service, wanted: &Port, slices: &[Arc<EndpointSlice>]) -
         }
         // Such a Service need not list its ports.
         let number = match (port, wanted) {
+            (Some(ServicePort { target_port: IntOrString::Int(target @ 1..), .. }), _) => *target,
             (Some(port), _) => port.port,
             (None, Port::Number(number)) => *number,
             (None, Port::Name(_)) => return Err(no_port()),
@@ -233,5 +235,14 @@ mod tests {
         let all =
             [with(Trust::System), with(Trust::Unverified), Wanted { is_http2: Some(true), ..plain.clone() }, plain];
         assert_eq!(BTreeSet::from_iter(all.iter().map(Wanted::name)).len(), all.len());
+    }
+
+    #[test]
+    fn an_external_name_is_reached_at_its_target_port() {
+        for (target, expected) in [(json!(8080), 8080), (json!("http"), 80), (json!(0), 80)] {
+            let ports = json!([{"port": 80, "targetPort": target, "protocol": "TCP"}]);
+            let spec = json!({"type": "ExternalName", "externalName": "nas.test", "ports": ports});
+            assert_eq!(resolved(Port::Number(80), spec, &[]).unwrap().external.unwrap().1, expected);
+        }
     }
 }

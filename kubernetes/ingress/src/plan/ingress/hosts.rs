@@ -13,12 +13,13 @@ use super::{
     describe, nginx,
     paths::{self, Location, Role, Tier},
     policy::Policy,
+    service::backend_port,
 };
 use crate::{
     config::{ANY_HOST, BackendTls, Filter, PathMatch, Piece, Trust, wildcard_of},
     plan::{
         Lookup, Plan,
-        backends::Wanted,
+        backends::{Port, Wanted},
         owners::{self, Owners},
     },
 };
@@ -277,7 +278,14 @@ impl<'a> Collector<'a, '_> {
             self.plan.warn(ingress, "InvalidBackend", "a backend must be a Service, not a resource".into());
             return None;
         };
-        let mut wanted = Wanted::service(Key::new(ingress.namespace(), service.name.as_str()), (&service.port).into());
+        let key = Key::new(ingress.namespace(), service.name.as_str());
+        let number =
+            self.lookup.service(&key).and_then(|found| Some(backend_port(ingress, &service.port, &found)?.port));
+        // A backend's name is in affinity cookies, so a port that exists keeps its spelling.
+        let mut wanted = Wanted::service(key.clone(), (&service.port).into());
+        if let Some(number) = number.filter(|_| wanted.check(self.lookup).is_err()) {
+            wanted = Wanted::service(key, Port::Number(number));
+        }
         if let Err(cause) = wanted.check(self.lookup) {
             self.plan.warn(ingress, "InvalidBackend", cause);
         }

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | annotations | `options`, `annotations`, `nginx`, `foreign` | what an Ingress asks for, and what is not honoured |
 //! | Secrets and ConfigMaps | `policy`, `tls` | its filters and certificates |
-//! | rules | `hosts`, `paths` | each host's paths, in the order in which they are tried |
+//! | rules | `hosts`, `paths`, `service` | each host's paths, in the order in which they are tried |
 //! | sites | `sites`, `routes` | those and the paths that the host inherits, as routes |
 //! | after the guards | `passthrough` | a stream in place of the routes, unless it would skip a restriction |
 
@@ -18,6 +18,7 @@ mod passthrough;
 mod paths;
 mod policy;
 mod routes;
+mod service;
 mod sites;
 #[cfg(test)]
 mod tests;
@@ -37,7 +38,7 @@ use self::{
     policy::{Budget, Policy},
     tls::Wildcards,
 };
-pub use self::{options::unhonoured_annotations, passthrough::settle_passthrough};
+pub use self::{options::unhonoured_annotations, passthrough::settle_passthrough, service::backend_port};
 use super::{
     Input, Plan,
     owners::{Claim, DEFAULT_CERTIFICATE, Owners, SHARED_WITH},

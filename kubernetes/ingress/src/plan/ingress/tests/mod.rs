@@ -3,6 +3,7 @@ mod access;
 mod against_nginx;
 mod closing;
 mod evasion;
+mod migration;
 mod passthrough;
 mod rules;
 mod served;
@@ -99,10 +100,13 @@ fn secret(name: &str) -> Arc<Secret> {
     Arc::new(Secret { data: data.map(|(key, text)| (key, encode(text))).into(), ..Secret::default() })
 }
 
-/// Each namespace has the Service `web`, and those of a few Secrets that the Ingresses mention.
 fn planned(ingresses: &[Value], record: &str) -> Plan {
+    Cluster { record: record.into(), ..cluster(ingresses) }.plan()
+}
+
+/// Each namespace has the Service `web`, and those of a few Secrets that the Ingresses mention.
+fn cluster(ingresses: &[Value]) -> Cluster {
     let mut cluster = Cluster { ingresses: ingresses.iter().map(decode).collect(), ..Cluster::default() };
-    cluster.record = record.into();
     let service = json!({"spec": {"ports": [{"name": "http", "port": 80, "protocol": "TCP"}]}});
     for (ingress, text) in cluster.ingresses.iter().zip(ingresses.iter().map(Value::to_string)) {
         let key = |name| Key::new(ingress.namespace(), name);
@@ -114,7 +118,7 @@ fn planned(ingresses: &[Value], record: &str) -> Plan {
             }
         }
     }
-    cluster.plan()
+    cluster
 }
 
 fn site<'a>(plan: &'a Plan, port: u16, host: &str) -> &'a Site {

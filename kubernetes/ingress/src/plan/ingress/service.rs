@@ -1,0 +1,25 @@
+//! The Service and port that a backend stands for.
+
+use api_types::{
+    IntOrString,
+    core::{Protocol, Service, ServicePort},
+    networking::{Ingress, ServiceBackendPort},
+};
+
+use super::nginx;
+use crate::plan::backends::Port;
+
+/// Returns the Service's port that Rudder's controller uses for a backend of this Ingress. With the semantics of
+/// ingress-nginx, the backend may also name a port's `targetPort`.
+pub fn backend_port<'a>(
+    ingress: &Ingress,
+    wanted: &ServiceBackendPort,
+    service: &'a Service,
+) -> Option<&'a ServicePort> {
+    let has_target = |port: &&ServicePort| match &port.target_port {
+        IntOrString::Int(number) => wanted.name.is_empty() && *number == wanted.number,
+        IntOrString::String(name) => *name == wanted.name,
+    };
+    let by_target = || service.spec.ports.iter().filter(|port| port.protocol == Protocol::TCP).find(has_target);
+    Port::from(wanted).find(service).or_else(|| by_target().filter(|_| nginx::applies_to(ingress)))
+}
