@@ -9,6 +9,9 @@ pub const INVALID: &str = "InvalidAnnotation";
 pub const UNSUPPORTED: &str = "UnsupportedAnnotation";
 /// Values are copied into each route.
 const MAX_VALUE: usize = 64 * 1024;
+/// These allow nothing if they are empty. Any other empty annotation counts as absent, as in ingress-nginx.
+const ALLOWING: [&str; 4] =
+    ["allowlist-source-range", "whitelist-source-range", "cors-allow-origin", "cors-allow-credentials"];
 
 /// What gets 503 because a restriction cannot be honoured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,6 +53,7 @@ impl<'a> Reader<'a> {
     pub fn new(ingress: &'a Ingress) -> Self {
         let all = (&ingress.metadata.annotations).into_iter();
         let unread = all.filter_map(|(key, value)| Some((key.as_str().strip_prefix(NGINX)?, value.as_str().trim())));
+        let unread = unread.filter(|(name, value)| !value.is_empty() || ALLOWING.contains(name));
         Self { unread: unread.collect(), notes: Vec::new() }
     }
 

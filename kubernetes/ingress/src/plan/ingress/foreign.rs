@@ -52,7 +52,7 @@ pub fn meaning(key: &str, value: &str) -> Meaning {
 }
 
 /// Guesses what an unknown annotation restricts.
-pub fn reach(name: &str, value: &str) -> Option<Reach> {
+fn reach(name: &str, value: &str) -> Option<Reach> {
     let name = name.to_ascii_lowercase().replace('_', "-");
     let has = |parts: &str| parts.split(' ').any(|part| name.contains(part));
     // With a name such as `allow-unauthenticated`, "false" is the restriction.

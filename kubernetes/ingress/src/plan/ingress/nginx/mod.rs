@@ -15,7 +15,7 @@ use self::{
 };
 use super::{
     annotations::{NGINX, Parsed, Reach, Reader, UNSUPPORTED, boolean, is_dns_name, list},
-    class, foreign,
+    class,
 };
 
 pub const ALIAS: &str = "server-alias";
@@ -59,10 +59,6 @@ const MISSING: &str = "auth-cache-duration auth-cache-key connection-proxy-heade
     proxy-ssl-ciphers proxy-ssl-protocols proxy-ssl-verify-depth service-upstream \
     session-cookie-conditional-samesite-none ssl-ciphers stream-snippet upstream-hash-by-subset \
     upstream-hash-by-subset-size";
-/// Their names suggest a restriction, but they only qualify one.
-const QUALIFIERS: &str = "auth-always-set-cookie auth-method auth-request-redirect auth-secret-type \
-    auth-signin-redirect-param auth-tls-error-page auth-tls-pass-certificate-to-upstream auth-tls-verify-depth \
-    limit-allowlist limit-whitelist";
 
 #[derive(Default)]
 pub struct Nginx<'a> {
@@ -163,14 +159,14 @@ fn unhonoured(name: &str, value: &str) -> Option<(&'static str, Option<Reach>)> 
         _ if is_harmless_snippet(name, value) => return None,
         _ if has(MISSING, name) => ("is not supported", None),
         "server-snippet" => ("is never run and may restrict access", Some(Reach::Hosts)),
-        _ if name.ends_with("-snippet") => ("is never run and may restrict access", Some(Reach::Paths)),
+        "configuration-snippet" | "auth-snippet" | "modsecurity-snippet" => {
+            ("is never run and may restrict access", Some(Reach::Paths))
+        }
         "enable-modsecurity" | "enable-owasp-core-rules" | "enable-global-auth" => {
             ("asks for a protection that Rudder lacks", Some(Reach::Paths))
         }
-        _ => (
-            "is unknown, or lacks the annotation that it belongs to",
-            foreign::reach(name, value).filter(|_| !has(QUALIFIERS, name)),
-        ),
+        // ingress-nginx ignores these too.
+        _ => ("is unknown, or lacks the annotation that it belongs to", None),
     })
 }
 
