@@ -107,6 +107,8 @@ pub struct HeaderChanges {
     pub set: Vec<(String, Template)>,
     pub add: Vec<(String, Template)>,
     pub remove: Vec<String>,
+    /// Whether a response with a status of 400 or more is left alone.
+    pub skips_errors: bool,
 }
 
 /// Checks what the handshake found under [`super::ClientAuth`], and tells the backend in `ssl-client-*` headers.

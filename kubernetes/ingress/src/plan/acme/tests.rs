@@ -165,8 +165,9 @@ fn a_valid_challenge_is_answered_ahead_of_redirects_and_restrictions() {
 fn without_a_tls_entry_an_issued_certificate_redirects_on_request_or_for_a_login() {
     let (redirect, login) = ("nginx.ingress.kubernetes.io/ssl-redirect", "nginx.ingress.kubernetes.io/auth-url");
     let redirects = |cluster: &Cluster| {
-        cluster.plan().config.sites[&key(80, HOST)].routes[0].filters.first()
-            == Some(&Filter::RequireHttps { status: 308 })
+        let plan = cluster.plan();
+        let filters = &plan.config.sites[&key(80, HOST)].routes[0].filters;
+        filters.iter().take_while(|it| !it.restricts()).any(|it| *it == Filter::RequireHttps { status: 308 })
     };
     for (annotations, expected) in [
         (json!({redirect: "true"}), true),

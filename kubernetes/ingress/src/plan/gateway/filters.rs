@@ -77,6 +77,7 @@ fn headers(spec: &HeaderModifier) -> Result<HeaderChanges, String> {
         Err(_) => Err(format!("the value of the header {} is invalid", it.name)),
     };
     Ok(HeaderChanges {
+        skips_errors: false,
         set: spec.set.iter().map(pair).collect::<Result<_, _>>()?,
         add: spec.add.iter().map(pair).collect::<Result<_, _>>()?,
         remove: spec.remove.iter().map(name).collect::<Result<_, _>>()?,

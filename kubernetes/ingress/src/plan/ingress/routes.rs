@@ -76,12 +76,16 @@ pub fn add(entry: &Entry<'_>, context: &Context<'_>, routes: &mut Vec<Route>) {
 /// The order is that of nginx's phases.
 fn filters(entry: &Entry<'_>, context: &Context<'_>) -> Vec<Filter> {
     let (policy, nginx, is_challenge) = (entry.policy, entry.policy.nginx(), entry.location.is_challenge());
-    let mut filters = Vec::new();
+    let mut filters = nginx.map_or_else(Vec::new, |nginx| nginx.snippets.hiding.clone());
+    // Snippets and an authentication server get the same ID as the backend.
+    filters.extend(nginx.map(|_| Filter::RequestHeaders(setting("x-request-id", vec![Piece::RequestId]))));
     // Browsers keep HSTS for a year, so an annotation alone, in a class that never sent it, must not turn it on.
     if context.is_tls && context.has_tls_entry && class::name_in(policy.ingress) == Some(class::NGINX) {
         filters.push(Filter::ResponseHeaders(setting("strict-transport-security", template::text(HSTS))));
     }
+    filters.extend(nginx.iter().flat_map(|nginx| &nginx.snippets.setting).cloned());
     filters.extend(policy.resolved.response_headers.clone());
+    filters.extend(nginx.iter().flat_map(|nginx| &nginx.snippets.adding).cloned());
     filters.extend(nginx.and_then(|nginx| nginx.edits.cors.clone()));
     // An authority asks for its challenge without TLS, a certificate or a password.
     if !is_challenge {
@@ -101,8 +105,6 @@ fn filters(entry: &Entry<'_>, context: &Context<'_>) -> Vec<Filter> {
     let Some(nginx) = nginx else { return filters };
     filters.extend(nginx.edits.redirect.clone().filter(|_| !is_challenge));
     filters.extend([&nginx.edits.body_limit, &nginx.access.limit].into_iter().flatten().cloned());
-    // An authentication server gets the same ID as the backend.
-    filters.push(Filter::RequestHeaders(setting("x-request-id", vec![Piece::RequestId])));
     access(policy, nginx, is_challenge, &mut filters);
     filters.extend(nginx.edits.forwarding.iter().cloned());
     if let Some((rewrite, text)) = nginx.edits.rewrite.as_ref().zip(entry.path.map(paths::text_of))

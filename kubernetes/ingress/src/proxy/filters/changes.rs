@@ -14,6 +14,7 @@ use crate::{
 pub struct HeaderChanges {
     remove: Vec<HeaderName>,
     add: Vec<(HeaderName, Value)>,
+    pub skips_errors: bool,
 }
 
 enum Value {
@@ -43,7 +44,7 @@ impl HeaderChanges {
         remove.retain(is_writable);
         add.retain(|(name, _)| is_writable(name));
         add.extend(host.map(|value| (HOST, value)));
-        Some(Self { remove, add })
+        Some(Self { remove, add, skips_errors: config.skips_errors })
     }
 
     /// Returns the headers to add. As in nginx, one whose value is empty is left out.

@@ -77,6 +77,7 @@ impl Exchange<'_> {
         let mut cookies = Vec::new();
         for effect in self.notes.effects.drain(..) {
             match effect {
+                Effect::Headers(changes, _) if changes.skips_errors && status.as_u16() >= 400 => {}
                 Effect::Headers(changes, values) => changes.apply(values, headers),
                 Effect::Cors { cors, origin, is_preflight } => cors.finish(origin, is_preflight, &self.head, headers),
                 Effect::Location { from, to } => changes::rewrite_location(headers, &from, &to),

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod edits;
+mod snippet;
 pub mod template;
 pub mod upstream;
 
@@ -11,6 +12,7 @@ use api_types::{ApiObject as _, networking::Ingress};
 use self::{
     access::Access,
     edits::Edits,
+    snippet::Snippets,
     upstream::{Canary, Upstream},
 };
 use super::{
@@ -37,21 +39,6 @@ const DEFAULTS: [(&str, &str); 7] = [
     ("proxy-http-version", "1.1"),
     ("proxy-next-upstream-timeout", "0"),
 ];
-const STREAMING_DIRECTIVE: &str = "proxy_request_buffering off";
-/// The directives that ask for what the proxy does. A snippet with any other may restrict access.
-const HARMLESS_DIRECTIVES: [&str; 9] = [
-    "client_max_body_size 0",
-    "proxy_buffering off",
-    "proxy_http_version 1.1",
-    STREAMING_DIRECTIVE,
-    "proxy_set_header Connection \"upgrade\"",
-    "proxy_set_header Connection $connection_upgrade",
-    "proxy_set_header Connection upgrade",
-    "proxy_set_header Upgrade $http_upgrade",
-    "server_tokens off",
-];
-const HARMLESS_AUTH_DIRECTIVES: [&str; 2] =
-    ["proxy_set_header X-Forwarded-Host $http_host", "proxy_set_header X-Forwarded-Method $request_method"];
 const MISSING: &str = "auth-cache-duration auth-cache-key connection-proxy-header custom-http-errors \
     enable-opentelemetry enable-rewrite-log fastcgi-index fastcgi-params-configmap limit-rate limit-rate-after \
     load-balance mirror-host mirror-request-body mirror-target modsecurity-transaction-id \
@@ -65,6 +52,7 @@ pub struct Nginx<'a> {
     pub access: Access<'a>,
     pub upstream: Upstream<'a>,
     pub edits: Edits<'a>,
+    pub snippets: Snippets,
     pub canary: Option<Canary>,
     pub uses_regex: bool,
     pub streams_requests: bool,
@@ -94,13 +82,17 @@ impl<'a> Nginx<'a> {
         let has_login =
             ["auth-type", "auth-url", "auth-tls-secret"].iter().any(|name| reader.unread.contains_key(name));
         let redirects = reader.get("ssl-redirect", boolean);
+        let snippets = Snippets::read(reader);
         let nginx = Self {
             access: Access::read(reader, &Key::from_object(ingress)),
             upstream: Upstream::read(reader, ingress.namespace()),
             edits: Edits::read(reader, ingress.namespace()),
             canary: None,
             uses_regex: reader.is_on("use-regex"),
-            streams_requests: streams_requests(reader),
+            streams_requests: reader
+                .get("proxy-request-buffering", boolean)
+                .map_or(snippets.streams_requests, |is_on| !is_on),
+            snippets,
             prefers_https: redirects.unwrap_or(has_login || class::name_in(ingress) == Some(class::NGINX)),
             asks_for_https: redirects.unwrap_or(has_login),
             requires_https: reader.is_on("force-ssl-redirect"),
@@ -129,40 +121,14 @@ fn has(names: &str, name: &str) -> bool {
     names.split(' ').any(|known| known == name)
 }
 
-fn is_directive(text: &str, known: &str) -> bool {
-    known.split(' ').eq(text.split_ascii_whitespace())
-}
-
-fn streams_requests(reader: &mut Reader<'_>) -> bool {
-    reader.get("proxy-request-buffering", boolean).map(|is_on| !is_on).unwrap_or_else(|| {
-        let snippets = ["configuration-snippet", "server-snippet"].into_iter().filter_map(|it| reader.unread.get(it));
-        snippets.flat_map(|snippet| snippet.split(';')).any(|it| is_directive(it, STREAMING_DIRECTIVE))
-    })
-}
-
-fn is_harmless_snippet(name: &str, value: &str) -> bool {
-    let known: &[&str] = match name {
-        "configuration-snippet" | "server-snippet" => &HARMLESS_DIRECTIVES,
-        "auth-snippet" => &HARMLESS_AUTH_DIRECTIVES,
-        _ => return false,
-    };
-    let mut directives = value.split(';').filter(|it| !it.trim().is_empty());
-    directives.all(|it| known.iter().any(|known| is_directive(it, known)))
-}
-
 /// Judges an annotation that no parser has taken.
 fn unhonoured(name: &str, value: &str) -> Option<(&'static str, Option<Reach>)> {
     if has(HARMLESS, name) || DEFAULTS.contains(&(name, value)) || value.is_empty() || value == "false" {
         return None;
     }
     Some(match name {
-        _ if is_harmless_snippet(name, value) => return None,
         _ if has(MISSING, name) => ("is not supported", None),
-        "server-snippet" => ("is never run and may restrict access", Some(Reach::Hosts)),
-        "configuration-snippet" | "auth-snippet" | "modsecurity-snippet" => {
-            ("is never run and may restrict access", Some(Reach::Paths))
-        }
-        "enable-modsecurity" | "enable-owasp-core-rules" | "enable-global-auth" => {
+        "modsecurity-snippet" | "enable-modsecurity" | "enable-owasp-core-rules" | "enable-global-auth" => {
             ("asks for a protection that Rudder lacks", Some(Reach::Paths))
         }
         // ingress-nginx ignores these too.

@@ -28,3 +28,50 @@ fn an_annotation_that_ingress_nginx_ignores_closes_nothing() {
         assert_eq!((target(&plan, "a", "/"), plan.problems.len()), ("site", events), "{annotations}");
     }
 }
+
+#[tokio::test]
+async fn a_snippet_sets_response_headers() {
+    let snippet = r#"configuration-snippet=
+        # deny all;
+        more_set_headers "Content-Security-Policy: default-src 'self'; img-src *" 'Request-Id: $req_id';
+        more_set_headers "X-Frame-Options: DENY"; more_clear_headers Target; proxy_hide_header Service;
+        add_header Cache-Control "max-age=60"; add_header X-Host "\"${host}\"" always;"#;
+    let server = "server-snippet=more_set_headers 'X-Frame-Options: SAMEORIGIN' 'X-Server: 1'; add_header X-Unused 1;";
+    let plan = planned(&[chart(&["a / Prefix"], &[snippet, server])], "");
+    assert_eq!(problems(&plan), [""; 0]);
+    let proxy = Running::of(plan).await;
+    for (request, cache) in [("a/", "max-age=60"), ("a/verify", "")] {
+        let answer = proxy.ask(request, &[]).await;
+        for (name, expected) in [
+            ("content-security-policy", "default-src 'self'; img-src *"),
+            ("request-id", answer.header("got-x-request-id")),
+            ("x-frame-options", "DENY"),
+            ("x-server", "1"),
+            ("x-host", "\"a\""),
+            ("cache-control", cache),
+            ("target", ""),
+            ("service", ""),
+            ("x-unused", ""),
+        ] {
+            assert_eq!(answer.header(name), expected, "{request} {name}");
+        }
+    }
+}
+
+#[test]
+fn a_snippet_closes_only_if_it_may_do_more_than_set_response_headers() {
+    for (snippet, expected) in [
+        ("more_set_headers -s 404 'A: b';", "site"),
+        ("add_header A $upstream_addr;", "site"),
+        ("expires 1h;", "site"),
+        ("add_header A b; deny all;", "503"),
+        ("add_header A b#c; deny all;", "503"),
+        ("add_header A b'; deny all; add_header B c';", "503"),
+        ("add_header A 'b\\\\'; deny all; # '", "503"),
+        ("add_header A 'b; deny all;", "503"),
+        ("if ($a) { add_header A b; }", "503"),
+    ] {
+        let plan = planned(&[chart(&["a / Prefix"], &[&format!("configuration-snippet={snippet}")])], "");
+        assert_eq!((target(&plan, "a", "/"), plan.problems.len()), (expected, 1), "{snippet}");
+    }
+}

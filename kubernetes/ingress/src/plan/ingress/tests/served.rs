@@ -187,7 +187,10 @@ fn client_certificates_hold_for_the_whole_host_and_its_aliases() {
         assert!(plan.config.authorities.contains_key(authority));
         for route in &site(&plan, port, host).routes {
             assert!(
-                matches!(&route.filters[0], Filter::ClientCertificate(it) if it.authority == *authority),
+                route
+                    .filters
+                    .iter()
+                    .any(|it| matches!(it, Filter::ClientCertificate(it) if it.authority == *authority)),
                 "{route:?}"
             );
         }

@@ -101,6 +101,7 @@ async fn a_redirect_takes_what_it_does_not_name_from_the_request_and_the_listene
 async fn headers_are_changed_but_never_the_framing() {
     let pair = |name: &str, piece| (name.to_owned(), vec![piece]);
     let changes = HeaderChanges {
+        skips_errors: false,
         set: vec![pair("X-Set", literal("new")), pair("Content-Length", literal("1")), pair("x-method", Piece::Method)],
         add: vec![pair("x-add", literal("2")), pair("transfer-encoding", literal("chunked"))],
         remove: vec!["X-Gone".into(), "host".into()],
