@@ -60,7 +60,7 @@ pub async fn diagnose(reader: &mut Reader<'_>, ingress: &Ingress) -> Diagnosis {
                 findings
                     .push(Finding::new("MissingSecret", cause, next).at(ObjectRef::named::<Secret>(namespace, name)));
             }
-            Lookup::Found(secret) => has_read_secrets &= secret.type_.as_str() == "kubernetes.io/tls",
+            Lookup::Found(_) => {}
             Lookup::Unknown => has_read_secrets = false,
         }
     }

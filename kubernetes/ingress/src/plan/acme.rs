@@ -133,7 +133,7 @@ fn is_covered(host: &str, domains: &[String]) -> bool {
 /// Whether a host with these certificates of its own gets an issued one.
 fn needs_certificate(input: &Input<'_>, host: &str, certificates: &[String]) -> bool {
     let is_usable = |name: &String| {
-        let own = name.split_once('/').and_then(|(space, name)| input.lookup.certificate(&Key::new(space, name)));
+        let own = name.split_once('/').and_then(|(space, name)| input.lookup.key_pair(&Key::new(space, name)));
         let suits = |leaf| certificate::covers(leaf, host) && certificate::is_current(leaf);
         own.as_ref().and_then(|own| own.leaf.as_ref().ok()).is_some_and(suits)
     };

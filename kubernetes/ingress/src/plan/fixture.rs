@@ -24,7 +24,7 @@ pub struct Cluster {
     pub settings: Settings,
     pub record: String,
     pub has_cloud: bool,
-    /// All count as certificates, whatever their type.
+    /// Those without a type count as certificates.
     pub secrets: BTreeMap<Key, Arc<Secret>>,
     pub config_maps: BTreeMap<Key, Arc<ConfigMap>>,
     pub services: BTreeMap<Key, Arc<Service>>,
@@ -44,11 +44,11 @@ impl Cluster {
 
 impl Lookup for Cluster {
     fn certificate(&self, key: &Key) -> Option<Arc<Checked>> {
-        Some(Arc::new(Checked::new(self.secrets.get(key)?)))
+        self.key_pair(key).filter(|_| self.secrets[key].type_.as_str() != "Opaque")
     }
 
     fn key_pair(&self, key: &Key) -> Option<Arc<Checked>> {
-        self.certificate(key)
+        Some(Arc::new(Checked::new(self.secrets.get(key)?)))
     }
 
     fn secret(&self, key: &Key) -> Option<Arc<Secret>> {

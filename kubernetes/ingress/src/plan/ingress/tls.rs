@@ -49,8 +49,8 @@ pub fn add<'a>(
         // An entry without a Secret leaves its hosts to a wildcard's or the default certificate.
         let Some(name) = tls.secret_name.non_empty() else { continue };
         let key = Key::new(namespace, name);
-        let Some(secret) = lookup.certificate(&key) else {
-            plan.warn(ingress, REASON, format!("there is no Secret {name} of the type kubernetes.io/tls"));
+        let Some(secret) = lookup.key_pair(&key) else {
+            plan.warn(ingress, REASON, format!("there is no Secret {name}"));
             continue;
         };
         let leaf = match &secret.leaf {
@@ -108,7 +108,7 @@ pub fn add_by_names<'a>(
         let Some(host) = hosts.get_mut(name).filter(|host| host.certificate.is_none()) else { continue };
         let secrets = ingress.spec.tls.iter().filter_map(|tls| tls.secret_name.non_empty()).take(MAX_ENTRIES);
         host.certificate = secrets.map(|secret| Key::new(namespace, secret)).find_map(|key| {
-            let secret = lookup.certificate(&key)?;
+            let secret = lookup.key_pair(&key)?;
             certificate::covers(secret.leaf.as_ref().ok()?, name).then(|| (ingress, plan.certificate(&key, &secret)))
         });
     }

@@ -75,3 +75,12 @@ fn a_snippet_closes_only_if_it_may_do_more_than_set_response_headers() {
         assert_eq!((target(&plan, "a", "/"), plan.problems.len()), (expected, 1), "{snippet}");
     }
 }
+
+#[test]
+fn a_certificate_may_be_in_an_opaque_secret() {
+    let mut cluster =
+        cluster(&[with_tls(chart(&["a.any.test / Prefix", "b.any.test / Prefix"], &[]), "a.any.test", "tls")]);
+    cluster.secrets.values_mut().for_each(|it| Arc::make_mut(it).type_ = api_types::core::SecretType::Opaque);
+    let plan = cluster.plan();
+    assert_eq!(["a.any.test", "b.any.test"].map(|host| certificate(&plan, host)), [Some("site/tls"); 2]);
+}
