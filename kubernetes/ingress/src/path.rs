@@ -2,6 +2,16 @@
 
 use std::borrow::Cow;
 
+/// Drops the segments that are one plain dot, as in apt's requests to a flat repository. They lead nowhere else. The
+/// other functions here expect the result.
+pub fn without_single_dots(path: &str) -> Cow<'_, str> {
+    if !path.contains("/.") {
+        return path.into();
+    }
+    let segments = path.split('/').filter(|segment| *segment != ".").chain(path.ends_with("/.").then_some(""));
+    Vec::from_iter(segments).join("/").into()
+}
+
 /// Decodes escapes and merges slashes, so that no spelling of a path gets past the rule for it.
 ///
 /// A path with a dot segment is refused: servers resolve those in different ways, so it could leave the prefix that

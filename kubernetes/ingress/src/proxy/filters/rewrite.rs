@@ -38,7 +38,7 @@ impl PathRewrite {
                     PathMatch::Prefix(matched) | PathMatch::Exact(matched) => matched.len(),
                     _ => 0,
                 };
-                if let Some(rest) = path::after_prefix(exchange.target.path(), length) {
+                if let Some(rest) = path::after_prefix(&path::without_single_dots(exchange.target.path()), length) {
                     target.push(b'/');
                     target.extend(rest.bytes());
                 }

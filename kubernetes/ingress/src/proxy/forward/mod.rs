@@ -105,7 +105,8 @@ async fn forward(
     let expects_continue = head.headers.contains_key(EXPECT);
     let authority = headers::authority(&head, connection).map_err(Reply::bad_request)?;
     let target = head.uri.path_and_query().cloned().ok_or_else(|| Reply::bad_request("the request has no path"))?;
-    let path = path::canonical(target.path()).map_err(Reply::bad_request)?;
+    let path = path::without_single_dots(target.path());
+    let path = path::canonical(&path).map_err(Reply::bad_request)?;
     // The table is let go at once, since a slow request would keep all of an outdated one in memory.
     let (route, client) = {
         let table = connection.proxy.table();

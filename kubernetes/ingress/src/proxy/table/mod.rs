@@ -137,7 +137,7 @@ impl Table {
     /// Whether a backend may read the path as that of a route with a restriction that `chosen` lacks.
     pub fn evades(&self, site: &Site, path: &[u8], head: &Parts, chosen: &Route) -> Result<bool, TooCostly> {
         let mut allowance = Allowance::default();
-        for reading in path::other_readings(head.uri.path(), path) {
+        for reading in path::other_readings(&path::without_single_dots(head.uri.path()), path) {
             let other = self.find(site, &reading, head, &mut allowance)?;
             let mut restrictions = other.iter().flat_map(|other| &other.config.filters).filter(|it| it.restricts());
             if restrictions.any(|filter| !chosen.config.filters.contains(filter)) {

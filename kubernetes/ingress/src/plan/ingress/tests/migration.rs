@@ -84,3 +84,17 @@ fn a_certificate_may_be_in_an_opaque_secret() {
     let plan = cluster.plan();
     assert_eq!(["a.any.test", "b.any.test"].map(|host| certificate(&plan, host)), [Some("site/tls"); 2]);
 }
+
+#[tokio::test]
+async fn a_single_dot_segment_is_forwarded_and_evades_nothing() {
+    let restricted = chart(&["a /admin/keys Prefix"], &["auth-type=basic", "auth-secret=users"]);
+    let proxy = Running::new(&[chart(&["a / Prefix"], &[]), restricted]).await;
+    for (request, expected) in [
+        ("a/./Packages", "web /./Packages"),
+        ("a/./admin/././keys/.", "401"),
+        ("a/./;x%2Fy/admin/./keys", "400"),
+        ("a/x/./../admin/keys", "400"),
+    ] {
+        assert_eq!(proxy.ask(request, &[]).await.outcome(), expected, "{request}");
+    }
+}

@@ -28,6 +28,7 @@ async fn paths_are_rewritten() {
         ("/strip", "/"),
         ("/strip//a%2Fb?q", "/a%2Fb?q"),
         ("/old", "/new"),
+        ("/./old/./a", "/new/a"),
         ("//%6fld%2f", "/new/"),
         ("/full/two?q", "/one?q"),
         ("/API/a%20b%3Fc%25?q", "/a%20b%3Fc%25?q"),
