@@ -123,7 +123,7 @@ async fn serve_http(
     connection: Arc<Connection>,
 ) -> io::Result<()> {
     let mut builder = auto::Builder::new(StallLimit(STALL_TIMEOUT));
-    builder.http1().max_buf_size(BUFFER).title_case_headers(true);
+    builder.http1().max_buf_size(BUFFER).preserve_header_case(true).title_case_headers(true);
     builder.http2().max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEAD);
     builder.http2().initial_connection_window_size(CONNECTION_WINDOW).max_send_buf_size(SEND_BUFFER);
     let own = connection.clone();

@@ -173,7 +173,7 @@ impl Endpoint {
     async fn connect_http1(&self, limit: Option<Duration>) -> Result<Exclusive, Failure> {
         let socket = TokioIo::new(self.connect(Protocol::Http1, limit).await?);
         let mut builder = http1::Builder::new();
-        builder.max_buf_size(BUFFER).title_case_headers(true);
+        builder.max_buf_size(BUFFER).preserve_header_case(true).title_case_headers(true);
         let (sender, connection) = builder.handshake(socket).await.or(Err(Failure::NotProcessed))?;
         Ok(Exclusive { sender, task: Some(host::task::spawn(connection.with_upgrades()).abort_handle()) })
     }

@@ -231,7 +231,7 @@ async fn headers_and_framing_are_rewritten() {
                   Content-Length: 4\n\ndata";
     let present = ["POST /app//a%2Fb?q HTTP/1.1\n", "\nhost=a.test\n", "for=127.0.0.1\n", "real-ip=127.0.0.1\n"];
     let response = fixture.ask("POST /app//a%2Fb?q", forged).await;
-    check(&response, &present, &["192.0.2.1", "hop=", "upgrade=", "proxy=", "connection=", "Private"]);
+    check(&response, &present, &["192.0.2.1", "hop=", "upgrade=", "proxy=", "connection=", "private"]);
     check(&response, &["proto=http\n", "content-length=4\n", "body=data\n"], &[]);
 
     let both = "Host: a.test\nContent-Length: 2\nTransfer-Encoding: chunked\n\n4\ndata\n0\n\n";
@@ -239,6 +239,23 @@ async fn headers_and_framing_are_rewritten() {
 
     fixture.set_routing(None, &["127.0.0.0/8"]);
     check(&fixture.ask("POST /secure", forged).await, &["\nx-forwarded-for=192.0.2.1\n", "proto=https\n"], &[]);
+}
+
+#[tokio::test]
+async fn header_names_keep_their_case() {
+    let (listener, address) = listener().await;
+    let backend = async {
+        let (mut stream, mut head) = (listener.accept().await.unwrap().0, String::new());
+        while !head.ends_with("\r\n\r\n") {
+            head.push(stream.read_u8().await.unwrap().into());
+        }
+        stream.write_all(b"HTTP/1.1 204 \r\nx-amz-meta-sum: 1\r\nETag: 2\r\n\r\n").await.unwrap();
+        head
+    };
+    let fixture = Fixture::new(&[address]).await;
+    let (request, response) = tokio::join!(backend, fixture.ask("GET /app", "Host: a.test\nSOAPAction: a\n\n"));
+    check(&request, &["SOAPAction: a", "X-Forwarded-For: "], &[]);
+    check(&response, &["x-amz-meta-sum: 1", "ETag: 2"], &[]);
 }
 
 #[tokio::test]
@@ -292,7 +309,7 @@ async fn a_websocket_outlasts_changes_and_counts_as_a_connection() {
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.unwrap());
     }
-    check(&String::from_utf8_lossy(&head), &["HTTP/1.1 101", "Upgrade: websocket"], &[]);
+    check(&String::from_utf8_lossy(&head), &["HTTP/1.1 101", "upgrade: websocket"], &[]);
     fixture.set_endpoints(&[]);
     stream.write_u8(7).await.unwrap();
     assert_eq!(stream.read_u8().await.unwrap(), 7);
