@@ -223,7 +223,8 @@ pub fn rewrite(headers: &mut HeaderMap, authority: &HeaderValue, connection: &Co
 
 /// Whether the client has used TLS, with us or with a trusted proxy. The headers must have been rewritten.
 pub fn is_https(headers: &HeaderMap) -> bool {
-    has_token(headers, &FORWARDED_PROTO, "https")
+    // Traefik sends `wss` for a WebSocket.
+    has_token(headers, &FORWARDED_PROTO, "https") || has_token(headers, &FORWARDED_PROTO, "wss")
 }
 
 fn join(headers: &mut HeaderMap, name: &HeaderName, separator: &[u8]) {

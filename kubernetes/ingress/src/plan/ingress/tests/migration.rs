@@ -98,3 +98,12 @@ async fn a_single_dot_segment_is_forwarded_and_evades_nothing() {
         assert_eq!(proxy.ask(request, &[]).await.outcome(), expected, "{request}");
     }
 }
+
+#[tokio::test]
+async fn a_trusted_proxys_wss_counts_as_tls() {
+    let mut plan = planned(&[chart(&["a / Prefix"], &["force-ssl-redirect=true"])], "");
+    plan.config.settings.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    let proxy = Running::of(plan).await;
+    assert_eq!(proxy.ask("a/", &["X-Forwarded-Proto: wss"]).await.outcome(), "web /");
+    assert_eq!(proxy.ask("a/", &["X-Forwarded-Proto: ws"]).await.outcome(), "308 https://a/");
+}
