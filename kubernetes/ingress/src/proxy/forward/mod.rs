@@ -110,7 +110,8 @@ async fn forward(
     // The table is let go at once, since a slow request would keep all of an outdated one in memory.
     let (route, client) = {
         let table = connection.proxy.table();
-        let route = match site(&table, &authority, head.version, connection)? {
+        let site = site(&table, &authority, head.version, connection)?;
+        let route = match site {
             Some(site) => match table.route(site, &path, &head)? {
                 Some(route) if table.evades(site, &path, &head, route)? => {
                     return Err(Reply::bad_request("some servers read this path as a restricted one"));
@@ -119,6 +120,11 @@ async fn forward(
             },
             None => None,
         };
+        // Load balancers that were set up for ingress-nginx check this path, without a site's name.
+        let is_unnamed = || site.is_none_or(|site| table.is_for_any_host(site));
+        if route.is_none() && *path == *b"/healthz" && connection.frontend.gateway == 0 && is_unnamed() {
+            return Err(Reply::empty(StatusCode::OK));
+        }
         (route, headers::rewrite(&mut head.headers, &authority, connection, &table))
     };
     record.client = client;

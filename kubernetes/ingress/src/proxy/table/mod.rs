@@ -129,6 +129,10 @@ impl Table {
         hosts.names.get(&*host).or_else(wildcard).or_else(|| hosts.names.get(ANY_HOST))
     }
 
+    pub fn is_for_any_host(&self, site: &Site) -> bool {
+        self.site(site.port, ANY_HOST).is_some_and(|any| std::ptr::eq(&**any, site))
+    }
+
     /// Returns the first route of the site or its fallbacks that takes a request with this canonical path.
     pub fn route<'a>(&'a self, site: &'a Site, path: &[u8], head: &Parts) -> Result<Option<&'a Arc<Route>>, TooCostly> {
         self.find(site, path, head, &mut Allowance::default())

@@ -107,3 +107,13 @@ async fn a_trusted_proxys_wss_counts_as_tls() {
     assert_eq!(proxy.ask("a/", &["X-Forwarded-Proto: wss"]).await.outcome(), "web /");
     assert_eq!(proxy.ask("a/", &["X-Forwarded-Proto: ws"]).await.outcome(), "308 https://a/");
 }
+
+#[tokio::test]
+async fn a_health_check_is_answered_unless_an_ingress_has_its_host_or_path() {
+    let proxy = Running::new(&[chart(&["a /app Prefix"], &[])]).await;
+    for (request, expected) in [("192.0.2.1/healthz", "200"), ("192.0.2.1/", "404"), ("a/healthz", "404")] {
+        assert_eq!(&proxy.ask(request, &[]).await.0[9..12], expected, "{request}");
+    }
+    let proxy = Running::new(&[chart(&[" / Prefix"], &[])]).await;
+    assert_eq!(proxy.ask("192.0.2.1/healthz", &[]).await.outcome(), "web /healthz");
+}
