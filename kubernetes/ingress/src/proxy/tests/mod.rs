@@ -337,6 +337,11 @@ async fn http2_and_grpc_over_tls_with_a_reloaded_certificate() {
     let present = ["POST /secure HTTP/1.1", "\nhost=a.test\n", "cookie=a=1; b=2\n", "proto=https\n", "body=data"];
     check(&post("a.test", "text/plain").await, &present, &[]);
     check(&post("x.b.test", "text/plain").await, &["421"], &[]);
+    let tls = Some(Tls { certificates: vec!["copy".into()], ..Tls::default() });
+    let routes = vec![Route { targets: to_backend("web"), ..Route::default() }];
+    let sites = vec![site_at(443, "c.test", Site { routes, tls, ..Site::default() })];
+    fixture.proxy.update(Update { sites, certificates: vec![("copy".into(), Some(new))], ..Update::default() });
+    check(&post("c.test", "text/plain").await, &["host=c.test"], &[]);
     fixture.set_endpoints(&[leaving, good]);
     let present = ["POST http://a.test/secure HTTP/2", "te=trailers", "body=data", r#""grpc-status": "0""#];
     check(&post("a.test", "application/grpc+proto").await, &present, &[]);

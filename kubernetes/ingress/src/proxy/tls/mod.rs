@@ -82,6 +82,15 @@ impl Keys {
         }
     }
 
+    /// Whether the names stand for the same chains, as those of a Secret and its copy do.
+    pub fn are_same(&self, first: &[String], second: &[String]) -> bool {
+        first == second || {
+            let loaded = self.certificates.0.read();
+            let chain = |name: &String| loaded.get(name).map(|(pem, _)| &pem.chain);
+            first.iter().map(chain).eq(second.iter().map(chain))
+        }
+    }
+
     fn verifier(&self, config: &ClientAuth) -> Arc<Verifier> {
         let mut verifiers = self.verifiers.lock();
         if let Some((_, known)) = verifiers.iter().find(|(known, _)| known == config) {
