@@ -54,10 +54,9 @@ pub fn scan(network: &PodNetwork) -> Result<Directory, Error> {
     for name in names {
         let path = network.conf_dir.join(&name);
         if !OTHER_TOOLS.iter().any(|tool| name.contains(tool)) {
-            match first_plugin(&path, network) {
-                // Multus is not a network itself: it delegates to the next configuration.
-                Ok(plugin) if plugin.starts_with("multus") => continue,
-                Ok(_) => {
+            match is_other_network(&path, network) {
+                Ok(false) => continue,
+                Ok(true) => {
                     directory.warnings.push(format!(
                         "{} configures another pod network, so the built-in one is off; if it is left over from an \
                          earlier installation, remove the file and restart Rudder",
@@ -91,13 +90,16 @@ enum UnusableConfiguration {
     MissingPlugin { plugin: String, directories: Vec<PathBuf> },
 }
 
-/// Returns the first plugin of a configuration that the runtime can use.
-fn first_plugin(path: &Path, network: &PodNetwork) -> Result<String, UnusableConfiguration> {
+/// Fails for a configuration that the runtime cannot use.
+fn is_other_network(path: &Path, network: &PodNetwork) -> Result<bool, UnusableConfiguration> {
     let configuration = read(path)?;
     let first = configuration.items("/plugins").first().unwrap_or(&configuration);
     match first.text("/type") {
         "" => Err(UnusableConfiguration::NoPlugin),
-        plugin if has_plugin(network, plugin) => Ok(plugin.into()),
+        // A service mesh may append its plugin to a copy of our file.
+        "bridge" | "ptp" if configuration["name"] == NAME => Ok(false),
+        // Multus is not a network itself: it delegates to the next configuration.
+        plugin if has_plugin(network, plugin) => Ok(!plugin.starts_with("multus")),
         plugin => Err(UnusableConfiguration::MissingPlugin {
             plugin: plugin.into(),
             directories: network.plugin_dirs.clone(),
@@ -234,6 +236,10 @@ mod tests {
             fs::write(network.conf_dir.join(name), "").unwrap();
         }
         fs::write(network.conf_dir.join("00-multus.conf"), r#"{"type": "multus"}"#).unwrap();
+        assert_eq!(scan(&network).unwrap(), unused);
+
+        let copy = conflist(&network, &[], true).unwrap().to_string();
+        fs::write(network.conf_dir.join("02-istio-cni.conflist"), copy).unwrap();
         assert_eq!(scan(&network).unwrap(), unused);
 
         let calico = network.conf_dir.join("10-calico.conflist");
