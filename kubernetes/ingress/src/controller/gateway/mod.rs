@@ -21,11 +21,13 @@ use tokio::sync::watch;
 
 use self::{
     queue::{Caches, Statuses},
-    service::{MANAGER, SERVICE_MANAGER, SLICE_MANAGER},
+    service::SLICE_MANAGER,
 };
 use crate::{
     objects::Watched,
-    plan::gateway::{CONTROLLER, GROUP, GatewayOutcome, Kind, Objects, Outcome, owns, service_key},
+    plan::gateway::{
+        CONTROLLER, GROUP, GatewayOutcome, Kind, MANAGER, Objects, Outcome, SERVICE_MANAGER, owns, service_key,
+    },
 };
 
 pub struct Cluster<'a> {

@@ -11,12 +11,10 @@ use serde_json::{Value, json};
 use crate::{
     controller::status::addresses,
     objects::{is_chosen, node_port_addresses, open_ports},
-    plan::gateway::{ADDRESSES, Fault, GROUP, GatewayOutcome, node_port, service_key},
+    plan::gateway::{ADDRESSES, Fault, GROUP, GatewayOutcome, MANAGER, SERVICE_MANAGER, node_port, service_key},
 };
 
-pub const MANAGER: &str = "rudder-gateway";
 pub const SLICE_MANAGER: &str = "endpointslice.kubernetes.io/managed-by";
-pub const SERVICE_MANAGER: &str = "app.kubernetes.io/managed-by";
 
 fn port_name(port: u16) -> String {
     format!("tcp-{port}")

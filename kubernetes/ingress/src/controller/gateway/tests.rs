@@ -101,6 +101,17 @@ fn a_gateway_is_programmed_once_it_has_its_address_and_a_node_listens() {
         assert_eq!(slice["ports"][0]["port"], 30001);
         assert_eq!(slice["endpoints"][0]["addresses"][0] == "10.0.0.1", open != "80");
     }
+
+    // Velero restores objects without their owner references.
+    json["metadata"]["ownerReferences"] = json!([]);
+    assert!(owns(outcome.gateway(), &decode(&json)));
+    for (field, value) in
+        [("labels", json!({})), ("name", json!("other")), ("ownerReferences", json!([{"uid": "other"}]))]
+    {
+        let mut foreign = json.clone();
+        foreign["metadata"][field] = value;
+        assert!(!owns(outcome.gateway(), &decode(&foreign)), "{field}");
+    }
 }
 
 #[tokio::test]

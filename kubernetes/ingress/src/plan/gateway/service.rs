@@ -1,13 +1,18 @@
 //! The Service that gives a Gateway its addresses, and the proxy a node port for each of the Gateway's ports.
 
 use api_client::Key;
-use api_types::core::{Service, ServiceType};
+use api_types::{
+    ApiObject as _,
+    core::{Service, ServiceType},
+};
 
 use super::{GROUP, Gateway};
 use crate::{PORTS, plan::backends::Port};
 
 /// The annotation with which a Service requests addresses of the pool, or with `nodes` those of the nodes.
 pub const ADDRESSES: &str = "rudder.io/load-balancer-addresses";
+pub const MANAGER: &str = "rudder-gateway";
+pub const SERVICE_MANAGER: &str = "app.kubernetes.io/managed-by";
 
 /// A Gateway's name, unlike a Service's, may be long, have dots or start with a digit. Then a hash stands for it.
 pub fn service_key(gateway: &Key) -> Key {
@@ -21,6 +26,11 @@ pub fn service_key(gateway: &Key) -> Key {
 }
 
 pub fn owns(gateway: &Gateway, service: &Service) -> bool {
+    // Backup tools such as Velero restore objects without their owner references.
+    if service.metadata.owner_references.is_empty() {
+        return service.label(SERVICE_MANAGER) == Some(MANAGER)
+            && Key::from_object(service) == service_key(&gateway.key);
+    }
     let mut owners = service.metadata.owner_references.iter();
     owners.any(|it| it.uid == gateway.metadata.uid && it.kind == "Gateway" && it.api_version.starts_with(GROUP))
 }
