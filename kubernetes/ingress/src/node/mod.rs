@@ -54,6 +54,8 @@ pub struct Extras {
     pub pages: Pages,
     /// The ranges of pods and Services, to which no external name may lead.
     pub ranges: Vec<IpNet>,
+    /// The domain of the Services' names. One that ends in `.local` is recognized without it.
+    pub cluster_domain: String,
 }
 
 /// Like [`run`], with metrics and the cluster's ranges.
@@ -172,7 +174,8 @@ async fn serve_when_needed(own: &mut OwnNode, reader: Option<&Client>, extras: &
     let mut objects = Objects::new(&own.client, &reader).await;
     loop {
         if objects.is_used() {
-            let sources = Sources::new(&reader, own.client.informer(), has_copies).await;
+            let mut sources = Sources::new(&reader, own.client.informer(), has_copies).await;
+            sources.cluster_domain.clone_from(&extras.cluster_domain);
             serve(own, &mut objects, sources, extras).await;
         } else {
             tokio::select! {

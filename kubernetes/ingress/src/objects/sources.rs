@@ -41,6 +41,7 @@ pub(super) const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Sources {
     client: Client,
     has_copies: bool,
+    pub cluster_domain: String,
     record: Watched<ConfigMap>,
     settings: Watched<ConfigMap>,
     certificates: Watched<Secret>,
@@ -93,6 +94,7 @@ impl Sources {
         Self {
             client,
             has_copies,
+            cluster_domain: String::new(),
             record,
             settings,
             certificates,
@@ -116,7 +118,8 @@ impl Sources {
         let has_cloud = recorded(CLOUD_KEY).is_some();
         let classes = &objects.ingresses.classes.cache;
         let settings = self.settings.cache.get(settings::NAMESPACE, settings::NAME);
-        let settings = Settings::parse(settings.as_deref(), classes.get("", class::NAME).as_deref());
+        let mut settings = Settings::parse(settings.as_deref(), classes.get("", class::NAME).as_deref());
+        settings.cluster_domain.clone_from(&self.cluster_domain);
         let plan = self.with_lookup(|lookup| {
             plan::plan(&Input {
                 ingresses: &objects.ingresses.ours(),

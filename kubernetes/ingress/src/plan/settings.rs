@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use api_client::Key;
 use api_types::{ApiObject as _, core::ConfigMap, networking::IngressClass};
 use ipnet::IpNet;
 
@@ -23,6 +24,8 @@ pub struct Settings {
     pub acme: Option<Acme>,
     /// Whether `acme-email` is set but a key is invalid. Nothing is ordered then, and certificates stay in use.
     pub is_acme_paused: bool,
+    /// The domain of the Services' names. Only nodes know it, and no status depends on it.
+    pub cluster_domain: String,
     pub problems: Vec<Problem>,
 }
 
@@ -51,6 +54,18 @@ impl Settings {
             settings.warn(class.into(), "InvalidAnnotation", format!("{TRUSTED_PROXIES} {cause}"));
         }
         settings
+    }
+
+    /// Returns the Service that a name such as `auth.tools.svc.cluster.local` stands for.
+    pub fn service_of(&self, host: &str) -> Option<Key> {
+        let is_internal = |domain: &str| {
+            domain.rsplit('.').next() == Some("local") || domain == self.cluster_domain.trim_end_matches('.')
+        };
+        match host.trim_end_matches('.').splitn(4, '.').collect::<Vec<_>>()[..] {
+            [name, namespace, "svc"] => Some(Key::new(namespace, name)),
+            [name, namespace, "svc", domain] if is_internal(domain) => Some(Key::new(namespace, name)),
+            _ => None,
+        }
     }
 
     fn read(&mut self, map: &ConfigMap) {
@@ -174,5 +189,14 @@ mod tests {
             (format!("{:?}", settings.proxy.reach.allowed), settings.problems.len()),
             ("[10.1.0.0/16]".into(), 1)
         );
+    }
+
+    #[test]
+    fn a_service_is_named_in_the_clusters_domain() {
+        let settings = Settings { cluster_domain: "k8s.example".into(), ..Settings::default() };
+        for host in ["auth.tools.svc", "auth.tools.svc.cluster.local.", "auth.tools.svc.k8s.example"] {
+            assert_eq!(settings.service_of(host), Some(Key::new("tools", "auth")), "{host}");
+        }
+        assert_eq!(settings.service_of("auth.tools.svc.other.example"), None);
     }
 }

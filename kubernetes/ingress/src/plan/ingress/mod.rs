@@ -134,8 +134,7 @@ pub fn aliases(ingress: &Ingress) -> Vec<(String, &str)> {
 /// `refused` are the Ingresses that are over a limit.
 pub fn add(input: &Input<'_>, refused: &[Arc<Ingress>], owners: &Owners, plan: &mut Plan) {
     let (lookup, mut budget) = (input.lookup, Budget::default());
-    let policies: Vec<_> =
-        input.ingresses.iter().map(|it| Policy::new(it, lookup, owners, &mut budget, plan)).collect();
+    let policies: Vec<_> = input.ingresses.iter().map(|it| Policy::new(it, input, owners, &mut budget, plan)).collect();
     // A host without a valid rule gets a site too, or its requests would go to another namespace's wildcard.
     let mut hosts: Hosts<'_> = owners.ingress_hosts().map(|host| (host, Host::default())).collect();
     let mut users: BTreeMap<&str, Vec<&Policy<'_>>> = BTreeMap::new();

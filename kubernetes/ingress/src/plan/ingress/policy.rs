@@ -21,9 +21,10 @@ use crate::{
         AuthServer, BackendTls, ClientAuth, ClientCertificate, Filter, HeaderChanges, Piece, Target, Template, Trust,
     },
     plan::{
-        Lookup, Plan,
+        Input, Lookup, Plan,
         backends::{Port, Wanted},
         owners::{Owners, SHARED_WITH},
+        settings::Settings,
     },
     proxy::filters::password,
 };
@@ -74,7 +75,7 @@ pub struct Resolved {
 impl<'a> Policy<'a> {
     pub fn new(
         ingress: &'a Ingress,
-        lookup: &dyn Lookup,
+        &Input { lookup, settings, .. }: &Input<'_>,
         owners: &Owners,
         budget: &mut Budget<'a>,
         plan: &mut Plan,
@@ -84,7 +85,8 @@ impl<'a> Policy<'a> {
         if let Some(nginx) = &options.nginx {
             // Once the budget is spent, no further Secret is parsed.
             if budget.charge(ingress.namespace(), 1) {
-                resolved = Resolver { ingress, lookup, owners, plan, notes: &mut options.notes }.resolve(nginx);
+                resolved =
+                    Resolver { ingress, lookup, settings, owners, plan, notes: &mut options.notes }.resolve(nginx);
                 size = size_of_filters(ingress, &resolved);
             }
             fits = budget.charge(ingress.namespace(), size + 1);
@@ -121,6 +123,7 @@ fn size_of_filters(ingress: &Ingress, resolved: &Resolved) -> usize {
 struct Resolver<'a> {
     ingress: &'a Ingress,
     lookup: &'a dyn Lookup,
+    settings: &'a Settings,
     owners: &'a Owners,
     plan: &'a mut Plan,
     notes: &'a mut Vec<Note>,
@@ -222,7 +225,7 @@ impl Resolver<'_> {
             port == crate::PORTS[usize::from(external.is_tls)] && self.owners.of(host) == Some(self.ingress.namespace())
         };
         if let Some((host, port)) = external.address.as_ref().filter(|(host, port)| !is_own(host, *port)) {
-            let (mut wanted, trust) = match service_of(host) {
+            let (mut wanted, trust) = match self.settings.service_of(host) {
                 Some(key) => (Wanted::service(key, Port::Number((*port).into())), Trust::Unverified),
                 None => (Wanted::external(host, *port), Trust::System),
             };
@@ -290,13 +293,5 @@ impl Resolver<'_> {
             }
         }
         Ok(tls)
-    }
-}
-
-/// Returns the Service that a name such as `auth.tools.svc.cluster.local` stands for.
-fn service_of(host: &str) -> Option<Key> {
-    match host.split('.').collect::<Vec<_>>()[..] {
-        [name, namespace, "svc"] | [name, namespace, "svc", .., "local"] => Some(Key::new(namespace, name)),
-        _ => None,
     }
 }
