@@ -15,8 +15,8 @@
 //! - Without an Ingress or a Gateway of ours there is no process, no open port and no cache of Secrets.
 //! - An object that is not loaded yet is never taken for missing, and a restriction that cannot be honoured gives 503.
 //! - The proxy process has no credentials and no privileges, and outlives `rudder` with its last configuration.
-//! - On ports 80 and 443, a host belongs to one namespace. No other namespace gets its requests or its certificate
-//!   unless the owner shares it.
+//! - With `isolate-namespaces`, a host on ports 80 and 443 belongs to one namespace. No other namespace gets its
+//!   requests or its certificate unless the owner shares it.
 //! - A request's path is forwarded byte for byte unless a route rewrites it, and its framing is always written anew.
 
 mod certificate;

@@ -149,7 +149,7 @@ pub enum AuthServer {
     /// The route that this proxy has for the host and path, on port 80 or 443. It must not have an `ExternalAuth`.
     Own {
         is_tls: bool,
-        /// The namespaces whose route may answer, besides that of the asking route.
+        /// With isolation, the namespaces whose route may answer besides that of the asking route.
         others: Vec<String>,
     },
 }

@@ -35,6 +35,8 @@ pub struct Settings {
     /// In bytes. Without it, the proxy derives a limit from its cgroup's or the machine's memory.
     pub memory_limit: Option<u64>,
     pub reach: Reach,
+    /// Whether the setting `isolate-namespaces` is off.
+    pub shares_hosts: bool,
     /// The node's InternalIPs. Like other node ports, those of Gateways are served only there.
     pub node_port_addresses: Vec<IpAddr>,
 }
@@ -93,7 +95,7 @@ pub struct Tls {
     pub certificates: Vec<String>,
     pub client_auth: Option<ClientAuth>,
     /// The Gateway's listener. A request gets 421 if its host and the connection's server name select sites with
-    /// different listeners or `client_auth`, or, with HTTP/2, different `certificates`.
+    /// different listeners or `client_auth`, or, with HTTP/2 and isolated namespaces, different `certificates`.
     pub listener: Option<String>,
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use api_client::{Client, Error, Patch, Selection};
 use api_types::{
     ApiObject as _, BuiltIn, Time,
-    core::{Pod, Service},
+    core::{ConfigMap, Pod, Service},
     meta::ObjectMeta,
     networking::{Ingress, IngressClass, IngressClassSpec},
 };
@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::{
     node::claims,
-    objects::Ingresses,
+    objects::{Ingresses, RECORD, SHARED_KEY},
     plan::ingress::class::{CONTROLLER, DEFAULT, NAME, is_default, is_ours, name_in},
 };
 
@@ -23,6 +23,10 @@ pub async fn create(client: &Client, started: Time) -> Result<(), Error> {
     if classes.iter().any(|class| class.name() == NAME) {
         return Ok(());
     }
+    // Without a class and a record, no release has isolated namespaces here. The record is written first, so that an
+    // interruption does not make a new cluster look like an upgraded one.
+    let metadata = ObjectMeta::named("kube-system", RECORD);
+    ensure(client, &ConfigMap { metadata, data: [(SHARED_KEY, "true")].into(), ..ConfigMap::default() }).await?;
     let mut class = IngressClass {
         metadata: ObjectMeta::named("", NAME),
         spec: IngressClassSpec { controller: CONTROLLER.into(), ..Default::default() },
@@ -31,7 +35,11 @@ pub async fn create(client: &Client, started: Time) -> Result<(), Error> {
     if classes.iter().all(is_ours) && !has_other_controller(client, started).await? {
         class.metadata.annotations.insert(DEFAULT, "true");
     }
-    match client.api().create(&class).await {
+    ensure(client, &class).await
+}
+
+async fn ensure<K: BuiltIn>(client: &Client, object: &K) -> Result<(), Error> {
+    match client.api().create(object).await {
         Err(error) if !error.is_already_exists() => Err(error),
         _ => Ok(()),
     }

@@ -35,6 +35,8 @@ pub const RECORD: &str = "rudder-ingress-hosts";
 pub const RECORD_KEY: &str = "owners";
 /// The record has this key while a cloud provider manages nodes, so that all nodes know alike.
 pub const CLOUD_KEY: &str = "cloud";
+/// The record has this key if [`settings::ISOLATE`] is off by default. An upgraded cluster lacks it.
+pub const SHARED_KEY: &str = "shared-by-default";
 /// The ConfigMaps in `kube-system` that workers read themselves. They get copies of all others.
 pub const OWN_CONFIG_MAPS: [&str; 4] = [RECORD, settings::NAME, plan::POOL, acme::CHALLENGES];
 /// The namespace in which workers find copies of Secrets and ConfigMaps.

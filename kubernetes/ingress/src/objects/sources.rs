@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::{
-    CLOUD_KEY, COPIES, OWN_CONFIG_MAPS, Objects, RECORD, RECORD_KEY, Watched, copy_name, data_copy_name,
+    CLOUD_KEY, COPIES, OWN_CONFIG_MAPS, Objects, RECORD, RECORD_KEY, SHARED_KEY, Watched, copy_name, data_copy_name,
     references::{self, MAX_PER_NAMESPACE, Notifying, References},
 };
 use crate::{
@@ -118,8 +118,10 @@ impl Sources {
         let has_cloud = recorded(CLOUD_KEY).is_some();
         let classes = &objects.ingresses.classes.cache;
         let settings = self.settings.cache.get(settings::NAMESPACE, settings::NAME);
+        let is_set = settings.as_ref().is_some_and(|map| map.data.get_str(settings::ISOLATE).is_some());
         let mut settings = Settings::parse(settings.as_deref(), classes.get("", class::NAME).as_deref());
         settings.cluster_domain.clone_from(&self.cluster_domain);
+        settings.proxy.shares_hosts |= !is_set && recorded(SHARED_KEY).is_some();
         let plan = self.with_lookup(|lookup| {
             plan::plan(&Input {
                 ingresses: &objects.ingresses.ours(),

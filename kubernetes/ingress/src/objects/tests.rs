@@ -173,3 +173,25 @@ async fn references_that_keep_changing_hold_up_plans_only_for_a_while() {
     sources.loading_since = sources.loading_since.map(|since| since - sources::LOAD_TIMEOUT);
     assert!(!is_planned(&mut sources, "first") && is_planned(&mut sources, "second"));
 }
+
+#[tokio::test]
+async fn namespaces_are_isolated_by_the_setting_or_else_in_an_upgraded_cluster() {
+    let map = |name, data| json!({"metadata": {"namespace": "kube-system", "name": name}, "data": data});
+    let (new, upgraded) = (json!({SHARED_KEY: "true"}), json!({RECORD_KEY: ""}));
+    for (record, value, is_isolated) in [
+        (&new, None, false),
+        (&new, Some("true"), true),
+        (&new, Some("no"), true),
+        (&upgraded, None, true),
+        (&upgraded, Some("false"), false),
+    ] {
+        let (server, data) = (Server::default(), Value::from_iter(value.map(|it| (settings::ISOLATE, it))));
+        server.list(
+            "/api/v1/namespaces/kube-system/configmaps",
+            &[map(RECORD, record.clone()), map(settings::NAME, data)],
+        );
+        let objects = Objects::new(&server.client(), &server.client()).await;
+        let plan = server.sources(false).await.plan(&objects).unwrap();
+        assert_eq!(plan.config.settings.shares_hosts, !is_isolated, "{record} {value:?}");
+    }
+}

@@ -218,7 +218,7 @@ fn needs(input: &Input<'_>, owners: &Owners, plan: &Plan) -> Vec<Need> {
         let in_tls = ingress.spec.tls.iter().flat_map(|tls| &tls.hosts);
         let hosts = ingress.spec.rules.iter().map(|rule| &rule.host).chain(in_tls).map(|host| host.as_str());
         let hosts = hosts.chain(further.iter().map(String::as_str));
-        for host in hosts.filter(|host| owners.of(host) == Some(ingress.namespace())) {
+        for host in hosts.filter(|host| owners.controls(ingress.namespace(), host)) {
             ingresses.entry(host).or_insert(ingress);
             declined.extend(declines(&ingress.metadata).then_some(host));
         }
@@ -233,7 +233,7 @@ fn needs(input: &Input<'_>, owners: &Owners, plan: &Plan) -> Vec<Need> {
             (listener.subject.clone(), listener.namespace.clone(), listener.http_port)
         } else {
             let ingress = *ingresses.get(host)?;
-            (ingress.into(), ingress.namespace().into(), Some(PORTS[0]))
+            (ingress.into(), owners.of(host)?.into(), Some(PORTS[0]))
         };
         let is_declined = tls.listener.is_none() && declined.contains(host);
         Some(Need { site: key.clone(), subject, namespace, http_port, is_declined })

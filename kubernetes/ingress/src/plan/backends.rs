@@ -135,15 +135,10 @@ fn of_service(service: &Service, wanted: &Port, slices: &[Arc<EndpointSlice>]) -
         let host = service.spec.external_name.trim_end_matches('.');
         // The proxy's connections come from the node, so an alias would pass another namespace's NetworkPolicies.
         if host.split('.').skip(2).any(|label| label == "svc") {
-            return Err(format!("is an alias of {host}, but an ExternalName must be outside the cluster"));
+            let unless = "unless it is an Ingress's, that Service and port exist, and isolate-namespaces is off";
+            return Err(format!("is an alias of {host}, but an ExternalName must be outside the cluster {unless}"));
         }
-        // Such a Service need not list its ports.
-        let number = match (port, wanted) {
-            (Some(ServicePort { target_port: IntOrString::Int(target @ 1..), .. }), _) => *target,
-            (Some(port), _) => port.port,
-            (None, Port::Number(number)) => *number,
-            (None, Port::Name(_)) => return Err(no_port()),
-        };
+        let number = external_port(service, wanted).ok_or_else(no_port)?;
         backend.external = Some((host.to_owned(), u16::try_from(number).map_err(|_| no_port())?));
     } else {
         backend.endpoints = endpoints(service, port.ok_or_else(no_port)?, slices);
@@ -153,6 +148,16 @@ fn of_service(service: &Service, wanted: &Port, slices: &[Arc<EndpointSlice>]) -
         backend.tls = Some(BackendTls { server_name, trust: Trust::Unverified, ..BackendTls::default() });
     }
     Ok(backend)
+}
+
+/// The port at which an ExternalName Service is reached. Such a Service need not list its ports.
+pub fn external_port(service: &Service, wanted: &Port) -> Option<i32> {
+    match (wanted.find(service), wanted) {
+        (Some(ServicePort { target_port: IntOrString::Int(target @ 1..), .. }), _) => Some(*target),
+        (Some(port), _) => Some(port.port),
+        (None, Port::Number(number)) => Some(*number),
+        (None, Port::Name(_)) => None,
+    }
 }
 
 fn endpoints(service: &Service, port: &ServicePort, slices: &[Arc<EndpointSlice>]) -> Vec<SocketAddr> {

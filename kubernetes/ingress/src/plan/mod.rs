@@ -163,7 +163,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
         owners::keep_recorded(&mut claims, input.record, false, |entry| wildcards.contains(entry));
     }
     gateway::keep_hosts(input, &attached, &mut claims);
-    let owners = Owners::new(claims, input.record);
+    let owners = Owners::new(claims, input.record, input.settings.proxy.shares_hosts);
     plan.record = owners.record();
 
     let input = &Input { ingresses: &admitted, ..*input };

@@ -2,6 +2,9 @@
 //!
 //! A free host goes to the oldest Ingress or Gateway that names it. The result is recorded and holds for as long as the
 //! namespace names the host, since otherwise an older object could take a host by an edit.
+//!
+//! Without isolation, the Ingresses of all namespaces have an owner's rights. The record then still decides between
+//! Gateways, names automatic certificates, and is ready for when isolation is turned on.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -106,16 +109,20 @@ struct Owner {
 }
 
 #[derive(Default)]
-pub struct Owners(BTreeMap<String, Owner>);
+pub struct Owners {
+    hosts: BTreeMap<String, Owner>,
+    /// Whether namespaces are not isolated.
+    pub are_shared: bool,
+}
 
 impl Owners {
-    pub fn new(mut claims: Vec<Claim>, record: &str) -> Self {
+    pub fn new(mut claims: Vec<Claim>, record: &str, are_shared: bool) -> Self {
         let recorded: HashMap<&str, &str> = record.lines().filter_map(|line| line.split_once(' ')).collect();
         claims.retain(|claim| claim.host != ANY_HOST);
         claims.sort_by_key(|claim| claim.created);
         let (kept, new): (Vec<_>, Vec<_>) =
             claims.into_iter().partition(|claim| recorded.get(&*claim.host) == Some(&&*claim.object.namespace));
-        let mut owners = Self::default();
+        let mut owners = Self { are_shared, ..Self::default() };
         kept.into_iter().for_each(|claim| owners.grant(claim));
         for claim in new {
             let (namespace, host) = (&claim.object.namespace, &claim.host);
@@ -128,7 +135,7 @@ impl Owners {
     }
 
     fn grant(&mut self, claim: Claim) {
-        let owner = self.0.entry(claim.host).or_default();
+        let owner = self.hosts.entry(claim.host).or_default();
         owner.namespace = claim.object.namespace;
         owner.has_gateway |= claim.is_gateway || claim.is_stand_in;
         owner.has_stand_in |= claim.is_stand_in;
@@ -144,7 +151,7 @@ impl Owners {
     pub fn record(&self) -> String {
         let size = |host: &str, owner: &Owner| host.len() + owner.namespace.len() + 2;
         let mut sizes: BTreeMap<&str, usize> = BTreeMap::new();
-        for (host, owner) in &self.0 {
+        for (host, owner) in &self.hosts {
             *sizes.entry(&owner.namespace).or_default() += size(host, owner);
         }
         let (mut shares, mut left) = (Vec::from_iter(sizes.values_mut()), MAX_RECORD);
@@ -153,7 +160,7 @@ impl Owners {
             *share = (*share).min(left / count);
             left -= *share;
         }
-        let recorded = self.0.iter().filter(|(host, owner)| {
+        let recorded = self.hosts.iter().filter(|(host, owner)| {
             let share = sizes.entry(&owner.namespace).or_default();
             share.checked_sub(size(host, owner)).map(|rest| *share = rest).is_some()
         });
@@ -162,22 +169,22 @@ impl Owners {
 
     /// The hosts that an Ingress of their owner names. No Gateway serves them.
     pub fn ingress_hosts(&self) -> impl Iterator<Item = &str> {
-        let hosts = self.0.iter().filter(|(host, owner)| owner.has_ingress && *host != DEFAULT_CERTIFICATE);
+        let hosts = self.hosts.iter().filter(|(host, owner)| owner.has_ingress && *host != DEFAULT_CERTIFICATE);
         hosts.map(|(host, _)| host.as_str())
     }
 
     /// Those of [`Self::ingress_hosts`] that are only kept for a Gateway.
     pub fn kept_hosts(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().filter(|(_, owner)| owner.has_stand_in).map(|(host, _)| host.as_str())
+        self.hosts.iter().filter(|(_, owner)| owner.has_stand_in).map(|(host, _)| host.as_str())
     }
 
     /// Whether the host is one of [`Self::ingress_hosts`].
     pub fn has_ingress(&self, host: &str) -> bool {
-        self.0.get(host).is_some_and(|owner| owner.has_ingress)
+        self.hosts.get(host).is_some_and(|owner| owner.has_ingress)
     }
 
     pub fn of(&self, host: &str) -> Option<&str> {
-        Some(&self.0.get(host)?.namespace)
+        Some(&self.hosts.get(host)?.namespace)
     }
 
     /// The rules without a host are everyone's.
@@ -185,8 +192,18 @@ impl Owners {
         host == ANY_HOST || self.of(host) == Some(namespace)
     }
 
+    /// Whether the namespace's Ingresses may set what holds for the whole host, such as its certificate.
+    pub fn controls(&self, namespace: &str, host: &str) -> bool {
+        self.of(host) == Some(namespace) || (self.are_shared && self.has_ingress(host))
+    }
+
     /// Whether the namespace may have requests for the host. The error is the message of an event.
     pub fn check(&self, namespace: &str, host: &str) -> Result<(), String> {
+        if self.are_shared { Ok(()) } else { self.check_isolated(namespace, host) }
+    }
+
+    /// Like [`Self::check`], but only [`SHARED_WITH`] admits another namespace.
+    pub fn check_isolated(&self, namespace: &str, host: &str) -> Result<(), String> {
         let Some((taken, owner)) = self.covering(host) else { return Ok(()) };
         if owner.namespace == namespace || owner.guests.iter().any(|guests| is_listed(guests, namespace)) {
             return Ok(());
@@ -197,12 +214,12 @@ impl Owners {
 
     /// The host itself, else the longest wildcard that keeps it.
     fn covering(&self, host: &str) -> Option<(&String, &Owner)> {
-        let near = || self.0.get_key_value(&wildcard_of(host)?).filter(|(_, owner)| owner.has_ingress);
+        let near = || self.hosts.get_key_value(&wildcard_of(host)?).filter(|(_, owner)| owner.has_ingress);
         let deep = || {
             let domains = host.match_indices('.').map(|(dot, _)| &host[dot + 1..]).filter(|it| !is_public_suffix(it));
-            domains.filter_map(|it| self.0.get_key_value(&format!("*.{it}"))).find(|(_, owner)| owner.has_gateway)
+            domains.filter_map(|it| self.hosts.get_key_value(&format!("*.{it}"))).find(|(_, owner)| owner.has_gateway)
         };
-        self.0.get_key_value(host).or_else(near).or_else(deep)
+        self.hosts.get_key_value(host).or_else(near).or_else(deep)
     }
 }
 
@@ -219,7 +236,7 @@ mod tests {
         let record = |is_gateway| {
             let wildcard = Claim { is_gateway, ..claim("a", "*.test") };
             let others = ["one.test", "two.deep.test", "*.deep2.test"].map(|host| claim("b", host));
-            Owners::new([&[wildcard], &others[..]].concat(), "").record()
+            Owners::new([&[wildcard], &others[..]].concat(), "", false).record()
         };
         assert_eq!(record(true), "*.test a\n");
         assert_eq!(record(false), "*.deep2.test b\n*.test a\ntwo.deep.test b\n");
@@ -228,7 +245,8 @@ mod tests {
     #[test]
     fn a_gateways_wildcard_keeps_no_host_below_a_public_suffix() {
         let wildcards = ["*.com", "*.co.uk", "*.own.com", "*.own.uk"];
-        let owners = Owners::new(wildcards.map(|host| Claim { is_gateway: true, ..claim("a", host) }).into(), "");
+        let owners =
+            Owners::new(wildcards.map(|host| Claim { is_gateway: true, ..claim("a", host) }).into(), "", false);
         for host in ["shop.com", "www.shop.com", "*.shop.com", "www.shop.co.uk"] {
             assert_eq!(owners.check("b", host), Ok(()));
         }
@@ -240,14 +258,14 @@ mod tests {
     #[test]
     fn a_namespace_that_fills_the_record_leaves_room_for_the_others() {
         let flood = (0..10_000).map(|index| claim("big", &format!("{index}.{}test", "label.".repeat(20))));
-        let record = Owners::new(flood.chain([claim("small", "z.test")]).collect(), "").record();
+        let record = Owners::new(flood.chain([claim("small", "z.test")]).collect(), "", false).record();
         assert!((MAX_RECORD - 200..=MAX_RECORD).contains(&record.len()) && record.ends_with("z.test small\n"));
     }
 
     #[test]
     fn a_host_stays_with_its_namespace_when_it_moves_to_a_gateway() {
         let claims = vec![claim("thief", "a.test"), Claim { is_gateway: true, ..claim("owner", "a.test") }];
-        let owners = Owners::new(claims, "a.test owner\n");
+        let owners = Owners::new(claims, "a.test owner\n", false);
         assert_eq!((owners.of("a.test"), owners.has_ingress("a.test")), (Some("owner"), false));
     }
 }

@@ -11,6 +11,7 @@ use crate::config;
 
 pub const NAMESPACE: &str = "kube-system";
 pub const NAME: &str = "rudder-ingress";
+pub const ISOLATE: &str = "isolate-namespaces";
 /// The annotation of the built-in IngressClass that adds to `trusted-proxies`.
 const TRUSTED_PROXIES: &str = "rudder.io/trusted-proxies";
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
@@ -24,7 +25,7 @@ pub struct Settings {
     pub acme: Option<Acme>,
     /// Whether `acme-email` is set but a key is invalid. Nothing is ordered then, and certificates stay in use.
     pub is_acme_paused: bool,
-    /// The domain of the Services' names. Only nodes know it, and no status depends on it.
+    /// The domain of the Services' names. Only nodes know it, so it must not decide a status.
     pub cluster_domain: String,
     pub problems: Vec<Problem>,
 }
@@ -93,6 +94,10 @@ impl Settings {
             "memory-limit" => {
                 self.proxy.memory_limit = bytes(value).filter(|limit| *limit >= MIN_MEMORY_LIMIT);
                 require(self.proxy.memory_limit.is_some(), "a size such as 256Mi, and at least 64Mi")
+            }
+            ISOLATE => {
+                self.proxy.shares_hosts = value == "false";
+                require(matches!(value, "true" | "false"), "\"true\" or \"false\"")
             }
             "trusted-proxies" => add_networks(&mut self.proxy.trusted_proxies, value),
             "private-backends" => add_networks(&mut self.proxy.reach.allowed, value),

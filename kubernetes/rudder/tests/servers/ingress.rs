@@ -12,7 +12,8 @@ use std::{
 use api_client::{
     Client, DeleteOptions, Patch, Selection,
     resource::{
-        DEPLOYMENTS, EVENTS, INGRESS_CLASSES, INGRESSES, NODES, PODS, SECRETS, SERVICES, SUBJECT_ACCESS_REVIEWS,
+        CONFIG_MAPS, DEPLOYMENTS, EVENTS, INGRESS_CLASSES, INGRESSES, NODES, PODS, SECRETS, SERVICES,
+        SUBJECT_ACCESS_REVIEWS,
     },
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -53,6 +54,10 @@ pub async fn an_ingress_is_served_through_updates_and_restarts(lab: Lab) {
     until("the page is served", async || get(server.address()).await.is_ok_and(|page| page.ends_with("old\n"))).await;
     until("the certificate is presented", async || presents(&server, &first).await).await;
     server.must(&format!("grep -q ^Uid:.65533 /proc/{}/status", proxies(&server)[0]));
+
+    // A new cluster's default outlasts the controller's writes to the record.
+    let record = client.get(&CONFIG_MAPS, "kube-system", "rudder-ingress-hosts").await.unwrap();
+    assert_eq!(record["data"], json!({"shared-by-default": "true", "owners": "web.test default\n"}));
 
     // Only the label gives a worker the certificates, and no other Secret.
     assert!(proxies(&worker).is_empty() && !may_list_secrets(&client, &worker, COPIES).await);

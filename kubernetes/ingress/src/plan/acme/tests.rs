@@ -240,7 +240,7 @@ fn a_gateway_with_its_own_address_answers_there_and_keeps_a_name_that_it_has_pro
         let subject = (&*ingress("a", HOST, json!({}))).into();
         plan.acme.listeners.insert("https".into(), Listener { subject, namespace: "a".into(), http_port });
         let claim = |owner| crate::plan::owners::Claim::of_ingress(&ingress(owner, HOST, json!({})), HOST);
-        add(&cluster.input(), &Owners::new(owner.map(claim).into_iter().collect(), ""), &mut plan);
+        add(&cluster.input(), &Owners::new(owner.map(claim).into_iter().collect(), "", false), &mut plan);
         plan
     };
     let plan = plan_with(&cluster, None, Some(30080));

@@ -13,7 +13,7 @@ use super::{
     describe, nginx,
     paths::{self, Location, Role, Tier},
     policy::Policy,
-    service::backend_port,
+    service::{alias_target, backend_port},
 };
 use crate::{
     config::{ANY_HOST, BackendTls, Filter, PathMatch, Piece, Trust, wildcard_of},
@@ -21,6 +21,7 @@ use crate::{
         Lookup, Plan,
         backends::{Port, Wanted},
         owners::{self, Owners},
+        settings::Settings,
     },
 };
 
@@ -59,6 +60,7 @@ pub enum Action<'a> {
 
 pub struct Collector<'a, 'p> {
     pub lookup: &'p dyn Lookup,
+    pub settings: &'p Settings,
     pub owners: &'a Owners,
     pub plan: &'p mut Plan,
     pub restricted: Restricted<'a>,
@@ -87,17 +89,18 @@ fn paths_of<'a>(ingress: &'a Ingress, host: &str) -> impl Iterator<Item = &'a HT
 impl<'a> Collector<'a, '_> {
     /// `policies` are those that may use the host, the oldest first.
     pub fn fill(&mut self, name: &'a str, host: &mut Host<'a>, mut policies: Vec<&'a Policy<'a>>) {
-        let owner = self.owners.of(name);
-        let is_guest = |policy: &Policy<'_>| owner != Some(policy.namespace());
+        let owners = self.owners;
+        let is_guest = |policy: &Policy<'_>| !owners.controls(policy.namespace(), name);
         // Owners come first, so that a namespace with which they share a host cannot displace their paths.
         policies.sort_by_key(|policy| is_guest(policy));
         let (canaries, policies): (Vec<_>, Vec<_>) =
             policies.into_iter().partition(|policy| policy.nginx().is_some_and(|nginx| nginx.canary.is_some()));
         let needs_patterns = |it: &&&Policy<'_>| paths_of(it.ingress, name).any(|path| paths::needs_patterns(path, it));
         let with_patterns: HashSet<&str> = policies.iter().filter(needs_patterns).map(|it| it.namespace()).collect();
+        let all_have_patterns = with_patterns.iter().any(|namespace| owners.controls(namespace, name));
         let mut taken = HashMap::new();
         for policy in policies {
-            let has_patterns = [Some(policy.namespace()), owner].iter().flatten().any(|it| with_patterns.contains(it));
+            let has_patterns = all_have_patterns || with_patterns.contains(policy.namespace());
             let count = host.entries.len();
             self.add_paths(name, host, policy, has_patterns, &mut taken);
             self.add_default(name, host, policy, &mut taken);
@@ -123,7 +126,7 @@ impl<'a> Collector<'a, '_> {
         has_patterns: bool,
         taken: &mut HashMap<PathMatch, &'a Policy<'a>>,
     ) {
-        let (ingress, is_owner) = (policy.ingress, self.owners.of(name) == Some(policy.namespace()));
+        let (ingress, is_owner) = (policy.ingress, self.owners.controls(policy.namespace(), name));
         for path in paths_of(ingress, name) {
             let (text, (mut locations, error)) = (paths::text_of(path), paths::locate(path, policy, has_patterns));
             if let Some(cause) = error {
@@ -217,7 +220,7 @@ impl<'a> Collector<'a, '_> {
     }
 
     fn add_host_options(&mut self, name: &'a str, host: &mut Host<'a>, policy: &'a Policy<'a>) {
-        let (ingress, is_owner) = (policy.ingress, self.owners.of(name) == Some(policy.namespace()));
+        let (ingress, is_owner) = (policy.ingress, self.owners.controls(policy.namespace(), name));
         if name == ANY_HOST && !ingress.spec.rules.is_empty() && ingress.spec.rules.iter().all(|rule| rule.host != name)
         {
             return;
@@ -225,7 +228,7 @@ impl<'a> Collector<'a, '_> {
         // Some controllers apply the annotations of an Ingress without paths to the other Ingresses of its host.
         let is_bare = || paths_of(ingress, name).next().is_none() && ingress.spec.default_backend.is_none();
         if policy.closes == Some(Reach::Hosts) || (policy.closes.is_some() && is_bare()) {
-            host.closed.insert(policy.namespace());
+            host.closed.insert(self.owners.of(name).filter(|_| is_owner).unwrap_or(policy.namespace()));
             self.plan.served.insert(Key::from_object(ingress));
         }
         if let Some((wanted, _)) = &policy.resolved.client {
@@ -256,7 +259,7 @@ impl<'a> Collector<'a, '_> {
             let mut is_attached = false;
             for entry in host.entries.iter_mut().filter(|entry| identity(entry.path) == identity(path)) {
                 if let Action::Forward(_, slot @ None) = &mut entry.action
-                    && owners::shares(entry.policy.ingress, canary.namespace())
+                    && (self.owners.are_shared || owners::shares(entry.policy.ingress, canary.namespace()))
                 {
                     *slot = self.backends(entry.policy, ingress, backend).map(|backends| (canary, backends));
                     is_attached = true;
@@ -286,6 +289,9 @@ impl<'a> Collector<'a, '_> {
         if let Some(number) = number.filter(|_| wanted.check(self.lookup).is_err()) {
             wanted = Wanted::service(key, Port::Number(number));
         }
+        if self.owners.are_shared {
+            wanted = alias_target(&wanted, self.settings, self.lookup).unwrap_or(wanted);
+        }
         if let Err(cause) = wanted.check(self.lookup) {
             self.plan.warn(ingress, "InvalidBackend", cause);
         }
@@ -310,7 +316,7 @@ impl<'a> Collector<'a, '_> {
     pub fn add_further_hosts(&mut self, policy: &'a Policy<'a>, hosts: &mut Hosts<'a>) {
         let Some(nginx) = policy.nginx() else { return };
         for (annotation, further, original) in nginx.further_hosts(policy.ingress) {
-            let is_owned = [&*further, original].iter().all(|host| self.owners.of(host) == Some(policy.namespace()));
+            let is_owned = [&*further, original].iter().all(|host| self.owners.controls(policy.namespace(), host));
             let name = hosts.get_key_value(&*further).map(|(name, _)| *name).filter(|_| is_owned);
             let Some((name, host)) = name.and_then(|name| Some((name, hosts.get_mut(name)?))) else {
                 let message = format!("{NGINX}{annotation} has no effect for {further}: another namespace has a host");

@@ -156,7 +156,13 @@ pub fn add(input: &Input<'_>, refused: &[Arc<Ingress>], owners: &Owners, plan: &
     }
     let restricting = policies.iter().filter(|policy| policy.is_restricted).map(|policy| policy.ingress);
     let restricting = restricting.chain(refused.iter().map(Arc::as_ref).filter(|it| Options::read(it).restricts()));
-    let mut collector = Collector { lookup, owners, plan, restricted: hosts::restricted(restricting, owners) };
+    let mut collector = Collector {
+        lookup,
+        settings: input.settings,
+        owners,
+        plan,
+        restricted: hosts::restricted(restricting, owners),
+    };
     for (name, policies) in users {
         collector.fill(name, hosts.entry(name).or_default(), policies);
     }

@@ -24,7 +24,7 @@ use crate::{
         Input, Lookup, Plan,
         backends::{Port, Wanted},
         owners::{Owners, SHARED_WITH},
-        settings::Settings,
+        settings::{ISOLATE, Settings},
     },
     proxy::filters::password,
 };
@@ -220,11 +220,18 @@ impl Resolver<'_> {
         if let AuthServer::Own { others, .. } = &mut filter.server {
             *others = list(self.ingress.annotation(SHARED_WITH).unwrap_or_default()).map(Into::into).collect();
         }
-        // Any namespace may claim any host, so only the Ingress's own are answered without asking DNS.
-        let is_own = |host: &str, port| {
-            port == crate::PORTS[usize::from(external.is_tls)] && self.owners.of(host) == Some(self.ingress.namespace())
-        };
+        // Any namespace may claim any host, so with isolation only the Ingress's own are answered without asking DNS.
+        let (owners, namespace) = (self.owners, self.ingress.namespace());
+        let owner = |host: &str, port| owners.of(host).filter(|_| port == crate::PORTS[usize::from(external.is_tls)]);
+        let is_own = |host: &str, port| owner(host, port).is_some_and(|owner| owners.are_shared || owner == namespace);
         if let Some((host, port)) = external.address.as_ref().filter(|(host, port)| !is_own(host, *port)) {
+            if let Some(owner) = owner(host, *port) {
+                let message = format!(
+                    "{NGINX}auth-url names {host} of the namespace {owner}, so requests get 500 if DNS leads to a \
+                     node: name the server as SERVICE.{owner}.svc, or turn the setting {ISOLATE} off"
+                );
+                self.plan.warn(self.ingress, "HostConflict", message);
+            }
             let (mut wanted, trust) = match self.settings.service_of(host) {
                 Some(key) => (Wanted::service(key, Port::Number((*port).into())), Trust::Unverified),
                 None => (Wanted::external(host, *port), Trust::System),

@@ -2,12 +2,16 @@
 
 use api_types::{
     IntOrString,
-    core::{Protocol, Service, ServicePort},
+    core::{Protocol, Service, ServicePort, ServiceType},
     networking::{Ingress, ServiceBackendPort},
 };
 
 use super::nginx;
-use crate::plan::backends::Port;
+use crate::plan::{
+    Lookup,
+    backends::{Destination, Port, Wanted, external_port},
+    settings::Settings,
+};
 
 /// Returns the Service's port that Rudder's controller uses for a backend of this Ingress. With the semantics of
 /// ingress-nginx, the backend may also name a port's `targetPort`.
@@ -22,4 +26,13 @@ pub fn backend_port<'a>(
     };
     let by_target = || service.spec.ports.iter().filter(|port| port.protocol == Protocol::TCP).find(has_target);
     Port::from(wanted).find(service).or_else(|| by_target().filter(|_| nginx::applies_to(ingress)))
+}
+
+/// Returns the Service in the cluster that an ExternalName Service names, if it exists and has the port.
+pub fn alias_target(wanted: &Wanted, settings: &Settings, lookup: &dyn Lookup) -> Option<Wanted> {
+    let Destination::Service(key, port) = &wanted.destination else { return None };
+    let alias = lookup.service(key).filter(|service| service.spec.type_ == ServiceType::ExternalName)?;
+    let port = external_port(&alias, port).map_or_else(|| port.clone(), Port::Number);
+    let target = Wanted::service(settings.service_of(&alias.spec.external_name)?, port);
+    target.check(lookup).is_ok().then_some(target)
 }

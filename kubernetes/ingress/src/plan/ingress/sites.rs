@@ -1,6 +1,6 @@
 //! The two sites of a host, on ports 80 and 443.
 
-use api_types::ApiObject as _;
+use std::collections::BTreeSet;
 
 use super::{
     hosts::{Action, Entry, Host, Hosts},
@@ -39,7 +39,14 @@ impl<'a> Builder<'a> {
         let further = further.and_then(|name| self.hosts.get(&*name));
         let broader = [wildcard.as_deref(), (name != ANY_HOST).then_some(ANY_HOST)];
         let [wildcard, any] = broader.map(|name| self.hosts.get(name?));
-        let (certificate, has_tls_entry) = self.certificate(name, [Some(own), original, wildcard, any]);
+        // Even without isolation a host inherits no unrelated namespace's paths: it would publish them.
+        let users = [own].into_iter().chain(original).flat_map(|host| &host.entries).filter(|_| self.owners.are_shared);
+        let users: BTreeSet<&str> = users.map(|entry| entry.policy.namespace()).chain(owner).collect();
+        let inherits = |entry: &Entry<'_>, host: &str| {
+            let namespace = entry.policy.namespace();
+            users.contains(namespace) || self.owners.check_isolated(namespace, host).is_ok()
+        };
+        let (certificate, has_tls_entry) = self.certificate(name, &users, [Some(own), original, wildcard, any]);
         let client = original.unwrap_or(own).client;
         let (client_auth, client_filter) =
             client.and_then(|it| it.resolved.client.as_ref()).map(|both| (&both.0, &both.1)).unzip();
@@ -48,10 +55,9 @@ impl<'a> Builder<'a> {
         let sources = [Some(own), original, further, wildcard, any].into_iter().flatten();
         let mut entries: Vec<_> =
             sources.flat_map(|host| host.entries.iter().map(move |entry| (host, entry))).collect();
-        entries.retain(|(_, entry)| entry.host == name || self.owners.check(entry.policy.namespace(), name).is_ok());
+        entries.retain(|(_, entry)| entry.host == name || inherits(entry, name));
         if let Some((further, original)) = further.zip(own.original) {
-            let is_accepted = |entry: &Entry<'_>| self.owners.check(entry.policy.namespace(), original).is_ok();
-            entries.retain(|(host, entry)| !std::ptr::eq(*host, further) || is_accepted(entry));
+            entries.retain(|(host, entry)| !std::ptr::eq(*host, further) || inherits(entry, original));
         }
         entries.sort_by_key(|(_, entry)| entry.location.tier == Tier::Default);
         let is_affordable =
@@ -95,7 +101,7 @@ impl<'a> Builder<'a> {
 
         let [plain, secure]: [Vec<Route>; 2] = routes;
         let tls = Tls { certificates: Vec::from_iter(certificate), client_auth: client_auth.cloned(), listener: None };
-        let stream = stream(original.unwrap_or(own), owner, plan).filter(|_| !is_closed);
+        let stream = stream(original.unwrap_or(own), self.owners, plan).filter(|_| !is_closed);
         let secure = Site { routes: secure, tls: Some(tls), stream, ..Site::default() };
         for (port, site) in PORTS.into_iter().zip([Site { routes: plain, ..Site::default() }, secure]) {
             plan.config.sites.insert(SiteKey { port, host: name.into() }, site);
@@ -106,18 +112,21 @@ impl<'a> Builder<'a> {
     fn certificate(
         &self,
         name: &str,
+        users: &BTreeSet<&str>,
         [own, original, wildcard, any]: [Option<&Host<'_>>; 4],
     ) -> (Option<String>, bool) {
-        let owner = self.owners.of(name);
         let of = |host: Option<&Host<'_>>| Some(host?.certificate.as_ref()?.1.clone());
         let shared = |host: Option<&Host<'_>>| {
             let (ingress, certificate) = host?.certificate.as_ref()?;
-            owners::shares(ingress, owner?).then(|| certificate.clone())
+            users.iter().any(|user| owners::shares(ingress, user)).then(|| certificate.clone())
         };
-        let unclaimed = owner.zip(wildcard_of(name)).and_then(|key| self.wildcards.get(&key)).cloned();
+        let below = |user| self.wildcards.get(&(user, wildcard_of(name)?)).cloned();
+        let unclaimed = users.iter().find_map(|user| below(Some(*user)));
         let named = of(own).or(unclaimed).or_else(|| shared(wildcard)).or_else(|| of(original));
         let has_entry = name != ANY_HOST && (named.is_some() || original.or(own).is_some_and(|host| host.has_tls));
-        (named.or_else(|| shared(any)), has_entry)
+        // Another namespace's certificate must not turn on redirects, which loop behind a load balancer that ends TLS.
+        let foreign = || of(wildcard).or_else(|| below(None)).or_else(|| of(any));
+        (named.or_else(|| if self.owners.are_shared { foreign() } else { shared(any) }), has_entry)
     }
 }
 
@@ -138,7 +147,7 @@ fn size(entry: &Entry<'_>, client: usize) -> usize {
 }
 
 /// The stream that the host asks for. [`passthrough::settle_passthrough`] decides whether it replaces the routes.
-fn stream(host: &Host<'_>, owner: Option<&str>, plan: &mut Plan) -> Option<Stream> {
+fn stream(host: &Host<'_>, owners: &Owners, plan: &mut Plan) -> Option<Stream> {
     let asks = |entry: &&Entry<'_>| entry.policy.nginx().is_some_and(|nginx| nginx.upstream.is_passthrough);
     let is_root = |entry: &&Entry<'_>| entry.path.is_none_or(|path| paths::text_of(path) == "/");
     let forwards = |entry: &&Entry<'_>| matches!(entry.action, Action::Forward(..));
@@ -153,7 +162,7 @@ fn stream(host: &Host<'_>, owner: Option<&str>, plan: &mut Plan) -> Option<Strea
     let is_bypassed = |other: &Entry<'_>| other.policy.is_restricted && !std::ptr::eq(other.policy, policy);
     let bypasses = nginx.access.has_authentication() || host.client.is_some() || host.entries.iter().any(is_bypassed);
     let cause = match &entry.action {
-        _ if owner != Some(policy.ingress.namespace()) => "needs a host that the namespace owns",
+        _ if !owners.controls(policy.namespace(), entry.host) => "needs a host that the namespace owns",
         _ if bypasses => passthrough::BYPASSES,
         Action::Forward([_, backend], _) if is_root(&entry) => {
             // The client's own TLS is passed on, so the backend must not add any.

@@ -21,8 +21,8 @@ use crate::{
 const REASON: &str = "InvalidCertificate";
 
 /// By namespace and wildcard, the certificates for wildcards that the namespace does not own. They are for its own
-/// hosts below them.
-pub type Wildcards<'a> = HashMap<(&'a str, String), String>;
+/// hosts below them. The entry without a namespace is the oldest of all.
+pub type Wildcards<'a> = HashMap<(Option<&'a str>, String), String>;
 
 fn hosts_of<'a>(ingress: &'a Ingress, tls: &'a IngressTLS) -> Vec<&'a str> {
     let mut names: Vec<&str> = tls.hosts.iter().map(|host| host.as_str()).collect();
@@ -43,7 +43,7 @@ pub fn add<'a>(
     let namespace = ingress.namespace();
     for tls in &ingress.spec.tls {
         let names = hosts_of(ingress, tls);
-        for host in names.iter().filter(|host| owners.of(host) == Some(namespace)) {
+        for host in names.iter().filter(|host| owners.controls(namespace, host)) {
             hosts.entry(host).and_modify(|host| host.has_tls = true);
         }
         // An entry without a Secret leaves its hosts to a wildcard's or the default certificate.
@@ -65,10 +65,14 @@ pub fn add<'a>(
         }
         for host in names {
             if host.starts_with('*') && !(owners.owns(namespace, host) && owners.has_ingress(host)) {
-                wildcards.entry((namespace, host.into())).or_insert_with(|| plan.certificate(&key, &secret));
-                continue;
+                for user in [Some(namespace), None] {
+                    wildcards.entry((user, host.into())).or_insert_with(|| plan.certificate(&key, &secret));
+                }
+                if !(owners.are_shared && owners.has_ingress(host)) || hosts[host].certificate.is_some() {
+                    continue;
+                }
             }
-            if !owners.owns(namespace, if host == ANY_HOST { DEFAULT_CERTIFICATE } else { host }) {
+            if !owners.controls(namespace, if host == ANY_HOST { DEFAULT_CERTIFICATE } else { host }) {
                 plan.warn(
                     ingress,
                     "HostConflict",
@@ -77,7 +81,8 @@ pub fn add<'a>(
                 continue;
             }
             let (first, chosen) = hosts.entry(host).or_default().certificate.get_or_insert((ingress, key.to_string()));
-            if *chosen != key.to_string() {
+            let is_copy = plan.config.certificates.get(chosen) == Some(&secret.pem);
+            if *chosen != key.to_string() && !is_copy {
                 let message = format!("the Secret {name} is not used for {host:?}: {} comes first", describe(first));
                 plan.warn(ingress, "HostConflict", message);
                 continue;
@@ -104,7 +109,7 @@ pub fn add_by_names<'a>(
     let Some(nginx) = policy.nginx().filter(|_| !ingress.spec.tls.is_empty()) else { return };
     let further = nginx.further_hosts(ingress);
     let names = ingress.spec.rules.iter().map(|rule| rule.host.as_str()).chain(further.iter().map(|(_, it, _)| &**it));
-    for name in names.filter(|name| owners.of(name) == Some(namespace)) {
+    for name in names.filter(|name| owners.controls(namespace, name)) {
         let Some(host) = hosts.get_mut(name).filter(|host| host.certificate.is_none()) else { continue };
         let secrets = ingress.spec.tls.iter().filter_map(|tls| tls.secret_name.non_empty()).take(MAX_ENTRIES);
         host.certificate = secrets.map(|secret| Key::new(namespace, secret)).find_map(|key| {

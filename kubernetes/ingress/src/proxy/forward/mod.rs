@@ -183,7 +183,8 @@ fn site<'a>(
     // The site may have asked for something else when the connection was opened.
     let asked = connection.client_certificate.as_ref().map(|verdict| &verdict.config);
     // Browsers reuse an HTTP/2 connection for all names in its certificate, which may not be this host's to use.
-    let may_be_reused = version == Version::HTTP_2 && name.is_some() && given.listener.is_none();
+    let may_be_reused =
+        version == Version::HTTP_2 && name.is_some() && given.listener.is_none() && !table.settings.shares_hosts;
     let is_misdirected = site.is_some_and(|site| site.stream.is_some() || wanted.listener != given.listener)
         || (wanted.client_auth.is_some() && wanted.client_auth.as_ref() != asked)
         || (site.is_some() && wanted.client_auth != given.client_auth)

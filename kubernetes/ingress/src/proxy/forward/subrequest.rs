@@ -59,18 +59,18 @@ async fn ask_own_route(
 ) -> Option<Response<Content>> {
     let (authority, target) = (head.headers.get(HOST)?.clone(), head.uri.path_and_query()?.clone());
     let path = path::canonical(target.path()).ok()?;
-    let route = {
+    let (route, shares_hosts) = {
         let table = asking.connection.proxy.table();
         let site = table.site(PORTS[usize::from(is_tls)], headers::host(&authority)?)?;
         // No handshake has taken place for this site.
         if site.tls.as_ref().is_some_and(|tls| tls.client_auth.as_ref().is_some_and(|auth| auth.is_required)) {
             return None;
         }
-        table.route(site, &path, &head).ok()??.clone()
+        (table.route(site, &path, &head).ok()??.clone(), table.settings.shares_hosts)
     };
     // Any namespace may have a route without a host, or a host of its own that inherits the asking route.
     let namespace = &route.config.source.namespace;
-    if *namespace != asking.route.config.source.namespace && !others.contains(namespace) {
+    if !shares_hosts && *namespace != asking.route.config.source.namespace && !others.contains(namespace) {
         return None;
     }
     let mut exchange = Exchange {

@@ -342,6 +342,10 @@ async fn http2_and_grpc_over_tls_with_a_reloaded_certificate() {
     let sites = vec![site_at(443, "c.test", Site { routes, tls, ..Site::default() })];
     fixture.proxy.update(Update { sites, certificates: vec![("copy".into(), Some(new))], ..Update::default() });
     check(&post("c.test", "text/plain").await, &["host=c.test"], &[]);
+    fixture
+        .proxy
+        .update(Update { settings: Some(Settings { shares_hosts: true, ..Settings::default() }), ..Update::default() });
+    check(&post("x.b.test", "text/plain").await, &["host=x.b.test"], &[]);
     fixture.set_endpoints(&[leaving, good]);
     let present = ["POST http://a.test/secure HTTP/2", "te=trailers", "body=data", r#""grpc-status": "0""#];
     check(&post("a.test", "application/grpc+proto").await, &present, &[]);

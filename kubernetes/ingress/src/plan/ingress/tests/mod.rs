@@ -7,6 +7,7 @@ mod migration;
 mod passthrough;
 mod rules;
 mod served;
+mod sharing;
 
 use std::{collections::BTreeMap, convert::Infallible, net::SocketAddr};
 
