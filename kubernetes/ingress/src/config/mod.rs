@@ -31,6 +31,8 @@ pub struct Config {
 pub struct Settings {
     /// The networks whose forwarding headers are believed, and say who the client is.
     pub trusted_proxies: Vec<IpNet>,
+    /// The networks whose connections begin with a header of the PROXY protocol.
+    pub proxy_protocol: Vec<IpNet>,
     pub has_access_log: bool,
     /// In bytes. Without it, the proxy derives a limit from its cgroup's or the machine's memory.
     pub memory_limit: Option<u64>,

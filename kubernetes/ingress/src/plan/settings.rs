@@ -100,6 +100,7 @@ impl Settings {
                 require(matches!(value, "true" | "false"), "\"true\" or \"false\"")
             }
             "trusted-proxies" => add_networks(&mut self.proxy.trusted_proxies, value),
+            "proxy-protocol" => add_networks(&mut self.proxy.proxy_protocol, value),
             "private-backends" => add_networks(&mut self.proxy.reach.allowed, value),
             "acme-email" => {
                 value.clone_into(&mut acme.email);

@@ -28,7 +28,7 @@ use super::{
     batch::Batching,
     body::{ResponseBody, StallLimit},
     budget::Account,
-    forward,
+    forward, proxy_protocol,
     query::{Escaping, Heads},
     record::Record,
     socket::{BUFFER, ClientSocket},
@@ -75,13 +75,19 @@ pub struct Connection {
 
 pub async fn serve(
     proxy: Arc<Proxy>,
-    stream: TcpStream,
+    mut stream: TcpStream,
     client: SocketAddr,
     port: u16,
     frontend: Frontend,
     account: Arc<Account>,
 ) -> io::Result<()> {
-    let (client, local) = (client.ip().to_canonical(), stream.local_addr()?);
+    let (mut client, local) = (client.ip().to_canonical(), stream.local_addr()?);
+    if proxy.table().settings.proxy_protocol.iter().any(|network| network.contains(&client)) {
+        // A peer that stops within the header causes no event.
+        let reading = timeout(HANDSHAKE_TIMEOUT, proxy_protocol::read_client(&mut stream));
+        let Some(named) = Box::pin(account.unless_shed(reading)).await else { return Ok(()) };
+        client = named??.unwrap_or(client).to_canonical();
+    }
     let socket = ClientSocket::new(stream, account.clone())?;
     let connection = Connection {
         proxy,

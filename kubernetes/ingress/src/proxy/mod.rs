@@ -11,6 +11,7 @@ pub mod filters;
 mod forward;
 mod headers;
 pub mod metrics;
+mod proxy_protocol;
 mod query;
 mod record;
 mod socket;

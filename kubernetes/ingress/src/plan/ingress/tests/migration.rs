@@ -1,6 +1,7 @@
 //! Manifests and requests that ingress-nginx serves, although they are untidy.
 
 use super::*;
+use crate::plan::settings::Settings;
 
 #[test]
 fn a_backend_may_name_the_target_port_unless_the_service_has_that_port() {
@@ -116,4 +117,20 @@ async fn a_health_check_is_answered_unless_an_ingress_has_its_host_or_path() {
     }
     let proxy = Running::new(&[chart(&[" / Prefix"], &[])]).await;
     assert_eq!(proxy.ask("192.0.2.1/healthz", &[]).await.outcome(), "web /healthz");
+}
+
+#[tokio::test]
+async fn only_a_listed_load_balancer_names_the_client_by_the_proxy_protocol() {
+    for (range, client, expected) in
+        [("127.0.0.1", "192.0.2.1", "200"), ("127.0.0.1", "192.0.2.2", "403"), ("192.0.2.0/24", "192.0.2.1", "400")]
+    {
+        let mut cluster = cluster(&[chart(&["a / Prefix"], &["allowlist-source-range=192.0.2.1, 127.0.0.1"])]);
+        cluster.settings = Settings::parse(Some(&decode(&json!({"data": {"proxy-protocol": range}}))), None);
+        let mut stream = TcpStream::connect(Running::of(cluster.plan()).await.address).await.unwrap();
+        let request = format!("PROXY TCP4 {client} 127.0.0.1 1 80\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&status[9..]), expected, "{range} {client}");
+    }
 }
