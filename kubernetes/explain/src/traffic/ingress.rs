@@ -277,8 +277,7 @@ async fn denied(
         return None;
     }
     let mut proxies = reader.list::<Node>("").await?;
-    let published = &ingress.status.load_balancer.ingress;
-    proxies.retain(|node| node.status.addresses.iter().any(|own| published.iter().any(|it| it.ip == own.address)));
+    proxies.retain(|node| node.annotation("rudder.io/ingress") == Some("serving"));
     proxies.truncate(JUDGED_MAX);
     let pods = service::pods(reader, service).await?;
     let mut endpoints = service::endpoints(reader, service, port).await?;

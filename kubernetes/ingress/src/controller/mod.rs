@@ -7,7 +7,7 @@ mod status;
 mod workers;
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
+    collections::{HashMap, HashSet},
     convert::Infallible,
     sync::Arc,
     time::Duration,
@@ -84,7 +84,7 @@ pub fn remove(client: Client) -> BoxFuture<'static, Result<(), Error>> {
         let has_address = |ingress: &Ingress| !ingress.status.load_balancer.ingress.is_empty();
         let ingresses = client.api().list_matching(&all, has_address).await?.into_iter().map(Into::into).collect();
         for ingress in plan::ingress::class::select(ingresses, &classes) {
-            status::write(&client, &ingress, &BTreeSet::new()).await?;
+            status::write(&client, &ingress, &[]).await?;
         }
         gateway::remove(&client).await?;
         acme::remove(&client).await?;
@@ -156,7 +156,12 @@ impl Controller {
         }
         self.issuer.update(&plan, &nodes);
         let gateways = &self.objects.gateways;
-        let cluster = gateway::Cluster { caches: gateways.caches(), objects: &gateways.objects, nodes: &nodes };
+        let cluster = gateway::Cluster {
+            caches: gateways.caches(),
+            objects: &gateways.objects,
+            nodes: &nodes,
+            published: &plan.published,
+        };
         results.push(self.gateways.sync(cluster, std::mem::take(&mut plan.gateway)).await);
         results.push(self.write_status(&plan).await);
         self.add_problems(&mut plan);
@@ -209,7 +214,8 @@ impl Controller {
 
     async fn write_status(&mut self, plan: &Plan) -> Result<(), Error> {
         let nodes = self.nodes.cache.list("");
-        let (addresses, none) = (status::addresses(&nodes), BTreeSet::new());
+        let addresses = status::addresses(&nodes).iter().map(ToString::to_string).collect();
+        let addresses = status::or_published(addresses, &plan.published);
         let ours = self.objects.ingresses.ours().iter().map(|ingress| ingress.metadata.uid.clone()).collect();
         let before = std::mem::replace(&mut self.with_status, ours);
         let (mut results, mut versions) = (Vec::new(), Vec::new());
@@ -217,11 +223,11 @@ impl Controller {
             let uid = &ingress.metadata.uid;
             let is_ours = self.with_status.contains(uid);
             // An Ingress that has moved to another class loses our addresses, unless its new controller was quicker.
-            let has_left = before.contains(uid) && status::names_only(&ingress, &nodes);
+            let has_left = before.contains(uid) && status::names_only(&ingress, &nodes, &plan.published);
             if is_ours || has_left {
                 // The plan is older, and may still serve an Ingress that has left.
                 let is_served = is_ours && plan.served.contains(&Key::from_object(&*ingress));
-                let written = status::write(&self.client, &ingress, if is_served { &addresses } else { &none }).await;
+                let written = status::write(&self.client, &ingress, if is_served { &addresses } else { &[] }).await;
                 if let Ok(Some(version)) = &written {
                     versions.push(version.clone());
                 } else {

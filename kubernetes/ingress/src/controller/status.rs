@@ -30,19 +30,28 @@ pub fn addresses(nodes: &[Arc<Node>]) -> BTreeSet<IpAddr> {
     nodes.iter().filter(is_serving).flat_map(of_node).collect()
 }
 
-/// Whether all addresses in the status are those of nodes.
-pub fn names_only(ingress: &Ingress, nodes: &[Arc<Node>]) -> bool {
-    let known = || nodes.iter().flat_map(|node| &node.status.addresses);
-    ingress.status.load_balancer.ingress.iter().all(|entry| known().any(|known| known.address == entry.ip))
+/// Replaces the addresses of the serving nodes by those of the setting, if there are any of both.
+pub fn or_published(of_nodes: Vec<String>, published: &[String]) -> Vec<String> {
+    if of_nodes.is_empty() || published.is_empty() { of_nodes } else { published.to_vec() }
+}
+
+fn current(ingress: &Ingress) -> impl Iterator<Item = &str> {
+    ingress.status.load_balancer.ingress.iter().map(|entry| entry.hostname.non_empty().unwrap_or(entry.ip.as_str()))
+}
+
+/// Whether all addresses in the status are those of nodes or of the setting.
+pub fn names_only(ingress: &Ingress, nodes: &[Arc<Node>], published: &[String]) -> bool {
+    let of_nodes = || nodes.iter().flat_map(|node| &node.status.addresses).map(|it| it.address.as_str());
+    current(ingress).all(|entry| of_nodes().chain(published.iter().map(String::as_str)).any(|known| known == entry))
 }
 
 /// Returns the resource version that has these addresses, or `None` if `ingress` is out of date.
-pub async fn write(client: &Client, ingress: &Ingress, addresses: &BTreeSet<IpAddr>) -> Result<Option<Str>, Error> {
-    let current = ingress.status.load_balancer.ingress.iter().map(|entry| entry.ip.parse().ok());
-    if current.eq(addresses.iter().copied().map(Some)) {
+pub async fn write(client: &Client, ingress: &Ingress, addresses: &[String]) -> Result<Option<Str>, Error> {
+    if current(ingress).eq(addresses.iter().map(String::as_str)) {
         return Ok(Some(ingress.resource_version().into()));
     }
-    let entries: Vec<Value> = addresses.iter().map(|address| json!({"ip": address.to_string()})).collect();
+    let field = |address: &str| if address.parse::<IpAddr>().is_ok() { "ip" } else { "hostname" };
+    let entries: Vec<Value> = addresses.iter().map(|address| json!({field(address): address})).collect();
     let patch = Patch::Merge(json!({"status": {"loadBalancer": {"ingress": entries}}}));
     let patch = patch.with_resource_version(ingress.resource_version());
     match client.api::<Ingress>().patch_status(ingress.namespace(), ingress.name(), &patch).await {

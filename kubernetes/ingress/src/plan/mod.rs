@@ -90,6 +90,8 @@ pub struct Plan {
     /// The Ingresses that have a route.
     pub served: BTreeSet<Key>,
     pub record: String,
+    /// See [`Settings::published`].
+    pub published: Vec<String>,
     pub problems: Vec<Problem>,
     pub gateway: gateway::Outcome,
     pub bundles: gateway::Bundles,
@@ -151,6 +153,7 @@ impl Plan {
 pub fn plan(input: &Input<'_>) -> Plan {
     let mut plan = Plan::default();
     plan.config.settings = input.settings.proxy.clone();
+    plan.published.clone_from(&input.settings.published);
     plan.problems.clone_from(&input.settings.problems);
     let (admitted, refused) = limits::admit(input.ingresses, &mut plan);
 

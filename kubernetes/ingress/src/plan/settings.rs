@@ -21,6 +21,8 @@ const MIN_MEMORY_LIMIT: u64 = 64 << 20;
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
     pub proxy: config::Settings,
+    /// The addresses and names that statuses have in place of the nodes'.
+    pub published: Vec<String>,
     /// Present if `acme-email` is set and all `acme-` keys are valid.
     pub acme: Option<Acme>,
     /// Whether `acme-email` is set but a key is invalid. Nothing is ordered then, and certificates stay in use.
@@ -101,6 +103,15 @@ impl Settings {
             }
             "trusted-proxies" => add_networks(&mut self.proxy.trusted_proxies, value),
             "proxy-protocol" => add_networks(&mut self.proxy.proxy_protocol, value),
+            "published-addresses" => {
+                let is_name = |word: &str| is_domain(word) && word.ends_with(|last: char| last.is_ascii_alphabetic());
+                let parse = |word: &str| match word.parse::<IpAddr>() {
+                    Ok(address) => Some(address.to_canonical().to_string()),
+                    Err(_) => is_name(word).then(|| word.to_ascii_lowercase()),
+                };
+                self.published = words(value).filter_map(parse).collect();
+                require(self.published.len() == words(value).count(), "a list of IP addresses or DNS names")
+            }
             "private-backends" => add_networks(&mut self.proxy.reach.allowed, value),
             "acme-email" => {
                 value.clone_into(&mut acme.email);

@@ -203,6 +203,12 @@ pub async fn the_class_is_not_the_default_beside_another_controller(lab: Lab) {
     let by_default = Patch::Merge(json!({"metadata": {"annotations": {DEFAULT: "true"}}}));
     client.patch(&INGRESS_CLASSES, "", "rudder", &by_default).await.unwrap();
     has_addresses(&client, &[&server]).await;
+    let metadata = json!({"namespace": "kube-system", "name": "rudder-ingress"});
+    let data = json!({"published-addresses": "203.0.113.1, Home.example, 10.0.0"});
+    client.create(&CONFIG_MAPS, &json!({"metadata": metadata, "data": data})).await.unwrap();
+    let published = json!([{"ip": "203.0.113.1"}, {"hostname": "home.example"}]);
+    workloads::until(&client, &INGRESSES, "web", |it| it["status"]["loadBalancer"]["ingress"] == published).await;
+
     let metadata = json!({"name": "other", "annotations": {DEFAULT: "true"}});
     client
         .create(&INGRESS_CLASSES, &json!({"metadata": metadata, "spec": {"controller": "other.test/x"}}))

@@ -35,6 +35,8 @@ pub struct Cluster<'a> {
     pub caches: Caches,
     pub objects: &'a Objects,
     pub nodes: &'a [Arc<Node>],
+    /// The setting `published-addresses`.
+    pub published: &'a [String],
 }
 
 /// What was applied to each Service and slice, and the resource version that it gave.
@@ -86,7 +88,11 @@ impl Writer {
         for gateway in &outcome.gateways {
             let written = self.write_service(gateway, cluster.nodes, &mut earlier).await;
             let service = written.as_ref().map(Option::as_deref).map_err(Error::to_string);
-            statuses.extend(status::gateway(gateway, &service::address(gateway, service, cluster.nodes)));
+            let mut address = service::address(gateway, service, cluster.nodes);
+            if gateway.uses_shared_ports {
+                address.addresses = super::status::or_published(address.addresses, cluster.published);
+            }
+            statuses.extend(status::gateway(gateway, &address));
             results.push(written.map(drop));
         }
         // A Gateway whose class is only missing keeps its address. That of a deleted one is garbage-collected.

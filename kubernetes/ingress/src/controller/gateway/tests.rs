@@ -205,7 +205,7 @@ async fn only_the_gateways_services_go_with_their_definition() {
         })));
         let mut writer = Writer::new(client.clone());
         writer.own = Some(tokio::join!(Watched::new(client.informer()), Watched::new(client.informer())));
-        let cluster = Cluster { caches: Vec::new(), objects: &Objects::default(), nodes: &[] };
+        let cluster = Cluster { caches: Vec::new(), objects: &Objects::default(), nodes: &[], published: &[] };
         writer.sync(cluster, Outcome::default()).await.unwrap();
         assert_eq!(Vec::from_iter(deleted.try_iter()), expected);
     }
