@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | [`controller`] | one server at a time | the classes, status, events, the owners of hosts, Gateways' Services, ACME orders, workers' access |
 //! | [`node`] | `rudder` on every node | starts, feeds and ends the node's proxy process; resolves endpoints |
+//! | `migration` | `rudder why` | the warnings that another controller's Ingresses would get |
 //! | [`process`] | `rudder-ingress` | the ports, the control socket and the handover to a newer program |
 //! | `proxy` | `rudder-ingress` | TLS, routing, filters and forwarding. It knows nothing of Kubernetes |
 //! | `objects`, `plan` | controller and nodes | the informers; the pure function from their objects to a `config` |
@@ -22,6 +23,7 @@
 mod certificate;
 mod config;
 pub mod controller;
+mod migration;
 pub mod node;
 mod objects;
 mod path;
@@ -30,6 +32,7 @@ mod plan;
 pub mod process;
 mod proxy;
 
+pub use migration::check_migration;
 pub use plan::{
     acme::automatic_certificate,
     ingress::{backend_port, unhonoured_annotations},

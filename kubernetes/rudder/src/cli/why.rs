@@ -2,9 +2,10 @@
 //! The crate `explain` finds the causes.
 
 use std::{
+    collections::BTreeMap,
     env,
     ffi::OsString,
-    fmt::Display,
+    fmt::{self, Display},
     io::{self, Write as _},
     path::Path,
     process::ExitCode,
@@ -45,6 +46,10 @@ pub struct Options {
     /// Lists what is broken in all namespaces, which is the default without an object or a kind.
     #[arg(long, short = 'A', conflicts_with_all = ["from", "namespace"])]
     all_namespaces: bool,
+
+    /// Says for each Ingress of any cluster whether it would work unchanged with Rudder's controller.
+    #[arg(long, conflicts_with_all = ["object", "from", "namespace"])]
+    ingress_migration: bool,
 
     /// Only reads objects, and tries no connection to pods, nodes or webhooks.
     #[arg(long)]
@@ -90,6 +95,12 @@ pub fn run(options: &Options) -> ExitCode {
 
 async fn answer(options: &Options) -> anyhow::Result<ExitCode> {
     let (client, default) = options.kubeconfig.connect(&options.data)?;
+    if options.ingress_migration {
+        let warnings = ingress::check_migration(&client).await?;
+        let problems = warnings.values().flatten().count();
+        print(&Migration(warnings.into_iter().map(|(key, all)| (key.to_string(), all)).collect()), options.output)?;
+        return Ok(exit_code(problems == 0, problems));
+    }
     let named = options.namespace.as_deref().filter(|name| !name.is_empty());
     let namespace = named.unwrap_or(&default);
     let object = options.object.join("/");
@@ -117,6 +128,21 @@ async fn answer(options: &Options) -> anyhow::Result<ExitCode> {
     };
     print(&explanation, options.output)?;
     Ok(exit_code(explanation.healthy, explanation.findings.len()))
+}
+
+/// The warnings of each Ingress.
+#[derive(Serialize)]
+struct Migration(BTreeMap<String, Vec<String>>);
+
+impl Display for Migration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (name, warnings) in &self.0 {
+            let verdict = if warnings.is_empty() { "would work unchanged." } else { "needs attention:" };
+            writeln!(f, "Ingress {} {verdict}", explain::printable(name))?;
+            warnings.iter().try_for_each(|warning| writeln!(f, "  {}", explain::printable(warning)))?;
+        }
+        writeln!(f, "Not checked: the controller's own configuration, NetworkPolicies, and where external names lead.")
+    }
 }
 
 fn exit_code(is_healthy: bool, problems: usize) -> ExitCode {

@@ -190,6 +190,14 @@ pub async fn the_class_is_not_the_default_beside_another_controller(lab: Lab) {
     let client = server.client();
     let created = client.create(&INGRESSES, &ingress()).await.unwrap();
     assert!(created["spec"]["ingressClassName"].is_null());
+    let check = || server.run("rudder why --ingress-migration && echo exit 0 || echo exit $?").1;
+    let printed = check();
+    assert!(["no Service web", "no Secret web", "exit 1"].iter().all(|part| printed.contains(part)), "{printed}");
+    client.create(&SERVICES, &workloads::service("web")).await.unwrap();
+    write_certificate(&client).await;
+    let printed = check();
+    assert!(printed.contains("default/web would work unchanged") && printed.contains("exit 0"), "{printed}");
+
     let created = schema::time::parse(created.text("/metadata/creationTimestamp")).unwrap();
     until("the Ingress is older than the next start", async || {
         (time::OffsetDateTime::now_utc() - created).whole_seconds() > 0

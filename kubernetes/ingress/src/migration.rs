@@ -1,0 +1,119 @@
+//! Whether the Ingresses of any cluster would work with this controller. It makes the plan that a node would make.
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, btree_map::Entry},
+    sync::Arc,
+};
+
+use api_client::{Client, Error, Key, Selection};
+use api_types::{
+    ApiObject, BuiltIn,
+    core::{ConfigMap, Secret, Service},
+    networking::Ingress,
+};
+
+use crate::{
+    certificate::Checked,
+    plan::{self, Input, Lookup, gateway, ingress::class, settings::Settings},
+};
+
+/// Returns the warnings that each Ingress would get in a new cluster of Rudder that serves its class alone.
+///
+/// It reads the Ingresses of all namespaces and the objects that they name, and fails if one cannot be read.
+pub async fn check_migration(client: &Client) -> Result<BTreeMap<Key, Vec<String>>, Error> {
+    let mut all = client.api::<Ingress>().list(&Selection::all()).await?;
+    all.sort_by_key(|ingress| ingress.metadata.creation_timestamp);
+    let mut warnings = BTreeMap::from_iter(all.iter().map(|ingress| (Key::from_object(ingress), Vec::new())));
+    let mut by_class: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for ingress in all {
+        by_class.entry(class::name_in(&ingress).map(str::to_owned)).or_default().push(Arc::new(ingress));
+    }
+    let (mut objects, mut settings, gateways) = (Objects::default(), Settings::default(), &gateway::Objects::default());
+    settings.proxy.shares_hosts = true;
+    for ingresses in by_class.values() {
+        let problems = loop {
+            let plan = plan::plan(&Input {
+                ingresses,
+                gateways,
+                settings: &settings,
+                record: "",
+                has_cloud: false,
+                lookup: &objects,
+            });
+            let Objects { services, secrets, config_maps } = &mut objects;
+            if services.fetch(client).await? + secrets.fetch(client).await? + config_maps.fetch(client).await? == 0 {
+                break plan.problems;
+            }
+        };
+        for problem in problems {
+            let messages = warnings.entry(problem.subject.key).or_default();
+            if !messages.contains(&problem.message) {
+                messages.push(problem.message);
+            }
+        }
+    }
+    Ok(warnings)
+}
+
+#[derive(Default)]
+struct Objects {
+    services: Fetched<Service>,
+    secrets: Fetched<Secret>,
+    config_maps: Fetched<ConfigMap>,
+}
+
+/// The objects of a kind that plans have asked for.
+#[derive(Default)]
+struct Fetched<K> {
+    known: BTreeMap<Key, Option<Arc<K>>>,
+    asked: RefCell<Vec<Key>>,
+}
+
+impl<K: BuiltIn> Fetched<K> {
+    fn get(&self, key: &Key) -> Option<Arc<K>> {
+        self.asked.borrow_mut().push(key.clone());
+        self.known.get(key)?.clone()
+    }
+
+    /// Returns how many objects were asked for and not known yet.
+    async fn fetch(&mut self, client: &Client) -> Result<usize, Error> {
+        let before = self.known.len();
+        for key in self.asked.take() {
+            if let Entry::Vacant(entry) = self.known.entry(key.clone()) {
+                entry.insert(match client.api::<K>().get(&key.namespace, &key.name).await {
+                    Err(error) if error.is_not_found() => None,
+                    found => Some(Arc::new(found?)),
+                });
+            }
+        }
+        Ok(self.known.len() - before)
+    }
+}
+
+impl Lookup for Objects {
+    fn certificate(&self, key: &Key) -> Option<Arc<Checked>> {
+        self.key_pair(key)
+    }
+
+    fn key_pair(&self, key: &Key) -> Option<Arc<Checked>> {
+        self.secret(key).map(|secret| Arc::new(Checked::new(&secret)))
+    }
+
+    fn secret(&self, key: &Key) -> Option<Arc<Secret>> {
+        self.secrets.get(key)
+    }
+
+    fn config_map(&self, key: &Key) -> Option<Arc<ConfigMap>> {
+        self.config_maps.get(key)
+    }
+
+    fn service(&self, key: &Key) -> Option<Arc<Service>> {
+        self.services.get(key)
+    }
+
+    /// Only Gateways select namespaces.
+    fn namespace(&self, _: &str) -> Option<Arc<dyn ApiObject>> {
+        None
+    }
+}
