@@ -38,7 +38,7 @@ pub async fn create(client: &Client, started: Time) -> Result<(), Error> {
     ensure(client, &class).await
 }
 
-async fn ensure<K: BuiltIn>(client: &Client, object: &K) -> Result<(), Error> {
+pub async fn ensure<K: BuiltIn>(client: &Client, object: &K) -> Result<(), Error> {
     match client.api().create(object).await {
         Err(error) if !error.is_already_exists() => Err(error),
         _ => Ok(()),

@@ -17,6 +17,7 @@ use api_client::{Client, DeleteOptions, Error, EventRecorder, Key, Kind, Patch, 
 use api_types::{
     ApiObject as _, BuiltIn, Str, Time,
     core::{ConfigMap, Node, ObjectReference},
+    meta::ObjectMeta,
     networking::{Ingress, IngressClass},
 };
 use futures::future::{BoxFuture, OptionFuture};
@@ -76,7 +77,7 @@ pub fn run_with(client: Client, started: Time, has_cloud: bool) -> BoxFuture<'st
     })
 }
 
-/// Removes what the controller has written. A class that another controller has taken over stays.
+/// Removes what the controller has written, except the record of owners and a class that another has taken over.
 pub fn remove(client: Client) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         let (client, all) = (client.with_user_agent(NAME), Selection::all());
@@ -94,11 +95,13 @@ pub fn remove(client: Client) -> BoxFuture<'static, Result<(), Error>> {
             client.api::<Node>().patch("", node.name(), &patch).await?;
         }
         workers::grant(&client, &[]).await?;
-        delete::<ConfigMap>(&client, "kube-system", RECORD).await?;
         if classes
             .iter()
             .any(|class| class.name() == plan::ingress::class::NAME && plan::ingress::class::is_ours(class))
         {
+            // Without a class and a record, the cluster would count as new and lose its isolation.
+            let metadata = ObjectMeta::named("kube-system", RECORD);
+            class::ensure(&client, &ConfigMap { metadata, ..ConfigMap::default() }).await?;
             delete::<IngressClass>(&client, "", plan::ingress::class::NAME).await?;
         }
         Ok(())
