@@ -19,6 +19,7 @@ use crate::{
 };
 
 /// Returns the warnings that each Ingress would get in a new cluster of Rudder that serves its class alone.
+/// If they name several classes, each also gets a warning that these would share their addresses.
 ///
 /// It reads the Ingresses of all namespaces and the objects that they name, and fails if one cannot be read.
 pub async fn check_migration(client: &Client) -> Result<BTreeMap<Key, Vec<String>>, Error> {
@@ -31,6 +32,13 @@ pub async fn check_migration(client: &Client) -> Result<BTreeMap<Key, Vec<String
     }
     let (mut objects, mut settings, gateways) = (Objects::default(), Settings::default(), &gateway::Objects::default());
     settings.proxy.shares_hosts = true;
+    let classes: Vec<&str> = by_class.keys().flatten().map(String::as_str).collect();
+    if classes.len() > 1 {
+        let classes = classes.join(", ");
+        let message =
+            format!("Rudder serves all its classes ({classes}) at the same addresses, including internal ones");
+        warnings.values_mut().for_each(|messages| messages.push(message.clone()));
+    }
     for ingresses in by_class.values() {
         let problems = loop {
             let plan = plan::plan(&Input {
