@@ -106,8 +106,17 @@ async fn has_automatic_certificates(reader: &mut Reader<'_>, ingress: &Ingress, 
         return false;
     }
     let Lookup::Found(settings) = reader.get::<ConfigMap>("kube-system", "rudder-ingress").await else { return false };
+    let record = reader.get::<ConfigMap>("kube-system", "rudder-ingress-hosts").await;
+    let owners = match &record {
+        Lookup::Found(record) => record.data.get_str("owners").unwrap_or_default(),
+        Lookup::Missing | Lookup::Unknown => "",
+    };
+    let mut as_owner = Ingress::clone(ingress);
     for host in hosts {
-        let Some(key) = ::ingress::automatic_certificate(&settings, ingress, host) else { return false };
+        // The Secret of a shared host is named after the namespace that owns the host.
+        let owner = owners.lines().find_map(|line| line.strip_prefix(host)?.strip_prefix(' '));
+        as_owner.metadata.namespace = owner.unwrap_or(ingress.namespace()).into();
+        let Some(key) = ::ingress::automatic_certificate(&settings, &as_owner, host) else { return false };
         if !matches!(reader.get::<Secret>(&key.namespace, &key.name).await, Lookup::Found(_)) {
             return false;
         }
