@@ -27,6 +27,8 @@ pub struct Wanted {
     pub tls: Option<BackendTls>,
     /// Whether the client's own bytes are passed on, to which no TLS may be added.
     pub is_opaque: bool,
+    /// Whether an ExternalName Service is reached at its `targetPort`, as in ingress-nginx.
+    pub uses_target_port: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -70,11 +72,23 @@ impl Port {
 
 impl Wanted {
     pub fn service(key: Key, port: Port) -> Self {
-        Self { destination: Destination::Service(key, port), is_http2: None, tls: None, is_opaque: false }
+        Self {
+            destination: Destination::Service(key, port),
+            is_http2: None,
+            tls: None,
+            is_opaque: false,
+            uses_target_port: false,
+        }
     }
 
     pub fn external(host: &str, port: u16) -> Self {
-        Self { destination: Destination::External(host.to_owned(), port), is_http2: None, tls: None, is_opaque: false }
+        Self {
+            destination: Destination::External(host.to_owned(), port),
+            is_http2: None,
+            tls: None,
+            is_opaque: false,
+            uses_target_port: false,
+        }
     }
 
     pub fn service_key(&self) -> Option<&Key> {
@@ -92,6 +106,7 @@ impl Wanted {
         };
         name.push_str(self.is_http2.map_or("", |is_http2| if is_http2 { "+h2" } else { "+h1" }));
         name.push_str(if self.is_opaque { "+opaque" } else { "" });
+        name.push_str(if self.uses_target_port { "+target" } else { "" });
         if let Some(tls) = &self.tls {
             let digest = ring::digest::digest(&ring::digest::SHA256, format!("{tls:?}").as_bytes());
             name.push_str("+tls-");
@@ -113,7 +128,8 @@ impl Wanted {
             }
             Destination::Service(Key { name, .. }, port) => {
                 let service = service.ok_or_else(|| format!("there is no Service {name}"))?;
-                of_service(service, port, slices).map_err(|cause| format!("the Service {name} {cause}"))?
+                of_service(service, port, self.uses_target_port, slices)
+                    .map_err(|cause| format!("the Service {name} {cause}"))?
             }
         };
         backend.is_http2 = self.is_http2.unwrap_or(backend.is_http2);
@@ -123,7 +139,12 @@ impl Wanted {
 }
 
 /// The error is the end of a sentence about the Service.
-fn of_service(service: &Service, wanted: &Port, slices: &[Arc<EndpointSlice>]) -> Result<Backend, String> {
+fn of_service(
+    service: &Service,
+    wanted: &Port,
+    uses_target_port: bool,
+    slices: &[Arc<EndpointSlice>],
+) -> Result<Backend, String> {
     let (port, no_port) = (wanted.find(service), || format!("has no TCP port {wanted}"));
     let protocol = port.and_then(|port| port.app_protocol.as_deref());
     let mut backend = Backend {
@@ -138,7 +159,7 @@ fn of_service(service: &Service, wanted: &Port, slices: &[Arc<EndpointSlice>]) -
             let unless = "unless it is an Ingress's, that Service and port exist, and isolate-namespaces is off";
             return Err(format!("is an alias of {host}, but an ExternalName must be outside the cluster {unless}"));
         }
-        let number = external_port(service, wanted).ok_or_else(no_port)?;
+        let number = external_port(service, wanted, uses_target_port).ok_or_else(no_port)?;
         backend.external = Some((host.to_owned(), u16::try_from(number).map_err(|_| no_port())?));
     } else {
         backend.endpoints = endpoints(service, port.ok_or_else(no_port)?, slices);
@@ -151,9 +172,9 @@ fn of_service(service: &Service, wanted: &Port, slices: &[Arc<EndpointSlice>]) -
 }
 
 /// The port at which an ExternalName Service is reached. Such a Service need not list its ports.
-pub fn external_port(service: &Service, wanted: &Port) -> Option<i32> {
+pub fn external_port(service: &Service, wanted: &Port, uses_target_port: bool) -> Option<i32> {
     match (wanted.find(service), wanted) {
-        (Some(ServicePort { target_port: IntOrString::Int(target @ 1..), .. }), _) => Some(*target),
+        (Some(ServicePort { target_port: IntOrString::Int(target @ 1..), .. }), _) if uses_target_port => Some(*target),
         (Some(port), _) => Some(port.port),
         (None, Port::Number(number)) => Some(*number),
         (None, Port::Name(_)) => None,
@@ -243,11 +264,16 @@ mod tests {
     }
 
     #[test]
-    fn an_external_name_is_reached_at_its_target_port() {
+    fn an_external_name_is_reached_at_its_target_port_only_on_request() {
         for (target, expected) in [(json!(8080), 8080), (json!("http"), 80), (json!(0), 80)] {
             let ports = json!([{"port": 80, "targetPort": target, "protocol": "TCP"}]);
             let spec = json!({"type": "ExternalName", "externalName": "nas.test", "ports": ports});
-            assert_eq!(resolved(Port::Number(80), spec, &[]).unwrap().external.unwrap().1, expected);
+            let service: Arc<Service> = decode(&json!({"spec": spec}));
+            let port = |uses_target_port| {
+                let wanted = Wanted { uses_target_port, ..Wanted::service(Key::new("a", "web"), Port::Number(80)) };
+                wanted.resolve(Some(&service), &[]).unwrap().external.unwrap().1
+            };
+            assert_eq!([port(false), port(true)], [80, expected]);
         }
     }
 }

@@ -13,7 +13,7 @@ use super::{
     describe, nginx,
     paths::{self, Location, Role, Tier},
     policy::Policy,
-    service::{alias_target, backend_port},
+    service::{alias_target, backend_port, has_external_target_port},
 };
 use crate::{
     config::{ANY_HOST, BackendTls, Filter, PathMatch, Piece, Trust, wildcard_of},
@@ -289,6 +289,7 @@ impl<'a> Collector<'a, '_> {
         if let Some(number) = number.filter(|_| wanted.check(self.lookup).is_err()) {
             wanted = Wanted::service(key, Port::Number(number));
         }
+        wanted.uses_target_port = has_external_target_port(&wanted, self.lookup) && nginx::applies_to(ingress);
         if self.owners.are_shared {
             wanted = alias_target(&wanted, self.settings, self.lookup).unwrap_or(wanted);
         }

@@ -28,11 +28,18 @@ pub fn backend_port<'a>(
     Port::from(wanted).find(service).or_else(|| by_target().filter(|_| nginx::applies_to(ingress)))
 }
 
+/// Whether the backend is an ExternalName Service whose `targetPort` differs from its port.
+pub fn has_external_target_port(wanted: &Wanted, lookup: &dyn Lookup) -> bool {
+    let Destination::Service(key, port) = &wanted.destination else { return false };
+    let alias = lookup.service(key).filter(|service| service.spec.type_ == ServiceType::ExternalName);
+    alias.is_some_and(|alias| external_port(&alias, port, true) != external_port(&alias, port, false))
+}
+
 /// Returns the Service in the cluster that an ExternalName Service names, if it exists and has the port.
 pub fn alias_target(wanted: &Wanted, settings: &Settings, lookup: &dyn Lookup) -> Option<Wanted> {
     let Destination::Service(key, port) = &wanted.destination else { return None };
     let alias = lookup.service(key).filter(|service| service.spec.type_ == ServiceType::ExternalName)?;
-    let port = external_port(&alias, port).map_or_else(|| port.clone(), Port::Number);
+    let port = external_port(&alias, port, wanted.uses_target_port).map_or_else(|| port.clone(), Port::Number);
     let target = Wanted::service(settings.service_of(&alias.spec.external_name)?, port);
     target.check(lookup).is_ok().then_some(target)
 }
