@@ -175,7 +175,9 @@ async fn serve_when_needed(own: &mut OwnNode, reader: Option<&Client>, extras: &
     loop {
         if objects.is_used() {
             let mut sources = Sources::new(&reader, own.client.informer(), has_copies).await;
-            sources.cluster_domain.clone_from(&extras.cluster_domain);
+            // An empty domain would match the aliases of any domain.
+            let domain = extras.cluster_domain.as_str();
+            sources.cluster_domain = if domain.is_empty() { "cluster.local" } else { domain }.to_owned();
             serve(own, &mut objects, sources, extras).await;
         } else {
             tokio::select! {

@@ -40,6 +40,13 @@ pub fn alias_target(wanted: &Wanted, settings: &Settings, lookup: &dyn Lookup) -
     let Destination::Service(key, port) = &wanted.destination else { return None };
     let alias = lookup.service(key).filter(|service| service.spec.type_ == ServiceType::ExternalName)?;
     let port = external_port(&alias, port, wanted.uses_target_port).map_or_else(|| port.clone(), Port::Number);
-    let target = Wanted::service(settings.service_of(&alias.spec.external_name)?, port);
+    let mut host = alias.spec.external_name.as_str();
+    // Plans without the cluster's domain only produce warnings, so they accept any domain.
+    if settings.cluster_domain.is_empty()
+        && let Some((end, _)) = host.match_indices('.').nth(2)
+    {
+        host = &host[..end];
+    }
+    let target = Wanted::service(settings.service_of(host)?, port);
     target.check(lookup).is_ok().then_some(target)
 }

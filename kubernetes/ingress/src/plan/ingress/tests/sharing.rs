@@ -68,3 +68,14 @@ fn an_external_name_leads_to_another_namespaces_service_only_without_isolation()
         assert_eq!((String::from_iter(plan.backends.into_keys()), plan.problems.len()), (backend.into(), events));
     }
 }
+
+#[test]
+fn an_alias_may_have_any_domain_while_the_clusters_is_unknown() {
+    let alias = json!({"spec": {"type": "ExternalName", "externalName": "web.login.svc.k8s.example"}});
+    for (domain, events) in [("", 0), ("k8s.example", 0), ("cluster.local", 1)] {
+        let mut cluster = shared(&[ingress("login", &[]), ingress("site", &["a / Prefix"])]);
+        cluster.settings.cluster_domain = domain.into();
+        cluster.services.insert(Key::new("site", "web"), decode(&alias));
+        assert_eq!(cluster.plan().problems.len(), events, "{domain}");
+    }
+}
