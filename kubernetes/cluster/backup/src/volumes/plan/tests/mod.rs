@@ -1,5 +1,7 @@
 //! The decisions of the controller and of the state, on a model of three nodes and two volumes that the same pods use.
 
+mod replicas;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_types::{
@@ -645,37 +647,6 @@ fn the_volumes_of_one_pod_get_one_request_also_after_two_commands() {
     assert!(sets::copied_with(&cluster.volumes[VOLUMES[0]], &cluster).is_empty());
 }
 
-/// Two pods of one controller that must not share a node, each with a volume: the first on `a`, the second on `b`.
-fn replicas() -> Cluster {
-    let mut cluster = World::new(0).cluster;
-    for (name, node) in VOLUMES.into_iter().zip(NODES) {
-        let mut replica = pod(name, node).to_json();
-        let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "db"}}});
-        replica["metadata"]["labels"] = json!({"app": "db"});
-        replica["spec"]["affinity"] =
-            json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
-        replica["spec"]["volumes"] = json!([{"name": name, "persistentVolumeClaim": {"claimName": name}}]);
-        cluster.pods.push(Arc::new(Pod::from_json(&replica).unwrap()));
-        cluster.volumes.get_mut(name).unwrap().home = Place { node: node.into(), hostname: node.into() };
-    }
-    cluster
-}
-
-#[test]
-fn a_replica_waits_while_another_is_copied() {
-    let is_requested = |now, change: fn(&mut Cluster)| {
-        let mut cluster = replicas();
-        cluster.volumes.get_mut(VOLUMES[0]).unwrap().request_backup("first".into(), true, 0);
-        change(&mut cluster);
-        let clock = Clock { now, waited: Duration::ZERO };
-        plan(&cluster.volumes[VOLUMES[1]], &cluster, Some(HOUR), clock, String::new).next.backups.request.is_some()
-    };
-    assert_eq!([3599, 3600].map(|now| is_requested(now, |_| {})), [false, true]);
-    assert!(is_requested(1, |cluster| cluster.volumes.get_mut(VOLUMES[0]).unwrap().backups.request = None));
-    assert!(is_requested(1, |cluster| drop(cluster.nodes.insert("a".into(), node("a", false)))));
-    assert!(is_requested(1, |cluster| Arc::make_mut(&mut cluster.pods[0]).metadata.owner_references.clear()));
-}
-
 #[test]
 fn a_recovery_that_keeps_failing_backs_off_until_its_own_node_returns() {
     let mut world = World::new(0);
@@ -696,17 +667,4 @@ fn a_recovery_that_keeps_failing_backs_off_until_its_own_node_returns() {
     }
     world.set_power("a", true);
     assert_eq!(destination(&next(&world, 5, 0)), "a");
-}
-
-#[test]
-fn a_recovery_waits_for_a_node_without_another_replica() {
-    let mut cluster = replicas();
-    let mut volume = cluster.volumes[VOLUMES[0]].clone();
-    let kind = Kind::Recovery { revision: 0, grace_seconds: Some(0) };
-    volume.begin(Transfer::new("id".into(), kind, volume.home.clone(), Some("snapshot".into())));
-    for (reported, expected) in [("b", "a"), ("c", "c")] {
-        cluster.heartbeats.insert(reported.into(), 1);
-        let next = plan(&volume, &cluster, None, Clock { now: 0, waited: HOUR }, String::new).next;
-        assert_eq!(destination(&next), expected);
-    }
 }
