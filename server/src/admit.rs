@@ -55,7 +55,7 @@ pub async fn admit_cost(ctx: &Context, cost: u64) -> Result<(), Status> {
     }
     if ctx
         .quota
-        .has_room(cost, Instant::now(), || ctx.store.size_on_disk())
+        .has_room(cost, Instant::now(), || ctx.store.size().map(|size| size.in_use))
         .map_err(|error| ctx.storage_error(error))?
     {
         return Ok(());

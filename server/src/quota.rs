@@ -1,7 +1,7 @@
 //! The quota on the size of the store: what needs room is refused, and the NOSPACE alarm raised, before it is proposed.
 //! Source: etcd, `server/storage/quota.go` and `server/etcdserver/api/v3rpc/quota.go`.
 //!
-//! The size is that of RocksDB, files and memory ([`storage::Size::on_disk`]). Asking for it takes a lock in RocksDB,
+//! The size leaves out compacted versions ([`storage::Size::in_use`]). Asking for it takes a lock in RocksDB,
 //! so it is not asked for with every put: the last measurement, and what was let through since, stand for it, until it
 //! is old or would refuse.
 //!

@@ -73,6 +73,8 @@ impl Tuning {
         if self.defrag_threshold_bytes == 0 {
             return Ok(());
         }
+        // The size in use is known once the versions are counted.
+        store.export(|state| state.versions_size(|| true))?;
         let size = store.size()?;
         let freeable = size.on_disk - size.in_use;
         let needed = self.defrag_threshold_bytes;

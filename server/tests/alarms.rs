@@ -139,3 +139,15 @@ async fn beyond_the_quota_only_what_frees_space_goes_on_until_the_alarm_is_taken
     served.kv.put(put("k".into(), 20_000)).await.unwrap();
     served.lease.lease_grant(LeaseGrantRequest { id: 2, ttl: 600 }).await.unwrap();
 }
+
+#[tokio::test]
+async fn compacted_versions_do_not_count_for_the_quota() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut served = serve(dir.path(), &["--quota-backend-bytes=2000000"]).await;
+    for _ in 0..20 {
+        let revision = served.kv.put(put("k".into(), 400_000)).await.unwrap().into_inner().header.unwrap().revision;
+        served.kv.compact(CompactionRequest { revision, physical: true }).await.unwrap();
+    }
+    let status = served.maintenance.status(StatusRequest {}).await.unwrap().into_inner();
+    assert!((400_000..410_000).contains(&status.db_size_in_use), "{status:?}");
+}

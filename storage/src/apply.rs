@@ -44,6 +44,7 @@ use crate::{
     planted,
     range::{Failed, Snapshot},
     record,
+    sizes::VersionSize,
     stats::{self, Work},
     store::{Applied, Inner, State, Versions, View, meta},
     txn::{self, Path},
@@ -219,9 +220,6 @@ impl Batch<'_> {
 
         self.inner.publish(self.state);
         *self.inner.applied.write() = applied.clone();
-        for (revision, before) in self.compactions.drain(..) {
-            self.inner.compactor.compact(revision, before);
-        }
         let mut change = std::mem::take(&mut self.change);
         if planted!(EventsReordered) {
             change.events.sort_by_key(|event| (event.revision.main, -event.revision.sub));
@@ -229,7 +227,11 @@ impl Batch<'_> {
         let (revision, compacted) = (self.state.revision, self.state.compacted);
         let change = Change { revision, compacted, ..change };
         if let Some(ledger) = &mut *self.inner.ledger.lock() {
-            ledger.follow(&change);
+            ledger.follow(&change, &self.state.db.sizes);
+        }
+        // After the ledger, which needs the sizes of the versions that these remove.
+        for (revision, before) in self.compactions.drain(..) {
+            self.inner.compactor.compact(revision, before);
         }
         self.inner.options.observer.applied(change);
         Ok(())
@@ -247,6 +249,7 @@ impl Batch<'_> {
         }
         let mut by_key: Vec<&Event> = self.change.events.iter().map(|event| &**event).collect();
         by_key.sort_unstable_by(|a, b| a.kv.key.cmp(&b.kv.key).then(b.revision.cmp(&a.revision)));
+        let mut sizes = Vec::with_capacity(by_key.len());
         for event in by_key {
             at.clear();
             keys::put_data_key(&event.kv.key, event.revision, &mut at);
@@ -256,7 +259,9 @@ impl Batch<'_> {
                 EventType::Delete => record.extend(record::encode_tombstone(&at)),
             }
             self.writes.put_cf(data, &at, &record);
+            sizes.push(VersionSize::new(event.revision, record::encoded_bytes_max(&at, &record)));
         }
+        self.state.db.sizes.add(sizes);
     }
 
     fn timed(&mut self, op: Op, by: Option<&AuthInfo>, entry: &LogEntry) -> Result<Answer, StorageError> {

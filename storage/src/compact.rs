@@ -99,6 +99,13 @@ struct Next {
     before: Option<Arc<View>>,
 }
 
+struct Step {
+    writes: WriteBatch,
+    removed: Vec<Revision>,
+    /// The event that the next step begins with; None when the target is reached.
+    next: Option<Revision>,
+}
+
 impl Work {
     fn is_of(&self, db: &Arc<Db>) -> bool {
         self.db.as_ptr() == Arc::as_ptr(db)
@@ -213,7 +220,7 @@ impl Drop for Compactor {
 impl Shared {
     async fn run(&self) {
         while !self.work.lock().stop {
-            let Some(Next { db, finished, target, before }) = self.next() else {
+            let Some(Next { db, finished, target, before }) = self.counted().and_then(|db| self.next(db)) else {
                 self.wanted.notified().await;
                 continue;
             };
@@ -238,13 +245,25 @@ impl Shared {
         }
     }
 
+    /// The store, once its versions are counted; None if it was closed or replaced before that.
+    fn counted(&self) -> Option<Arc<Db>> {
+        let db = self.work.lock().db.upgrade()?;
+        match db.count_versions(&|| self.is_wanted(&db)) {
+            Ok(counted) => counted.map(|_| db),
+            // The member stops only when it needs the damaged part, so that the rest can still be read.
+            Err(error) => {
+                tracing::error!(%error, "a part of the store cannot be read");
+                Some(db)
+            }
+        }
+    }
+
     /// What is to be done now, if anything is.
-    fn next(&self) -> Option<Next> {
+    fn next(&self, db: Arc<Db>) -> Option<Next> {
         let mut work = self.work.lock();
-        if work.stop || work.finished >= work.target || work.failed.is_some() {
+        if work.stop || !work.is_of(&db) || work.finished >= work.target || work.failed.is_some() {
             return None;
         }
-        let db = work.db.upgrade()?;
         let (target, before) = match work.to_hash.pop_front() {
             Some((revision, before)) => (revision, Some(before)),
             None => (work.target, None),
@@ -281,11 +300,13 @@ impl Shared {
         let mut from = Some(Revision::new(finished.max(0), 0));
         while let Some(at) = from {
             let step_began = host::now();
-            let (mut step, next) = self.step(db, at, finished, target, pace.step_versions.min(STEP_VERSIONS))?;
+            let Step { mut writes, removed, next } =
+                self.step(db, at, finished, target, pace.step_versions.min(STEP_VERSIONS))?;
             if next.is_none() {
-                step.put_cf(db.cf(META), meta::COMPACTION_FINISHED, target.to_be_bytes());
+                writes.put_cf(db.cf(META), meta::COMPACTION_FINISHED, target.to_be_bytes());
             }
-            self.write(db, step)?;
+            self.write(db, writes)?;
+            db.sizes.remove(&removed);
             from = next;
             if from.is_some() {
                 let took = host::now().saturating_duration_since(step_began);
@@ -301,17 +322,9 @@ impl Shared {
         Ok(true)
     }
 
-    /// What the events from `from` on let go, up to about `versions` of them, and the event that is next; None when
-    /// the target is reached.
-    fn step(
-        &self,
-        db: &Db,
-        from: Revision,
-        finished: i64,
-        target: i64,
-        versions: usize,
-    ) -> Result<(WriteBatch, Option<Revision>), StorageError> {
-        let (mut step, mut versions_at, mut removed, mut next) = (WriteBatch::default(), Vec::new(), 0, None);
+    /// What the events from `from` on let go, up to about `versions` of them.
+    fn step(&self, db: &Db, from: Revision, finished: i64, target: i64, versions: usize) -> Result<Step, StorageError> {
+        let (mut step, mut versions_at, mut removed, mut next) = (WriteBatch::default(), Vec::new(), Vec::new(), None);
         let last = target + i64::from(planted!(CompactionOffByOne));
         db.each_event_from(from, last, |at, event| {
             if versions_at.len() >= versions {
@@ -321,15 +334,15 @@ impl Shared {
             for_each_removed(at, &event, finished, target, |revision| {
                 versions_at.push(keys::data_key(&event.key, revision));
                 step.delete_cf(db.cf(EVENTS), keys::event_key(revision));
-                removed += 1;
+                removed.push(revision);
             });
             Ok(true)
         })?;
         // In order, as RocksDB takes them best.
         versions_at.sort_unstable();
         versions_at.iter().for_each(|at| step.delete_cf(db.cf(DATA), at));
-        self.counters.compacted_versions.fetch_add(removed, Relaxed);
-        Ok((step, next))
+        self.counters.compacted_versions.fetch_add(removed.len() as u64, Relaxed);
+        Ok(Step { writes: step, removed, next })
     }
 
     /// Ends early when there is no need to go on.

@@ -19,6 +19,7 @@ use crate::{
     host, keys, planted,
     record::{self, EventRecord},
     room::free_bytes,
+    sizes::{Sizes, VersionSize, VersionsSize},
     table,
 };
 
@@ -59,6 +60,7 @@ pub(crate) struct Db {
     /// Flushes go one at a time. Those that wait for RocksDB all begin at the same moment, each with a write buffer of its
     /// own, until none is left and writers are stopped.
     flushing: Mutex<()>,
+    pub sizes: Sizes,
     /// Behind what is in it: RocksDB is closed first.
     folder: Folder,
 }
@@ -110,7 +112,7 @@ impl Db {
         let families = COLUMN_FAMILIES.into_iter().map(family).collect::<Result<Vec<_>, _>>();
         let families = families.map_err(|e| StorageError::rocksdb(path, e))?;
         let raw = DB::open_cf_descriptors(&options, path, families).map_err(|e| refused(path, e))?;
-        let db = Db { raw, flushing: Mutex::new(()), folder: Folder::new(path) };
+        let db = Db { raw, flushing: Mutex::new(()), sizes: Sizes::default(), folder: Folder::new(path) };
         db.settle_in_simulation()?;
         Ok(db)
     }
@@ -119,7 +121,7 @@ impl Db {
     pub fn open_read_only(path: &Path) -> Result<Db, StorageError> {
         let raw = DB::open_cf_for_read_only(&Options::default(), path, COLUMN_FAMILIES, false)
             .map_err(|e| StorageError::rocksdb(path, e))?;
-        Ok(Db { raw, flushing: Mutex::new(()), folder: Folder::new(path) })
+        Ok(Db { raw, flushing: Mutex::new(()), sizes: Sizes::default(), folder: Folder::new(path) })
     }
 
     pub fn path(&self) -> &Path {
@@ -261,6 +263,23 @@ impl Db {
         let mut cursor = self.cursor_with(family, options);
         cursor.seek(from);
         cursor
+    }
+
+    /// See [`Sizes::initial`].
+    pub fn count_versions(&self, goes_on: &dyn Fn() -> bool) -> Result<Option<VersionsSize>, StorageError> {
+        self.sizes.initial(goes_on, || {
+            let (mut cursor, mut versions) = (self.scan(DATA, b"", None), Vec::new());
+            while let Some((at, value)) = cursor.item()? {
+                if !goes_on() {
+                    return Ok(None);
+                }
+                let (_, revision) =
+                    keys::parse_data_key(at).ok_or_else(|| self.damaged(DATA, at, "the key is not a version's"))?;
+                versions.push(VersionSize::new(revision, record::encoded_bytes_max(at, value)));
+                cursor.next();
+            }
+            Ok(Some(versions))
+        })
     }
 
     /// Keys that divide a column family into pieces of about `bytes` in its files, in order.

@@ -4,7 +4,6 @@
 //! state behind one applied entry. A compaction that is at work is seen as far as it has come:
 //! [`Export::compaction_finished`] then lies below [`Export::compacted`].
 
-mod size;
 mod versions;
 
 use prost::Message;
@@ -16,16 +15,16 @@ use crate::{
     error::StorageError,
     lease::{self, LeaseInfo},
     record::Kind,
+    sizes::{Growth, VersionsSize},
     store::{Applied, Meta, Store},
 };
-
-pub use size::VersionsSize;
 
 /// The state of a store at one point.
 pub struct Export<'a> {
     db: &'a Db,
     point: rocksdb::Snapshot<'a>,
     meta: Meta,
+    growth: Growth,
 }
 
 impl Store {
@@ -35,9 +34,9 @@ impl Store {
         // Without the view, whose index would stay in memory for as long.
         let db = self.inner.view().db.clone();
         let db = &*db;
-        let point = db.raw().snapshot();
+        let (point, growth) = db.sizes.growth_at(|| db.raw().snapshot());
         let meta = Meta::read_at(db, &point)?;
-        read(&Export { db, point, meta })
+        read(&Export { db, point, meta, growth })
     }
 }
 
@@ -58,6 +57,11 @@ impl Export<'_> {
     /// The last compaction whose versions are all gone; -1 when there was none.
     pub fn compaction_finished(&self) -> i64 {
         self.meta.compaction_finished
+    }
+
+    /// Known at once, unless the store was just opened and is still counting. None once `goes_on` is false meanwhile.
+    pub fn versions_size(&self, goes_on: impl Fn() -> bool + Sync) -> Result<Option<VersionsSize>, StorageError> {
+        Ok(self.db.count_versions(&goes_on)?.map(|initial| self.growth.added_to(initial)))
     }
 
     /// Every version that stands in the store, in order of revisions. A tombstone holds its key only.

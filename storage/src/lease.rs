@@ -31,6 +31,10 @@ impl Leases {
         self.granted.get(&id).copied()
     }
 
+    pub fn count(&self) -> usize {
+        self.granted.len()
+    }
+
     /// In order of ids.
     pub fn all(&self) -> Vec<LeaseInfo> {
         self.granted.values().copied().collect()

@@ -167,7 +167,7 @@ mod tests {
         store.install_checkpoint(&checkpoint).unwrap();
         assert_ne!(store.inner.view().db.path(), old);
         assert!(old.is_dir());
-        drop(reader);
+        drop((reader, store));
         assert!(!old.exists());
     }
 }

@@ -60,6 +60,11 @@ const SETTLED_IN_PLACE_MAX: usize = 512;
 const FILES_BYTES: &str = "rocksdb.total-sst-files-size";
 const MEMORY_BYTES: &str = "rocksdb.cur-size-all-mem-tables";
 
+/// What [`Size::in_use`] counts for an empty store, and for each version and lease beside its content. Both are a little
+/// less than in etcd's file, so that what fits etcd's quota fits here.
+const EMPTY_BYTES: u64 = 4096;
+const RECORD_BYTES: u64 = 24;
+
 pub struct Options {
     /// Told of every change.
     pub observer: Arc<dyn Observer>,
@@ -90,8 +95,9 @@ pub struct Versions {
 pub struct Size {
     /// Files and memory not yet written to files.
     pub on_disk: i64,
-    /// An estimate of what would be left if everything deleted were gone from the files. Where the usage is
-    /// tracked, [`Usage::live`](crate::Usage::live).
+    /// The live data and the history that is not compacted, or [`Size::on_disk`] if compression makes that less. It is
+    /// too low while a store that was just opened counts them. Where the usage is tracked,
+    /// [`Usage::live`](crate::Usage::live).
     pub in_use: i64,
 }
 
@@ -299,11 +305,16 @@ impl Store {
     }
 
     pub fn size(&self) -> Result<Size, StorageError> {
-        let db = &self.inner.view().db;
-        let live = db.property("rocksdb.live-sst-files-size")?.min(db.property("rocksdb.estimate-live-data-size")?);
-        let memory = db.property(MEMORY_BYTES)?;
-        let in_use = self.usage().map_or(live + memory, |usage| usage.live);
-        Ok(Size { on_disk: self.size_on_disk()?, in_use: in_use as i64 })
+        let on_disk = self.size_on_disk()?;
+        let in_use = match (self.usage(), self.inner.view().db.sizes.sum()) {
+            (Some(usage), _) => usage.live as i64,
+            (None, Some(versions)) => {
+                let records = versions.count + self.inner.leases.read().count() as u64;
+                on_disk.min((EMPTY_BYTES + versions.bytes + RECORD_BYTES * records) as i64)
+            }
+            (None, None) => on_disk,
+        };
+        Ok(Size { on_disk, in_use })
     }
 
     /// [`Size::on_disk`] alone.

@@ -3,23 +3,20 @@
 //! The files' size tells neither: it depends on compression, and on when RocksDB last merged tables. These figures count
 //! keys and values, so `live` is equal on all members. They are kept in memory, and only on request.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 
-use proto::{
-    Revision,
-    mvccpb::{KeyValue, event::EventType},
-};
+use proto::{KeyRange, Revision, mvccpb::event::EventType};
 
 use crate::{
-    db::DATA,
     error::StorageError,
     event::Change,
-    keys,
+    record::Kind,
+    sizes::Sizes,
     store::{State, Store},
 };
 
-/// About what the records of a version take beside its key and value.
-const RECORD_BYTES: u64 = 128;
+/// About what the records of a version take beside the encoded version.
+const RECORD_BYTES: u64 = 112;
 /// Small versions are added up to this size, so that the ledger stays short.
 const HISTORY_STEP_BYTES: u64 = 64 << 10;
 
@@ -38,46 +35,35 @@ pub struct Usage {
 #[derive(Default)]
 pub(crate) struct Ledger {
     usage: Usage,
-    /// The size of each current version.
-    sizes: HashMap<Revision, u64>,
     /// Revisions in order, each with the bytes that a compaction there frees beyond one at the revision before.
     history: VecDeque<(i64, u64)>,
 }
 
 impl Ledger {
-    /// Reads every version.
+    /// Waits until the versions are counted.
     pub fn read(state: &State) -> Result<Ledger, StorageError> {
-        let (db, mut ledger, mut history) = (&state.db, Ledger::default(), Vec::new());
-        let mut newer: Option<(Vec<u8>, Revision)> = None;
-        let mut cursor = db.scan(DATA, b"", None);
-        while let Some((at, value)) = cursor.item()? {
-            let (key, revision) =
-                keys::parse_data_key(at).ok_or_else(|| db.damaged(DATA, at, "the key is not a version's"))?;
-            // The versions of a key come newest first.
-            let superseded = newer.filter(|(other, _)| *other == key).map(|(_, revision)| revision.main);
-            match (db.decode_version(at, value, &key)?, superseded) {
-                (Some(kv), None) => ledger.add_live(revision, size(&kv)),
-                (Some(kv), Some(superseded)) => history.push((superseded, size(&kv))),
-                (None, _) => history.push((revision.main, RECORD_BYTES + key.len() as u64)),
+        let (db, mut ledger) = (&state.db, Ledger::default());
+        db.count_versions(&|| true)?;
+        let all = KeyRange::all();
+        ledger.usage.live = state.index.range(&all).map(|(_, entry)| size(&db.sizes, entry.mod_revision)).sum();
+        db.each_event(state.compacted + 1, i64::MAX, |at, event| {
+            for obsolete in event.prev.into_iter().chain((event.kind == Kind::Delete).then_some(at)) {
+                ledger.add_history(at.main, size(&db.sizes, obsolete));
             }
-            newer = Some((key, revision));
-            cursor.next();
-        }
-        history.retain(|(revision, _)| *revision > state.compacted);
-        history.sort_unstable();
-        history.into_iter().for_each(|(revision, bytes)| ledger.add_history(revision, bytes));
+            Ok(true)
+        })?;
         Ok(ledger)
     }
 
-    pub fn follow(&mut self, change: &Change) {
+    pub fn follow(&mut self, change: &Change, sizes: &Sizes) {
         for event in &change.events {
-            if let Some(bytes) = event.prev.and_then(|prev| self.sizes.remove(&prev)) {
+            if let Some(bytes) = event.prev.map(|prev| size(sizes, prev)) {
                 self.usage.live -= bytes;
                 self.add_history(event.revision.main, bytes);
             }
             match event.kind {
-                EventType::Put => self.add_live(event.revision, size(&event.kv)),
-                EventType::Delete => self.add_history(event.revision.main, size(&event.kv)),
+                EventType::Put => self.usage.live += size(sizes, event.revision),
+                EventType::Delete => self.add_history(event.revision.main, size(sizes, event.revision)),
             }
         }
         while let Some(&(_, bytes)) = self.history.front().filter(|(revision, _)| *revision <= change.compacted) {
@@ -85,11 +71,6 @@ impl Ledger {
             self.usage.history -= bytes;
             self.usage.compacted += bytes;
         }
-    }
-
-    fn add_live(&mut self, revision: Revision, bytes: u64) {
-        self.sizes.insert(revision, bytes);
-        self.usage.live += bytes;
     }
 
     fn add_history(&mut self, revision: i64, bytes: u64) {
@@ -101,8 +82,9 @@ impl Ledger {
     }
 }
 
-fn size(kv: &KeyValue) -> u64 {
-    RECORD_BYTES + (kv.key.len() + kv.value.len()) as u64
+/// 0 for a version that an imported store names but never had.
+fn size(sizes: &Sizes, version: Revision) -> u64 {
+    sizes.of(version).map_or(0, |bytes| RECORD_BYTES + bytes)
 }
 
 impl Store {

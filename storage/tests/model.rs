@@ -192,6 +192,11 @@ fn write(bench: &mut Bench, model: &mut Model, op: Op, changes: &[(Vec<u8>, Opti
     assert_eq!(bench.store.revision(), model.revision());
 }
 
+fn settled_size(bench: &Bench, model: &Model) -> Option<storage::VersionsSize> {
+    futures::executor::block_on(bench.store.wait_compacted(model.compacted)).unwrap();
+    bench.store.export(|state| state.versions_size(|| true)).unwrap()
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
     #[test]
@@ -257,7 +262,11 @@ proptest! {
             }
         }
         let hash = bench.store.hash_kv(0).unwrap();
+        let followed = settled_size(&bench, &model);
         bench.crash();
+        assert_eq!(settled_size(&bench, &model), followed);
+        bench.reopen();
+        assert_eq!(settled_size(&bench, &model), followed);
         assert_eq!(bench.store.hash_kv(0).unwrap(), hash);
         for revision in model.compacted.max(1)..=model.revision() {
             check_range(&bench, &model, (vec![0], vec![0]), revision, 0);

@@ -67,7 +67,7 @@ pub struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    /// Reads the whole store. It fails with [`WriteError::File`] once `goes_on` is false.
+    /// Waits for [`Export::versions_size`], and fails with [`WriteError::File`] once `goes_on` is false meanwhile.
     pub fn new(
         state: &'a Export<'a>,
         storage_version: &'a str,

@@ -27,7 +27,7 @@ groups:
         annotations:
           summary: "The alarm {{ $labels.alarm_type }} is raised."
       - alert: PintleQuotaNearlyUsed
-        expr: etcd_mvcc_db_total_size_in_bytes{job="pintle"} / (etcd_server_quota_backend_bytes{job="pintle"} > 0) > 0.8
+        expr: etcd_mvcc_db_total_size_in_use_in_bytes{job="pintle"} / (etcd_server_quota_backend_bytes{job="pintle"} > 0) > 0.8
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -9,7 +9,7 @@ tests:
       - {series: 'up{job="pintle",instance="b"}', values: '1x60'}
       - {series: 'up{job="pintle",instance="c"}', values: '1x60'}
       - {series: 'etcd_server_has_leader{job="pintle",instance="a"}', values: '1x60'}
-      - {series: 'etcd_mvcc_db_total_size_in_bytes{job="pintle",instance="a"}', values: '100x60'}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="pintle",instance="a"}', values: '100x60'}
       - {series: 'etcd_server_quota_backend_bytes{job="pintle",instance="a"}', values: '1000x60'}
       - {series: 'etcd_server_proposals_committed_total{job="pintle",instance="a"}', values: '9000x60'}
       - {series: 'etcd_server_proposals_applied_total{job="pintle",instance="a"}', values: '8990x60'}
@@ -49,7 +49,7 @@ tests:
       - {series: 'up{job="pintle",instance="b"}', values: '0x60'}
       - {series: 'up{job="pintle",instance="c"}', values: '0x60'}
       - {series: 'etcd_server_has_leader{job="pintle",instance="a"}', values: '0x60'}
-      - {series: 'etcd_mvcc_db_total_size_in_bytes{job="pintle",instance="a"}', values: '100x60'}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="pintle",instance="a"}', values: '100x60'}
       - {series: 'etcd_server_quota_backend_bytes{job="pintle",instance="a"}', values: '-1x60'}
     alert_rule_test:
       - eval_time: 10m
@@ -66,7 +66,7 @@ tests:
   - name: the store is nearly full, its alarm raised, and a member behind
     interval: 1m
     input_series:
-      - {series: 'etcd_mvcc_db_total_size_in_bytes{job="pintle",instance="a"}', values: '900x60'}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="pintle",instance="a"}', values: '900x60'}
       - {series: 'etcd_server_quota_backend_bytes{job="pintle",instance="a"}', values: '1000x60'}
       - {series: 'etcd_debugging_server_alarms{job="pintle",instance="a",server_id="7",alarm_type="NOSPACE"}', values: '1x60'}
       - {series: 'etcd_server_proposals_committed_total{job="pintle",instance="a"}', values: '90000x60'}

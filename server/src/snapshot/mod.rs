@@ -4,8 +4,8 @@
 //! the state at one point ─> offline: export.rs: etcd's buckets and pages ─> producer.rs: blocks ─> stream.rs: client
 //! ```
 //!
-//! Nothing is written to disk. The state is a RocksDB snapshot, which holds up no writer. It is read twice: for the
-//! file's length, which the first page states, and then at the client's pace.
+//! Nothing is written to disk. The state is a RocksDB snapshot, which holds up no writer. It is read at the client's
+//! pace.
 
 mod producer;
 mod stream;
