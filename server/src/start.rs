@@ -220,6 +220,7 @@ async fn serve(
     if let Some(retention) = config.retention {
         host::spawn(compactor::run(ctx.clone(), retention));
     }
+    upkeep::bound_log(ctx.clone(), config.tuning.catch_up_entries);
     if mode == Mode::Managed {
         upkeep::start(&ctx);
     }

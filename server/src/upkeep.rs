@@ -1,5 +1,6 @@
-//! What a managed member does to bound its files: it compacts by size, trims the Raft log, and rewrites files that hold
-//! mostly compacted versions. It proposes nothing but ordinary compactions, so the other members need not be managed.
+//! What a member does to bound its files. Every member trims the Raft log. A managed one also compacts by size, and
+//! rewrites files that hold mostly compacted versions. It proposes nothing but ordinary compactions, so the other members
+//! need not be managed.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -15,8 +16,21 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const HISTORY_AGE_MIN: Duration = Duration::from_secs(30);
 /// What the Raft log keeps for followers that lag, and for the backups after a crash.
 const LOG_BYTES: u64 = 128 << 20;
+/// The default of `--snapshot-catchup-entries`. A higher value raises [`LOG_BYTES`] in proportion.
+const CATCH_UP_ENTRIES: u64 = 5000;
 /// Less is not worth rewriting the files.
 const GARBAGE_BYTES_MIN: u64 = 16 << 20;
+
+/// Raft bounds the log by entries only. A bulk load would leave gigabytes, whose later removal delays the syncs.
+pub fn bound_log(ctx: Arc<Context>, catch_up_entries: u64) {
+    let bytes = LOG_BYTES.max((LOG_BYTES / CATCH_UP_ENTRIES).saturating_mul(catch_up_entries));
+    host::spawn(ctx.shutdown.clone().run_until_cancelled_owned(async move {
+        loop {
+            sleep(INTERVAL).await;
+            ctx.node.trim_log(bytes).await;
+        }
+    }));
+}
 
 pub fn start(ctx: &Arc<Context>) {
     host::spawn(ctx.shutdown.clone().run_until_cancelled_owned(bound_history(ctx.clone())));
@@ -28,7 +42,6 @@ async fn bound_history(ctx: Arc<Context>) {
     let history_max = ctx.quota.scale() / 8;
     loop {
         sleep(INTERVAL).await;
-        ctx.node.trim_log(LOG_BYTES).await;
         let newest_allowed = window.advance(Instant::now(), ctx.store.revision());
         if ctx.store.usage().is_none_or(|usage| usage.history <= history_max) || !ctx.node.standing().has_leader {
             continue;
