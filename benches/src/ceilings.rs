@@ -138,13 +138,14 @@ pub fn append(dir: &Path, value_size: usize, puts: usize, duration: Duration) ->
     const FILE_BYTES: usize = 64 << 20;
     let entry = workload::value(value_size + ENTRY_OVERHEAD_BYTES);
     let batch = entry.repeat(puts);
-    ensure!(batch.len() <= FILE_BYTES, "{puts} puts of {value_size} B are more than a log's file holds");
+    // As in the log, a longer batch gets a file of its own length.
+    let file_bytes = FILE_BYTES.max(batch.len());
     let mut file = tempfile::tempfile_in(dir).with_context(|| format!("make a file in {}", dir.display()))?;
-    prepare(&mut file, FILE_BYTES)?;
+    prepare(&mut file, file_bytes)?;
     let mut latency = latencies();
     let (begin, mut at) = (Instant::now(), 0);
     while begin.elapsed() < duration {
-        if at + batch.len() > FILE_BYTES {
+        if at + batch.len() > file_bytes {
             at = 0;
         }
         let sent = Instant::now();
@@ -160,7 +161,7 @@ pub fn append(dir: &Path, value_size: usize, puts: usize, duration: Duration) ->
 
 fn prepare(file: &mut File, bytes: usize) -> anyhow::Result<()> {
     let zeros = vec![0; 1 << 20];
-    for _ in 0..bytes / zeros.len() {
+    for _ in 0..bytes.div_ceil(zeros.len()) {
         file.write_all(&zeros)?;
     }
     file.sync_all()?;
@@ -176,6 +177,6 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let appended = append(dir.path(), 10, 100, Duration::from_millis(50)).unwrap();
         assert!(appended.puts_per_second * appended.p50_ms / 1000.0 > 20.0);
-        assert!(append(dir.path(), 1 << 20, 100, Duration::from_millis(1)).is_err());
+        append(dir.path(), 1 << 20, 65, Duration::from_millis(1)).unwrap();
     }
 }
