@@ -21,7 +21,7 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::{TcpStream, UnixStream},
+    net::UnixStream,
     time::Instant,
 };
 use tokio_rustls::TlsConnector;
@@ -99,7 +99,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 async fn dial(place: &Place, tls: Option<&Tls>) -> io::Result<Box<dyn Stream>> {
     let stream: Box<dyn Stream> = match &place.address {
         Address::Tcp(host, port) => {
-            let stream = TcpStream::connect((host.as_str(), *port)).await?;
+            let stream = trust::net::connect(host, *port).await?;
             stream.set_nodelay(true)?;
             Box::new(stream)
         }

@@ -11,7 +11,6 @@ use std::{
 use rustls::{
     ClientConfig, RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
-    sign::SingleCertAndKey,
 };
 use trust::ServerVerifier;
 
@@ -52,23 +51,18 @@ impl Tls {
     }
 
     pub(crate) fn config(&self) -> Result<Arc<ClientConfig>> {
-        let provider = Arc::new(trust::provider());
         let verifier =
             if self.insecure_skip_verify { ServerVerifier::any_certificate() } else { trusting(self.ca.as_deref())? };
-        let builder = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| Error::Tls(error.to_string()))?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier));
+        let builder = verifier.into_client();
         let mut config = match &self.identity {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
                 let chain = certificates(certificate)?;
                 let der = PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|error| of_file(key, error))?;
-                let fits = trust::certified_key(chain, der);
+                let fits = trust::identity(chain, der);
                 let identity =
                     fits.map_err(|error| of_file(certificate, format!("with the key {}: {error}", key.display())))?;
-                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
+                builder.with_client_cert_resolver(identity)
             }
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
@@ -93,7 +87,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
 /// Trusts the authorities of this file, all of which must be usable, or else the system's.
 fn trusting(ca: Option<&Path>) -> Result<ServerVerifier> {
     let Some(path) = ca else {
-        let verifier = ServerVerifier::new(rustls_native_certs::load_native_certs().certs);
+        let verifier = ServerVerifier::new(trust::system_roots());
         let reason = "this system has no certificates of authorities; name a file of them (--cacert)";
         return if verifier.trusts_nobody() { Err(Error::Tls(reason.to_string())) } else { Ok(verifier) };
     };

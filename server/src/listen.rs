@@ -4,7 +4,7 @@
 use std::{
     fs, io,
     mem::MaybeUninit,
-    net::{IpAddr, Ipv6Addr, SocketAddr},
+    net::SocketAddr,
     os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
     pin::Pin,
@@ -15,7 +15,7 @@ use std::{
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite, Interest, ReadBuf},
-    net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream},
+    net::{TcpListener, TcpStream, UnixListener, UnixStream},
 };
 use tokio_rustls::server::TlsStream;
 
@@ -106,11 +106,7 @@ impl Listener {
     /// Binds without accepting yet. `all` is everything that the member listens on.
     pub fn bind(listen: &Listen, all: &[&Listen], reuse_port: bool) -> Result<Listener, BindError> {
         let kind = match &listen.address {
-            Address::Tcp(address) => {
-                // A host may have no IPv6, or another program may have the port there.
-                let both = for_both_families(*address, all).and_then(|both| bind_tcp(both, reuse_port).ok());
-                both.map_or_else(|| bind_tcp(*address, reuse_port), Ok).map(Kind::Tcp)
-            }
+            Address::Tcp(address) => bind_tcp(*address, all, reuse_port).map(Kind::Tcp),
             Address::Unix(path) => {
                 bind_unix(path).map(|listener| Kind::Unix { listener, _file: RemovedAtEnd(path.clone()) })
             }
@@ -136,25 +132,12 @@ impl Listener {
 }
 
 /// In Go `0.0.0.0` stands for all addresses, those of IPv6 too. Not here if the flags name one of those with the same port.
-fn for_both_families(address: SocketAddr, all: &[&Listen]) -> Option<SocketAddr> {
+fn bind_tcp(address: SocketAddr, all: &[&Listen], reuse_port: bool) -> io::Result<TcpListener> {
     let is_named = |listen: &&Listen| matches!(listen.address, Address::Tcp(SocketAddr::V6(other)) if other.port() == address.port());
-    let is_wildcard = address.ip().is_unspecified() && !all.iter().any(is_named);
-    is_wildcard.then(|| SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), address.port()))
-}
-
-fn bind_tcp(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    if address.ip() == Ipv6Addr::UNSPECIFIED {
-        // Whatever `net.ipv6.bindv6only` says.
-        SockRef::from(&socket).set_only_v6(false)?;
-    }
-    socket.set_reuseaddr(true)?;
-    if reuse_port {
-        socket.set_reuseport(true)?;
-    }
+    let bind = if address.is_ipv4() && all.iter().any(is_named) { trust::net::bind_exactly } else { trust::net::bind };
+    let socket = bind(address, reuse_port)?;
     // Connections that come in have what the listener has.
     SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE_MAX).with_interval(SILENCE_MAX))?;
-    socket.bind(address)?;
     socket.listen(BACKLOG)
 }
 
@@ -261,7 +244,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_that_came_in_is_asked_whether_it_is_alive() {
-        let listener = bind_tcp("127.0.0.1:0".parse().unwrap(), false).unwrap();
+        let listener = bind_tcp("127.0.0.1:0".parse().unwrap(), &[], false).unwrap();
         let _other = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
         let socket = SockRef::from(&stream);

@@ -1,4 +1,5 @@
-//! The keys and certificates that Go's TLS accepts, for both products. [`provider`] has the algorithms.
+//! TLS and sockets as Go has them, for both products. [`provider`] has the algorithms, [`ServerVerifier`] and
+//! [`ClientVerifier`] check certificates, and [`net`] dials and listens.
 //!
 //! Some certificates are marked as an authority's (`CA:TRUE`) and shown as somebody's own.
 //! webpki refuses them; Go, and so etcd and its clients, takes them. `openssl req -x509` makes such certificates, and so
@@ -12,23 +13,26 @@
 //! Constraints of names are not evaluated: an authority that has some cannot vouch for these certificates.
 
 mod algorithms;
+mod client;
 mod keys;
+pub mod net;
+mod roots;
 mod server;
 
-use std::{cell::Cell, collections::HashSet};
+use std::{cell::Cell, collections::HashSet, sync::Arc};
 
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, InconsistentKeys, PeerMisbehaved,
     client::danger::HandshakeSignatureValid,
     crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key},
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime},
-    sign::CertifiedKey,
+    sign::{CertifiedKey, SigningKey, SingleCertAndKey},
 };
 use x509_parser::{
     certificate::X509Certificate, extensions::ParsedExtension, prelude::FromDer as _, x509::X509Version,
 };
 
-pub use self::server::ServerVerifier;
+pub use self::{client::ClientVerifier, roots::system_roots, server::ServerVerifier};
 
 /// Signatures that are looked at for one certificate, at most. (Go: `crypto/x509`, maxChainSignatureChecks.)
 const SIGNATURES_MAX: usize = 100;
@@ -44,12 +48,25 @@ pub fn provider() -> CryptoProvider {
     }
 }
 
+/// Loads a private key of any type that [`provider`] has.
+pub fn signing_key(key: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
+    provider().key_provider.load_private_key(key)
+}
+
+/// [`certified_key`] as the certificate resolver of a client or a server.
+pub fn identity(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<Arc<SingleCertAndKey>, Error> {
+    Ok(Arc::new(certified_key(chain, key)?.into()))
+}
+
 /// Like [`CertifiedKey::from_der`] with [`provider`], but it also takes a certificate of version 1.
 ///
 /// # Errors
 /// If the key or the first certificate cannot be parsed, or they do not belong together.
 pub fn certified_key(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<CertifiedKey, Error> {
-    let key = provider().key_provider.load_private_key(key)?;
+    let key = signing_key(key)?;
     let leaf = parse(chain.first().ok_or(Error::NoCertificatesPresented)?)?;
     if key.public_key().is_some_and(|public| public.as_ref() != leaf.public_key().raw) {
         return Err(InconsistentKeys::KeyMismatch.into());

@@ -1,8 +1,11 @@
 //! How a TLS client verifies a server's certificate.
 
+use std::sync::Arc;
+
 use rustls::{
-    DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     client::{
+        WantsClientCert,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
@@ -50,6 +53,15 @@ impl ServerVerifier {
     /// Whether it was made by [`ServerVerifier::new`] without any usable authority.
     pub fn trusts_nobody(&self) -> bool {
         matches!(&self.check, Check::Chain(roots, _) if roots.is_empty())
+    }
+
+    /// Begins the configuration of a client that uses this verifier, with TLS 1.2 and 1.3.
+    pub fn into_client(self) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+        ClientConfig::builder_with_provider(Arc::new(crate::provider()))
+            .with_safe_default_protocol_versions()
+            .expect("the provider has the default versions")
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(self))
     }
 
     fn with(check: Check) -> Self {
@@ -107,8 +119,6 @@ impl ServerCertVerifier for ServerVerifier {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
     use rustls::{
         ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection, SupportedProtocolVersion,

@@ -10,7 +10,7 @@ use rustls::{
     time_provider::TimeProvider,
     version::TLS13,
 };
-use trust::ServerVerifier;
+use trust::{ClientVerifier, ServerVerifier};
 
 const ACCEPTED: [&str; 8] = [
     "p256-by-p256-sha512",
@@ -65,6 +65,10 @@ fn handshake(
     let server = server.with_no_client_auth().with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
     let client = ClientConfig::builder_with_details(provider, Arc::new(Year2096)).with_protocol_versions(&[version])?;
     let client = client.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
+    connect(client, server)
+}
+
+fn connect(client: ClientConfig, server: ServerConfig) -> Result<(), Error> {
     let client = ClientConnection::new(Arc::new(client), "host".try_into().unwrap())?;
     let mut ends: [Connection; 2] = [client.into(), ServerConnection::new(Arc::new(server))?.into()];
     while ends.iter().any(|end| end.is_handshaking()) {
@@ -113,5 +117,40 @@ fn the_key_must_be_that_of_the_certificate() {
         let stolen = CertifiedKey::new(vec![case.certificate.clone()], other.identity().unwrap().key);
         assert!(handshake(stolen, ServerVerifier::any_certificate(), &TLS13).is_err(), "{names:?}");
         assert_eq!(Case { key: other.key, ..case }.identity().err(), Some(InconsistentKeys::KeyMismatch.into()));
+    }
+}
+
+fn admit(
+    client: Option<CertifiedKey>,
+    verifier: ClientVerifier,
+    version: &'static SupportedProtocolVersion,
+) -> Result<(), Error> {
+    let own = Case::read("any-usage");
+    let server = ServerConfig::builder_with_details(Arc::new(trust::provider()), Arc::new(Year2096))
+        .with_protocol_versions(&[version])?
+        .with_client_cert_verifier(Arc::new(verifier))
+        .with_cert_resolver(trust::identity(vec![own.certificate], own.key)?);
+    let builder = ServerVerifier::any_certificate().into_client();
+    match client {
+        Some(key) => connect(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))), server),
+        None => connect(builder.with_no_client_auth(), server),
+    }
+}
+
+#[test]
+fn the_same_cases_hold_for_clients() {
+    let trusting = |case: &Case| ClientVerifier::new(vec![case.ca.clone()]).unwrap();
+    let [weak, old] = ["sha1", "version-1"].map(Case::read);
+    for version in rustls::ALL_VERSIONS {
+        for name in ACCEPTED.into_iter().chain(["version-1", "client-usage"]) {
+            let case = Case::read(name);
+            assert_eq!(admit(case.identity().ok(), trusting(&case), version), Ok(()), "{name}");
+        }
+        let stolen = CertifiedKey::new(vec![old.certificate.clone()], weak.identity().unwrap().key);
+        for (client, trusted) in [(weak.identity().unwrap(), &weak), (old.identity().unwrap(), &weak), (stolen, &old)] {
+            assert!(admit(Some(client), trusting(trusted).optional(), version).is_err());
+        }
+        assert_eq!(admit(None, trusting(&old), version), Err(Error::NoCertificatesPresented));
+        assert_eq!(admit(None, trusting(&old).optional(), version), Ok(()));
     }
 }

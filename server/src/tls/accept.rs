@@ -2,11 +2,7 @@
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use rustls::{
-    ServerConfig,
-    server::{NoServerSessionStorage, WebPkiClientVerifier},
-    sign::SingleCertAndKey,
-};
+use rustls::{ServerConfig, server::NoServerSessionStorage, sign::SingleCertAndKey};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     time::timeout,
@@ -118,12 +114,9 @@ fn server_config(settings: &Settings, pair: &Pair) -> Result<ServerConfig, TlsEr
         .map_err(|error| wrong(&error))?;
     let key = files::certified_key(pair)?;
     let builder = if settings.asks_for_certificate() {
-        let roots = Arc::new(files::authorities(settings.trusted_ca_file.as_deref())?);
-        let inner = WebPkiClientVerifier::builder_with_provider(roots, protocol.provider.clone());
+        let authorities = files::authorities(settings.trusted_ca_file.as_deref())?;
         builder.with_client_cert_verifier(Arc::new(ClientVerifier {
-            inner: inner.build().map_err(|error| wrong(&error))?,
-            authorities: files::trusted(settings.trusted_ca_file.as_deref())?,
-            provider: protocol.provider.clone(),
+            inner: trust::ClientVerifier::new(authorities).map_err(|error| wrong(&error))?,
             allowed: settings.allowed.clone(),
             revoked: settings.crl_file.as_deref().map(Revoked::read).transpose()?.unwrap_or_default(),
         }))

@@ -1,30 +1,22 @@
 //! The connecting end: streams to members. Source: etcd, `client/pkg/transport/listener.go` (ClientConfig),
 //! `unix_listener.go`.
 
-use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
-use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
+use futures::{FutureExt as _, future::BoxFuture};
 use raft::PeerStream;
-use rustls::{
-    ClientConfig,
-    client::{Resumption, WebPkiServerVerifier},
-    pki_types::ServerName,
-    sign::SingleCertAndKey,
-};
+use rustls::{ClientConfig, client::Resumption, pki_types::ServerName, sign::SingleCertAndKey};
 use socket2::SockRef;
-use tokio::net::{TcpStream, UnixStream, lookup_host};
+use tokio::net::UnixStream;
 use tokio_rustls::TlsConnector;
 
 use super::{
     TlsError,
     files::{self, Reloaded},
-    settings::{Pair, Settings},
-    verify::{ServerVerifier, Trust},
+    settings::{Allowed, Pair, Settings},
+    verify::ServerVerifier,
 };
 use crate::urls::{Target, Url};
-
-/// How long one address of a name is tried alone (RFC 8305, section 5).
-const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Connects to members by their URLs.
 pub struct Dialer {
@@ -41,13 +33,13 @@ impl Dialer {
         let shown = settings.client_pair.as_ref().filter(|_| settings.auto.is_none()).or(pair).cloned();
         let pair_files = shown.iter().flat_map(|pair| [pair.cert.clone(), pair.key.clone()]);
         let files: Vec<PathBuf> = pair_files.chain(settings.trusted_ca_file.clone()).collect();
-        // Without an authority given only the system's could help, and there may be none: a cluster without TLS needs
-        // none.
-        let has_authority = settings.auto.is_some() || settings.trusted_ca_file.is_some();
-        let is_used = has_authority || files::authorities(None).is_ok();
         let kept = settings.clone();
         let make = move || client_config(&kept, shown.as_ref());
-        let config = is_used.then(|| Reloaded::new(files, make)).transpose()?;
+        let config = match Reloaded::new(files, make) {
+            // A cluster without TLS needs no authority.
+            Err(TlsError::NoSystemRoots) => None,
+            config => Some(config?),
+        };
         Ok(Dialer { config, server_name: settings.server_name.clone() })
     }
 
@@ -68,7 +60,7 @@ impl Dialer {
         let url = Url::parse(url).map_err(|error| invalid(&error))?;
         let stream: Box<dyn PeerStream> = match url.target() {
             Target::Tcp(host, port) => {
-                let stream = connect_to_any(lookup_host((host, port)).await?).await?;
+                let stream = trust::net::connect(host, port).await?;
                 stream.set_nodelay(true)?;
                 SockRef::from(&stream).set_tcp_user_timeout(silence_max)?;
                 Box::new(stream)
@@ -84,21 +76,6 @@ impl Dialer {
         let name = ServerName::try_from(name).map_err(|error| invalid(&error))?;
         let stream = TlsConnector::from(config.get()).connect(name, stream).await?;
         Ok(Box::new(stream))
-    }
-}
-
-/// The connection that comes about first. An address whose packets are dropped must not use up the caller's timeout.
-async fn connect_to_any(mut addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {
-    let mut attempts = FuturesUnordered::new();
-    let mut failure = io::Error::new(io::ErrorKind::InvalidInput, "the name has no address");
-    loop {
-        attempts.extend(addresses.next().map(TcpStream::connect));
-        match tokio::time::timeout(HEAD_START, attempts.next()).await {
-            Ok(Some(Ok(stream))) => return Ok(stream),
-            Ok(Some(Err(error))) => failure = error,
-            Ok(None) => return Err(failure),
-            Err(_) => {}
-        }
     }
 }
 
@@ -118,17 +95,13 @@ impl raft::Connect for ForRaft {
 fn client_config(settings: &Settings, shown: Option<&Pair>) -> Result<ClientConfig, TlsError> {
     let protocol = &settings.protocol;
     let wrong = |error: &dyn std::fmt::Display| TlsError::Rustls(error.to_string());
-    let trust = if settings.auto.is_some() {
-        Trust::Anyone
+    let verifier = if settings.auto.is_some() {
+        // Members cannot know each other's self-signed certificates. As in etcd, the connection is only encrypted.
+        ServerVerifier { inner: trust::ServerVerifier::any_certificate(), allowed: Allowed::Any }
     } else {
-        let roots = files::authorities(settings.trusted_ca_file.as_deref())?;
-        let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), protocol.provider.clone());
-        Trust::Authorities {
-            inner: inner.build().map_err(|error| wrong(&error))?,
-            authorities: files::trusted(settings.trusted_ca_file.as_deref())?,
-        }
+        let authorities = files::authorities(settings.trusted_ca_file.as_deref())?;
+        ServerVerifier { inner: trust::ServerVerifier::new(authorities), allowed: settings.allowed.clone() }
     };
-    let verifier = ServerVerifier { trust, provider: protocol.provider.clone(), allowed: settings.allowed.clone() };
     let builder = ClientConfig::builder_with_provider(protocol.provider.clone())
         .with_protocol_versions(&protocol.versions)
         .map_err(|error| wrong(&error))?
@@ -153,23 +126,6 @@ mod tests {
     use tokio::{io::AsyncWriteExt as _, net::TcpListener};
 
     use super::*;
-
-    #[tokio::test]
-    async fn an_address_that_does_not_answer_does_not_hold_up_the_next() {
-        let bound = || {
-            let socket = tokio::net::TcpSocket::new_v4().unwrap();
-            socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-            socket
-        };
-        let (refusing, silent, good) = (bound(), bound().listen(0).unwrap(), bound().listen(1).unwrap());
-        let addresses = [refusing.local_addr(), silent.local_addr(), good.local_addr()].map(Result::unwrap);
-        // Linux drops what comes to a listener whose queue is full.
-        let _queued = TcpStream::connect(addresses[1]).await.unwrap();
-        let connected = tokio::time::timeout(Duration::from_secs(30), connect_to_any(addresses.into_iter())).await;
-        assert_eq!(connected.unwrap().unwrap().peer_addr().unwrap(), addresses[2]);
-        let refused = connect_to_any(addresses.into_iter().take(1)).await;
-        assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
-    }
 
     #[tokio::test]
     async fn a_connection_of_raft_ends_when_nothing_arrives() {

@@ -2,7 +2,7 @@
 //! restart. etcd reads its files at each handshake; here a handshake costs one look at each file's time and size.
 
 use std::{
-    fs, io,
+    fs,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::Arc,
@@ -107,49 +107,22 @@ pub fn certified_key(pair: &Pair) -> Result<Arc<CertifiedKey>, TlsError> {
 }
 
 /// The authorities in a file, or the system's.
-pub fn authorities(path: Option<&Path>) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
+pub fn authorities(path: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let Some(path) = path else {
-        // Some of the system's may be in a form that is not understood.
-        roots.add_parsable_certificates(system_roots()?);
-        return Ok(roots);
+        return Some(trust::system_roots()).filter(|roots| !roots.is_empty()).ok_or(TlsError::NoSystemRoots);
     };
-    for certificate in certificates(path)? {
-        let added = roots.add(certificate);
-        added.map_err(|error| TlsError::File { path: path.into(), reason: error.to_string() })?;
+    let given = certificates(path)?;
+    for certificate in &given {
+        let parsed = RootCertStore::empty().add(certificate.clone());
+        parsed.map_err(|error| TlsError::File { path: path.into(), reason: error.to_string() })?;
     }
-    Ok(roots)
-}
-
-/// The same, for what webpki does not take.
-pub fn trusted(path: Option<&Path>) -> Result<trust::Authorities, TlsError> {
-    Ok(path.map_or_else(system_roots, certificates)?.into_iter().collect())
-}
-
-/// Where Linux systems keep the authorities they trust, as Go looks for them.
-const SYSTEM_ROOTS: [&str; 6] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/pki/tls/cacert.pem",
-    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
-
-fn system_roots() -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let given = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
-    let places = given.map_or_else(|| SYSTEM_ROOTS.iter().map(PathBuf::from).collect(), |given| vec![given]);
-    for place in places {
-        match certificates(&place) {
-            Err(TlsError::Io { error, .. }) if error.kind() == io::ErrorKind::NotFound => continue,
-            found => return found,
-        }
-    }
-    Err(TlsError::NoSystemRoots)
+    Ok(given)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io;
+
     use super::*;
 
     #[test]

@@ -1,9 +1,7 @@
-//! Verification of the other end's certificate: its authority, time and use by webpki, and by etcd's rules its common
+//! Verification of the other end's certificate: its authority, time and use by [`trust`], and by etcd's rules its common
 //! name or host, and whether it is revoked. Source: etcd, `client/pkg/transport/listener.go`, `listener_tls.go`.
-//!
-//! What webpki refuses for being marked as an authority's is looked at again by [`trust`], as Go does.
 
-use std::{collections::HashSet, path::Path, sync::Arc};
+use std::{collections::HashSet, path::Path};
 
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
@@ -11,14 +9,12 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
     },
-    crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime, pem::PemObject as _},
     server::{
         ParsedCertificate,
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
-use trust::{Authorities, Shown, Use};
 use x509_parser::{certificate::X509Certificate, prelude::FromDer as _, revocation_list::CertificateRevocationList};
 
 use super::{TlsError, files, settings::Allowed};
@@ -76,9 +72,7 @@ impl Allowed {
 /// Asks a client for a certificate and looks at it.
 #[derive(Debug)]
 pub struct ClientVerifier {
-    pub inner: Arc<dyn ClientCertVerifier>,
-    pub authorities: Authorities,
-    pub provider: Arc<CryptoProvider>,
+    pub inner: trust::ClientVerifier,
     pub allowed: Allowed,
     pub revoked: Revoked,
 }
@@ -94,10 +88,7 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if let Err(refused) = self.inner.verify_client_cert(end_entity, intermediates, now) {
-            let shown = Shown { certificate: end_entity, intermediates, wanted: Use::Client, now };
-            self.authorities.reconsider(refused, shown, &self.provider.signature_verification_algorithms)?;
-        }
+        self.inner.verify_client_cert(end_entity, intermediates, now)?;
         self.allowed.check(end_entity)?;
         for certificate in [end_entity].into_iter().chain(intermediates) {
             if self.revoked.holds(certificate)? {
@@ -113,7 +104,7 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        trust::verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        self.inner.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -122,7 +113,7 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        trust::verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        self.inner.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -133,20 +124,8 @@ impl ClientCertVerifier for ClientVerifier {
 /// Looks at the certificate of a member that is connected to.
 #[derive(Debug)]
 pub struct ServerVerifier {
-    pub trust: Trust,
-    pub provider: Arc<CryptoProvider>,
+    pub inner: trust::ServerVerifier,
     pub allowed: Allowed,
-}
-
-#[derive(Debug)]
-pub enum Trust {
-    Authorities {
-        inner: Arc<dyn ServerCertVerifier>,
-        authorities: trust::Authorities,
-    },
-    /// Members that made their certificates themselves know nothing of each other's: the connection is encrypted, and
-    /// who is at its other end is taken on trust, as in etcd.
-    Anyone,
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -158,13 +137,7 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Trust::Authorities { inner, authorities } = &self.trust else { return Ok(ServerCertVerified::assertion()) };
-        let verified = inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        if let Err(refused) = verified {
-            let shown = Shown { certificate: end_entity, intermediates, wanted: Use::Server, now };
-            authorities.reconsider(refused, shown, &self.provider.signature_verification_algorithms)?;
-            verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
-        }
+        self.inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
         self.allowed.check(end_entity)?;
         Ok(ServerCertVerified::assertion())
     }
@@ -175,7 +148,7 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        self.inner.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -184,10 +157,10 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        self.inner.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        self.inner.supported_verify_schemes()
     }
 }
