@@ -24,7 +24,10 @@ use proto::{
     EtcdError,
     etcdserverpb::{WatchCreateRequest, WatchResponse, watch_create_request::FilterType},
 };
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, timeout, timeout_at},
+};
 use tonic::Code;
 
 pub(crate) use self::stream::Hub;
@@ -108,6 +111,9 @@ impl Watch {
     }
 }
 
+/// A subscription, and the response that confirmed it.
+type Opened = (Subscription, WatchResponse);
+
 /// A running watch. Dropping it ends it.
 #[derive(Debug)]
 pub struct Watcher {
@@ -115,6 +121,9 @@ pub struct Watcher {
     watch: Watch,
     position: Position,
     subscription: Option<Subscription>,
+    /// Runs while there is no subscription. It is a task so that a cancelled [`Watcher::next`] neither restarts it nor
+    /// suspends it in the middle of an authentication that other requests wait for.
+    reopening: JoinSet<Result<Opened, Broken>>,
     backoff: Backoff,
     progress_asked_for: bool,
     /// Set when the watch has ended for good.
@@ -130,6 +139,7 @@ impl Client {
             position: Position::from(start),
             watch: Watch { create: self.entered(watch.create)?, ..watch },
             subscription: None,
+            reopening: JoinSet::new(),
             backoff: Backoff::default(),
             progress_asked_for: false,
             ended: None,
@@ -137,8 +147,11 @@ impl Client {
         let deadline = Instant::now() + self.request_timeout();
         let mut last = Error::Timeout;
         loop {
-            match timeout_at(deadline, watcher.open()).await {
-                Ok(Ok(())) => return Ok(watcher),
+            match timeout_at(deadline, open(self, watcher.remainder())).await {
+                Ok(Ok(opened)) => {
+                    watcher.opened(opened);
+                    return Ok(watcher);
+                }
                 Ok(Err(Broken::ForGood(error))) => return Err(error),
                 Ok(Err(Broken::Resumable(error))) => last = error,
                 Err(_elapsed) => return Err(last),
@@ -160,7 +173,7 @@ impl Watcher {
     /// The next events, all of a revision together; or, where it was asked for, a progress notification without events.
     ///
     /// Waits as long as it takes, also while no endpoint can be reached. An error is the end of the watch: the same one
-    /// comes again at every later call. May be cancelled (dropped) at any await without loss.
+    /// comes again at every later call. May be cancelled (dropped) at any await without loss or delay.
     pub async fn next(&mut self) -> Result<WatchResponse> {
         if let Some(error) = &self.ended {
             return Err(error.clone());
@@ -172,12 +185,17 @@ impl Watcher {
                     Err(broken) => broken,
                 }
             } else {
-                match self.open().await {
-                    Ok(()) => continue,
-                    Err(broken) => Some(broken),
+                match self.reopening.join_next().await.expect("it was started when the subscription ended") {
+                    Ok(Ok(opened)) => {
+                        self.opened(opened);
+                        continue;
+                    }
+                    Ok(Err(broken)) => Some(broken),
+                    Err(stopped) => Some(Broken::ForGood(Error::WatchCanceled(stopped.to_string()))),
                 }
             };
             self.subscription = None;
+            let mut wait = None;
             match broken {
                 // It was too slow, and has caught up with what was sent.
                 None => {}
@@ -188,11 +206,17 @@ impl Watcher {
                     return Err(error);
                 }
                 Some(Broken::Resumable(error)) => {
-                    let wait = self.backoff.wait();
+                    wait = Some(self.backoff.wait());
                     tracing::debug!(%error, next_revision = self.position.next, ?wait, "watch is resumed");
-                    sleep(wait).await;
                 }
             }
+            let (client, watch) = (self.client.clone(), self.remainder());
+            self.reopening.spawn(async move {
+                if let Some(wait) = wait {
+                    sleep(wait).await;
+                }
+                open(&client, watch).await
+            });
         }
     }
 
@@ -210,44 +234,17 @@ impl Watcher {
         }
     }
 
-    /// Creates the watcher at a server; gives the endpoint up when that fails.
-    async fn open(&mut self) -> Result<(), Broken> {
-        let within: Duration = self.client.request_timeout();
-        let route = self.client.route();
-        let token = match route.token(Instant::now() + within).await {
-            Ok(token) => token,
-            Err(error) if error.is_transient() => return Err(Broken::Resumable(error)),
-            Err(error) => return Err(Broken::ForGood(error)),
-        };
-        let create = WatchCreateRequest { start_revision: self.position.next, ..self.watch.create.clone() };
-        let mut subscription = match &self.client.local_watch {
-            Some(local) => Subscription::local(route, token, create, local.clone()),
-            None => self.client.watches().join(route, token, create, self.watch.alone),
-        };
-        // A member that hangs must not hold the watch for ever.
-        let created = match timeout(within, subscription.responses.recv()).await {
-            Ok(Some(created)) => self.look_at(&subscription, created)?,
-            Ok(None) => {
-                let lost = || Broken::Resumable(Error::Unreachable("the watch stream was closed".to_string()));
-                return Err(subscription.stream.reason().unwrap_or_else(lost));
-            }
-            Err(_elapsed) => {
-                self.client.route().give_up(&subscription.stream.target);
-                let broken = Broken::Resumable(Error::Timeout);
-                subscription.stream.close(broken.clone());
-                return Err(broken);
-            }
-        };
-        if !created.created {
-            let error = Error::WatchCanceled("the server sent events before it created the watcher".to_string());
-            return Err(Broken::ForGood(error));
-        }
+    /// The watch from where it continues.
+    fn remainder(&self) -> Watch {
+        self.watch.clone().from_revision(self.position.next)
+    }
+
+    fn opened(&mut self, (subscription, created): Opened) {
         self.position.created(&created);
         if self.progress_asked_for {
             subscription.request_progress();
         }
         self.subscription = Some(subscription);
-        Ok(())
     }
 
     /// The next response that is worth handing over. An error of None: the watcher was taken off the stream for being slow.
@@ -258,7 +255,7 @@ impl Watcher {
                 return Err(subscription.stream.reason());
             };
             let subscription = self.subscription.as_ref().expect("it was there just now");
-            let mut response = self.look_at(subscription, response)?;
+            let mut response = look_at(&self.client, subscription, response)?;
             self.backoff.reset();
             let is_asked_for = !response.events.is_empty()
                 || self.watch.create.progress_notify
@@ -270,34 +267,68 @@ impl Watcher {
             }
         }
     }
+}
 
-    /// The response, unless it is the watch's end.
-    fn look_at(&self, subscription: &Subscription, response: WatchResponse) -> Result<WatchResponse, Broken> {
-        if response.compact_revision != 0 {
-            return Err(Broken::ForGood(Error::WatchCompacted { compact_revision: response.compact_revision }));
+/// Creates the watcher at a server; gives the endpoint up when that fails.
+async fn open(client: &Client, Watch { create, alone }: Watch) -> Result<Opened, Broken> {
+    let within: Duration = client.request_timeout();
+    let route = client.route();
+    let token = match route.token(Instant::now() + within).await {
+        Ok(token) => token,
+        Err(error) if error.is_transient() => return Err(Broken::Resumable(error)),
+        Err(error) => return Err(Broken::ForGood(error)),
+    };
+    let mut subscription = match &client.local_watch {
+        Some(local) => Subscription::local(route, token, create, local.clone()),
+        None => client.watches().join(route, token, create, alone),
+    };
+    // A member that hangs must not hold the watch for ever.
+    let created = match timeout(within, subscription.responses.recv()).await {
+        Ok(Some(created)) => look_at(client, &subscription, created)?,
+        Ok(None) => {
+            let lost = || Broken::Resumable(Error::Unreachable("the watch stream was closed".to_string()));
+            return Err(subscription.stream.reason().unwrap_or_else(lost));
         }
-        if !response.canceled {
-            return Ok(response);
-        }
-        let Some(error) = EtcdError::from_message(message_of(&response.cancel_reason)) else {
-            return Err(Broken::ForGood(Error::WatchCanceled(response.cancel_reason)));
-        };
-        let (route, stream) = (self.client.route(), &subscription.stream);
-        if route.is_stale(&stream.token, &Error::Etcd(error)) {
-            // Nobody on this stream could create another watcher.
-            let broken = Broken::Resumable(Error::Etcd(error));
-            stream.close(broken.clone());
+        Err(_elapsed) => {
+            client.route().give_up(&subscription.stream.target);
+            let broken = Broken::Resumable(Error::Timeout);
+            subscription.stream.close(broken.clone());
             return Err(broken);
         }
-        if error.code() != Code::Unavailable {
-            return Err(Broken::ForGood(match error {
-                EtcdError::PermissionDenied => Error::Etcd(error),
-                _ => Error::WatchCanceled(response.cancel_reason),
-            }));
-        }
-        let broken = Broken::Resumable(Error::Etcd(error));
-        route.give_up(&stream.target);
-        stream.close(broken.clone());
-        Err(broken)
+    };
+    if !created.created {
+        let error = Error::WatchCanceled("the server sent events before it created the watcher".to_string());
+        return Err(Broken::ForGood(error));
     }
+    Ok((subscription, created))
+}
+
+/// The response, unless it is the watch's end.
+fn look_at(client: &Client, subscription: &Subscription, response: WatchResponse) -> Result<WatchResponse, Broken> {
+    if response.compact_revision != 0 {
+        return Err(Broken::ForGood(Error::WatchCompacted { compact_revision: response.compact_revision }));
+    }
+    if !response.canceled {
+        return Ok(response);
+    }
+    let Some(error) = EtcdError::from_message(message_of(&response.cancel_reason)) else {
+        return Err(Broken::ForGood(Error::WatchCanceled(response.cancel_reason)));
+    };
+    let (route, stream) = (client.route(), &subscription.stream);
+    if route.is_stale(&stream.token, &Error::Etcd(error)) {
+        // Nobody on this stream could create another watcher.
+        let broken = Broken::Resumable(Error::Etcd(error));
+        stream.close(broken.clone());
+        return Err(broken);
+    }
+    if error.code() != Code::Unavailable {
+        return Err(Broken::ForGood(match error {
+            EtcdError::PermissionDenied => Error::Etcd(error),
+            _ => Error::WatchCanceled(response.cancel_reason),
+        }));
+    }
+    let broken = Broken::Resumable(Error::Etcd(error));
+    route.give_up(&stream.target);
+    stream.close(broken.clone());
+    Err(broken)
 }

@@ -96,6 +96,26 @@ async fn a_watch_that_saw_nothing_yet_resumes_from_its_creation() {
 }
 
 #[tokio::test]
+async fn a_cancelled_next_does_not_restart_the_reopening() {
+    let (confirm, confirmed) = oneshot::channel();
+    let server = Fake::start([
+        vec![Act::Send(created(4)), Act::Fail(Status::unavailable("down"))],
+        vec![Act::Await(confirmed), Act::Send(created(5)), Act::Send(events(5, &[5])), Act::Hold],
+    ])
+    .await;
+    let mut watcher = client(&[server.url()]).watch(Watch::key("k")).await.unwrap();
+    let resumed = async {
+        while server.watches_from().len() < 2 {
+            assert!(timeout(Duration::from_millis(5), watcher.next()).await.is_err());
+        }
+        confirm.send(()).unwrap();
+        watcher.next().await.unwrap()
+    };
+    assert_eq!(revisions(&timeout(Duration::from_secs(20), resumed).await.unwrap().events), [5]);
+    assert_eq!(server.watches_from(), [0, 5]);
+}
+
+#[tokio::test]
 async fn a_watch_leaves_a_member_without_a_leader() {
     let first = Fake::start([vec![Act::Send(created(4)), Act::Send(canceled("etcdserver: no leader", 0))]]).await;
     let second = Fake::start([vec![Act::Send(created(5)), Act::Send(events(5, &[5])), Act::Hold]]).await;
