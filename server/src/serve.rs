@@ -57,6 +57,8 @@ use crate::{
 const BEGIN_BYTES: usize = 4096;
 /// What a client gets to say whether it speaks HTTP/1 or 2. hyper gives it as long for the headers of HTTP/1.
 const BEGIN_MAX: Duration = Duration::from_secs(30);
+/// The limit of Go's server for the headers of HTTP/1.
+const HEAD_BYTES_MAX: usize = 1 << 20;
 /// After an error of accept, such as too many open files: the time for connections to end.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long a connection waits for another one's place before it is refused.
@@ -251,6 +253,7 @@ impl Server {
     async fn serve_http1(&self, io: Prefixed, caller: Caller) {
         let service = hyper::service::service_fn(move |request: Request<Incoming>| caller.route(request));
         let mut builder = http1::Builder::new();
+        builder.max_buf_size(HEAD_BYTES_MAX);
         let connection = builder.timer(TokioTimer::new()).serve_connection(TokioIo::new(io), service).with_upgrades();
         tokio::pin!(connection);
         let ended = tokio::select! {

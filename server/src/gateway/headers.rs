@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, Uri, header};
 use base64::{Engine as _, prelude::BASE64_STANDARD, prelude::BASE64_STANDARD_NO_PAD};
+use http2::server::parse_timeout;
 use tonic::{
     Status,
     metadata::{AsciiMetadataKey, BinaryMetadataKey, MetadataMap, MetadataValue},
@@ -51,20 +52,6 @@ pub fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
         Some(timeout) => Ok(Some(timeout)),
         None => Err(Status::invalid_argument(format!("invalid grpc-timeout: {text}"))),
     }
-}
-
-fn parse_timeout(text: &str) -> Option<Duration> {
-    let unit = text.chars().next_back()?;
-    let count: u64 = text.strip_suffix(unit)?.parse().ok()?;
-    Some(match unit {
-        'H' => Duration::from_secs(count.saturating_mul(3600)),
-        'M' => Duration::from_secs(count.saturating_mul(60)),
-        'S' => Duration::from_secs(count),
-        'm' => Duration::from_millis(count),
-        'u' => Duration::from_micros(count),
-        'n' => Duration::from_nanos(count),
-        _ => return None,
-    })
 }
 
 /// The call's metadata: the client's token in `authorization`, what it sent as metadata, and its plain headers.

@@ -9,6 +9,10 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, uri};
 pub const KNOWN_MAX: usize = 8;
 /// What a field counts for besides its name and value (RFC 9113, section 6.5.2).
 const FIELD_BYTES: usize = 32;
+/// Larger heads are not cached, and may exceed this only by [`EXPANSION_MAX`] times their size on the wire. Otherwise a few
+/// hundred references to the table would take a megabyte for each stream.
+const SMALL_BYTES: usize = 16 << 10;
+const EXPANSION_MAX: usize = 8;
 
 #[derive(Debug)]
 pub struct Head {
@@ -54,21 +58,22 @@ impl Heads {
         if let Some((_, head)) = self.known.iter().find(|(known, _)| known == block) {
             return Ok(Ok(head.clone()));
         }
+        let bytes_max = self.bytes_max.min(SMALL_BYTES + EXPANSION_MAX * block.len());
         let (mut reading, mut bytes) = (Reading::default(), 0_usize);
         self.decoder.decode(block, |name, value| {
             bytes = bytes.saturating_add(name.len() + value.len() + FIELD_BYTES);
-            if bytes <= self.bytes_max {
+            if bytes <= bytes_max {
                 reading.field(name, value);
             }
         })?;
-        if bytes > self.bytes_max {
+        if bytes > bytes_max {
             return Ok(Err(Malformed::TooLarge));
         }
         let head = match reading.end() {
             Some(head) => Arc::new(head),
             None => return Ok(Err(Malformed::Request)),
         };
-        if self.decoder.changes() == before {
+        if self.decoder.changes() == before && bytes <= SMALL_BYTES {
             if self.known.len() == KNOWN_MAX {
                 self.known.remove(0);
             }
@@ -208,6 +213,15 @@ mod tests {
         crate::hpack::put_kept_field(&mut kept, b"x", b"y");
         heads.read(&kept).unwrap().unwrap();
         assert!(!Arc::ptr_eq(&first, &heads.read(&block).unwrap().unwrap()));
+    }
+
+    #[test]
+    fn a_small_block_does_not_become_a_large_head() {
+        let mut block = block(&PUT);
+        crate::hpack::put_kept_field(&mut block, b"x", &[b'y'; 3000]);
+        // References to that field.
+        block.extend([0x80 | 62; 100]);
+        assert_eq!(Heads::new(1 << 20).read(&block).unwrap().unwrap_err(), Malformed::TooLarge);
     }
 
     #[test]

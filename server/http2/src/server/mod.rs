@@ -9,6 +9,7 @@
 //! Why this is not hyper's: `docs/development/decisions.md`.
 
 mod body;
+mod deadline;
 mod head;
 mod out;
 #[cfg(any(test, fuzzing))]
@@ -35,14 +36,14 @@ use http_body_util::{BodyExt as _, combinators::UnsyncBoxBody};
 use hyper::body::{Body as _, Frame};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
-    time::{Sleep, sleep},
+    time::{Instant, Sleep, sleep},
 };
 use tokio_util::{io::poll_read_buf, sync::CancellationToken};
 use tonic::Status;
 
 #[cfg(fuzzing)]
 pub use self::outcome::outcome;
-pub use self::{body::Body, head::Head};
+pub use self::{body::Body, deadline::parse_timeout, head::Head};
 use self::{
     body::Credits,
     pings::Pings,
@@ -105,7 +106,15 @@ struct Call<U> {
     /// What runs for it: a call, or the answer, of which more is asked for when what it gave is on its way.
     place: Option<Place>,
     body: Option<body::Sender>,
+    deadline: Option<Instant>,
     _held: Option<Held>,
+}
+
+/// What a head says about its call.
+#[derive(Clone)]
+struct Kind<U> {
+    unary: Option<U>,
+    timeout: Option<Duration>,
 }
 
 /// A unary call that waits for the end of its request.
@@ -118,7 +127,7 @@ struct Awaiting<U> {
 
 impl<U> Default for Call<U> {
     fn default() -> Self {
-        Call { awaiting: None, place: None, body: None, _held: None }
+        Call { awaiting: None, place: None, body: None, deadline: None, _held: None }
     }
 }
 
@@ -158,7 +167,8 @@ struct Driver<T, H: Handler> {
     connection: Connection<Call<H::Unary>>,
     handler: H,
     /// What the heads that were seen last are.
-    known: Vec<(Arc<Head>, Option<H::Unary>)>,
+    known: Vec<(Arc<Head>, Kind<H::Unary>)>,
+    deadlines: deadline::Timer,
     tasks: Tasks<Done>,
     credits: Arc<Credits>,
     keep_alive: Option<KeepAlive>,
@@ -196,6 +206,7 @@ where
         connection: Connection::new(settings.streams_max, settings.ping_min_time.map(Pings::new)),
         handler,
         known: Vec::new(),
+        deadlines: deadline::Timer::default(),
         tasks: Tasks::default(),
         credits: Arc::default(),
         keep_alive: settings.keepalive_interval.map(|interval| KeepAlive::new(interval, settings.keepalive_timeout)),
@@ -238,7 +249,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin, H: Handler> Driver<T, H> {
                 return self.poll_close(cx);
             }
             goes_on |= self.poll_read(cx)?;
-            if !goes_on {
+            if !goes_on && !self.expire(cx) {
                 break;
             }
         }
@@ -246,6 +257,23 @@ impl<T: AsyncRead + AsyncWrite + Unpin, H: Handler> Driver<T, H> {
             Some(keep_alive) => keep_alive.poll(cx, &mut self.connection.out).map(Err),
             None => Poll::Pending,
         }
+    }
+
+    /// Resets the streams that are past their deadline, as grpc-go does. True if the timer has fired.
+    fn expire(&mut self, cx: &mut Context<'_>) -> bool {
+        if !self.deadlines.has_fired(cx) {
+            return false;
+        }
+        let now = Instant::now();
+        let limited: Vec<_> = self.connection.all_data().filter_map(|(id, call)| Some((id, call.deadline?))).collect();
+        for (stream, deadline) in limited {
+            if deadline > now {
+                self.deadlines.include(deadline);
+            } else if let Some(reset) = self.connection.reset(stream, frame::CANCEL) {
+                self.take(reset);
+            }
+        }
+        true
     }
 
     fn is_done(&self) -> bool {
@@ -307,13 +335,17 @@ impl<T: AsyncRead + AsyncWrite + Unpin, H: Handler> Driver<T, H> {
 
     fn take(&mut self, event: Event<Call<H::Unary>>) {
         match event {
-            Event::Request { stream, head, end } => match self.unary(&head) {
-                Some(unary) if !end => {
-                    let call = self.connection.data(stream).expect("it has just begun");
-                    call.awaiting = Some(Awaiting { unary, head, data: None });
+            Event::Request { stream, head, end } => {
+                let Kind { unary, timeout } = self.kind(&head);
+                let call = self.connection.data(stream).expect("it has just begun");
+                if let Some(timeout) = timeout {
+                    self.deadlines.include(*call.deadline.insert(Instant::now() + timeout));
                 }
-                _ => self.begin(stream, &head, None, end),
-            },
+                match unary {
+                    Some(unary) if !end => call.awaiting = Some(Awaiting { unary, head, data: None }),
+                    _ => self.begin(stream, &head, None, end),
+                }
+            }
             Event::Data { stream, bytes, end } => {
                 let Some(call) = self.connection.data(stream) else { return };
                 if let Some(mut awaiting) = call.awaiting.take() {
@@ -367,17 +399,19 @@ impl<T: AsyncRead + AsyncWrite + Unpin, H: Handler> Driver<T, H> {
         call.place = Some(self.tasks.add_boxed(done));
     }
 
-    /// The unary call that a request is, if it is one.
-    fn unary(&mut self, head: &Arc<Head>) -> Option<H::Unary> {
-        if let Some((_, unary)) = self.known.iter().find(|(known, _)| Arc::ptr_eq(known, head)) {
-            return unary.clone();
+    fn kind(&mut self, head: &Arc<Head>) -> Kind<H::Unary> {
+        if let Some((_, kind)) = self.known.iter().find(|(known, _)| Arc::ptr_eq(known, head)) {
+            return kind.clone();
         }
-        let unary = self.handler.unary(head);
-        if self.known.len() == head::KNOWN_MAX {
-            self.known.remove(0);
+        let kind = Kind { unary: self.handler.unary(head), timeout: deadline::timeout(&head.headers) };
+        // Only a head that the decoder has cached can come again.
+        if Arc::strong_count(head) > 1 {
+            if self.known.len() == head::KNOWN_MAX {
+                self.known.remove(0);
+            }
+            self.known.push((head.clone(), kind.clone()));
         }
-        self.known.push((head.clone(), unary.clone()));
-        unary
+        kind
     }
 
     /// Begins a request whose body is read as it comes; `bytes` of it have.

@@ -35,10 +35,10 @@ const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 2 << 20;
 const WINDOW_MAX: i64 = (1 << 31) - 1;
 const STREAM_ID_MAX: u32 = (1 << 31) - 1;
-/// The fields of a request, as they are counted (section 6.5.2).
-const HEAD_BYTES_MAX: usize = 16 << 10;
+/// The fields of a request, as they are counted (section 6.5.2). It is the limit of Go's HTTP server.
+const HEAD_BYTES_MAX: usize = 1 << 20;
 /// Frames of one header block: one that is sent byte by byte is no request.
-const BLOCK_FRAMES_MAX: usize = 64;
+const BLOCK_FRAMES_MAX: usize = HEAD_BYTES_MAX / DEFAULT_FRAME_BYTES;
 
 /// What a client has done. `T` is what the connection's owner keeps with a stream.
 #[derive(Debug)]
@@ -192,6 +192,10 @@ impl<T> Connection<T> {
         self.streams.get_mut(&stream).map(|stream| &mut stream.data)
     }
 
+    pub fn all_data(&self) -> impl Iterator<Item = (u32, &T)> {
+        self.streams.iter().map(|(id, stream)| (*id, &stream.data))
+    }
+
     pub fn streams(&self) -> usize {
         self.streams.len()
     }
@@ -254,7 +258,7 @@ impl<T> Connection<T> {
                 };
                 block.bytes.extend_from_slice(&payload);
                 block.frames += 1;
-                if block.frames > BLOCK_FRAMES_MAX || block.bytes.len() > 4 * HEAD_BYTES_MAX {
+                if block.frames > BLOCK_FRAMES_MAX {
                     return broken(frame::ENHANCE_YOUR_CALM, "a header block is too long");
                 }
                 if head.has(frame::END_HEADERS) {

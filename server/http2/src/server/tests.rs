@@ -201,6 +201,46 @@ async fn who_is_given_up_is_dropped_and_others_go_on() {
     echo.dropped.notified().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn each_call_ends_at_its_own_deadline() {
+    let echo = Echo::default();
+    let (io, _stop) = start(echo.clone(), SETTINGS_OF_TESTS);
+    let client = connect(io, 65_535).await;
+    let began = tokio::time::Instant::now();
+    let cases = [
+        ("/wait", "application/grpc", "1M", Some(60)),
+        ("/wait", "application/grpc", "2000m", Some(2)),
+        ("/stream", "application/grpc+proto", "5S", Some(5)),
+        ("/message", "application/grpc", "0n", Some(0)),
+        ("/wait", "application/grpc", "18446744073709551615H", None),
+        ("/wait", "application/json", "1S", None),
+    ];
+    let calls = cases.map(|(path, kind, timeout, seconds)| {
+        let mut request = post(path, AnyBody::from_stream(futures::stream::pending::<Result<Bytes, BoxError>>()));
+        request.headers_mut().insert("content-type", kind.parse().unwrap());
+        request.headers_mut().insert("grpc-timeout", timeout.parse().unwrap());
+        let answer = client.clone().send_request(request);
+        async move {
+            let whole = async { answer.await?.into_body().collect().await };
+            let ended = tokio::time::timeout(Duration::from_secs(100), whole).await;
+            assert_eq!(ended.is_ok().then(|| began.elapsed().as_secs()), seconds, "{timeout}");
+        }
+    });
+    let dropped = echo.dropped.notified().map(|()| began.elapsed().as_secs());
+    assert_eq!(tokio::join!(futures::future::join_all(calls), dropped).1, 2);
+}
+
+#[tokio::test]
+async fn headers_may_have_a_mebibyte() {
+    let (io, _stop) = start(Echo::default(), SETTINGS_OF_TESTS);
+    let mut client = connect(io, 65_535).await;
+    for (bytes, status) in [(20_000, 200), (1_000_000, 200), (1 << 20, 431)] {
+        let mut request = post("/stream", AnyBody::empty());
+        request.headers_mut().insert("token", "x".repeat(bytes).parse().unwrap());
+        assert_eq!(client.send_request(request).await.unwrap().status(), status, "{bytes} bytes");
+    }
+}
+
 #[tokio::test]
 async fn a_server_that_stops_answers_what_it_has_taken() {
     let (io, stop) = start(Echo::default(), SETTINGS_OF_TESTS);
