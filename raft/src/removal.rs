@@ -4,7 +4,10 @@
 //! Those who apply the entry prompt it to ask the others; if it misses that, silence makes it ask. (etcd's members find out from the refusals of others, too:
 //! `api/rafthttp`, "the member has been permanently removed from the cluster".)
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Once},
+    time::Duration,
+};
 
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
@@ -22,15 +25,17 @@ use crate::{
 
 /// When this member heard from a leader last. Clones share it.
 #[derive(Clone)]
-pub struct Heard(Arc<Mutex<Instant>>);
+pub struct Heard(Arc<Mutex<Instant>>, Arc<Once>);
 
 impl Heard {
     pub fn now() -> Heard {
-        Heard(Arc::new(Mutex::new(Instant::now())))
+        Heard(Arc::new(Mutex::new(Instant::now())), Arc::new(Once::new()))
     }
 
     pub fn note(&self) {
         *self.0.lock() = Instant::now();
+        // etcd's words. Bitnami's start script waits for them, and concludes that the member has not been removed.
+        self.1.call_once(|| tracing::info!("established TCP streaming connection with remote peer"));
     }
 
     fn silence(&self) -> Duration {

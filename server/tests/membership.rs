@@ -95,6 +95,12 @@ async fn a_member_joins_and_a_removed_one_ends_well() {
     let (code, text) = refusal(command(dir_b.path(), client_b, peer_b).args(&flags));
     assert_eq!(code, 0, "{text}");
     assert!(text.contains("the member has been permanently removed from the cluster"), "{text}");
+    // Bitnami's start script decides by these lines whether the member must join again.
+    assert!(!text.contains("established TCP streaming connection"), "{text}");
+    let [foreign] = dirs();
+    let cluster = format!("--initial-cluster=a={},b={}", url(peer_a), url(peer_b));
+    let b = Member::start_on(foreign.path(), client_b, peer_b, &["--name=b", &cluster]);
+    b.wait_for_log(r#""error":"cluster ID mismatch""#);
     assert_eq!(a.stop(), Some(0));
 }
 

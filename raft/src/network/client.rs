@@ -38,7 +38,7 @@ use tonic::{
 };
 
 use super::{
-    CLUSTER, FROM, ISOLATED, KEEP_ALIVE_PARTS, MEMBER, UNREACHABLE,
+    CLUSTER, FROM, ISOLATED, KEEP_ALIVE_PARTS, MEMBER, OTHER_CLUSTER, UNREACHABLE,
     acknowledged::Acknowledged,
     append_to_wire, appended_from_wire,
     connect::{PeerChannel, Reach},
@@ -208,7 +208,12 @@ impl Peers {
             let timeout = self.election_timeout;
             async move {
                 let call = client.is_bootstrapped(peer::IsBootstrappedRequest { member });
-                tokio::time::timeout(timeout, call).await.ok()?.ok()
+                let answer = tokio::time::timeout(timeout, call).await.ok()?;
+                if answer.as_ref().is_err_and(|status| status.message().starts_with(OTHER_CLUSTER)) {
+                    // Bitnami's start script waits for this field, which etcd logs.
+                    tracing::warn!(error = OTHER_CLUSTER, urls = ?peer.urls, "a peer belongs to another cluster");
+                }
+                answer.ok()
             }
         });
         let answers = futures::future::join_all(answers).await;

@@ -90,8 +90,6 @@ fn over_connections(
                         *timed_out_at.lock() = Some(Instant::now());
                     }
                 })?;
-                // etcd's words: the start script of Bitnami's image waits for them.
-                tracing::info!(url, "established TCP streaming connection with remote peer");
                 Ok::<_, io::Error>(TokioIo::new(stream))
             }
         }));

@@ -36,6 +36,8 @@ fn id_in(metadata: &MetadataMap, name: &str) -> Option<u64> {
     metadata.get(name).and_then(|value| u64::from_str_radix(value.to_str().ok()?, 16).ok())
 }
 
+const OTHER_CLUSTER: &str = "cluster ID mismatch";
+
 /// Who calls; 0 when it does not say.
 fn sender(metadata: &MetadataMap) -> MemberId {
     MemberId(id_in(metadata, FROM).unwrap_or_default())
@@ -54,9 +56,9 @@ fn check_sender(metadata: &MetadataMap, roster: &Roster) -> Result<(), Status> {
 /// Refuses a call that is meant for another cluster or another member.
 fn check_target(metadata: &MetadataMap, cluster: u64, member: u64) -> Result<(), Status> {
     match (id_in(metadata, CLUSTER), id_in(metadata, MEMBER)) {
-        (Some(of), _) if of != cluster => Err(Status::failed_precondition(format!(
-            "cluster ID mismatch: this is {cluster:x}, the call is for {of:x}"
-        ))),
+        (Some(of), _) if of != cluster => {
+            Err(Status::failed_precondition(format!("{OTHER_CLUSTER}: this is {cluster:x}, the call is for {of:x}")))
+        }
         (_, Some(to)) if to != member => {
             Err(Status::failed_precondition(format!("member ID mismatch: this is {member:x}, the call is for {to:x}")))
         }
