@@ -139,6 +139,17 @@ fn etcd_refuses_pintles_directories_also_those_of_an_earlier_release_once_opened
     }
 }
 
+/// As etcd's page on disaster recovery does it.
+#[test]
+fn a_snapshot_restored_under_etcds_default_name_is_found_without_data_dir() {
+    for flags in [&[], ONLY_WAL_DIR] {
+        let setup = Setup::new(flags);
+        assert_eq!(setup.import(&["--data-dir=default.etcd"]).0, 0);
+        setup.run_pintle("later");
+        assert_eq!(setup.keys_of_pintle(), ["imported", "later"], "{flags:?}");
+    }
+}
+
 #[test]
 fn etcd_refuses_an_imported_directory_that_was_never_started() {
     for flags in [ONE_DISK, ONLY_WAL_DIR] {

@@ -79,7 +79,10 @@ pub fn take_over(place: &Place, begins: impl FnOnce(), progress: &Progress) -> R
         return Ok(Some(own));
     }
     if !is_etcds(etcd) {
-        return Ok(None);
+        // `etcdutl snapshot restore` makes Pintle's data under etcd's default name.
+        let wal_dir = place.own_wal_dir().unwrap_or_else(|| etcd.join("member").join("wal"));
+        let is_restored = etcd.join("member").join("identity").exists();
+        return Ok(is_restored.then(|| Place { name: place.name.clone(), data_dir: etcd.clone(), wal_dir }));
     }
     begins();
     take(etcd, place, place.moved_to(own), progress).map(Some)
@@ -139,13 +142,13 @@ fn is_taken_over(data_dir: &Path) -> bool {
 }
 
 /// The data directory that etcd's was taken over into, if that is in it or beside it.
-fn taken_into(etcd: &Path) -> Option<PathBuf> {
+pub(super) fn taken_into(etcd: &Path) -> Option<PathBuf> {
     [Some(etcd.join(OWN)), sibling(etcd, "etcd", "pintle")].into_iter().flatten().find(|dir| is_taken_over(dir))
 }
 
 /// A warning for whoever imports etcd's files after they were taken over.
 pub(super) fn newer_data(etcd: &Path) -> Option<String> {
-    let own = taken_into(etcd)?;
+    let own = taken_into(if etcd.ends_with("member/snap/db") { etcd.ancestors().nth(3)? } else { etcd })?;
     Some(format!("only etcd's files were imported; what Pintle wrote after its take-over is in {}", own.display()))
 }
 
