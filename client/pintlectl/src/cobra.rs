@@ -3,12 +3,13 @@
 //! - A switch may have a value: `--prefix=false`.
 //! - The last of several flags of one name counts.
 //! - A command may be cut short: `mem li` is `member list`.
+//! - A command's flags may precede it: `--data-dir d snapshot restore f`.
 //! - A flag's value may begin with a hyphen.
 //! - Global flags have environment variables, `ETCDCTL_ENDPOINTS` for `--endpoints`, here also `PINTLECTL_ENDPOINTS`,
 //!   which goes before. A flag goes before both; etcdctl refuses to be told twice.
 //! - Complaints have cobra's words, and its exit code, 1.
 
-use std::env;
+use std::{env, ffi::OsString};
 
 use clap::{
     Arg, ArgAction, ArgMatches, Command,
@@ -23,6 +24,40 @@ pub fn behave(command: Command) -> Command {
     let subcommands: Vec<String> = command.get_subcommands().map(|sub| sub.get_name().to_string()).collect();
     let command = command.args_override_self(true).infer_subcommands(true).mut_args(flag);
     subcommands.into_iter().fold(command, |command, name| command.mut_subcommand(name, behave))
+}
+
+/// Moves flags that precede their command behind it, where clap expects them. `args` begins with the program's name.
+pub fn reorder(command: &Command, args: Vec<OsString>) -> Vec<OsString> {
+    reordered(command, &args).unwrap_or(args)
+}
+
+/// None: the line names no complete command, which clap reports.
+fn reordered(mut command: &Command, args: &[OsString]) -> Option<Vec<OsString>> {
+    let mut rest = args.iter();
+    let (mut kept, mut moved) = (vec![rest.next()?], Vec::new());
+    let mut known: Vec<&Arg> = command.get_arguments().collect();
+    while command.has_subcommands() {
+        let arg = rest.next()?;
+        let word = arg.to_str().filter(|word| !["--", "-h", "--help", "-V", "--version"].contains(word))?;
+        let (flag, has_value) = if let Some(long) = word.strip_prefix("--") {
+            (known.iter().find(|flag| flag.get_long() == long.split('=').next()), long.contains('='))
+        } else if let Some(short) = word.strip_prefix('-') {
+            (known.iter().find(|flag| flag.get_short() == short.chars().next()), short.len() > 1)
+        } else {
+            let abbreviated = command.get_subcommands().find(|sub| sub.get_name().starts_with(word));
+            command = command.find_subcommand(word).or(abbreviated)?;
+            known.extend(command.get_arguments());
+            kept.push(arg);
+            continue;
+        };
+        let place = if flag.is_some() { &mut kept } else { &mut moved };
+        place.push(arg);
+        // cobra, too, assumes that a flag which it does not know yet takes a value.
+        if !has_value && !flag.is_some_and(|flag| flag.is_require_equals_set()) {
+            place.push(rest.next()?);
+        }
+    }
+    Some(kept.into_iter().chain(moved).chain(rest).cloned().collect())
 }
 
 fn flag(arg: Arg) -> Arg {
@@ -83,7 +118,7 @@ fn context(error: &clap::Error, kind: ContextKind) -> Option<String> {
 }
 
 /// A complaint about the command line in cobra's words. None: it is no complaint, but help.
-pub fn complaint(error: &clap::Error) -> Option<Failure> {
+pub fn complaint(error: &clap::Error, program: &str) -> Option<Failure> {
     let argument = context(error, ContextKind::InvalidArg).unwrap_or_default();
     let value = context(error, ContextKind::InvalidValue).unwrap_or_default();
     let text = match error.kind() {
@@ -94,7 +129,7 @@ pub fn complaint(error: &clap::Error) -> Option<Failure> {
         ErrorKind::UnknownArgument => unknown_flag(&argument),
         ErrorKind::InvalidSubcommand => {
             let name = context(error, ContextKind::InvalidSubcommand).unwrap_or_default();
-            format!("unknown command \"{name}\" for \"pintlectl\"")
+            format!("unknown command \"{name}\" for \"{program}\"")
         }
         ErrorKind::InvalidValue | ErrorKind::TooFewValues if value.is_empty() => {
             format!("flag needs an argument: {}", as_given(flag_name(&argument)))

@@ -23,14 +23,15 @@ pub struct Completion {
 }
 
 impl Completion {
-    pub fn run(self) -> anyhow::Result<()> {
+    pub fn run(self, mut command: clap::Command) -> anyhow::Result<()> {
         let [shell] = self.args.as_slice() else {
             return Err(failure::bad_arguments("completion takes the name of one shell").into());
         };
         let shell = Shell::from_str(shell, true)
             .map_err(|_| failure::bad_arguments(format!("{shell} is none of bash, elvish, fish, powershell, zsh")))?;
         let mut script = Vec::new();
-        clap_complete::generate(shell, &mut crate::command(), "pintlectl", &mut script);
+        let name = command.get_name().to_string();
+        clap_complete::generate(shell, &mut command, name, &mut script);
         Ok(io::Write::write_all(&mut io::stdout(), &script)?)
     }
 }

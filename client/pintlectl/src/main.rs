@@ -9,6 +9,7 @@
 //! | [`lock`], [`make_mirror`], [`check`], [`completion`] | lock, elect; make-mirror; check; completion |
 //! | [`look`] | top, history, diff, undelete |
 //! | [`mirror`], [`backup`], [`snapshot`] | mirror; backup list, verify, restore; snapshot save, status, restore |
+//! | [`etcdutl`] | the command line when the program is called by that name |
 //! | [`options`], [`cobra`] | global flags; a command line as etcdctl's parser takes it |
 //! | [`print`] | answers in all formats |
 //! | [`failure`] | exit codes, and what is said on standard error |
@@ -20,6 +21,7 @@ mod check;
 mod cobra;
 mod completion;
 mod endpoint;
+mod etcdutl;
 mod failure;
 mod keys;
 mod lease;
@@ -43,10 +45,11 @@ mod watch;
 
 use std::{
     io::{IsTerminal as _, Write as _},
+    path::Path,
     process::ExitCode,
 };
 
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use client::Client;
 
 use crate::{
@@ -157,7 +160,7 @@ impl Context {
 }
 
 fn main() -> ExitCode {
-    match parse().and_then(start) {
+    match start() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => ExitCode::from(failure::report(error)),
     }
@@ -167,15 +170,9 @@ fn command() -> clap::Command {
     cobra::behave(Cli::command())
 }
 
-fn parse() -> anyhow::Result<Cli> {
-    let parsed = command().try_get_matches().and_then(|matches| {
-        let cli = Cli::from_arg_matches(&matches)?;
-        if cli.global.is_debug() {
-            cobra::settings(&command(), &matches).for_each(|setting| eprintln!("{setting}"));
-        }
-        Ok(cli)
-    });
-    parsed.map_err(|error| match cobra::complaint(&error) {
+fn parse(command: clap::Command) -> anyhow::Result<ArgMatches> {
+    let (name, args) = (command.get_name().to_string(), cobra::reorder(&command, std::env::args_os().collect()));
+    command.try_get_matches_from(args).map_err(|error| match cobra::complaint(&error, &name) {
         Some(failure) => failure.into(),
         None => {
             // It was asked for. There is nowhere to report a failure to print.
@@ -191,21 +188,32 @@ fn rendered(help: &clap::Error) -> String {
     if std::io::stdout().is_terminal() { help.ansi().to_string() } else { help.to_string() }
 }
 
-fn start(cli: Cli) -> anyhow::Result<()> {
+fn start() -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let done = runtime.block_on(run(cli));
+    let done = if std::env::args_os().next().is_some_and(|program| Path::new(&program).ends_with(etcdutl::NAME)) {
+        runtime.block_on(etcdutl::Cli::from_arg_matches(&parse(etcdutl::command())?)?.run())
+    } else {
+        runtime.block_on(run(&parse(command())?))
+    };
     // A read of standard input that nobody waits for must not hold the end up.
     runtime.shutdown_background();
     done
 }
 
-async fn run(cli: Cli) -> anyhow::Result<()> {
+async fn run(matches: &ArgMatches) -> anyhow::Result<()> {
+    let cli = Cli::from_arg_matches(matches)?;
+    if cli.global.is_debug() {
+        cobra::settings(&command(), matches).for_each(|setting| eprintln!("{setting}"));
+    }
     let command = match cli.command {
         Command::Version { args: _ } => {
             print_line(concat!("pintlectl version: ", env!("CARGO_PKG_VERSION")))?;
             return print_line("API version: 3.5");
         }
-        Command::Completion(completion) => return completion.run(),
+        Command::Completion(completion) => return completion.run(command()),
+        Command::Defrag(maintenance::Defrag { data_dir: Some(dir), .. }) => {
+            return Ok(offline::import::defragment(&dir)?);
+        }
         Command::Backup(backup) => return backup.run(cli.global.printer()?.format).await,
         Command::Snapshot(snapshot) => return snapshot.run(&cli.global).await,
         command => command,
@@ -249,6 +257,26 @@ mod tests {
     #[test]
     fn the_command_line_is_consistent() {
         super::command().debug_assert();
+        super::etcdutl::command().debug_assert();
+    }
+
+    #[test]
+    fn the_flags_of_a_command_may_precede_it() {
+        let words = |line: &str| format!("etcdctl {line}").split(' ').map(Into::into).collect::<Vec<_>>();
+        for (given, moved) in [
+            ("--data-dir get snapshot restore f", Some("snapshot restore --data-dir get f")),
+            (
+                "--debug --name=a snap -w json --data-dir d rest f",
+                Some("--debug snap -w json rest --name=a --data-dir d f"),
+            ),
+            ("--lease 1 -wjson put -- -k v", Some("-wjson put --lease 1 -- -k v")),
+            ("endpoint --cluster health", None),
+            ("--help put get", None),
+            ("--unknown get k", None),
+            ("member --peer-urls", None),
+        ] {
+            assert_eq!(super::cobra::reorder(&super::command(), words(given)), words(moved.unwrap_or(given)));
+        }
     }
 
     /// The parser would take a command's own argument for the global one.

@@ -1,5 +1,7 @@
 //! defrag, alarm, move-leader, downgrade.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 use client::{
     Client, MemberId,
@@ -21,6 +23,9 @@ use crate::{
 pub struct Defrag {
     #[command(flatten)]
     which: Which,
+    /// Defragment the data directory of a stopped member instead.
+    #[arg(long)]
+    pub data_dir: Option<PathBuf>,
     #[arg(hide = true)]
     args: Vec<String>,
 }

@@ -1,6 +1,6 @@
 //! The flags that say who the member of a restored cluster is to be: etcdutl's, of the same names.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use offline::import::Membership;
@@ -10,7 +10,7 @@ pub struct NewMember {
     /// Name of the member.
     #[arg(long, default_value = "default")]
     name: String,
-    /// The data directory to make, empty or missing; <name>.pintle unless given.
+    /// The data directory to make, empty or missing; by default <name>.pintle, and <name>.etcd for etcdutl.
     #[arg(long)]
     data_dir: Option<PathBuf>,
     /// Where the Raft log goes; inside the data directory unless given.
@@ -25,6 +25,19 @@ pub struct NewMember {
     /// The member's peer URLs, for the other members.
     #[arg(long, default_value = "http://localhost:2380")]
     initial_advertise_peer_urls: String,
+}
+
+impl NewMember {
+    /// Runbooks go on to move `<name>.etcd` into place, or start a member without `--data-dir`.
+    pub fn use_etcds_default_dir(&mut self) -> anyhow::Result<()> {
+        let default = PathBuf::from(format!("{}.etcd", self.name));
+        if *self.data_dir.get_or_insert_with(|| default.clone()) == default {
+            let own = format!("{}.pintle", self.name);
+            let is_in_use = Path::new(&own).join("member").try_exists()?;
+            anyhow::ensure!(!is_in_use, "data-dir {own:?} not empty: a member would start on it; move it away first");
+        }
+        Ok(())
+    }
 }
 
 impl From<NewMember> for Membership {

@@ -17,7 +17,7 @@ use crate::{
     failure::{self, Failure},
     new_member::NewMember,
     options::Global,
-    print::{Answer, Style, fields::Fields, go, json::Object, print_line, table::Table},
+    print::{Answer, Printer, Style, fields::Fields, go, json::Object, print_line, table::Table},
 };
 
 const HASH_BYTES: usize = 32;
@@ -52,7 +52,7 @@ pub struct Restore {
     #[arg(value_name = "FILENAME")]
     args: Vec<String>,
     #[command(flatten)]
-    member: NewMember,
+    pub member: NewMember,
     /// How much to raise the revision, so that clients see that it has changed.
     #[arg(long, default_value_t = 0)]
     bump_revision: u64,
@@ -71,7 +71,7 @@ impl Snapshot {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
         match self {
             Snapshot::Save(save) => save.run(global).await,
-            Snapshot::Status(show) => show.run(global),
+            Snapshot::Status(show) => show.run(global.printer()?),
             Snapshot::Restore(restore) => restore.run().await,
         }
     }
@@ -156,9 +156,8 @@ async fn receive(client: &Client, endpoint: &str, part: &Path) -> anyhow::Result
 }
 
 impl ShowStatus {
-    fn run(&self, global: &Global) -> anyhow::Result<()> {
+    pub fn run(&self, printer: Printer) -> anyhow::Result<()> {
         let file = file(&self.args, "snapshot status requires exactly one argument")?;
-        let printer = global.printer()?;
         // In etcdutl's words.
         if !file.exists() {
             bail!("stat {}: no such file or directory", file.display());
@@ -204,7 +203,7 @@ impl Answer for Shown {
 }
 
 impl Restore {
-    async fn run(self) -> anyhow::Result<()> {
+    pub async fn run(self) -> anyhow::Result<()> {
         let options = Options {
             source: file(&self.args, "snapshot restore requires exactly one argument")?,
             source_wal_dir: None,

@@ -251,7 +251,7 @@ fn parse(words: Vec<OsString>, environment: &Environment) -> Result<Wanted, Fail
     let is_cut_off = words.last().is_some_and(|last| last == "--");
     let command = cobra::behave(Watch::augment_args(clap::Command::new("watch")));
     let refused = |error: clap::Error| {
-        let text = cobra::complaint(&error).map_or_else(|| error.to_string(), |failure| failure.to_string());
+        let text = cobra::complaint(&error, "watch").map_or_else(|| error.to_string(), |failure| failure.to_string());
         failure::bad_arguments(text)
     };
     let matches = command.try_get_matches_from(words).map_err(refused)?;

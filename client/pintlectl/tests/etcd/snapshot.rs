@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    os::unix::fs::PermissionsExt as _,
+    os::unix::{fs::PermissionsExt as _, process::CommandExt as _},
     path::{Path, PathBuf},
     process::{Command, Output},
 };
@@ -183,4 +183,37 @@ async fn a_file_that_cannot_be_saved_is_not_there() {
         .output();
     refused(asked.unwrap());
     assert_eq!(names(dir.path()), [""; 0]);
+}
+
+#[tokio::test]
+async fn runbooks_work_under_the_name_etcdutl() {
+    let (dir, source) = (TempDir::new().unwrap(), Etcd::start(1).await);
+    let run = |args: &[&str]| {
+        Command::new(env!("CARGO_BIN_EXE_pintlectl")).arg0("bin/etcdutl").current_dir(&dir).args(args).output().unwrap()
+    };
+    let hash = async |of: &Etcd, at| of.client().hash_kv(&of.urls()[0], at).await.unwrap();
+    let revision = fill(&source.client()).await;
+    stdout(&source, &["snapshot", "save", text(&dir.path().join("db"))]);
+    for at in [revision, revision - 3] {
+        let (printed, expected) = (succeeded(run(&["hashkv", "db", &format!("--rev={at}")])), hash(&source, at).await);
+        assert_eq!(
+            String::from_utf8(printed).unwrap(),
+            format!("{}, {at}, {}\n", expected.hash, expected.compact_revision)
+        );
+    }
+
+    succeeded(run(&["--data-dir", "default.pintle", "snapshot", "restore", "db"]));
+    assert!(refused(run(&["snapshot", "restore", "db"])).1.contains("move it away"));
+    fs::rename(dir.path().join("default.pintle"), dir.path().join("old")).unwrap();
+    succeeded(run(&["snapshot", "restore", "db"]));
+    assert!(refused(run(&["defrag", "--data-dir", "missing"])).1.contains("not a data directory"));
+    assert_eq!(names(dir.path()), ["db", "default.etcd", "old"]);
+
+    let restored = Etcd::prepare(Store::Pintle, 1);
+    succeeded(run(&with(&["snapshot", "restore", "db"], &target(&restored))));
+    let data_dir = format!("--data-dir={}", restored.data_dir(0).display());
+    succeeded(run(&["defrag", &data_dir]));
+    let restored = restored.run().await;
+    assert!(refused(run(&["defrag", &data_dir])).1.contains("stop it first"));
+    assert_eq!(hash(&restored, 0).await.hash, hash(&source, 0).await.hash);
 }

@@ -17,6 +17,7 @@
 mod command_line;
 mod database;
 mod etcd_ran;
+mod maintenance;
 mod membership;
 mod progress;
 mod replay;
@@ -38,6 +39,7 @@ use self::source::Source;
 pub use self::{
     command_line::{import_on_terminal, run as run_command},
     etcd_ran::recover_from_etcd,
+    maintenance::{defragment, hash_kv},
     progress::Progress,
     status::{Status, status},
     takeover::{Place, configured_wal_dir, take_over},
