@@ -264,7 +264,7 @@ uninstall_product() {
   fi
   remove_files <"$list"
   rm -f "$own/installed-archive" "$list" "$own/install.lock"
-  for directory in "$own" "$prefix/share/doc/$product"; do rmdir "$directory/monitoring" "$directory" 2>/dev/null || true; done
+  for directory in "$own" "$prefix/share/doc/$product"; do rmdir "$directory/bin" "$directory/monitoring" "$directory" 2>/dev/null || true; done
   if has_service && [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
   say "$product is removed from $prefix. Its data, keys and settings are kept"
 }
