@@ -53,6 +53,9 @@ use crate::{
 const DRAIN_MAX: Duration = Duration::from_secs(2);
 /// The node's own part of the shutdown is bounded, too; this is for a disk that hangs.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(30);
+/// How long the process outlives its member's removal. Bitnami's start script reads of it in the log and then stops the
+/// process, and fails if that exits between its two lookups.
+const REMOVED_LINGER: Duration = Duration::from_secs(1);
 
 /// All that is listened on, bound before anything is written.
 struct Listeners {
@@ -251,6 +254,10 @@ async fn serve(
             // In etcd's words: a removed member ends well, and is not to come back.
             tracing::warn!(error = "the member has been permanently removed from the cluster", "server error");
             tracing::warn!("data-dir used by this member must be removed");
+            if matches!(signals, Stop::Signals(_)) {
+                shutdown.cancel();
+                let _ = tokio::time::timeout(REMOVED_LINGER, signals.next()).await;
+            }
         }
         failure = stopped_by(&node, &mut failures) => {
             shutdown.cancel();
