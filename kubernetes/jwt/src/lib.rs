@@ -11,7 +11,7 @@ use ring::{
     hmac,
     signature::{self, UnparsedPublicKey, VerificationAlgorithm},
 };
-use rustls::{SignatureScheme, crypto::ring::sign::any_supported_type, pki_types::PrivateKeyDer, sign::SigningKey};
+use rustls::{SignatureScheme, pki_types::PrivateKeyDer, sign::SigningKey};
 use serde_json::{Value, json};
 use x509_parser::{
     error::{PEMError, X509Error},
@@ -42,8 +42,6 @@ pub enum KeyError {
     NoPrivateKey,
     #[error("the key has no public part")]
     NoPublicKey,
-    #[error("tokens cannot be signed with P-521")]
-    SigningWithP521,
     #[error("the key cannot sign tokens")]
     UnsupportedScheme,
     #[error("the signature has an unknown form")]
@@ -55,7 +53,6 @@ enum KeyType {
     Rsa,
     P256,
     P384,
-    /// For verification only: `ring` does not support P-521.
     P521,
 }
 
@@ -235,7 +232,7 @@ fn private_key(block: &Pem) -> Option<PrivateKeyDer<'static>> {
 
 impl Signer {
     pub fn new(key: PrivateKeyDer<'static>) -> Result<Self, KeyError> {
-        let key = any_supported_type(&key)?;
+        let key = trust::signing_key(key)?;
         let public = PublicKey::new(&key.public_key().ok_or(KeyError::NoPublicKey)?)?;
         Ok(Self { key, public })
     }
@@ -250,7 +247,7 @@ impl Signer {
     pub fn sign(&self, claims: &Value) -> Result<String, KeyError> {
         let (scheme, size) = match self.public.kind {
             KeyType::Rsa => (SignatureScheme::RSA_PKCS1_SHA256, None),
-            KeyType::P521 => return Err(KeyError::SigningWithP521),
+            KeyType::P521 => (SignatureScheme::ECDSA_NISTP521_SHA512, Some(66)),
             KeyType::P256 => (SignatureScheme::ECDSA_NISTP256_SHA256, Some(32)),
             KeyType::P384 => (SignatureScheme::ECDSA_NISTP384_SHA384, Some(48)),
         };
@@ -308,6 +305,16 @@ mod tests {
         assert_eq!(again.key, signer.public.key);
         assert!(again.verifies(&token));
         assert_eq!(PublicKey::all_from_pem(pem).unwrap()[0].id, signer.public.id);
+    }
+
+    #[test]
+    fn keys_that_ring_lacks_sign_too() {
+        for case in ["p521-by-p521-sha512", "p521-sec1-by-p521-sha256", "rsa4608-pkcs1"] {
+            let signer =
+                Signer::from_pem(&std::fs::read(format!("../../trust/tests/cases/{case}.pem")).unwrap()).unwrap();
+            let text = signer.sign(&json!({})).unwrap();
+            assert!(signer.public.verifies(&Token::parse(&text).unwrap()), "{case}");
+        }
     }
 
     #[test]

@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rustls::{
     SignatureScheme,
-    crypto::ring::sign::any_supported_type,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::Signer,
 };
@@ -20,9 +19,10 @@ use yasna::{
 use crate::{AltNames, Error, Subject};
 
 /// The signature algorithm for each kind of key.
-const ALGORITHMS: [(SignatureScheme, &[u64]); 4] = [
+const ALGORITHMS: [(SignatureScheme, &[u64]); 5] = [
     (SignatureScheme::ECDSA_NISTP256_SHA256, &[1, 2, 840, 10045, 4, 3, 2]),
     (SignatureScheme::ECDSA_NISTP384_SHA384, &[1, 2, 840, 10045, 4, 3, 3]),
+    (SignatureScheme::ECDSA_NISTP521_SHA512, &[1, 2, 840, 10045, 4, 3, 4]),
     (SignatureScheme::ED25519, &[1, 3, 101, 112]),
     (SignatureScheme::RSA_PKCS1_SHA256, &[1, 2, 840, 113_549, 1, 1, 11]),
 ];
@@ -68,7 +68,7 @@ impl Issuer {
             x509_parser::parse_x509_certificate(&der).map_err(|error| Error::malformed(CERTIFICATE, error))?;
         let key =
             PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| Error::malformed("authority key", error))?;
-        let key = any_supported_type(&key).map_err(|_| Error::UnsupportedAlgorithm)?;
+        let key = trust::signing_key(key).map_err(|_| Error::UnsupportedAlgorithm)?;
         if key.public_key().is_some_and(|public| public.as_ref() != parsed.public_key().raw) {
             return Err(Error::KeyMismatch);
         }
