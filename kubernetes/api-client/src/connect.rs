@@ -1,6 +1,6 @@
 //! Connections to an API server: TCP, an optional proxy, TLS, and the detection of dead connections.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderMap, HeaderValue, Request, Uri};
@@ -9,15 +9,13 @@ use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder, MaybeHttpsStr
 use hyper_util::{
     client::legacy::{
         Client as HttpClient,
-        connect::{
-            HttpConnector,
-            proxy::{SocksV5, Tunnel},
-        },
+        connect::proxy::{SocksV5, Tunnel},
     },
     rt::{TokioExecutor, TokioIo, TokioTimer},
 };
 use percent_encoding::percent_decode_str;
 use rustls_pki_types::ServerName;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tower::{ServiceExt, util::BoxCloneSyncService};
 
@@ -117,20 +115,23 @@ impl ClientConfig {
     }
 }
 
+fn tcp() -> BoxCloneSyncService<Uri, TokioIo<TcpStream>, io::Error> {
+    BoxCloneSyncService::new(tower::service_fn(dial))
+}
+
 /// HTTP/1 has no pings, so TCP probes too. The user timeout covers data that is never acknowledged, as after this
 /// machine's address has changed.
-fn tcp() -> HttpConnector {
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    // Divided among the host's addresses, so that a dead one leaves time for the next.
-    tcp.set_connect_timeout(Some(CONNECT_TIMEOUT / 2));
-    tcp.set_keepalive(Some(PROBE_INTERVAL));
-    tcp.set_keepalive_interval(Some(PROBE_TIMEOUT / 3));
-    tcp.set_keepalive_retries(Some(3));
+async fn dial(url: Uri) -> io::Result<TokioIo<TcpStream>> {
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+    let port = url.port_u16().unwrap_or(if url.scheme_str() == Some("https") { 443 } else { 80 });
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT / 2, trust::net::connect(host, port)).await;
+    let stream = connected.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "timed out while connecting"))??;
+    stream.set_nodelay(true)?;
+    let probes = TcpKeepalive::new().with_time(PROBE_INTERVAL).with_interval(PROBE_TIMEOUT / 3).with_retries(3);
+    SockRef::from(&stream).set_tcp_keepalive(&probes)?;
     #[cfg(target_os = "linux")]
-    tcp.set_tcp_user_timeout(Some(PROBE_INTERVAL + PROBE_TIMEOUT));
-    tcp
+    SockRef::from(&stream).set_tcp_user_timeout(Some(PROBE_INTERVAL + PROBE_TIMEOUT))?;
+    Ok(TokioIo::new(stream))
 }
 
 fn through_proxy(url: &str) -> Result<Dialer, ConnectError> {

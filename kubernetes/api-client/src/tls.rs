@@ -37,26 +37,19 @@ pub(crate) enum TlsError {
     UnsupportedKey,
     #[error("client-key does not belong to client-certificate")]
     KeyMismatch,
-    #[error("TLS: {0}")]
-    Protocol(#[source] rustls::Error),
 }
 
 pub(crate) fn config(trust: &Trust, skip_verify: bool) -> Result<ClientConfig, TlsError> {
-    let provider = Arc::new(trust::provider());
     let verifier = match (&trust.authorities, skip_verify) {
         (Some(_), true) => return Err(TlsError::SkipVerifyWithAuthority),
         (None, true) => ServerVerifier::any_certificate(),
         (Some(pem), false) => ServerVerifier::new(CertificateDer::pem_slice_iter(pem).flatten().collect()),
-        (None, false) => ServerVerifier::new(rustls_native_certs::load_native_certs().certs),
+        (None, false) => ServerVerifier::new(trust::system_roots()),
     };
     if trust.authorities.is_some() && verifier.trusts_nobody() {
         return Err(TlsError::InvalidAuthority);
     }
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(TlsError::Protocol)?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier));
+    let builder = verifier.into_client();
     let Some((chain, key)) = &trust.identity else { return Ok(builder.with_no_client_auth()) };
     Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity(chain, key)?))))
 }
