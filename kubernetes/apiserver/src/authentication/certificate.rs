@@ -10,7 +10,7 @@ use ring::digest::{SHA256, digest};
 use rustls::{
     RootCertStore,
     pki_types::{CertificateDer, UnixTime},
-    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::danger::ClientCertVerifier as _,
 };
 use x509_parser::{pem::Pem, prelude::*};
 
@@ -26,7 +26,7 @@ const CACHE_TTL_SECONDS: u64 = 60;
 const UID_OID: &str = "1.3.6.1.4.1.57683.2";
 
 /// Verifies client certificates against a CA bundle.
-pub struct Authorities(Arc<dyn ClientCertVerifier>, trust::Authorities);
+pub struct Authorities(trust::ClientVerifier);
 
 impl Authorities {
     /// `pem` is the CA bundle.
@@ -40,20 +40,13 @@ impl Authorities {
                 added.map_err(CertificateError::InvalidAuthority)?;
             }
         }
-        let provider = Arc::new(trust::provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-        let verifier = verifier.map_err(CertificateError::NoAuthority)?;
-        Ok(Self(verifier, all.into_iter().collect()))
+        trust::ClientVerifier::new(all).map(Self).map_err(CertificateError::NoAuthority)
     }
 
     /// Verifies the leaf certificate at time `now`. The rest of `chain` are intermediates.
     pub fn verify(&self, chain: &[CertificateDer<'static>], now: UnixTime) -> Result<(), CertificateError> {
         let (first, others) = chain.split_first().ok_or(CertificateError::Missing)?;
-        let verified = self.0.verify_client_cert(first, others, now).map(drop).or_else(|error| {
-            let presented = trust::Shown { certificate: first, intermediates: others, wanted: trust::Use::Client, now };
-            self.1.reconsider(error, presented, &trust::provider().signature_verification_algorithms)
-        });
-        verified.map_err(CertificateError::Verification)
+        self.0.verify_client_cert(first, others, now).map(drop).map_err(CertificateError::Verification)
     }
 }
 

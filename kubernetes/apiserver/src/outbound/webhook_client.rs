@@ -12,7 +12,7 @@ use http::{HeaderValue, Method, Request, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
+    client::legacy::Client,
     rt::{TokioExecutor, TokioIo, TokioTimer},
 };
 use serde_json::Value;
@@ -25,7 +25,7 @@ use crate::{
     transport::{
         Egress, Network, Peer,
         dial::{CONNECT, Connection, Trust, client_config, host_and_port},
-        egress::{Proxy, Tunnel},
+        egress::{Proxy, Tunnel, direct},
     },
 };
 
@@ -56,11 +56,10 @@ struct Connector {
     view: Weak<dyn View>,
     egress: Egress,
     network: Network,
-    tcp: HttpConnector,
 }
 
 impl Connector {
-    async fn connect(mut self, url: Uri) -> Result<Connection, BoxError> {
+    async fn connect(self, url: Uri) -> Result<Connection, BoxError> {
         let (host, port) = host_and_port(&url);
         if let Some((name, namespace)) = host.strip_suffix(".svc").and_then(|host| host.split_once('.')) {
             let view = self.view.upgrade().ok_or("the server is stopping")?;
@@ -73,7 +72,7 @@ impl Connector {
         }
         match Tunnel::of_environment(&url)? {
             Some(tunnel) => Ok(Proxy::HttpConnect(tunnel).connect(host, port).await?),
-            None => Ok(Box::new(tower::Service::call(&mut self.tcp, url).await?.into_inner())),
+            None => Ok(direct(host, port).await?),
         }
     }
 }
@@ -96,9 +95,6 @@ impl tower::Service<Uri> for Connector {
 impl WebhookClient {
     /// The client holds `view` weakly, so the caller must keep it alive.
     pub fn new(peer: &Peer, view: &Arc<dyn View>) -> Result<Self, WebhookError> {
-        let mut tcp = HttpConnector::new();
-        tcp.set_nodelay(true);
-        tcp.enforce_http(false);
         let otherwise = if peer.trusts_anyone { Trust::Insecure } else { Trust::System };
         let connector = HttpsConnectorBuilder::new()
             .with_tls_config(client_config(
@@ -108,12 +104,7 @@ impl WebhookClient {
             .https_or_http()
             // HTTP/2 would send all calls to one replica, and keep its connection after calls have timed out.
             .enable_http1()
-            .wrap_connector(Connector {
-                view: Arc::downgrade(view),
-                egress: view.egress(),
-                network: peer.network,
-                tcp,
-            });
+            .wrap_connector(Connector { view: Arc::downgrade(view), egress: view.egress(), network: peer.network });
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)

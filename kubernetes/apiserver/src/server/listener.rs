@@ -1,7 +1,6 @@
 //! Accepts client connections: TLS, then HTTP/1.1 or HTTP/2.
 
 use std::{
-    io,
     net::SocketAddr,
     sync::Arc,
     time::{Duration, SystemTime},
@@ -15,10 +14,7 @@ use hyper_util::{
     server::conn::auto::Builder,
 };
 use parking_lot::Mutex;
-use tokio::{
-    net::{TcpListener, TcpSocket, TcpStream},
-    time::Instant,
-};
+use tokio::{net::TcpStream, time::Instant};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::{io::InspectReader, sync::CancellationToken, task::TaskTracker};
 use tracing::debug;
@@ -50,9 +46,10 @@ const KERNEL_UNSENT_BYTES: u32 = 128 << 10;
 
 /// Binds `address` and serves in the background until the server stops. Returns the bound address.
 pub async fn listen(address: SocketAddr, server: &Arc<Server>, tasks: &TaskTracker) -> Result<SocketAddr, Error> {
-    let listener =
-        bind(address, server.registry.config.shares_port).map_err(|source| Error::Listen { address, source })?;
-    let bound = listener.local_addr().map_err(|source| Error::Listen { address, source })?;
+    let failed = |source| Error::Listen { address, source };
+    let socket = trust::net::bind(address, server.registry.config.shares_port).map_err(failed)?;
+    let listener = socket.listen(BACKLOG).map_err(failed)?;
+    let bound = SocketAddr::new(address.ip(), listener.local_addr().map_err(failed)?.port());
     let (unsent, all) = (server.pool.unsent.clone(), tasks.clone());
     tasks
         .spawn_boxed(server.registry.stopping.clone().run_until_cancelled_owned(async move { unsent.enforce().await }));
@@ -80,18 +77,6 @@ pub async fn listen(address: SocketAddr, server: &Arc<Server>, tasks: &TaskTrack
         }
     });
     Ok(bound)
-}
-
-fn bind(address: SocketAddr, is_shared: bool) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    if address.is_ipv6() {
-        // As in Go, `::` takes IPv4 too, whatever `net.ipv6.bindv6only` says.
-        socket2::SockRef::from(&socket).set_only_v6(false)?;
-    }
-    socket.set_reuseaddr(true)?;
-    socket.set_reuseport(is_shared)?;
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
 }
 
 async fn serve(stream: TcpStream, address: PeerAddress, connection: Arc<Connection>, server: Arc<Server>) {

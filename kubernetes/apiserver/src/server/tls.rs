@@ -27,9 +27,9 @@ pub fn serving(config: &Config) -> Result<Option<Arc<ServerConfig>>, Error> {
     }
     let provider = Arc::new(provider(&config.cipher_suites, &config.curves)?);
     let default = config.serving.as_ref().ok_or_else(|| tls_error("there is none to show to clients"))?;
-    let mut resolver = SniResolver { default: certified(default, &provider)?, named: HashMap::new() };
+    let mut resolver = SniResolver { default: certified(default)?, named: HashMap::new() };
     for (identity, names) in &config.serving_by_name {
-        let key = certified(identity, &provider)?;
+        let key = certified(identity)?;
         for name in if names.is_empty() { dns_names(&key)? } else { names.clone() } {
             resolver.named.entry(name.to_ascii_lowercase()).or_insert_with(|| key.clone());
         }
@@ -58,10 +58,10 @@ pub fn tls_error(error: impl std::fmt::Display) -> Error {
     Error::Tls(error.to_string())
 }
 
-fn certified(identity: &Identity, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, Error> {
+fn certified(identity: &Identity) -> Result<Arc<CertifiedKey>, Error> {
     let chain = CertificateDer::pem_slice_iter(&identity.certificates).collect::<Result<_, _>>().map_err(tls_error)?;
     let key = PrivateKeyDer::from_pem_slice(&identity.key).map_err(tls_error)?;
-    CertifiedKey::from_der(chain, key, provider).map(Arc::new).map_err(tls_error)
+    trust::certified_key(chain, key).map(Arc::new).map_err(tls_error)
 }
 
 fn dns_names(key: &CertifiedKey) -> Result<Vec<String>, Error> {

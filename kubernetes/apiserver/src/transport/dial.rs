@@ -7,7 +7,6 @@ use hyper_util::client::legacy::{connect as pool, connect::Connected};
 use rustls::{
     ClientConfig,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
-    sign::SingleCertAndKey,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
@@ -93,7 +92,7 @@ pub fn tls(identity: Option<&Identity>, ca: Option<&[u8]>) -> Result<Arc<ClientC
 pub fn verifier(trust: Trust<'_>) -> Result<ServerVerifier, TlsError> {
     Ok(match trust {
         Trust::Insecure => ServerVerifier::any_certificate(),
-        Trust::System => ServerVerifier::new(rustls_native_certs::load_native_certs().certs),
+        Trust::System => ServerVerifier::new(trust::system_roots()),
         Trust::CaBundle(pem) => {
             let read = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok();
             ServerVerifier::new(read.filter(|read| !read.is_empty()).ok_or(TlsError::CaBundle)?)
@@ -102,16 +101,11 @@ pub fn verifier(trust: Trust<'_>) -> Result<ServerVerifier, TlsError> {
 }
 
 pub fn client_config(trust: Trust<'_>, identity: Option<&Identity>) -> Result<ClientConfig, TlsError> {
-    let provider = Arc::new(trust::provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("the provider has the default versions")
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier(trust)?));
+    let builder = verifier(trust)?.into_client();
     let Some(identity) = identity else { return Ok(builder.with_no_client_auth()) };
     let chain = CertificateDer::pem_slice_iter(&identity.certificates).collect::<Result<Vec<_>, _>>()?;
     let key = PrivateKeyDer::from_pem_slice(&identity.key)?;
-    Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(trust::certified_key(chain, key)?))))
+    Ok(builder.with_client_cert_resolver(trust::identity(chain, key)?))
 }
 
 #[cfg(test)]

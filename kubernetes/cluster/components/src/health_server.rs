@@ -18,7 +18,6 @@ use hyper_util::{
 };
 use rustls::{
     ServerConfig, SupportedProtocolVersion,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
 use tokio::{
@@ -35,6 +34,7 @@ use crate::serving;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Further connections wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 64;
+const BACKLOG: u32 = 1024;
 
 /// Starts serving in the background until `stop`, unless `port` is 0. `client` sends the reviews for `/metrics`.
 pub async fn start(flags: &Flags, port: u16, client: Client, stop: CancellationToken) -> anyhow::Result<()> {
@@ -52,7 +52,8 @@ pub async fn start(flags: &Flags, port: u16, client: Client, stop: CancellationT
     let versions: &[_] =
         if serving::requires_tls13(flags)? { &[&rustls::version::TLS13] } else { rustls::DEFAULT_VERSIONS };
     let address = SocketAddr::new(address, port);
-    let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
+    let listener = trust::net::bind(address, false).and_then(|socket| socket.listen(BACKLOG));
+    let listener = listener.with_context(|| format!("cannot listen on {address}"))?;
     let acceptor = acceptor(&certificates, &key, versions)?;
     info!(%address, "serving health and metrics");
     host::task::spawn(accept(listener, acceptor, client, stop));
@@ -66,10 +67,10 @@ fn acceptor(
 ) -> anyhow::Result<TlsAcceptor> {
     let chain = CertificateDer::pem_slice_iter(certificates).collect::<Result<Vec<_>, _>>()?;
     let key = PrivateKeyDer::from_pem_slice(key)?;
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ServerConfig::builder_with_provider(Arc::new(trust::provider()))
         .with_protocol_versions(versions)?
         .with_no_client_auth()
-        .with_single_cert(chain, key)?;
+        .with_cert_resolver(trust::identity(chain, key)?);
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 

@@ -16,7 +16,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
 use serde_json::json;
-use tokio::net::{TcpStream, UnixListener};
+use tokio::net::UnixListener;
 use tokio_rustls::TlsAcceptor;
 
 use crate::directory::Directory;
@@ -38,7 +38,7 @@ pub enum Reach {
 /// Starts the proxy, which runs as long as the runtime. `kubelet` is the certificate of the simulated kubelets.
 pub fn start(directory: &Directory, reach: Reach, kubelet: &Identity) -> anyhow::Result<Egress> {
     let chain = CertificateDer::pem_slice_iter(&kubelet.certificates).collect::<Result<Vec<_>, _>>()?;
-    let tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let tls = ServerConfig::builder_with_provider(Arc::new(trust::provider()))
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(chain, PrivateKeyDer::from_pem_slice(&kubelet.key)?)?;
@@ -70,7 +70,7 @@ async fn connect(request: Request<Incoming>, reach: Reach, tls: TlsAcceptor) -> 
     let port = request.uri().port_u16().unwrap_or_default();
     let is_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
     if is_loopback && reach == Reach::LocalServices {
-        let Ok(mut server) = TcpStream::connect((host.as_str(), port)).await else {
+        let Ok(mut server) = trust::net::connect(&host, port).await else {
             return Ok(response(StatusCode::BAD_GATEWAY, ""));
         };
         host::task::spawn(async move {

@@ -4,7 +4,7 @@
 use std::{
     collections::VecDeque,
     io,
-    net::{IpAddr, Ipv6Addr, SocketAddr},
+    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -21,7 +21,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
-use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
+use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
@@ -96,27 +96,8 @@ impl Activity {
     }
 }
 
-/// As in Go, the unspecified address of either family means both families.
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    let bind = |address: SocketAddr| {
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-        if address.is_ipv6() {
-            socket.set_only_v6(false)?;
-        }
-        socket.set_reuse_address(true)?;
-        socket.set_nonblocking(true)?;
-        socket.bind(&address.into())?;
-        socket.listen(1024)?;
-        TcpListener::from_std(socket.into())
-    };
-    if !address.ip().is_unspecified() {
-        return bind(address);
-    }
-    match bind(SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), address.port())) {
-        // The kernel may lack IPv6.
-        Err(error) if error.kind() != io::ErrorKind::AddrInUse => bind(SocketAddr::from(([0; 4], address.port()))),
-        bound => bound,
-    }
+    trust::net::bind(address, false)?.listen(1024)
 }
 
 pub async fn listen(address: SocketAddr) -> TcpListener {

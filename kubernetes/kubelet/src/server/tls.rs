@@ -6,12 +6,12 @@ use std::{fs, io, net::IpAddr, path::Path, sync::Arc, time::Duration};
 
 use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, SanType};
 use rustls::{
-    RootCertStore, ServerConfig,
+    ServerConfig,
     pki_types::{
         CertificateDer, PrivateKeyDer,
         pem::{self, PemObject},
     },
-    server::{VerifierBuilderError, WebPkiClientVerifier},
+    server::VerifierBuilderError,
     version::{TLS12, TLS13},
 };
 use tokio::sync::watch;
@@ -125,20 +125,17 @@ fn config(options: &Options, material: &Material) -> Result<ServerConfig, TlsErr
     let key = PrivateKeyDer::from_pem_slice(&material.key).map_err(TlsError::Key)?;
     let provider = Arc::new(options.tls.provider());
     let versions: &[_] = if options.tls.only_tls13 { &[&TLS13] } else { &[&TLS13, &TLS12] };
-    let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions)?;
+    let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
     let builder = match &material.client_ca {
         Some(authorities) => {
-            let mut roots = RootCertStore::empty();
-            for authority in CertificateDer::pem_slice_iter(authorities) {
-                roots.add(authority.map_err(TlsError::ClientCaPem)?)?;
-            }
+            let authorities = CertificateDer::pem_slice_iter(authorities).collect::<Result<Vec<_>, _>>();
+            let verifier = trust::ClientVerifier::new(authorities.map_err(TlsError::ClientCaPem)?)?;
             // A client without a certificate may still have a token.
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-            builder.with_client_cert_verifier(verifier.allow_unauthenticated().build()?)
+            builder.with_client_cert_verifier(Arc::new(verifier.optional()))
         }
         None => builder.with_no_client_auth(),
     };
-    let mut config = builder.with_single_cert(chain, key)?;
+    let mut config = builder.with_cert_resolver(trust::identity(chain, key)?);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
 }
@@ -159,7 +156,7 @@ fn generate_self_signed(name: &str, addresses: &[IpAddr]) -> Result<(Vec<u8>, Ve
 
 #[cfg(test)]
 mod tests {
-    use rustls::{ClientConfig, SupportedProtocolVersion};
+    use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
     use tokio_rustls::TlsConnector;
 
     use super::*;

@@ -1,7 +1,7 @@
 //! Checks the key pair of a TLS Secret. A bad pair causes only a warning.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use rustls::{crypto::ring::sign::any_supported_type, pki_types::PrivateKeyDer};
+use rustls::pki_types::PrivateKeyDer;
 use schema::{Object, ObjectExt};
 use x509_parser::{parse_x509_certificate, pem::Pem, prelude::FromDer, x509::SubjectPublicKeyInfo};
 
@@ -77,7 +77,7 @@ fn check(certificate: &[u8], key: &[u8]) -> Result<(), KeyPairError> {
     let (_, certificate) = parse_x509_certificate(&certificate).map_err(|_| KeyPairError::MalformedCertificate)?;
     let key = PrivateKeyDer::try_from(key).map_err(|_| KeyPairError::MalformedKey)?;
     // A key type that this server does not support may still be valid.
-    let Ok(key) = any_supported_type(&key) else { return Ok(()) };
+    let Ok(key) = trust::signing_key(key) else { return Ok(()) };
     let Some(public) = key.public_key() else { return Ok(()) };
     let certified = certificate.public_key();
     let is_same_kind = SubjectPublicKeyInfo::from_der(&public)

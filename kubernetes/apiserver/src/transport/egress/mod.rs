@@ -8,8 +8,6 @@ mod tunnel;
 
 use std::{io, sync::Arc};
 
-use tokio::net::TcpStream;
-
 pub use self::tunnel::Tunnel;
 use super::dial::Connection;
 
@@ -66,8 +64,8 @@ impl Proxy {
     }
 }
 
-async fn direct(host: &str, port: u16) -> io::Result<Connection> {
-    let stream = TcpStream::connect((host, port)).await?;
+pub(crate) async fn direct(host: &str, port: u16) -> io::Result<Connection> {
+    let stream = trust::net::connect(host, port).await?;
     stream.set_nodelay(true)?;
     Ok(Box::new(stream))
 }

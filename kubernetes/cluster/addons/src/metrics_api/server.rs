@@ -11,9 +11,8 @@ use hyper_util::{
     server::conn::auto,
 };
 use rustls::{
-    RootCertStore, ServerConfig,
+    ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
-    server::WebPkiClientVerifier,
 };
 use serde_json::{Value, json};
 use tokio::{
@@ -37,18 +36,13 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 pub fn tls(options: &Options) -> anyhow::Result<TlsAcceptor> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut roots = RootCertStore::empty();
-    for authority in CertificateDer::pem_slice_iter(options.front_proxy.as_bytes()) {
-        roots.add(authority?)?;
-    }
-    let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build()?;
+    let authorities = CertificateDer::pem_slice_iter(options.front_proxy.as_bytes()).collect::<Result<Vec<_>, _>>()?;
     let chain = CertificateDer::pem_slice_iter(&options.identity.certificates).collect::<Result<Vec<_>, _>>()?;
-    let mut config = ServerConfig::builder_with_provider(provider)
+    let key = PrivateKeyDer::from_pem_slice(&options.identity.key)?;
+    let mut config = ServerConfig::builder_with_provider(Arc::new(trust::provider()))
         .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(clients)
-        .with_single_cert(chain, PrivateKeyDer::from_pem_slice(&options.identity.key)?)
-        .context("certificate of metrics.k8s.io")?;
+        .with_client_cert_verifier(Arc::new(trust::ClientVerifier::new(authorities)?))
+        .with_cert_resolver(trust::identity(chain, key).context("certificate of metrics.k8s.io")?);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(TlsAcceptor::from(Arc::new(config)))
 }

@@ -1,7 +1,7 @@
 //! The HTTP client under `object_store`. Its own would need a process-wide TLS provider, fail on a machine without
 //! system authorities even for plain HTTP, and follow proxy variables that are set for image pulls.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{path::Path, time::Duration};
 
 use anyhow::{Context as _, ensure};
 use cluster_config::yaml;
@@ -9,10 +9,8 @@ use object_store::{
     ClientOptions,
     client::{HttpClient, HttpConnector},
 };
-use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, pem::PemObject as _},
-};
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use trust::ServerVerifier;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a whole request, which carries 8 MiB at most.
@@ -24,18 +22,15 @@ pub struct Connector(reqwest::Client);
 impl Connector {
     /// Trusts the authorities in `ca_file`, or else the system's.
     pub fn new(ca_file: Option<&Path>) -> anyhow::Result<Self> {
-        let mut roots = RootCertStore::empty();
-        if let Some(file) = ca_file {
+        let verifier = if let Some(file) = ca_file {
             let pem = yaml::read_text(file).context("--backup-s3-ca-file")?;
-            roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-            ensure!(!roots.is_empty(), "--backup-s3-ca-file {}: it has no certificate", file.display());
+            let verifier = ServerVerifier::new(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect());
+            ensure!(!verifier.trusts_nobody(), "--backup-s3-ca-file {}: it has no certificate", file.display());
+            verifier
         } else {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
-        let tls = ClientConfig::builder_with_provider(Arc::new(trust::provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+            ServerVerifier::new(trust::system_roots())
+        };
+        let tls = verifier.into_client().with_no_client_auth();
         let client = reqwest::Client::builder()
             .tls_backend_preconfigured(tls)
             .no_proxy()

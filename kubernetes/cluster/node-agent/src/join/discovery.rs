@@ -8,15 +8,12 @@ use credentials::certificates::{fingerprint, pem};
 use http::Uri;
 use parking_lot::Mutex;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-    client::{
-        WebPkiServerVerifier,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    },
-    crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature},
+    ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
-use tokio::{net::TcpStream, time::timeout};
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,7 +35,7 @@ pub fn server_url(text: &str) -> anyhow::Result<String> {
 pub async fn authority(server: &str, fingerprint: &str) -> anyhow::Result<String> {
     let uri: Uri = server.parse()?;
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(trust::provider());
     let pinned = Arc::new(PinnedAuthority { fingerprint: fingerprint.to_owned(), provider, found: Mutex::default() });
     let config = ClientConfig::builder_with_provider(pinned.provider.clone())
         .with_safe_default_protocol_versions()?
@@ -46,7 +43,7 @@ pub async fn authority(server: &str, fingerprint: &str) -> anyhow::Result<String
         .with_custom_certificate_verifier(pinned.clone())
         .with_no_client_auth();
     let handshake = async {
-        let stream = TcpStream::connect((host.as_str(), uri.port_u16().unwrap_or(DEFAULT_PORT))).await?;
+        let stream = trust::net::connect(&host, uri.port_u16().unwrap_or(DEFAULT_PORT)).await?;
         TlsConnector::from(Arc::new(config)).connect(ServerName::try_from(host.clone())?, stream).await?;
         anyhow::Ok(())
     };
@@ -76,10 +73,7 @@ impl ServerCertVerifier for PinnedAuthority {
         let Some(authority) = intermediates.iter().rfind(matches) else {
             return Err(Error::General("this is not the cluster that the token is for".into()));
         };
-        let mut roots = RootCertStore::empty();
-        roots.add(authority.clone().into_owned())?;
-        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone()).build();
-        let verifier = verifier.map_err(|_| Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
+        let verifier = trust::ServerVerifier::new(vec![authority.clone().into_owned()]);
         let verified = verifier.verify_server_cert(end_entity, intermediates, name, ocsp, now)?;
         *self.found.lock() = Some(authority.clone().into_owned());
         Ok(verified)
@@ -143,7 +137,7 @@ mod tests {
             // A man in the middle can send the real authority, but has no certificate that it signed.
             chain.push(der(ours.certificate()).unwrap());
             let key = PrivateKeyDer::from_pem_slice(&identity.key).unwrap();
-            let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            let config = ServerConfig::builder_with_provider(Arc::new(trust::provider()))
                 .with_safe_default_protocol_versions()
                 .unwrap()
                 .with_no_client_auth()

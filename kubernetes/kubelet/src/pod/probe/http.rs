@@ -205,7 +205,7 @@ pub async fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
     }
     let (turn, target) = (PathBuf::from(format!("~lookup {host}")), (host.to_owned(), port));
     let addresses = blocking::with_descriptors(&turn, move || target.to_socket_addrs()).await?;
-    TcpStream::connect(addresses.as_slice()).await
+    trust::net::connect_to_any(addresses.as_slice()).await
 }
 
 /// Sends one request. Returns the response and its `Location` header.
@@ -228,7 +228,7 @@ async fn send(
         return exchange(stream, request).await;
     }
     let name = ServerName::try_from(host.to_owned())?;
-    exchange(TlsConnector::from(insecure_tls_config()?).connect(name, stream).await?, request).await
+    exchange(TlsConnector::from(insecure_tls_config()).connect(name, stream).await?, request).await
 }
 
 async fn exchange(
@@ -250,11 +250,8 @@ async fn exchange(
 }
 
 /// As upstream, probes do not verify certificates: those of pods rarely name the pod's address.
-fn insecure_tls_config() -> Result<Arc<ClientConfig>, BoxError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let verifier = Arc::new(trust::ServerVerifier::any_handshake());
-    Ok(Arc::new(config.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()))
+fn insecure_tls_config() -> Arc<ClientConfig> {
+    Arc::new(trust::ServerVerifier::any_handshake().into_client().with_no_client_auth())
 }
 
 #[cfg(test)]
