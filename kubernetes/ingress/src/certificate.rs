@@ -39,11 +39,11 @@ impl Pem {
         let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or("has no PEM certificate in tls.crt")?;
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes())
             .map_err(|_| "has no unencrypted PEM private key in tls.key")?;
-        CertifiedKey::from_der(chain, key, &trust::provider()).map_err(|error| match error {
+        trust::certified_key(chain, key).map_err(|error| match error {
             rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
                 "has a key that does not belong to its first certificate"
             }
-            rustls::Error::InvalidCertificate(_) => "has a certificate that is not valid X.509 version 3",
+            rustls::Error::InvalidCertificate(_) => "has a certificate that is not valid X.509",
             _ => "has a key that is not RSA (2048 to 8192 bits), ECDSA (P-256, P-384, P-521) or Ed25519",
         })
     }

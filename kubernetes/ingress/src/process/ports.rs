@@ -3,35 +3,28 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::Ipv6Addr,
     os::fd::{AsRawFd as _, RawFd},
     sync::Arc,
 };
 
-use socket2::{Domain, Socket, Type};
-use tokio::{net::TcpListener, task::JoinHandle};
+use tokio::{
+    net::{TcpListener, TcpSocket},
+    task::JoinHandle,
+};
 
 use crate::{PORTS, config::Update, proxy::Proxy};
 
 /// The start of the error for a port that is taken.
 pub const IN_USE: &str = "another program listens on port";
 /// The kernel lowers it to `net.core.somaxconn`.
-const BACKLOG: i32 = 65535;
+const BACKLOG: u32 = 65535;
 
-fn bind(port: u16) -> io::Result<Socket> {
-    let (socket, address) = match Socket::new(Domain::IPV6, Type::STREAM, None) {
-        Ok(socket) => {
-            socket.set_only_v6(false)?;
-            (socket, SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)))
-        }
-        Err(_) => (Socket::new(Domain::IPV4, Type::STREAM, None)?, SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))),
-    };
-    socket.set_reuse_address(true)?;
-    socket.bind(&address.into()).map_err(|error| match error.kind() {
+fn bind(port: u16) -> io::Result<TcpSocket> {
+    trust::net::bind((Ipv6Addr::UNSPECIFIED, port).into(), false).map_err(|error| match error.kind() {
         io::ErrorKind::AddrInUse => io::Error::new(error.kind(), format!("{IN_USE} {port}")),
         kind => io::Error::new(kind, format!("port {port}: {error}")),
-    })?;
-    Ok(socket)
+    })
 }
 
 /// Fails if a program listens on one of the ports. It does not keep any program from doing so.
@@ -40,10 +33,7 @@ pub fn check_ports() -> io::Result<()> {
 }
 
 pub fn listen(port: u16) -> io::Result<TcpListener> {
-    let socket = bind(port)?;
-    socket.set_nonblocking(true)?;
-    socket.listen(BACKLOG)?;
-    TcpListener::from_std(socket.into())
+    bind(port)?.listen(BACKLOG)
 }
 
 /// Applies an update to the set of the frontends' ports.

@@ -46,8 +46,6 @@ enum Failure {
     #[error(transparent)]
     Http(#[from] reqwest::Error),
     #[error(transparent)]
-    Tls(#[from] rustls::Error),
-    #[error(transparent)]
     Key(#[from] rcgen::Error),
     #[error(transparent)]
     Authority(#[from] instant_acme::Error),

@@ -17,11 +17,9 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
 use parking_lot::Mutex;
-use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, pem::PemObject as _},
-};
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tokio::time::{Instant, sleep};
+use trust::ServerVerifier;
 
 use super::{Failure, backoff::HOUR};
 use crate::plan::acme::{Authority, challenge_path};
@@ -48,15 +46,14 @@ pub struct Transport {
 impl Transport {
     /// Trusts the authority's CA certificates, or else the machine's.
     pub fn new(authority: &Authority, proxies: &Matcher) -> Result<Self, Failure> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(match &authority.ca {
+        let verifier = ServerVerifier::new(match &authority.ca {
             Some(pem) => CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect(),
-            None => rustls_native_certs::load_native_certs().certs,
+            None => trust::system_roots(),
         });
-        if roots.is_empty() {
+        if verifier.trusts_nobody() {
             return Err(Failure::NoRoots);
         }
-        let mut builder = builder(roots)?.https_only(true).timeout(AUTHORITY_TIMEOUT);
+        let mut builder = builder(verifier).https_only(true).timeout(AUTHORITY_TIMEOUT);
         if let Some(found) = proxy_for(&authority.directory, proxies) {
             let proxy = reqwest::Proxy::all(found.uri().to_string())?;
             builder =
@@ -113,12 +110,9 @@ fn proxy_for(directory: &str, proxies: &Matcher) -> Option<Intercept> {
     proxies.intercept(&url).filter(|_| !is_loopback)
 }
 
-fn builder(roots: RootCertStore) -> Result<reqwest::ClientBuilder, Failure> {
-    let tls = ClientConfig::builder_with_provider(Arc::new(trust::provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(reqwest::Client::builder().tls_backend_preconfigured(tls).no_proxy().redirect(reqwest::redirect::Policy::none()))
+fn builder(verifier: ServerVerifier) -> reqwest::ClientBuilder {
+    let tls = verifier.into_client().with_no_client_auth();
+    reqwest::Client::builder().tls_backend_preconfigured(tls).no_proxy().redirect(reqwest::redirect::Policy::none())
 }
 
 async fn read(response: reqwest::Response) -> Result<(http::response::Parts, Bytes), BoxError> {
@@ -142,7 +136,7 @@ fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
 /// Waits until all nodes give the answer. After `patience`, those that cannot be reached are passed over, because a
 /// lost node stays Ready for a while.
 pub async fn await_answers(nodes: &[SocketAddr], host: &str, answer: &str, patience: Duration) -> Result<(), Failure> {
-    let client = builder(RootCertStore::empty())?.timeout(NODE_TIMEOUT).build()?;
+    let client = builder(ServerVerifier::new(Vec::new())).timeout(NODE_TIMEOUT).build()?;
     let path = challenge_path(answer).ok_or(Failure::Challenge)?;
     let is_right = |node: &SocketAddr| {
         let sent = client.get(format!("http://{node}{path}")).header(HOST, host).send();

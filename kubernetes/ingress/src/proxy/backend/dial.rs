@@ -38,7 +38,7 @@ impl Dialer {
         Self { address, tls, resolver: Resolver::default() }
     }
 
-    /// `limit` is for each address, and again for the TLS handshake.
+    /// `limit` is for connecting, and again for the TLS handshake.
     pub async fn dial(&self, protocol: Protocol, limit: Option<Duration>) -> io::Result<BackendSocket> {
         let stream = match &self.address {
             Address::Endpoint(address) => connect(&[*address], limit).await?,
@@ -59,11 +59,7 @@ impl Dialer {
 }
 
 async fn connect(addresses: &[SocketAddr], limit: Option<Duration>) -> io::Result<TcpStream> {
-    for address in addresses {
-        // An address that drops packets causes no event.
-        if let Ok(Ok(stream)) = timeout(limit.unwrap_or(CONNECT_TIMEOUT), TcpStream::connect(address)).await {
-            return Ok(stream);
-        }
-    }
-    Err(io::ErrorKind::NotConnected.into())
+    // An address that drops packets causes no event.
+    let connected = timeout(limit.unwrap_or(CONNECT_TIMEOUT), trust::net::connect_to_any(addresses)).await;
+    connected.ok().and_then(Result::ok).ok_or_else(|| io::ErrorKind::NotConnected.into())
 }

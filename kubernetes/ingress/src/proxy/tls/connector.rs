@@ -9,12 +9,13 @@ use rustls::{
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
     crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, ServerName, UnixTime},
+    pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _},
     server::ParsedCertificate,
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
+use trust::{Authorities, Shown, Use};
 use x509_parser::extensions::GeneralName;
 
 use super::Keys;
@@ -49,8 +50,13 @@ impl Keys {
         {
             return old.clone();
         }
+        let pem = match &config.trust {
+            Trust::Authority(name) => self.authorities.0.read().get(name).map(|(pem, _)| pem.clone()),
+            Trust::System | Trust::Unverified => None,
+        };
+        let lenient = CertificateDer::pem_slice_iter(pem.unwrap_or_default().as_bytes()).flatten().collect();
         let algorithms = trust::provider().signature_verification_algorithms;
-        let verifier = Arc::new(Verifier { config: config.clone(), roots: roots.clone(), algorithms });
+        let verifier = Arc::new(Verifier { config: config.clone(), roots: roots.clone(), lenient, algorithms });
         let builder = ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier);
         let client = match identity.clone() {
             Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
@@ -66,7 +72,7 @@ fn same<T>(a: &Option<Arc<T>>, b: &Option<Arc<T>>) -> bool {
 
 fn system_roots() -> Arc<RootCertStore> {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots.add_parsable_certificates(trust::system_roots());
     Arc::new(roots)
 }
 
@@ -92,6 +98,8 @@ impl Connector {
 struct Verifier {
     config: BackendTls,
     roots: Option<Arc<RootCertStore>>,
+    /// For self-signed certificates that are marked as an authority's, which webpki refuses.
+    lenient: Authorities,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -115,7 +123,9 @@ impl ServerCertVerifier for Verifier {
         }
         let (parsed, roots) =
             (ParsedCertificate::try_from(leaf)?, self.roots.as_ref().ok_or(CertificateError::UnknownIssuer)?);
-        verify_server_cert_signed_by_trust_anchor(&parsed, roots, rest, now, self.algorithms.all)?;
+        let shown = Shown { certificate: leaf, intermediates: rest, wanted: Use::Server, now };
+        verify_server_cert_signed_by_trust_anchor(&parsed, roots, rest, now, self.algorithms.all)
+            .or_else(|refused| self.lenient.reconsider(refused, shown, &self.algorithms))?;
         let has_name = |name: &String| crate::certificate::covers(leaf, name) || has_uri(leaf, name);
         if self.config.names.is_empty() {
             verify_server_name(&parsed, server_name)?;
