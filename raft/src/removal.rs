@@ -34,7 +34,11 @@ impl Heard {
 
     pub fn note(&self) {
         *self.0.lock() = Instant::now();
-        // etcd's words. Bitnami's start script waits for them, and concludes that the member has not been removed.
+        self.log_accepted();
+    }
+
+    /// In etcd's words. Bitnami's start script waits for them, and concludes that the member has not been removed.
+    fn log_accepted(&self) {
         self.1.call_once(|| tracing::info!("established TCP streaming connection with remote peer"));
     }
 
@@ -88,7 +92,13 @@ impl Watcher {
         let others: Vec<(u64, Peer)> = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
-            if metrics.state.is_leader() || (!is_prompted && self.heard.silence() < 2 * self.election_timeout) {
+            if metrics.state.is_leader() {
+                if metrics.membership_config.membership().nodes().count() > 1 {
+                    self.heard.log_accepted();
+                }
+                return false;
+            }
+            if !is_prompted && self.heard.silence() < 2 * self.election_timeout {
                 return false;
             }
             let all = metrics.membership_config.membership().nodes();
