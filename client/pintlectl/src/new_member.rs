@@ -31,7 +31,7 @@ impl NewMember {
     /// Runbooks go on to move `<name>.etcd` into place, or start a member without `--data-dir`.
     pub fn use_etcds_default_dir(&mut self) -> anyhow::Result<()> {
         let default = PathBuf::from(format!("{}.etcd", self.name));
-        if *self.data_dir.get_or_insert_with(|| default.clone()) == default {
+        if std::path::absolute(self.data_dir.get_or_insert_with(|| default.clone()))? == std::path::absolute(default)? {
             let own = format!("{}.pintle", self.name);
             let is_in_use = Path::new(&own).join("member").try_exists()?;
             anyhow::ensure!(!is_in_use, "data-dir {own:?} not empty: a member would start on it; move it away first");
