@@ -125,7 +125,7 @@ function memberTable({ members, member: asked }) {
     ["Behind", "number"], ["Size", "number"], ["Client URLs"]], rows);
 }
 
-function quota({ size_bytes: used, quota_bytes: bytes }) {
+function quota({ size_in_use_bytes: used, quota_bytes: bytes }) {
   if (!(bytes > 0)) return null;
   return el("span", { class: "sub" }, `${Math.round((used / bytes) * 100)} % of ${size(bytes)}`);
 }
