@@ -23,7 +23,7 @@ pub fn response(status: StatusCode, content_type: &'static str, body: impl Into<
 }
 
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    trust::net::bind(address, false)?.listen(1024)
+    trust::net::bind_exactly(address, false)?.listen(1024)
 }
 
 /// Responds to each request with what `handler` returns for its path.

@@ -47,9 +47,9 @@ const KERNEL_UNSENT_BYTES: u32 = 128 << 10;
 /// Binds `address` and serves in the background until the server stops. Returns the bound address.
 pub async fn listen(address: SocketAddr, server: &Arc<Server>, tasks: &TaskTracker) -> Result<SocketAddr, Error> {
     let failed = |source| Error::Listen { address, source };
-    let socket = trust::net::bind(address, server.registry.config.shares_port).map_err(failed)?;
+    let socket = trust::net::bind_exactly(address, server.registry.config.shares_port).map_err(failed)?;
     let listener = socket.listen(BACKLOG).map_err(failed)?;
-    let bound = SocketAddr::new(address.ip(), listener.local_addr().map_err(failed)?.port());
+    let bound = listener.local_addr().map_err(failed)?;
     let (unsent, all) = (server.pool.unsent.clone(), tasks.clone());
     tasks
         .spawn_boxed(server.registry.stopping.clone().run_until_cancelled_owned(async move { unsent.enforce().await }));

@@ -52,7 +52,7 @@ pub async fn start(flags: &Flags, port: u16, client: Client, stop: CancellationT
     let versions: &[_] =
         if serving::requires_tls13(flags)? { &[&rustls::version::TLS13] } else { rustls::DEFAULT_VERSIONS };
     let address = SocketAddr::new(address, port);
-    let listener = trust::net::bind(address, false).and_then(|socket| socket.listen(BACKLOG));
+    let listener = trust::net::bind_exactly(address, false).and_then(|socket| socket.listen(BACKLOG));
     let listener = listener.with_context(|| format!("cannot listen on {address}"))?;
     let acceptor = acceptor(&certificates, &key, versions)?;
     info!(%address, "serving health and metrics");
