@@ -313,6 +313,12 @@ impl Node {
         begun.map_err(|_| self.fatal().unwrap_or(RaftError::Stopped))
     }
 
+    /// Returns once this member votes, if it was added as a voter; for any other member at once.
+    pub async fn wait_until_voting(&self) {
+        // It fails only if Raft has stopped, which the status tells.
+        let _ = self.inner.roster.clone().wait_for(|roster| !roster.is_catching_up(self.inner.member)).await;
+    }
+
     /// Entries of this member's log at these places; None when it does not hold all of them any more.
     pub async fn logged(&self, indexes: RangeInclusive<u64>) -> Option<Vec<LoggedEntry>> {
         let log = self.inner.log.clone();

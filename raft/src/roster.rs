@@ -49,6 +49,11 @@ impl Roster {
         self.stored.membership()
     }
 
+    /// Whether a member was added as a voter, and does not vote yet.
+    pub fn is_catching_up(&self, id: u64) -> bool {
+        self.voting().contains(&id) && self.membership().voter_ids().all(|voter| voter != id)
+    }
+
     /// The members that count as voters outside: those that join as such, too.
     pub fn voting(&self) -> BTreeSet<u64> {
         let membership = self.membership();

@@ -320,6 +320,11 @@ async fn wait_until_ready(ctx: &Context, published: JoinHandle<()>) {
     };
     if tokio::time::timeout(3 * ctx.election_timeout, caught_up).await.is_err() {
         tracing::warn!("there is no leader yet; only serializable requests are served");
+        return;
+    }
+    // Operators stop or remove the next member as soon as a new one is healthy, and count on its vote.
+    if tokio::time::timeout(3 * ctx.election_timeout, ctx.node.wait_until_voting()).await.is_err() {
+        tracing::warn!("this member is still catching up, and does not vote yet");
     }
 }
 

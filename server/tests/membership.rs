@@ -112,7 +112,7 @@ async fn a_leader_may_remove_itself() {
     let first = cluster(&a).await.member_list(MemberListRequest::default()).await.unwrap().into_inner().members;
     add(&a, peer_b, false).await.unwrap();
     let b = start(&dir_b, client_b, peer_b, &joining("b", &[("a", peer_a), ("b", peer_b)]));
-    a.wait_for_log("votes now");
+    // A new member votes by the time it serves.
     let removed = cluster(&a).await.member_remove(MemberRemoveRequest { id: first[0].id }).await.unwrap();
     assert_eq!(removed.into_inner().members.len(), 1);
     assert_eq!(a.exit_code(), Some(0));
