@@ -610,6 +610,32 @@ fn a_take_over_has_the_members_that_etcd_had_whatever_came_before() {
     }
 }
 
+#[test]
+fn changes_of_members_that_only_etcds_log_has_are_taken_over_if_their_outcome_is_certain() {
+    for is_certain in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let etcd = start_lazy(dir.path());
+        let endpoint = format!("--endpoints={}", etcd.endpoint());
+        let [first, second] = free_ports().map(|port| format!("--peer-urls=http://127.0.0.1:{port}"));
+        etcdctl(&[&endpoint, "member", "add", "first", "--learner", &first]);
+        if !is_certain {
+            // With a higher limit of learners, etcd would have written the same log.
+            etcd::refused(&[&endpoint, "member", "add", "second", "--learner", &second]);
+        }
+        let before = roles(&etcd.endpoint());
+        etcd.kill();
+        if !is_certain {
+            let [client, peer] = free_ports();
+            let (_, message) = member::refusal(&mut member::command(dir.path(), client, peer));
+            assert!(message.contains("start etcd once more, write a key"), "{message}");
+            let etcd = Etcd::start(dir.path(), &["--backend-batch-limit=1"]);
+            etcdctl(&["--endpoints", &etcd.endpoint(), "put", "k", "v"]);
+            etcd.kill();
+        }
+        assert_eq!(roles(&Member::start(dir.path(), &[]).endpoint()), before);
+    }
+}
+
 /// kubeadm adds members as learners. Once a learner's URLs were changed, etcd 3.5 lists it as a voter, but may
 /// refuse to promote it.
 #[test]

@@ -123,6 +123,8 @@ pub struct Membership {
     removed: BTreeSet<u64>,
     /// It is the database's copy, because the log does not reach back to a snapshot file.
     pub is_copy: bool,
+    /// It follows a change that etcd may have refused, and that the database does not have yet.
+    pub is_uncertain: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -165,7 +167,7 @@ impl Membership {
         Some(Membership {
             peers: peers.collect::<Option<_>>()?,
             removed: removed.collect::<Option<_>>()?,
-            is_copy: false,
+            ..Membership::default()
         })
     }
 
@@ -176,6 +178,7 @@ impl Membership {
             peers: database.members.iter().map(|member| (member.id.0, peer(member))).collect(),
             removed: database.removed.iter().map(|id| id.0).collect(),
             is_copy: true,
+            is_uncertain: false,
         }
     }
 
@@ -199,6 +202,14 @@ impl Membership {
         let is_applied = index <= database.index;
         let is_beyond_limit = is_applied && self.has_learners() && !database.has_had(MemberId(id));
         let stays_learner = is_applied && database.learners.contains(&id);
+        let is_learner = self.peers.get(&id).is_some_and(|peer| peer.is_learner);
+        let may_be_refused = match change.kind() {
+            ADD_LEARNER => self.has_learners(),
+            // The database lists a learner as a voter once its URLs were changed.
+            ADD_VOTER => is_learner && database.members.iter().any(|member| member.id.0 == id && !member.is_learner),
+            _ => is_learner,
+        };
+        self.is_uncertain |= may_be_refused && !is_applied;
         match (change.kind(), self.peers.get_mut(&id)) {
             (UPDATE, Some(peer)) => peer.urls = urls,
             (ADD_VOTER, Some(peer)) if is_promotion && !stays_learner => peer.is_learner = false,

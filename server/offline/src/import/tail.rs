@@ -73,7 +73,7 @@ pub struct Tail {
     committed: usize,
     /// Of the entry that the database ends with; 0 where the log does not say it.
     pub term: u64,
-    /// At the entry that the database ends with.
+    /// At the last entry that is known to be committed.
     pub membership: Membership,
     pub owner: Owner,
     pub state: HardState,
@@ -114,8 +114,9 @@ impl Tail {
         self.entries.range(range).map(|(place, _)| decode(&self.log, *place, self.log.read(*place)?))
     }
 
-    pub fn changes_members(&self) -> bool {
-        self.entries.iter().any(|(_, is_change)| *is_change)
+    /// Whether the files do not tell the outcome of a change of members.
+    pub fn has_open_change(&self) -> bool {
+        self.membership.is_uncertain || self.entries.range(self.committed..).any(|(_, is_change)| *is_change)
     }
 
     /// What to say where only what is committed is taken.
@@ -218,25 +219,15 @@ pub fn read(snap: &Path, dir: &Path, database: &Described, progress: &Progress) 
             follow(&mut tail.membership, &tail.log, place, database)?;
         }
     }
-    tail.committed = tail.count_committed(commit, database)?;
-    Ok(tail)
-}
-
-impl Tail {
-    fn count_committed(&self, commit: u64, database: &Described) -> Result<usize, ImportError> {
-        let (mut committed, mut membership) = (0, self.membership.clone());
-        while committed < self.entries.len() {
-            let (place, is_change) = self.entries[committed];
-            if self.index + 1 + committed as u64 > commit && !membership.has_one_voter() {
-                break;
-            }
-            if is_change {
-                follow(&mut membership, &self.log, place, database)?;
-            }
-            committed += 1;
+    while let Some(&(place, is_change)) = tail.entries.get(tail.committed)
+        && (index + (tail.committed as u64) < commit || tail.membership.has_one_voter())
+    {
+        if is_change {
+            follow(&mut tail.membership, &tail.log, place, database)?;
         }
-        Ok(committed)
+        tail.committed += 1;
     }
+    Ok(tail)
 }
 
 /// The changes of members between a snapshot file and the end of the database.

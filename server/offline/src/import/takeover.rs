@@ -225,7 +225,7 @@ fn take(etcd: &Path, before: &Place, own: Place, progress: &Progress) -> Result<
 fn beginning(etcd: &Path, member: MemberId, filled: Filled) -> Result<Beginning, ImportError> {
     let Followed { described, tail } = filled.log.expect("a data directory has a log");
     let unsettled = |detail: &str| ImportError::Unsettled { path: etcd.into(), detail: detail.into() };
-    if tail.changes_members() {
+    if tail.has_open_change() {
         return Err(unsettled("etcd has not written down yet how its members have changed"));
     }
     let members = tail.membership.members(&described);
