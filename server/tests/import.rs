@@ -509,7 +509,7 @@ async fn members_of_a_cluster_are_exchanged_one_after_the_other() {
     drop((a, b, c));
 }
 
-/// Ids, peer URLs and who is a learner. Names and client URLs come with each member's start.
+/// Ids, peer URLs and who is a learner.
 fn roles(endpoint: &str) -> Vec<String> {
     let role = |line: &str| {
         let fields: Vec<&str> = line.split(", ").collect();

@@ -13,6 +13,7 @@ use prost::Message;
 use proto::{
     Revision,
     authpb::{Role, User},
+    command::MemberAttributes,
     etcdserverpb::AlarmMember,
     mvccpb::KeyValue,
 };
@@ -198,6 +199,16 @@ pub struct Settled {
 /// As in etcd the new revision holds an empty version of the empty key, and counts from the newest version there is.
 /// (etcd: `etcdutl/snapshot/v3_snapshot.go`, modifyLatestRevision.)
 pub fn settle(dir: &Path, bump: Option<i64>, applied: &Applied) -> Result<Settled, StorageError> {
+    settle_with_members(dir, bump, applied, &[])
+}
+
+/// [`settle`] for a cluster that goes on, and whose `members` have published their attributes already.
+pub fn settle_with_members(
+    dir: &Path,
+    bump: Option<i64>,
+    applied: &Applied,
+    members: &[MemberAttributes],
+) -> Result<Settled, StorageError> {
     let db = Db::open(&snapshot::current(dir)?, CACHE_BYTES)?;
     let Meta { mut revision, mut compacted, .. } = Meta::read(&db)?;
     let mut batch = WriteBatch::default();
@@ -216,6 +227,7 @@ pub fn settle(dir: &Path, bump: Option<i64>, applied: &Applied) -> Result<Settle
     batch.put_cf(db.cf(META), meta::MEMBERSHIP, &applied.membership);
     // The members there were are not those there will be.
     db.all(MEMBER)?.iter().for_each(|(id, _)| batch.delete_cf(db.cf(MEMBER), id));
+    members.iter().for_each(|member| batch.put_cf(db.cf(MEMBER), member.id.to_be_bytes(), member.encode_to_vec()));
     db.write(batch)?;
     db.flush()?;
     Ok(Settled { revision, compacted })

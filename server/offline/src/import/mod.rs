@@ -14,6 +14,7 @@
 //! Keys, revisions, leases, users, roles, alarms and compactions stay as they are; members and ids are those of a new
 //! cluster, as `etcdutl snapshot restore` makes it. Nothing is left behind by an import that fails.
 
+mod attributes;
 mod command_line;
 mod database;
 mod etcd_ran;

@@ -22,8 +22,8 @@ use proto::{ClusterId, MemberId};
 use raft::restored::Beginning;
 
 use super::{
-    ImportError, Options, Progress, Target, etcd_ran, replay,
-    source::{Filled, Followed, Source},
+    ImportError, Options, Progress, Target, attributes, etcd_ran, replay,
+    source::{Followed, Source},
 };
 use crate::identity::Identity;
 
@@ -203,12 +203,16 @@ fn take(etcd: &Path, before: &Place, own: Place, progress: &Progress) -> Result<
     let member = identity.member;
     let target = Target::of(identity, own.data_dir.clone(), own.own_wal_dir())?;
     let mut replayed = 0;
-    let settled = target.build_from(None, |store| {
+    let settled = target.build_with_members(None, |store| {
         let filled = source.fill(store, progress)?;
         replayed = filled.replayed;
         filled.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         record.write(store.parent().expect("the store has a folder"))?;
-        beginning(etcd, member, filled)
+        let log = filled.log.expect("a data directory has a log");
+        let mut published = attributes::published(&log.described, &log.tail)?;
+        // This member then publishes its own again, which corrects any outdated copy that the others took over.
+        published.retain(|other| other.id != member.0);
+        beginning(etcd, member, log).map(|beginning| (beginning, published))
     })?;
     tracing::info!(
         revision = settled.revision,
@@ -222,8 +226,8 @@ fn take(etcd: &Path, before: &Place, own: Place, progress: &Progress) -> Result<
 }
 
 /// What this member's log begins with.
-fn beginning(etcd: &Path, member: MemberId, filled: Filled) -> Result<Beginning, ImportError> {
-    let Followed { described, tail } = filled.log.expect("a data directory has a log");
+fn beginning(etcd: &Path, member: MemberId, log: Followed) -> Result<Beginning, ImportError> {
+    let Followed { described, tail } = log;
     let unsettled = |detail: &str| ImportError::Unsettled { path: etcd.into(), detail: detail.into() };
     if tail.has_open_change() {
         return Err(unsettled("etcd has not written down yet how its members have changed"));

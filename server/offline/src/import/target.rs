@@ -13,6 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use proto::command::MemberAttributes;
 use raft::restored::{Beginning, begin_log};
 use storage::Settled;
 
@@ -111,12 +112,21 @@ impl Target {
         bump: Option<i64>,
         fill: impl FnOnce(&Path) -> Result<Beginning, E>,
     ) -> Result<Settled, E> {
+        self.build_with_members(bump, |store| Ok((fill(store)?, Vec::new())))
+    }
+
+    /// The same; `fill` also gives the attributes that members have published.
+    pub(super) fn build_with_members<E: From<ImportError>>(
+        &self,
+        bump: Option<i64>,
+        fill: impl FnOnce(&Path) -> Result<(Beginning, Vec<MemberAttributes>), E>,
+    ) -> Result<Settled, E> {
         let mut unfinished = Unfinished::default();
         let (partial, _lock) = self.begin(&mut unfinished)?;
         let store = partial.join("store");
         create(&store)?;
-        let beginning = fill(&store)?;
-        Ok(self.finish(&partial, &store, bump, &beginning, unfinished)?)
+        let (beginning, published) = fill(&store)?;
+        Ok(self.finish(&partial, &store, bump, &beginning, &published, unfinished)?)
     }
 
     fn begin(&self, unfinished: &mut Unfinished) -> Result<(PathBuf, File), ImportError> {
@@ -135,9 +145,10 @@ impl Target {
         store: &Path,
         bump: Option<i64>,
         beginning: &Beginning,
+        published: &[MemberAttributes],
         mut unfinished: Unfinished,
     ) -> Result<Settled, ImportError> {
-        let settled = storage::settle(store, bump, &beginning.applied)?;
+        let settled = storage::settle_with_members(store, bump, &beginning.applied, published)?;
         if bump.is_some() {
             check_bumped(settled.revision)?;
         }
