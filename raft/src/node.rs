@@ -4,10 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     ops::RangeInclusive,
     path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -37,7 +34,7 @@ use crate::{
     read_index::ReadIndex,
     removal::{self, Heard},
     roster::Roster,
-    stall,
+    stall::{self, Stall},
     state_machine::{StateMachine, applied_id, roster_of},
     status::Leadership,
     types::{Entry, Payload, Peer, Raft, position},
@@ -63,7 +60,7 @@ struct Inner {
     log: WeakLog,
     /// Set once the entries that were applied again at the start are in the store's files.
     replay_flushed: OnceCell<()>,
-    is_disk_hung: Arc<AtomicBool>,
+    stall: Arc<Stall>,
     store: Store,
     peers: Peers,
     leadership: Leadership,
@@ -132,6 +129,7 @@ impl Node {
         let weak_log = log.downgrade();
         let state_machine =
             StateMachine::new(store.clone(), log.clone(), peers.travelling(), progress, roster_sender).map_err(io)?;
+        let applying = state_machine.applying.clone();
         let raft_config = Arc::new(raft_config(&config)?);
         let raft = Raft::new(config.member.0, raft_config.clone(), peers.clone(), log, state_machine).await;
         let raft = raft.map_err(|error| StartError::Damaged(error.to_string()))?;
@@ -176,15 +174,16 @@ impl Node {
             election_timeout: config.election_timeout,
         };
         host::spawn(monitor.run());
-        let is_disk_hung = Arc::<AtomicBool>::default();
+        let stall = Arc::<Stall>::default();
         let stalls = stall::Monitor {
             raft: raft.clone(),
             log: weak_log.clone(),
+            applying,
             peers: peers.clone(),
             leadership: leadership.clone(),
             election_timeout: config.election_timeout,
             write_max: REQUEST_TIMEOUT + 2 * config.election_timeout,
-            is_hung: is_disk_hung.clone(),
+            stall: stall.clone(),
         };
         host::spawn(stalls.run());
         let (heard, prompt) = (Heard::now(), Arc::new(Notify::new()));
@@ -206,7 +205,7 @@ impl Node {
             raft,
             log: weak_log,
             replay_flushed: OnceCell::new(),
-            is_disk_hung,
+            stall,
             store,
             peers,
             leadership,
@@ -379,9 +378,14 @@ impl Node {
         self.inner.leadership.standing()
     }
 
-    /// Whether one write of the log has been in progress for longer than a proposal waits for its answer.
+    /// Whether one write of the log or the tables has been in progress for longer than a proposal waits for its answer.
     pub fn is_disk_hung(&self) -> bool {
-        self.inner.is_disk_hung.load(Ordering::Relaxed)
+        self.inner.stall.is_hung.load(Ordering::Relaxed)
+    }
+
+    /// Whether this member waits for its disk to take what a majority has applied already.
+    pub fn is_disk_behind(&self) -> bool {
+        self.inner.stall.is_behind.load(Ordering::Relaxed)
     }
 
     /// Told of every change of leader, term and failure.
@@ -496,6 +500,7 @@ impl Node {
             contact: inner.peers.leader_contact(),
             reachability: inner.peers.reachability(),
             log: inner.log.clone(),
+            stall: inner.stall.clone(),
             failure: inner.failure.clone(),
             meter: inner.meter.clone(),
             change_timeout: REQUEST_TIMEOUT + 2 * inner.election_timeout,

@@ -6,7 +6,14 @@
 //! ```
 //! Handing a batch to a thread and its answers back takes two wakeups, which is longer than most batches take.
 
-use std::{io, path::Path, sync::Arc};
+use std::{
+    io,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use futures::{Stream, StreamExt as _};
 use openraft::{
@@ -69,6 +76,8 @@ pub struct StateMachine {
     /// [`Log::appended_bytes`] when the store was flushed last.
     flushed_at: u64,
     travelling: Travelling,
+    /// The last position of the batch that is being applied, or 0.
+    pub applying: Arc<AtomicU64>,
 }
 
 impl StateMachine {
@@ -93,7 +102,16 @@ impl StateMachine {
                 }
             }
         })?;
-        Ok(StateMachine { store, log, state, jobs, _worker: worker, flushed_at: 0, travelling })
+        Ok(StateMachine {
+            store,
+            log,
+            state,
+            jobs,
+            _worker: worker,
+            flushed_at: 0,
+            travelling,
+            applying: Arc::default(),
+        })
     }
 
     /// What others have committed may not be in the own log yet. The store must not have it before: it may be flushed at
@@ -101,12 +119,14 @@ impl StateMachine {
     async fn apply_batch(&self, batch: Vec<EntryResponder<TypeConfig>>) -> Result<(), io::Error> {
         let Some((last, _)) = batch.last() else { return Ok(()) };
         self.log.wait_written(last.log_id.index).await.map_err(io::Error::other)?;
+        self.applying.store(position(last.log_id.index), Ordering::Relaxed);
         let batch = stop_on_panic(|| self.prepare(batch))?.map_err(io::Error::other)?;
         let answers = if batch.prepared.is_brief() && !self.store.writes_wait() {
             stop_on_panic(|| self.state.lock().apply(batch))?
         } else {
             self.run(|done| Job::Apply(batch, done)).await?
         };
+        self.applying.store(0, Ordering::Relaxed);
         let answers = answers.map_err(io::Error::other)?;
         // From here, and not from the thread: one thread wakes the other once for all of them.
         answers.into_iter().for_each(|(responder, outcome)| responder.send(outcome));

@@ -129,6 +129,10 @@ async fn a_leader_whose_disk_hangs_is_replaced_and_says_so() {
     for i in others {
         put_on(cluster.node(i), "after", "2").await;
     }
+    assert!(
+        matches!(held.await.unwrap(), Err(RaftError::LeaderChanged)),
+        "a forwarded write must not wait for the disk"
+    );
     until(|| cluster.node(leader).is_disk_hung()).await;
     assert!(!cluster.node(leader).status().is_leader && others.iter().all(|i| !cluster.node(*i).is_disk_hung()));
 
@@ -136,7 +140,6 @@ async fn a_leader_whose_disk_hangs_is_replaced_and_says_so() {
     until(|| !cluster.node(leader).is_disk_hung()).await;
     cluster.node(leader).read_index().await.unwrap();
     assert_eq!(value(cluster.store(leader), "after").unwrap(), "2");
-    held.abort();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -153,6 +156,25 @@ async fn disks_that_are_slow_on_all_members_cause_no_election() {
     for i in 0..3 {
         assert_eq!((cluster.node(i).status().term, cluster.node(i).is_disk_hung()), (term, false));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn followers_confirm_their_leader_while_they_sync_and_know_when_they_are_behind() {
+    let (cluster, disks, leader) = three_on_own_disks().await;
+    let (node, [first, second]) = (cluster.node(leader), [(leader + 1) % 3, (leader + 2) % 3]);
+    let term = node.status().term;
+    for i in [first, second] {
+        cluster.node(i).read_index().await.unwrap();
+        disks[i].0.send_replace(Syncs::Held);
+    }
+    timeout(3 * ELECTION, node.propose(put("held", "1"))).await.unwrap_err();
+    node.read_index().await.unwrap();
+    assert_eq!((node.status().term, cluster.node(first).is_disk_behind()), (term, false));
+
+    disks[second].0.send_replace(Syncs::Done);
+    until(|| cluster.node(first).is_disk_behind()).await;
+    disks[first].0.send_replace(Syncs::Done);
+    until(|| !cluster.node(first).is_disk_behind()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -38,7 +38,7 @@ use tonic::{
 };
 
 use super::{
-    CLUSTER, FROM, ISOLATED, KEEP_ALIVE_PARTS, MEMBER, OTHER_CLUSTER, UNREACHABLE,
+    APPLIED, CLUSTER, FROM, HEARTBEAT, ISOLATED, KEEP_ALIVE_PARTS, MEMBER, OTHER_CLUSTER, UNREACHABLE,
     acknowledged::Acknowledged,
     append_to_wire, appended_from_wire,
     connect::{PeerChannel, Reach},
@@ -223,6 +223,14 @@ impl Peers {
         })
     }
 
+    /// The position that a member has applied. None if it does not say so within `limit`.
+    pub async fn applied_by(&self, member: u64, peer: &Peer, limit: Duration) -> Option<u64> {
+        let mut client = self.forwarding(member, peer);
+        let call = client.is_bootstrapped(peer::IsBootstrappedRequest { member: self.member });
+        let response = tokio::time::timeout(limit, call).await.ok()?.ok()?;
+        response.metadata().get(APPLIED)?.to_str().ok()?.parse().ok()
+    }
+
     /// The client that requests of this member's clients are forwarded with.
     pub fn forwarding(&self, target: u64, peer: &Peer) -> Client {
         self.kept(&self.forwarding, target, &peer.urls, self.election_timeout)
@@ -248,6 +256,10 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
     async fn new_client(&mut self, target: u64, peer: &Peer) -> Connection {
         Connection::new(self.clone(), target, peer.urls.clone())
     }
+
+    async fn new_heartbeat_client(&mut self, target: u64, peer: &Peer) -> Connection {
+        Connection { is_for_heartbeats: true, ..Connection::new(self.clone(), target, peer.urls.clone()) }
+    }
 }
 
 /// A connection to one member, wherever its URLs are now.
@@ -256,12 +268,13 @@ pub struct Connection {
     target: u64,
     urls: Vec<String>,
     client: Client,
+    is_for_heartbeats: bool,
 }
 
 impl Connection {
     fn new(peers: Peers, target: u64, urls: Vec<String>) -> Connection {
         let client = peers.connect(target, &urls, SILENCES * peers.election_timeout);
-        Connection { peers, target, urls, client }
+        Connection { peers, target, urls, client, is_for_heartbeats: false }
     }
 
     /// To the URLs that the member has now.
@@ -269,7 +282,8 @@ impl Connection {
         if let Some(urls) = self.peers.newest_urls(self.target)
             && urls != self.urls
         {
-            *self = Connection::new(self.peers.clone(), self.target, urls);
+            let Connection { client, urls, .. } = Connection::new(self.peers.clone(), self.target, urls);
+            (self.client, self.urls) = (client, urls);
         }
         &mut self.client
     }
@@ -445,7 +459,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             let Some(first) = requests.next().await else { return Ok(stream::empty().boxed()) };
             let leader = first.leader;
             let awaited = first.entries.is_empty().then(|| Awaited::from_now_on(told.clone()));
-            let requests = stream::iter([first]).chain(requests);
+            let mut requests = Request::new(stream::iter([first]).chain(requests));
+            if self.is_for_heartbeats {
+                requests.metadata_mut().insert(HEARTBEAT, AsciiMetadataValue::from_static("true"));
+            }
             let (reachability, target) = (self.peers.reachability(), self.target);
             let opened = self.client().append_stream(requests).inspect(|response| {
                 if response.as_ref().is_ok_and(|response| response.metadata().contains_key(UNREACHABLE)) {

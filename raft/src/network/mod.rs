@@ -29,6 +29,10 @@ const FROM: &str = "pintle-from";
 const ISOLATED: &str = "pintle-isolated";
 /// Present on a follower's responses to a leader that it cannot reach itself.
 const UNREACHABLE: &str = "pintle-unreachable";
+/// Present on a call of `AppendStream` that carries one heartbeat, whose response says nothing about the log.
+const HEARTBEAT: &str = "pintle-heartbeat";
+/// On the response to `IsBootstrapped`: the position that the member has applied.
+const APPLIED: &str = "pintle-applied";
 /// Time between two pings on an idle connection, and the time to wait for an answer, as a part of the election timeout.
 const KEEP_ALIVE_PARTS: u32 = 2;
 

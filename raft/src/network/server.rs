@@ -1,21 +1,28 @@
 //! What a member answers to others.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
-use futures::{StreamExt as _, stream::BoxStream};
+use bytes::Bytes;
+use futures::{
+    FutureExt as _, StreamExt as _,
+    stream::{self, BoxStream},
+};
 use openraft::{errors::Fatal, raft::TransferLeaderRequest};
 use prost::Message as _;
 use proto::peer::{self, peer_server};
 use storage::Store;
 use tokio::{
-    sync::{Notify, watch},
+    sync::{Notify, oneshot, watch},
     time::Instant,
 };
 use tonic::{Request, Response, Status, Streaming, metadata::AsciiMetadataValue};
 
 use super::{
-    ISOLATED, UNREACHABLE, append_from_wire, appended_to_wire, check_sender, check_target, sender, transfer,
-    vote_request_from_wire, voted_to_wire,
+    APPLIED, HEARTBEAT, ISOLATED, UNREACHABLE, append_from_wire, appended_to_wire, check_sender, check_target, sender,
+    transfer, vote_request_from_wire, voted_to_wire,
 };
 use crate::{
     ChangeError, LeaderHandler, Meter, PeerEvent, RaftError,
@@ -28,6 +35,7 @@ use crate::{
     read_index::ReadIndex,
     removal::Heard,
     roster::Roster,
+    stall::Stall,
     state_machine::SnapshotData,
     types::{Raft, Snapshot, SnapshotMeta, TypeConfig, Vote},
 };
@@ -50,6 +58,7 @@ pub struct PeerService {
     pub prompt: Arc<Notify>,
     pub contact: LeaderContact,
     pub reachability: Reachability,
+    pub stall: Arc<Stall>,
     /// Why this member must not go on, once that is known.
     pub failure: watch::Sender<Option<String>>,
     pub meter: Arc<dyn Meter>,
@@ -58,6 +67,19 @@ pub struct PeerService {
 }
 
 impl PeerService {
+    /// The follower's clients would otherwise wait for this member's disk until they time out.
+    async fn propose_unless_resigned(&self, commands: Vec<Bytes>) -> Vec<Fate> {
+        let (count, mut has_resigned) = (commands.len(), self.stall.has_resigned.subscribe());
+        if *has_resigned.borrow_and_update() {
+            return (0..count).map(|_| Fate::NotProposed).collect();
+        }
+        tokio::select! {
+            biased;
+            fates = self.proposer.propose_here(commands) => fates,
+            Ok(()) = has_resigned.changed() => (0..count).map(|_| Fate::Unknown).collect(),
+        }
+    }
+
     fn check<T>(&self, request: Request<T>) -> Result<T, Status> {
         if self.failure.borrow().is_some() {
             return Err(Status::unavailable("this member is ending"));
@@ -82,6 +104,15 @@ fn lost(log: &Log, leader: &Vote, acknowledged: u64) -> Option<String> {
     })
 }
 
+/// Whether a heartbeat is answered without waiting for openraft, which would first sync all entries that came before it.
+/// A leader with slow followers would then lose its quorum. The vote on disk proves enough, for linearizable reads too:
+/// this member helps to elect no other leader before it has written another vote.
+fn confirms_at_once(log: &WeakLog, stall: &Stall, leader: &Vote) -> bool {
+    log.writing().is_some()
+        && !stall.is_hung.load(Ordering::Relaxed)
+        && log.upgrade().is_some_and(|log| log.held().vote == Some(*leader))
+}
+
 fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
@@ -96,9 +127,11 @@ impl peer_server::Peer for PeerService {
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         let from = sender(request.metadata());
         let contact = (!request.metadata().contains_key(ISOLATED)).then(|| self.contact.clone());
+        let (confirm, confirmed) = oneshot::channel();
+        let mut confirm = request.metadata().contains_key(HEARTBEAT).then_some(confirm);
         let requests = self.check(request)?;
         let (heard, meter) = (self.heard.clone(), self.meter.clone());
-        let (log, failure) = (self.log.clone(), self.failure.clone());
+        let (log, stall, failure) = (self.log.clone(), self.stall.clone(), self.failure.clone());
         // A stream that breaks ends; the leader opens another.
         let requests = tokio_stream::StreamExt::map_while(requests, move |request| {
             heard.note();
@@ -114,11 +147,19 @@ impl peer_server::Peer for PeerService {
             if let Some(contact) = &contact {
                 contact.note(request.vote.leader_id.term);
             }
+            if let Some(confirm) = confirm.take().filter(|_| confirms_at_once(&log, &stall, &request.vote)) {
+                // The leader may have given up.
+                let _ = confirm.send(());
+            }
             Some(request)
         });
         let responses = self.raft.stream_append(requests);
+        let responses = confirmed.map(move |confirmed| match confirmed {
+            Ok(()) => stream::iter([Ok(Ok(None))]).left_stream(),
+            Err(_) => responses.right_stream(),
+        });
         let meter = self.meter.clone();
-        let responses = responses.map(move |result: Result<_, Fatal<TypeConfig>>| {
+        let responses = responses.flatten_stream().map(move |result: Result<_, Fatal<TypeConfig>>| {
             let response = result.map(appended_to_wire).map_err(unavailable)?;
             meter.peer(from, PeerEvent::Sent(response.encoded_len()));
             Ok(response)
@@ -173,7 +214,7 @@ impl peer_server::Peer for PeerService {
 
     async fn propose(&self, request: Request<peer::ProposeRequest>) -> Result<Response<peer::ProposeResponse>, Status> {
         use peer::propose_response::{self as answer, result::Result as Answer};
-        let fates = self.proposer.propose_here(self.check(request)?.commands).await;
+        let fates = self.propose_unless_resigned(self.check(request)?.commands).await;
         let results = fates.into_iter().map(|fate| {
             let result = match fate {
                 Fate::Applied { index, outcome } => Answer::Applied(answer::Applied { index, outcome: Some(outcome) }),
@@ -206,7 +247,9 @@ impl peer_server::Peer for PeerService {
         }
         let is_bootstrapped = self.store.member_attributes().iter().any(|attributes| attributes.id == member);
         let is_removed = self.roster.borrow().removed.contains(&member);
-        Ok(Response::new(peer::IsBootstrappedResponse { is_bootstrapped, is_removed }))
+        let mut response = Response::new(peer::IsBootstrappedResponse { is_bootstrapped, is_removed });
+        response.metadata_mut().insert(APPLIED, AsciiMetadataValue::from(self.store.applied().index));
+        Ok(response)
     }
 
     async fn change_members(
