@@ -102,6 +102,10 @@ impl LeaseService {
         caller: &Caller,
         request: LeaseKeepAliveRequest,
     ) -> Result<LeaseKeepAliveResponse, Status> {
+        // A managed member's leases say that its host can serve, so they must lapse while its disk hangs.
+        if self.context.node.is_disk_behind() && self.context.store.usage().is_some() {
+            return Err(EtcdError::Timeout.into());
+        }
         // Whoever renews a lease keeps its keys alive, and so writes them.
         let auth_revision = self.check_lease(caller, request.id, Right::Write).await?;
         self.context.auth.require_unchanged(auth_revision)?;
