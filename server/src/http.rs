@@ -78,6 +78,7 @@ pub fn with_not_found(routes: Router, control: Arc<access::Control>) -> Router {
 /// The endpoints on `--listen-metrics-urls`.
 pub fn metrics_routes(ctx: Arc<Context>) -> Router {
     let mut routes = Router::new().route("/metrics", get(metrics)).route("/health", get(health));
+    routes = routes.route("/health/backup", get(backup_health));
     for (kind, checks) in [LIVEZ, READYZ] {
         routes = routes.route(
             &format!("/{kind}"),
@@ -228,6 +229,15 @@ async fn health(State(ctx): Ctx, request: Request) -> Response {
     error(StatusCode::SERVICE_UNAVAILABLE, &body.to_string())
 }
 
+/// No other check includes this one: members often share a backup directory, and its outage would take them all away.
+async fn backup_health(State(ctx): Ctx) -> Response {
+    let backup = &ctx.metrics.backup;
+    if backup.is_configured.get() == 1 && backup.is_archiving.get() == 0 {
+        return error(StatusCode::SERVICE_UNAVAILABLE, "the log is not being archived");
+    }
+    text(StatusCode::OK, "ok\n".to_owned())
+}
+
 async fn unhealthy(ctx: &Arc<Context>, query: &Query) -> Option<String> {
     let is_serializable = query.first("serializable") == Some("true");
     for alarm in ctx.store.alarms() {
@@ -283,9 +293,9 @@ async fn read(ctx: &Arc<Context>, is_serializable: bool) -> Result<(), Status> {
     if ctx.shutdown.is_cancelled() {
         return Err(EtcdError::Stopped.into());
     }
-    // Reads go on without the log, so they alone would not show it.
+    // Reads go on from memory, so they alone would not show it.
     if ctx.node.is_disk_hung() {
-        return Err(Status::unavailable("a write of the log hangs"));
+        return Err(Status::unavailable("a write to the disk hangs"));
     }
     if !is_serializable {
         ctx.read_barrier().await?;

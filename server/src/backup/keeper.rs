@@ -14,6 +14,7 @@ use std::{
     ops::RangeInclusive,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
@@ -41,6 +42,8 @@ use crate::{member::Mode, metrics::BackupMetrics};
 
 /// Until what has failed is tried again, unless it is due before.
 const RETRY: Duration = Duration::from_secs(10);
+/// Archiving that takes longer counts as failing until it ends.
+const STEP_MAX: Duration = Duration::from_secs(10);
 /// A clock that goes back by more begins a new chain, since times within a chain never decrease.
 const CLOCK_STEP_MAX_MS: i64 = 2000;
 
@@ -200,13 +203,22 @@ impl Archiver {
                 () = self.tap.soon.notified() => false,
                 () = self.member.stop.cancelled() => true,
             };
+            let metrics = self.member.metrics.clone();
             let step = move || {
                 let result = self.step(is_last);
                 (self, result)
             };
-            let Ok((archiver, result)) = host::blocking(step).await else { return };
+            let mut step = pin!(host::blocking(step));
+            let stepped = match tokio::time::timeout(STEP_MAX, &mut step).await {
+                Ok(stepped) => stepped,
+                Err(_) => {
+                    tracing::error!(waited = ?STEP_MAX, "the backup directory hangs");
+                    metrics.is_archiving.set(0);
+                    step.await
+                }
+            };
+            let Ok((archiver, result)) = stepped else { return };
             self = archiver;
-            let metrics = &self.member.metrics;
             metrics.queue_bytes.set(self.tap.bytes() as i64);
             match result {
                 Ok(()) if has_failed => tracing::info!("the log is archived again"),

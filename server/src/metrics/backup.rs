@@ -25,7 +25,7 @@ impl BackupMetrics {
             is_configured: make.gauge("pintle_backup_configured", "1 with --backup-dir.")?,
             is_archiving: make.gauge(
                 "pintle_backup_archiving",
-                "1 while the log is archived, 0 when the last try failed or there was none.",
+                "1 while the log is archived, 0 when the last try failed or hangs, or there was none.",
             )?,
             archived_index: make.gauge("pintle_backup_archived_index", "Index of the newest archived entry.")?,
             archive_time: make
