@@ -3,6 +3,7 @@
 mod clients;
 mod damage;
 mod differential;
+mod disks;
 mod etcdctl;
 mod failover;
 mod flood;
@@ -53,6 +54,8 @@ enum Command {
     Regression(regression::Arguments),
     /// Damages files of a stopped member and checks that it refuses to start or answers rightly
     Damage(damage::Arguments),
+    /// Slows or hangs the log, the tables or the backups, and checks writes, elections and health; needs root
+    Disks(disks::Arguments),
     /// Floods a member in many ways and watches its memory and what a well-behaved client gets
     Flood(flood::Arguments),
     /// Runs what has to find each planted bug, with the bug and without
@@ -77,7 +80,9 @@ fn main() -> anyhow::Result<()> {
     if let Command::Regression(arguments) = &command {
         return regression::run(arguments);
     }
-    if let Command::PowerCut(_) | Command::Rounds(_) | Command::Rejoin(_) | Command::Test(_) = command {
+    if let Command::PowerCut(_) | Command::Rounds(_) | Command::Rejoin(_) | Command::Test(_) | Command::Disks(_) =
+        command
+    {
         // Before there are other threads, which would stay outside.
         test::nodes::sandbox::enter()?;
     }
@@ -97,6 +102,7 @@ async fn run(command: Command) -> anyhow::Result<()> {
         Command::Simulate(arguments) => simulate::run(arguments).await,
         Command::Regression(_) => unreachable!("it runs outside this runtime"),
         Command::Damage(arguments) => damage::run(arguments).await,
+        Command::Disks(arguments) => disks::run(arguments).await,
         Command::Flood(arguments) => flood::run(arguments).await,
         Command::Planted(arguments) => planted::run(arguments).await,
         Command::Probe(arguments) => probe::run(arguments).await,

@@ -16,9 +16,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, ensure};
+use jepsen::stall::Gate;
 use launch::Process;
-use tokio::time::timeout;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    time::timeout,
+};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::tls::Tls;
@@ -114,6 +119,7 @@ pub struct Node {
     log: PathBuf,
     flags: Vec<String>,
     host: Option<Host>,
+    gate: Option<Gate>,
     process: Option<Process>,
 }
 
@@ -137,6 +143,7 @@ impl Node {
             data_dir,
             flags: flags.to_vec(),
             host: None,
+            gate: None,
             process: None,
         })
     }
@@ -155,6 +162,7 @@ impl Node {
             log,
             flags: flags.to_vec(),
             host: Some(host),
+            gate: None,
             process: None,
         }
     }
@@ -210,6 +218,24 @@ impl Node {
         }
     }
 
+    /// The response to an HTTP request without TLS. Any status but 200 is an error.
+    pub async fn get(&self, path: &str) -> Result<String> {
+        let address = format!("{}:{}", self.client.address, self.client.number);
+        let mut stream = TcpStream::connect(&address).await?;
+        // Version 1.0, so that the answer ends with the connection and comes in one piece.
+        stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes()).await?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await?;
+        let status = answer.lines().next().unwrap_or_default();
+        ensure!(status.contains(" 200 "), "{path}: {status}");
+        Ok(answer)
+    }
+
+    /// From its next start on, the gate can slow or hang its files.
+    pub fn put_behind_gate(&mut self) -> Gate {
+        self.gate.insert(Gate::new(&self.data_dir)).clone()
+    }
+
     pub fn is_running(&self) -> bool {
         self.process.is_some()
     }
@@ -230,7 +256,11 @@ impl Node {
             // SAFETY: a host's way in is made of system calls only.
             unsafe { command.pre_exec(move || enter()) };
         }
-        let process = Process::spawn(command, Some(log));
+        let spawn = || Process::spawn(command, Some(log));
+        let process = match &self.gate {
+            Some(gate) => gate.enclose(spawn)?,
+            None => spawn(),
+        };
         self.process = Some(process.with_context(|| format!("cannot run {}", self.target.binary.display()))?);
         Ok(())
     }
@@ -401,6 +431,15 @@ impl Cluster {
 
     /// Starts members with their data in folders of `dir` and waits until all serve.
     pub async fn start(target: &Target, size: usize, dir: &Path, flags: &[String]) -> Result<Cluster> {
+        let mut cluster = Cluster::new(target, size, dir, flags)?;
+        if let Err(error) = cluster.start_stopped().await {
+            return Err(error.context(cluster.log_tails()));
+        }
+        Ok(cluster)
+    }
+
+    /// The same, not started yet.
+    pub fn new(target: &Target, size: usize, dir: &Path, flags: &[String]) -> Result<Cluster> {
         let mut nodes = (1..=size)
             .map(|number| {
                 let name = format!("n{number}");
@@ -412,11 +451,7 @@ impl Cluster {
             node.initial_cluster = members.join(",");
         }
         let (target, dir, flags) = (target.clone(), dir.to_path_buf(), flags.to_vec());
-        let mut cluster = Cluster { nodes, target, dir, flags, named: size };
-        if let Err(error) = cluster.start_stopped().await {
-            return Err(error.context(cluster.log_tails()));
-        }
-        Ok(cluster)
+        Ok(Cluster { nodes, target, dir, flags, named: size })
     }
 
     /// Starts whichever members are down and waits until they serve.

@@ -5,6 +5,7 @@ mod binaries;
 mod check;
 mod damage;
 mod differential;
+mod disks;
 mod etcdctl;
 mod gateway;
 mod images;

@@ -18,6 +18,7 @@ use http::Method;
 use jepsen::{
     clock::{self, Clock},
     network::{faults::Mesh, interface, switch::Switch},
+    stall::Gate,
 };
 use testkit::{
     Machine,
@@ -44,6 +45,7 @@ const START_LIMIT: Duration = Duration::from_secs(300);
 pub struct Needs {
     pub disks: bool,
     pub clocks: bool,
+    pub gates: bool,
 }
 
 pub struct Cluster {
@@ -51,6 +53,8 @@ pub struct Cluster {
     pub switch: Switch,
     /// The servers' wall clocks, if a fault needs them.
     pub clocks: Vec<Clock>,
+    /// What slows or hangs the servers' files, if a fault needs it.
+    pub gates: Vec<Gate>,
     has_disks: bool,
 }
 
@@ -64,7 +68,8 @@ impl Cluster {
                 clocks.push(Clock::new(format!("{SHARED}/clock-{}", host.name()).into(), false)?);
             }
         }
-        let cluster = Self { hosts, switch: Switch::start(seed)?, clocks, has_disks: needs.disks };
+        let gates = (0..SERVERS).filter(|_| needs.gates).map(|_| Gate::new(Path::new(disk::DATA_DIR))).collect();
+        let cluster = Self { hosts, switch: Switch::start(seed)?, clocks, gates, has_disks: needs.disks };
         fs::write(format!("{SHARED}/audit-policy.json"), leaders::audit_policy().to_string())?;
         for machine in 0..=WORKER {
             cluster.after_boot(machine)?;
@@ -154,7 +159,11 @@ impl Cluster {
         let variables: Vec<String> =
             variables.iter().flatten().map(|(name, value)| format!("{name}={}", value.display())).collect();
         let arguments = format!("{arguments} {}", self.flags(machine));
-        block_in_place(|| self.hosts[machine].spawn_with(&variables.join(" "), &arguments));
+        let spawn = || self.hosts[machine].spawn_with(&variables.join(" "), &arguments);
+        block_in_place(|| match self.gates.get(machine) {
+            Some(gate) => gate.enclose(spawn).expect("the kernel has seccomp"),
+            None => spawn(),
+        });
     }
 
     /// Signals `rudder` and waits until it has exited.
@@ -209,6 +218,16 @@ impl Cluster {
     /// An administrator's client. It stays valid when the server is replaced.
     pub fn client(&self, server: usize) -> Result<Client> {
         Ok(self.hosts[server].try_client()?.with_user_agent(USER_AGENT))
+    }
+
+    /// Hands the store's leadership to the next server, and returns that.
+    pub async fn move_store_leader(&self, leader: usize) -> Result<usize> {
+        let next = (leader + 1) % SERVERS;
+        let header = store(next)?.status(&store_endpoint(next)).await?.header.context("no header")?;
+        store(leader)?.move_leader(&store_endpoint(leader), proto::MemberId(header.member_id)).await?;
+        // A server that does not register in the new term is dropped for that, which would hide a fault.
+        sleep(Duration::from_secs(3)).await;
+        Ok(next)
     }
 
     /// The server whose member leads the store.

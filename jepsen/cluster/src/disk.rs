@@ -5,7 +5,7 @@ use std::fs::File;
 use anyhow::{Context as _, Result};
 use testkit::Machine;
 
-const DATA_DIR: &str = "/var/lib/rudder";
+pub const DATA_DIR: &str = "/var/lib/rudder";
 /// A sparse file that stays on the machine's disk until that is wiped.
 const IMAGE: &str = "/var/log/rudder.img";
 

@@ -3,7 +3,7 @@
 //! | module | holds |
 //! |---|---|
 //! | [`run`] | one run, from the first server to the verdict |
-//! | [`cluster`], [`disk`], [`nemesis`] | three servers and a worker, and the faults that they suffer |
+//! | [`cluster`], [`disk`], [`stall`], [`nemesis`] | three servers and a worker, and the faults that they suffer |
 //! | [`workload`] | what the clients do meanwhile |
 //! | [`witness`] | every change in the store, read past the API servers |
 //! | [`convergence`] | the state that the cluster must reach after the faults |
@@ -17,6 +17,7 @@ mod disk;
 mod nemesis;
 mod planted;
 mod run;
+mod stall;
 mod witness;
 mod workload;
 

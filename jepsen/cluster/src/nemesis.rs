@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use jepsen::{
     clock::{self, Setting},
     network::faults::Kind,
+    stall::{Case, Victim},
 };
 use rand::{Rng as _, rngs::StdRng};
 use tokio::{
@@ -16,7 +17,7 @@ use tokio::{
 use crate::{
     check::leaders::{CONTROLLERS, holder},
     cluster::{Cluster, Needs, SERVERS, WORKER},
-    disk,
+    disk, stall,
     witness::Witness,
 };
 
@@ -38,9 +39,10 @@ pub enum Fault {
     /// The wall clock jumps by up to five minutes, and back.
     Clock,
     Network(Kind),
+    Stall(Case),
 }
 
-pub const ALL: [Fault; 20] = [
+const SIMPLE: [Fault; 20] = [
     Fault::Kill,
     Fault::Network(Kind::Leader),
     Fault::Pause,
@@ -63,10 +65,15 @@ pub const ALL: [Fault; 20] = [
     Fault::Clock,
 ];
 
+pub fn all() -> Vec<Fault> {
+    SIMPLE.into_iter().chain(Case::all().into_iter().map(Fault::Stall)).collect()
+}
+
 pub fn needs(faults: &[Fault]) -> Needs {
     Needs {
         disks: faults.contains(&Fault::PowerCut) || faults.contains(&Fault::DiskFull),
         clocks: faults.contains(&Fault::Clock),
+        gates: faults.iter().any(|fault| matches!(fault, Fault::Stall(_))),
     }
 }
 
@@ -77,11 +84,13 @@ pub struct Round {
     pub begin: Instant,
     /// When the nemesis began to take it back.
     pub end: Instant,
+    /// What the servers did wrong while it lasted.
+    pub anomalies: Vec<&'static str>,
 }
 
 impl Fault {
-    pub fn name(self) -> &'static str {
-        match self {
+    pub fn name(self) -> String {
+        let name = match self {
             Self::Kill => "kill",
             Self::Pause => "pause",
             Self::PowerOff => "power-off",
@@ -93,7 +102,9 @@ impl Fault {
             Self::SlowCpu => "slow-cpu",
             Self::Clock => "clock",
             Self::Network(kind) => kind.name(),
-        }
+            Self::Stall(case) => return case.to_string(),
+        };
+        name.to_owned()
     }
 
     /// Whether two servers stay healthy and connected, so that the cluster must resume while the fault lasts.
@@ -101,6 +112,7 @@ impl Fault {
         match self {
             Self::RestartAll | Self::PowerCut => false,
             Self::Network(kind) => matches!(kind, Kind::Halves | Kind::Leader | Kind::OneWay),
+            Self::Stall(case) => case.victim != Victim::All,
             _ => true,
         }
     }
@@ -111,7 +123,10 @@ impl Fault {
         let before = cluster.switch.traffic();
         let logged = cluster.hosts[victim].process().log().len();
         let begin = Instant::now();
-        let mut description = self.strike(cluster, victim, random).await?;
+        let (mut description, anomalies) = match self {
+            Self::Stall(case) => stall::run(case, cluster, victim, hold).await?,
+            _ => (self.strike(cluster, victim, random).await?, Vec::new()),
+        };
         while self == Self::SlowCpu && begin.elapsed() < hold {
             for (signal, milliseconds) in [(libc::SIGSTOP, 90), (libc::SIGCONT, 10)] {
                 cluster.hosts[victim].process().signal(signal);
@@ -133,12 +148,12 @@ impl Fault {
         cluster.all_ready().await.with_context(|| format!("after {self} ({description})"))?;
         // The next fault finds leaders and connections that have settled.
         sleep(Duration::from_secs(1)).await;
-        Ok(Round { fault: self, description: format!("{description} ({roles})"), begin, end })
+        Ok(Round { fault: self, description: format!("{description} ({roles})"), begin, end, anomalies })
     }
 
     /// Mostly a leader, of the store or of the controllers, because its loss takes longest.
     async fn choose(self, cluster: &Cluster, witness: &Witness, random: &mut StdRng) -> Result<(usize, String)> {
-        let store = cluster.store_leader().await?;
+        let mut store = cluster.store_leader().await?;
         let controllers = lease_holder(cluster, witness, CONTROLLERS);
         let takes_worker = matches!(self, Self::Kill | Self::Pause | Self::PowerOff);
         let victim = match (random.random_range(0..5), controllers) {
@@ -147,6 +162,17 @@ impl Fault {
                 random.random_range(0..SERVERS + usize::from(takes_worker))
             }
             _ => store,
+        };
+        let victim = match self {
+            Self::Stall(Case { victim: Victim::Follower, .. }) => {
+                let victim = controllers.unwrap_or(store);
+                if victim == store {
+                    store = cluster.move_store_leader(store).await?;
+                }
+                victim
+            }
+            Self::Stall(_) => store,
+            _ => victim,
         };
         let controllers = controllers.map_or("none", |server| cluster.name(server));
         Ok((victim, format!("store: {}, controllers: {controllers}", cluster.name(store))))
@@ -175,7 +201,7 @@ impl Fault {
                 return Ok("all servers".to_owned());
             }
             Self::DiskFull => block_in_place(|| disk::fill(&cluster.hosts[victim])),
-            Self::SlowCpu => {}
+            Self::SlowCpu | Self::Stall(_) => {}
             Self::Clock => {
                 let offset_seconds = f64::from(random.random_range(10..300) * if random.random() { 1 } else { -1 });
                 cluster.clocks[victim].set(Setting { offset_seconds, rate: 1.0 })?;
@@ -212,7 +238,7 @@ impl Fault {
             }
             Self::DiskFull => block_in_place(|| disk::free(&cluster.hosts[victim])),
             Self::Clock => cluster.clocks[victim].set(clock::TRUE)?,
-            Self::RollingRestart | Self::SlowCpu => {}
+            Self::RollingRestart | Self::SlowCpu | Self::Stall(_) => {}
             Self::RestartAll => (0..=WORKER).for_each(|machine| cluster.spawn(machine)),
             Self::Network(_) => cluster.mesh(SERVERS + 1).heal(),
         }
@@ -235,7 +261,7 @@ fn side_with_majority(cluster: &Cluster, victim: usize) {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
+        f.write_str(&self.name())
     }
 }
 
@@ -243,7 +269,8 @@ impl FromStr for Fault {
     type Err = anyhow::Error;
 
     fn from_str(name: &str) -> Result<Self> {
-        let found = ALL.into_iter().find(|fault| fault.name() == name);
-        found.with_context(|| format!("the faults are {}", ALL.map(Self::name).join(", ")))
+        let found = all().into_iter().find(|fault| fault.name() == name);
+        found
+            .with_context(|| format!("the faults are {}", Vec::from_iter(all().into_iter().map(Self::name)).join(", ")))
     }
 }

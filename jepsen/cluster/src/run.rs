@@ -72,8 +72,8 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    fn faults(&self) -> &[Fault] {
-        if self.nemesis.is_empty() { &nemesis::ALL } else { &self.nemesis }
+    fn faults(&self) -> Vec<Fault> {
+        if self.nemesis.is_empty() { nemesis::all() } else { self.nemesis.clone() }
     }
 }
 
@@ -108,7 +108,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
 }
 
 async fn test(arguments: &Arguments, lan: &Lan, binary: &Path, directory: &Path, seed: u64) -> Result<()> {
-    let cluster = Cluster::start(lan, binary, nemesis::needs(arguments.faults()), seed).await?;
+    let cluster = Cluster::start(lan, binary, nemesis::needs(&arguments.faults()), seed).await?;
     let witness = Witness::start().await?;
     let recording = record(arguments, &cluster, &witness, StdRng::seed_from_u64(seed)).await?;
     let mut failed = Vec::new();

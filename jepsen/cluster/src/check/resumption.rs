@@ -32,6 +32,9 @@ pub fn check(rounds: &[Round], activities: &[Activity], enforce: bool) -> (Verdi
     let mut table =
         vec![format!("| fault | on | {} |", names.join(" | ")), format!("|---|---|{}", "---|".repeat(names.len()))];
     for round in rounds {
+        for anomaly in &round.anomalies {
+            verdict.found(anomaly, [], format!("{} of {}", round.fault, round.description));
+        }
         let mut cells = Vec::new();
         for activity in activities {
             verdict.count("pauses", 1);
@@ -65,7 +68,8 @@ mod tests {
         let start = Instant::now();
         let at = |second: &u64| start + Duration::from_secs(*second);
         let found = |fault, seconds: &[u64], enforce| {
-            let round = Round { fault, description: String::new(), begin: at(&10), end: at(&16) };
+            let round =
+                Round { fault, description: String::new(), begin: at(&10), end: at(&16), anomalies: Vec::new() };
             let writes =
                 Activity { name: "writes", goal: Duration::from_secs(3), times: seconds.iter().map(at).collect() };
             check(&[round], &[writes], enforce).0.names()

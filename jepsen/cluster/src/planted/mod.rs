@@ -91,7 +91,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             "--plant",
             name.get_name(),
             "--nemesis",
-            bug.fault().name(),
+            &bug.fault().name(),
             "--patience",
             "40",
             "--enforce-goals",

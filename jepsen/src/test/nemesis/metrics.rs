@@ -2,12 +2,8 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-    time::timeout,
-};
+use anyhow::{Context as _, Result};
+use tokio::time::timeout;
 
 use crate::test::nodes::Nodes;
 
@@ -15,20 +11,10 @@ const LIMIT: Duration = Duration::from_secs(5);
 
 /// The sum of a metric over all its labels.
 pub async fn sum(nodes: &Nodes, node: usize, metric: &str) -> Result<u64> {
-    let endpoint = nodes.cluster.nodes[node].endpoint();
-    let address = endpoint.strip_prefix("http://").context("metrics are read without TLS")?;
-    let text = timeout(LIMIT, get(address)).await.with_context(|| format!("no metrics from {address}"))??;
+    let node = &nodes.cluster.nodes[node];
+    let text =
+        timeout(LIMIT, node.get("/metrics")).await.with_context(|| format!("no metrics from {}", node.name()))??;
     Ok(sum_of(&text, metric) as u64)
-}
-
-async fn get(address: &str) -> Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
-    // Version 1.0, so that the answer ends with the connection and comes in one piece.
-    stream.write_all(format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes()).await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    ensure!(answer.starts_with("HTTP/1.") && answer.contains(" 200 "), "{}", answer.lines().next().unwrap_or_default());
-    Ok(answer)
 }
 
 fn sum_of(text: &str, metric: &str) -> f64 {
