@@ -99,12 +99,20 @@ pub async fn promote(store: &Client, member: u64) -> anyhow::Result<()> {
     }
 }
 
+/// The member listens at `peer`, so another that is recorded there has moved too, as when two swap their DHCP leases.
+/// That one is left without an address until it tells its new one.
 pub async fn update_address(store: &Client, &Move { member, peer }: &Move) -> anyhow::Result<()> {
     let urls = vec![peer::url(peer)];
     let members = store.member_list(true).await?.members;
-    if members.iter().all(|found| found.id != member || found.peer_ur_ls != urls) {
-        store.member_update(MemberId(member), urls).await?;
+    match members.iter().find(|found| found.peer_ur_ls == urls) {
+        Some(holder) if holder.id == member => return Ok(()),
+        Some(holder) if members.iter().any(|found| found.id == member) => {
+            // The store wants a URL of its own for each member.
+            store.member_update(MemberId(holder.id), vec![format!("unix:///dev/null/{:x}", holder.id)]).await?;
+        }
+        _ => {}
     }
+    store.member_update(MemberId(member), urls).await?;
     Ok(())
 }
 
