@@ -32,7 +32,7 @@ pub enum Owner {
 
 impl Machine {
     /// Judges a directory that `recorded` has used last. `has_address` is whether this machine has that one's address.
-    pub fn owner(&self, recorded: &Self, has_address: bool) -> Owner {
+    pub fn owner(&self, recorded: &Self, has_address: bool, is_only_server: bool) -> Owner {
         let differs = |own: &str, other: &str| !own.is_empty() && !other.is_empty() && own != other;
         let has_other_hardware = differs(&self.hardware, &recorded.hardware);
         let has_other_cards = !self.cards.is_empty()
@@ -46,8 +46,9 @@ impl Machine {
         ];
         let changed: Vec<_> =
             traits.into_iter().filter_map(|(has_changed, name)| has_changed.then_some(name)).collect();
-        // The address excuses a container that was created again, but not a clone with a static address.
-        let is_excused = has_address && !(has_other_hardware && has_other_cards);
+        // The address excuses a container that was created again, but not a clone with a static address. An only
+        // server in a new board looks like such a clone, and has no other to keep its cluster up.
+        let is_excused = has_address && (is_only_server || !(has_other_hardware && has_other_cards));
         if changed.len() < 2 || is_excused { Owner::ThisMachine } else { Owner::Another(changed) }
     }
 }
@@ -77,8 +78,14 @@ mod tests {
             ("a cloned virtual machine", "aaaa", "baab", false, false),
             ("a clone with a static address", "aaaa", "baab", true, false),
         ] {
-            let owner = machine(now).owner(&machine(recorded), has_address);
+            let owner = machine(now).owner(&machine(recorded), has_address, false);
             assert_eq!(owner == Owner::ThisMachine, is_same, "{case}");
         }
+    }
+
+    #[test]
+    fn an_only_server_in_a_new_board_is_known_by_its_address() {
+        let is_same = |has_address| machine("baab").owner(&machine("aaaa"), has_address, true) == Owner::ThisMachine;
+        assert!(is_same(true) && !is_same(false));
     }
 }

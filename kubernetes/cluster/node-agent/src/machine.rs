@@ -48,7 +48,7 @@ impl Record {
 }
 
 /// Finds out whose data the directory holds. The node is looked for at its last address, and at `further` ones.
-pub async fn owner(data_dir: &DataDir, further: impl IntoIterator<Item = IpAddr>) -> Owner {
+pub async fn owner(data_dir: &DataDir, further: impl IntoIterator<Item = IpAddr>, is_only_server: bool) -> Owner {
     let record = match Record::read(data_dir) {
         Ok(record) => record,
         Err(error) => return Owner::Unreadable(format!("{error:#}")),
@@ -65,7 +65,7 @@ pub async fn owner(data_dir: &DataDir, further: impl IntoIterator<Item = IpAddr>
             }
         }
     }
-    this_machine().owner(&record.machine, last.as_ref().is_some_and(is_local))
+    this_machine().owner(&record.machine, last.as_ref().is_some_and(is_local), is_only_server)
 }
 
 /// Any HTTP response will do: it follows a handshake with the cluster's certificate for that node.

@@ -90,7 +90,8 @@ pub async fn observe(data_dir: &DataDir) -> anyhow::Result<Disk> {
     if !matches!(disk.role, Role::Unused) {
         let state = State::read(data_dir)?.unwrap_or_default();
         let listed = timeout(LOCATE_TIMEOUT, listed_address(&state, data_dir)).await.ok().flatten();
-        disk.owner = machine::owner(data_dir, state.peer.map(|peer| peer.ip()).into_iter().chain(listed)).await;
+        let further = state.peer.map(|peer| peer.ip()).into_iter().chain(listed);
+        disk.owner = machine::owner(data_dir, further, disk.record().is_some_and(|record| !record.has_others)).await;
     }
     Ok(disk)
 }

@@ -145,9 +145,10 @@ impl World {
         if host.mount == Mount::NoDataDir || !host.is_used() && !host.data.is_restoring {
             return empty;
         }
+        let is_only_server = matches!(&host.data.role, Role::Server(record) if !record.has_others);
         let owner = match (self.twins(index).find(|twin| twin.is_running), &host.data.machine) {
             (Some(twin), _) => Owner::RunsAt(twin.address.to_string()),
-            (None, Some((recorded, address))) => host.machine.owner(recorded, *address == host.address),
+            (None, Some((recorded, address))) => host.machine.owner(recorded, *address == host.address, is_only_server),
             (None, None) => Owner::ThisMachine,
         };
         let member = match host.mount {
