@@ -1,13 +1,13 @@
 //! A worker that automation sets up, in a cluster that is not as tidy as a new one.
 
 use api_client::{
-    Client, DeleteOptions, Resource,
-    resource::{API_SERVICES, CLUSTER_ROLES, ENDPOINTS, LEASES, NODES},
+    Client, DeleteOptions, Patch, Resource, Selection,
+    resource::{API_SERVICES, CERTIFICATE_SIGNING_REQUESTS, CLUSTER_ROLES, ENDPOINTS, LEASES, NODES},
 };
 use http::Method;
-use schema::ObjectExt as _;
+use schema::{Object, ObjectExt as _};
 use serde_json::json;
-use testkit::{Lab, Machine, until};
+use testkit::{Lab, Machine, eventually, until};
 use x509_parser::extensions::GeneralName;
 
 const NAME: &str = "w.lab.example";
@@ -49,6 +49,29 @@ pub async fn a_worker_joins_an_untidy_cluster_and_moves(lab: Lab) {
     }
     worker.stop().await;
     worker.must("rudder reset --yes --data-dir /run/disk && rudder reset --yes --data-dir /run/disk");
+    a_reset_worker_returns_to_its_node(&client, &worker, &format!("{join} --node-name {NAME}")).await;
+}
+
+/// After a restore, deleting the Node would send its claims back to their copies.
+async fn a_reset_worker_returns_to_its_node(client: &Client, worker: &Machine, join: &str) {
+    let set_ready = async |status: &str| {
+        let patch = Patch::Strategic(json!({"status": {"conditions": [{"type": "Ready", "status": status}]}}));
+        client.patch_status(&NODES, "", NAME, &patch).await.unwrap()
+    };
+    let node = set_ready("True").await;
+    worker.refused(&format!("timeout 100 rudder {join}"), "repeat the command when that node is NotReady");
+    set_ready("Unknown").await;
+    worker.spawn(join);
+    let mut request = eventually("the request waits for its approval", async || {
+        let all = client.list(&CERTIFICATE_SIGNING_REQUESTS, &Selection::all()).await.ok()?.items;
+        let is_of_join = |request: &Object| request.text("/spec/username").starts_with("system:bootstrap:");
+        all.into_iter().find(|request| is_of_join(request) && !request.is_condition_true("Approved"))
+    })
+    .await;
+    request["status"] = json!({"conditions": [{"type": "Approved", "status": "True"}]});
+    client.update_subresource(&CERTIFICATE_SIGNING_REQUESTS, "approval", &request).await.unwrap();
+    worker.ready().await;
+    assert_eq!(client.get(&NODES, "", NAME).await.unwrap().uid(), node.uid());
 }
 
 /// The test plays the namesake, which has claimed the name and registers a little later.

@@ -114,8 +114,8 @@ impl Membership {
         }
         let known_node = match client.api::<core::Node>().get("", &name).await {
             Ok(node) if is_new && node.status.conditions.is_true(NodeConditionType::Ready) => bail!(
-                "the cluster has a Ready node named {name}: give another --node-name, or run \
-                 `kubectl delete node {name}` if this machine replaces it"
+                "the cluster has a Ready node named {name}: give another --node-name. If this machine takes its \
+                 place, repeat the command when that node is NotReady, about a minute after it has stopped"
             ),
             Ok(node) => {
                 tracing::warn!(

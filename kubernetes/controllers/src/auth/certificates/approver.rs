@@ -23,7 +23,7 @@ pub struct Approver(pub CertificateOptions);
 enum ProtectedNode {
     #[error("the node name {0:?} is reserved for the control plane: choose another")]
     Reserved(String),
-    #[error("a Node named {0:?} exists: choose another name, or delete that Node first")]
+    #[error("a Node named {0:?} exists: choose another name, or approve this request if the machine takes its place")]
     Exists(String),
 }
 

@@ -125,7 +125,7 @@ fn a_token_cannot_take_over_a_protected_node() {
     let reserved_node_names = vec!["first".into()];
     let approver = Approver(CertificateOptions { protect_existing_nodes: true, reserved_node_names, ..defaults });
     let approval = |user: &str, node: &str| approval(cluster(), &approver, &client_csr(user, node));
-    assert!(approval(TOKEN_USER, "worker").unwrap_err().contains("delete that Node first"));
+    assert!(approval(TOKEN_USER, "worker").unwrap_err().contains("approve this request"));
     assert!(approval(TOKEN_USER, "first").unwrap_err().contains("reserved"));
     assert_eq!(approval(TOKEN_USER, "new"), Ok(()));
     assert_eq!(approval("system:node:worker", "worker"), Ok(()), "a node renews its own certificate");
