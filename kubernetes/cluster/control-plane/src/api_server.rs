@@ -24,8 +24,13 @@ pub fn hosts(options: &ClusterOptions, node: &Node) -> anyhow::Result<Vec<String
 
 /// Those of [`hosts`] that come from this server's settings.
 pub(crate) fn configured_hosts(options: &ClusterOptions) -> anyhow::Result<Vec<String>> {
-    let advertised = parts::quietly(|| parts::api_server_config(options))?.advertise.map(|address| address.to_string());
+    let advertised = advertised(options)?.map(|address| address.to_string());
     Ok(options.tls_san.iter().filter(|name| !name.is_empty()).cloned().chain(advertised).collect())
+}
+
+/// The setting `advertise-address`.
+pub(crate) fn advertised(options: &ClusterOptions) -> anyhow::Result<Option<IpAddr>> {
+    Ok(parts::quietly(|| parts::api_server_config(options))?.advertise)
 }
 
 pub fn config(options: &ClusterOptions, node: &Node, keys: &Keys) -> anyhow::Result<apiserver::Config> {

@@ -78,7 +78,8 @@ pub fn start(
         identity: identity(options, node),
         address,
         servers: servers.clone(),
-        has_embedded_store: options.store.is_embedded(),
+        // Servers that advertise one address, such as a load balancer's, look like one.
+        may_be_alone: options.store.is_embedded() && api_server::advertised(options)?.is_none(),
         reader: manager.clone(),
     };
     let singletons = candidate.campaign(supervisor, SINGLETONS_LEASE, setup.clone());

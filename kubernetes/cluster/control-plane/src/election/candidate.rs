@@ -41,7 +41,8 @@ pub struct Candidate {
     /// The advertised address of its API server.
     pub address: IpAddr,
     pub servers: Servers,
-    pub has_embedded_store: bool,
+    /// Whether a single entry in `servers` gets [`DURATION_ALONE`].
+    pub may_be_alone: bool,
     /// A client that may watch Leases, and has the informers that the leaders use.
     pub reader: Client,
 }
@@ -65,7 +66,7 @@ impl Candidate {
     }
 
     fn set_renewed(&self, lease: &mut Object, servers: &[IpAddr]) {
-        let duration = if self.has_embedded_store && servers.len() <= 1 { DURATION_ALONE } else { DURATION };
+        let duration = if self.may_be_alone && servers.len() <= 1 { DURATION_ALONE } else { DURATION };
         lease["spec"]["leaseDurationSeconds"] = duration.as_secs().into();
         lease["spec"]["renewTime"] = time::format_micro(time::now()).into();
     }
