@@ -79,6 +79,13 @@ pub async fn only_a_replacement_stops_a_serving_majority(lab: Lab) {
         })
         .await;
     }
+    for (server, rival) in [(&a, &c), (&c, &a)] {
+        until("both clusters show the other", async || {
+            let (_, screen) = server.run("rudder status");
+            screen.lines().any(|line| line.contains("two clusters run") && line.contains(rival.name()))
+        })
+        .await;
+    }
     a.restart().await;
 
     // A trial does not even stop a server that has been off since before it.

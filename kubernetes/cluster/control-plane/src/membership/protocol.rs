@@ -139,6 +139,19 @@ impl Status {
         }
     }
 
+    /// Whether one of the two servers was recovered or restored to take the other's place, which a trial is not.
+    pub fn is_rival_of(&self, state: &State) -> bool {
+        let own = state.lineage.clone().unwrap_or_default();
+        match self.relation_to(state) {
+            Relation::Peer => false,
+            Relation::Recovered { .. } | Relation::Replacement => true,
+            Relation::Separate => {
+                let trials = self.descent.as_ref().map_or(&[][..], |(_, lineage)| &lineage.trials);
+                own.trials == trials || state.is_promoted && own.trials.starts_with(trials)
+            }
+        }
+    }
+
     pub(crate) fn relation_to(&self, state: &State) -> Relation {
         let own = state.lineage.clone().unwrap_or_default();
         let (generation, lineage) = self.descent.clone().unwrap_or((self.generation, own.clone()));
@@ -258,6 +271,17 @@ mod tests {
             (&state(7, &["a"], 2), &original, Relation::Separate),
         ] {
             assert_eq!(Status::new(other, "", Vec::new()).relation_to(own), expected, "{other:?} to {own:?}");
+        }
+    }
+
+    #[test]
+    fn both_sides_of_a_split_know_their_rival() {
+        let (original, trial) = (state(5, &[], 1), state(6, &["a"], 0));
+        let promoted = State { is_promoted: true, ..trial.clone() };
+        for (other, expected) in [(&original, false), (&trial, false), (&state(7, &[], 1), true), (&promoted, true)] {
+            for (asked, own) in [(other, &original), (&original, other)] {
+                assert_eq!(Status::new(asked, "", Vec::new()).is_rival_of(own), expected, "{asked:?} to {own:?}");
+            }
         }
     }
 

@@ -46,6 +46,9 @@ pub struct Server {
     pub stalled: Vec<String>,
     #[serde(skip)]
     pub is_own: bool,
+    /// Whether it belongs to a second cluster with this one's keys.
+    #[serde(skip)]
+    pub is_rival: bool,
     /// Its store's peer port.
     #[serde(skip)]
     pub peer: Option<SocketAddr>,
@@ -83,6 +86,7 @@ impl Server {
         );
         let status = status.ok().and_then(|json| serde_json::from_slice::<protocol::Status>(&json.ok()?).ok());
         if let Some(status) = status {
+            self.is_rival = machine.role == Role::Server && !self.is_own && status.is_rival_of(&machine.state);
             (self.version, self.stalled) = (Some(status.version), status.stalled);
         }
         (self.status, self.error) = match ready {
@@ -104,6 +108,8 @@ fn failed_checks(answer: &str) -> String {
 
 pub struct Cluster {
     pub servers: Vec<Server>,
+    /// The Nodes that have a server's role, and are no members.
+    former: Vec<Server>,
     /// `None` on a worker, and while the embedded store does not answer.
     pub store: Option<Store>,
     /// `None` if no server is ready.
@@ -133,16 +139,33 @@ impl Cluster {
             Some(client) => Some(Nodes::list(client, limit * LIST_TIMEOUT_FACTOR).await),
             None => None,
         };
+        let mut former = Vec::new();
         if let Some(Ok(nodes)) = &nodes {
             name_servers(&mut servers, nodes, machine.role);
+            former = former_servers(&servers, nodes);
+            join_all(former.iter_mut().map(|server| server.probe(machine, limit))).await;
         }
-        Self { servers, store, nodes }
+        Self { servers, former, store, nodes }
+    }
+
+    fn split(&self) -> Option<Finding> {
+        let ready = self.servers.iter().chain(&self.former).filter(|server| server.status == Health::Ready);
+        let (rivals, peers): (Vec<&Server>, Vec<&Server>) = ready.partition(|server| server.is_rival);
+        let rivals: Vec<&str> = rivals.into_iter().map(Server::label).collect();
+        (!rivals.is_empty() && !peers.is_empty()).then(|| {
+            Finding::error(
+                format!("two clusters run with the same keys: this one, and that of {}", some_of(&rivals)),
+                "each has writes that the other lacks. Stop all servers of the one that you give up, run `rudder \
+                 reset` on each, and join them again",
+            )
+        })
     }
 
     pub fn findings(&self, machine: &Machine) -> Vec<Finding> {
         let mut findings = self.store.as_ref().map_or_else(Vec::new, |store| store.findings(&self.servers));
         let has_lost_quorum = self.store.as_ref().is_some_and(|store| !store.has_quorum);
         let is_served = self.servers.iter().any(|server| server.status == Health::Ready);
+        findings.extend(self.split());
         findings.extend(self.servers.iter().filter_map(Server::stall));
         for server in &self.servers {
             let (name, cause) = (server.label(), server.error.as_deref().unwrap_or_default());
@@ -195,6 +218,18 @@ fn remembered(machine: &Machine) -> Vec<Server> {
     let own = || Server { name: Some(machine.name.clone()), url: machine.own_url(), is_own: true, ..Server::default() };
     let others = machine.other_urls().into_iter().map(|url| Server { url: Some(url), ..Server::default() });
     (machine.role == Role::Server).then(own).into_iter().chain(others).collect()
+}
+
+/// A recovered or restored server knows its predecessors only by their Nodes.
+fn former_servers(servers: &[Server], nodes: &Nodes) -> Vec<Server> {
+    let own = servers.iter().find(|server| server.is_own).and_then(|own| peer::address(own.url.as_deref()?));
+    let is_member = |name: &str| servers.iter().any(|server| server.label() == name);
+    let former = nodes.items.iter().filter(|node| node.is_control_plane && !is_member(&node.name));
+    let former = former.filter_map(|node| {
+        let url = peer::url(SocketAddr::new(*node.addresses.first()?, own?.port()));
+        Some(Server { name: Some(node.name.clone()), url: Some(url), ..Server::default() })
+    });
+    former.collect()
 }
 
 /// Names the servers after their Nodes. A worker also remembers former servers and load balancers, which are left out.
