@@ -76,12 +76,13 @@ pub(crate) fn checked_node(
     stored: &StoredCluster,
 ) -> anyhow::Result<Node> {
     let ranges = stored_cluster::resolve_ranges(options, stored)?;
-    let disabled = options.disabled(stored.disabled.as_ref())?;
+    let disabled = stored.tolerate(options.disabled(stored.disabled.as_ref()))?;
+    let disabled = disabled.or_else(|| stored.disabled.clone()).unwrap_or_default();
     options.parts.wireguard.check(!disabled.contains(BuiltIn::PodNetwork))?;
     check_ranges(options, &ranges)?;
     preflight::host_networks(&ranges, stored.service_cidr.is_none())?;
     let node = Node::new(data_dir.node_name(options.node.node_name.as_deref())?, ranges, &options.node)?;
-    virtual_ip::check(options.virtual_ip, &node)?;
+    stored.tolerate(virtual_ip::check(options.virtual_ip, &node))?;
     let reserved = [node.kubelet.port, node.kubelet.healthz_port, 10249, 10256];
     ensure!(!reserved.contains(&options.port), "--port {} belongs to the kubelet or the service proxy", options.port);
     preflight::port_is_free("the kubelet's port", node.kubelet.port)?;

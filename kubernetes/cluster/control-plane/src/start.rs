@@ -64,7 +64,7 @@ async fn settle(
         stored.exists || local.state().others.is_empty(),
         "{setting} holds no cluster, but this server is one of several"
     );
-    stored.disabled.into_iter().for_each(|disabled| node.built_ins.set(disabled));
+    stored.disabled.iter().cloned().for_each(|disabled| node.built_ins.set(disabled));
     if !data_dir.is_rudders() {
         data_dir.save_node_name(&name)?;
     }
@@ -77,10 +77,10 @@ async fn settle(
         claim(store, format!("{name} at {}", SocketAddr::new(node.address, options.port))).await?;
     }
     let installer = KeyInstaller::open(store.clone(), data_dir, &name, options.store.is_embedded()).await?;
-    if let Some(announced) = stored.authority.filter(|_| !is_replaced && !options.store.is_embedded()) {
+    if let Some(announced) = stored.authority.as_ref().filter(|_| !is_replaced && !options.store.is_embedded()) {
         let own = files::read_if_exists(&data_dir.pki().join("ca.crt"))?;
         ensure!(
-            own.is_some_and(|own| certificates::share_a_key(&own, &announced)),
+            own.is_some_and(|own| certificates::share_a_key(&own, announced)),
             "--etcd-servers holds a cluster with another certificate authority: join it with `rudder join \
              --control-plane`, copy a server's pki directory to {}, or run `rudder replace-authority` if its keys are \
              gone",
@@ -90,7 +90,7 @@ async fn settle(
     if is_replaced {
         stored_cluster::revoke_enrollment(store).await?;
     }
-    node.virtual_ip = virtual_ip::resolve(options.virtual_ip, store, &node).await?;
+    node.virtual_ip = virtual_ip::resolve(options.virtual_ip, &stored, store, &node).await?;
     Ok((node, installer))
 }
 

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use api_types::{
     BuiltIn,
     core::{ConfigMap, Node},
@@ -42,6 +42,17 @@ impl StoredCluster {
             service_cidr: Some(ranges.service_cidr.clone()),
             cluster_domain: Some(ranges.cluster_domain.clone()),
             ..Self::default()
+        }
+    }
+
+    /// A setting that does not fit refuses a first start or a join. A server that has its store starts without it.
+    pub(crate) fn tolerate<T>(&self, setting: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
+        match setting {
+            Err(error) if self.exists => {
+                tracing::warn!("a setting is ignored: {error:#}");
+                Ok(None)
+            }
+            setting => setting.map(Some),
         }
     }
 }
@@ -137,15 +148,15 @@ fn decode<K: BuiltIn>(value: &[u8]) -> anyhow::Result<K> {
 }
 
 /// Returns the stored ranges, or for a new cluster those of the flags and defaults. A flag that differs from the stored
-/// value is rejected, because pods and Services keep the addresses that they have.
+/// value has no effect, because pods and Services keep the addresses that they have.
 pub fn resolve_ranges(options: &ClusterOptions, stored: &StoredCluster) -> anyhow::Result<Ranges> {
     let domain = options.cluster_domain.as_ref().map(|domain| domain.trim_end_matches('.').to_ascii_lowercase());
     let stored_domain = stored.cluster_domain.as_ref().map(|name| name.trim_end_matches('.').to_ascii_lowercase());
     // The stored spelling is kept, since it is part of the issuer in service account tokens.
-    let domain = choose("--cluster-domain", domain, stored_domain)?.unwrap_or_else(|| "cluster.local".into());
+    let domain = choose(stored, "--cluster-domain", domain, stored_domain)?.unwrap_or_else(|| "cluster.local".into());
     let networks = |ranges: &Option<PerFamily<IpNet>>| ranges.as_ref().map(|ranges| ranges.map(IpNet::trunc));
-    let pods = choose("--cluster-cidr", networks(&options.cluster_cidr), networks(&stored.cluster_cidr))?;
-    let services = choose("--service-cidr", networks(&options.service_cidr), networks(&stored.service_cidr))?;
+    let pods = choose(stored, "--cluster-cidr", networks(&options.cluster_cidr), networks(&stored.cluster_cidr))?;
+    let services = choose(stored, "--service-cidr", networks(&options.service_cidr), networks(&stored.service_cidr))?;
     let families = services.as_ref().or(pods.as_ref()).map(PerFamily::families);
     let families = families.or(options.node.node_ip.as_ref().map(PerFamily::families)).unwrap_or(Family::V4.into());
     let default = |v4: &str, v6: &str| {
@@ -165,13 +176,17 @@ pub fn resolve_ranges(options: &ClusterOptions, stored: &StoredCluster) -> anyho
     Ok(ranges)
 }
 
-fn choose<T: PartialEq + fmt::Display>(flag: &str, given: Option<T>, stored: Option<T>) -> anyhow::Result<Option<T>> {
-    match (given, stored) {
-        (Some(given), Some(stored)) if given != stored => {
-            bail!("{flag} {given}: this cluster was created with {stored}, which cannot be changed")
-        }
-        (given, stored) => Ok(given.or(stored)),
+fn choose<T: PartialEq + fmt::Display>(
+    cluster: &StoredCluster,
+    flag: &str,
+    given: Option<T>,
+    stored: Option<T>,
+) -> anyhow::Result<Option<T>> {
+    if let Some((given, stored)) = given.as_ref().zip(stored.as_ref()).filter(|(given, stored)| given != stored) {
+        let error = anyhow!("{flag} {given}: this cluster was created with {stored}, which cannot be changed");
+        cluster.tolerate::<()>(Err(error))?;
     }
+    Ok(stored.or(given))
 }
 
 /// Deletes what would turn an old credential into a certificate of a new authority: join tokens, and certificate
@@ -254,7 +269,9 @@ mod tests {
             );
             assert_eq!(resolve_ranges(&options, &stored).unwrap(), ranges, "case {case}");
             assert_eq!(options.disabled(stored.disabled.as_ref()).unwrap().to_string(), "dns", "case {case}");
-            assert!(resolved("--cluster-cidr 10.3.0.0/16", &stored).ends_with("cannot be changed"), "case {case}");
+            let others = "--cluster-cidr 10.3.0.0/16 --service-cidr 10.4.0.0/16 --cluster-domain other";
+            let options = ClusterOptions::parse(others.split(' ')).unwrap();
+            assert_eq!(resolve_ranges(&options, &stored).unwrap(), ranges, "case {case}");
         }
     }
 }

@@ -17,6 +17,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
+use crate::stored_cluster::StoredCluster;
+
 const FLAG: &str = "--virtual-ip";
 const PREFIX: &str = "/rudder/virtual-ip/";
 const ADDRESS_KEY: &str = "/rudder/virtual-ip/address";
@@ -39,17 +41,26 @@ pub fn check(flag: Option<VirtualIp>, node: &Node) -> anyhow::Result<()> {
     }
 }
 
-/// Stores the flag, and returns the cluster's virtual IP if this server can hold it.
-pub async fn resolve(flag: Option<VirtualIp>, store: &client::Client, node: &Node) -> anyhow::Result<Option<IpAddr>> {
+/// Stores the flag if [`check`] accepts it, and returns the cluster's virtual IP if this server can hold it.
+pub async fn resolve(
+    flag: Option<VirtualIp>,
+    cluster: &StoredCluster,
+    store: &client::Client,
+    node: &Node,
+) -> anyhow::Result<Option<IpAddr>> {
     let stored = store.get(Get::key(ADDRESS_KEY)).await?;
     let stored = stored.kvs.first().and_then(|kv| str::from_utf8(&kv.value).ok()?.parse::<IpAddr>().ok());
-    match (flag, stored) {
-        (Some(VirtualIp::Address(address)), _) if stored != Some(address) => {
-            let is_in_use = usable(address, node).context(FLAG)?.is_in_use().await?;
-            ensure!(!is_in_use, "{FLAG}: another machine has the address {address}");
+    if let Some(VirtualIp::Address(address)) = flag
+        && stored != Some(address)
+        && let Ok(floating) = usable(address, node)
+    {
+        if !floating.is_in_use().await? {
             store.put(Put::new(ADDRESS_KEY, address.to_string())).await?;
-            Ok(Some(address))
+            return Ok(Some(address));
         }
+        cluster.tolerate::<()>(Err(anyhow!("{FLAG}: another machine has the address {address}")))?;
+    }
+    match (flag, stored) {
         (_, None) => Ok(None),
         (Some(VirtualIp::None), Some(_)) => Ok(store.delete(Delete::key(ADDRESS_KEY)).await.map(|_| None)?),
         (_, Some(address)) => match usable(address, node) {

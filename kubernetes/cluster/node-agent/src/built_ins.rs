@@ -43,7 +43,8 @@ impl BuiltIns {
             info => info.map(|info| Some(Disabled::of(&info))),
         };
         let known = stored.as_ref().ok().cloned().flatten().or_else(|| self.disabled());
-        let disabled = resolve(known.as_ref())?;
+        // The start has warned of a setting that differs from the cluster's.
+        let disabled = resolve(known.as_ref()).or_else(|error| known.clone().ok_or(error))?;
         let (api, text) = (client.api::<ConfigMap>(), disabled.to_string());
         let written = match stored {
             Err(error) => Err(error),

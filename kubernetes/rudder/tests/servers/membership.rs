@@ -75,8 +75,12 @@ pub async fn servers_join_leave_and_are_replaced(lab: Lab) {
     tokio::time::sleep(Duration::from_secs(2)).await;
     c.refused("rudder member remove m2", "would be no majority");
     b.stop().await;
-    b.refused("rudder --cluster-domain other.example", "was created with cluster.local");
-    b.start("").await;
+    b.start("--cluster-domain other.example --service-cidr 10.91.0.0/16 --disable dns --virtual-ip 10.89.0.1").await;
+    for flag in ["--cluster-domain", "--service-cidr", "--disable", "--virtual-ip"] {
+        assert!(b.log().contains(&format!("a setting is ignored: {flag}")), "{flag}");
+    }
+    let info = b.client().get(&CONFIG_MAPS, "kube-public", "cluster-info").await.unwrap();
+    assert!(info.text("/data/rudder").contains("10.90.0.0/16") && !info.text("/data/disabled").contains("dns"));
     assert!(has(&b, "second").await);
 
     let join = b.join_arguments("--control-plane");

@@ -45,7 +45,6 @@ pub async fn built_ins_are_turned_off_and_on(lab: Lab) {
     let all = "disable: [dns, proxy, pod-network, policies, load-balancer, metrics, local-path]\n";
     server.stop().await;
     server.write(CONFIG, all);
-    server.refused("rudder", "metrics,local-path: the cluster has disabled none");
     server.spawn("--change-disabled");
     until("the parts are gone", async || [&server, &worker].map(traces) == [[false; 4]; 2]).await;
     for path in OBJECTS {

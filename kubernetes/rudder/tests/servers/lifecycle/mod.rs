@@ -29,7 +29,6 @@ pub async fn an_installation_goes_from_start_to_reset() {
     worker.stop().await;
     rudder.stop();
 
-    start::other_ranges_are_refused();
     let rudder = start_rudder();
     start::the_ranges_are_remembered(&rudder.client()).await;
     access::an_old_worker_lists_pods_until_it_is_upgraded(&rudder.client(), &mut worker).await;

@@ -53,12 +53,6 @@ pub async fn controllers_and_scheduler_hold_long_leases(client: &Client) {
     }
 }
 
-pub fn other_ranges_are_refused() {
-    refused("--service-cidr 10.91.0.0/16", "--service-cidr 10.91.0.0/16: this cluster was created with 10.90.0.0/16");
-    refused("--cluster-cidr 10.50.0.0/16", "--cluster-cidr 10.50.0.0/16: this cluster was created with 10.244.0.0/16");
-    refused("--cluster-domain other", "--cluster-domain other: this cluster was created with cluster.local");
-}
-
 /// The cluster was started again without `--service-cidr`.
 pub async fn the_ranges_are_remembered(client: &Client) {
     assert_eq!(client.get(&SERVICES, "kube-system", "kube-dns").await.unwrap().text("/spec/clusterIP"), "10.90.0.10");

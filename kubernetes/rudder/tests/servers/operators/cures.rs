@@ -36,7 +36,7 @@ impl Cluster {
         let names_mount = names("mount its disk") || names("mount the data directory's disk");
         if names_mount && machine.run(&format!("umount $(findmnt -fnro TARGET -S {WRONG_DISK})")).0 {
             println!("        cure: the disk is mounted");
-        } else if !is_joining && (names("as it was at the last start") || names("this cluster was created with")) {
+        } else if !is_joining && names("as it was at the last start") {
             println!("        cure: the setting is taken back");
             arguments.clear();
         } else if let Some(other) = other.as_ref().filter(|_| names("`rudder member remove NAME`")) {

@@ -6,7 +6,7 @@ use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 const SERVERS_MAX: usize = 3;
 const KEYS: [&str; 3] = ["authority", "service-account-key --grace 0s", "encryption-key"];
-/// The first two are refused.
+/// The first is ignored, and the second refused.
 const SETTINGS: [&str; 4] = [
     "--cluster-domain other.test",
     "--etcd-servers unix:///run/none",
