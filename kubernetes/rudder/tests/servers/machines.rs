@@ -1,6 +1,6 @@
 //! The faults that other scenarios rely on have their effect, and a worker returns after each.
 
-use std::{fs, time::Duration};
+use std::{fs, net::Ipv4Addr, time::Duration};
 
 use schema::ObjectExt as _;
 use testkit::{Lab, Machine, lan::SHARED, until};
@@ -50,4 +50,22 @@ pub async fn a_worker_returns_after_each_fault(lab: Lab) {
 
 fn reaches(from: &Machine, to: &Machine) -> bool {
     from.run(&format!("busybox ping -c 1 -W 1 {}", to.address())).0
+}
+
+/// Starts a server before its router, when the machine has only the address of a tunnel.
+pub async fn boot_without_lease(server: &Machine) {
+    let tunnel = Ipv4Addr::new(10, 77, 0, server.address().octets()[3]);
+    server.must(&format!(
+        "ip address flush dev eth0; ip link add wg0 up type veth peer name far; ip link set far up
+         ip address add {tunnel}/24 dev wg0"
+    ));
+    server.spawn("");
+    until("it has settled on the tunnel", async || {
+        server.says_ready() || server.must("ss -Hltn").contains(&format!("{tunnel}:2380"))
+    })
+    .await;
+}
+
+pub fn give_lease(server: &Machine, address: Ipv4Addr) {
+    server.must(&format!("ip address add {address}/24 dev eth0; ip route replace default dev eth0"));
 }

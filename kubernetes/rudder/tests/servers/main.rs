@@ -2,6 +2,7 @@
 
 #![cfg_attr(not(feature = "embedded-store"), allow(dead_code, reason = "most cases need the store"))]
 
+mod automation;
 #[cfg(feature = "embedded-store")]
 mod backups;
 mod cluster;
@@ -60,6 +61,7 @@ fn main() -> ExitCode {
         all.extend(testkit::scenarios![PROGRAM;
             credentials::rotation::keys_are_rotated_without_a_failed_request,
             membership::servers_join_leave_and_are_replaced,
+            automation::one_file_makes_a_cluster_that_survives_a_power_cut,
             failover::the_control_plane_survives_the_loss_of_its_leader,
             status::status_and_doctor_follow_a_cluster_through_its_faults,
             traffic::workers_pods_and_the_virtual_ip_leave_a_lost_server,

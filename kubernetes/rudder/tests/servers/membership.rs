@@ -10,7 +10,7 @@ use testkit::{Lab, Machine, eventually, until};
 const PEER_PORT_IS_OPEN: &str = "grep -q ':094C [0:]* 0A' /proc/net/tcp";
 
 /// Writes through a server as soon as it can, and returns the revision.
-async fn write(server: &Machine, name: &str) -> u64 {
+pub async fn write(server: &Machine, name: &str) -> u64 {
     let client = server.client();
     let object = json!({"metadata": {"name": name, "namespace": "default"}});
     eventually(&format!("{name} is written on {}", server.name()), async || {
@@ -25,7 +25,7 @@ async fn has(server: &Machine, name: &str) -> bool {
 }
 
 /// The names in `rudder member list`, with a learner marked as such.
-fn members(server: &Machine) -> String {
+pub fn members(server: &Machine) -> String {
     let listed = server.must("rudder member list");
     let rows = listed.lines().filter(|line| line.contains("https://"));
     let name = |row: &str| format!("{}{}", &row[..2], if row.contains("learner") { "?" } else { "" });

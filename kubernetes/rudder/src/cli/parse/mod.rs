@@ -10,6 +10,7 @@ use std::{
     env,
     ffi::OsString,
     io,
+    net::SocketAddr,
     path::{Path, PathBuf},
 };
 
@@ -25,7 +26,9 @@ use cluster_config::{
     options::{ClusterOptions, JoinOptions, NodeOptions, TOKEN_VARIABLE, parts::Document},
     yaml,
 };
-use host::privileges;
+use control_plane::membership::peer;
+use host::{address, privileges};
+use node_agent::join::discovery;
 
 use super::{Command, CommandLine, help, why};
 
@@ -53,8 +56,8 @@ pub fn parse() -> CommandLine {
 }
 
 fn parse_from(arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, Files)> {
-    let parsed = parse_as(arguments.clone(), true)?;
-    match &parsed.0.command {
+    let mut parsed = parse_as(arguments.clone(), true)?;
+    match &mut parsed.0.command {
         // A server stays one with a worker's settings, as after a restore on a former worker.
         Some(Command::Join(join))
             if !join.control_plane && DataDir::at(&join.cluster.node.data.data_dir).is_server() =>
@@ -70,8 +73,23 @@ fn parse_from(arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, Files)> 
             }
             Ok((line, files))
         }
+        Some(Command::Join(join)) if is_first_server(join) => parse_as(arguments, false),
+        Some(Command::Join(join)) => read_token_file(join).map(|()| parsed),
         _ => Ok(parsed),
     }
+}
+
+/// All servers may have one file, whose `server` is the address of the first. A token proves that the cluster exists.
+/// A host name or a loopback address may lead each machine to itself.
+fn is_first_server(join: &JoinOptions) -> bool {
+    let has_file = join.token_file.as_ref().is_some_and(|path| path.try_exists().unwrap_or(true));
+    let server = discovery::server_url(&join.server).ok().and_then(|url| peer::address(&url));
+    let is_own = |server: SocketAddr| {
+        server.port() == join.cluster.port
+            && !server.ip().is_loopback()
+            && address::is_local(server.ip(), &network::floating::held()).unwrap_or(false)
+    };
+    join.control_plane && join.token.is_none() && !has_file && server.is_some_and(is_own)
 }
 
 /// With `may_join`, the setting `server` turns plain `rudder` into `rudder join`.
@@ -144,7 +162,6 @@ fn parse_as(mut arguments: Vec<OsString>, may_join: bool) -> anyhow::Result<(Com
     })?;
     let mut line = CommandLine::from_arg_matches(&matches)?;
     match &mut line.command {
-        Some(Command::Join(options)) => read_token_file(options)?,
         Some(Command::Doctor(options)) => read_token_file(&mut options.join)?,
         None if !has_server => refuse_join_keys(&files, &line.options)?,
         Some(Command::CheckConfig(options)) if !has_server => refuse_join_keys(&files, options)?,
