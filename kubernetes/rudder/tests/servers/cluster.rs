@@ -9,8 +9,8 @@ use api_client::{
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
 use testkit::{
-    image,
-    workloads::{deployment, gone, job, logs, service, until},
+    Machine, image,
+    workloads::{deployment, gone, job, logs, pod, service, until},
 };
 
 use crate::start_rudder;
@@ -136,6 +136,23 @@ pub fn claim(name: &str) -> Object {
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name, "namespace": "default"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}},
     })
+}
+
+/// Creates a claim on this server, and returns the path of its one file, which says `kept`. No pod is left.
+pub async fn fill_volume(server: &Machine, name: &str) -> String {
+    let client = server.client();
+    client.create(&PERSISTENT_VOLUME_CLAIMS, &claim(name)).await.unwrap();
+    let mut pod = pod("writer", "echo kept >/data/file");
+    pod["spec"]["restartPolicy"] = "Never".into();
+    pod["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": server.name()});
+    pod["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": name}}]);
+    pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+    testkit::until("the default service account exists", async || client.create(&PODS, &pod).await.is_ok()).await;
+    until(&client, &PODS, "writer", |pod| pod.text("/status/phase") == "Succeeded").await;
+    client.delete(&PODS, "default", "writer", &DeleteOptions::default()).await.unwrap();
+    gone(&client, &PODS, &Selection::all().namespace("default")).await;
+    let bound = client.get(&PERSISTENT_VOLUME_CLAIMS, "default", name).await.unwrap();
+    format!("/var/lib/rudder/volumes/{}/file", bound.text("/spec/volumeName"))
 }
 
 /// Returns the IDs of the web containers whose pods are not terminating.

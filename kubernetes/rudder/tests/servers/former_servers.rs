@@ -1,7 +1,7 @@
 //! Which servers stop after a recovery or a restore, also if their saved list of the others is out of date.
 
 use serde_json::{Value, json};
-use testkit::{Lab, Machine, lan::SHARED, until};
+use testkit::{Lab, Machine, until};
 
 use crate::backups::backed_up;
 
@@ -50,19 +50,6 @@ pub async fn a_server_that_was_not_saved_is_asked_all_the_same(lab: Lab) {
     former.join_server(&survivor, "").await;
     assert!(survivor.must("rudder member list").contains(&former.url()));
     former.must("test -d /var/lib/rudder/store/former && test ! -e /var/lib/rudder/store/recovery");
-}
-
-pub async fn a_server_without_a_majority_learns_of_its_replacement(lab: Lab) {
-    let [first, second, new] = lab.machines();
-    first.must(&format!("mkdir {SHARED}/backups"));
-    let target = format!("--backup-dir {SHARED}/backups");
-    let flags = format!("{target} --backup-s3-interval 1s");
-    first.start(&flags).await;
-    backed_up(&first, &first.client(), &target, 1).await;
-    second.join_server(&first, "").await;
-    tokio::join!(first.stop(), second.stop());
-    new.must(&format!("rudder restore {target} --replace"));
-    stops_because(&first, &flags, "this cluster was replaced by a restore on").await;
 }
 
 pub async fn only_a_replacement_stops_a_serving_majority(lab: Lab) {

@@ -5,6 +5,7 @@
 mod automation;
 #[cfg(feature = "embedded-store")]
 mod backups;
+mod clock;
 mod cluster;
 mod config;
 #[cfg(feature = "embedded-store")]
@@ -17,6 +18,7 @@ mod failover;
 mod families;
 #[cfg(feature = "embedded-store")]
 mod former_servers;
+mod guide;
 mod identity;
 mod ingress;
 mod lifecycle;
@@ -72,6 +74,7 @@ fn main() -> ExitCode {
             backups::one_server_has_history_undelete_and_restore,
             backups::a_restore_keeps_volumes_and_undelete_follows_it,
             backups::a_lost_cluster_returns_from_s3_and_its_worker_follows,
+            backups::guides::a_cluster_is_rolled_back_and_then_lost,
             backups::replacement::only_a_replacement_stops_the_former_server,
             backups::replacement::a_hung_directory_hides_no_replacement_in_the_bucket,
             volume_sets::the_claims_of_one_pod_are_copied_and_restored_together,
@@ -79,7 +82,6 @@ fn main() -> ExitCode {
             membership::a_lost_majority_is_recovered,
             former_servers::only_a_replacement_stops_a_serving_majority,
             former_servers::a_server_that_was_not_saved_is_asked_all_the_same,
-            former_servers::a_server_without_a_majority_learns_of_its_replacement,
             membership::servers_share_an_external_store,
             identity::copies_and_removed_servers_leave_the_cluster_alone,
             identity::an_only_server_takes_no_other_keys_or_store,

@@ -1,4 +1,4 @@
-//! Servers join, leave, are replaced and are recovered, as docs/rudder/servers.md describes it.
+//! Servers join, leave, are replaced and are recovered, partly by the commands of the guides.
 
 use std::time::Duration;
 
@@ -6,6 +6,12 @@ use api_client::resource::CONFIG_MAPS;
 use schema::ObjectExt as _;
 use serde_json::json;
 use testkit::{Lab, Machine, eventually, until};
+
+use crate::{
+    PROGRAM,
+    clock::{self, an_hour_passes},
+    guide::Guide,
+};
 
 const PEER_PORT_IS_OPEN: &str = "grep -q ':094C [0:]* 0A' /proc/net/tcp";
 
@@ -20,7 +26,7 @@ pub async fn write(server: &Machine, name: &str) -> u64 {
     .await
 }
 
-async fn has(server: &Machine, name: &str) -> bool {
+pub async fn has(server: &Machine, name: &str) -> bool {
     server.client().get(&CONFIG_MAPS, "default", name).await.is_ok()
 }
 
@@ -39,6 +45,7 @@ async fn stops_because(server: &Machine, cause: &str) {
 
 pub async fn servers_join_leave_and_are_replaced(lab: Lab) {
     let [a, b, c, d] = lab.machines();
+    [&a, &b, &c, &d].into_iter().for_each(|machine| clock::install(machine, PROGRAM));
     // A member of the machine's former etcd still calls its peer port.
     d.install("etcd", &launch::etcd());
     let (own, former) = (format!("https://{}:2381", d.address()), format!("https://{}:2380", a.address()));
@@ -85,7 +92,13 @@ pub async fn servers_join_leave_and_are_replaced(lab: Lab) {
 
     let join = b.join_arguments("--control-plane");
     d.refused(&format!("rudder {join} --node-name m1"), "add --replace m1");
-    d.start(&format!("{join} --replace m1")).await;
+    let mut guide = Guide::open("replace-server.md", &[]);
+    guide.step(1, &b).await;
+    guide.step(2, &b).await;
+    an_hour_passes().await;
+    guide.step(3, &d).await;
+    guide.step(4, &b).await;
+    guide.step(5, &b).await;
     assert_eq!(members(&d), "m2 m3 m4");
     a.power_on();
     a.respawn();
@@ -226,16 +239,20 @@ pub async fn a_lost_majority_is_recovered(lab: Lab) {
     a.power_off();
     b.power_off();
 
+    [&a, &b, &c].into_iter().for_each(|machine| clock::install(machine, PROGRAM));
     c.respawn();
     until("the survivor waits", async || c.log().contains("waiting for a majority")).await;
-    assert!(c.must("rudder member list").contains("has no leader"));
-    c.stop().await;
+    let mut guide = Guide::open("lost-majority.md", &[]);
+    guide.step(1, &c).await;
+    guide.step(2, &c).await;
     c.refused("rudder member recover", "Give --yes");
     // The old store cannot be opened, after it has been moved away.
     c.must("cd /var/lib/rudder && rm -f store.sock && mkdir store.sock && ! rudder member recover --yes");
     c.refused("rudder", "was interrupted: run it again");
-    c.must("rmdir /var/lib/rudder/store.sock && rudder member recover --yes");
-    c.restart().await;
+    c.must("rmdir /var/lib/rudder/store.sock");
+    guide.step(3, &c).await;
+    an_hour_passes().await;
+    guide.step(4, &c).await;
     assert_eq!(members(&c), "m3");
     assert!(has(&c, "kept").await && !has(&c, "lost").await);
     assert!(write(&c, "new").await > newest + 1_000_000);
@@ -254,6 +271,10 @@ pub async fn a_lost_majority_is_recovered(lab: Lab) {
     for old in [&a, &b] {
         stops_because(old, "recovered at https://10.88.0.3:6443").await;
     }
-    a.join_server(&c, "").await;
+    guide.step(5, &c).await;
+    an_hour_passes().await;
+    guide.step(6, &a).await;
+    guide.step(7, &c).await;
+    guide.step(8, &c).await;
     assert!(has(&a, "new").await && !has(&a, "lost").await);
 }

@@ -1,4 +1,4 @@
-//! A rolling upgrade, one machine at a time, and the growth of the upgraded cluster to three servers.
+//! A rolling upgrade, one machine at a time, the growth of the upgraded cluster to three servers, and the way back.
 
 use std::{env, path::PathBuf};
 
@@ -14,6 +14,8 @@ use testkit::{Lab, Machine, until};
 
 use crate::{
     PROGRAM,
+    clock::{self, an_hour_passes},
+    guide::Guide,
     traffic::load::{self, Load},
 };
 
@@ -26,8 +28,8 @@ pub async fn a_cluster_is_upgraded_and_grows_with_its_pods_running(lab: Lab) {
     let [first, worker, second, third] = lab.machines();
     let program = |variable: &str| env::var_os(variable).map_or_else(|| PathBuf::from(PROGRAM), PathBuf::from);
     let (previous, next) = (program(PREVIOUS_VARIABLE), program(NEXT_VARIABLE));
-    second.set_program(&next);
-    third.set_program(&next);
+    clock::install(&second, &next);
+    clock::install(&third, &next);
     // A new cluster of this build shows what an upgraded one must have.
     second.start("").await;
     let expected = built_in_objects(&second.client()).await;
@@ -52,7 +54,7 @@ pub async fn a_cluster_is_upgraded_and_grows_with_its_pods_running(lab: Lab) {
     };
 
     for machine in [&first, &worker] {
-        machine.set_program(&next);
+        clock::install(machine, &next);
         machine.restart().await;
         nothing_was_disturbed(&format!("after the upgrade of {}", machine.name())).await;
     }
@@ -64,14 +66,24 @@ pub async fn a_cluster_is_upgraded_and_grows_with_its_pods_running(lab: Lab) {
     second.join_server(&first, "").await;
     third.join_server(&first, "").await;
     nothing_was_disturbed("after the cluster has grown").await;
-    for server in [&first, &second, &third] {
-        server.restart().await;
-        nothing_was_disturbed(&format!("after the restart of {}", server.name())).await;
-    }
-
-    assert_eq!(third.client().get(&Resource::of::<Secret>(), "default", "old").await.unwrap(), secret);
-    assert!(first.must("rudder history secret/old").contains(secret.text("/metadata/resourceVersion")));
+    let has_the_secret = async || {
+        assert_eq!(third.client().get(&Resource::of::<Secret>(), "default", "old").await.unwrap(), secret);
+        assert!(first.must("rudder history secret/old").contains(secret.text("/metadata/resourceVersion")));
+    };
+    has_the_secret().await;
     resolves_names(&loads[1], &worker).await;
+
+    let mut guide = Guide::open("undo-upgrade.md", &[]);
+    guide.package = Some(previous);
+    guide.step(1, &first).await;
+    guide.step(2, &worker).await;
+    an_hour_passes().await;
+    for server in [&first, &second, &third] {
+        guide.step(3, server).await;
+        nothing_was_disturbed(&format!("after the downgrade of {}", server.name())).await;
+    }
+    guide.step(4, &first).await;
+    has_the_secret().await;
 }
 
 async fn resolves_names(load: &Load, node: &Machine) {

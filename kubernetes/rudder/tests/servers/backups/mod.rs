@@ -1,6 +1,7 @@
 //! Backups, restores, `rudder history` and `rudder undelete`.
 
 mod after_restore;
+pub mod guides;
 mod history;
 pub mod replacement;
 mod restore;

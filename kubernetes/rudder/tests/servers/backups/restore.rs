@@ -248,12 +248,6 @@ pub async fn a_lost_cluster_returns_from_s3_and_its_worker_follows(lab: Lab) {
     until("the worker has only the older pod, in the same container", async || worker.containers() == containers).await;
     worker.run_pod(&client, "newest", "exec sleep 1000").await;
 
-    // Tokens from before are revoked. A former server comes back as a new one.
+    // Tokens from before are revoked.
     first.refused(&format!("timeout 60 rudder {}", old_token.replace(&first.url(), &new.url())), "token");
-    second.kill().await;
-    second.must("rudder reset");
-    second.join_server(&new, "").await;
-    let members = new.must("rudder member list");
-    assert!(members.contains(second.name()) && !members.contains(first.name()), "{members}");
-    assert_eq!(value(&second.client(), "settings").await.unwrap(), "good");
 }

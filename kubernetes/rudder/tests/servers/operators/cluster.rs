@@ -4,18 +4,18 @@ use std::{collections::BTreeSet, fmt::Display, sync::Arc, time::Duration};
 
 use api_client::{
     DeleteOptions, Selection,
-    resource::{NODES, PERSISTENT_VOLUME_CLAIMS, PODS, SECRETS},
+    resource::{NODES, PERSISTENT_VOLUME_CLAIMS, SECRETS},
 };
 use parking_lot::Mutex;
 use schema::{Object, ObjectExt as _, time::Time};
 use serde_json::json;
-use testkit::{Lab, Machine, lan::TEST_ADDRESS, workloads};
+use testkit::{Lab, Machine, lan::TEST_ADDRESS};
 use tokio::{
     net::TcpListener,
     time::{sleep, timeout},
 };
 
-use crate::{backups::s3_mock, cluster::claim};
+use crate::{backups::s3_mock, cluster::fill_volume};
 
 pub const DATA: &str = "/var/lib/rudder";
 pub const DISK_SIZE: &str = "1g";
@@ -65,7 +65,7 @@ impl Cluster {
         }
         let first = servers[0].clone();
         first.start("").await;
-        fill_volume(&first).await;
+        fill_volume(&first, CLAIM).await;
         for server in &servers[1..] {
             server.join_server(&first, "").await;
         }
@@ -245,20 +245,6 @@ fn new_machine(lab: &Lab) -> Machine {
     });
     machine.write("/etc/rudder/config.yaml", config.to_string());
     machine
-}
-
-/// Runs the only container of a sequence.
-async fn fill_volume(server: &Machine) {
-    let client = server.client();
-    client.create(&PERSISTENT_VOLUME_CLAIMS, &claim(CLAIM)).await.unwrap();
-    let mut pod = workloads::pod("writer", "echo kept >/data/file");
-    pod["spec"]["restartPolicy"] = "Never".into();
-    pod["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": CLAIM}}]);
-    pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
-    attempt("the default service account exists", async || client.create(&PODS, &pod).await).await;
-    workloads::until(&client, &PODS, "writer", |pod| pod.text("/status/phase") == "Succeeded").await;
-    client.delete(&PODS, "default", "writer", &DeleteOptions::default()).await.unwrap();
-    workloads::gone(&client, &PODS, &Selection::all().namespace("default")).await;
 }
 
 pub fn secret(name: &str) -> Object {
