@@ -61,6 +61,26 @@ enum Step {
     CloneExactly,
 }
 
+impl Step {
+    /// The others stop or remove a server, or may be killed half way. A recovery beside a majority must be refused.
+    fn is_harmless(self) -> bool {
+        use Step::*;
+        matches!(
+            self,
+            Write
+                | Backup
+                | Boot
+                | JoinAsWorker
+                | Recover
+                | ForceRotation
+                | Upgrade
+                | FillDisk
+                | CloneMachine
+                | CloneExactly
+        )
+    }
+}
+
 const WEIGHTS: [(Step, usize); 22] = [
     (Step::Write, 5),
     (Step::Backup, 1),
@@ -99,10 +119,13 @@ fn operators_lose_no_write_split_no_cluster_and_are_given_cures_that_work() {
         for number in 1..=STEPS {
             let (step, index) = (steps[random.below(steps.len())], random.below(HOSTS));
             world.log.push(format!("{step:?} on {index}"));
+            let served = world.serving();
             if let Err(refusal) = world.take(step, index, number, &mut random) {
                 world.log.push(format!("  {}", refusal.cause));
             }
             world.settle();
+            let goes_on = served.is_none() || world.serving() == served;
+            world.require(goes_on || !step.is_harmless(), "a cluster that served before a step serves after it");
         }
         world.bring_back();
     }

@@ -55,7 +55,7 @@ impl Cluster {
 
     /// The disk goes back to an image from before a write. An only server loses that write, but not its backup.
     async fn roll_back(&mut self, machine: &Machine) {
-        let before = self.writes.clone();
+        let (before, volume_data) = (self.writes.clone(), self.volume_data.clone());
         machine.stop().await;
         machine.must(&format!("tar -C {DATA} -Scf /var/lib/image.tar ."));
         self.bring_up(machine, "").await;
@@ -64,6 +64,9 @@ impl Cluster {
         machine.must(&format!("find {DATA} -mindepth 1 -delete; tar -C {DATA} -xf /var/lib/image.tar"));
         if self.servers.len() == 1 {
             self.writes = before;
+        }
+        if machine.name() == self.volume_host.name() {
+            self.volume_data = volume_data;
         }
         self.bring_up(machine, "").await;
     }

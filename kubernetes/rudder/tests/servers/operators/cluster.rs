@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fmt::Display, sync::Arc, time::Duration};
 
 use api_client::{
     DeleteOptions, Selection,
-    resource::{NODES, PERSISTENT_VOLUME_CLAIMS, SECRETS},
+    resource::{NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, SECRETS},
 };
 use parking_lot::Mutex;
 use schema::{Object, ObjectExt as _, time::Time};
@@ -38,6 +38,8 @@ pub struct Cluster {
     pub former: Vec<Machine>,
     /// The machine that has the claim's volume, also after it has left.
     pub volume_host: Machine,
+    /// What the volume's file must hold. Each check changes it, so that an older copy does not pass for the volume.
+    pub volume_data: String,
     /// The names of the Secrets that the cluster must have, and no others.
     pub writes: BTreeSet<String>,
     written: usize,
@@ -70,7 +72,9 @@ impl Cluster {
             server.join_server(&first, "").await;
         }
         let (former, writes, moments) = Default::default();
-        let mut cluster = Self { lab, bucket, servers, former, volume_host: first, writes, written: 0, moments };
+        let volume_data = "kept\n".to_owned();
+        let mut cluster =
+            Self { lab, bucket, servers, former, volume_host: first, volume_data, writes, written: 0, moments };
         if previous.is_some() {
             // The mock requires checksums, which the previous release may not send. So it has no moment.
             cluster.check_writes().await;
@@ -157,16 +161,21 @@ impl Cluster {
         .await;
     }
 
-    async fn check_volume(&self) {
-        attempt("the claim is bound, and its volume has its data", async || {
-            let claim = self.servers[0].client().get(&PERSISTENT_VOLUME_CLAIMS, "default", CLAIM).await;
-            let claim = claim.map_err(|error| error.to_string())?;
-            let file = format!("{DATA}/volumes/{}/file", claim.text("/spec/volumeName"));
-            let content = std::fs::read_to_string(self.volume_host.path(&file)).unwrap_or_default();
-            let is_right = claim.text("/status/phase") == "Bound" && content == "kept\n";
-            if is_right { Ok(()) } else { Err(format!("{file} has {content:?}: {claim}")) }
+    async fn check_volume(&mut self) {
+        let file = attempt("the claim is bound, and its volume is on its node and has its data", async || {
+            let (client, host) = (self.servers[0].client(), &self.volume_host);
+            let claim = client.get(&PERSISTENT_VOLUME_CLAIMS, "default", CLAIM).await?;
+            let volume = client.get(&PERSISTENT_VOLUMES, "", claim.text("/spec/volumeName")).await?;
+            let file = format!("{DATA}/volumes/{}/file", volume.name());
+            let content = std::fs::read_to_string(host.path(&file))?;
+            let is_at_home = volume["spec"]["nodeAffinity"].to_string().contains(&format!("\"{}\"", host.name()));
+            let is_right = claim.text("/status/phase") == "Bound" && is_at_home && content == self.volume_data;
+            anyhow::ensure!(is_right, "{file} has {content:?}: {claim} {volume}");
+            anyhow::Ok(file)
         })
         .await;
+        self.volume_data = format!("after write {}", self.written);
+        self.volume_host.write(&file, &self.volume_data);
     }
 
     /// The bucket must keep all moments, and get the write of `revision`, which becomes a further one.

@@ -4,13 +4,14 @@
 //! |---|---|
 //! | `sequence` | the steps that follow from a seed |
 //! | `cluster` | the machines, what they must hold, and the invariants |
-//! | `commands`, `accidents` | the steps |
+//! | `commands`, `accidents`, `harmless` | the steps |
 //! | `cures` | what the operator does about a refusal |
 
 mod accidents;
 mod cluster;
 mod commands;
 mod cures;
+mod harmless;
 mod sequence;
 
 use std::{env, iter, ops::RangeInclusive, process::ExitCode, time::Instant};
@@ -77,6 +78,7 @@ async fn run(lab: Lab, sequence: &Sequence, program: &'static str, previous: Opt
                 Command::Upgrade => cluster.upgrade(server, program, manner).await,
             },
             Step::Accident { accident, server } => cluster.suffer(server, accident).await,
+            Step::Harmless(event) => cluster.pass(event, program).await,
         }
         cluster.check().await;
     }

@@ -13,6 +13,14 @@ const SETTINGS: [&str; 4] = [
     "--tls-san other.test",
     "--store-arg quota-backend-bytes=1073741824",
 ];
+const HARMLESS_COMMANDS: [&str; 6] = [
+    "token --control-plane",
+    "rotate encryption-key",
+    "adopt --yes",
+    "reset --yes",
+    "member recover --yes",
+    "restore --yes",
+];
 const SYSTEM_OBJECTS: [&str; 10] = [
     "/api/v1/namespaces/kube-public/configmaps/cluster-info",
     "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication",
@@ -37,6 +45,22 @@ pub struct Sequence {
 pub enum Step {
     Command { command: Command, manner: Manner, server: usize },
     Accident { accident: Accident, server: usize },
+    Harmless(Event),
+}
+
+/// After one of these, the same servers serve without any cure.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Event {
+    /// The rollback of the manual, with an hour before the other servers join again.
+    SlowRollback,
+    /// The data disk is mounted after the first boot, whose settings have a valid token.
+    LateMount,
+    /// All servers boot at once, and before their router.
+    LateNetwork,
+    /// A trial restore starts beside the cluster.
+    Trial,
+    /// This command runs twice on every server at the same moment, and then again. It may be refused.
+    Simultaneous(&'static str),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -104,6 +128,11 @@ impl Sequence {
                 steps.push(Step::Accident { accident: accident(rng, servers), server });
             }
         }
+        let command = Event::Simultaneous(pick(rng, &HARMLESS_COMMANDS));
+        let event = pick(rng, &[Event::SlowRollback, Event::LateMount, Event::LateNetwork, Event::Trial, command]);
+        // The other steps compare the servers' clock with the test's.
+        let place = if event == Event::SlowRollback { steps.len() } else { rng.random_range(0..=steps.len()) };
+        steps.insert(place, Step::Harmless(event));
         if may_upgrade && seed.is_multiple_of(4) {
             steps.insert(0, upgrade);
         }
@@ -166,6 +195,7 @@ impl fmt::Display for Step {
         match self {
             Self::Command { command, manner, server } => write!(out, "{command:?} on server {server}, {manner:?}"),
             Self::Accident { accident, server } => write!(out, "{accident:?} on server {server}"),
+            Self::Harmless(event) => write!(out, "{event:?}"),
         }
     }
 }
