@@ -28,5 +28,5 @@ pub use error::Error;
 pub use process::Worker;
 pub use repository::{Backup, Repository, create, unlock};
 pub use storage::{FileKind, Id, InvalidId, MAX_FILE_BYTES, Storage};
-pub use types::{MasterKey, Snapshot};
+pub use types::{MasterKey, OnDamage, Restored, Snapshot};
 pub use worker::worker_main;

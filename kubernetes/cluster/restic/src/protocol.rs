@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     error::Error,
     storage::{FileKind, Id, MAX_FILE_BYTES},
-    types::MasterKey,
+    types::{MasterKey, OnDamage},
 };
 
 #[derive(Serialize, Deserialize)]
@@ -33,7 +33,7 @@ pub enum Operation {
     RemoveUnindexed { packs: Vec<Id> },
     Check { read_data: bool },
     CheckSnapshot { snapshot: Id },
-    Restore { snapshot: Id, directory: OsString },
+    Restore { snapshot: Id, directory: OsString, on_damage: OnDamage },
     Backup { directory: OsString, staging: OsString, tags: Vec<String>, parent: Option<Id> },
 }
 

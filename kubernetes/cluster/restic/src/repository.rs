@@ -7,7 +7,7 @@ use crate::{
     process::{Process, Worker},
     protocol::{Command, Operation},
     storage::{Id, Storage},
-    types::{MasterKey, Snapshot},
+    types::{MasterKey, OnDamage, Restored, Snapshot},
 };
 
 /// Creates a repository, and returns its id and key. It can be repeated after an interruption.
@@ -64,7 +64,7 @@ impl Repository {
         self.run(Operation::AddPassword { password: password.to_owned() }).await
     }
 
-    /// All snapshots, the oldest first.
+    /// All readable snapshots, the oldest first.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>, Error> {
         self.run(Operation::Snapshots).await
     }
@@ -99,7 +99,12 @@ impl Repository {
     ///
     /// Extended attributes that the file system does not support are left out. It returns up to 16 of their names.
     pub async fn restore(&self, snapshot: Id, directory: &Path) -> Result<Vec<String>, Error> {
-        self.run(Operation::Restore { snapshot, directory: directory.into() }).await
+        Ok(self.restore_with(snapshot, directory, OnDamage::Fail).await?.unsupported_xattrs)
+    }
+
+    /// Like [`restore`](Self::restore). A snapshot whose top directory is lost always fails.
+    pub async fn restore_with(&self, snapshot: Id, directory: &Path, on_damage: OnDamage) -> Result<Restored, Error> {
+        self.run(Operation::Restore { snapshot, directory: directory.into(), on_damage }).await
     }
 
     /// The first pass of a backup: uploads `directory` while it is in use, but writes no snapshot.

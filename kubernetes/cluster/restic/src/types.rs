@@ -41,3 +41,20 @@ pub struct Snapshot {
     /// How many entries are not directories.
     pub files: u64,
 }
+
+/// What a restore does if the repository lacks a part of the snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OnDamage {
+    Fail,
+    /// A lost part of a file reads as zeros, and a lost directory is empty.
+    Continue,
+}
+
+/// What a restore has left out.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Restored {
+    /// The names of up to 16 extended attributes that the file system does not support.
+    pub unsupported_xattrs: Vec<String>,
+    /// The paths of the files and directories that lack something, sorted.
+    pub incomplete: Vec<String>,
+}

@@ -51,7 +51,7 @@ pub enum VolumeError {
     NotAVolume { volume: String, directory: PathBuf },
     #[error("the directory {} is missing; its disk may not be mounted", .0.display())]
     Missing(PathBuf),
-    #[error("the disk of {} is short of space; free some, or make it larger", .0.display())]
+    #[error("the disk of {} is short of space; free some, as in its .trash, or make it larger", .0.display())]
     NoSpace(PathBuf),
     #[error("the volume's pods were still starting or stopping after {}", duration_text(*.0))]
     Busy(Duration),

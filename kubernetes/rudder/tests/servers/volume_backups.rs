@@ -175,6 +175,12 @@ pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
 
     an_overrun_leaves_a_marked_copy(&server, &format!("{VOLUMES}/{volume}")).await;
 
+    // A restore gives what is readable, and names the rest.
+    server.must(&format!("head -c 1M /dev/urandom >{VOLUMES}/{volume}/noise; timeout 300 rudder volume backup data"));
+    server.must(&format!("dd if=/dev/zero of=$(ls -S {repository}/data/*/* | head -1) seek=1500 count=1 conv=notrunc"));
+    server.refused("timeout 300 rudder volume restore data --yes", "incomplete: noise (1 in all)");
+    server.must(&format!("test -s {VOLUMES}/{volume}/log"));
+
     // The store's backups follow a disk that is mounted after the start.
     server.must(&format!("mount -t tmpfs tmpfs {SHARED}/backups"));
     backed_up(&server, &client, &flags, 1).await;

@@ -82,7 +82,9 @@ impl Recovery {
             if let Some(Finding { copy: Some(copy), notes, has_problem, .. }) = finding.as_mut().filter(|_| is_listed)
                 && let Err(error) = Handle::current().block_on(self.copies.check(copy))
             {
-                notes.push(format!("WARNING: this copy cannot be restored: {error:#}"));
+                notes.push(format!(
+                    "WARNING: this copy cannot be restored: {error:#}; `rudder volume restore` gives what is readable"
+                ));
                 *has_problem = true;
             }
             if volume.home.node != former {

@@ -241,7 +241,12 @@ impl Copies {
         let passphrase = keys::read_passphrase(self.passphrase_file.as_deref())?;
         let (id, key, _) = repositories::unlock(target, volume, passphrase.as_deref()).await?;
         let repository = Repository::new(&worker(), files.storage(), key);
-        let copies = repository.snapshots().await?.into_iter().filter_map(|snapshot| {
+        let snapshots = repository.snapshots().await?;
+        ensure!(!snapshots.is_empty(), "all files in snapshots/ are damaged");
+        for id in stored.keys().filter(|id| snapshots.iter().all(|snapshot| snapshot.id != **id)) {
+            eprintln!("WARNING: the copy {id:.8} in {} cannot be read, and is left out", files.place());
+        }
+        let copies = snapshots.into_iter().filter_map(|snapshot| {
             let claimed = snapshot.time.duration_since(UNIX_EPOCH).unwrap_or_default();
             // The target's times have whole seconds.
             let latest = i128::from(stored.get(&snapshot.id)?.modified + 1) * 1_000_000_000;

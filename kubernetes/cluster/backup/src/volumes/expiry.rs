@@ -76,7 +76,6 @@ async fn expire(server: &Server, name: &str, now: i64, days: u16) -> anyhow::Res
     drop(locked);
     let snapshots = files.listed(FileKind::Snapshot).await?;
     let repository = Repository::new(&worker(), files.storage(), opened.key);
-    // Without the tags, any snapshot may be the last consistent one.
     let contents = repository.snapshots().await?;
     let stored: Vec<Stored> =
         snapshots.iter().map(|(id, file)| describe(file.modified, contents.iter().find(|one| one.id == *id))).collect();

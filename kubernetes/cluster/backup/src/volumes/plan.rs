@@ -10,13 +10,15 @@ use api_types::{ApiObject, core::Pod};
 use super::{
     placement::{Cluster, destination},
     sets,
-    state::{Kind, Phase, Place, Transfer, Volume},
+    state::{Fetch, Kind, Phase, Place, Transfer, Volume},
 };
 
 /// The pause before a transfer's task is tried again. With [`ATTEMPTS`] it outlasts the restart of a server.
 pub const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// A move or a restore is abandoned after so many failures of one task, so that its pods run again.
 const ATTEMPTS: u32 = 5;
+/// How long a restore waits for its node to take up the fetch, and then does without.
+const FETCH_OFFER: Duration = Duration::from_secs(30);
 /// The pause before a scheduled backup that failed is tried again, unless the interval is shorter.
 const BACKUP_RETRY_DELAY: Duration = Duration::from_secs(300);
 /// How long a backup holds up those of its replicas. One whose disk hangs must not leave them all without copies.
@@ -199,7 +201,9 @@ impl Step<'_> {
         let (volume, transfer) = (self.volume, self.transfer);
         let wait_for =
             |node: &str| Next::Wait(self.cluster.working_node(node).err().map(|refusal| refusal.to_string()));
+        let is_declined = transfer.fetch == Some(Fetch::Offered) && self.clock.waited >= FETCH_OFFER;
         match &transfer.phase {
+            _ if transfer.is_fetching() && !is_declined => wait_for(&transfer.to.node),
             Phase::Awaiting => self.await_home(),
             Phase::Returned if volume.trash_request.is_none() => Next::Commit,
             Phase::Returned | Phase::FirstCopy | Phase::FinalCopy => wait_for(&volume.home.node),

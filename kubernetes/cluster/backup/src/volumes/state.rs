@@ -14,6 +14,8 @@
 //! the transfer and changes the node affinity, so any earlier step can be abandoned. Nodes' reports end the phases that
 //! have a task, and [`plan`](super::plan) ends the others.
 //!
+//! A restore begins `Stopping` with a [`Fetch`], so the pods still run if the copy cannot be downloaded.
+//!
 //! Every change is [`Volume::read`], a method, [`Volume::write`], and an update with the resource version that was read.
 //! A task other than a backup must come from a PersistentVolume that was just read from the API server: a cache that is
 //! behind could repeat a restore or a discard that has been overtaken.
@@ -123,6 +125,9 @@ pub struct Backups {
     /// Whether the claim has opted out of the schedule. The controller copies that from its annotation.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_excluded: bool,
+    /// The files that the last restore has given incomplete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub incomplete: Option<String>,
 }
 
 /// Volumes that are [copied at one moment](super::sets).
@@ -170,6 +175,20 @@ pub struct Transfer {
     /// restored state has, whose absence then shows that someone has deleted it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaves_deleted_node: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fetch: Option<Fetch>,
+}
+
+/// The download of a restore before its pods are stopped. It is no [`Phase`], which older servers could not read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Fetch {
+    /// An older node never takes it up, nor does one that asks an older server.
+    Offered,
+    Running,
+    Done {
+        lost: Option<String>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -248,6 +267,7 @@ impl Transfer {
         };
         Self {
             id,
+            fetch: (kind == Kind::Restore).then_some(Fetch::Offered),
             kind,
             to,
             phase,
@@ -266,6 +286,10 @@ impl Transfer {
 
     pub fn is_held(&self) -> bool {
         self.phase > Phase::Copied
+    }
+
+    pub fn is_fetching(&self) -> bool {
+        self.phase == (Phase::Stopping { pods: None }) && matches!(self.fetch, Some(Fetch::Offered | Fetch::Running))
     }
 
     pub fn is_recovery(&self) -> bool {
@@ -397,6 +421,9 @@ impl Volume {
         };
         match transfer.phase {
             _ if transfer.error.is_some() => None,
+            _ if transfer.is_fetching() && node == transfer.to.node => {
+                due(transfer.request("fetch"), Action::Fetch { snapshot: transfer.snapshot.clone()? })
+            }
             Phase::FirstCopy if is_home => due(transfer.request("first"), Action::Backup { is_final: false }),
             Phase::FinalCopy if is_home => due(transfer.request("final"), Action::Backup { is_final: true }),
             Phase::Awaiting | Phase::Returned if is_home => restore(Existing::Keep),
@@ -410,7 +437,7 @@ impl Volume {
     pub fn access(&self, node: &str) -> Access {
         match self.due(node, 0).map(|due| due.action) {
             Some(Action::Backup { .. }) => Access::Append,
-            Some(Action::Restore { .. }) => Access::Read,
+            Some(Action::Fetch { .. } | Action::Restore { .. }) => Access::Read,
             Some(Action::Discard { .. }) | None => Access::None,
         }
     }
@@ -447,6 +474,11 @@ impl Volume {
                     transfer.enter(if is_final { Phase::Restoring } else { Phase::Copied });
                 }
             }
+            (Action::Fetch { .. }, Outcome::Fetched { lost }) => {
+                if let Some(transfer) = &mut self.transfer {
+                    transfer.fetch = Some(Fetch::Done { lost: lost.as_deref().map(printable) });
+                }
+            }
             (Action::Restore { .. }, Outcome::Restored)
             | (Action::Restore { existing: Existing::Keep | Existing::Adopt, .. }, Outcome::Present) => {
                 self.backups.is_outdated |= matches!(outcome, Outcome::Restored);
@@ -465,7 +497,7 @@ impl Volume {
             (Action::Backup { is_final: false }, Outcome::Uploaded { .. }) if self.transfer.is_some() => {
                 self.transfer.iter_mut().for_each(|transfer| transfer.enter(Phase::Copied));
             }
-            (Action::Backup { .. } | Action::Restore { .. }, Outcome::Failed { error })
+            (Action::Backup { .. } | Action::Fetch { .. } | Action::Restore { .. }, Outcome::Failed { error })
             | (Action::Backup { .. }, Outcome::Uploaded { error, .. }) => {
                 let error = Some(format!("node {node}: {}", printable(error)));
                 match &mut self.transfer {
@@ -503,6 +535,7 @@ impl Volume {
         }
         self.backups.stale_nodes.remove(&self.home.node);
         self.trash_request = None;
+        self.backups.incomplete = if let Some(Fetch::Done { lost }) = transfer.fetch { lost } else { None };
     }
 
     /// Ends the transfer with the volume where it was.

@@ -6,10 +6,12 @@
 //! | [`protocol`] | the requests and their bodies |
 //! | `server` | sends them, and is the storage of a repository |
 //! | `task` | carries out one task |
+//! | `fetched` | keeps a download until its restore |
 //! | `capture` | pins the moment of a backup, with or without a freeze |
 //! | [`worker`] | the child process that reads and writes restic's format |
 
 mod capture;
+mod fetched;
 pub mod protocol;
 mod server;
 mod task;
@@ -51,7 +53,7 @@ where
     let mut running: BTreeMap<(String, String), AbortOnDropHandle<()>> = BTreeMap::new();
     let (mut backoff, mut confirmed) = (BACKOFF_MIN, Instant::now());
     loop {
-        let (poll, asked) = (Poll { known: running.keys().cloned().collect() }, Instant::now());
+        let (poll, asked) = (Poll { known: running.keys().cloned().collect(), fetches: true }, Instant::now());
         let delay = match server.tasks(&poll).await {
             Ok(tasks) => {
                 let key = |task: &Task| (task.volume.clone(), task.request.clone());

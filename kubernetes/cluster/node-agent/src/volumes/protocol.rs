@@ -84,6 +84,9 @@ impl Route {
 pub struct Poll {
     /// The `volume` and `request` of each task in the last response.
     pub known: Vec<(String, String)>,
+    /// Whether the node knows [`Action::Fetch`]. Older ones could not read a list that has it.
+    #[serde(default)]
+    pub fetches: bool,
 }
 
 impl Poll {
@@ -137,6 +140,8 @@ pub enum Action {
     /// A final backup waits until no pod on the node has the volume, and from then on no container starts with it
     /// while the task is listed. A missing directory is a failure.
     Backup { is_final: bool },
+    /// Writes what is readable of the snapshot beside the directory, where the restore that follows finds it.
+    Fetch { snapshot: String },
     /// Writes the snapshot, given by its id, beside the directory, and then renames it.
     Restore { snapshot: String, existing: Existing },
     /// Moves the directory to the trash, once no pod has it. A missing directory is a success.
@@ -186,6 +191,10 @@ pub enum Outcome {
         error: String,
         /// Whether the pods were held up until a time limit, which only older nodes take for a failure.
         has_stalled: bool,
+    },
+    Fetched {
+        /// Names the files that a damaged repository lacks, wholly or in part.
+        lost: Option<String>,
     },
     Restored,
     /// The node has the directory, and nothing was restored.

@@ -12,9 +12,9 @@ use futures::{
     FutureExt as _,
     future::{BoxFuture, WeakShared},
 };
-use kubelet::{LocalVolume, LocalVolumes, Unused, VolumeError};
+use kubelet::{LocalVolume, LocalVolumes, Scratch, Unused, VolumeError};
 use parking_lot::Mutex;
-use restic::{Backup, Repository};
+use restic::{Backup, OnDamage, Repository};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::sleep,
@@ -23,6 +23,7 @@ use tracing::{debug, info, warn};
 
 use super::{
     capture::{self, Captured},
+    fetched::Fetched,
     protocol::{
         Action, Consistency, Existing, INCONSISTENT_TAG, MOMENT_TAG, Outcome, REPEAT_DELAY, Report, SCHEDULED_TAG, Task,
     },
@@ -40,6 +41,7 @@ pub struct Runner {
     server: Server,
     volumes: LocalVolumes,
     lanes: Lanes,
+    fetched: Fetched,
     /// The backups that are under way, by their request.
     sets: Mutex<HashMap<String, WeakShared<BoxFuture<'static, Outcomes>>>>,
 }
@@ -132,7 +134,7 @@ fn separate(mut outcome: Outcome) -> Outcome {
 
 impl Runner {
     pub fn new(server: Server, volumes: LocalVolumes) -> Self {
-        Self { server, volumes, lanes: Lanes::default(), sets: Mutex::default() }
+        Self { server, volumes, lanes: Lanes::default(), fetched: Fetched::default(), sets: Mutex::default() }
     }
 
     /// Runs until the future is dropped, which happens when the server has recorded the report.
@@ -178,6 +180,12 @@ impl Runner {
                 *unused = Some(volume.unused().await?);
                 volume.mark_as_source().await;
                 Ok(self.back_up_alone(task, true).await)
+            }
+            Action::Fetch { snapshot } => {
+                drop(self.fetched.take(&task.volume, snapshot));
+                let (scratch, lost) = self.download(task, &volume, snapshot, OnDamage::Continue).await?;
+                self.fetched.keep(&task.volume, snapshot, scratch);
+                Ok(Outcome::Fetched { lost })
             }
             Action::Restore { snapshot, existing } => {
                 let outcome = self.restore(task, &volume, snapshot, *existing).await?;
@@ -293,6 +301,29 @@ impl Runner {
         Ok((volume, backup))
     }
 
+    /// Also returns the names of the files that are incomplete.
+    async fn download(
+        &self,
+        task: &Task,
+        volume: &LocalVolume,
+        id: &str,
+        on_damage: OnDamage,
+    ) -> anyhow::Result<(Scratch, Option<String>)> {
+        let (repository, snapshot) = (self.repository(task)?, id.parse()?);
+        let _turn = self.lanes.turn(volume.root(), None).await?;
+        let scratch = volume.scratch().await?;
+        let restored = volume.within_space(repository.restore_with(snapshot, &scratch.path(), on_damage)).await??;
+        let (left_out, lost) = (restored.unsupported_xattrs, restored.incomplete);
+        if !left_out.is_empty() {
+            warn!(volume = task.volume, ?left_out, "the file system does not support some extended attributes");
+        }
+        for path in &lost {
+            warn!(volume = task.volume, ?path, "the copy of a file or directory is damaged");
+        }
+        let names = || describe(&anyhow::anyhow!("{} ({} in all)", lost.join(", "), lost.len()));
+        Ok((scratch, (!lost.is_empty()).then(names)))
+    }
+
     async fn restore(
         &self,
         task: &Task,
@@ -306,14 +337,11 @@ impl Runner {
         if existing == Existing::Keep && volume.recover().await? {
             return Ok(Outcome::Present);
         }
-        let (repository, snapshot) = (self.repository(task)?, id.parse()?);
-        let turn = self.lanes.turn(volume.root(), None).await?;
-        let scratch = volume.scratch().await?;
-        let left_out = volume.within_space(repository.restore(snapshot, &scratch.path())).await??;
-        if !left_out.is_empty() {
-            warn!(volume = task.volume, ?left_out, "the file system does not support some extended attributes");
-        }
-        drop(turn);
+        // A fetch may lack files, which only `rudder volume restore` accepts and reports.
+        let scratch = match (self.fetched.take(&task.volume, id), existing) {
+            (Some(scratch), Existing::Replace { .. }) => scratch,
+            _ => self.download(task, volume, id, OnDamage::Fail).await?.0,
+        };
         let replace = match existing {
             Existing::Keep | Existing::Adopt => None,
             Existing::Replace { trash_seconds } => Some((volume.unused().await?, Duration::from_secs(trash_seconds))),

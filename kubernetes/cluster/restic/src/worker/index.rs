@@ -97,7 +97,7 @@ pub fn load_complete(backend: &Arc<Backend>, key: &MasterKey, root: TreeId) -> R
 }
 
 /// Builds the index from the packs' headers. It has the packs that a prune has marked, and needs no index file.
-fn load_from_packs(backend: &Arc<Backend>, key: &MasterKey) -> Result<Indexed, Error> {
+pub fn load_from_packs(backend: &Arc<Backend>, key: &MasterKey) -> Result<Indexed, Error> {
     let build = |packs| {
         let repository = keys::open(backend, key)?;
         let build = || backend.with_listing(FileKind::Pack, packs, || repository.to_indexed_checked());

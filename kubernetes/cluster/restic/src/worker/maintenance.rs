@@ -41,8 +41,8 @@ pub fn summarize(id: Id, file: &SnapshotFile) -> Snapshot {
 pub fn snapshots(repository: &Open) -> Result<Vec<Snapshot>, Error> {
     let mut snapshots = (parent::list(FileKind::Snapshot).into_par_iter())
         .map(|(id, _)| Ok(summarize(id, &read_snapshot(repository, id)?)))
-        // It was forgotten after the listing.
-        .filter(|snapshot| !matches!(snapshot, Err(Error::NoSnapshot(_))))
+        // One was forgotten after the listing, or is damaged, which must not hide the others.
+        .filter(|snapshot| !matches!(snapshot, Err(Error::NoSnapshot(_) | Error::Damaged(_))))
         .collect::<Result<Vec<_>, Error>>()?;
     snapshots.sort_by_key(|snapshot| snapshot.time);
     Ok(snapshots)

@@ -37,7 +37,7 @@ use crate::{
     error::Error,
     protocol::{Command, Operation},
     storage::Id,
-    types::MasterKey,
+    types::{MasterKey, Restored},
 };
 
 const CPUS_MAX: usize = 4;
@@ -88,9 +88,9 @@ fn run(
             index::load_complete(backend, &key, maintenance::read_snapshot(&repository, snapshot)?.tree)?;
             json(())
         }
-        Operation::Restore { snapshot, directory } => {
-            restore::restore(backend, &key, snapshot, Path::new(&directory))?;
-            json(metadata::unsupported_xattrs())
+        Operation::Restore { snapshot, directory, on_damage } => {
+            let incomplete = restore::restore(backend, &key, snapshot, Path::new(&directory), on_damage)?;
+            json(Restored { unsupported_xattrs: Vec::from_iter(metadata::unsupported_xattrs()), incomplete })
         }
         Operation::Backup { directory, staging, tags, parent } => {
             *backup = Some(Backup::begin(backend, key, Path::new(&directory), Path::new(&staging), tags, parent)?);

@@ -6,7 +6,7 @@
 //! request, and write it. Whichever is the last to hold a file gives it its attributes.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     ffi::OsStr,
     fs::File,
     io,
@@ -16,6 +16,7 @@ use std::{
     sync::{Arc, mpsc},
 };
 
+use parking_lot::Mutex;
 use rayon::prelude::*;
 use rustic_core::{
     TreeId,
@@ -28,11 +29,15 @@ use super::{
     backend::{self, Backend, damaged},
     files::{self, DEPTH_MAX, ROOT_NAME, failed},
     index::{self, Indexed},
-    keys,
+    keys::{self, BLOCK_BYTES},
     maintenance::read_snapshot,
     metadata, parent,
 };
-use crate::{error::Error, storage::Id, types::MasterKey};
+use crate::{
+    error::Error,
+    storage::Id,
+    types::{MasterKey, OnDamage},
+};
 
 /// Also bounds the open files of a batch.
 const BATCH_BLOBS: usize = 256;
@@ -41,13 +46,24 @@ const RUN_BYTES_MAX: u32 = 4 << 20;
 const GAP_BYTES_MAX: u32 = 128 << 10;
 const PAGE_BYTES: usize = 4096;
 
-pub fn restore(backend: &Arc<Backend>, key: &MasterKey, snapshot: Id, directory: &Path) -> Result<(), Error> {
+/// Returns the paths that are incomplete.
+pub fn restore(
+    backend: &Arc<Backend>,
+    key: &MasterKey,
+    snapshot: Id,
+    directory: &Path,
+    on_damage: OnDamage,
+) -> Result<Vec<String>, Error> {
     let root = files::open_root(directory)?;
     if std::fs::read_dir(directory).map_err(|error| failed("read", directory, error))?.next().is_some() {
         return Err(failed("restore into", directory, "it is not empty"));
     }
     let tree = read_snapshot(&keys::open(backend, key)?, snapshot)?.tree;
-    let repository = index::load_complete(backend, key, tree)?;
+    let repository = match index::load_complete(backend, key, tree) {
+        Err(Error::Damaged(_)) if on_damage == OnDamage::Continue => index::load_from_packs(backend, key)?,
+        loaded => loaded?,
+    };
+    let losses = Losses { on_damage, paths: Mutex::default() };
     let top = repository.get_tree(&tree).map_err(damaged)?.nodes;
     let (node, tree) = match &top[..] {
         [node @ Node { subtree: Some(tree), .. }] if node.is_dir() && node.name == ROOT_NAME => (node, *tree),
@@ -60,20 +76,44 @@ pub fn restore(backend: &Arc<Backend>, key: &MasterKey, snapshot: Id, directory:
     std::thread::scope(|scope| {
         let (runs, receiver) = mpsc::sync_channel::<Run>(1);
         scope.spawn(|| {
-            let write = |run: Run| run.write(&repository).unwrap_or_else(|error| parent::abort(error));
+            let write = |run: Run| run.write(&repository, &losses).unwrap_or_else(|error| parent::abort(error));
             receiver.into_iter().par_bridge().for_each(write);
         });
-        let mut creator =
-            Creator { repository: &repository, root: &root, links: HashMap::new(), batch: Vec::new(), runs };
+        let mut creator = Creator {
+            repository: &repository,
+            losses: &losses,
+            root: &root,
+            links: HashMap::new(),
+            batch: Vec::new(),
+            runs,
+        };
         creator.fill(&root, Path::new(""), tree, 0)?;
         creator.flush();
         Ok::<_, Error>(())
     })?;
-    metadata::write(&root, node).map_err(|error| failed("restore", directory, error))
+    metadata::write(&root, node).map_err(|error| failed("restore", directory, error))?;
+    Ok(losses.paths.into_inner().iter().map(|path| path.display().to_string()).collect())
+}
+
+struct Losses {
+    on_damage: OnDamage,
+    paths: Mutex<BTreeSet<PathBuf>>,
+}
+
+impl Losses {
+    /// `None` if the restore goes on without this part of `path`. Without the top directory there is nothing to give.
+    fn tolerate<T>(&self, path: &Path, part: Result<T, Error>) -> Result<Option<T>, Error> {
+        if part.is_ok() || self.on_damage == OnDamage::Fail || path.as_os_str().is_empty() {
+            return part.map(Some);
+        }
+        self.paths.lock().insert(path.to_owned());
+        Ok(None)
+    }
 }
 
 struct Creator<'a> {
     repository: &'a Indexed,
+    losses: &'a Losses,
     root: &'a OwnedFd,
     /// The first path of each file with several, by device, inode, size and mtime. An inode's number alone may have been
     /// reused during the backup.
@@ -88,7 +128,8 @@ impl Creator<'_> {
         if depth > DEPTH_MAX {
             return Err(failed("restore", path, format!("it is more than {DEPTH_MAX} directories deep")));
         }
-        for node in self.repository.get_tree(&tree).map_err(damaged)?.nodes {
+        let tree = self.losses.tolerate(path, self.repository.get_tree(&tree).map_err(damaged))?;
+        for node in tree.into_iter().flat_map(|tree| tree.nodes) {
             let name = node.name().into_owned();
             if name.is_empty() || name == "." || name == ".." || name.as_encoded_bytes().contains(&b'/') {
                 return Err(Error::Damaged(format!("the snapshot has an entry with the name {name:?}")));
@@ -129,17 +170,22 @@ impl Creator<'_> {
 
     fn enqueue(&mut self, file: File, path: PathBuf, mut node: Node) -> Result<(), Error> {
         let content = node.content.take().unwrap_or_default();
-        let places = content.iter().map(|blob| self.repository.get_index_entry(blob).map_err(damaged));
-        let places = places.collect::<Result<Vec<_>, _>>()?;
         // The listed size is larger if the file shrank while it was read.
-        let size = places.iter().map(|place| u64::from(place.data_length())).sum();
+        let (mut places, mut size) = (Vec::new(), 0);
+        for blob in &content {
+            match self.losses.tolerate(&path, self.repository.get_index_entry(blob).map_err(damaged))? {
+                Some(place) => {
+                    places.push((blob, place, size));
+                    size += u64::from(place.data_length());
+                }
+                None => size += node.meta.size.saturating_sub(size).min(BLOCK_BYTES as u64),
+            }
+        }
         file.set_len(size).map_err(|error| failed("restore", &path, error))?;
         let target = Arc::new(Target { file, path, node });
-        let mut offset = 0;
-        for (blob, place) in content.iter().zip(places) {
+        for (blob, place, offset) in places {
             let range = place.location.offset..place.location.offset + place.location.length;
             self.batch.push(Piece { pack: Id(*place.pack), range, blob: Id(**blob), target: target.clone(), offset });
-            offset += u64::from(place.data_length());
             if self.batch.len() == BATCH_BLOBS {
                 self.flush();
             }
@@ -233,17 +279,22 @@ impl Run {
             && piece.range.end - self.range.start <= RUN_BYTES_MAX
     }
 
-    fn write(self, repository: &Indexed) -> Result<(), Error> {
+    fn write(self, repository: &Indexed, losses: &Losses) -> Result<(), Error> {
         backend::prefetch(self.pack, self.range).map_err(damaged)?;
-        let (mut decoded, mut content) = (None, bytes::Bytes::new());
+        let (mut decoded, mut content) = (None, None);
         for Piece { blob, target, offset, .. } in self.pieces {
-            if decoded.replace(blob) != Some(blob) {
-                content = repository.cat_blob(BlobType::Data, &blob.to_string()).map_err(damaged)?;
-                if Id::of(&content) != blob {
-                    return Err(Error::Damaged(format!("a part of {:?} does not fit its hash", target.path)));
-                }
+            if decoded.replace(blob) != Some(blob) || content.is_none() {
+                let read = match repository.cat_blob(BlobType::Data, &blob.to_string()) {
+                    Ok(read) if Id::of(&read) != blob => {
+                        Err(Error::Damaged(format!("a part of {:?} does not fit its hash", target.path)))
+                    }
+                    read => read.map_err(damaged),
+                };
+                content = losses.tolerate(&target.path, read)?;
             }
-            target.write(&content, offset).map_err(|error| failed("restore", &target.path, error))?;
+            if let Some(content) = &content {
+                target.write(content, offset).map_err(|error| failed("restore", &target.path, error))?;
+            }
             Target::release(target)?;
         }
         Ok(())

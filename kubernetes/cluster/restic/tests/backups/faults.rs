@@ -18,7 +18,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
-use rudder_restic::{Error, FileKind, Id, Repository, Storage};
+use rudder_restic::{Error, FileKind, Id, OnDamage, Repository, Storage};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::sync::Notify;
 
@@ -291,4 +291,27 @@ async fn a_backup_reads_only_its_parent_snapshot_and_does_without_a_missing_one(
         calls.push(storage.calls.load(Ordering::Relaxed));
     }
     assert_eq!(calls[2], calls[3]);
+}
+
+#[tokio::test]
+async fn a_restore_can_give_all_that_is_readable_and_list_the_rest() {
+    let overwrite = |pack: &Path| File::options().write(true).open(pack).unwrap().write_all_at(&[0; 8], 100).unwrap();
+    let damages: [fn(&Path); 3] = [overwrite, cut, |pack| fs::remove_file(pack).unwrap()];
+    for damage in damages {
+        let (fixture, first, rest) = (Fixture::new(), noise(2, MIB / 2), noise(4, 1000));
+        fixture.write("damaged", &first);
+        let older = fixture.back_up().await;
+        let pack = largest_pack(&fixture);
+        fixture.write("damaged", [&first[..], &rest].concat());
+        fixture.write("sound", "content");
+        let (snapshot, directory) = (fixture.back_up().await, fixture.empty_directory());
+        damage(&pack);
+        damage(&fixture.storage.path.join(FileKind::Snapshot.path(older.id)));
+
+        let restored = fixture.repository().restore_with(snapshot.id, &directory, OnDamage::Continue).await.unwrap();
+        assert_eq!(restored.incomplete, ["damaged"]);
+        assert!(fs::read(directory.join("damaged")).unwrap() == [vec![0; first.len()], rest].concat());
+        assert_eq!(fs::read(directory.join("sound")).unwrap(), b"content");
+        assert_eq!(fixture.repository().snapshots().await.unwrap(), [snapshot]);
+    }
 }

@@ -77,6 +77,8 @@ fn state(volume: &Volume) -> String {
         "excluded from scheduled backups".into()
     } else if let Some(doubt) = volume.backups.last.as_ref().and_then(|last| last.doubt.as_ref()) {
         format!("the last copy may be inconsistent: {doubt}")
+    } else if let Some(files) = &volume.backups.incomplete {
+        format!("the last restore left files incomplete: {files}")
     } else {
         "ok".into()
     }

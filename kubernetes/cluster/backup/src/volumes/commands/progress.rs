@@ -26,6 +26,7 @@ pub fn describe(volume: &Volume) -> Option<String> {
         Phase::Awaiting | Phase::Returned => format!("node {home} looks for the directory, or restores it"),
         Phase::FirstCopy => format!("copying on {home} while the pods run"),
         Phase::Copied => "the first copy is done".into(),
+        _ if transfer.is_fetching() => format!("writing the data on {to} while the pods run"),
         Phase::Stopping { .. } => "stopping the pods".into(),
         Phase::FinalCopy => format!("copying the last changes on {home}"),
         Phase::Restoring => format!("writing the data on {to}"),
@@ -60,6 +61,13 @@ pub async fn finish(client: &Client, volumes: Vec<Volume>, done: &str) -> anyhow
             continue;
         }
         println!("{} is {done}, and on node {} now.", volume.claim, volume.home.node);
+        failures.extend(volume.backups.incomplete.as_ref().map(|files| {
+            format!(
+                "the copy of {} is damaged, so these files are incomplete: {files}. The node's log names each; --to \
+                 takes another copy",
+                volume.claim
+            )
+        }));
         let discarded = async {
             while !volume.leftovers.is_empty() {
                 volume = poll(client, &volume.name).await?;

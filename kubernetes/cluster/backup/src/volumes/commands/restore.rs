@@ -94,6 +94,11 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         if let Some(warning) = copies.warning(&volume.name, &copy) {
             println!("{warning}");
         }
+        if copies.has_target()
+            && let Err(error) = copies.check(&copy).await
+        {
+            println!("WARNING: only a part of this copy may be readable: {error:#}");
+        }
         transfers.push((volume, copy.repository, Transfer::new(token(), Kind::Restore, to, Some(copy.snapshot))));
     }
     if !options.together && !partners.is_empty() {

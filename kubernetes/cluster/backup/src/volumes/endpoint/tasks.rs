@@ -19,7 +19,7 @@ use crate::volumes::{
     expiry,
     repositories::Wanted,
     sets,
-    state::{Due, Volume, printable},
+    state::{Due, Fetch, Volume, printable},
 };
 
 /// How many tasks a node gets at a time.
@@ -92,6 +92,7 @@ impl Endpoint {
         let volumes = objects.iter().filter_map(|object| Volume::read(object).ok());
         let mut all: Vec<(Due, Volume)> =
             volumes.filter_map(|volume| Some((volume.due(node, trash)?, volume))).collect();
+        all.retain(|(due, _)| poll.fetches || !matches!(due.action, Action::Fetch { .. }));
         all.sort_by_cached_key(|(due, volume)| (due.is_scheduled, volume.backups.requested_at, volume.name.clone()));
         all.truncate(TASKS_MAX);
         let (mut tasks, mut lacks_known) = (Vec::new(), false);
@@ -183,6 +184,16 @@ impl Endpoint {
     /// Opens a task's repository, and records it in the volume. `None` if the task is no longer due.
     async fn open(&self, node: &str, name: &str, due: &Due) -> anyhow::Result<Option<Repository>> {
         let server = &self.server;
+        if matches!(due.action, Action::Fetch { .. }) {
+            let take_up = |volume: &mut Volume| {
+                if is_due(volume, node, &due.request)
+                    && let Some(transfer) = &mut volume.transfer
+                {
+                    transfer.fetch = Some(Fetch::Running);
+                }
+            };
+            server.change(name, take_up).await?;
+        }
         let locked = server.repositories.lock(name).await;
         let volume = server.current_state(name).await?;
         let Some(volume) = volume.filter(|volume| is_due(volume, node, &due.request)) else { return Ok(None) };
@@ -257,7 +268,7 @@ impl Endpoint {
         } else if let Outcome::Failed { error } | Outcome::Uploaded { error, .. } = outcome {
             let reason = match due.action {
                 Action::Backup { .. } => "VolumeBackupFailed",
-                Action::Restore { .. } => "VolumeRestoreFailed",
+                Action::Fetch { .. } | Action::Restore { .. } => "VolumeRestoreFailed",
                 Action::Discard { .. } => "VolumeDiscardFailed",
             };
             self.server.warn(name, reason, &format!("node {node}: {}", printable(error)));

@@ -1,5 +1,6 @@
 //! The decisions of the controller and of the state, on a model of three nodes and two volumes that the same pods use.
 
+mod fetch;
 mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -204,6 +205,7 @@ impl World {
         let outcome = match (&due.action, data) {
             (Action::Restore { .. }, _) if is_done => Outcome::Restored,
             _ if fails => failed,
+            (Action::Fetch { .. }, _) => Outcome::Fetched { lost: None },
             (Action::Restore { existing: Existing::Keep | Existing::Adopt, .. }, Some(_)) => Outcome::Present,
             (Action::Backup { is_final: true } | Action::Restore { .. } | Action::Discard { .. }, _) if is_used => {
                 return;
