@@ -20,6 +20,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The claim {{ $labels.claim }} has no recent copy."
+      - alert: RudderVolumeBackupInconsistent
+        expr: max by (claim) (rudder_volume_backup_inconsistent) > 0
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: "The copies of the claim {{ $labels.claim }} may be inconsistent."
       - alert: RudderVolumeBackupMaintenanceFails
         expr: increase(rudder_volume_backup_maintenance_failures_total[90m]) > 0
         for: 2h

@@ -53,6 +53,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, claim: shop/db}
             exp_annotations: {summary: "The claim shop/db has no recent copy."}
+  - name: a claim's copies stay inconsistent; one busy hour is quiet
+    interval: 1m
+    input_series:
+      - {series: 'rudder_volume_backup_inconsistent{instance="a",claim="shop/db"}', values: '1x150'}
+      - {series: 'rudder_volume_backup_inconsistent{instance="a",claim="shop/web"}', values: '1x60 stale'}
+    alert_rule_test:
+      - eval_time: 130m
+        alertname: RudderVolumeBackupInconsistent
+        exp_alerts:
+          - exp_labels: {severity: warning, claim: shop/db}
+            exp_annotations: {summary: "The copies of the claim shop/db may be inconsistent."}
   - name: the expiry of volumes' copies fails every hour; a single failure is quiet
     interval: 1m
     input_series:

@@ -114,8 +114,8 @@ pub async fn every_component_has_its_metrics(lab: Lab) {
 fn rules_find_their_series(rules: &Object, text: &str) {
     for rule in rules.items("/groups/0/rules") {
         let words = rule.text("/expr").split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != ':');
-        // Only a claim that is overdue has this series. The tests of the volumes' backups check its name.
-        let words = words.filter(|word| *word != "rudder_volume_backup_overdue");
+        // This cluster has no claims. The tests of the volumes' backups check the names of their series.
+        let words = words.filter(|_| !rule.text("/expr").contains("by (claim)"));
         for name in words.filter(|word| word.starts_with("rudder_") || word.starts_with("etcd_")) {
             assert!(text.lines().any(|line| line.split(['{', ' ']).next() == Some(name)), "there is no {name}");
         }

@@ -205,14 +205,14 @@ async fn an_overrun_leaves_a_marked_copy(server: &Machine, directory: &str) {
     assert!(server.run("rudder status").1.contains("may be inconsistent: default/data"));
     assert!(!copy_with(json!({freeze: "5m"}), "frozen").await);
 
-    // The hook also puts the next copy into a later second, which `--to` needs to tell them apart.
-    assert!(copy_with(json!({freeze: "1ms", hook: r#"["sh", "-c", "sleep 1; echo >/data/dump"]"#}), "hooks").await);
+    assert!(copy_with(json!({freeze: "1ms", hook: r#"["sh", "-c", "echo >/data/dump"]"#}), "hooks").await);
     let restore = "timeout 300 rudder volume restore data --yes";
-    let printed = server.must(&format!("{restore} && test -e {directory}/dump"));
-    let time = printed.split_once("CLAIM --to ").and_then(|(_, rest)| rest.split_once('`')).expect(&printed).0;
+    let printed = server.must(&format!("{restore} --allow-inconsistent && test -e {directory}/dump"));
+    assert!(printed.contains("takes the last consistent one"), "{printed}");
     // A restore is also the cure for a directory that is lost.
     server.must(&format!("mv {directory} {VOLUMES}/lost"));
-    assert!(!server.must(&format!("{restore} --to {time} && test -s {directory}/log")).contains("inconsistent"));
+    let printed = server.must(&format!("{restore} && test -s {directory}/log && test ! -e {directory}/dump"));
+    assert!(printed.contains("--allow-inconsistent` takes it"), "{printed}");
 }
 
 /// Returns the name of its volume.

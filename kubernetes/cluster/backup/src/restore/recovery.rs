@@ -138,7 +138,7 @@ impl Recovery {
         let moment = self.moment([&*volume]);
         let (mut notes, directory) = (Vec::new(), volume.directory.clone());
         let mut copy = match &listed {
-            Some(Ok(all)) => choice::choose(all, choice::recorded(volume), moment),
+            Some(Ok(all)) => choice::choose(choice::preferred(all, moment), choice::recorded(volume), moment),
             None | Some(Err(_)) => choice::recorded(volume),
         };
         match shared {
@@ -167,7 +167,7 @@ impl Recovery {
         };
         let has_problem = problem.is_some();
         notes.extend(problem);
-        notes.extend(copy.as_ref().and_then(|copy| self.copies.warning(&volume.name, copy)));
+        notes.extend(copy.as_ref().and_then(|copy| self.copies.warning(&volume.name, copy, moment)));
         match &listed {
             None if copy.is_some() => notes.push("not checked, since no place with copies of volumes was given".into()),
             Some(Ok(all)) if copy.is_none() && !all.is_empty() => {

@@ -8,6 +8,8 @@ use super::{copies::VolumeCopy, state::Volume};
 
 /// How many seconds of a volume's data a restore gives up by itself, so that it fits the others of its pod.
 const LAG_SECONDS_MAX: i64 = 3 * 3600;
+/// How many it gives up for a consistent copy. A much older one may be of a database that was still empty.
+const CONSISTENT_LAG_SECONDS_MAX: i64 = 86_400;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chosen {
@@ -21,6 +23,18 @@ pub struct Chosen {
 /// `copies` is sorted by time, and `moment` is in seconds since the epoch.
 pub fn newest_at(copies: &[VolumeCopy], moment: i64) -> Option<Chosen> {
     copies.iter().rfind(|copy| copy.time.unix_timestamp() <= moment).map(chosen)
+}
+
+/// The last copy up to `moment` that is known to be consistent.
+pub fn last_consistent(copies: &[VolumeCopy], moment: i64) -> Option<&VolumeCopy> {
+    copies.iter().rfind(|copy| !copy.may_be_inconsistent && copy.time.unix_timestamp() <= moment)
+}
+
+/// The copies to choose from: none after the [`last_consistent`] one, unless that is much older.
+pub fn preferred(copies: &[VolumeCopy], moment: i64) -> &[VolumeCopy] {
+    let Some((sound, newest)) = last_consistent(copies, moment).zip(newest_at(copies, moment)) else { return copies };
+    let is_recent = newest.time - sound.time.unix_timestamp() <= CONSISTENT_LAG_SECONDS_MAX;
+    if is_recent { &copies[..copies.partition_point(|copy| copy.time <= sound.time)] } else { copies }
 }
 
 fn chosen(copy: &VolumeCopy) -> Chosen {
@@ -76,17 +90,22 @@ pub fn recorded(volume: &Volume) -> Option<Chosen> {
     })
 }
 
-/// Says that the copy may be inconsistent, if so, and names the last consistent one before it.
-pub fn warning(copies: &[VolumeCopy], copy: &Chosen) -> Option<String> {
-    let is_sound = |other: &&VolumeCopy| {
-        !other.may_be_inconsistent && other.snapshot != copy.snapshot && other.time.unix_timestamp() <= copy.time
+/// Says that the copy may be inconsistent, or that a newer one was passed over for that, and how to get the other.
+pub fn warning(copies: &[VolumeCopy], copy: &Chosen, moment: i64) -> Option<String> {
+    let command = |other: &VolumeCopy| {
+        let together = if other.moment.is_some() { " --together" } else { "" };
+        format!("rudder volume restore CLAIM --to {}{together}", format(other.time))
     };
-    let cure = copies.iter().rfind(is_sound).map_or(String::new(), |sound| {
-        let together = if sound.moment.is_some() { " --together" } else { "" };
-        format!("; `rudder volume restore CLAIM --to {}{together}` takes the last consistent one", format(sound.time))
-    });
-    copy.may_be_inconsistent
-        .then(|| format!("WARNING: this copy may be inconsistent, since its pods were writing{cure}"))
+    if copy.may_be_inconsistent {
+        let sound = last_consistent(copies, copy.time).filter(|sound| sound.snapshot != copy.snapshot);
+        let cure = sound.map_or(String::new(), |sound| format!("; `{}` takes the last consistent one", command(sound)));
+        return Some(format!("WARNING: this copy may be inconsistent, since its pods were writing{cure}"));
+    }
+    let newest = copies.iter().rfind(|other| other.time.unix_timestamp() <= moment)?;
+    newest.may_be_inconsistent.then(|| {
+        let command = command(newest);
+        format!("WARNING: a newer copy may be inconsistent, and is not used; `{command} --allow-inconsistent` takes it")
+    })
 }
 
 #[cfg(test)]
@@ -105,6 +124,23 @@ mod tests {
             moment: (!moment.is_empty()).then(|| (*moment).into()),
         };
         all.iter().map(copy).collect()
+    }
+
+    #[test]
+    fn a_consistent_copy_is_preferred_for_a_day_and_the_other_one_is_named() {
+        let limit = 10 + CONSISTENT_LAG_SECONDS_MAX;
+        let mut all = copies(&[(5, "a"), (10, "sound"), (limit, "b"), (limit + 1, "c")]);
+        all.iter_mut().for_each(|copy| copy.may_be_inconsistent = copy.snapshot != "sound");
+        for (moment, snapshot, said) in [
+            (5, "a", "this copy may be inconsistent"),
+            (limit, "sound", "--allow-inconsistent"),
+            (limit + 1, "c", "--to 1970-01-01T00:00:10Z"),
+        ] {
+            let copy = choose(preferred(&all, moment), newest_at(&all, moment), moment).unwrap();
+            assert_eq!(copy.snapshot, snapshot);
+            assert!(warning(&all, &copy, moment).unwrap().contains(said), "at {moment}");
+        }
+        assert_eq!(warning(&all, &chosen(&all[1]), 10), None);
     }
 
     #[test]

@@ -26,6 +26,8 @@ use crate::{keys, series, source::SourceOptions};
 
 /// The places that a command reads: `--from`, or else the target.
 pub struct Copies {
+    /// Whether a copy that may be inconsistent counts like any other.
+    pub allows_inconsistent: bool,
     /// Newest branch first, with the second up to which its copies count.
     /// What an original copies after a trial began is not the trial's.
     targets: Vec<(Target, i64)>,
@@ -116,7 +118,13 @@ impl Copies {
             targets.extend(places.into_iter().take(options.from.len().max(1)).map(|target| (target, until)));
         }
         let passphrase_file = options.storage.backup_passphrase_file.clone();
-        Ok(Self { targets, passphrase_file, known: Mutex::default(), repositories: Mutex::default() })
+        Ok(Self {
+            allows_inconsistent: false,
+            targets,
+            passphrase_file,
+            known: Mutex::default(),
+            repositories: Mutex::default(),
+        })
     }
 
     /// Whether there is any place to read.
@@ -151,9 +159,15 @@ impl Copies {
         Ok(all)
     }
 
-    /// What a command must say before it restores a copy that may be inconsistent.
-    pub fn warning(&self, volume: &str, copy: &Chosen) -> Option<String> {
-        choice::warning(self.known.lock().get(volume).map_or(&[], Vec::as_slice), copy)
+    /// Those of [`Self::of`] from which a restore to `moment` chooses.
+    pub async fn candidates(&self, volume: &str, moment: i64) -> anyhow::Result<Vec<VolumeCopy>> {
+        let all = self.of(volume).await?;
+        Ok(if self.allows_inconsistent { all } else { choice::preferred(&all, moment).to_vec() })
+    }
+
+    /// What a command must say about consistency before it restores this copy for `moment`.
+    pub fn warning(&self, volume: &str, copy: &Chosen, moment: i64) -> Option<String> {
+        choice::warning(self.known.lock().get(volume).map_or(&[], Vec::as_slice), copy, moment)
     }
 
     /// Whether the target has the file of the copy's snapshot. That needs no key.
@@ -175,20 +189,20 @@ impl Copies {
 
     /// The volume's copy of the newest moment up to `limit` of which all `partners` have one too.
     pub async fn together(&self, volume: &str, partners: &[String], limit: i64) -> anyhow::Result<Option<Chosen>> {
-        let others = self.of_each(partners).await?;
-        Ok(choice::together(&self.of(volume).await?, &others, limit))
+        let others = self.of_each(partners, limit).await?;
+        Ok(choice::together(&self.candidates(volume, limit).await?, &others, limit))
     }
 
     /// For a command that was not asked for a common moment. The error says why the volume does without one.
     pub async fn recently_together(&self, volume: &str, partners: &[String], limit: i64) -> anyhow::Result<Chosen> {
-        let others = self.of_each(partners).await?;
-        choice::recently_together(&self.of(volume).await?, &others, limit)
+        let others = self.of_each(partners, limit).await?;
+        choice::recently_together(&self.candidates(volume, limit).await?, &others, limit)
     }
 
-    async fn of_each(&self, volumes: &[String]) -> anyhow::Result<Vec<Vec<VolumeCopy>>> {
+    async fn of_each(&self, volumes: &[String], limit: i64) -> anyhow::Result<Vec<Vec<VolumeCopy>>> {
         let mut all = Vec::new();
         for volume in volumes {
-            all.push(self.of(volume).await?);
+            all.push(self.candidates(volume, limit).await?);
         }
         Ok(all)
     }

@@ -139,7 +139,7 @@ async fn restore_copy(client: &Client, past: &Past, stored: &Object) -> anyhow::
     let copies = Copies::for_volume(&past.source, stored.name()).await?;
     // The servers restore from their own target, which the command need not be given, and which `--from` need not be.
     let copy = if copies.has_target() && past.source.from.is_empty() {
-        match choice::choose(&copies.of(stored.name()).await?, recorded_copy(stored), i64::MAX) {
+        match choice::choose(&copies.candidates(stored.name(), i64::MAX).await?, recorded_copy(stored), i64::MAX) {
             Some(newest) => Some(fit_partners(&copies, stored, newest).await),
             None => None,
         }
@@ -147,7 +147,7 @@ async fn restore_copy(client: &Client, past: &Past, stored: &Object) -> anyhow::
         recorded_copy(stored)
     };
     let Some(copy) = copy else { return Ok(None) };
-    if let Some(warning) = copies.warning(stored.name(), &copy) {
+    if let Some(warning) = copies.warning(stored.name(), &copy, i64::MAX) {
         eprintln!("{}: {warning}", stored.name());
     }
     let begin = |volume: &mut Volume| {

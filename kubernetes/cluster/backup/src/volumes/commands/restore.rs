@@ -26,7 +26,7 @@ pub struct Options {
     /// The name of a PersistentVolumeClaim.
     claim: String,
 
-    /// Takes the newest copy at this moment: '10 minutes ago' or 2026-11-21T18:00:00Z.
+    /// Takes the newest consistent copy at this moment: '10 minutes ago' or 2026-11-21T18:00:00Z.
     #[arg(long, value_name = "TIME", default_value = "newest", value_parser = moment::parse)]
     to: Goal,
 
@@ -37,6 +37,10 @@ pub struct Options {
     /// Also restores the claims that share a pod with it, all to one moment.
     #[arg(long)]
     together: bool,
+
+    /// Takes the newest copy even if it may be inconsistent.
+    #[arg(long)]
+    allow_inconsistent: bool,
 
     /// Does not ask for confirmation.
     #[arg(long, short)]
@@ -57,9 +61,15 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     let volumes: Vec<&Volume> =
         [&found].into_iter().chain(partners.iter().copied().filter(|_| options.together)).collect();
     let (data, storage) = (options.scope.data.clone(), options.storage.clone());
-    let copies =
+    let mut copies =
         Copies::for_volume(&SourceOptions { data, storage, from: Vec::new(), from_server: None }, &found.name).await?;
-    let chosen = choose(options, &copies, &volumes).await?;
+    copies.allows_inconsistent = options.allow_inconsistent;
+    let moment = match options.to {
+        Goal::Newest => i64::MAX,
+        Goal::Time(time) => time.unix_ms.div_euclid(1000),
+        Goal::Revision(_) => bail!("--to takes a time, not a revision"),
+    };
+    let chosen = choose(&copies, &volumes, moment).await?;
 
     let (mut begun, mut transfers) = (Vec::new(), Vec::new());
     for (volume, copy) in volumes.iter().copied().zip(chosen) {
@@ -91,8 +101,14 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         cluster.check_controllers(volume)?;
         let age = human_duration(time::now().unix_timestamp().saturating_sub(copy.time));
         println!("The copy of {} is {age} old: snapshot {}.", volume.claim, short_id(&copy.snapshot));
-        if let Some(warning) = copies.warning(&volume.name, &copy) {
+        if let Some(warning) = copies.warning(&volume.name, &copy, moment) {
             println!("{warning}");
+        }
+        if copy.may_be_inconsistent && !options.allow_inconsistent {
+            ensure!(
+                choice::last_consistent(&copies.of(&volume.name).await?, copy.time).is_none(),
+                "choose between the older consistent copy, with --to, and this one, with --allow-inconsistent"
+            );
         }
         if copies.has_target()
             && let Err(error) = copies.check(&copy).await
@@ -135,12 +151,7 @@ fn ensure_free(volume: &Volume) -> anyhow::Result<()> {
 }
 
 /// A copy for each volume, all of one moment.
-async fn choose(options: &Options, copies: &Copies, volumes: &[&Volume]) -> anyhow::Result<Vec<Chosen>> {
-    let moment = match options.to {
-        Goal::Newest => i64::MAX,
-        Goal::Time(time) => time.unix_ms.div_euclid(1000),
-        Goal::Revision(_) => bail!("--to takes a time, not a revision"),
-    };
+async fn choose(copies: &Copies, volumes: &[&Volume], moment: i64) -> anyhow::Result<Vec<Chosen>> {
     if let [volume] = volumes {
         return Ok(vec![choose_alone(copies, volume, moment).await?]);
     }
@@ -176,7 +187,7 @@ async fn choose_alone(copies: &Copies, volume: &Volume, moment: i64) -> anyhow::
         let recorded = choice::recorded(volume).filter(|copy| copy.time <= moment);
         return recorded.with_context(|| format!("no such copy of {claim} is known: give --backup-dir or --backup-s3"));
     }
-    let all = copies.of(&volume.name).await?;
+    let all = copies.candidates(&volume.name, moment).await?;
     choice::choose(&all, choice::recorded(volume), moment).with_context(|| match all.first() {
         Some(oldest) => format!("{claim} has no copy at that moment; its oldest is of {}", time::format(oldest.time)),
         None => format!("{claim} has no copy"),
