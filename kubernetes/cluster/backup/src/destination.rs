@@ -72,6 +72,15 @@ impl Destination {
         Ok(spare != self.dir)
     }
 
+    /// Begins another series beside `damaged`, if that is still the current one. What it has stays readable.
+    pub fn replace(&self, damaged: &Path) -> anyhow::Result<()> {
+        let _alone = FOLLOWING.lock();
+        match damaged.parent() {
+            Some(dir) if self.series()? == damaged && self.is_in(dir)? => self.begin_in(dir),
+            _ => Ok(()),
+        }
+    }
+
     fn is_in(&self, dir: &Path) -> anyhow::Result<bool> {
         let series = self.series()?;
         Ok(series.parent() == Some(dir) && series.try_exists().with_context(|| dir.display().to_string())?)

@@ -11,12 +11,13 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use client::Get;
 use cluster_config::{data_dir::DataDir, options::backup::Options};
 use control_plane::membership::{self, state::State};
 use host::files;
 use offline::backup::room;
+use parking_lot::Mutex;
 use prometheus::{IntCounterVec, IntGauge, IntGaugeVec};
 use tokio::{
     sync::Notify,
@@ -29,8 +30,11 @@ use crate::{
     destination::Destination,
     history,
     keys::{self, Keys},
-    promotion, recorded_target,
-    s3::{Bucket, Retention, mirror::Mirror},
+    promotion, read_back, recorded_target,
+    s3::{
+        Bucket, Retention,
+        mirror::{Mirror, Piece},
+    },
     scratch,
     series::{self, DAY, Info},
 };
@@ -50,12 +54,19 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// The backup counts as failing if the store has not added to it for this long. A cluster writes every few seconds.
 pub const STALE: Duration = Duration::from_secs(120);
+/// The first read-back leaves the disk to a server that starts.
+const READ_BACK_DELAY: Duration = Duration::from_secs(600);
 /// How long the last upload may delay the exit.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
 
 static LAST_SUCCESS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     let help = "Up to when the backup in the directory or in S3 is complete.";
     prometheus::register_int_gauge_vec!("rudder_backup_last_success_timestamp_seconds", help, &["target"]).unwrap()
+});
+
+static READ_BACK: LazyLock<IntGaugeVec> = LazyLock::new(|| {
+    let help = "When the backup was last read back without damage; 0 if not since the start.";
+    prometheus::register_int_gauge_vec!("rudder_backup_read_back_timestamp_seconds", help, &["target"]).unwrap()
 });
 
 static FAILURES: LazyLock<IntCounterVec> = LazyLock::new(|| {
@@ -184,6 +195,7 @@ impl Keeper {
                 is_current: false.into(),
                 is_promoted: false.into(),
                 started: Instant::now(),
+                pieces: Mutex::default(),
             });
             let catch_up = async {
                 cluster_id(&data_dir, get).await;
@@ -204,7 +216,12 @@ impl Keeper {
                 stopped.cancelled().await;
                 directory_ended.cancel();
             };
-            tokio::join!(stopped.run_until_cancelled(catch_up), keep_directory, work.keep_bucket(&directory_ended));
+            tokio::join!(
+                stopped.run_until_cancelled(catch_up),
+                stopped.run_until_cancelled(work.keep_reading_back(&stopped)),
+                keep_directory,
+                work.keep_bucket(&directory_ended)
+            );
         });
         Self { stop, first_save, task: Some(task) }
     }
@@ -260,6 +277,8 @@ struct Work {
     /// Whether the store has said that the cluster is no trial, or a promoted one.
     is_promoted: AtomicBool,
     started: Instant,
+    /// What the last upload has found or put in the bucket.
+    pieces: Mutex<Vec<Piece>>,
 }
 
 #[derive(Default)]
@@ -397,8 +416,44 @@ impl Work {
             }
             if let Some(result) = stop.run_until_cancelled(upload).await {
                 report.note(result);
+                self.pieces.lock().clone_from(&mirror.pieces);
             }
         }
+    }
+
+    async fn keep_reading_back(&self, stop: &CancellationToken) {
+        // A schedule: damage gives no event.
+        sleep(READ_BACK_DELAY).await;
+        loop {
+            if let Err(error) = self.read_back(stop).await {
+                tracing::error!("the backups cannot be read back: {error:#}");
+            }
+            sleep(DAY).await;
+        }
+    }
+
+    async fn read_back(&self, stop: &CancellationToken) -> anyhow::Result<()> {
+        let (series, storage) = (self.destination.series()?, &self.settings.backup.storage);
+        let (dir, stop) = (series.clone(), stop.clone());
+        let damage = spawn_blocking(move || read_back::in_directory(&dir, stop)).await??;
+        self.note_read_back("directory", &series, damage).await?;
+
+        let Some(location) = &storage.backup_s3 else { return Ok(()) };
+        let (pieces, day) = (self.pieces.lock().clone(), SystemTime::UNIX_EPOCH.elapsed()?.as_secs() / DAY.as_secs());
+        ensure!(!pieces.is_empty(), "the upload to {location} is not complete yet");
+        let damage = read_back::in_bucket(&Bucket::new(location, storage)?, &pieces, day).await?;
+        self.note_read_back("s3", &series, damage).await
+    }
+
+    /// Full backups share files, so the next one would rest on the damage. A new series shares nothing.
+    async fn note_read_back(&self, target: &str, series: &Path, damage: Option<String>) -> anyhow::Result<()> {
+        if let Some(damage) = damage {
+            let (destination, series) = (self.destination.clone(), series.to_owned());
+            spawn_blocking(move || destination.replace(&series)).await?.context(damage.clone())?;
+            bail!("{damage}; a new series of backups begins");
+        }
+        READ_BACK.with_label_values(&[target]).set(schema::time::now().unix_timestamp());
+        Ok(())
     }
 }
 
@@ -411,6 +466,7 @@ struct Report {
 impl Report {
     fn new(target: &'static str) -> Self {
         LAST_SUCCESS.with_label_values(&[target]).set(0);
+        READ_BACK.with_label_values(&[target]).set(0);
         FAILURES.with_label_values(&[target]).reset();
         Self { target, failure: None }
     }
@@ -443,6 +499,11 @@ mod tests {
     use std::fs;
 
     use cluster_config::options::ClusterOptions;
+    use offline::backup::{
+        archive::{self, Archive},
+        manifest::ChainManifest,
+        segment::{ChainId, Entry},
+    };
 
     use super::*;
 
@@ -463,6 +524,7 @@ mod tests {
             is_current: false.into(),
             is_promoted: false.into(),
             started: Instant::now(),
+            pieces: Mutex::default(),
         }
     }
 
@@ -500,6 +562,37 @@ mod tests {
         tokio::join!(work.clone().keep_directory(first_save.clone(), &stop), rotate_and_stop);
         let newest = keys::versions(&series).unwrap().pop().unwrap();
         assert!(Keys::load(&newest, None).unwrap() == Keys::read_pki(&pki).unwrap());
+    }
+
+    #[tokio::test]
+    async fn a_damaged_series_stays_and_another_begins() {
+        let (dir, stop) = (tempfile::tempdir().unwrap(), CancellationToken::new());
+        let work = work(settings(dir.path(), "--backup-dir", dir.path()));
+        let series = work.destination.series().unwrap();
+        let (name, reason, began) = Default::default();
+        let manifest = ChainManifest {
+            format: 1,
+            chain: ChainId([1; 16]),
+            cluster: 10,
+            member: 11,
+            name,
+            after_index: 0,
+            began,
+            reason,
+        };
+        fs::create_dir_all(series.join("a/b")).unwrap();
+        let mut log = Archive::begin(&series.join("a/b"), manifest).unwrap();
+        log.append(&[Entry { index: 1, term: 1, revision: 1, time: began, command: None }]).unwrap().unwrap();
+        log.complete().unwrap();
+        work.read_back(&stop).await.unwrap();
+        assert_eq!(work.destination.series().unwrap(), series);
+
+        let (_, segment) = archive::segments(log.dir()).unwrap().remove(0);
+        let mut bytes = fs::read(&segment).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        fs::write(&segment, bytes).unwrap();
+        work.read_back(&stop).await.unwrap_err();
+        assert!(segment.exists() && work.destination.series().unwrap() != series);
     }
 
     #[test]

@@ -13,6 +13,7 @@
 //! | [`replacement`], [`promotion`] | the statement that a restored cluster has replaced its original; `rudder backup promote` |
 //! | [`on_disk`] | the backups on this machine, for `rudder status` and `rudder reset` |
 //! | [`keeper`] | what a running server does besides its store |
+//! | [`read_back`] | its daily check for damage |
 //! | [`destination`] | which series it writes to, while a disk comes and goes |
 //! | [`history`] | the past of objects: `rudder history` and `rudder undelete` |
 //! | [`export`] | all objects of one moment, for `rudder dev --from-backup` |
@@ -33,6 +34,7 @@ pub mod keys;
 mod moment;
 pub mod on_disk;
 mod promotion;
+mod read_back;
 mod recorded_target;
 pub mod replacement;
 pub mod restore;

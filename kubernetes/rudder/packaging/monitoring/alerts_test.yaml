@@ -64,6 +64,20 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, claim: shop/db}
             exp_annotations: {summary: "The copies of the claim shop/db may be inconsistent."}
+  - name: a bucket and a claim are not read back; another claim is
+    interval: 4m
+    input_series:
+      - {series: 'rudder_backup_read_back_timestamp_seconds{instance="a",target="s3"}', values: '-100000x100'}
+      - {series: 'rudder_volume_backup_read_back_timestamp_seconds{instance="a",claim="shop/db"}', values: '-100000x100'}
+      - {series: 'rudder_volume_backup_read_back_timestamp_seconds{instance="a",claim="shop/web"}', values: '1x100'}
+    alert_rule_test:
+      - eval_time: 370m
+        alertname: RudderBackupNotReadBack
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, target: s3}
+            exp_annotations: {summary: "The backups of a were damaged or unreadable at their daily check."}
+          - exp_labels: {severity: warning, claim: shop/db}
+            exp_annotations: {summary: "The backups of shop/db were damaged or unreadable at their daily check."}
   - name: the expiry of volumes' copies fails every hour; a single failure is quiet
     interval: 1m
     input_series:

@@ -95,6 +95,12 @@ additionalPrometheusRulesMap:
             labels: {severity: warning}
             annotations:
               summary: "The copies of the claim {{ $labels.claim }} may be inconsistent."
+          - alert: RudderBackupNotReadBack
+            expr: time() - (rudder_backup_read_back_timestamp_seconds or max by (claim) (rudder_volume_backup_read_back_timestamp_seconds)) > 26 * 3600
+            for: 6h
+            labels: {severity: warning}
+            annotations:
+              summary: "The backups of {{ or $labels.claim $labels.instance }} were damaged or unreadable at their daily check."
           - alert: RudderVolumeBackupMaintenanceFails
             expr: increase(rudder_volume_backup_maintenance_failures_total[90m]) > 0
             for: 2h

@@ -122,9 +122,27 @@ impl Known {
     }
 }
 
+/// An object in the bucket, and the part of a local file that it has.
+#[derive(Clone)]
+pub struct Piece {
+    pub object: String,
+    path: PathBuf,
+    offset: u64,
+    length: u64,
+}
+
+impl Piece {
+    /// None if the directory no longer has it.
+    pub async fn original(&self) -> anyhow::Result<Option<Bytes>> {
+        read(self.path.clone(), self.offset, self.length).await
+    }
+}
+
 /// Uploads one series.
 pub struct Mirror {
     pub dir: PathBuf,
+    /// The directory's files in the bucket, as of the last complete upload.
+    pub pieces: Vec<Piece>,
     /// None after a failure.
     known: Option<Known>,
     /// Whether an upload of this process has been completed.
@@ -140,7 +158,7 @@ pub struct Mirror {
 impl Mirror {
     pub fn new(dir: PathBuf) -> Self {
         let (own_pieces, foreign) = Default::default();
-        Self { dir, known: None, has_uploaded: false, own_pieces, foreign, is_conditional: true }
+        Self { dir, pieces: Vec::new(), known: None, has_uploaded: false, own_pieces, foreign, is_conditional: true }
     }
 
     /// Uploads what is new, and now and then deletes what has expired. Returns up to when the copy is complete.
@@ -167,15 +185,26 @@ impl Mirror {
         };
         let mut files: Vec<(&String, u64)> = local.files.iter().map(|(file, bytes)| (file, *bytes)).collect();
         files.sort_by_key(|(file, _)| rank(file));
-        let mut names = BTreeSet::new();
+        let (mut names, mut pieces) = (BTreeSet::new(), Vec::new());
         for (file, bytes) in files {
             let Some(name) = known.name(&local, file) else { continue };
             if !self.upload(bucket, &mut known.stored, file, &name, bytes).await? {
                 // The store has removed an old backup meanwhile. The next round sees the rest.
                 return Ok(None);
             }
+            // `series.json` may change, and is uploaded only once.
+            for (&offset, &length) in known.stored.files.get(&name).filter(|_| name != INFO_FILE).into_iter().flatten()
+            {
+                pieces.push(Piece {
+                    object: piece_name(&own, &name, offset),
+                    path: self.dir.join(file),
+                    offset,
+                    length,
+                });
+            }
             names.insert(name);
         }
+        self.pieces = pieces;
         self.own_pieces.retain(|file, _| manifest_of(file).is_some_and(|manifest| !names.contains(&manifest)));
         self.has_uploaded |= !local.chains.is_empty();
         // Nothing is deleted unless the bucket has a whole backup of the present.

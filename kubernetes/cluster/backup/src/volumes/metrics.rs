@@ -30,6 +30,8 @@ struct Gauges {
     overdue: IntGaugeVec,
     separate: IntGaugeVec,
     inconsistent: IntGaugeVec,
+    read_back: IntGaugeVec,
+    damaged: IntGaugeVec,
 }
 
 impl Gauges {
@@ -49,11 +51,24 @@ impl Gauges {
                 "rudder_volume_backup_inconsistent",
                 "1 for each claim whose pods could not be kept still for its last copy.",
             )?,
+            read_back: by_claim(
+                "rudder_volume_backup_read_back_timestamp_seconds",
+                "When the copies were last read back without damage.",
+            )?,
+            damaged: by_claim(
+                "rudder_volume_backup_damaged",
+                "1 for each claim without a copy since damage was found.",
+            )?,
             separate: by_claim(
                 "rudder_volume_backup_separate",
                 "1 for each claim that was last copied apart from the others of its pod.",
             )?,
         })
+    }
+
+    fn all(&self) -> [&dyn Collector; 7] {
+        let Self { interval, last_success, overdue, separate, inconsistent, read_back, damaged } = self;
+        [interval, last_success, overdue, separate, inconsistent, read_back, damaged]
     }
 
     fn add(&self, object: &PersistentVolume, interval: Option<Duration>, now: i64) {
@@ -66,6 +81,13 @@ impl Gauges {
         let (claim, last) =
             (format!("{}/{}", volume.namespace, volume.claim), volume.backups.last.map(|last| last.time));
         self.last_success.with_label_values(&[&claim]).set(last.unwrap_or(0));
+        let read_back = &volume.backups.read_back;
+        if last.is_some() && (interval.is_some() || read_back.tried > 0) {
+            self.read_back.with_label_values(&[&claim]).set(read_back.succeeded);
+        }
+        if read_back.damage.is_some() {
+            self.damaged.with_label_values(&[&claim]).set(1);
+        }
         if has_doubt {
             self.inconsistent.with_label_values(&[&claim]).set(1);
         }
@@ -89,8 +111,7 @@ impl Metrics {
 
 impl Collector for Metrics {
     fn desc(&self) -> Vec<&Desc> {
-        let Gauges { interval, last_success, overdue, separate, inconsistent } = &self.described;
-        [interval.desc(), last_success.desc(), overdue.desc(), separate.desc(), inconsistent.desc()].concat()
+        self.described.all().into_iter().flat_map(Collector::desc).collect()
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
@@ -98,13 +119,6 @@ impl Collector for Metrics {
         let (interval, now) = (server.settings.interval, schema::time::now().unix_timestamp());
         gauges.interval.set(interval.unwrap_or_default().as_secs() as i64);
         server.volumes.list("").iter().for_each(|object| gauges.add(object, interval, now));
-        [
-            gauges.interval.collect(),
-            gauges.last_success.collect(),
-            gauges.overdue.collect(),
-            gauges.separate.collect(),
-            gauges.inconsistent.collect(),
-        ]
-        .concat()
+        gauges.all().into_iter().flat_map(Collector::collect).collect()
     }
 }

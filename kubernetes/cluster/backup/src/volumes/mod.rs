@@ -17,6 +17,7 @@
 //! | [`repositories`], [`key_cache`] | creates and opens repositories, and keeps their passwords current |
 //! | [`endpoint`] | what nodes may ask of a server |
 //! | [`expiry`], [`retention`] | removes old snapshots, and the repositories of deleted volumes |
+//! | [`read_back`] | finds damage in the repositories |
 //! | [`metrics`] | which claims have no recent copy |
 //! | [`service`], [`server`] | starts the parts of a server; what they share |
 //! | [`state`] | a volume's annotations, and a node's task, access and report |
@@ -35,6 +36,7 @@ mod key_cache;
 mod metrics;
 pub(crate) mod placement;
 mod plan;
+mod read_back;
 mod repositories;
 mod retention;
 mod server;

@@ -82,7 +82,7 @@ fn retry_delay(failures: u32) -> Duration {
 pub fn is_backup_due(volume: &Volume, cluster: &Cluster, interval: Duration, now: i64) -> bool {
     let backups = &volume.backups;
     let pause = match &backups.last {
-        // The newest copy would otherwise stay the data that was rolled back.
+        // The newest copy would otherwise stay damaged, or the data that was rolled back.
         _ if backups.is_outdated => Duration::ZERO,
         _ if backups.has_stalled => interval,
         _ if backups.error.is_some() => interval.min(BACKUP_RETRY_DELAY),

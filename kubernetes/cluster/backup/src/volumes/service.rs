@@ -22,6 +22,7 @@ use super::{
     endpoint::Endpoint,
     expiry,
     metrics::Metrics,
+    read_back,
     repositories::Repositories,
     server::{CountServers, Server},
     settings::Settings,
@@ -33,7 +34,7 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3600);
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 static FAILURES: LazyLock<IntCounter> = LazyLock::new(|| {
-    let help = "Attempts to remove old copies of volumes, or to change their password, that failed.";
+    let help = "Attempts to read back or remove copies of volumes, or to change their password, that failed.";
     prometheus::register_int_counter!("rudder_volume_backup_maintenance_failures_total", help)
         .expect("the metric is registered once")
 });
@@ -120,7 +121,10 @@ async fn keep_passwords(server: &Server) {
 
 async fn keep_expiring(server: &Server, days: u16) {
     let mut log = Log::new("old copies of volumes cannot be removed");
+    let mut read_back_log = Log::new("the copies of a volume cannot be read back");
+    server.volumes.synced().await;
     loop {
+        read_back_log.note(Ok(read_back::run(server, schema::time::now().unix_timestamp()).await));
         let pause = log.note(expiry::run(server, days).await);
         // Copies grow old without an event.
         sleep(pause).await;

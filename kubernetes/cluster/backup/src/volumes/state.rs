@@ -116,7 +116,7 @@ pub struct Backups {
     /// Whether it held the pods up until a time limit, or filled the target. Such a backup is not tried again early.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_stalled: bool,
-    /// Whether a restore has replaced the data since the latest backup was requested.
+    /// Whether a restore has replaced the data, or damage was found, since the latest backup was requested.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_outdated: bool,
     /// The nodes on which a recovery has left a former directory. A later recovery would adopt it.
@@ -128,6 +128,20 @@ pub struct Backups {
     /// The files that the last restore has given incomplete.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incomplete: Option<String>,
+    pub read_back: ReadBack,
+}
+
+/// The state of the [daily check](super::read_back). Times are in seconds since the epoch, and 0 is never.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ReadBack {
+    pub tried: i64,
+    pub succeeded: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_pack: Option<restic::Id>,
+    /// It stays until a backup that was requested afterwards has succeeded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
 }
 
 /// Volumes that are [copied at one moment](super::sets).
@@ -378,7 +392,7 @@ impl Volume {
     /// Records another repository, or that there is none any more. The copies of the former one are forgotten.
     pub fn set_repository(&mut self, id: Option<String>) {
         if self.backups.repository != id {
-            (self.backups.repository, self.backups.last) = (id, None);
+            (self.backups.repository, self.backups.last, self.backups.read_back) = (id, None, ReadBack::default());
         }
     }
 
@@ -469,6 +483,9 @@ impl Volume {
                     doubt: doubt.as_deref().map(printable),
                 });
                 (self.backups.request, self.backups.error) = (None, None);
+                if !self.backups.is_outdated {
+                    self.backups.read_back.damage = None;
+                }
                 if let Some(transfer) = &mut self.transfer {
                     transfer.snapshot = is_final.then(|| snapshot.clone());
                     transfer.enter(if is_final { Phase::Restoring } else { Phase::Copied });

@@ -46,7 +46,9 @@ pub(super) async fn read(
                 format!("{cure}; `journalctl -u rudder -g 'backups fail'` shows the cause"),
             ));
         }
-        backups.push(backup_of(target, complete));
+        let read_back = sample(metrics, "rudder_backup_read_back_timestamp_seconds", target).filter(|time| *time > 0);
+        let age = read_back.map(|time| (OffsetDateTime::now_utc().unix_timestamp() - time as i64).max(0));
+        backups.push(Backup { read_back_age_seconds: age, ..backup_of(target, complete) });
     }
     Some(backups)
 }
@@ -54,7 +56,7 @@ pub(super) async fn read(
 fn backup_of(target: &'static str, complete: Option<SystemTime>) -> Backup {
     let complete = complete.map(OffsetDateTime::from);
     let age_seconds = complete.map(|time| (OffsetDateTime::now_utc() - time).whole_seconds().max(0));
-    Backup { target, last_success: complete.map(schema::time::format), age_seconds }
+    Backup { target, last_success: complete.map(schema::time::format), age_seconds, read_back_age_seconds: None }
 }
 
 pub(super) async fn metrics(cluster: &Cluster, limit: Duration) -> Option<String> {

@@ -70,6 +70,8 @@ struct Backup {
     /// Up to when the backup is complete.
     last_success: Option<String>,
     age_seconds: Option<i64>,
+    /// The time since it was last read back without damage.
+    read_back_age_seconds: Option<i64>,
 }
 
 /// The backups of the claims of the default provisioner.
@@ -82,6 +84,9 @@ struct Volumes {
     /// How many claims have a copy, and the age of the oldest of their last ones.
     copied: usize,
     oldest_age_seconds: Option<i64>,
+    /// How many have been read back without damage, and the longest time since then.
+    read_back: usize,
+    read_back_age_seconds: Option<i64>,
     /// The claims without a recent copy, as `NAMESPACE/NAME`.
     overdue: Vec<String>,
     /// The claims whose last copy has another moment than those of the other claims of their pod.

@@ -104,7 +104,10 @@ fn store(store: &Store) -> String {
 
 fn backups(report: &Report) -> String {
     let backup = |backup: &Backup| match backup.age_seconds {
-        Some(age) => format!("{} {} ago", backup.target, human_duration(age)),
+        Some(age) => {
+            let read_back = backup.read_back_age_seconds.map(|age| format!(" (read back {} ago)", human_duration(age)));
+            format!("{} {} ago{}", backup.target, human_duration(age), read_back.unwrap_or_default())
+        }
         None => format!("{} none since the start", backup.target),
     };
     match report.backups.as_deref() {
@@ -119,6 +122,11 @@ fn backups(report: &Report) -> String {
 fn volumes(volumes: &Volumes) -> String {
     let mut text = format!("{} of {} have a copy", volumes.copied, volumes.claims);
     text.extend(volumes.oldest_age_seconds.map(|age| format!(", the oldest from {} ago", human_duration(age))));
+    match volumes.read_back_age_seconds {
+        Some(age) => text += &format!("; {} read back in the last {}", volumes.read_back, human_duration(age)),
+        None if volumes.copied > 0 => text += "; none read back yet",
+        None => {}
+    }
     if volumes.interval_seconds == 0 {
         text += "; no backups are made: that needs --backup-s3 or --backup-dir, and --backup-volumes-interval";
     }

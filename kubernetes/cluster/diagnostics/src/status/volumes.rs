@@ -35,8 +35,27 @@ pub(super) fn read(metrics: &str, findings: &mut Vec<Finding>) -> Option<Volumes
             "`rudder volume list` shows the cause and the cure",
         ));
     }
-    let oldest_age_seconds = times.iter().min().map(|time| (OffsetDateTime::now_utc().unix_timestamp() - time).max(0));
-    Some(Volumes { claims: last.len(), interval_seconds, copied: times.len(), oldest_age_seconds, overdue, separate })
+    let damaged = claims("rudder_volume_backup_damaged");
+    if !damaged.is_empty() {
+        findings.push(Finding::warning(
+            format!("claims whose copies are damaged: {}", names(&damaged)),
+            "`rudder volume backup -n NAMESPACE CLAIM` makes a sound one",
+        ));
+    }
+    let read_back = by_claim(metrics, "rudder_volume_backup_read_back_timestamp_seconds");
+    let read_back: Vec<i64> = read_back.iter().map(|(_, time)| *time).filter(|time| *time > 0).collect();
+    let oldest =
+        |times: &[i64]| times.iter().min().map(|time| (OffsetDateTime::now_utc().unix_timestamp() - time).max(0));
+    Some(Volumes {
+        claims: last.len(),
+        interval_seconds,
+        copied: times.len(),
+        oldest_age_seconds: oldest(&times),
+        read_back: read_back.len(),
+        read_back_age_seconds: oldest(&read_back),
+        overdue,
+        separate,
+    })
 }
 
 fn names(claims: &[String]) -> String {
@@ -60,12 +79,16 @@ mod tests {
 rudder_volume_backup_last_success_timestamp_seconds{claim=\"shop/db\"} 0
 rudder_volume_backup_last_success_timestamp_seconds{claim=\"shop/web\"} 1700000000
 rudder_volume_backup_overdue{claim=\"shop/db\"} 1
+rudder_volume_backup_read_back_timestamp_seconds{claim=\"shop/web\"} 1700000000
+rudder_volume_backup_damaged{claim=\"shop/web\"} 1
 ";
         let mut findings = Vec::new();
         let volumes = read(metrics, &mut findings).unwrap();
         assert_eq!((volumes.claims, volumes.copied, volumes.interval_seconds), (2, 1, 3600));
         assert_eq!(volumes.overdue, ["shop/db"]);
         assert!(findings[0].render("").contains("claims without a recent copy: shop/db"));
+        assert!(volumes.read_back == 1 && volumes.read_back_age_seconds.is_some());
+        assert!(findings[1].render("").contains("damaged: shop/web"));
         assert!(read("", &mut findings).is_none());
     }
 

@@ -16,7 +16,7 @@ use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use tempfile::TempDir;
 
 use super::*;
-use crate::{keys::Keys, s3::Listed, series::Info};
+use crate::{keys::Keys, read_back, s3::Listed, series::Info};
 
 const NAME: &str = "20260101T000000Z-a-00000000";
 const DAY: i64 = 86_400;
@@ -373,4 +373,28 @@ async fn ended_series_of_the_same_cluster_go_once_this_one_has_replaced_them() {
         server.upload(&bucket).await.unwrap();
         assert_eq!(all.map(|(server, ..)| bucket.count(server)), [dead, 1, 1]);
     }
+}
+
+#[tokio::test]
+async fn a_week_reads_each_object_back_once_and_finds_damage() {
+    let (bucket, mut server) = (Memory::default(), Server::new());
+    server.write(0);
+    server.upload(&bucket).await.unwrap();
+    let pieces = server.mirror.pieces.clone();
+    server.write(0);
+    server.upload(&bucket).await.unwrap();
+    let week = async || {
+        let mut found = Vec::new();
+        for day in 0..read_back::CYCLE_DAYS {
+            found.extend(read_back::in_bucket(&bucket, &pieces, day).await.unwrap());
+        }
+        found
+    };
+    bucket.0.borrow_mut().requests = 0;
+    assert_eq!(week().await, [""; 0]);
+    assert_eq!(bucket.0.borrow().requests, bucket.count(""));
+
+    let name = format!("{NAME}/a/b/files/common.sst");
+    bucket.0.borrow_mut().objects.get_mut(&name).unwrap().0 = "cOmmon".into();
+    assert_eq!(week().await, [format!("{name} differs from what was uploaded")]);
 }

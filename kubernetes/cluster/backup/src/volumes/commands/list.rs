@@ -67,6 +67,8 @@ fn state(volume: &Volume) -> String {
         && !(volume.backups.is_excluded && volume.backups.is_scheduled)
     {
         format!("the last backup failed: {error}")
+    } else if let Some(damage) = &volume.backups.read_back.damage {
+        format!("damaged until the next copy: {damage}")
     } else if volume.backups.request.is_some() {
         "a backup is due".into()
     } else if let Some(leftover) = volume.leftovers.first() {

@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-fn copies(flags: &StorageOptions) -> Copies {
+pub(super) fn copies(flags: &StorageOptions) -> Copies {
     let command = DataOptions::augment_args(clap::Command::new("")).mut_args(|flag| flag.env(None));
     let data = DataOptions::from_arg_matches(&command.get_matches_from([""])).unwrap();
     Copies::open(&SourceOptions { data, from: Vec::new(), from_server: None, storage: flags.clone() }).unwrap()

@@ -1,6 +1,7 @@
 //! Servers with the real API server and real repositories. The tests play the nodes.
 
 mod access;
+mod damage;
 mod keeping;
 mod targets;
 mod trials;

@@ -1,0 +1,57 @@
+//! The daily read-back.
+
+use prometheus::core::Collector as _;
+
+use super::*;
+use crate::volumes::{metrics::Metrics, read_back, retention::DAY};
+
+/// Returns the metrics afterwards.
+async fn read_on(running: &Running, day: i64) -> String {
+    running.state().await;
+    let failures = read_back::run(&running.server, day * DAY).await;
+    assert!(failures.is_empty(), "{failures:?}");
+    running.state().await;
+    let mut families = Metrics::new(&running.server).unwrap().collect();
+    families.retain(|family| !family.get_metric().is_empty());
+    api_client::metrics::encode(families)
+}
+
+#[tokio::test]
+async fn the_read_back_finds_damage_and_the_next_copy_repairs_it() {
+    let cluster = Cluster::new().await;
+    let one = cluster.start("one", 1, &[cluster.directory("target")]);
+    let files = RepositoryFiles::new(&one.server.repositories.target, VOLUME);
+    let repository = Repository::new(&worker(), files.storage(), one.task().await.unwrap().repository.unwrap().key);
+    let succeeded = |day: i64| {
+        format!("rudder_volume_backup_read_back_timestamp_seconds{{claim=\"default/of-pvc-1\"}} {}", day * DAY)
+    };
+    let cases =
+        [(FileKind::Pack, false), (FileKind::Pack, true), (FileKind::Index, false), (FileKind::Snapshot, false)];
+    for (day, (kind, is_deleted)) in (1..).step_by(2).zip(cases) {
+        let (text, before): (String, _) = ((0..500).map(|_| token()).collect(), files.listed(kind).await.unwrap());
+        let first = one.back_up(&text).await;
+        assert!(read_on(&one, day).await.contains(&succeeded(day)));
+
+        let mut new = files.listed(kind).await.unwrap();
+        new.retain(|(id, _)| before.iter().all(|(old, _)| old != id));
+        let path = cluster.path("target/volumes").join(&new.iter().max_by_key(|(_, file)| file.bytes).unwrap().1.name);
+        let mut bytes = fs::read(&path).unwrap();
+        bytes[50] ^= 1;
+        if is_deleted { fs::remove_file(path) } else { fs::write(path, bytes) }.unwrap();
+        assert!(!read_on(&one, day).await.contains("damaged"), "it is read twice in a day");
+        let metrics = read_on(&one, day + 1).await;
+        assert!(metrics.contains(&succeeded(day)) && metrics.contains("rudder_volume_backup_damaged{"), "{kind:?}");
+        assert!(one.state().await.backups.is_outdated);
+        if kind == FileKind::Pack {
+            // The blobs of a pack that was set aside are still found.
+            assert_eq!(repository.check_snapshot(first).await.is_err(), is_deleted);
+        }
+
+        let (second, directory) = (one.back_up(&text).await, TempDir::new().unwrap());
+        assert_eq!(one.state().await.backups.read_back.damage, None);
+        repository.restore(second, directory.path()).await.unwrap();
+        assert!(fs::read_to_string(directory.path().join("file")).unwrap() == text);
+    }
+    fs::remove_dir_all(cluster.path("target/volumes").join(VOLUME)).unwrap();
+    assert!(read_on(&one, 99).await.contains("rudder_volume_backup_damaged{"));
+}
