@@ -1,13 +1,15 @@
 //! The HTTP client under `object_store`. Its own would need a process-wide TLS provider, fail on a machine without
 //! system authorities even for plain HTTP, and follow proxy variables that are set for image pulls.
 
-use std::{path::Path, time::Duration};
+use std::{io, path::Path, time::Duration};
 
 use anyhow::{Context as _, ensure};
 use cluster_config::yaml;
+use futures::future::BoxFuture;
+use http::StatusCode;
 use object_store::{
     ClientOptions,
-    client::{HttpClient, HttpConnector},
+    client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService},
 };
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use trust::ServerVerifier;
@@ -16,7 +18,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a whole request, which carries 8 MiB at most.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Connector(reqwest::Client);
 
 impl Connector {
@@ -43,6 +45,24 @@ impl Connector {
 
 impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(self.0.clone()))
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+impl HttpService for Connector {
+    /// `object_store` would send a request seven times that gets a 501, like one that gets any other server error.
+    fn call<'a, 'b>(&'a self, request: HttpRequest) -> BoxFuture<'b, Result<HttpResponse, HttpError>>
+    where
+        'a: 'b,
+        Self: 'b,
+    {
+        Box::pin(async move {
+            let response = HttpService::call(&self.0, request).await?;
+            if response.status() == StatusCode::NOT_IMPLEMENTED {
+                // `Bucket::explain` reads the status from this text.
+                return Err(HttpError::new(HttpErrorKind::Unknown, io::Error::other("status code: 501")));
+            }
+            Ok(response)
+        })
     }
 }

@@ -98,6 +98,11 @@ async fn a_busy_server_is_asked_again_and_an_error_quotes_only_its_code() {
     let denied = format!("{:#}", bucket.list().await.err().unwrap());
     assert_eq!(denied, format!("{} answered 403 Forbidden: AccessDenied", bucket.host));
     assert!(is_not_implemented(&bucket.create("other", "text".into()).await.unwrap_err()));
+
+    server.lock().refuses_conditions = true;
+    server.lock().requests = 0;
+    assert!(is_not_implemented(&bucket.create("other", "text".into()).await.unwrap_err()));
+    assert_eq!(server.lock().requests, 1);
 }
 
 #[tokio::test]
