@@ -98,7 +98,8 @@ fn describe(stored: i64, snapshot: Option<&Snapshot>) -> Stored {
     let has = |name: &str| snapshot.tags.iter().any(|tag| tag.starts_with(name));
     Stored {
         stored,
-        captured: snapshot.time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64,
+        // A clock that is far ahead of the target's says nothing about the time between copies.
+        captured: (snapshot.time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64).min(stored + DAY),
         is_scheduled: has(SCHEDULED_TAG),
         is_consistent: !has(INCONSISTENT_TAG),
         is_of_set: has(MOMENT_TAG),

@@ -18,6 +18,10 @@ pub struct State {
     /// The contents of each object, and when it was written.
     pub objects: BTreeMap<String, (Bytes, schema::time::Time)>,
     pub requests: usize,
+    /// The size of all their bodies.
+    pub received_bytes: usize,
+    /// Whether a page of a list has 1,000 entries, as at Amazon.
+    pub has_long_pages: bool,
     /// The status and the code of the errors that the next requests get, from the last to the first.
     pub errors: Vec<(u16, &'static str)>,
     pub omits_etag: bool,
@@ -68,6 +72,7 @@ impl State {
         let error =
             |status, code: &str| (status, format!("<Error><Code>{code}</Code><Token>secret</Token></Error>").into());
         self.requests += 1;
+        self.received_bytes += body.len();
         self.headers = head.headers.clone();
         if let Some((status, code)) = self.errors.pop() {
             return error(status, code);
@@ -104,7 +109,8 @@ impl State {
             };
         }
         let mut found = entries.into_iter();
-        let mut page: Vec<String> = found.by_ref().take(PAGE).map(|(_, entry)| entry).collect();
+        let mut page: Vec<String> =
+            found.by_ref().take(if self.has_long_pages { 1000 } else { PAGE }).map(|(_, entry)| entry).collect();
         // S3 sends the elements of each kind together.
         page.sort_by_key(|entry| entry.starts_with("<CommonPrefixes>"));
         let page = page.concat();

@@ -5,6 +5,7 @@ mod damage;
 mod keeping;
 mod targets;
 mod trials;
+mod week;
 
 use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
@@ -204,11 +205,17 @@ impl Running {
 
     /// Makes and reports a copy of a directory with one file.
     async fn back_up(&self, text: &str) -> Id {
-        let (task, data, staging) = (self.task().await.unwrap(), TempDir::new().unwrap(), TempDir::new().unwrap());
+        let data = TempDir::new().unwrap();
         fs::write(data.path().join("file"), text).unwrap();
+        self.back_up_directory(&data, &[]).await
+    }
+
+    async fn back_up_directory(&self, data: &TempDir, tags: &[String]) -> Id {
+        let (task, staging) = (self.task().await.unwrap(), TempDir::new().unwrap());
         let files = RepositoryFiles::new(&self.server.repositories.target, VOLUME);
         let repository = Repository::new(&worker(), files.storage(), task.repository.clone().unwrap().key);
-        let backup = repository.begin_backup(data.path(), staging.path(), &[]).await.unwrap();
+        let repository = repository.with_parent(task.parent.as_ref().map(|id| id.parse().unwrap()));
+        let backup = repository.begin_backup(data.path(), staging.path(), tags).await.unwrap();
         let id = backup.finish().await.unwrap().id;
         let outcome = Outcome::BackedUp {
             snapshot: id.to_string(),
