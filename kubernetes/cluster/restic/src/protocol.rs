@@ -26,15 +26,38 @@ pub enum Command {
 #[derive(Serialize, Deserialize)]
 pub enum Operation {
     Id,
-    SetPassword { password: String },
-    AddPassword { password: String },
+    SetPassword {
+        password: String,
+    },
+    AddPassword {
+        password: String,
+    },
     Snapshots,
-    Prune { forget: Vec<Id>, delay: Duration },
-    RemoveUnindexed { packs: Vec<Id> },
-    Check { read_data: bool },
-    CheckSnapshot { snapshot: Id },
-    Restore { snapshot: Id, directory: OsString, on_damage: OnDamage },
-    Backup { directory: OsString, staging: OsString, tags: Vec<String>, parent: Option<Id> },
+    Prune {
+        forget: Vec<Id>,
+        delay: Duration,
+    },
+    RemoveUnindexed {
+        packs: Vec<Id>,
+    },
+    Check {
+        read_data: bool,
+    },
+    CheckSnapshot {
+        snapshot: Id,
+    },
+    Restore {
+        snapshot: Id,
+        directory: OsString,
+        on_damage: OnDamage,
+    },
+    Backup {
+        directory: OsString,
+        subdirectory: Option<String>,
+        staging: OsString,
+        tags: Vec<String>,
+        parent: Option<Id>,
+    },
 }
 
 /// A call of the storage.

@@ -32,11 +32,19 @@ pub struct Repository {
     key: MasterKey,
     prune_delay: Duration,
     parent: Option<Id>,
+    subdirectory: Option<String>,
 }
 
 impl Repository {
     pub fn new(worker: &Worker, storage: Arc<dyn Storage>, key: MasterKey) -> Self {
-        Self { worker: worker.clone(), storage, key, prune_delay: Duration::from_secs(23 * 3600), parent: None }
+        Self {
+            worker: worker.clone(),
+            storage,
+            key,
+            prune_delay: Duration::from_secs(23 * 3600),
+            parent: None,
+            subdirectory: None,
+        }
     }
 
     /// Replaces the 23 hours of [`forget_and_prune`](Self::forget_and_prune).
@@ -47,6 +55,11 @@ impl Repository {
     /// Names the snapshot whose unchanged files a backup does not read. Without it, all are read to find the newest.
     pub fn with_parent(self, parent: Option<Id>) -> Self {
         Self { parent, ..self }
+    }
+
+    /// Names the entry of a backup's directory that is copied in its place. A link fails the backup.
+    pub fn with_subdirectory(self, subdirectory: Option<String>) -> Self {
+        Self { subdirectory, ..self }
     }
 
     /// The repository's id. It proves that the key fits.
@@ -115,6 +128,7 @@ impl Repository {
     pub async fn begin_backup(&self, directory: &Path, staging: &Path, tags: &[String]) -> Result<Backup, Error> {
         let operation = Operation::Backup {
             directory: directory.into(),
+            subdirectory: self.subdirectory.clone(),
             staging: staging.into(),
             tags: tags.to_vec(),
             parent: self.parent,

@@ -11,6 +11,7 @@ mod pause;
 mod policy;
 
 use std::{
+    fs::Metadata,
     io,
     os::unix::fs::MetadataExt,
     path::{Component, Path, PathBuf},
@@ -18,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use api_types::core::NodeConditionType;
+use api_types::{ApiObject as _, core::NodeConditionType};
 use tokio::{sync::watch, time::sleep};
 use tracing::{debug, warn};
 
@@ -173,6 +174,27 @@ impl LocalVolume {
     async fn users(&self) -> Result<Vec<String>, VolumeError> {
         let (options, volume) = (self.options.clone(), self.place.volume.clone());
         Ok(blocking::on_path(&self.options.root_dir, move || in_use::registered(&options, &volume)).await?)
+    }
+
+    /// The directory in the volume that one of its pods wants copied in its place (`rudder.io/backup-from`). Invalid
+    /// annotations are left for [`Self::paused`] to report.
+    pub async fn dump_name(&self) -> Result<Option<String>, VolumeError> {
+        let (host, users) = (self.kubelet.host().await, self.users().await?);
+        host.pods.synced().await;
+        let pods = host.pods.list("");
+        let mut own = pods.iter().filter(|pod| users.iter().any(|uid| uid == pod.uid()));
+        Ok(own.find_map(|pod| policy::Policy::of(pod).ok()?.dump))
+    }
+
+    /// `None` if the volume has no directory of this [`Self::dump_name`]. A link is none.
+    pub async fn dump_metadata(&self, name: &str) -> Result<Option<Metadata>, VolumeError> {
+        let path = self.directory().join(name);
+        #[allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
+        let read = move || match path.symlink_metadata() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            found => found.map(|found| found.is_dir().then_some(found)).map_err(at(&path)),
+        };
+        self.on_disk(read).await
     }
 
     /// Waits until no pod has the volume. One without a running container counts, because its next container would get

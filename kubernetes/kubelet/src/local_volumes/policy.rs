@@ -10,6 +10,7 @@ use super::VolumeError;
 use crate::spec;
 
 pub const FREEZE: &str = "rudder.io/backup-freeze";
+const FROM: &str = "rudder.io/backup-from";
 const FREEZE_DEFAULT: Duration = Duration::from_secs(10);
 const FREEZE_MAX: Duration = Duration::from_secs(300);
 /// Velero's default.
@@ -30,6 +31,8 @@ pub struct Hook {
 pub struct Policy {
     pub pre: Option<Hook>,
     pub post: Option<Hook>,
+    /// The directory at the top of each volume that the pre hook writes, and that is copied in the volume's place.
+    pub dump: Option<String>,
     /// From the annotation. Zero turns the freeze off.
     freeze: Option<Duration>,
 }
@@ -40,7 +43,11 @@ impl Policy {
             let limit = duration(text).filter(|limit| *limit <= FREEZE_MAX);
             limit.ok_or_else(|| invalid(pod, FREEZE, "a time from 0 to 5m, such as 30s"))
         });
-        Ok(Self { pre: hook(pod, "pre")?, post: hook(pod, "post")?, freeze: freeze.transpose()? })
+        let (pre, dump) = (hook(pod, "pre")?, pod.annotation(FROM).map(str::to_owned));
+        if dump.as_deref().is_some_and(|name| pre.is_none() || ["", ".", ".."].contains(&name) || name.contains('/')) {
+            return Err(invalid(pod, FROM, "the name, without a slash, of a directory that its pre hook writes"));
+        }
+        Ok(Self { pre, post: hook(pod, "post")?, dump, freeze: freeze.transpose()? })
     }
 
     /// The longest freeze, or `None` if the pod is not frozen. Hooks do not count: one that writes a dump leaves the
@@ -107,14 +114,21 @@ mod tests {
         };
         let (pre, post) =
             (hook("db", &["/bin/lock now"], 30, false), hook("helper", &["sh", "-c", "unlock"], 120, true));
-        assert_eq!(found.unwrap(), Policy { pre, post, freeze: None });
+        assert_eq!(found.unwrap(), Policy { pre, post, dump: None, freeze: None });
     }
 
     #[test]
     fn an_invalid_annotation_is_named() {
         let [command, container, timeout] =
             ["command", "container", "timeout"].map(|field| format!("pre.hook.backup.velero.io/{field}"));
-        let cases = [(&*command, "[1]"), (&command, "[]"), (&container, "other"), (&timeout, "soon")];
+        let cases = [
+            (&*command, "[1]"),
+            (&command, "[]"),
+            (&container, "other"),
+            (&timeout, "soon"),
+            (FROM, ".."),
+            (FROM, "/etc"),
+        ];
         for (key, value) in cases.into_iter().chain(["10", "-1s", "6m", "off"].map(|value| (FREEZE, value))) {
             let mut annotations = json!({&command: "true"});
             annotations[key] = value.into();

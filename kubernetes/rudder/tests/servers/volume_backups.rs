@@ -190,11 +190,15 @@ async fn an_overrun_leaves_a_marked_copy(server: &Machine, directory: &str) {
     let client = server.client();
     let pod =
         client.api::<api_types::core::Pod>().list(&Selection::all().namespace("default")).await.unwrap().remove(0);
-    let copy_with = async |annotations: Object, consistency: &str| {
+    let back_up = || server.run("timeout 300 rudder volume backup data 2>&1").1;
+    let annotate = async |annotations: Object| {
         let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
         client.patch(&PODS, "default", &pod.metadata.name, &patch).await.unwrap();
+    };
+    let copy_with = async |annotations: Object, consistency: &str| {
+        annotate(annotations).await;
         eventually("the kubelet follows the pod's annotations", async || {
-            let printed = server.must("timeout 300 rudder volume backup data");
+            let printed = back_up();
             printed.contains(&format!("consistency: {consistency}")).then(|| printed.contains("may be inconsistent"))
         })
         .await
@@ -203,7 +207,16 @@ async fn an_overrun_leaves_a_marked_copy(server: &Machine, directory: &str) {
     server.must(&format!("head -c 16M /dev/zero >>{directory}/log"));
     assert!(copy_with(json!({freeze: "1ms"}), "none").await);
     assert!(server.run("rudder status").1.contains("may be inconsistent: default/data"));
-    assert!(!copy_with(json!({freeze: "5m"}), "frozen").await);
+
+    // The cure that the warning names. The copy has the dump in the volume's place, and never an old one.
+    let (from, dump) = ("rudder.io/backup-from", r#"["sh", "-c", "cd /data; rm -rf new; mkdir new; echo >new/row"]"#);
+    assert!(!copy_with(json!({from: "new", hook: dump}), "hooks").await);
+    let listed = server
+        .must(&format!("cd {SHARED}/backups/volumes; restic --no-cache --no-lock -r pvc-* -p password ls latest"));
+    assert!(listed.contains("/volume/row") && !listed.contains("/volume/log"), "{listed}");
+    annotate(json!({hook: "true"})).await;
+    until("an old dump is refused", async || back_up().contains("must create the directory new anew")).await;
+    assert!(!copy_with(json!({freeze: "5m", from: null, hook: null}), "frozen").await);
 
     assert!(copy_with(json!({freeze: "1ms", hook: r#"["sh", "-c", "echo >/data/dump"]"#}), "hooks").await);
     let restore = "timeout 300 rudder volume restore data --yes";

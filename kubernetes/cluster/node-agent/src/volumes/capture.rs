@@ -13,8 +13,8 @@ use tokio::time::Instant;
 use super::protocol::Consistency;
 
 const OVERRUN: &str = "pinning the changes takes longer than the pods may be frozen; raise the pod annotation \
-                       rudder.io/backup-freeze, or set it to \"0\" and write a dump with \
-                       pre.hook.backup.velero.io/command";
+                       rudder.io/backup-freeze, or have pre.hook.backup.velero.io/command write a directory, as with \
+                       pg_basebackup, and name that in rudder.io/backup-from";
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Captured {

@@ -6,11 +6,13 @@
 //! | [`protocol`] | the requests and their bodies |
 //! | `server` | sends them, and is the storage of a repository |
 //! | `task` | carries out one task |
+//! | `dump` | what a pre hook writes to be copied in a volume's place |
 //! | `fetched` | keeps a download until its restore |
 //! | `capture` | pins the moment of a backup, with or without a freeze |
 //! | [`worker`] | the child process that reads and writes restic's format |
 
 mod capture;
+mod dump;
 mod fetched;
 pub mod protocol;
 mod server;

@@ -23,6 +23,7 @@ use tracing::{debug, info, warn};
 
 use super::{
     capture::{self, Captured},
+    dump::{self, Dump},
     fetched::Fetched,
     protocol::{
         Action, Consistency, Existing, INCONSISTENT_TAG, MOMENT_TAG, Outcome, REPEAT_DELAY, Report, SCHEDULED_TAG, Task,
@@ -235,10 +236,28 @@ impl Runner {
     /// each is tried by itself.
     async fn back_up(&self, tasks: &[Task], is_unused: bool) -> Outcomes {
         let (mut outcomes, mut turn) = (Outcomes::new(), None);
-        let (mut names, mut volumes, mut backups) = (Vec::new(), Vec::new(), Vec::new());
+        let mut present = Vec::new();
         for task in tasks {
-            match self.first_pass(task, &mut turn).await {
-                Ok((volume, backup)) => {
+            match self.await_turn(task, &mut turn).await {
+                Ok(volume) => present.push((task, volume)),
+                Err(error) => drop(outcomes.insert(task.volume.clone(), failed(&error))),
+            }
+        }
+        let all: Vec<&LocalVolume> = present.iter().map(|(_, volume)| volume).collect();
+        let dumps = if is_unused { Ok(None) } else { dump::write(&all).await };
+        let (mut names, mut volumes, mut backups) = (Vec::new(), Vec::new(), Vec::new());
+        for (index, (task, volume)) in present.into_iter().enumerate() {
+            let dump = match &dumps {
+                Ok(dumps) => dumps.as_ref().map(|dumps| &dumps[index]),
+                // A hook that fails must not hold up a move.
+                Err(error) => {
+                    outcomes
+                        .insert(task.volume.clone(), Outcome::Uploaded { error: describe(error), has_stalled: false });
+                    continue;
+                }
+            };
+            match self.first_pass(task, &volume, dump).await {
+                Ok(backup) => {
                     names.push(task.volume.clone());
                     volumes.push(volume);
                     backups.push(backup);
@@ -248,6 +267,8 @@ impl Runner {
         }
         let common = if is_unused || volumes.is_empty() {
             Ok(Captured { consistency: Consistency::Unused, doubt: None })
+        } else if matches!(dumps, Ok(Some(_))) {
+            Ok(Captured { consistency: Consistency::Hooks, doubt: None })
         } else {
             let rehearses = tasks.iter().any(|task| task.rehearses);
             capture::run(&volumes, &mut backups, rehearses).await.map_err(uploaded)
@@ -283,22 +304,30 @@ impl Runner {
     }
 
     /// Volumes that are captured together share one `turn`, since each waits for the others.
-    async fn first_pass(
+    async fn await_turn(
         &self,
         task: &Task,
         turn: &mut Option<Vec<OwnedSemaphorePermit>>,
-    ) -> anyhow::Result<(LocalVolume, Backup)> {
+    ) -> anyhow::Result<LocalVolume> {
         let volume = self.volumes.volume(&task.volume, &task.directory).await?;
         if turn.is_none() {
             *turn = Some(self.lanes.turn(volume.root(), task.is_scheduled.then_some(task.namespace.as_str())).await?);
         }
         volume.check_exists().await?;
+        Ok(volume)
+    }
+
+    async fn first_pass(&self, task: &Task, volume: &LocalVolume, dump: Option<&Dump>) -> anyhow::Result<Backup> {
+        let repository = self.repository(task)?.with_subdirectory(dump.map(|dump| dump.name.clone()));
         let tags = [("namespace", &*task.namespace), ("claim", &*task.claim), ("node", volume.node())];
         let mut tags = tags.map(|(name, value)| format!("{name}={value}")).to_vec();
         tags.extend(task.is_scheduled.then(|| SCHEDULED_TAG.to_owned()));
         // The staged files have no names, so they need no directory of their own, and go with the worker.
-        let backup = self.repository(task)?.begin_backup(&volume.directory(), volume.root(), &tags).await?;
-        Ok((volume, backup))
+        let backup = repository.begin_backup(&volume.directory(), volume.root(), &tags).await?;
+        if let Some(dump) = dump {
+            dump.check_is_unchanged(volume).await?;
+        }
+        Ok(backup)
     }
 
     /// Also returns the names of the files that are incomplete.

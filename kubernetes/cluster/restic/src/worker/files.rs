@@ -8,6 +8,7 @@ use std::{
     fmt::Display,
     fs::File,
     io,
+    mem::ManuallyDrop,
     os::fd::{AsFd, AsRawFd, OwnedFd},
     path::Path,
     sync::LazyLock,
@@ -30,6 +31,14 @@ pub fn failed(action: &str, path: &Path, error: impl Display) -> Error {
 pub fn open_root(path: &Path) -> Result<OwnedFd, Error> {
     rustix::fs::open(path, OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty())
         .map_err(|error| failed("open", path, error))
+}
+
+/// A path to the subdirectory that stays valid until this process ends, whatever happens to its name.
+pub fn pin_subdirectory(directory: &Path, name: &str) -> Result<String, Error> {
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW;
+    let opened = rustix::fs::openat(open_root(directory)?, name, flags, Mode::empty());
+    let handle = ManuallyDrop::new(opened.map_err(|error| failed("open", &directory.join(name), error))?);
+    Ok(proc_path(&*handle))
 }
 
 pub fn open_handle(directory: impl AsFd, name: &OsStr) -> io::Result<OwnedFd> {

@@ -92,7 +92,10 @@ fn run(
             let incomplete = restore::restore(backend, &key, snapshot, Path::new(&directory), on_damage)?;
             json(Restored { unsupported_xattrs: Vec::from_iter(metadata::unsupported_xattrs()), incomplete })
         }
-        Operation::Backup { directory, staging, tags, parent } => {
+        Operation::Backup { mut directory, subdirectory, staging, tags, parent } => {
+            if let Some(name) = subdirectory {
+                directory = files::pin_subdirectory(Path::new(&directory), &name)?.into();
+            }
             *backup = Some(Backup::begin(backend, key, Path::new(&directory), Path::new(&staging), tags, parent)?);
             json(())
         }

@@ -315,3 +315,15 @@ async fn a_restore_can_give_all_that_is_readable_and_list_the_rest() {
         assert_eq!(fixture.repository().snapshots().await.unwrap(), [snapshot]);
     }
 }
+
+#[tokio::test]
+async fn a_subdirectory_is_copied_in_the_volumes_place_unless_it_is_a_link() {
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.volume.join("dump")).unwrap();
+    fixture.write("dump/file", "content");
+    std::os::unix::fs::symlink("dump", fixture.volume.join("link")).unwrap();
+    let [dump, link] = ["dump", "link"].map(|name| fixture.repository().with_subdirectory(Some(name.into())));
+    let snapshot = fixture.back_up_to(&dump).await.unwrap();
+    assert_same(&fixture.restore(&snapshot).await, &describe(&fixture.volume.join("dump")));
+    assert!(matches!(fixture.back_up_to(&link).await, Err(Error::Failed(_))));
+}
