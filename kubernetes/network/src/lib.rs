@@ -2,7 +2,7 @@
 //!
 //! | module | entry point | upstream counterpart | informers |
 //! |---|---|---|---|
-//! | `node` | [`run_node_network`] | a CNI provider such as flannel | Nodes, this node's pods |
+//! | `node` | [`run_node_network`] | a CNI provider such as flannel | Nodes, Services, this node's pods |
 //! | [`mod@services`] | [`services::run`] | kube-proxy | Services, EndpointSlices, this Node |
 //! | [`mod@dns`] | [`dns::run`] | CoreDNS | Services, EndpointSlices, Namespaces |
 //! | [`mod@policies`] | [`policies::run`] | a network policy agent | NetworkPolicies, pods, Namespaces |

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use api_client::{Caches, Client, Informer, Selection};
-use api_types::core::Pod;
+use api_types::core::{Pod, Service};
 use ipnet::IpNet;
 use tokio_util::sync::CancellationToken;
 
@@ -12,7 +12,7 @@ use crate::{
     firewall::{Firewall, Openings},
     host_ports,
     kernel::{self, Table, links},
-    pod_network::{BRIDGE, Configuration, Configurator, PodNetwork, bridge, cni},
+    pod_network::{BRIDGE, Configuration, Configurator, PodNetwork, bridge, cni, ingress},
     retry::{Retry, Warnings},
     routes::{Router, Settings, WireGuardKey},
 };
@@ -91,8 +91,8 @@ async fn run(
     let NodeNetwork { force_vxlan, mtu, .. } = options;
     let settings = Settings { cluster_ranges: options.cluster_ranges.clone(), force_vxlan, mtu, key: None };
     let router = Router::new(client.clone(), options.node.clone(), settings)?;
-    let pods = Informer::start(client, Selection::all().fields(format!("spec.nodeName={}", options.node)));
-    stop.run_until_cancelled(reconcile(router, &pods, &options, key.as_ref())).await;
+    let pods = Informer::start(client.clone(), Selection::all().fields(format!("spec.nodeName={}", options.node)));
+    stop.run_until_cancelled(reconcile(router, &client, &pods, &options, key.as_ref())).await;
     Ok(())
 }
 
@@ -106,12 +106,19 @@ pub async fn node_network(
     run_node_network(client.with_informers_of(caches.client()), options, stop).await
 }
 
-async fn reconcile(mut router: Router, pods: &Informer<Pod>, options: &NodeNetwork, key: Option<&WireGuardKey>) {
+async fn reconcile(
+    mut router: Router,
+    client: &Client,
+    pods: &Informer<Pod>,
+    options: &NodeNetwork,
+    key: Option<&WireGuardKey>,
+) {
     let (mut configurator, mut firewall) = (Configurator::default(), Firewall::default());
     let mut ports = Table::new(host_ports::TABLE);
     // `None` means that the definition must be computed again.
     let mut ports_definition = None;
     let mut pod_changes = pods.subscribe();
+    let mut services: Option<Informer<Service>> = None;
     let mut configuration = None;
     let mut bridge_is_synced = false;
     let [mut observing, mut configuring, mut opening, mut bridging, mut mapping, mut routing] =
@@ -131,10 +138,21 @@ async fn reconcile(mut router: Router, pods: &Informer<Pod>, options: &NodeNetwo
         while pod_changes.try_recv().is_some() {
             ports_definition = None;
         }
+        if services.is_none() && !router.plan.ingress_proxies.is_empty() {
+            // The rules of an earlier process stay until the Services have been listed.
+            services.insert(client.informer()).synced().await;
+        }
         // A new Node has no range until the controller has allocated one.
         if observed.is_some() && !router.plan.own_ranges.is_empty() {
             let network = pod_network(options, &router);
-            let configure = configurator.sync(&network, &options.service_ranges, &router.plan.ingress_proxies);
+            let mut ingress = ingress::Ingress {
+                proxies: &router.plan.ingress_proxies,
+                own_addresses: &router.plan.own_addresses,
+                services: services.iter().flat_map(|all| all.by_index(ingress::index, ingress::SERVICES)).collect(),
+            };
+            // Another order would rewrite the table.
+            ingress.services.sort_by(|a, b| a.metadata.uid.cmp(&b.metadata.uid));
+            let configure = configurator.sync(&network, &options.service_ranges, &ingress);
             configuration = configuring.run("the pod network is not configured", configure).await.or(configuration);
             let is_ours = matches!(configuration, Some(Configuration::Ours(_)));
             let is_foreign = matches!(configuration, Some(Configuration::Foreign(_)));

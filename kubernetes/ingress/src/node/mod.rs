@@ -5,7 +5,14 @@ mod backends;
 pub(crate) mod claims;
 mod link;
 
-use std::{collections::BTreeSet, convert::Infallible, io, net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    io,
+    net::IpAddr,
+    sync::Arc,
+    time::Duration,
+};
 
 use api_client::{
     Client, Delta, Key, Patch, Selection,
@@ -31,7 +38,9 @@ use self::{
 };
 use crate::{
     config::Update,
-    objects::{NODE_PORTS, NODE_STATE, Objects, SERVING, Sources, Watched, is_chosen, node_port_addresses},
+    objects::{
+        NODE_PORTS, NODE_STATE, NODE_VIRTUAL_IP, Objects, SERVING, Sources, Watched, is_chosen, node_port_addresses,
+    },
     process,
 };
 
@@ -56,6 +65,8 @@ pub struct Extras {
     pub ranges: Vec<IpNet>,
     /// The domain of the Services' names. One that ends in `.local` is recognized without it.
     pub cluster_domain: String,
+    /// The address that this server may hold for all of them.
+    pub virtual_ip: Option<IpAddr>,
 }
 
 /// Like [`run`], with metrics and the cluster's ranges.
@@ -67,6 +78,7 @@ pub fn run_with(
 ) -> BoxFuture<'static, io::Result<Infallible>> {
     Box::pin(async move {
         let mut own = OwnNode::new(client, name).await;
+        own.virtual_ip = extras.virtual_ip.map(|address| address.to_string());
         loop {
             let mut is_chosen = Watched::new(own.node.cache.clone()).await;
             if own.is_chosen() {
@@ -115,12 +127,13 @@ struct OwnNode {
     client: Client,
     name: String,
     node: Watched<Node>,
+    virtual_ip: Option<String>,
 }
 
 impl OwnNode {
     async fn new(client: Client, name: String) -> Self {
         let node = Watched::selected(&client, Selection::all().fields(format!("metadata.name={name}"))).await;
-        Self { client, name, node }
+        Self { client, name, node, virtual_ip: None }
     }
 
     fn get(&self) -> Option<Arc<Node>> {
@@ -137,10 +150,12 @@ impl OwnNode {
         let (state, ports) = (state.summary.as_deref(), Some(&*ports).filter(|ports| !ports.is_empty()));
         let Some(node) = self.get() else { return true };
         let is_new = node.annotation(NODE_STATE) != state;
-        if !is_new && node.annotation(NODE_PORTS) == ports {
+        let virtual_ip = ports.and(self.virtual_ip.as_deref());
+        let wanted = BTreeMap::from([(NODE_STATE, state), (NODE_PORTS, ports), (NODE_VIRTUAL_IP, virtual_ip)]);
+        if wanted.iter().all(|(name, value)| node.annotation(name) == *value) {
             return true;
         }
-        let patch = Patch::Merge(json!({"metadata": {"annotations": {NODE_STATE: state, NODE_PORTS: ports}}}));
+        let patch = Patch::Merge(json!({"metadata": {"annotations": wanted}}));
         let report = async {
             let node = self.client.api::<Node>().patch("", &self.name, &patch).await.ok()?;
             self.node.cache.reached(node.resource_version()).await;

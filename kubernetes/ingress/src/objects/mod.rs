@@ -30,6 +30,8 @@ pub const NODE_STATE: &str = "rudder.io/ingress";
 pub const SERVING: &str = "serving";
 /// The ports that a node's proxy listens on, with commas between them. [`NODE_STATE`] is only about 80 and 443.
 pub const NODE_PORTS: &str = "rudder.io/ingress-ports";
+/// The virtual IP at which a server's proxy may be reached too. Workers have no other way to learn it.
+pub const NODE_VIRTUAL_IP: &str = "rudder.io/ingress-virtual-ip";
 /// The ConfigMap in `kube-system` that records the owners of hosts, and its key.
 pub const RECORD: &str = "rudder-ingress-hosts";
 pub const RECORD_KEY: &str = "owners";

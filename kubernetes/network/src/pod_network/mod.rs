@@ -6,13 +6,15 @@
 pub mod advertisements;
 pub mod bridge;
 pub mod cni;
+pub mod ingress;
 
-use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use ipnet::IpNet;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use self::ingress::{Ingress, Rules};
 use crate::{
     Error,
     error::Failure,
@@ -26,12 +28,6 @@ pub const BRIDGE: &str = "cni0";
 pub const TABLE: &str = "rudder-pods";
 /// Another network's installer may remove or rewrite its configuration and plugin during an upgrade.
 const FOREIGN_GRACE: Duration = Duration::from_secs(300);
-
-/// The addresses of Ingress proxies, each with the destination that pods' connections to it get.
-///
-/// Those connections are not masqueraded, or a pod would pass an allow-list for the nodes' network. If the nodes use a
-/// tunnel, they go to its other end, since the network between the nodes may not carry pods' addresses.
-pub type IngressProxies = BTreeMap<IpAddr, IpAddr>;
 
 #[derive(Clone, Debug)]
 pub struct PodNetwork {
@@ -72,7 +68,7 @@ pub enum Configuration {
 
 /// Sets up the node's pod network, or removes it if another one is installed. The call is idempotent.
 pub async fn pods(network: &PodNetwork) -> Result<Configuration, Error> {
-    Configurator::default().sync(network, &[], &IngressProxies::new()).await
+    Configurator::default().sync(network, &[], &Ingress::default()).await
 }
 
 /// Does what [`pods`] does, cheaply enough to be repeated every second.
@@ -100,7 +96,7 @@ impl Configurator {
         &mut self,
         network: &PodNetwork,
         service_ranges: &[IpNet],
-        proxies: &IngressProxies,
+        ingress: &Ingress<'_>,
     ) -> Result<Configuration, Error> {
         let mut directory = cni::scan(network)?;
         let foreign = self.foreign(&mut directory);
@@ -124,7 +120,7 @@ impl Configurator {
             }
         }
         let bridged = self.is_bridged();
-        self.table.ensure(&definition(network, proxies)).await?;
+        self.table.ensure(&definition(network, ingress)).await?;
         let file = network.conf_dir.join(directory.file);
         if cni::write(&network.conf_dir, directory.file, cni::conflist(network, service_ranges, bridged)?)? {
             info!(configuration = %file.display(), bridged, mtu = network.mtu, "pod network configured");
@@ -173,31 +169,30 @@ async fn filter_bridges(ranges: &[IpNet]) -> Result<(), Error> {
 }
 
 /// Returns the table that masquerades traffic that leaves the cluster, and keeps pods from the node's loopback address.
-fn definition(network: &PodNetwork, proxies: &IngressProxies) -> String {
+fn definition(network: &PodNetwork, ingress: &Ingress<'_>) -> String {
     let mut text = String::new();
     for family in Family::available().filter(|family| !family.ranges(&network.ranges).is_empty()) {
         let ip = family.name();
         if network.masquerade {
             let from = nft::list(family.ranges(&network.ranges));
             let inside = nft::list(family.ranges(&[&network.ranges[..], &network.cluster_ranges].concat()));
-            let (mut exempt, mut translate) = (String::new(), String::new());
-            for (address, target) in proxies.iter().filter(|(address, _)| Family::of(**address) == family) {
-                let to_proxy = format!("{ip} daddr {address} tcp dport {{ 80, 443 }}");
-                if address == target {
-                    exempt += &format!("{to_proxy} accept\n");
-                } else {
-                    translate += &format!("{to_proxy} {ip} saddr {{ {inside} }} dnat to {target}\n");
-                }
-            }
+            let tunnel_ends = Vec::from_iter(network.ranges.iter().map(IpNet::network));
+            let Rules { before_services, after_services, before_masquerading } = ingress.rules(family, &tunnel_ends);
             text += &format!(
                 "table {ip} {TABLE} {{
+    chain before-services {{
+        type nat hook prerouting priority -101; policy accept;
+        {ip} saddr != {{ {inside} }} accept
+        {before_services}
+    }}
     chain prerouting {{
         type nat hook prerouting priority -98; policy accept;
-        {translate}
+        {ip} saddr != {{ {from} }} accept
+        {after_services}
     }}
     chain postrouting {{
         type nat hook postrouting priority srcnat; policy accept;
-        {exempt}
+        {before_masquerading}
         {ip} saddr {{ {from} }} {ip} daddr != {{ {inside}, {} }} masquerade fully-random
     }}
 }}
@@ -248,13 +243,11 @@ mod tests {
     fn only_traffic_that_leaves_the_cluster_is_masqueraded() {
         let mut network = PodNetwork::new(vec!["10.1.2.0/24".parse().unwrap()]);
         network.cluster_ranges = vec!["10.1.0.0/16".parse().unwrap()];
-        let text = definition(&network, &IngressProxies::new());
+        let text = definition(&network, &Ingress::default());
         assert!(
             text.contains("ip saddr { 10.1.2.0/24 } ip daddr != { 10.1.0.0/16, 224.0.0.0/4 } masquerade"),
             "{text}"
         );
-        assert!(
-            !definition(&PodNetwork { masquerade: false, ..network }, &IngressProxies::new()).contains("masquerade")
-        );
+        assert!(!definition(&PodNetwork { masquerade: false, ..network }, &Ingress::default()).contains("masquerade"));
     }
 }

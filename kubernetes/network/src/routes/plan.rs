@@ -20,7 +20,7 @@ use crate::{
         wireguard::{Key, Peer},
     },
     objects,
-    pod_network::{BRIDGE, IngressProxies},
+    pod_network::{BRIDGE, ingress::Proxy},
 };
 
 /// The annotation that lists the networks in which a node sends pod traffic without a tunnel, separated by commas. Two
@@ -49,7 +49,7 @@ pub struct Plan {
     pub encrypted_peers: BTreeMap<Key, Peer>,
     /// The addresses of the other nodes.
     pub peers: BTreeSet<IpAddr>,
-    pub ingress_proxies: IngressProxies,
+    pub ingress_proxies: Vec<Proxy>,
     pub warnings: Vec<String>,
 }
 
@@ -59,6 +59,8 @@ pub fn plan(own: &Node, nodes: &[Arc<Node>], links: &[Link], settings: &Settings
     if settings.key.is_some() {
         plan.encrypted_ranges = cluster.iter().map(IpNet::trunc).collect();
     }
+    let firsts = [Family::V4, Family::V6].map(|family| first_of_family(&plan.own_addresses, family));
+    plan.ingress_proxies.extend(firsts.into_iter().filter_map(|first| Proxy::of(own, &plan.own_addresses, first?)));
     let is_uplink =
         |link: &&Link| !["lo", BRIDGE, wireguard::NAME].iter().chain(&tunnel::NAMES).any(|it| link.name == *it);
     let mut attached: Vec<IpNet> = links.iter().filter(is_uplink).flat_map(|link| link.addresses.clone()).collect();
@@ -89,7 +91,6 @@ pub fn plan(own: &Node, nodes: &[Arc<Node>], links: &[Link], settings: &Settings
         plan.peers.extend(&addresses);
         for range in ranges(node) {
             let family = Family::of(range.addr());
-            let proxy_address = first_of_family(&addresses, family).filter(|_| has_ingress_proxy(node));
             let mut refuse = |reason: &str| plan.warnings.push(format!("no route to {range} of node {name}: {reason}"));
             if !in_cluster(&range) {
                 refuse("it is outside the cluster's range");
@@ -113,7 +114,7 @@ pub fn plan(own: &Node, nodes: &[Arc<Node>], links: &[Link], settings: &Settings
                         let peer = plan.encrypted_peers.entry(key).or_default();
                         peer.endpoint = Some(SocketAddr::new(address, wireguard::PORT));
                         peer.ranges.insert(range);
-                        plan.ingress_proxies.extend(proxy_address.zip(Some(range.network())));
+                        plan.ingress_proxies.extend(Proxy::of(node, &addresses, range.network()));
                     }
                 }
                 continue;
@@ -140,14 +141,14 @@ pub fn plan(own: &Node, nodes: &[Arc<Node>], links: &[Link], settings: &Settings
             };
             if is_direct {
                 plan.routes.insert(Route { range, node: address, mac: None });
-                plan.ingress_proxies.extend(proxy_address.zip(Some(address)));
+                plan.ingress_proxies.extend(Proxy::of(node, &addresses, address));
                 continue;
             }
             plan.tunnels.insert(family);
             match mac {
                 Some(mac) if *macs.entry((family, mac.clone())).or_insert(name) == name => {
                     plan.routes.insert(Route { range, node: address, mac: Some(mac) });
-                    plan.ingress_proxies.extend(proxy_address.zip(Some(range.network())));
+                    plan.ingress_proxies.extend(Proxy::of(node, &addresses, range.network()));
                 }
                 Some(_) => refuse("its tunnel has the MAC address of another node's"),
                 // The other node announces its tunnel endpoint as soon as it sees this node.
@@ -156,12 +157,6 @@ pub fn plan(own: &Node, nodes: &[Arc<Node>], links: &[Link], settings: &Settings
         }
     }
     plan
-}
-
-/// A node can write its annotations and addresses, but not these labels, so it cannot attract others' traffic.
-fn has_ingress_proxy(node: &Node) -> bool {
-    let roles = ["node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/ingress"];
-    objects::serves_ingresses(node) && roles.iter().any(|role| node.label(role).is_some())
 }
 
 pub fn first_of_family(addresses: &[IpAddr], family: Family) -> Option<IpAddr> {

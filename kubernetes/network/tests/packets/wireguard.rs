@@ -142,6 +142,26 @@ fn connected(first: &Node, second: &Node) {
     expect(&second.pod, "[fd00:1:0:1::2]:8080", "first fd00:1:0:2::2");
 }
 
+/// The second node serves, with a virtual IP, an ExternalIP, the proxy's Service and a Gateway's.
+fn publish_proxy(api: &Api) {
+    let annotations = json!({
+        "rudder.io/ingress": "serving",
+        "rudder.io/ingress-ports": "80,443,30443",
+        "rudder.io/ingress-virtual-ip": "10.0.1.100",
+    });
+    let metadata = json!({"labels": {"node-role.kubernetes.io/ingress": ""}, "annotations": annotations});
+    let addresses = [("InternalIP", "fd00:7::2"), ("InternalIP", "10.0.1.2"), ("ExternalIP", "192.0.2.2")];
+    let addresses = addresses.map(|(type_, address)| json!({"type": type_, "address": address}));
+    let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
+    let of = |name| json!({"namespace": "kube-system", "name": name, "labels": {"app.kubernetes.io/managed-by": name}});
+    let spec = json!({"clusterIPs": ["10.96.0.7"], "ports": [{"port": 443}]});
+    api.put("services", json!({"metadata": of("rudder-ingress"), "spec": spec}));
+    let spec = json!({"clusterIPs": ["10.96.0.8", "fd00:96::8"], "ports": [{"port": 8443, "nodePort": 30443}]});
+    let balanced = json!({"loadBalancer": {"ingress": [{"ip": "10.0.1.200"}]}});
+    api.put("services", json!({"metadata": of("rudder-gateway"), "spec": spec, "status": balanced}));
+    api.merge("nodes", "second", json!({"metadata": metadata, "status": status}));
+}
+
 #[test]
 fn another_nodes_ingress_proxy_sees_a_pods_address_with_every_kind_of_route() {
     for route in ["direct", "vxlan", "wireguard"] {
@@ -160,22 +180,31 @@ fn another_nodes_ingress_proxy_sees_a_pods_address_with_every_kind_of_route() {
             node.run((route == "wireguard").then(WireGuardKey::generate));
         }
         serve(&second.host, "other");
-        let proxy = second.host.run(|| TcpListener::bind("[::]:443").unwrap());
-        std::thread::spawn(move || {
-            while let Ok((mut client, address)) = proxy.accept() {
-                let _ = write!(client, "proxy {}", address.ip().to_canonical());
-            }
-        });
+        for port in [443, 30443] {
+            let proxy = second.host.run(move || TcpListener::bind(("::", port)).unwrap());
+            std::thread::spawn(move || {
+                while let Ok((mut client, address)) = proxy.accept() {
+                    // Like the real one, it serves a Gateway only at the InternalIPs.
+                    let local = client.local_addr().unwrap().ip().to_canonical().to_string();
+                    if port == 443 || ["10.0.1.2", "fd00:7::2"].contains(&&*local) {
+                        let _ = write!(client, "proxy {}", address.ip().to_canonical());
+                    }
+                }
+            });
+        }
+        second.host.sh("ip addr add 10.0.1.100/32 dev eth0; ip addr add 192.0.2.2/32 dev eth0");
         expect(&first.pod, "10.0.1.2:443", "proxy 10.0.1.1");
 
-        let labels = json!({"node-role.kubernetes.io/ingress": ""});
-        api.merge(
-            "nodes",
-            "second",
-            json!({"metadata": {"labels": labels, "annotations": {"rudder.io/ingress": "serving"}}}),
-        );
-        expect(&first.pod, "10.0.1.2:443", "proxy 10.1.1.2");
-        expect(&first.pod, "[fd00:7::2]:443", "proxy fd00:1:0:1::2");
+        publish_proxy(&api);
+        let of_node = ["10.0.1.2:443", "10.0.1.100:443", "192.0.2.2:443", "10.0.1.2:30443"];
+        for address in of_node.into_iter().chain(["10.96.0.7:443", "10.96.0.8:8443", "10.0.1.200:8443"]) {
+            expect(&first.pod, address, "proxy 10.1.1.2");
+            expect(&second.pod, address, "proxy 10.1.2.2");
+        }
+        expect(&first.pod, "10.0.1.1:30443", "proxy 10.1.1.2");
+        for address in ["[fd00:7::2]:443", "[fd00:96::8]:8443"] {
+            expect(&first.pod, address, "proxy fd00:1:0:1::2");
+        }
         expect(&first.host, "10.0.1.2:443", "proxy 10.0.1.1");
         expect(&first.pod, "10.0.1.2:8080", "other 10.0.1.1");
     }

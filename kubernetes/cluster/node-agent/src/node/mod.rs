@@ -160,6 +160,7 @@ impl Node {
         }));
         let kubelet = kubelet::Options { network_gate, metrics_pages: pages.clone(), ..kubelet };
         let mut extras = ingress::node::Extras::default();
+        extras.virtual_ip = self.virtual_ip;
         extras.cluster_domain.clone_from(&cluster_domain);
         (extras.pages, extras.ranges) = (pages.clone(), [cluster_cidr.to_vec(), service_cidr.to_vec()].concat());
         let run = move |stop| dns::run(network.clone(), dns.clone(), cluster_domain.clone(), pages.clone(), stop);
