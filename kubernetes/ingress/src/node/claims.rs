@@ -57,12 +57,24 @@ pub fn by_pod(pod: &Pod) -> Option<String> {
     Some(format!("the pod {}/{} has port {}", pod.namespace(), pod.name(), port.host_port))
 }
 
+/// Returns the namespace in a result of [`by_pod`].
+pub fn namespace_of_pod(claim: &str) -> Option<&str> {
+    Some(claim.strip_prefix("the pod ")?.split_once('/')?.0)
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
     use crate::plan::fixture::decode;
+
+    #[test]
+    fn a_pods_claim_names_its_namespace() {
+        let spec = json!({"containers": [{"ports": [{"hostPort": 443, "protocol": "TCP"}]}]});
+        let claim = by_pod(&decode(&json!({"metadata": {"namespace": "a", "name": "b"}, "spec": spec}))).unwrap();
+        assert_eq!([&claim, SERVING].map(namespace_of_pod), [Some("a"), None]);
+    }
 
     #[test]
     fn a_load_balancer_keeps_its_port_but_does_not_stop_a_serving_proxy() {

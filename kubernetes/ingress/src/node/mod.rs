@@ -39,7 +39,8 @@ use self::{
 use crate::{
     config::Update,
     objects::{
-        NODE_PORTS, NODE_STATE, NODE_VIRTUAL_IP, Objects, SERVING, Sources, Watched, is_chosen, node_port_addresses,
+        NODE_PORTS, NODE_STATE, NODE_VIRTUAL_IP, NODE_YIELDS_TO, Objects, SERVING, Sources, Watched, is_chosen,
+        node_port_addresses,
     },
     process,
 };
@@ -151,7 +152,8 @@ impl OwnNode {
         let Some(node) = self.get() else { return true };
         let is_new = node.annotation(NODE_STATE) != state;
         let virtual_ip = ports.and(self.virtual_ip.as_deref());
-        let wanted = BTreeMap::from([(NODE_STATE, state), (NODE_PORTS, ports), (NODE_VIRTUAL_IP, virtual_ip)]);
+        let mut wanted = BTreeMap::from([(NODE_STATE, state), (NODE_PORTS, ports), (NODE_VIRTUAL_IP, virtual_ip)]);
+        wanted.extend(state.and_then(claims::namespace_of_pod).map(|namespace| (NODE_YIELDS_TO, Some(namespace))));
         if wanted.iter().all(|(name, value)| node.annotation(name) == *value) {
             return true;
         }

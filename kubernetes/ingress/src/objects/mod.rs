@@ -30,6 +30,9 @@ pub const NODE_STATE: &str = "rudder.io/ingress";
 pub const SERVING: &str = "serving";
 /// The ports that a node's proxy listens on, with commas between them. [`NODE_STATE`] is only about 80 and 443.
 pub const NODE_PORTS: &str = "rudder.io/ingress-ports";
+/// The namespace of the last pod that had port 80 or 443 of a node. The scheduler keeps other namespaces' pods from a
+/// serving proxy's ports, but this one's get them back: the proxy may have taken them while a pod was replaced.
+pub const NODE_YIELDS_TO: &str = "rudder.io/ingress-yields-to";
 /// The virtual IP at which a server's proxy may be reached too. Workers have no other way to learn it.
 pub const NODE_VIRTUAL_IP: &str = "rudder.io/ingress-virtual-ip";
 /// The ConfigMap in `kube-system` that records the owners of hosts, and its key.

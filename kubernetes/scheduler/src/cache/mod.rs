@@ -204,6 +204,7 @@ impl Cache {
             && !has_new_labels
             && !has_new_images
             && old.spec == new.spec
+            && NodeInfo::ingress_yields_to(old) == NodeInfo::ingress_yields_to(&new)
             && old.status.allocatable == new.status.allocatable
             && old.status.declared_features == new.status.declared_features
         {

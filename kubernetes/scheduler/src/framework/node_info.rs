@@ -39,6 +39,12 @@ pub struct NodeUsage {
 }
 
 impl NodeInfo {
+    /// If the built-in Ingress proxy has ports 80 and 443, returns the namespace whose pods may take them, or "".
+    pub fn ingress_yields_to(node: &Node) -> Option<&str> {
+        let annotation = |name| node.metadata.annotations.get_str(name).unwrap_or_default();
+        (annotation("rudder.io/ingress") == "serving").then(|| annotation("rudder.io/ingress-yields-to"))
+    }
+
     /// The DeviceClass that provides an extended resource here. A device plugin on the node takes precedence.
     pub fn device_class_for(&self, resource: &str) -> Option<&Str> {
         self.extended_resources.class_of(resource).filter(|_| self.allocatable.scalar(resource) == 0)

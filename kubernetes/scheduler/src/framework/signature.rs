@@ -18,6 +18,8 @@ pub struct Signature {
     pub container_requests: Option<Resource>,
     /// Sorted by number.
     pub host_ports: Vec<HostPort>,
+    /// The pod's namespace, if it asks for a port of the built-in Ingress proxy.
+    pub ingress_port_namespace: Option<Str>,
     pub disks: Vec<Disk>,
     /// The features that the node must have in `status.declaredFeatures`.
     pub required_features: Vec<&'static str>,
@@ -44,7 +46,10 @@ impl Signature {
             return usage;
         }
         let node_names = spec.required_node_affinity().and_then(|selector| selector.node_names());
+        let has_ingress_port =
+            usage.host_ports.iter().any(|it| it.protocol == Protocol::TCP && matches!(it.port, 80 | 443));
         Self {
+            ingress_port_namespace: has_ingress_port.then(|| pod.metadata.namespace.clone()),
             container_requests: spec.resources.is_some().then(|| Resource::requested_by_containers(pod)),
             required_features: required_features(spec),
             tolerations: Tolerations(spec.tolerations.clone()),

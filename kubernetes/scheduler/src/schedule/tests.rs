@@ -80,6 +80,24 @@ fn a_burst_of_small_pods_spreads_over_the_nodes_with_equal_scores() {
 }
 
 #[test]
+fn a_serving_ingress_proxy_yields_its_ports_only_to_the_namespace_that_had_them() {
+    let mut cluster = Cluster::default();
+    for (state, yields_to, expected) in
+        [("serving", "", [false, false, true]), ("serving", "a", [true, false, true]), ("", "a", [true; 3])]
+    {
+        let mut node = node("n", "2", json!([]));
+        node["metadata"]["annotations"] = json!({"rudder.io/ingress": state, "rudder.io/ingress-yields-to": yields_to});
+        assert!(cluster.cache.set_node(decode(&node)).is_some());
+        let fits = [("a", "TCP"), ("b", "TCP"), ("b", "UDP")].map(|(namespace, protocol)| {
+            let spec = json!({"containers": [{"ports": [{"hostPort": 443, "protocol": protocol}]}]});
+            let pod = pod_info(&json!({"metadata": {"name": "p", "namespace": namespace}, "spec": spec}));
+            cluster.schedule(&pod, &Profile::default()).is_ok()
+        });
+        assert_eq!(fits, expected, "{state} {yields_to}");
+    }
+}
+
+#[test]
 fn equal_pods_spread_until_the_nodes_are_full() {
     let mut cluster = cluster(&[node("a", "2", json!([])), node("b", "2", json!([]))]);
     let profile = Profile::default();
