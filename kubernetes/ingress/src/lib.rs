@@ -2,7 +2,7 @@
 //!
 //! | module | runs in | job |
 //! |---|---|---|
-//! | [`controller`] | one server at a time | the classes, status, events, the owners of hosts, Gateways' Services, ACME orders, workers' access |
+//! | [`controller`] | one server at a time | the classes, status, events, the owners of hosts, Services, ACME orders, workers' access |
 //! | [`node`] | `rudder` on every node | starts, feeds and ends the node's proxy process; resolves endpoints |
 //! | `migration` | `rudder why` | the warnings that another controller's Ingresses would get |
 //! | [`process`] | `rudder-ingress` | the ports, the control socket and the handover to a newer program |

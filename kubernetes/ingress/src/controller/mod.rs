@@ -3,6 +3,7 @@
 mod acme;
 mod class;
 mod gateway;
+mod service;
 mod status;
 mod workers;
 
@@ -58,6 +59,7 @@ pub fn run_with(client: Client, started: Time, has_cloud: bool) -> BoxFuture<'st
             client,
             has_cloud,
             sources: None,
+            service: None,
             copies: None,
             workers: None,
             with_status: HashSet::new(),
@@ -88,6 +90,7 @@ pub fn remove(client: Client) -> BoxFuture<'static, Result<(), Error>> {
             status::write(&client, &ingress, &[]).await?;
         }
         gateway::remove(&client).await?;
+        service::remove(&client).await?;
         acme::remove(&client).await?;
         let has_state = |node: &Node| node.annotation(NODE_STATE).or(node.annotation(NODE_PORTS)).is_some();
         for node in client.api().list_matching(&all, has_state).await? {
@@ -118,6 +121,8 @@ struct Controller {
     nodes: Watched<Node>,
     /// Present while an Ingress or a Gateway of ours exists.
     sources: Option<Sources>,
+    /// Present once a node has served ports 80 and 443.
+    service: Option<service::Writer>,
     /// Present while workers have access.
     copies: Option<workers::Copies>,
     /// The workers that were last granted access.
@@ -134,6 +139,7 @@ impl Controller {
             () = self.gateways.changed() => {}
             () = self.nodes.changed_where(is_chosen) => {}
             Some(()) = OptionFuture::from(self.sources.as_mut().map(Sources::changed)) => {}
+            Some(()) = OptionFuture::from(self.service.as_mut().map(service::Writer::changed)) => {}
         }
     }
 
@@ -167,6 +173,12 @@ impl Controller {
         };
         results.push(self.gateways.sync(cluster, std::mem::take(&mut plan.gateway)).await);
         results.push(self.write_status(&plan).await);
+        if self.service.is_none() && nodes.iter().any(|node| status::is_serving(node)) {
+            self.service = Some(service::Writer::new(&self.client).await);
+        }
+        if let Some(service) = &mut self.service {
+            results.push(service.sync(&self.client, &nodes).await);
+        }
         self.add_problems(&mut plan);
         self.warn(plan.problems);
         results.into_iter().collect::<Result<(), _>>()?;
@@ -292,7 +304,7 @@ fn reference(subject: &Subject) -> ObjectReference {
 /// Creates the object or sets these fields of it.
 async fn apply<K: BuiltIn>(client: &Client, namespace: &str, name: &str, mut object: Value) -> Result<(), Error> {
     (object["apiVersion"], object["kind"]) = (K::default().api_version().into(), K::KIND.into());
-    object["metadata"] = json!({"name": name});
+    object["metadata"]["name"] = name.into();
     let patch = Patch::Apply { object, manager: NAME.into(), force: true };
     client.api::<K>().patch(namespace, name, &patch).await.map(drop)
 }

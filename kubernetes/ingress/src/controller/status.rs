@@ -12,13 +12,15 @@ use serde_json::{Value, json};
 
 use crate::objects::{NODE_STATE, SERVING, is_chosen};
 
+/// Whether the node is ready, and its proxy has ports 80 and 443.
+pub fn is_serving(node: &Node) -> bool {
+    is_chosen(node)
+        && node.annotation(NODE_STATE) == Some(SERVING)
+        && node.status.conditions.is_true(NodeConditionType::Ready)
+}
+
 /// Returns the ExternalIPs, or else the InternalIPs, of the ready nodes whose proxy has the ports.
 pub fn addresses(nodes: &[Arc<Node>]) -> BTreeSet<IpAddr> {
-    let is_serving = |node: &&Arc<Node>| {
-        is_chosen(node)
-            && node.annotation(NODE_STATE) == Some(SERVING)
-            && node.status.conditions.is_true(NodeConditionType::Ready)
-    };
     let of_node = |node: &Arc<Node>| {
         let of_type = |type_| -> Vec<IpAddr> {
             let entries = node.status.addresses.iter().filter(|entry| entry.type_ == type_);
@@ -27,7 +29,7 @@ pub fn addresses(nodes: &[Arc<Node>]) -> BTreeSet<IpAddr> {
         let external = of_type(NodeAddressType::ExternalIP);
         if external.is_empty() { of_type(NodeAddressType::InternalIP) } else { external }
     };
-    nodes.iter().filter(is_serving).flat_map(of_node).collect()
+    nodes.iter().filter(|node| is_serving(node)).flat_map(of_node).collect()
 }
 
 /// Replaces the addresses of the serving nodes by those of the setting, if there are any of both.

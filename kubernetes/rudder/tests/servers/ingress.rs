@@ -113,6 +113,12 @@ pub async fn an_ingress_is_served_through_updates_and_restarts(lab: Lab) {
     client.create(&INGRESSES, &ingress()).await.unwrap();
     client.patch(&NODES, "", worker.name(), &label("".into())).await.unwrap();
     has_addresses(&client, &[&server, &worker]).await;
+    until("the proxy's Service leads to both", async || {
+        let path = "/apis/discovery.k8s.io/v1/namespaces/kube-system/endpointslices/rudder-ingress-ipv4";
+        let slice = client.request_bytes(http::Method::GET, path, None).await.unwrap_or_default();
+        [&server, &worker].iter().all(|node| String::from_utf8_lossy(&slice).contains(&node.address().to_string()))
+    })
+    .await;
     disabling_frees_the_ports(&server, &worker).await;
 }
 
@@ -170,6 +176,8 @@ async fn disabling_frees_the_ports(server: &Machine, worker: &Machine) {
     let client = server.client();
     until("the class is gone", async || class(&client).await.is_null()).await;
     has_addresses(&client, &[]).await;
+    let own = client.list(&SERVICES, &Selection::all().fields("metadata.name=rudder-ingress")).await.unwrap();
+    assert!(own.items.is_empty());
     // This is what the worker writes if it sees its Node before the list of disabled parts.
     let state = Patch::Merge(json!({"metadata": {"annotations": {"rudder.io/ingress": "serving"}}}));
     client.patch(&NODES, "", worker.name(), &state).await.unwrap();

@@ -19,11 +19,9 @@ use api_types::{
 use serde_json::Value;
 use tokio::sync::watch;
 
-use self::{
-    queue::{Caches, Statuses},
-    service::SLICE_MANAGER,
-};
+use self::queue::{Caches, Statuses};
 use crate::{
+    controller::service::SLICE_MANAGER,
     objects::Watched,
     plan::gateway::{
         CONTROLLER, GROUP, GatewayOutcome, Kind, MANAGER, Objects, Outcome, SERVICE_MANAGER, owns, service_key,

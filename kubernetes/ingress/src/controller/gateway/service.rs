@@ -9,12 +9,10 @@ use api_types::{
 use serde_json::{Value, json};
 
 use crate::{
-    controller::status::addresses,
-    objects::{is_chosen, node_port_addresses, open_ports},
+    controller::{service, status::addresses},
+    objects::{is_chosen, open_ports},
     plan::gateway::{ADDRESSES, Fault, GROUP, GatewayOutcome, MANAGER, SERVICE_MANAGER, node_port, service_key},
 };
-
-pub const SLICE_MANAGER: &str = "endpointslice.kubernetes.io/managed-by";
 
 fn port_name(port: u16) -> String {
     format!("tcp-{port}")
@@ -67,35 +65,14 @@ pub fn service(outcome: &GatewayOutcome) -> Value {
 pub fn slices(outcome: &GatewayOutcome, service: &Service, nodes: &[Arc<Node>]) -> Vec<Value> {
     let ports: BTreeMap<_, _> =
         outcome.ports.iter().filter_map(|&port| Some((node_port(service, port)?, port))).collect();
-    let is_serving = |node: &&Arc<Node>| {
+    let is_serving = |node: &Node| {
         is_chosen(node)
             && node.status.conditions.is_true(NodeConditionType::Ready)
             && open_ports(node).any(|port| ports.contains_key(&port))
     };
-    let slice = |family: &str| {
-        let endpoint = |node: &Arc<Node>| {
-            let address = node_port_addresses(node).find(|it| it.is_ipv6() == (family == "IPv6"))?;
-            Some(json!({"addresses": [address.to_string()], "nodeName": node.name(), "conditions": {"ready": true}}))
-        };
-        let ports = ports
-            .iter()
-            .map(|(node_port, &port)| json!({"name": port_name(port), "port": node_port, "protocol": "TCP"}));
-        let owner = json!({"apiVersion": "v1", "kind": "Service", "name": service.name(), "uid": service.uid(), "controller": true});
-        json!({
-            "apiVersion": "discovery.k8s.io/v1",
-            "kind": "EndpointSlice",
-            "metadata": {
-                "namespace": service.namespace(),
-                "name": format!("{}-{}", service.name(), family.to_lowercase()),
-                "labels": {"kubernetes.io/service-name": service.name(), SLICE_MANAGER: MANAGER},
-                "ownerReferences": [owner],
-            },
-            "addressType": family,
-            "ports": Vec::from_iter(ports),
-            "endpoints": Vec::from_iter(nodes.iter().filter(is_serving).filter_map(endpoint).take(1000)),
-        })
-    };
-    service.spec.ip_families.iter().map(|family| slice(family.as_str())).collect()
+    let named =
+        ports.iter().map(|(node_port, &port)| json!({"name": port_name(port), "port": node_port, "protocol": "TCP"}));
+    service::slices(service, MANAGER, &named.collect(), nodes, is_serving)
 }
 
 /// Where a Gateway is reached.
