@@ -34,6 +34,7 @@ pub struct Settings {
     /// The networks whose connections begin with a header of the PROXY protocol.
     pub proxy_protocol: Vec<IpNet>,
     pub has_access_log: bool,
+    pub compresses: bool,
     /// In bytes. Without it, the proxy derives a limit from its cgroup's or the machine's memory.
     pub memory_limit: Option<u64>,
     pub reach: Reach,

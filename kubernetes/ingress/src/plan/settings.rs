@@ -93,6 +93,10 @@ impl Settings {
                 self.proxy.has_access_log = value != "false";
                 require(matches!(value, "true" | "false"), "\"true\" or \"false\"")
             }
+            "compression" => {
+                self.proxy.compresses = value == "true";
+                require(matches!(value, "true" | "false"), "\"true\" or \"false\"")
+            }
             "memory-limit" => {
                 self.proxy.memory_limit = bytes(value).filter(|limit| *limit >= MIN_MEMORY_LIMIT);
                 require(self.proxy.memory_limit.is_some(), "a size such as 256Mi, and at least 64Mi")

@@ -2,6 +2,7 @@
 //! charged to the client's account while they wait.
 
 mod chunk;
+mod gzip;
 mod request;
 mod response;
 mod spool;
@@ -9,7 +10,7 @@ mod stall;
 
 pub use self::{
     request::{RequestBody, Upload, UploadFault},
-    response::{Content, ResponseBody},
+    response::{Content, ResponseBody, compress},
     spool::Spool,
     stall::StallLimit,
 };

@@ -8,10 +8,14 @@ use std::{
 
 use api_client::BoxError;
 use bytes::Bytes;
+use http::{Response, request::Parts};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::chunk::{Backlog, Chunk};
+use super::{
+    chunk::{Backlog, Chunk},
+    gzip::Gzip,
+};
 use crate::proxy::{backend::Lease, budget::Use, record::Record};
 
 /// What piles up between a backend and a client that does not read, in the proxy and in the kernel.
@@ -21,6 +25,20 @@ pub enum Content {
     /// The proxy's own response.
     Text(Option<Bytes>),
     Backend(Download),
+    /// The compressor is gone once it has ended the body.
+    Compressed(Box<Download>, Option<Box<Gzip>>),
+}
+
+/// Compresses a backend's response if it is suitable and the client accepts that.
+pub fn compress(request: &Parts, response: Response<Content>) -> Response<Content> {
+    let (mut head, mut content) = response.into_parts();
+    if let Content::Backend(download) = content {
+        content = match Gzip::negotiate(request, head.status, download.body.size_hint().exact(), &mut head.headers) {
+            Some(gzip) => Content::Compressed(download.into(), Some(gzip.into())),
+            None => Content::Backend(download),
+        };
+    }
+    Response::from_parts(head, content)
 }
 
 /// A backend's response. Its connection is free again when this is dropped.
@@ -75,6 +93,14 @@ impl Body for Content {
         match self.get_mut() {
             Self::Text(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
             Self::Backend(download) => download.poll_frame(context),
+            Self::Compressed(_, None) => Poll::Ready(None),
+            Self::Compressed(download, gzip) => {
+                let data = match ready!(download.poll_frame(context)).transpose()?.and_then(|it| it.into_data().ok()) {
+                    Some(data) => gzip.as_mut().map(|gzip| gzip.compress(&data)).transpose()?,
+                    None => gzip.take().map(|gzip| gzip.finish()),
+                };
+                Poll::Ready(data.map(|data| Ok(Frame::data(data))))
+            }
         }
     }
 
@@ -82,6 +108,7 @@ impl Body for Content {
         match self {
             Self::Text(text) => text.is_none(),
             Self::Backend(download) => download.body.is_end_stream(),
+            Self::Compressed(_, gzip) => gzip.is_none(),
         }
     }
 
@@ -89,6 +116,7 @@ impl Body for Content {
         match self {
             Self::Text(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
             Self::Backend(download) => download.body.size_hint(),
+            Self::Compressed(..) => SizeHint::default(),
         }
     }
 }

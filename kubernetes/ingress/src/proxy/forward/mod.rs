@@ -23,7 +23,7 @@ pub use self::subrequest::ask;
 use self::{affinity::Destination, attempts::Attempts};
 use super::{
     backend::Backend,
-    body::{Content, Upload},
+    body::{Content, Upload, compress},
     connection::Connection,
     filters::{Exchange, Notes, Reply},
     headers,
@@ -108,7 +108,7 @@ async fn forward(
     let path = path::without_single_dots(target.path());
     let path = path::canonical(&path).map_err(Reply::bad_request)?;
     // The table is let go at once, since a slow request would keep all of an outdated one in memory.
-    let (route, client) = {
+    let (route, client, compresses) = {
         let table = connection.proxy.table();
         let site = site(&table, &authority, head.version, connection)?;
         let route = match site {
@@ -125,7 +125,7 @@ async fn forward(
         if route.is_none() && *path == *b"/healthz" && connection.frontend.gateway == 0 && is_unnamed() {
             return Err(Reply::empty(StatusCode::OK));
         }
-        (route, headers::rewrite(&mut head.headers, &authority, connection, &table))
+        (route, headers::rewrite(&mut head.headers, &authority, connection, &table), table.settings.compresses)
     };
     record.client = client;
     let route = route.ok_or_else(|| Reply::error(StatusCode::NOT_FOUND, "no route has this host and path"))?;
@@ -156,7 +156,7 @@ async fn forward(
     record.permits = std::mem::take(&mut exchange.notes.permits);
     let mut response = handled.and_then(|response| pass_on(response, upgrade, record, &exchange)).unwrap_or_else(own);
     exchange.finish(response.status(), response.headers_mut());
-    Ok(response)
+    Ok(if compresses { compress(&exchange.head, response) } else { response })
 }
 
 /// Returns the site for a request's host, unless the connection's handshake does not fit it.
