@@ -109,6 +109,7 @@ pub enum Affinity {
         /// What follows the value in `Set-Cookie`, such as `; Path=/; HttpOnly`. TLS adds `Secure`.
         attributes: String,
         max_age: Option<Duration>,
+        expires: Option<Duration>,
     },
     Hash(Template),
 }

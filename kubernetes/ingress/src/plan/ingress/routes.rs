@@ -56,7 +56,7 @@ pub fn add(entry: &Entry<'_>, context: &Context<'_>, routes: &mut Vec<Route>) {
     }
     let main = &backends[usize::from(context.is_tls)];
     route.targets = vec![target(main, 1)];
-    route.standbys.extend(policy.resolved.standby.clone());
+    route.standbys.extend(policy.resolved.standby.clone().map(|target| standing_in(target, entry)));
     if let Some((policy, backends)) = canary
         && let Some(canary) = policy.nginx().and_then(|nginx| nginx.canary.as_ref())
     {
@@ -71,6 +71,18 @@ pub fn add(entry: &Entry<'_>, context: &Context<'_>, routes: &mut Vec<Route>) {
         route.targets.retain(|target| target.weight > 0);
     }
     routes.push(route);
+}
+
+/// Tells a default backend whose requests it gets.
+fn standing_in(mut target: Target, entry: &Entry<'_>) -> Target {
+    if let Some(service) = entry.path.and_then(|path| path.backend.service.as_ref()) {
+        let port = service.port.name.non_empty().map_or_else(|| service.port.number.to_string(), Into::into);
+        let headers = [("x-service-name", service.name.as_str()), ("x-service-port", &port)];
+        target
+            .filters
+            .extend(headers.map(|(name, value)| Filter::RequestHeaders(setting(name, template::text(value)))));
+    }
+    target
 }
 
 /// The order is that of nginx's phases.

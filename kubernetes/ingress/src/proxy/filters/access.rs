@@ -70,6 +70,7 @@ impl Access {
                     return Ok(());
                 }
                 // A refusal that tells the client how to sign in is the most useful.
+                Err(reply) if reply.status.is_redirection() => refusal = Some(reply),
                 Err(reply) if refusal.as_ref().is_none_or(|first| first.headers.is_empty()) => refusal = Some(reply),
                 Err(_) => {}
             }

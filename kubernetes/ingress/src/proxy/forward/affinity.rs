@@ -1,5 +1,7 @@
 //! The choice of a request's target and endpoint, and the cookie that repeats it.
 
+use std::time::SystemTime;
+
 use crate::{
     config::Affinity,
     proxy::{
@@ -38,12 +40,15 @@ impl<'a> Destination<'a> {
 
     /// Sets the cookie, unless the client's names the endpoint that has responded.
     pub fn remember(&self, endpoint: u64, exchange: &mut Exchange<'_>) {
-        let Some(Affinity::Cookie { name, attributes, max_age }) = &exchange.route.config.affinity else { return };
+        let Some(Affinity::Cookie { name, attributes, max_age, expires }) = &exchange.route.config.affinity else {
+            return;
+        };
         if matches!(self.choice, Choice::Id(id) if id == endpoint) {
             return;
         }
         let mut cookie = format!("{name}={:016x}{endpoint:016x}{attributes}", self.target.id);
         cookie.extend(max_age.map(|age| format!("; Max-Age={}", age.as_secs())));
+        cookie.extend(expires.map(|time| format!("; Expires={}", httpdate::fmt_http_date(SystemTime::now() + time))));
         if exchange.is_https && !attributes.split(';').any(|attribute| attribute.trim() == "Secure") {
             cookie += "; Secure";
         }

@@ -9,7 +9,7 @@ use super::{
     super::annotations::{
         Parsed, Reach, Reader, boolean, is_dns_name, line, list, local_name, number, one_of, pattern, token, tokens,
     },
-    template,
+    snippet, template,
 };
 use crate::config::{AuthServer, ClientCertificate, ExternalAuth, Filter, Limit, Piece, Rate, Template};
 
@@ -121,6 +121,9 @@ fn external<'a>(reader: &mut Reader<'a>, namespace: &str) -> Option<External<'a>
         ("x-auth-request-redirect", redirect),
     ];
     filter.request_headers = headers.map(|(name, value)| (name.into(), value)).into();
+    let further = reader.restriction("auth-snippet", Reach::Paths, snippet::auth_headers).unwrap_or_default();
+    filter.request_headers.retain(|(name, _)| further.iter().all(|(other, _)| other != name));
+    filter.request_headers.extend(further);
     Some(external)
 }
 

@@ -130,9 +130,16 @@ fn cors(reader: &mut Reader<'_>) -> Filter {
     let allows_any_origin = reader.unread.get("cors-allow-origin").is_none_or(|value| list(value).any(|it| it == "*"));
     let allows_credentials = !reader.unread.contains_key("cors-allow-credentials")
         || reader.get("cors-allow-credentials", boolean) == Some(true);
+    let (mut origins, mut invalid) = (Vec::new(), None);
+    for item in list(reader.get("cors-allow-origin", Ok).unwrap_or_default()).filter(|item| *item != "*") {
+        origins.extend(origin(item).map_err(|cause| invalid = Some(cause)));
+    }
+    if let Some(cause) = invalid {
+        reader.note(INVALID, "cors-allow-origin", &cause, None);
+    }
     Filter::Cors(Box::new(Cors {
         allows_any_origin,
-        origins: reader.get("cors-allow-origin", origins).unwrap_or_default(),
+        origins,
         methods,
         headers,
         exposed_headers,
@@ -142,8 +149,8 @@ fn cors(reader: &mut Reader<'_>) -> Filter {
     }))
 }
 
-fn origins(value: &str) -> Parsed<Vec<TextMatch>> {
-    let origin = |origin: &str| match origin.to_ascii_lowercase() {
+fn origin(origin: &str) -> Parsed<TextMatch> {
+    match origin.to_ascii_lowercase() {
         origin if origin != "null" && !origin.contains("://") => {
             Err(format!("has \"{origin:.60}\", which is no origin"))
         }
@@ -152,6 +159,5 @@ fn origins(value: &str) -> Parsed<Vec<TextMatch>> {
             pattern(&format!("(?i)^{escaped}$")).map(TextMatch::Pattern)
         }
         origin => Ok(TextMatch::Exact(origin)),
-    };
-    list(value).filter(|origin| *origin != "*").map(origin).collect()
+    }
 }

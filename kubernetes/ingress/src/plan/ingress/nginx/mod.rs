@@ -24,13 +24,14 @@ pub const ALIAS: &str = "server-alias";
 pub const WWW: &str = "from-to-www-redirect";
 const MAX_ALIASES: usize = 20;
 /// They tune nginx itself, or ask for what the proxy does anyway.
-const HARMLESS: &str = "affinity-canary-behavior affinity-mode auth-keepalive auth-keepalive-requests \
+const HARMLESS: &str = "affinity-mode auth-keepalive auth-keepalive-requests \
     auth-keepalive-share-vars auth-keepalive-timeout client-body-buffer-size disable-proxy-intercept-errors \
     http2-push-preload preserve-trailing-slash proxy-buffer-size proxy-buffering proxy-buffers-number \
     proxy-busy-buffers-size proxy-max-temp-file-size relative-redirects \
     session-cookie-change-on-failure ssl-prefer-server-ciphers use-port-in-redirects";
 /// The values that ask for what the proxy does.
-const DEFAULTS: [(&str, &str); 7] = [
+const DEFAULTS: [(&str, &str); 8] = [
+    ("affinity-canary-behavior", "sticky"),
     ("auth-tls-verify-client", "off"),
     ("connection-proxy-header", "keep-alive"),
     ("limit-rate", "0"),
@@ -39,7 +40,8 @@ const DEFAULTS: [(&str, &str); 7] = [
     ("proxy-http-version", "1.1"),
     ("proxy-next-upstream-timeout", "0"),
 ];
-const MISSING: &str = "auth-cache-duration auth-cache-key connection-proxy-header custom-http-errors \
+const MISSING: &str = "affinity-canary-behavior auth-cache-duration auth-cache-key \
+    connection-proxy-header custom-http-errors \
     enable-opentelemetry enable-rewrite-log fastcgi-index fastcgi-params-configmap limit-rate limit-rate-after \
     load-balance mirror-host mirror-request-body mirror-target modsecurity-transaction-id \
     opentelemetry-operation-name opentelemetry-trust-incoming-span proxy-http-version proxy-next-upstream-timeout \
@@ -72,7 +74,8 @@ impl<'a> Nginx<'a> {
         // A canary that is taken for an ordinary Ingress could get all requests, without the other's restrictions.
         if reader.restriction("canary", Reach::Paths, boolean) == Some(true) {
             let canary = Some(Canary::read(reader));
-            for name in std::mem::take(&mut reader.unread).into_keys().filter(|name| !has(HARMLESS, name)) {
+            reader.unread.retain(|name, value| !has(HARMLESS, name) && !DEFAULTS.contains(&(*name, *value)));
+            for name in std::mem::take(&mut reader.unread).into_keys() {
                 reader.note(UNSUPPORTED, name, "is on a canary, which has the main Ingress's annotations", None);
             }
             return Self { canary, ..Self::default() };

@@ -16,8 +16,6 @@ const HARMLESS: [&str; 7] = [
     "proxy_set_header Upgrade $http_upgrade",
     "server_tokens off",
 ];
-const HARMLESS_IN_AUTH: [&str; 2] =
-    ["proxy_set_header X-Forwarded-Host $http_host", "proxy_set_header X-Forwarded-Method $request_method"];
 
 #[derive(Default)]
 pub struct Snippets {
@@ -30,7 +28,6 @@ pub struct Snippets {
 
 impl Snippets {
     pub fn read(reader: &mut Reader<'_>) -> Self {
-        Self::read_one(reader, "auth-snippet", Reach::Paths);
         let server = Self::read_one(reader, "server-snippet", Reach::Hosts);
         let own = Self::read_one(reader, "configuration-snippet", Reach::Paths);
         // A location inherits these directives of its server only if it has none of the kind.
@@ -47,18 +44,13 @@ impl Snippets {
         let (mut snippets, mut skipped) = (Self::default(), None);
         for words in reader.restriction(name, reach, directives).unwrap_or_default() {
             let words = Vec::from_iter(words.iter().map(String::as_str));
-            let is_among = |known: &[&str]| known.iter().any(|it| it.split(' ').eq(words.iter().copied()));
-            let is_known = match name {
-                "auth-snippet" => Ok(is_among(&HARMLESS_IN_AUTH)),
-                _ if is_among(&HARMLESS) => Ok(true),
-                _ => snippets.add(&words),
-            };
-            match is_known {
+            if HARMLESS.iter().any(|it| it.split(' ').eq(words.iter().copied())) {
+                continue;
+            }
+            match snippets.add(&words) {
                 Ok(true) => {}
                 Ok(false) => {
-                    let cause =
-                        format!("has the directive {:.40}, which is never run and may restrict access", words[0]);
-                    reader.note(UNSUPPORTED, name, &cause, Some(reach));
+                    reader.note(UNSUPPORTED, name, &never_run(words[0]), Some(reach));
                     return Self::default();
                 }
                 Err(cause) => skipped = Some(format!("has a directive {} that {cause}", words[0])),
@@ -101,6 +93,21 @@ impl Snippets {
         filters.push(Filter::ResponseHeaders(changes));
         Ok(true)
     }
+}
+
+fn never_run(directive: &str) -> String {
+    format!("has the directive {directive:.40}, which is never run and may restrict access")
+}
+
+/// Returns the headers that an `auth-snippet` sets for the authentication server.
+pub fn auth_headers(text: &str) -> Parsed<Vec<(String, Template)>> {
+    let header = |words: Vec<String>| match &words[..] {
+        [directive, name, value] if directive == "proxy_set_header" && !name.eq_ignore_ascii_case("host") => {
+            Ok((token(name)?.to_ascii_lowercase(), template::parse(value)?))
+        }
+        _ => Err(never_run(&words[0])),
+    };
+    directives(text)?.into_iter().map(header).collect()
 }
 
 fn header(line: &str) -> Parsed<(String, Template)> {

@@ -118,7 +118,8 @@ fn cookie(reader: &mut Reader<'_>) -> Option<Affinity> {
     Some(Affinity::Cookie {
         name: reader.get("session-cookie-name", token).unwrap_or_else(|| "INGRESSCOOKIE".into()),
         attributes: attributes.into_iter().flatten().collect(),
-        max_age: max_age.or(expires),
+        max_age,
+        expires,
     })
 }
 
@@ -136,8 +137,14 @@ impl Canary {
         let mut rules = Vec::new();
         if let Some(name) = reader.get("canary-by-header", token) {
             let value = reader.get("canary-by-header-value", |value| Ok(TextMatch::Exact(value.into())));
+            let has_pattern = reader.unread.contains_key("canary-by-header-pattern");
             let value = value.or_else(|| reader.get("canary-by-header-pattern", pattern).map(TextMatch::Pattern));
-            let values = value.map_or_else(|| words().into(), |value| vec![(value, true)]);
+            let values = match value {
+                Some(value) => vec![(value, true)],
+                // With an invalid pattern, no request that has the header goes to the canary.
+                None if has_pattern => vec![(TextMatch::Pattern("^".into()), false)],
+                None => words().into(),
+            };
             let name = name.to_ascii_lowercase();
             rules.extend(values.into_iter().map(|(value, takes)| (Condition::Header(name.clone(), value), takes)));
         }

@@ -8,8 +8,12 @@ use super::*;
 
 #[tokio::test]
 async fn a_client_keeps_its_target_and_endpoint() {
-    let cookie =
-        Affinity::Cookie { name: "id".into(), attributes: "; Path=/".into(), max_age: Some(Duration::from_secs(9)) };
+    let cookie = Affinity::Cookie {
+        name: "id".into(),
+        attributes: "; Path=/".into(),
+        max_age: Some(Duration::from_secs(9)),
+        expires: None,
+    };
     let sticky = |path, affinity| Route {
         targets: vec![target("both"), target("other")],
         affinity: Some(affinity),
