@@ -139,7 +139,7 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
 pub fn is_hop_by_hop(name: &HeaderName) -> bool {
     let name = name.as_str();
     matches!(name, "connection" | "keep-alive" | "te" | "transfer-encoding" | "upgrade" | "http2-settings")
-        || matches!(name, "proxy-connection" | "proxy-authenticate" | "proxy-authorization")
+        || name == "proxy-connection"
 }
 
 /// CGI makes no difference between `-` and `_`, nor PHP between those and `.`, nor some servers between any signs.

@@ -70,6 +70,10 @@ pub async fn respond(
         response
     };
     let mut response = forward(head, body, connection, record, own).await.unwrap_or_else(own);
+    // hyper would close the connection if a backend has repeated the header.
+    if is_head && let Some(length) = response.headers_mut().remove(CONTENT_LENGTH) {
+        response.headers_mut().insert(CONTENT_LENGTH, length);
+    }
     // gRPC's errors have the status 200, which would hide them from the log and the metrics.
     record.status = response.extensions().get().copied().unwrap_or(response.status()).as_u16();
     response.headers_mut().entry(SERVER).or_insert(HeaderValue::from_static("rudder"));

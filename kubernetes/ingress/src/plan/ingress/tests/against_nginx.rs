@@ -4,7 +4,6 @@
 use std::{
     env, fs,
     os::fd::OwnedFd,
-    path::PathBuf,
     process::{Child, Command},
 };
 
@@ -99,14 +98,18 @@ fn server(host: &str, rules: &[Rule], address: SocketAddr, services: &BTreeMap<S
     text + "}\n"
 }
 
-struct Nginx {
-    process: Option<Child>,
-    directory: PathBuf,
+pub struct Nginx {
+    pub address: SocketAddr,
+    process: Child,
+    _directory: tempfile::TempDir,
 }
 
 impl Nginx {
     /// nginx inherits the listening socket as descriptor 0, so requests wait in its queue until it has started.
-    fn start(&mut self, listener: std::net::TcpListener, servers: &str) {
+    pub fn start(servers: impl FnOnce(SocketAddr) -> String) -> Self {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let (address, directory) = (listener.local_addr().unwrap(), tempfile::tempdir().unwrap());
+        let servers = servers(address);
         let temporary =
             ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path tmp;"));
         let http = format!(
@@ -114,25 +117,23 @@ impl Nginx {
             temporary.concat()
         );
         let config = format!("daemon off; pid pid; events {{}} http {{ {http} }}");
-        fs::write(self.directory.join("nginx.conf"), config).unwrap();
+        fs::write(directory.path().join("nginx.conf"), config).unwrap();
         let cache = env::var("XDG_CACHE_HOME").unwrap_or_else(|_| env::var("HOME").unwrap() + "/.cache");
         let path = format!("{cache}/pintle/nginx:{}:/usr/sbin", env::var("PATH").unwrap());
         listener.set_nonblocking(true).unwrap();
         let mut command = Command::new("nginx");
         command.env("PATH", path).env("NGINX", "0;").stdin(OwnedFd::from(listener));
-        command.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(&self.directory);
-        self.process = Some(command.spawn().expect("nginx is missing: run script/setup --test"));
+        command.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(directory.path());
+        let process = command.spawn().expect("nginx is missing: run script/setup --test");
+        Self { address, process, _directory: directory }
     }
 }
 
 impl Drop for Nginx {
     fn drop(&mut self) {
-        if let Some(process) = &mut self.process {
-            // SAFETY: the call takes no pointer. Unlike SIGKILL, SIGTERM also ends the worker process.
-            unsafe { libc::kill(process.id().cast_signed(), libc::SIGTERM) };
-            let _ = process.wait();
-        }
-        let _ = fs::remove_dir_all(&self.directory);
+        // SAFETY: the call takes no pointer. Unlike SIGKILL, SIGTERM also ends the worker process.
+        unsafe { libc::kill(self.process.id().cast_signed(), libc::SIGTERM) };
+        let _ = self.process.wait();
     }
 }
 
@@ -143,12 +144,9 @@ async fn paths_and_rewrites_are_those_of_nginx() {
     let hosts = Vec::from_iter((0..count).map(|index| (format!("h{index}.test"), rules(&mut random))));
     let ingresses = hosts.iter().flat_map(|(host, rules)| rules.iter().map(|rule| rule.ingress(host)));
     let proxy = Running::new(&Vec::from_iter(ingresses)).await;
-    let mut nginx = Nginx { process: None, directory: env::temp_dir().join(format!("nginx-{}", std::process::id())) };
-    fs::create_dir(&nginx.directory).unwrap();
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    let servers: String = hosts.iter().map(|(host, rules)| server(host, rules, address, &proxy.services)).collect();
-    nginx.start(listener, &servers);
+    let nginx = Nginx::start(|address| {
+        hosts.iter().map(|(host, rules)| server(host, rules, address, &proxy.services)).collect()
+    });
 
     // The two escape a rewritten path in different ways, which backends do not tell apart. The proxy never lets a
     // capture put a second slash at the start, where it could be read as a host.
@@ -162,7 +160,7 @@ async fn paths_and_rewrites_are_those_of_nginx() {
             let more = random.below(3).max(usize::from(start.is_empty()));
             let rest: String = (0..more).flat_map(|_| ["/", random.word(SEGMENTS)]).collect();
             let request = format!("{host}{start}{rest}{}", random.word("  ?q=1"));
-            let expected = decoded(ask(TcpStream::connect(address).await.unwrap(), &request, &[]).await);
+            let expected = decoded(ask(TcpStream::connect(nginx.address).await.unwrap(), &request, &[]).await);
             let found = decoded(proxy.ask(&request, &[]).await);
             kinds.insert(expected.split(' ').next().unwrap().to_owned());
             if found != expected {

@@ -8,6 +8,9 @@ mod passthrough;
 mod rules;
 mod served;
 mod sharing;
+#[cfg(feature = "system-tests")]
+mod traffic;
+mod upstream_cases;
 
 use std::{collections::BTreeMap, convert::Infallible, net::SocketAddr};
 
@@ -190,8 +193,12 @@ impl Running {
         Self::of(planned(ingresses, "")).await
     }
 
-    async fn of(mut plan: Plan) -> Self {
-        let mut services = BTreeMap::new();
+    async fn of(plan: Plan) -> Self {
+        Self::with(plan, BTreeMap::new()).await
+    }
+
+    /// `services` are those that have a backend already.
+    async fn with(mut plan: Plan, mut services: BTreeMap<String, SocketAddr>) -> Self {
         for (name, wanted) in &plan.backends {
             let service = wanted.service_key().unwrap().name.to_string();
             if !services.contains_key(&service) {
