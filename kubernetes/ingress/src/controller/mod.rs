@@ -5,16 +5,12 @@ mod class;
 mod gateway;
 mod service;
 mod status;
+mod warnings;
 mod workers;
 
-use std::{
-    collections::{HashMap, HashSet},
-    convert::Infallible,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::HashSet, convert::Infallible, sync::Arc, time::Duration};
 
-use api_client::{Client, DeleteOptions, Error, EventRecorder, Key, Kind, Patch, Selection};
+use api_client::{Client, DeleteOptions, Error, Key, Patch, Selection};
 use api_types::{
     ApiObject as _, BuiltIn, Str, Time,
     core::{ConfigMap, Node, ObjectReference},
@@ -23,8 +19,9 @@ use api_types::{
 };
 use futures::future::{BoxFuture, OptionFuture};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
+use self::warnings::{Warning, Warnings};
 use crate::{
     objects::{
         CLOUD_KEY, NODE_LABEL, NODE_PORTS, NODE_STATE, Objects, RECORD, RECORD_KEY, SERVING, Sources, Used, Watched,
@@ -50,12 +47,13 @@ pub fn run_with(client: Client, started: Time, has_cloud: bool) -> BoxFuture<'st
     Box::pin(async move {
         let client = client.with_user_agent(NAME);
         class::create(&client, started).await?;
+        let issuer = acme::Issuer::new(&client);
         let mut controller = Controller {
             objects: Objects::new(&client, &client).await,
             gateways: gateway::Writer::new(client.clone()),
-            issuer: acme::Issuer::new(&client),
+            warnings: Warnings::start(client.clone(), issuer.warnings.subscribe()),
+            issuer,
             nodes: Watched::new(client.informer()).await,
-            events: EventRecorder::new(client.clone(), NAME, ""),
             client,
             has_cloud,
             sources: None,
@@ -63,7 +61,6 @@ pub fn run_with(client: Client, started: Time, has_cloud: bool) -> BoxFuture<'st
             copies: None,
             workers: None,
             with_status: HashSet::new(),
-            warned: HashMap::new(),
         };
         loop {
             let synced = controller.sync().await;
@@ -71,7 +68,7 @@ pub fn run_with(client: Client, started: Time, has_cloud: bool) -> BoxFuture<'st
                 tracing::warn!(%error, "the Ingress controller will try again");
             }
             let wait = if synced.is_ok() { WARN_EVERY } else { RETRY_AFTER };
-            // No event says that a write would succeed now, or that an event or a certificate has expired.
+            // No event says that a write would succeed now, or that a certificate has expired.
             let _ = tokio::time::timeout(wait, controller.changed()).await;
             // A burst of changes is handled together, and no event marks its end.
             sleep(Duration::from_millis(50)).await;
@@ -92,6 +89,7 @@ pub fn remove(client: Client) -> BoxFuture<'static, Result<(), Error>> {
         gateway::remove(&client).await?;
         service::remove(&client).await?;
         acme::remove(&client).await?;
+        warnings::remove(&client).await?;
         let has_state = |node: &Node| node.annotation(NODE_STATE).or(node.annotation(NODE_PORTS)).is_some();
         for node in client.api().list_matching(&all, has_state).await? {
             let patch = Patch::Merge(json!({"metadata": {"annotations": {NODE_STATE: null, NODE_PORTS: null}}}));
@@ -114,7 +112,7 @@ pub fn remove(client: Client) -> BoxFuture<'static, Result<(), Error>> {
 struct Controller {
     client: Client,
     has_cloud: bool,
-    events: EventRecorder,
+    warnings: Warnings,
     objects: Objects,
     gateways: gateway::Writer,
     issuer: acme::Issuer,
@@ -129,7 +127,6 @@ struct Controller {
     workers: Option<Vec<String>>,
     /// The UIDs of the Ingresses that were ours at the last sync, or have left and may still have our addresses.
     with_status: HashSet<Str>,
-    warned: HashMap<Problem, Instant>,
 }
 
 impl Controller {
@@ -180,7 +177,8 @@ impl Controller {
             results.push(service.sync(&self.client, &nodes).await);
         }
         self.add_problems(&mut plan);
-        self.warn(plan.problems);
+        let warning = |it: Problem| Warning { about: reference(&it.subject), reason: it.reason, message: it.message };
+        self.warnings.set(plan.problems.into_iter().map(warning).collect());
         results.into_iter().collect::<Result<(), _>>()?;
         if !is_needed {
             self.sources = None;
@@ -256,24 +254,6 @@ impl Controller {
             self.objects.ingresses.all.cache.reached(&version).await;
         }
         results.into_iter().collect()
-    }
-
-    fn warn(&mut self, problems: Vec<Problem>) {
-        let earlier = std::mem::take(&mut self.warned);
-        for problem in problems {
-            let recent = earlier.get(&problem).copied().filter(|at| at.elapsed() < WARN_EVERY);
-            self.warned.entry(problem).or_insert_with_key(|problem| {
-                recent.unwrap_or_else(|| {
-                    self.events.record_for(
-                        reference(&problem.subject),
-                        Kind::Warning,
-                        problem.reason,
-                        &*problem.message,
-                    );
-                    Instant::now()
-                })
-            });
-        }
     }
 }
 

@@ -21,9 +21,9 @@ use api_types::{
     ApiObject as _,
     core::{ConfigMap, Node, NodeAddressType, NodeConditionType, Secret},
 };
-use tokio::{sync::watch, task::JoinSet, time::Instant};
+use tokio::{sync::watch, task::JoinSet};
 
-use super::{NAME, WARN_EVERY, delete};
+use super::{NAME, delete, warnings::Warning};
 use crate::{
     objects::{NODE_STATE, SERVING, is_chosen},
     plan::{
@@ -83,17 +83,20 @@ impl Job {
 pub struct Issuer {
     client: Client,
     running: Option<(watch::Sender<Arc<Job>>, JoinSet<()>)>,
+    /// One for each certificate that is due and could not be ordered.
+    pub warnings: watch::Sender<Vec<Warning>>,
 }
 
 impl Issuer {
     pub fn new(client: &Client) -> Self {
-        Self { client: client.clone(), running: None }
+        Self { client: client.clone(), running: None, warnings: watch::Sender::default() }
     }
 
     /// Returns at once. `nodes` are all nodes of the cluster.
     pub fn update(&mut self, plan: &Plan, nodes: &[Arc<Node>]) {
         let Some(authority) = plan.acme.authority.clone() else {
             self.running = None;
+            self.warnings.send_replace(Vec::new());
             return;
         };
         let nodes = nodes.iter().filter_map(|node| address_of(node)).collect();
@@ -102,7 +105,7 @@ impl Issuer {
             jobs.send_if_modified(|current| std::mem::replace(current, job.clone()) != job);
         } else if !job.wanted.is_empty() {
             let ((sender, jobs), mut task) = (watch::channel(job), JoinSet::new());
-            task.spawn(work(self.client.clone(), jobs));
+            task.spawn(work(self.client.clone(), jobs, self.warnings.clone()));
             self.running = Some((sender, task));
         }
     }
@@ -131,7 +134,7 @@ fn format_time(seconds: i64) -> String {
     httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds.clamp(0, 253_402_300_799) as u64))
 }
 
-async fn work(client: Client, mut jobs: watch::Receiver<Arc<Job>>) {
+async fn work(client: Client, mut jobs: watch::Receiver<Arc<Job>>, warnings: watch::Sender<Vec<Warning>>) {
     let secrets = Informer::start(client.clone(), Selection::all().namespace(NAMESPACE).labels(store::LABEL));
     secrets.synced().await;
     let mut changes = secrets.subscribe();
@@ -142,6 +145,7 @@ async fn work(client: Client, mut jobs: watch::Receiver<Arc<Job>>) {
         let job = jobs.borrow_and_update().clone();
         worker.delete_expired(&job).await;
         let pause = worker.step(&job).await.saturating_sub(now()).clamp(0, LONGEST_PAUSE);
+        warnings.send_replace(worker.warned.values().cloned().collect());
         tokio::select! {
             Ok(()) = jobs.changed() => {}
             _ = changes.recv() => {}
@@ -156,7 +160,7 @@ struct Worker {
     secrets: Informer<Secret>,
     events: EventRecorder,
     /// The last warning about each certificate that is due.
-    warned: HashMap<String, (String, Instant)>,
+    warned: HashMap<String, Warning>,
 }
 
 impl Worker {
@@ -202,6 +206,7 @@ impl Worker {
                     let end = format_time(store::validity(&secret).map_or(0, |(_, end)| end));
                     let message = format!("{host} has a certificate until {end}");
                     tracing::info!("{message}");
+                    self.warned.remove(&wanted.name);
                     self.events.record_for(wanted.about.clone(), Kind::Normal, "CertificateIssued", message);
                 }
                 Err((cause, until)) => {
@@ -214,7 +219,7 @@ impl Worker {
         }
         for (wanted, until) in round.waiting {
             let message = match (until, self.warned.get(&wanted.name)) {
-                (Some(_), Some((last, _))) => last.clone(),
+                (Some(_), Some(last)) => last.message.clone(),
                 (Some(until), None) => format!("the order for {} waits until {}", wanted.host, format_time(until)),
                 (None, _) => format!("the order for {} waits for the limit on orders in three hours", wanted.host),
             };
@@ -224,10 +229,8 @@ impl Worker {
     }
 
     fn warn(&mut self, wanted: &Wanted, message: String) {
-        if self.warned.get(&wanted.name).is_none_or(|(last, at)| *last != message || at.elapsed() >= WARN_EVERY) {
-            self.events.record_for(wanted.about.clone(), Kind::Warning, "CertificateNotIssued", message.as_str());
-            self.warned.insert(wanted.name.clone(), (message, Instant::now()));
-        }
+        let warning = Warning { about: wanted.about.clone(), reason: "CertificateNotIssued", message };
+        self.warned.insert(wanted.name.clone(), warning);
     }
 
     /// A certificate that is no longer wanted stays until it expires, so a name that returns needs no order.
