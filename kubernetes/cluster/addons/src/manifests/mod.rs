@@ -3,6 +3,7 @@
 //! Every server does so with its own directory. No object is ever deleted.
 
 mod apply;
+mod errors;
 mod files;
 mod writers;
 
@@ -23,6 +24,7 @@ use schema::ObjectExt as _;
 pub use self::apply::ListServers;
 use self::{
     apply::{Applied, Applier},
+    errors::Publisher,
     files::{EXTENSIONS, Manifest},
 };
 
@@ -55,7 +57,8 @@ struct Entry {
 pub fn start(supervisor: &mut Supervisor, client: &Client, directory: &Path, server: &str, servers: ListServers) {
     let (client, directory, server) = (client.clone(), directory.to_owned(), server.to_owned());
     supervisor.spawn("manifests", move |stop| {
-        let run = run(Applier::new(client.clone(), server.clone(), servers.clone()), directory.clone());
+        let applier = Applier::new(client.clone(), server.clone(), servers.clone());
+        let run = run(applier, Publisher::new(client.clone(), server.clone()), directory.clone());
         async move { stop.run_until_cancelled(run).await.unwrap_or(Ok(())).map_err(|error| format!("{error:#}")) }
     });
 }
@@ -71,14 +74,15 @@ pub fn check(directory: &Path) -> Vec<String> {
     }
 }
 
-async fn run(mut applier: Applier, directory: PathBuf) -> anyhow::Result<()> {
+async fn run(mut applier: Applier, mut publisher: Publisher, directory: PathBuf) -> anyhow::Result<()> {
     let mut files: BTreeMap<PathBuf, Loaded> = BTreeMap::new();
-    let mut list = directory::poller(&directory, &EXTENSIONS);
-    let mut previous = list()?;
+    let (mut previous, mut ignored) = (directory::list(&directory, &EXTENSIONS)?.0, Vec::new());
     let mut still_open = HashSet::new();
     let mut release_at = None;
     loop {
-        let listing = list()?;
+        let (listing, refused) = directory::list(&directory, &EXTENSIONS)?;
+        refused.iter().filter(|message| !ignored.contains(*message)).for_each(|message| tracing::error!("{message}"));
+        ignored = refused;
         let count = files.len();
         files.retain(|path, _| listing.contains_key(path));
         still_open.retain(|path| listing.contains_key(path));
@@ -121,9 +125,25 @@ async fn run(mut applier: Applier, directory: PathBuf) -> anyhow::Result<()> {
         for entry in entries {
             entry.apply(&mut applier).await;
         }
+        publisher.publish([errors(&files), ignored.clone()].concat()).await;
         // Poll, because failed manifests become due again with time, without a change of any file.
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// What is not applied. Messages that may quote a Secret's values stay on this machine.
+fn errors(files: &BTreeMap<PathBuf, Loaded>) -> Vec<String> {
+    let mut errors = Vec::new();
+    for (path, file) in files {
+        if !file.is_valid {
+            errors.push(format!("{} cannot be read or parsed: `rudder check-config` says why", path.display()));
+        }
+        for entry in file.entries.iter().filter(|entry| entry.applied.is_none() && !entry.logged.is_empty()) {
+            let reason = if entry.manifest.kind() == "Secret" { "the server's log says why" } else { &entry.logged };
+            errors.push(format!("{}: {} is not applied: {reason}", entry.manifest.place, entry.name()));
+        }
+    }
+    errors
 }
 
 /// Releases the objects that have been removed from the directory.
