@@ -48,15 +48,29 @@ pub struct Importer {
 struct Imported {
     version: Version,
     names: Vec<String>,
+    /// Why the last attempt has failed. The names are then those of an earlier version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
 }
 
 type State = BTreeMap<String, Imported>;
 
+/// Without a readable file, all archives are imported again.
+fn saved_state(state_file: &Path) -> State {
+    let saved = files::read_if_exists(state_file).ok().flatten();
+    saved.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
+}
+
+/// A message for each archive whose import keeps failing.
+pub fn failures(state_file: &Path) -> Vec<String> {
+    let failed = saved_state(state_file).into_iter().filter_map(|(file, imported)| Some((file, imported.error?)));
+    failed.map(|(file, error)| format!("the image archive {file} is not imported: {error}")).collect()
+}
+
 impl Importer {
     /// Returns only on an error that concerns all archives. The kubelet does not wait for the next attempt.
     pub async fn run(self) -> anyhow::Result<()> {
-        let saved = files::read_if_exists(&self.state_file).ok().flatten();
-        let mut state: State = saved.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
+        let mut state = saved_state(&self.state_file);
         let result = self.follow(&mut state).await;
         self.publish(&state);
         result
@@ -96,20 +110,24 @@ impl Importer {
         for (path, &version) in listing {
             let file = path.to_string_lossy().into_owned();
             let is_waiting = failures.get(path).is_some_and(|(_, failed, backoff)| failed.elapsed() < *backoff);
-            if is_waiting || state.get(&file).is_some_and(|imported| imported.version == version) {
+            if is_waiting
+                || state.get(&file).is_some_and(|imported| imported.version == version && imported.error.is_none())
+            {
                 continue;
             }
             self.check_runtime().await?;
             self.names.send_replace(None);
-            let (ctr, archive) = (self.ctr(), path.clone());
-            match tokio::task::spawn_blocking(move || import(ctr, &archive)).await? {
+            let (socket, archive) = (self.socket.clone(), path.clone());
+            match tokio::task::spawn_blocking(move || import_file(&socket, &archive)).await? {
                 Ok(names) => {
                     tracing::info!(file, images = names.join(" "), "imported");
                     failures.remove(path);
-                    state.insert(file, Imported { version, names });
+                    state.insert(file, Imported { version, names, error: None });
                 }
                 Err(error) => {
                     tracing::error!(file, "the image archive is not imported: {error:#}");
+                    let entry = state.entry(file).or_insert(Imported { version, names: Vec::new(), error: None });
+                    entry.error = Some(format!("{error:#}"));
                     let backoff = failures.get(path).map_or(BACKOFF_MIN, |(.., last)| BACKOFF_MAX.min(*last * 4));
                     failures.insert(path.clone(), (version, Instant::now(), backoff));
                 }
@@ -120,12 +138,6 @@ impl Importer {
 
     fn publish(&self, state: &State) {
         self.names.send_replace(Some(state.values().flat_map(|imported| imported.names.clone()).collect()));
-    }
-
-    fn ctr(&self) -> Command {
-        let mut ctr = Command::new("ctr");
-        ctr.args(["--address", &self.socket, "--namespace", "k8s.io", "images"]);
-        ctr
     }
 
     /// CRI has no call that imports an image. A runtime that does not answer is left for `ctr` to report.
@@ -147,27 +159,40 @@ impl Importer {
             tokio::time::sleep(POLL_INTERVAL / 10).await;
         }
         self.check_runtime().await?;
-        let output = tokio::process::Command::from(self.ctr()).args(["ls", "-q"]).output().await.context("ctr")?;
+        let output =
+            tokio::process::Command::from(ctr(&self.socket)).args(["ls", "-q"]).output().await.context("ctr")?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
         Ok(String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect())
     }
 }
 
-/// Streams an archive into `ctr`, and returns the names of its images.
-fn import(mut ctr: Command, path: &Path) -> anyhow::Result<Vec<String>> {
-    let mut file = File::open(path)?;
-    let mut start = Vec::new();
-    (&file).take(8).read_to_end(&mut start)?;
-    file.rewind()?;
+fn ctr(socket: &str) -> Command {
+    let mut ctr = Command::new("ctr");
+    ctr.args(["--address", socket, "--namespace", "k8s.io", "images"]);
+    ctr
+}
+
+fn import_file(socket: &str, path: &Path) -> anyhow::Result<Vec<String>> {
+    let file = File::open(path)?;
     let mut step = Step::with_bytes(&format!("Importing the images in {path:?}"), file.metadata()?.len());
-    // The decompressor shares this descriptor's offset.
+    // The two descriptors share their offset.
     let mut shared = file.try_clone()?;
-    let on_read = || step.set_bytes(shared.stream_position().unwrap_or_default());
+    import(socket, file, || step.set_bytes(shared.stream_position().unwrap_or_default()))
+}
+
+/// Streams an archive, which may be a pipe, into the containerd at `socket`. Returns the names of its images.
+pub fn import(socket: &str, mut archive: File, on_read: impl FnMut()) -> anyhow::Result<Vec<String>> {
+    let mut start = Vec::new();
+    (&archive).take(8).read_to_end(&mut start)?;
+    ensure!(!start.is_empty(), "it is empty");
     let program = COMPRESSIONS.iter().find(|(magic, _)| start.starts_with(magic)).map_or("cat", |(_, program)| program);
     let mut reader = Command::new(program);
-    reader.args((program != "cat").then_some("-dc")).stdin(file).stdout(Stdio::piped()).stderr(Stdio::null());
+    reader.args((program != "cat").then_some("-dc")).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut reader = reader.spawn().with_context(|| format!("it needs the program {program}"))?;
-    let importer = ctr.args(["import", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
+    let mut input = reader.stdin.take().context("no pipe")?;
+    let feeder = std::thread::spawn(move || input.write_all(&start).and_then(|()| io::copy(&mut archive, &mut input)));
+    let importer =
+        ctr(socket).args(["import", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
     let (from, importer) = (reader.stdout.take(), importer.context("ctr"));
     let result = importer.and_then(|mut importer| {
         let (from, to) = from.zip(importer.stdin.take()).context("no pipe")?;
@@ -180,6 +205,7 @@ fn import(mut ctr: Command, path: &Path) -> anyhow::Result<Vec<String>> {
     // A signal is the SIGPIPE after a failure further down.
     ensure!(status.code().is_none_or(|code| code == 0), "{program} cannot read it: it is damaged or incomplete");
     let names = result?;
+    feeder.join().expect("a copy does not panic")?;
     ensure!(!names.is_empty(), "its images have no names: save them by name, not by ID");
     Ok(names)
 }

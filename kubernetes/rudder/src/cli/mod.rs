@@ -13,6 +13,7 @@ mod credential_plugin;
 mod dev;
 mod doctor;
 mod help;
+mod image;
 mod join;
 mod kubeconfig;
 mod member;
@@ -72,7 +73,7 @@ impl CommandLine {
             #[cfg(feature = "embedded-store")]
             Some(Command::Backups(_)) => true,
             None | Some(Command::Join(_) | Command::Leave(_) | Command::Member(_) | Command::Reset(_)) => true,
-            Some(Command::Adopt(_) | Command::Token(_) | Command::Kubeconfig(_)) => true,
+            Some(Command::Adopt(_) | Command::Token(_) | Command::Kubeconfig(_) | Command::Image(_)) => true,
             Some(Command::Credentials(_) | Command::ReplaceAuthority { .. }) => true,
             _ => false,
         }
@@ -120,6 +121,9 @@ pub enum Command {
     /// The user has no permissions until you bind a role to it or to one of its groups. The certificate cannot be
     /// revoked: it stays valid until it expires, or until `rudder rotate authority`.
     Kubeconfig(kubeconfig::Options),
+    /// Loads locally built images into this node.
+    #[command(subcommand)]
+    Image(image::Command),
     /// Prints the completion script for a shell.
     Completion {
         /// The shell that reads the script.
@@ -206,6 +210,8 @@ pub fn run() -> ExitCode {
             stop.run_until_cancelled(doctor::run(options)).await.context("interrupted")?
         }),
         Some(Command::Credentials(command)) => process::run("warn", |stop| rotate::run(command, stop)),
+        // Without a handler, a signal ends a read that waits for its pipe.
+        Some(Command::Image(command)) => process::run_with_own_signals("warn", async { image::run(command) }),
         Some(Command::Token(options)) => process::run("warn", |_| token::run(options)),
         Some(Command::Kubeconfig(options)) => process::run("warn", |_| async move { kubeconfig::run(&options) }),
         Some(Command::Completion { shell }) => {

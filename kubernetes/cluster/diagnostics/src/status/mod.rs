@@ -112,6 +112,8 @@ pub async fn read(data_dir: &DataDir, options: &Options, version: &'static str) 
     #[cfg(not(feature = "embedded-store"))]
     let (backups, volumes) = (None, None);
     let certificates = certificates::read(&machine, &mut findings);
+    let archives = node_agent::images::failures(&data_dir.imported_images());
+    findings.extend(archives.into_iter().map(|failure| Finding::warning(failure, "replace or remove that file")));
     let workloads = workloads::check(&cluster, &machine, options.timeout, &mut findings).await;
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     Ok(Report {
