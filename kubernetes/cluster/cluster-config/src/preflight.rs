@@ -62,7 +62,7 @@ pub fn ranges(ranges: &Ranges) -> anyhow::Result<()> {
     for pods in cluster_cidr.iter() {
         let services = service_cidr.of(pods.family()).with_context(mismatch)?;
         ensure!(!overlap(pods, &services), "--cluster-cidr {pods} and --service-cidr {services} overlap");
-        let per_node: u8 = if pods.addr().is_ipv4() { 24 } else { 64 };
+        let per_node = node_prefix(pods);
         ensure!(pods.prefix_len() <= per_node, "--cluster-cidr {pods} is too small: each node needs a /{per_node}");
         ensure!(
             services.addr().is_ipv4() || services.prefix_len() >= 64,
@@ -75,6 +75,10 @@ pub fn ranges(ranges: &Ranges) -> anyhow::Result<()> {
         "--cluster-domain {cluster_domain:?} is not a DNS name"
     );
     Ok(())
+}
+
+fn node_prefix(pods: &IpNet) -> u8 {
+    if pods.addr().is_ipv4() { 24 } else { 64 }
 }
 
 /// Checks an address that was given as `--node-ip`.
@@ -101,6 +105,9 @@ pub fn node_ip(address: IpAddr, ranges: &Ranges) -> anyhow::Result<()> {
 /// Checks the ranges against the machine's own addresses. A conflict is an error for a new cluster. An existing one
 /// gets a warning, since a laptop that visits such a network must still start.
 pub fn host_networks(ranges: &Ranges, is_new: bool) -> anyhow::Result<()> {
+    for pods in ranges.cluster_cidr.iter().filter(|pods| is_new && pods.prefix_len() == node_prefix(pods)) {
+        tracing::warn!("--cluster-cidr {pods} has room for only one node, and cannot be changed later");
+    }
     for interface in if_addrs::get_if_addrs()?.iter().filter(|interface| !is_the_clusters(&interface.name)) {
         for (flag, range) in with_flag_names(ranges).filter(|(_, range)| range.contains(&interface.ip())) {
             let conflict = format!("{flag} {range} contains {}, the address of {}", interface.ip(), interface.name);
