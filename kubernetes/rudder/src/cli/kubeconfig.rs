@@ -16,7 +16,10 @@ use std::{
 use anyhow::{Context as _, ensure};
 use api_client::Kubeconfig;
 use clap::Args;
-use cluster_config::{data_dir::DataDir, options::DataOptions};
+use cluster_config::{
+    data_dir::DataDir,
+    options::{DataOptions, parse_duration},
+};
 use credentials::{
     certificates::{self, Authority, KUBELET_CLIENT_USER, Subject},
     kubeconfig,
@@ -124,10 +127,7 @@ fn name(text: &str) -> Result<String, String> {
 }
 
 fn ttl(text: &str) -> Result<Duration, &'static str> {
-    let ttl = match text.strip_suffix('d') {
-        Some(days) => days.parse().ok().map(|days| DAY.saturating_mul(days)),
-        None => flags::duration(text),
-    };
+    let ttl = parse_duration(text).ok();
     ttl.filter(|ttl| (TTL_MIN..=TTL_MAX).contains(ttl)).ok_or("expected 1m to 365d, as in 8h or 90d")
 }
 

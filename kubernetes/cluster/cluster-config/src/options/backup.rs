@@ -101,10 +101,10 @@ fn size(text: &str) -> Result<u64, &'static str> {
 }
 
 fn interval(text: &str) -> Result<Duration, &'static str> {
-    flags::duration(text).filter(|time| time.as_secs() >= 1).ok_or("at least 1s, as in 30s or 5m")
+    super::parse_duration(text).ok().filter(|time| time.as_secs() >= 1).ok_or("at least 1s, as in 30s or 5m")
 }
 
 fn volumes_interval(text: &str) -> Result<Duration, &'static str> {
     let is_valid = |time: &Duration| time.is_zero() || (1..=366 * 86_400).contains(&time.as_secs());
-    flags::duration(text).filter(is_valid).ok_or("0, or between 1s and a year, as in 15m or 6h")
+    super::parse_duration(text).ok().filter(is_valid).ok_or("0, or between 1s and a year, as in 15m or 6h")
 }

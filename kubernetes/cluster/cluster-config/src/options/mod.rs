@@ -229,9 +229,11 @@ pub struct JoinOptions {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("as in 90m or 24h")]
+#[error("as in 90m, 24h or 7d")]
 pub struct InvalidDuration;
 
+/// Takes Go's syntax, or whole days.
 pub fn parse_duration(text: &str) -> Result<Duration, InvalidDuration> {
-    flags::duration(text).ok_or(InvalidDuration)
+    let hours = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok()).map(|days| u64::from(days) * 24);
+    hours.map_or_else(|| flags::duration(text), |hours| flags::duration(&format!("{hours}h"))).ok_or(InvalidDuration)
 }

@@ -56,6 +56,12 @@ pub fn parse() -> CommandLine {
 }
 
 fn parse_from(arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, Files)> {
+    // These are k3s's commands. By their spelling, clap would suggest `reset` and `leave`.
+    match arguments.get(1).and_then(|command| command.to_str()) {
+        Some("server") => bail!("there is no command server: `rudder` without a command runs one"),
+        Some("agent") => bail!("there is no command agent: `rudder token` on a server prints how a worker joins"),
+        _ => {}
+    }
     let mut parsed = parse_as(arguments.clone(), true)?;
     match &mut parsed.0.command {
         // A server stays one with a worker's settings, as after a restore on a former worker.

@@ -37,6 +37,17 @@ fn a_server_stays_one_with_a_workers_settings() {
 }
 
 #[test]
+fn the_commands_of_k3s_lead_to_ours() {
+    assert!(parse_with(&[], "server").unwrap_err().contains("without a command"));
+    assert!(parse_with(&[], "agent").unwrap_err().contains("`rudder token`"));
+}
+
+#[test]
+fn a_duration_may_be_in_days() {
+    assert_eq!(options("volume-trash: 7d", "").volume_trash.as_secs(), 7 * 24 * 3600);
+}
+
+#[test]
 fn drop_ins_replace_or_append_and_flags_win() {
     let files: [(&str, &[u8]); 7] = [
         ("c.yaml", b"port: 1\nmtu: 1400\nvxlan: yes\ntls-san: [a]\nnode-label: {a: b}\nnode-name: x\ndisable: dns"),
