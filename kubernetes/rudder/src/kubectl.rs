@@ -10,26 +10,31 @@ pub fn advice() -> String {
     if env::split_paths(&path).any(|directory| directory.join("kubectl").is_file()) {
         return String::new();
     }
+    if host::privileges::root().is_err() {
+        let (command, path) = (download_command("~/.local/bin"), "export PATH=~/.local/bin:$PATH");
+        return format!(
+            "\nkubectl is not installed. To install it:\n\n  mkdir -p ~/.local/bin && {path}\n  {command}\n"
+        );
+    }
     let os_release = fs::read_to_string("/etc/os-release").unwrap_or_default();
-    let command = install_command(&os_release).map_or_else(download_command, str::to_owned);
+    let command = install_command(&os_release).map_or_else(|| download_command("/usr/local/bin"), str::to_owned);
     format!("\nkubectl is not installed. As root:\n\n  {command}\n")
 }
 
-/// The command of a system whose own packages have kubectl.
+/// The command of a system whose own packages have a recent kubectl.
 fn install_command(os_release: &str) -> Option<&'static str> {
     let value = |key: &str| Some(os_release.lines().find_map(|line| line.strip_prefix(key))?.trim_matches('"'));
     match (value("ID=")?, value("VERSION_ID=")) {
-        ("debian", Some("10")) => None,
-        ("debian", Some("11" | "12")) => Some("apt install kubernetes-client"),
+        ("debian", Some("10" | "11" | "12")) => None,
         ("debian", _) => Some("apt install kubectl"),
         ("ubuntu", _) => Some("snap install kubectl --classic"),
         _ => None,
     }
 }
 
-fn download_command() -> String {
+fn download_command(directory: &str) -> String {
     let architecture = if env::consts::ARCH == "aarch64" { "arm64" } else { "amd64" };
-    let file = "/usr/local/bin/kubectl";
+    let file = format!("{directory}/kubectl");
     format!("curl -fLo {file} {RELEASE}/bin/linux/{architecture}/kubectl && chmod 755 {file}")
 }
 
@@ -39,7 +44,7 @@ mod tests {
 
     #[test]
     fn the_command_fits_the_system() {
-        assert_eq!(install_command("VERSION_ID=\"12\"\nID=debian\n"), Some("apt install kubernetes-client"));
+        assert_eq!(install_command("VERSION_ID=\"12\"\nID=debian\n"), None);
         assert_eq!(install_command("ID=debian\n"), Some("apt install kubectl"));
         assert_eq!(install_command("ID_LIKE=debian\nID=\"other\"\n"), None);
     }
@@ -47,7 +52,7 @@ mod tests {
     #[test]
     fn the_program_and_the_packages_name_the_release_of_the_api_server() {
         assert!(RELEASE.ends_with(apiserver::VERSION));
-        assert!(download_command().contains(RELEASE));
+        assert!(download_command("/bin").contains(RELEASE));
         assert!(include_str!("../packaging/kubectl-hint").contains(&format!("{RELEASE}/")));
     }
 }
