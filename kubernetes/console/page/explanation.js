@@ -7,7 +7,7 @@ import { isUnhealthy, kindAndName, visible } from "./format.js";
 /**
  * @typedef {import("./api.js").Row} Row
  * @typedef {{reason: string, chain: import("./api.js").Reference[], cause: string, details?: string[], nextStep?: string}} Finding
- * @typedef {{healthy: boolean, summary: string, findings: Finding[], notChecked?: string[]}} Explanation
+ * @typedef {{healthy: boolean, summary: string, findings: Finding[], hints?: Finding[], notChecked?: string[]}} Explanation
  */
 
 const REFRESH_MS = 8000;
@@ -50,11 +50,14 @@ export function causes(container, signal, redraw) {
 }
 
 /** @param {Explanation} explanation */
-export const findings = ({ findings, notChecked = [] }) => [
+export const findings = ({ findings, hints = [], notChecked = [] }) => [
   ...findings.map(({ chain, cause, details = [], nextStep }) => el("section", { class: "card finding" },
     el("h2", {}, prose(cause)),
     chain.length > 1 && el("p", { class: "chain" }, chain.map((object, i) => [i > 0 && " → ", kindAndName(object)])),
     details.length > 0 && el("pre", {}, visible(details.join("\n"))),
     nextStep && el("p", {}, el("b", {}, "Next step: "), prose(nextStep)))),
+  ...hints.map(({ cause, details = [], nextStep = "" }) => el("section", { class: "soft" },
+    el("p", {}, prose(`Hint: ${cause} ${nextStep}`)),
+    details.length > 0 && el("pre", {}, visible(details.join("\n"))))),
   ...notChecked.map((what) => el("p", { class: "soft" }, `Not checked: ${visible(what)}`)),
 ];

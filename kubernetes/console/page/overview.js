@@ -78,7 +78,7 @@ function coverage({ problems, survey, errors }) {
     survey.total > problems.length && note(`These are the first ${problems.length} of ${count(survey.total)}. Select a namespace, or run \`rudder why\`.`),
     note(`Checked at ${new Date(survey.time * 1000).toLocaleTimeString()}: ${survey.checked.join(", ") || "nothing"}.`),
     ...survey.notChecked.map((what) => note(`Not checked: ${what}`)),
-    note("The console only reads. `rudder why` also tries real connections."),
+    note("The console only reads. `rudder why` also tries the pod network."),
   ];
 }
 

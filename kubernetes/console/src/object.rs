@@ -74,8 +74,7 @@ pub async fn explanation(console: &Console, query: &Query) -> Result<Value, Erro
         namespace: query.namespace.clone(),
         name: query.name.clone(),
     };
-    let explanation = explain::explain(&console.client, &target).await?;
-    Ok(json!(explanation))
+    Ok(json!(explain::report(&console.client, &target, false, None).await?))
 }
 
 pub async fn logs(console: &Console, query: &Query) -> Result<Value, Error> {

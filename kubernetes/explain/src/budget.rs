@@ -15,7 +15,8 @@ pub async fn diagnose(reader: &mut Reader<'_>, budget: &PodDisruptionBudget) -> 
     let (pods, mut findings) = (covered(budget, &pods), Vec::new());
     if pods.is_empty() {
         let next = "Correct its selector, unless the workload is scaled to zero.";
-        findings.push(Finding::new("SelectsNothing", "It selects no pod, so it protects nothing.", next));
+        let hint = Finding::new("SelectsNothing", "It selects no pod, so it protects nothing.", next);
+        reader.hint(&ObjectRef::of(budget), [hint]);
     } else if budget.status.disruptions_allowed <= 0 {
         findings = pod::group::findings(reader, &pods).await;
         findings.push(blocks(budget, &pods));

@@ -23,6 +23,7 @@ use crate::{
 pub const WAITING_FOR_POD: &str = "ClaimWaitsForPod";
 const PENDING: &str = "ClaimPending";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+const BETA_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// The number of free volumes whose differences from a claim are listed.
 const VOLUMES_MAX: usize = 5;
@@ -37,9 +38,15 @@ pub async fn findings(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) ->
             vec![Finding::new("ClaimLost", cause, next).at(ObjectRef::named::<PersistentVolume>("", volume))]
         }
         _ => {
-            let finding = pending(reader, claim).await;
-            let released = if finding.reason == WAITING_FOR_POD { None } else { released(reader, claim).await };
-            released.into_iter().chain([finding]).collect()
+            let mut finding = pending(reader, claim).await;
+            if finding.reason == WAITING_FOR_POD {
+                return vec![finding];
+            }
+            if claim.spec.volume_name.is_empty() {
+                let volumes = reader.list::<PersistentVolume>("").await.unwrap_or_default();
+                finding.details.extend(misfits(&volumes, claim).unwrap_or_default());
+            }
+            released(reader, claim).await.into_iter().chain([finding]).collect()
         }
     }
 }
@@ -77,9 +84,8 @@ async fn pending(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) -> Find
     }
     let Some(name) = claim.spec.storage_class_name.as_deref().filter(|name| !name.is_empty()) else {
         let cause = "The claim has no storage class, and no free PersistentVolume fits it.";
-        let volumes = reader.list::<PersistentVolume>("").await.unwrap_or_default();
         let next = "Create a volume for it, or create the claim again with a class.";
-        return Finding::new(PENDING, cause, next).with(misfits(&volumes, claim, "").unwrap_or_default());
+        return Finding::new(PENDING, cause, next);
     };
     let this = ObjectRef::named::<StorageClass>("", name);
     let lookup = reader.get::<StorageClass>("", name).await;
@@ -90,7 +96,8 @@ async fn pending(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) -> Find
     }
     let (waits_for_pod, provisioner) = match lookup {
         Lookup::Missing => {
-            let cause = format!("The storage class {name} does not exist, and no free PersistentVolume names it.");
+            let cause =
+                format!("The storage class {name} does not exist, and no free PersistentVolume fits the claim.");
             let next = "Create the class, or create the claim again with one that `kubectl get storageclass` lists.";
             return Finding::new("MissingStorageClass", cause, next).at(this);
         }
@@ -108,7 +115,7 @@ async fn pending(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) -> Find
     }
     let (cause, next) = match warnings.is_empty() {
         true => ("has not created a volume for the claim", "Check that the provisioner runs, and read its log."),
-        false => ("cannot create a volume for the claim", "Correct what the message names, in the claim or the class."),
+        false => ("cannot create a volume for the claim", ""),
     };
     Finding::new(PENDING, format!("{provisioner} of the class {name} {cause}."), next)
         .with(warnings)
@@ -138,25 +145,31 @@ async fn without_provisioner(
         return None;
     }
     let volumes = reader.list::<PersistentVolume>("").await?;
-    let details = misfits(&volumes, claim, class.name())?;
+    misfits(&volumes, claim)?;
     let cause = format!("The class {} has no provisioner, and no free volume that fits the claim.", class.name());
     let next = "Create a PersistentVolume that fits, or create the claim again so that it fits one.";
-    Some(Finding::new(PENDING, cause, next).with(details))
+    Some(Finding::new(PENDING, cause, next))
 }
 
-/// Why each free volume of the class does not fit. Returns `None` if one fits, or is reserved for the claim.
-fn misfits(volumes: &[Arc<PersistentVolume>], claim: &PersistentVolumeClaim, class: &str) -> Option<Vec<String>> {
+/// Why each free volume does not fit. Returns `None` if one fits, or is reserved for the claim.
+fn misfits(volumes: &[Arc<PersistentVolume>], claim: &PersistentVolumeClaim) -> Option<Vec<String>> {
     let selector = claim.spec.selector.as_ref().and_then(|it| it.to_selector().ok());
     let mut lines = Vec::new();
+    let mut volumes = Vec::from_iter(volumes);
+    volumes.sort_by_key(|volume| class_of(volume) != wanted_class(claim));
     for volume in volumes {
-        let annotated = volume.annotation("volume.beta.kubernetes.io/storage-class");
-        let is_of_class = annotated.unwrap_or(volume.spec.storage_class_name.as_str()) == class;
-        if !is_of_class || volume.is_deleted() || volume.status.phase == PersistentVolumePhase::Released {
+        if volume.is_deleted() {
             continue;
         }
         if let Some(holder) = &volume.spec.claim_ref {
-            if holder.namespace == claim.namespace() && holder.name == claim.name() {
+            let is_released = volume.status.phase == PersistentVolumePhase::Released;
+            if !is_released && holder.namespace == claim.namespace() && holder.name == claim.name() {
                 return None;
+            }
+            let (name, holder) = (volume.name(), format!("{}/{}", holder.namespace, holder.name));
+            let which = if is_released { "deleted claim" } else { "claim" };
+            if volume.status.phase != PersistentVolumePhase::Bound {
+                lines.push(format!("The volume {name} is reserved for the {which} {holder} by its claimRef."));
             }
         } else if selector.as_ref().is_some_and(|selector| !volume.labels().matches(selector)) {
             lines.push(format!("The volume {} does not match the claim's selector.", volume.name()));
@@ -168,6 +181,14 @@ fn misfits(volumes: &[Arc<PersistentVolume>], claim: &PersistentVolumeClaim, cla
     Some(lines)
 }
 
+fn class_of(volume: &PersistentVolume) -> &str {
+    volume.annotation(BETA_CLASS).unwrap_or(volume.spec.storage_class_name.as_str())
+}
+
+fn wanted_class(claim: &PersistentVolumeClaim) -> &str {
+    claim.annotation(BETA_CLASS).or(claim.spec.storage_class_name.as_deref()).unwrap_or_default()
+}
+
 /// The first property in which the volume is not what the claim asks for.
 fn difference(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
     let (offered, wanted) = (&volume.spec, &claim.spec);
@@ -176,7 +197,9 @@ fn difference(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Optio
         _ => "Filesystem",
     };
     let (size, request) = (offered.capacity.amount("storage"), wanted.resources.requests.amount("storage"));
-    let (has, asked) = if mode(&offered.volume_mode) != mode(&wanted.volume_mode) {
+    let (has, asked) = if class_of(volume) != wanted_class(claim) {
+        (format!("the storageClassName {:?}", class_of(volume)), format!("{:?}", wanted_class(claim)))
+    } else if mode(&offered.volume_mode) != mode(&wanted.volume_mode) {
         (format!("the volumeMode {}", mode(&offered.volume_mode)), mode(&wanted.volume_mode).to_owned())
     } else if size < request {
         (format!("the capacity {size}"), request.to_string())
@@ -219,17 +242,16 @@ mod tests {
         let claim = PersistentVolumeClaim::from_json(&claim).unwrap();
         let with = |field: &str, value: serde_json::Value| {
             let mut spec = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "2Gi"}});
-            spec["storageClassName"] = json!("disks");
             spec[field] = value;
             let volume = PersistentVolume::from_json(&json!({"metadata": {"name": "disk"}, "spec": spec})).unwrap();
-            misfits(&[Arc::new(volume)], &claim, "disks").map(|lines| lines.concat())
+            misfits(&[Arc::new(volume)], &claim).map(|lines| lines.concat())
         };
         let block = "The volume disk has the volumeMode Block, and the claim asks for Filesystem.";
         assert_eq!(with("volumeMode", json!("Block")).unwrap(), block);
         assert!(with("capacity", json!({"storage": "1Gi"})).unwrap().contains("the capacity"));
         assert!(with("accessModes", json!(["ReadOnlyMany"])).unwrap().contains("the access modes ReadOnlyMany"));
-        assert_eq!(with("storageClassName", json!("other")).unwrap(), "");
-        assert_eq!(with("claimRef", json!({"namespace": "b", "name": "data"})).unwrap(), "");
+        assert!(with("storageClassName", json!("other")).unwrap().contains("the storageClassName \"other\""));
+        assert!(with("claimRef", json!({"namespace": "b", "name": "data"})).unwrap().contains("the claim b/data"));
         assert_eq!(with("claimRef", json!({"namespace": "a", "name": "data"})), None);
         assert_eq!(with("volumeMode", json!("Filesystem")), None);
     }

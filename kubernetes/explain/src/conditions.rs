@@ -1,18 +1,8 @@
 //! The check for kinds without one of their own, such as custom resources. It relies on the API's conventions.
 
-use api_types::meta::ObjectMeta;
 use schema::{Object, ObjectExt as _};
 
-use crate::{
-    Finding, ObjectRef,
-    events::{self, Events},
-    explanation::Diagnosis,
-    reader::Reader,
-    text,
-};
-
-/// The state of an object that shows neither a problem nor that it works.
-pub const NO_EVIDENCE: &str = "it has no condition that says whether it works";
+use crate::{Finding, ObjectRef, explanation::Diagnosis, reader::Reader, text};
 
 /// The types of conditions that say that an object works.
 const GOOD: &[&str] = &[
@@ -29,29 +19,28 @@ const GOOD: &[&str] = &[
     "Synced",
 ];
 /// The endings of the types of conditions that say that it does not.
-const BAD: &[&str] = &["Degraded", "Denied", "Error", "Failed", "Failure", "Stalled"];
+const BAD: &[&str] = &["Conflicted", "Degraded", "Denied", "Error", "Failed", "Failure", "PartiallyInvalid", "Stalled"];
 /// The Gateway API has conditions for each item of these lists.
 const PARTS: [&str; 3] = ["/status/listeners", "/status/parents", "/status/ancestors"];
 
-pub async fn diagnose(reader: &mut Reader<'_>, this: &ObjectRef, metadata: &ObjectMeta, object: &Object) -> Diagnosis {
+/// The reason for a condition that is `Unknown`, as it is during each reconciliation of many controllers.
+const UNKNOWN: &str = "ConditionUnknown";
+
+pub fn diagnose(reader: &mut Reader<'_>, this: &ObjectRef, object: &Object) -> Diagnosis {
     let (mut findings, good) = of_status(this, object);
-    reader.checked("conditions");
-    if findings.is_empty() && !good.is_empty() {
-        reader.proves();
-        return Diagnosis { state: format!("it is {}", text::list(good)), findings };
-    }
-    let events = Events::of(reader, metadata).await;
-    findings.extend(events.warnings().into_iter().map(events::finding));
+    reader.checked("its conditions");
+    reader.hint(this, findings.extract_if(.., |finding| finding.reason == UNKNOWN));
     let state = match findings.len() {
-        0 => NO_EVIDENCE.to_owned(),
-        number => format!("its status and events report {}", text::count(number, "problem")),
+        0 if good.is_empty() => "no condition says whether it works".to_owned(),
+        0 => format!("it is {}", text::list(good)),
+        number => format!("its status reports {}", text::count(number, "problem")),
     };
     Diagnosis { state, findings }
 }
 
 /// Returns the problems, and what says that the object works.
 fn of_status<'a>(this: &ObjectRef, object: &'a Object) -> (Vec<Finding>, Vec<&'a str>) {
-    let next = format!("Correct what the message names. {} shows the whole status.", this.kubectl("describe"));
+    let next = format!("{} shows the whole status.", this.kubectl("describe"));
     let (mut findings, mut good) = (Vec::new(), Vec::new());
     let of_parts = PARTS.iter().flat_map(|list| object.items(list)).flat_map(|part| part.items("/conditions"));
     for condition in object.items("/status/conditions").iter().chain(of_parts) {
@@ -68,7 +57,9 @@ fn of_status<'a>(this: &ObjectRef, object: &'a Object) -> (Vec<Finding>, Vec<&'a
             let parts = [reason, condition.text("/message")];
             let details = [parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")];
             let cause = format!("Its condition {type_} is {status}.");
-            findings.push(Finding::new("Condition", cause, &next).with(details));
+            findings.push(
+                Finding::new(if status == "Unknown" { UNKNOWN } else { "Condition" }, cause, &next).with(details),
+            );
         } else if GOOD.contains(&type_) && !good.contains(&type_) {
             good.push(type_);
         }
@@ -110,6 +101,8 @@ mod tests {
         assert_eq!(reasons("HTTPRoute", &json!({"status": {"parents": [unresolved]}})), ["Condition"]);
         assert_eq!(reasons("HTTPRoute", &json!({"spec": {"parentRefs": [{"name": "absent"}]}})), ["Condition"]);
         assert_eq!(reasons("PersistentVolume", &json!({"status": {"phase": "Released"}})), ["VolumeReleased"]);
+        let reconciling = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
+        assert_eq!(reasons("Kustomization", &reconciling), [UNKNOWN]);
         let resting = json!({"type": "ScalingActive", "status": "False", "reason": "ScalingDisabled"});
         assert!(reasons("HorizontalPodAutoscaler", &json!({"status": {"conditions": [resting]}})).is_empty());
     }

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
-use api_types::{Time, core::Event, meta::ObjectMeta};
+use api_types::{ApiObject as _, Time, core::Event, meta::ObjectMeta};
 
 use crate::{Finding, reader::Reader, text};
 
@@ -12,6 +12,8 @@ const RECENT_SECONDS: i64 = 35 * 60;
 const REPEATED_SECONDS: i64 = 6 * 60;
 /// A warning that came once is current for this long.
 const SINGLE_SECONDS: i64 = 60;
+/// The label of an event that its controller deletes when the problem is solved.
+const STANDING: &str = "rudder.io/standing";
 /// Has the uid under which the kubelet records the events of a static pod.
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
@@ -62,10 +64,14 @@ impl Events {
         self.iter().filter(move |event| event.involved_object.field_path.ends_with(&suffix))
     }
 
-    /// The newest recent warning of each reason.
+    pub fn standing(&self) -> Vec<&Event> {
+        self.iter().filter(|event| is_standing(event)).collect()
+    }
+
+    /// The newest recent warning of each reason, except standing ones.
     pub fn warnings(&self) -> Vec<&Event> {
         let mut warnings: Vec<&Event> = Vec::new();
-        for event in self.iter().filter(|event| event.type_ == "Warning") {
+        for event in self.iter().filter(|event| event.type_ == "Warning" && !is_standing(event)) {
             let is_recent = text::seconds_since(last_seen(event)) < RECENT_SECONDS;
             if is_recent && warnings.iter().all(|known| known.reason != event.reason) {
                 warnings.push(event);
@@ -74,7 +80,7 @@ impl Events {
         warnings
     }
 
-    /// The warnings that still hold. `settled` is when the object last changed for the better, as does a Normal event.
+    /// The warnings that may hold. `settled` is when the object last changed for the better, as does a Normal event.
     pub fn current(&self, settled: Option<Time>) -> Vec<&Event> {
         let normal = self.iter().find(|event| event.type_ == "Normal").and_then(last_seen);
         let mut warnings = self.warnings();
@@ -119,11 +125,16 @@ pub fn describe(event: &Event) -> String {
     format!("{} ({} ago): {}", event.reason, text::age(last_seen(event)), event.message)
 }
 
-/// The finding for a warning that no check knows more about.
+pub fn is_standing(event: &Event) -> bool {
+    event.label(STANDING).is_some()
+}
+
+/// A warning that no check knows more about. Unless it is standing, it may be over, and is only good for a hint.
 pub fn finding(event: &Event) -> Finding {
-    let cause = format!("It got the warning {}.", event.reason);
-    let next = "Correct what the message names. If you have done so since, the warning is out of date.";
-    Finding::new("Warning", cause, next).with([describe(event)])
+    if is_standing(event) {
+        return Finding::new("Warning", format!("{}: {}", event.reason, event.message), "");
+    }
+    Finding::new("Warning", format!("It got the warning {}.", event.reason), "").with([describe(event)])
 }
 
 #[cfg(test)]

@@ -5,10 +5,7 @@ use std::fmt;
 use api_types::{ApiObject, BuiltIn};
 use serde::Serialize;
 
-use crate::text::{printable, printable_within, shell_word};
-
-/// A summary ends with what was not tried, which must not be cut off.
-const SUMMARY_CHARS_MAX: usize = 10_000;
+use crate::text::{printable, shell_word};
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -34,6 +31,7 @@ pub struct Finding {
     pub cause: String,
     /// The evidence: messages, log lines, reasons by node.
     pub details: Vec<String>,
+    /// Empty if the cause says it all.
     pub next_step: String,
 }
 
@@ -91,6 +89,26 @@ impl Finding {
         self.chain.insert(0, object);
         self
     }
+
+    pub(crate) fn printable(mut self) -> Self {
+        let names = self.chain.iter_mut().flat_map(|it| [&mut it.kind, &mut it.namespace, &mut it.name]);
+        for text in names.chain([&mut self.cause, &mut self.next_step]).chain(&mut self.details) {
+            *text = printable(text);
+        }
+        self
+    }
+
+    /// Objects of `namespace` are named without it.
+    pub(crate) fn write(&self, f: &mut fmt::Formatter<'_>, label: &str, namespace: &str) -> fmt::Result {
+        let link = |object: &ObjectRef| match object.namespace == namespace {
+            true => format!("{} {}", object.kind, object.name),
+            false => object.to_string(),
+        };
+        let chain: Vec<String> = self.chain.iter().map(link).collect();
+        writeln!(f, "\n{label}{}: {}\n  {}", self.reason, chain.join(" > "), self.cause)?;
+        self.details.iter().try_for_each(|detail| writeln!(f, "    {detail}"))?;
+        if self.next_step.is_empty() { Ok(()) } else { writeln!(f, "  Next step: {}", self.next_step) }
+    }
 }
 
 /// Puts an object at the start of each chain.
@@ -101,20 +119,13 @@ pub fn through(object: &ObjectRef, findings: Vec<Finding>) -> Vec<Finding> {
 impl Explanation {
     /// The only constructor, so that all text passes [`printable`].
     pub(crate) fn new(object: ObjectRef, summary: String, findings: Vec<Finding>, not_checked: Vec<String>) -> Self {
-        let healthy = findings.is_empty() && not_checked.is_empty();
-        let summary = printable_within(&summary, SUMMARY_CHARS_MAX);
-        let mut explanation = Self { object, healthy, summary, findings, not_checked };
-        let mut texts: Vec<&mut String> = explanation.not_checked.iter_mut().collect();
-        let mut objects = vec![&mut explanation.object];
-        for finding in &mut explanation.findings {
-            texts.extend([&mut finding.cause, &mut finding.next_step].into_iter().chain(&mut finding.details));
-            objects.extend(&mut finding.chain);
+        Self {
+            object: ObjectRef::new(&printable(&object.kind), &printable(&object.namespace), &printable(&object.name)),
+            healthy: findings.is_empty() && not_checked.is_empty(),
+            summary: printable(&summary),
+            findings: findings.into_iter().map(Finding::printable).collect(),
+            not_checked: not_checked.iter().map(|line| printable(line)).collect(),
         }
-        texts.extend(objects.into_iter().flat_map(|it| [&mut it.kind, &mut it.namespace, &mut it.name]));
-        for text in texts {
-            *text = printable(text);
-        }
-        explanation
     }
 }
 
@@ -128,16 +139,7 @@ impl fmt::Display for ObjectRef {
 impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.summary)?;
-        let link = |object: &ObjectRef| match object.namespace == self.object.namespace {
-            true => format!("{} {}", object.kind, object.name),
-            false => object.to_string(),
-        };
-        for finding in &self.findings {
-            let chain: Vec<String> = finding.chain.iter().map(link).collect();
-            writeln!(f, "\n{}: {}\n  {}", finding.reason, chain.join(" > "), finding.cause)?;
-            finding.details.iter().try_for_each(|detail| writeln!(f, "    {detail}"))?;
-            writeln!(f, "  Next step: {}", finding.next_step)?;
-        }
+        self.findings.iter().try_for_each(|finding| finding.write(f, "", &self.object.namespace))?;
         if !self.not_checked.is_empty() {
             writeln!(f, "\nNot checked:")?;
         }

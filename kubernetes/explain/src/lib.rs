@@ -9,19 +9,20 @@
 //! | `verdict`, `survey` | the answer for one object; that for all objects, grouped by root cause |
 //! | `object`, `conditions` | selects the check for a kind, and adds Warning events; the check of all other kinds |
 //! | `webhook`, `binding`, `budget` | admission webhooks, role bindings and disruption budgets |
+//! | `configuration` | manifests and settings that Rudder refuses |
 //! | `deletion`, `namespace` | finalizers, and what keeps a namespace from going away |
-//! | `traffic` | Services, Ingresses, and connections through NetworkPolicies |
+//! | `traffic` | Services, Ingresses, routes, URLs, and connections through NetworkPolicies |
 //! | `workloads` | Deployments, ReplicaSets, StatefulSets, DaemonSets, Jobs and CronJobs; pods that admission refuses |
 //! | `pod` | scheduling, references, images, crashes and probes; groups pods with the same problem |
 //! | `claim`, `node` | PersistentVolumeClaims and Nodes |
 //! | `reader`, `kinds`, `events` | cached reads; kubectl's names of kinds; an object's events |
-//! | `question`, `explanation`, `text` | the input, the output, and the wording that checks share |
+//! | `question`, `explanation`, `report`, `text` | the input, the output, and the wording that checks share |
 //!
 //! Invariants:
-//! - It changes nothing, and uses only the caller's client. A read that fails is listed in `not_checked`, and the
+//! - It changes nothing, and reads with the caller's client. A read that fails is listed in `not_checked`, and the
 //!   checks go on with what the status and the events say.
-//! - A verdict without findings says what it rests on, and what was not tried. It says "healthy" only if something was
-//!   seen to work.
+//! - A finding is a fact that holds now. Anything else goes to `Reader::hint`, which no verdict depends on.
+//! - A user's program is contacted only for a question about that connection or URL.
 //! - No text of an explanation has control characters, or is taken from a Secret's data.
 //! - The number of requests is bounded, however many pods an object has.
 
@@ -32,6 +33,7 @@ mod binding;
 mod budget;
 mod claim;
 mod conditions;
+mod configuration;
 mod deletion;
 mod events;
 mod explanation;
@@ -42,6 +44,7 @@ mod object;
 mod pod;
 mod question;
 mod reader;
+mod report;
 mod survey;
 mod text;
 mod traffic;
@@ -53,6 +56,7 @@ use api_client::Client;
 pub use explanation::{Explanation, Finding, ObjectRef};
 use futures::FutureExt as _;
 pub use question::{Connection, Target};
+pub use report::Report;
 pub use survey::{RootCause, Scope, Survey};
 pub use text::printable;
 
@@ -80,22 +84,32 @@ impl Error {
 
 /// Follows the chain from an object to the root causes of its problems.
 pub async fn explain(client: &Client, target: &Target) -> Result<Explanation, Error> {
-    verdict::explain(client, target, false).boxed().await
+    verdict::explain(client, target, false, None).boxed().await.map(|report| report.explanation)
 }
 
-/// Like [`explain`], and has the API server try real connections where the caller may use its proxy.
+/// Like [`explain`], and tries a Node's kubelet and pod network where the caller may use the API server's proxy.
 pub async fn explain_and_connect(client: &Client, target: &Target) -> Result<Explanation, Error> {
-    verdict::explain(client, target, true).boxed().await
+    verdict::explain(client, target, true, None).boxed().await.map(|report| report.explanation)
 }
 
 /// Says whether a new connection from a pod reaches the endpoints of a Service, and what stops it. It sends no packet.
 pub async fn explain_connection(client: &Client, connection: &Connection) -> Result<Explanation, Error> {
-    traffic::connection::explain(client, connection, false).boxed().await
+    traffic::connection::explain(client, connection, false).boxed().await.map(|report| report.explanation)
 }
 
 /// Like [`explain_connection`], and has the API server connect to the endpoints where the caller may use its proxy.
 pub async fn try_connection(client: &Client, connection: &Connection) -> Result<Explanation, Error> {
-    traffic::connection::explain(client, connection, true).boxed().await
+    traffic::connection::explain(client, connection, true).boxed().await.map(|report| report.explanation)
+}
+
+/// Like [`explain`], or with `connects` like [`explain_and_connect`]. `url` is requested once, from this machine.
+pub async fn report(client: &Client, target: &Target, connects: bool, url: Option<&str>) -> Result<Report, Error> {
+    verdict::explain(client, target, connects, url).boxed().await
+}
+
+/// Like [`explain_connection`], or with `connects` like [`try_connection`].
+pub async fn report_connection(client: &Client, connection: &Connection, connects: bool) -> Result<Report, Error> {
+    traffic::connection::explain(client, connection, connects).boxed().await
 }
 
 /// Lists everything that is broken, grouped by root cause. It fails only if the server does not answer.

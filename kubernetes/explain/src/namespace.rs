@@ -34,7 +34,7 @@ pub async fn findings(reader: &mut Reader<'_>, namespace: &Namespace) -> Vec<Fin
                 "An API does not answer, so its objects in the namespace cannot be deleted.",
                 "Repair or delete the APIService that `kubectl get apiservices` shows as not available.",
             ),
-            _ => ("Its objects cannot be deleted.", "Correct what the message names."),
+            _ => ("Its objects cannot be deleted.", ""),
         };
         findings.push(Finding::new("NamespaceContent", cause, next).with([&condition.message]));
     }

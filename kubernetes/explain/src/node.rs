@@ -2,17 +2,19 @@
 
 use api_types::{
     ApiObject, Condition as _,
-    core::{Node, NodeConditionType},
+    core::{Event, Node, NodeConditionType},
     meta::ConditionStatus,
 };
 
 use crate::{Finding, explanation::Diagnosis, reader::Reader, text};
 
-pub fn diagnose(reader: &mut Reader<'_>, node: &Node) -> Diagnosis {
+pub async fn diagnose(reader: &mut Reader<'_>, node: &Node) -> Diagnosis {
     reader.checked("its conditions");
-    reader.proves();
     let mut findings = Vec::from_iter(not_ready(node));
     let state = if findings.is_empty() { "it is Ready" } else { "it is not Ready" };
+    if !findings.is_empty() {
+        findings.splice(..0, full_pod_range(reader, node).await);
+    }
     for condition in node.status.conditions.iter().filter(|condition| condition.is_true()) {
         let (reason, cause, next) = match condition.type_ {
             NodeConditionType::DiskPressure => (
@@ -42,6 +44,17 @@ pub fn diagnose(reader: &mut Reader<'_>, node: &Node) -> Diagnosis {
         findings.push(Finding::new("NodeCordoned", "It is cordoned, so it gets no new pods.", next));
     }
     Diagnosis { state: state.into(), findings }
+}
+
+/// The allocator stops at the first node that gets no range, so its event may be about another one.
+async fn full_pod_range(reader: &mut Reader<'_>, node: &Node) -> Option<Finding> {
+    if !node.spec.pod_cidrs.is_empty() {
+        return None;
+    }
+    reader.select::<Event>("default", "", "reason=CIDRNotAvailable").await?.first()?;
+    let cause = format!("The node {} gets no pod range: the others have all of --cluster-cidr.", node.name());
+    let next = "Delete the Node of a machine that is gone. More nodes need a new cluster with a larger --cluster-cidr.";
+    Some(Finding::new("PodRangeFull", cause, next))
 }
 
 pub fn not_ready(node: &Node) -> Option<Finding> {

@@ -3,19 +3,18 @@
 use api_client::Resource;
 use api_types::{
     Json, Time,
-    core::{Node, PersistentVolumeClaim, PersistentVolumeClaimPhase, Pod},
+    core::{Node, PersistentVolumeClaim, Pod},
     meta::{ObjectMeta, PartialObjectMetadata},
 };
 use schema::{Object, ObjectExt as _};
 
 use crate::{
-    Error, Finding, ObjectRef, binding, budget, claim, conditions, deletion,
+    Error, Finding, ObjectRef, binding, budget, claim, conditions, configuration, deletion,
     events::{self, Events},
     explanation::Diagnosis,
     namespace, node, pod,
     reader::Reader,
-    text,
-    traffic::{connection, ingress, pages, service},
+    traffic::{connection, ingress, route, service},
     webhook,
     workloads::{deployment, job, sets},
 };
@@ -54,17 +53,24 @@ pub async fn diagnose(
         ("admissionregistration.k8s.io", "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration") => {
             webhook::diagnose(reader, this, object).await
         }
-        _ => conditions::diagnose(reader, this, &metadata, object).await,
+        ("", "ConfigMap") if configuration::is_settings(this) => {
+            reader.checked("its events");
+            let findings = configuration::invalid_entries(reader, &decode(object)?).await;
+            return Ok(Diagnosis { state: "Rudder reads settings from it".into(), findings });
+        }
+        _ => conditions::diagnose(reader, this, object),
     };
-    // These two checks know which of their warnings are out of date.
-    if matches!(kind, ("batch", "CronJob") | ("networking.k8s.io", "Ingress")) {
-        reader.checked("its events");
-    } else {
+    if kind.0 == "gateway.networking.k8s.io" {
+        diagnosis.findings.extend(route::backends(reader, object).await);
+    }
+    reader.checked("its events");
+    // These two checks handle their own warnings.
+    if !matches!(kind, ("batch", "CronJob") | ("networking.k8s.io", "Ingress")) {
         if kind == ("", "Node") {
             // The kubelet records a node's events with its name as the uid.
             metadata.uid = metadata.name.clone();
         }
-        add_warnings(reader, &metadata, object, &mut diagnosis.findings).await;
+        add_warnings(reader, this, &metadata, object, &mut diagnosis.findings).await;
     }
     Ok(diagnosis)
 }
@@ -73,21 +79,20 @@ fn decode<K: Json + Default>(object: &Object) -> Result<K, Error> {
     K::from_json(object).map_err(|error| Error::Api(error.into()))
 }
 
-/// A ready pod may be unable to look up any name.
+/// A ready pod may be unable to look up any name, and may not need to.
 async fn pod_and_dns(reader: &mut Reader<'_>, pod: &Pod) -> Diagnosis {
-    let mut diagnosis = pod::diagnose(reader, pod).await;
+    let diagnosis = pod::diagnose(reader, pod).await;
     if diagnosis.findings.is_empty() && pod.is_ready() {
-        diagnosis.findings.extend(connection::blocked_dns(reader, pod).await);
-        reader.checked("that NetworkPolicies let it use DNS");
-        diagnosis.findings.extend(pod::running::findings(reader, pod).await);
-        diagnosis.findings.extend(pages::of_pod(reader, pod).await);
+        let blocked = connection::blocked_dns(reader, pod).await;
+        reader.hint(&ObjectRef::of(pod), blocked);
+        pod::running::add_hints(reader, pod).await;
     }
     diagnosis
 }
 
 /// A cordoned node may be in a drain that cannot finish.
 async fn node_and_budgets(reader: &mut Reader<'_>, node: &Node) -> Diagnosis {
-    let mut diagnosis = node::diagnose(reader, node);
+    let mut diagnosis = node::diagnose(reader, node).await;
     if node.spec.unschedulable {
         diagnosis.findings.extend(budget::blocking_drain(reader, &node.metadata.name).await);
     }
@@ -103,34 +108,31 @@ async fn claim_and_consumers(reader: &mut Reader<'_>, claim: &PersistentVolumeCl
             findings = pod::group::findings(reader, &users).await;
         }
     }
-    if claim.status.phase == PersistentVolumeClaimPhase::Bound {
-        reader.proves();
-    }
     Diagnosis { state: format!("its phase is {}", claim.status.phase), findings }
 }
 
-/// Adds the Warning events that the kind's check has not told. A current one is a finding, or a detail of the first.
-async fn add_warnings(reader: &mut Reader<'_>, metadata: &ObjectMeta, object: &Object, findings: &mut Vec<Finding>) {
+/// Adds the Warning events that the kind's check has not told.
+async fn add_warnings(
+    reader: &mut Reader<'_>,
+    this: &ObjectRef,
+    metadata: &ObjectMeta,
+    object: &Object,
+    findings: &mut Vec<Finding>,
+) {
     let changes = object.items("/status/conditions").iter().map(|condition| condition.text("/lastTransitionTime"));
     let settled = changes.filter_map(schema::time::parse).map(Time::from).max();
     let events = Events::of(reader, metadata).await;
-    let current = events.current(settled);
-    let mut earlier = Vec::new();
-    let is_explained = !findings.is_empty();
-    for event in events.warnings() {
+    for event in [events.standing(), events.current(settled)].concat() {
         if findings.iter().flat_map(|finding| &finding.details).any(|detail| detail.contains(event.message.trim())) {
             continue;
         }
-        match (current.iter().any(|it| it.reason == event.reason), is_explained) {
-            (true, false) => findings.push(events::finding(event)),
+        if events::is_standing(event) {
+            findings.push(events::finding(event));
+        } else if findings.is_empty() {
+            reader.hint(this, [events::finding(event)]);
+        } else if reader.surveyed.is_none() {
             // The survey groups findings, and one object's events do not belong to the group.
-            (true, true) if reader.surveyed.is_none() => findings[0].details.push(events::describe(event)),
-            (true, true) => {}
-            (false, _) => earlier.push(format!("{} {} ago", event.reason, text::age(events::last_seen(event)))),
+            findings[0].details.push(events::describe(event));
         }
     }
-    reader.checked(match earlier.is_empty() || reader.surveyed.is_some() {
-        true => "its events".to_owned(),
-        false => format!("its events, with earlier warnings ({})", text::list(earlier)),
-    });
 }

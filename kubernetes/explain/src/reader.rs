@@ -8,18 +8,19 @@ use std::{
 };
 
 use api_client::{Client, Error, Resource, Selection};
-use api_types::{ApiObject, BuiltIn, core::Pod, meta::LabelSelector};
+use api_types::{ApiObject, BuiltIn, core::Pod, discovery::EndpointSlice, meta::LabelSelector};
 use http::Method;
 
-use crate::{question::is_name, text};
+use crate::{Finding, ObjectRef, question::is_name, text};
 
+const HINTS_MAX: usize = 20;
 const LOG_LINES: &str = "200";
 const LOG_BYTES_MAX: &str = "1048576";
 /// Of those lines, the last ones are shown, and a few earlier ones that state an error.
 const LAST_LINES: usize = 10;
 const EARLIER_ERRORS: usize = 3;
-/// The part of a ready pod's log that is searched for errors: the last 500 lines of the last 10 minutes.
-const RECENT_LOG: &str = "timestamps=true&sinceSeconds=600&tailLines=500&limitBytes=524288";
+/// The part of a ready pod's log that is searched for errors: the last 10 lines of the last 10 minutes.
+const RECENT_LOG: &str = "sinceSeconds=600&tailLines=10&limitBytes=65536";
 /// A log comes from the pod's node, which may be what is broken.
 const LOG_TIMEOUT: Duration = Duration::from_secs(15);
 /// After this time no more logs are read, and no more ports are tried.
@@ -34,16 +35,15 @@ pub struct Reader<'a> {
     pub evidence: Vec<String>,
     /// Further evidence that could not be had. Unlike `not_checked`, it leaves the verdict standing.
     pub untried: Vec<String>,
-    has_proof: bool,
-    has_gap: bool,
+    pub hints: Vec<Finding>,
+    /// Whether a program has accepted a connection.
+    pub has_connected: bool,
     /// A list has timed out. Each further read would wait as long, so none is made.
     pub has_given_up: bool,
     /// The namespace of a survey, empty for all. Reads within it are served from one list of each kind.
     pub surveyed: Option<String>,
-    /// Whether connections to the ports of Services' pods are tried.
+    /// Whether connections to the ports of Services' pods are tried. Only a question about a connection sets it.
     pub tries_ports: bool,
-    /// Whether connections to nodes and webhooks are tried.
-    pub tries_network: bool,
     pub reads_logs: bool,
 }
 
@@ -94,18 +94,13 @@ impl<'a> Reader<'a> {
             not_checked: Vec::new(),
             evidence: Vec::new(),
             untried: Vec::new(),
-            has_proof: false,
-            has_gap: false,
+            hints: Vec::new(),
+            has_connected: false,
             has_given_up: false,
             surveyed: None,
             tries_ports: false,
-            tries_network: false,
             reads_logs: true,
         }
-    }
-
-    pub fn connecting(self, connects: bool) -> Self {
-        Self { tries_ports: connects, tries_network: connects, ..self }
     }
 
     pub fn is_late(&self) -> bool {
@@ -120,31 +115,28 @@ impl<'a> Reader<'a> {
         push_once(&mut self.untried, what.into());
     }
 
-    /// Records that something was seen to work, such as a probe or a connection.
-    pub fn proves(&mut self) {
-        self.has_proof = true;
-    }
-
-    /// Like [`Self::not_tried`], for evidence without which the object is not called healthy.
-    pub fn unproven(&mut self, what: impl Into<String>) {
-        self.has_gap = true;
-        self.not_tried(what);
-    }
-
-    pub fn is_proven(&self) -> bool {
-        self.has_proof && !self.has_gap
-    }
-
-    /// The sentences that follow a summary: what it rests on, and what it does not.
-    pub fn basis(&self) -> String {
-        match self.evidence.is_empty() {
-            true => self.limits(),
-            false => format!(" Checked: {}.{}", self.evidence.join("; "), self.limits()),
+    /// Records guesses about an object, or facts that may be intended or over. Their chains start below it.
+    pub fn hint(&mut self, object: &ObjectRef, hints: impl IntoIterator<Item = Finding>) {
+        for hint in hints.into_iter().map(|hint| hint.at(object.clone())) {
+            let is_new = self.hints.iter().all(|known| known.cause != hint.cause || known.chain != hint.chain);
+            if is_new && self.hints.len() < HINTS_MAX {
+                self.hints.push(hint);
+            }
         }
     }
 
-    pub fn limits(&self) -> String {
-        if self.untried.is_empty() { String::new() } else { format!(" Not tried: {}.", self.untried.join("; ")) }
+    /// Whether this is `rudder dev`, which gives no address to Ingresses and load balancers. If so, that is recorded.
+    pub async fn is_simulated(&mut self) -> bool {
+        const LABEL: &str = "dev.rudder.io/simulated";
+        if self.cached::<bool>(LABEL).is_none() && !self.has_given_up {
+            let slice = self.client.api::<EndpointSlice>().get("default", "kubernetes").await;
+            self.remember(LABEL.to_owned(), slice.is_ok_and(|slice| slice.label(LABEL).is_some()));
+        }
+        let is_simulated = self.cached(LABEL) == Some(true);
+        if is_simulated {
+            self.not_tried("external addresses (`rudder dev` has none)");
+        }
+        is_simulated
     }
 
     /// The namespace whose list has the objects of `namespace`, if this is a survey that covers them.
@@ -173,7 +165,7 @@ impl<'a> Reader<'a> {
             Ok(object) => Lookup::Found(Arc::new(object)),
             Err(error) if error.is_not_found() => Lookup::Missing,
             Err(error) => {
-                self.failed(&crate::ObjectRef::named::<K>(namespace, name).to_string(), &error);
+                self.failed(&ObjectRef::named::<K>(namespace, name).to_string(), &error);
                 Lookup::Unknown
             }
         };
@@ -260,7 +252,7 @@ impl<'a> Reader<'a> {
         lines
     }
 
-    /// The recent log of a running container, each line with its time. Without it, a verdict still stands.
+    /// The recent log of a running container. Without it, a verdict still stands.
     pub async fn recent_log(&mut self, pod: &Pod, container: &str) -> Option<String> {
         let query = form_urlencoded::Serializer::new(String::new()).append_pair("container", container).finish();
         let path = format!("{}/log?{query}&{RECENT_LOG}", Resource::of::<Pod>().path(pod.namespace(), pod.name()));

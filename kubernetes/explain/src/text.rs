@@ -7,6 +7,7 @@ use api_types::{Labels, Time};
 /// The path of the request that tries a port, which the program may log as an error.
 pub const TRIAL_PATH: &str = "/rudder-why";
 const LINE_CHARS_MAX: usize = 1000;
+const PARAGRAPH_WIDTH: usize = 100;
 const NAMES_MAX: usize = 5;
 const ERROR_WORDS: [&str; 14] = [
     "error",
@@ -28,13 +29,9 @@ const ERROR_WORDS: [&str; 14] = [
 /// Makes text from a log, an event or a name safe for a terminal: one line of bounded length, without colors, and with
 /// control characters and those that reorder or hide text written as escapes. Passwords in URLs are masked.
 pub fn printable(text: &str) -> String {
-    printable_within(text, LINE_CHARS_MAX)
-}
-
-pub fn printable_within(text: &str, chars_max: usize) -> String {
     let (text, mut line) = (without_passwords(text), String::new());
     let mut rest = text.trim_end();
-    for _ in 0..chars_max {
+    for _ in 0..LINE_CHARS_MAX {
         while let Some(after) = skip_color(rest) {
             rest = after;
         }
@@ -89,6 +86,17 @@ pub fn list(items: impl IntoIterator<Item = impl Display>) -> String {
         0 => first.join(", "),
         more => format!("{} and {more} more", first.join(", ")),
     }
+}
+
+/// `TITLE: a; b.` after an empty line, wrapped between the items. It is empty without items.
+pub fn paragraph(title: &str, items: &[String]) -> String {
+    let Some((first, rest)) = items.split_first() else { return String::new() };
+    let mut text = format!("\n{title}: {first}");
+    for item in rest {
+        let used = text.len() - text.rfind('\n').unwrap_or(0);
+        text.extend([if used + item.len() < PARAGRAPH_WIDTH { "; " } else { ";\n  " }, item]);
+    }
+    text + ".\n"
 }
 
 /// `1 pod`, `2 pods`.

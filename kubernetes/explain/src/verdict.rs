@@ -5,18 +5,17 @@ use api_types::core::Node;
 use schema::ObjectExt as _;
 
 use crate::{
-    Error, Explanation, Finding, ObjectRef, Target, conditions,
+    Error, ObjectRef, Report, RootCause, Target,
     explanation::{Diagnosis, through},
     kinds, object,
     question::is_name,
     reader::Reader,
     survey::{self, Scope},
-    text,
-    traffic::probe,
+    traffic::{probe, request},
 };
 
-/// `connects` says whether real connections are tried.
-pub async fn explain(client: &Client, target: &Target, connects: bool) -> Result<Explanation, Error> {
+/// `connects` says whether connections to a Node are tried.
+pub async fn explain(client: &Client, target: &Target, connects: bool, url: Option<&str>) -> Result<Report, Error> {
     let resource = kinds::resolve(client, &target.kind).await?;
     let namespace = if resource.namespaced { target.namespace.as_str() } else { "" };
     if !is_name(&target.name) || resource.namespaced && !is_name(namespace) {
@@ -27,10 +26,14 @@ pub async fn explain(client: &Client, target: &Target, connects: bool) -> Result
     let object = object.map_err(|error| Error::reading(this.clone(), error))?;
 
     let is_core = |kind: &str| resource.group.is_empty() && resource.kind == kind;
-    if is_core("Namespace") && !object.is_deleted() {
-        return namespace_contents(client, this, connects).await;
+    let mut reader = Reader::new(client);
+    let failed_request = match url {
+        Some(url) => request::finding(&mut reader, &object, url).await?.map(|finding| finding.at(this.clone())),
+        None => None,
+    };
+    if is_core("Namespace") && !object.is_deleted() && url.is_none() {
+        return namespace_contents(reader, this).await;
     }
-    let mut reader = Reader::new(client).connecting(connects);
     let Diagnosis { state, findings } = object::diagnose(&mut reader, &resource, &this, &object).await?;
     let mut findings = through(&this, findings);
     if connects && is_core("Node") {
@@ -40,28 +43,23 @@ pub async fn explain(client: &Client, target: &Target, connects: bool) -> Result
         let found = probe::nodes(&mut reader, &nodes).await;
         findings.extend(found.into_iter().filter(|finding| finding.chain.contains(&this)));
     }
-    let basis = reader.basis();
+    findings.extend(failed_request);
+    if url.is_none() && matches!(&*resource.kind, "Ingress" | "HTTPRoute") {
+        reader.not_tried("a request (add --url URL)");
+    }
     let summary = match (findings.is_empty(), reader.not_checked.is_empty()) {
-        (true, true) if state == conditions::NO_EVIDENCE => format!("{this} shows no problem, but {state}.{basis}"),
-        (true, true) if reader.is_proven() => format!("{this} is healthy: {state}.{basis}"),
-        (true, true) => format!("{this} shows no problem, but nothing proves that it works: {state}.{basis}"),
-        (true, false) => format!("{this} shows no problem in what could be read: {state}.{basis}"),
+        (true, true) => format!("{this}: no problem found ({state})."),
+        (true, false) => format!("{this}: no problem found in what could be read ({state})."),
         (false, _) => format!("{this} is not healthy: {state}."),
     };
-    Ok(Explanation::new(this, summary, findings, reader.not_checked))
+    Ok(Report::new(this, summary, findings, &reader))
 }
 
 /// A namespace has the problems of its objects.
-async fn namespace_contents(client: &Client, this: ObjectRef, connects: bool) -> Result<Explanation, Error> {
-    let mut scope = Scope::namespace(&this.name);
-    scope.connects = connects;
-    let survey = survey::survey(client, &scope).await?;
-    let mut findings = Vec::new();
-    for cause in survey.causes {
-        let affected = (!cause.affected.is_empty()).then(|| format!("Affects: {}", text::list(&cause.affected)));
-        let finding = Finding::new(cause.reason, cause.cause, cause.next_step).with(cause.details).with(affected);
-        findings.push(finding.at(cause.object).at(this.clone()));
-    }
-    let summary = format!("{} Checked: {}.", survey.summary, survey.checked.join(", "));
-    Ok(Explanation::new(this, summary, findings, survey.not_checked))
+async fn namespace_contents(mut reader: Reader<'_>, this: ObjectRef) -> Result<Report, Error> {
+    let survey = survey::survey(reader.client, &Scope::namespace(&this.name)).await?;
+    let findings = through(&this, survey.causes.iter().map(RootCause::finding).collect());
+    reader.hint(&this, survey.hints.iter().map(RootCause::finding));
+    (reader.evidence, reader.untried, reader.not_checked) = (survey.checked, survey.not_tried, survey.not_checked);
+    Ok(Report::new(this, survey.summary, findings, &reader))
 }

@@ -114,3 +114,10 @@ assets-below-path:
             http: {paths: [{path: /shop, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}
   shows: [run: 'curl -fsm 2 -H "Host: $NS.test" "$HOST_IP/shop/app.js"']
   ask: ingress/site
+
+parked:
+  objects:
+    Deployment web: {spec: {replicas: 0}}
+    Service web: {}
+  shows: [see: 'Deployment "observedGeneration":1']
+  ask: service/web

@@ -174,7 +174,8 @@ fn controller_options(loopback: &Loopback, keys: &Keys) -> anyhow::Result<contro
 
 /// A simulated endpoint of the Service `kubernetes`, which would look broken without one. It cannot be 127.0.0.1.
 fn api_endpoint() -> schema::Object {
-    let labels = json!({"kubernetes.io/service-name": "kubernetes"});
+    // The second label tells `rudder why` that Ingresses and load balancers get no address here.
+    let labels = json!({"kubernetes.io/service-name": "kubernetes", "dev.rudder.io/simulated": "true"});
     json!({
         "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
         "metadata": {"namespace": "default", "name": "kubernetes", "labels": labels},

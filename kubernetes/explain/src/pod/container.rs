@@ -97,7 +97,7 @@ pub fn has_completed(pod: &Pod, status: &ContainerStatus) -> bool {
 
 fn cannot_start(container: &Container, message: &str) -> Finding {
     let (name, hint) = (&container.name, mistakes::hidden_program(container, message));
-    let next = "Correct what the message names: often the command, a mount or the securityContext.";
+    let next = "Check the container's command, mounts and securityContext.";
     Finding::new("ContainerStart", format!("The container {name} cannot be started."), next).with([message]).with(hint)
 }
 

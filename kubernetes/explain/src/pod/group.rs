@@ -7,7 +7,7 @@ use api_types::{
     core::{Node, Pod, PodConditionType},
 };
 
-use crate::{Finding, ObjectRef, claim, explanation::through, node, reader::Reader, text};
+use crate::{Finding, ObjectRef, claim, node, reader::Reader, text};
 
 /// The number of pods that are examined for one owner or Service.
 const EXAMINED_MAX: usize = 20;
@@ -43,26 +43,14 @@ pub async fn findings(reader: &mut Reader<'_>, pods: &[Arc<Pod>]) -> Vec<Finding
     merged.into_iter().map(|(finding, pods)| for_pods(finding, &pods)).collect()
 }
 
-/// The current warnings of the pods whose status is fine, each cause once. The chains start at a pod.
-pub async fn warnings(reader: &mut Reader<'_>, pods: &[Arc<Pod>]) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = Vec::new();
-    for pod in pods {
-        if findings.len() >= EXAMINED_MAX || !super::is_fine(pod) {
-            continue;
-        }
-        for finding in super::warnings(reader, pod).await {
-            if findings.iter().all(|known| known.cause != finding.cause) {
-                findings.push(finding.at(ObjectRef::of(&**pod)));
-            }
-        }
+/// Adds the hints about pods whose status is fine. Beyond their events, one ready pod is examined for all.
+pub async fn add_hints(reader: &mut Reader<'_>, pods: &[Arc<Pod>]) {
+    if let Some(pod) = pods.iter().find(|pod| pod.is_ready() && !pod.is_deleted()) {
+        super::running::add_hints(reader, pod).await;
     }
-    findings
-}
-
-/// Examines one ready pod for all. The chains start at it.
-pub async fn running(reader: &mut Reader<'_>, pods: &[Arc<Pod>]) -> Vec<Finding> {
-    let Some(pod) = pods.iter().find(|pod| pod.is_ready() && !pod.is_deleted()) else { return Vec::new() };
-    through(&ObjectRef::of(&**pod), super::running::findings(reader, pod).await)
+    for pod in pods {
+        super::add_warnings(reader, pod).await;
+    }
 }
 
 /// Nodes are read only if a pod on one of them has a problem.

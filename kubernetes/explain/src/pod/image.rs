@@ -2,7 +2,7 @@
 
 use api_types::{
     ApiObject,
-    core::{Container, ContainerStateWaiting, Pod, Secret, SecretType},
+    core::{Container, ContainerStateWaiting, Node, Pod, PullPolicy, Secret, SecretType},
 };
 
 use crate::{
@@ -57,7 +57,7 @@ pub async fn finding(
         }
         "ErrImageNeverPull" => {
             let cause = format!("The image {image} is not on the node, and the imagePullPolicy is Never.");
-            return Some(Finding::new(IMAGE_PULL, cause, "Import the image on the node, or change the policy."));
+            return Some(Finding::new(IMAGE_PULL, cause, "Run `rudder image import` there, or change the policy."));
         }
         _ => return None,
     }
@@ -66,8 +66,33 @@ pub async fn finding(
     let logged = logged.filter(|_| !waiting.message.contains(": "));
     let message = logged.map_or(&waiting.message, |event| &event.message);
     let message = message.split_once("ErrImagePull: ").map_or(message.as_str(), |(_, error)| error);
-    let (problem, next) = match classify(&message.replace(image.as_str(), "")) {
-        Failure::Denied => return Some(denied(reader, pod, image).await.with([message])),
+    let finding = failed_pull(reader, pod, image, message).await;
+    let nodes = reader.list::<Node>("").await.unwrap_or_default();
+    let holders: Vec<&str> = nodes.iter().filter(|node| has_image(node, image)).map(|node| node.name()).collect();
+    let own = pod.spec.node_name.as_str();
+    if holders.contains(&own) && container.image_pull_policy == PullPolicy::Always {
+        let cause = format!("The node has the image {image}, but the imagePullPolicy is Always, and the pull fails.");
+        let next =
+            "To use the node's copy, set imagePullPolicy: IfNotPresent. Always is the default for the tag latest.";
+        let details = [vec![finding.cause], finding.details].concat();
+        return Some(Finding { cause, details, next_step: next.into(), ..finding });
+    }
+    let elsewhere =
+        format!("It is on {}. If it was imported, run `rudder image import` on {own}.", text::list(&holders));
+    Some(finding.with((!holders.is_empty() && !holders.contains(&own)).then_some(elsewhere)))
+}
+
+/// A Node lists only its largest images, so `false` proves nothing.
+fn has_image(node: &Node, image: &str) -> bool {
+    fn short(name: &str) -> &str {
+        name.trim_start_matches("docker.io/").trim_start_matches("library/").trim_end_matches(":latest")
+    }
+    node.status.images.iter().flat_map(|it| &it.names).any(|name| short(name) == short(image))
+}
+
+async fn failed_pull(reader: &mut Reader<'_>, pod: &Pod, image: &str, message: &str) -> Finding {
+    let (problem, next) = match classify(&message.replace(image, "")) {
+        Failure::Denied => return denied(reader, pod, image).await.with([message]),
         Failure::NotFound => (
             "the registry does not have it, or not for the node's platform",
             "Correct the name or the tag, or push it.",
@@ -80,9 +105,9 @@ pub async fn finding(
         Failure::Unreachable => {
             ("the node cannot reach the registry", "Check the registry's name, and the node's DNS, proxy and firewall.")
         }
-        Failure::Other => ("the container runtime reports an error", "Correct what the message names."),
+        Failure::Other => ("the container runtime reports an error", ""),
     };
-    Some(Finding::new(IMAGE_PULL, format!("The image {image} cannot be pulled: {problem}."), next).with([message]))
+    Finding::new(IMAGE_PULL, format!("The image {image} cannot be pulled: {problem}."), next).with([message])
 }
 
 fn classify(message: &str) -> Failure {

@@ -9,17 +9,16 @@
 //! | `image` | failed pulls |
 //! | `mistakes` | what the messages of the kubelet and the runtime do not name |
 //! | `settings` | ConfigMaps and Secrets that exist, but do not give a container what was meant |
-//! | `running`, `log_errors` | a ready pod: its probes, its DNS name, and errors that its log repeats |
+//! | `running` | hints about a ready pod: its DNS name, its claims and its log |
 
 mod container;
 pub mod group;
 mod image;
-pub mod log_errors;
-pub mod mistakes;
+mod mistakes;
 mod references;
 pub mod running;
 mod scheduling;
-pub mod settings;
+mod settings;
 
 use api_types::{
     ApiObject, Time,
@@ -51,19 +50,15 @@ pub async fn diagnose(reader: &mut Reader<'_>, pod: &Pod) -> Diagnosis {
         phase => format!("its phase is {phase}"),
     };
     reader.checked("its conditions and containers");
-    if pod.status.phase == PodPhase::Succeeded {
-        reader.proves();
-    }
     Diagnosis { state, findings: findings(reader, pod).await }
 }
 
-/// The current warnings of a pod whose status is fine.
-pub async fn warnings(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
-    if pod.is_terminal() {
-        return Vec::new();
+/// Adds the current warnings of a pod whose status is fine as hints.
+pub async fn add_warnings(reader: &mut Reader<'_>, pod: &Pod) {
+    if is_fine(pod) && !pod.is_terminal() {
+        let events = Events::among_many(reader, &pod.metadata).await;
+        reader.hint(&ObjectRef::of(pod), events.current(ready_changed(pod)).into_iter().map(events::finding));
     }
-    let events = Events::among_many(reader, &pod.metadata).await;
-    events.current(ready_changed(pod)).into_iter().map(events::finding).collect()
 }
 
 fn ready_changed(pod: &Pod) -> Option<Time> {
@@ -106,7 +101,8 @@ pub async fn findings(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
         && statuses(pod).any(|status| !status.ready)
         && statuses(pod).all(|status| status.ready || container::has_completed(pod, status));
     if findings.is_empty() && is_finishing {
-        findings.extend(left_running(reader, pod).await);
+        let hint = left_running(reader, pod).await;
+        reader.hint(&ObjectRef::of(pod), hint);
     } else if findings.is_empty() && !pod.is_ready() {
         findings.push(not_started(reader, pod, &events).await);
     }
@@ -182,7 +178,7 @@ fn ended_by_kubelet(pod: &Pod) -> Option<Finding> {
         _ => Finding::new(
             "PodFailed",
             format!("The kubelet has ended or refused the pod with the reason {reason}."),
-            "Correct what the message names, and create the pod again.",
+            "It is not restarted: create it again once the cause is gone.",
         ),
     };
     Some(finding.with([&pod.status.message]))
@@ -216,12 +212,12 @@ async fn not_started(reader: &mut Reader<'_>, pod: &Pod, events: &Events) -> Fin
         }
         let (reason, cause, next) = match event.reason.as_str() {
             "FailedMount" | "FailedMapVolume" | "FailedAttachVolume" => {
-                ("VolumeMount", "A volume cannot be mounted.", "Correct what the message names. The kubelet retries.")
+                ("VolumeMount", "A volume cannot be mounted.", "")
             }
             "FailedCreatePodSandBox" | "NetworkNotReady" | "FailedPrepareDynamicResources" => (
                 "Sandbox",
                 "The node cannot set up the pod's sandbox.",
-                "Correct what the message names. `rudder doctor` on the node checks its runtime and network.",
+                "`rudder doctor` on the node checks its runtime and network.",
             ),
             _ => continue,
         };

@@ -1,37 +1,49 @@
-//! What can be wrong with a pod whose status is fine, and what shows that it works.
+//! Hints about a pod whose status is fine.
 
 use api_types::{
     ApiObject,
     core::{Pod, RestartPolicy, Service},
 };
 
-use super::{log_errors, settings};
+use super::{mistakes, settings};
 use crate::{
     Finding, ObjectRef,
     reader::{Lookup, Reader},
     text,
 };
 
-pub const NO_DNS_NAME: &str = "NoDNSName";
-pub const CLAIM_NOT_MOUNTED: &str = "ClaimNotMounted";
+const NO_DNS_NAME: &str = "NoDNSName";
+/// The number of containers whose logs are read, and of the lines that are quoted from each.
+const CONTAINERS_MAX: usize = 3;
+const QUOTED_LINES: usize = 3;
 
-/// The chains start below the pod, which is ready.
-pub async fn findings(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
-    // Without a probe, a pod is ready as soon as its processes exist.
-    if pod.spec.containers.iter().any(|it| it.readiness_probe.is_some() || it.liveness_probe.is_some()) {
-        reader.proves();
-        reader.checked("its probes");
-    } else {
-        reader.unproven("whether programs without a readiness or liveness probe work");
-    }
-    let mut findings = Vec::from_iter(dns_name(reader, pod).await);
-    findings.extend(unmounted_claim(pod, reader.surveyed.is_some()));
+pub async fn add_hints(reader: &mut Reader<'_>, pod: &Pod) {
+    let mut hints = Vec::from_iter(dns_name(reader, pod).await);
+    hints.extend(unmounted_claim(pod, reader.surveyed.is_some()));
     // A survey would read a log for each workload.
-    if reader.surveyed.is_none() {
-        findings.extend(log_errors::findings(reader, pod).await);
-        findings.extend(settings::stale(reader, pod).await);
+    if reader.surveyed.is_none() && !reader.is_late() {
+        if pod.spec.containers.iter().all(|it| it.readiness_probe.is_none() && it.liveness_probe.is_none()) {
+            reader.not_tried("whether programs without a readiness or liveness probe work");
+        }
+        hints.extend(settings::stale(reader, pod).await);
+        hints.extend(logged_errors(reader, pod).await);
     }
-    findings
+    reader.hint(&ObjectRef::of(pod), hints);
+}
+
+async fn logged_errors(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
+    let mut hints = Vec::new();
+    for container in pod.spec.containers.iter().take(CONTAINERS_MAX) {
+        let Some(log) = reader.recent_log(pod, &container.name).await else { break };
+        reader.checked(format!("the recent log of {}", pod.name()));
+        let is_error = |line: &str| text::is_error(line) && !line.contains(text::TRIAL_PATH);
+        let quoted = text::quote_last(&Vec::from_iter(log.lines()), QUOTED_LINES, is_error);
+        if !quoted.is_empty() {
+            let cause = format!("The log of the container {} ends with lines that look like errors.", container.name);
+            hints.push(mistakes::with_volume(pod, Finding::new("LogErrors", cause, "").with(quoted)));
+        }
+    }
+    hints
 }
 
 /// Charts often give all their pods the same volumes, and each mounts what it needs. So a shared claim counts only if
@@ -62,11 +74,11 @@ fn unmounted_claim(pod: &Pod, is_survey: bool) -> Option<Finding> {
         "Copy the data out first, since the change replaces the pod. Then add the volume {volume} to the container's \
          volumeMounts, or remove it if it is not needed."
     );
-    Some(Finding::new(CLAIM_NOT_MOUNTED, cause, next))
+    Some(Finding::new("ClaimNotMounted", cause, next))
 }
 
 /// A pod has a DNS name of its own only if the Service that its subdomain names selects it. Many StatefulSets need
-/// none, so that is a finding only if a Service shows the intent.
+/// none, so that is a hint only if a Service shows the intent.
 async fn dns_name(reader: &mut Reader<'_>, pod: &Pod) -> Option<Finding> {
     let (namespace, subdomain) = (pod.namespace(), pod.spec.subdomain.non_empty()?);
     let has_no_name = format!("The pods have no DNS names such as {}.{subdomain}", pod.spec.hostname.non_empty()?);
@@ -84,12 +96,7 @@ async fn dns_name(reader: &mut Reader<'_>, pod: &Pod) -> Option<Finding> {
         }
         Lookup::Missing => {
             let services = reader.list::<Service>(namespace).await?;
-            let Some(meant) = services.iter().find(|it| it.spec.cluster_ip.as_str() == "None" && selects(it, pod))
-            else {
-                reader.unproven("whether pods need DNS names of their own (the Service for those does not exist)");
-                return None;
-            };
-            let meant = meant.name();
+            let meant = services.iter().find(|it| it.spec.cluster_ip.as_str() == "None" && selects(it, pod))?.name();
             let cause = format!(
                 "{has_no_name}: the Service {subdomain} does not exist, and their headless Service is called {meant}."
             );

@@ -13,7 +13,6 @@ use crate::{
     text,
 };
 
-pub const STALE: &str = "StaleConfig";
 /// The number of references that each check follows for one pod.
 const READS_MAX: usize = 10;
 
@@ -106,50 +105,55 @@ fn stray_newlines(secret: &Secret, wanted: Option<&str>) -> Option<String> {
 /// Variables, and files that are mounted with a subPath, are copies from the container's start. The chains start below
 /// the pod.
 pub async fn stale(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
-    let (resource, mut findings) = (Resource::of::<ConfigMap>(), Vec::new());
-    for (name, started) in copied(pod) {
+    let (client, mut findings) = (reader.client.clone().metadata_only(), Vec::new());
+    for (kind, name, started) in copied(pod) {
+        let resource = if kind == "Secret" { Resource::of::<Secret>() } else { Resource::of::<ConfigMap>() };
         // The typed objects lack managedFields.
-        let map = match reader.client.get(&resource, pod.namespace(), &name).await {
+        let map = match client.get(&resource, pod.namespace(), &name).await {
             Ok(map) => map,
             Err(error) if error.is_not_found() => continue,
             Err(_) => {
-                reader.not_tried("whether its ConfigMaps have changed (they cannot be read)");
-                break;
+                reader.not_tried(format!("whether its {kind}s have changed (they cannot be read)"));
+                continue;
             }
         };
         let Some(changed) = last_written(&map).filter(|changed| *changed > started) else { continue };
         let cause = format!(
-            "The ConfigMap {name} has changed since a container started, whose variables and subPath files keep their \
+            "The {kind} {name} has changed since a container started, whose variables and subPath files keep their \
              old values."
         );
         let (changed, started) = (text::age(Some(changed)), text::age(Some(started)));
         let times = format!("It was written {changed} ago, and the container started {started} ago.");
         let next = "If the change concerns these values, replace the pods, as `kubectl rollout restart` does.";
-        let this = ObjectRef::named::<ConfigMap>(pod.namespace(), &name);
-        findings.push(Finding::new(STALE, cause, next).with([times]).at(this));
+        let this = ObjectRef::new(kind, pod.namespace(), &name);
+        findings.push(Finding::new("StaleConfig", cause, next).with([times]).at(this));
     }
     findings
 }
 
-/// The ConfigMaps of which a running container has a copy, each with the earliest start of such a container.
-fn copied(pod: &Pod) -> Vec<(Str, Time)> {
-    let mut all: Vec<(Str, Time)> = Vec::new();
+/// The kind and name of each object of which a running container has a copy, with the earliest start of one.
+fn copied(pod: &Pod) -> Vec<(&'static str, Str, Time)> {
+    let mut all: Vec<(&'static str, Str, Time)> = Vec::new();
     for container in &pod.spec.containers {
         let status = pod.status.container_statuses.iter().find(|it| it.name == container.name);
         let Some(started) = status.and_then(|it| it.state.running.as_ref()?.started_at) else { continue };
         for variable in &container.env {
             let key = variable.value_from.as_ref().and_then(|from| from.config_map_key_ref.as_ref());
-            all.extend(key.map(|it| (it.name.clone(), started)));
+            all.extend(key.map(|it| ("ConfigMap", it.name.clone(), started)));
+            let key = variable.value_from.as_ref().and_then(|from| from.secret_key_ref.as_ref());
+            all.extend(key.map(|it| ("Secret", it.name.clone(), started)));
         }
         for from in &container.env_from {
-            all.extend(from.config_map_ref.as_ref().map(|it| (it.name.clone(), started)));
+            all.extend(from.config_map_ref.as_ref().map(|it| ("ConfigMap", it.name.clone(), started)));
+            all.extend(from.secret_ref.as_ref().map(|it| ("Secret", it.name.clone(), started)));
         }
         for (_, volume) in sub_paths(pod, container) {
-            all.extend(volume.config_map.as_ref().map(|it| (it.name.clone(), started)));
+            all.extend(volume.config_map.as_ref().map(|it| ("ConfigMap", it.name.clone(), started)));
+            all.extend(volume.secret.as_ref().map(|it| ("Secret", it.secret_name.clone(), started)));
         }
     }
     all.sort();
-    all.dedup_by_key(|entry| entry.0.clone());
+    all.dedup_by_key(|entry| (entry.0, entry.1.clone()));
     all.truncate(READS_MAX);
     all
 }
@@ -165,7 +169,8 @@ fn sub_paths<'a>(pod: &'a Pod, container: &'a Container) -> Vec<(&'a Str, &'a Vo
 /// The last change by a manager of the data. It may have been to another of that manager's fields, such as a label.
 fn last_written(map: &Object) -> Option<Time> {
     let entries = map.items("/metadata/managedFields").iter();
-    let of_data = entries.filter(|it| it.map("/fieldsV1/f:data").or(it.map("/fieldsV1/f:binaryData")).is_some());
+    let of_data = entries
+        .filter(|it| ["f:data", "f:binaryData", "f:stringData"].iter().any(|field| it["fieldsV1"][field].is_object()));
     of_data.filter_map(|it| schema::time::parse(it.text("/time"))).map(Time::from).max()
 }
 
@@ -214,8 +219,8 @@ mod tests {
 
     #[test]
     fn a_mounted_directory_is_no_copy() {
-        let names: Vec<String> = copied(&pod()).iter().map(|entry| entry.0.to_string()).collect();
-        assert_eq!(names, ["all", "file", "key"]);
+        let names: Vec<String> = copied(&pod()).iter().map(|entry| entry.1.to_string()).collect();
+        assert_eq!(names, ["all", "file", "key", "login"]);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::{ObjectRef, text};
+use crate::{Finding, ObjectRef, text};
 
 /// What a survey covers. The default is the whole cluster, with reads only.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -12,7 +12,7 @@ use crate::{ObjectRef, text};
 pub struct Scope {
     /// Empty for the whole cluster.
     pub namespace: String,
-    /// Whether real connections are tried too, through the API server and with the caller's permissions.
+    /// Whether kubelets and the pod network are tried, through the API server and with the caller's permissions.
     pub connects: bool,
     /// Only the objects of this kind are examined. It is written as kubectl takes it.
     pub kind: Option<String>,
@@ -30,7 +30,7 @@ impl Scope {
         Self { connects: true, ..self }
     }
 
-    /// For monitoring: it tries the nodes, the pod network and webhooks, but no other program's port, and reads no log.
+    /// For monitoring: it tries the kubelets and the pod network, and reads no log.
     #[must_use]
     pub fn as_overview(&self) -> Self {
         Self { is_overview: true, ..Self::namespace(&self.namespace) }
@@ -47,11 +47,13 @@ pub struct Survey {
     pub summary: String,
     /// Those that affect the most objects come first.
     pub causes: Vec<RootCause>,
+    /// What may be a mistake, and may be intended or pass by itself. It leaves `healthy` standing.
+    pub hints: Vec<RootCause>,
     /// What was read or tried, such as `12 pods`.
     pub checked: Vec<String>,
     /// What could not be read, and why.
     pub not_checked: Vec<String>,
-    /// Further evidence that could not be had. The summary names it too, and it leaves `healthy` standing.
+    /// Further evidence that could not be had. It leaves `healthy` standing.
     pub not_tried: Vec<String>,
 }
 
@@ -71,20 +73,22 @@ pub struct RootCause {
     pub affected: Vec<ObjectRef>,
 }
 
+impl RootCause {
+    pub(crate) fn finding(&self) -> Finding {
+        let affected = (!self.affected.is_empty()).then(|| format!("Affects: {}", text::list(&self.affected)));
+        Finding::new(self.reason, &self.cause, &self.next_step)
+            .with(&self.details)
+            .with(affected)
+            .at(self.object.clone())
+    }
+}
+
 impl fmt::Display for Survey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.summary)?;
-        for cause in &self.causes {
-            writeln!(f, "\n{}: {}\n  {}", cause.reason, cause.object, cause.cause)?;
-            cause.details.iter().try_for_each(|detail| writeln!(f, "    {detail}"))?;
-            if !cause.affected.is_empty() {
-                writeln!(f, "  Affects: {}", text::list(&cause.affected))?;
-            }
-            writeln!(f, "  Next step: {}", cause.next_step)?;
-        }
-        if !self.checked.is_empty() {
-            writeln!(f, "\nChecked: {}.", self.checked.join(", "))?;
-        }
+        self.causes.iter().try_for_each(|cause| cause.finding().write(f, "", ""))?;
+        self.hints.iter().try_for_each(|hint| hint.finding().write(f, "Hint, ", ""))?;
+        write!(f, "{}{}", text::paragraph("Checked", &self.checked), text::paragraph("Not tried", &self.not_tried))?;
         if !self.not_checked.is_empty() {
             writeln!(f, "\nNot checked:")?;
         }

@@ -6,12 +6,13 @@ use std::{
 };
 
 use super::RootCause;
-use crate::{Finding, pod, printable, text, webhook};
+use crate::{Finding, printable, text, traffic::service::SCALED_TO_ZERO, webhook};
 
 /// These only follow from the finding before them, if there is one.
 const CONSEQUENCES: [&str; 4] = ["JobFailed", "NoEndpoints", "NotReady", "RolloutStuck"];
 /// People choose these states, or tools leave them behind, so only a question about the object reports them.
-const CHOSEN: [&str; 4] = ["ClaimWaitsForPod", "MissingSubject", "Suspended", "VolumeReleased"];
+const CHOSEN: [&str; 6] =
+    ["ClaimWaitsForPod", "MissingSubject", "NoNodes", SCALED_TO_ZERO, "Suspended", "VolumeReleased"];
 /// Their sentence names who needs the object, but the cause is the same for all.
 const MISSING: [&str; 4] = ["MissingClaim", "MissingConfigMap", "MissingSecret", "MissingService"];
 
@@ -55,7 +56,7 @@ impl Causes {
             }
         }
         causes.iter_mut().for_each(tidy);
-        causes.sort_by_key(|cause| (cause.reason == pod::STARTING, Reverse(cause.affected.len())));
+        causes.sort_by_key(|cause| Reverse(cause.affected.len()));
         causes
     }
 }

@@ -14,13 +14,15 @@ use schema::{Object, ObjectExt as _};
 
 use self::causes::Causes;
 use crate::{
-    Error, Finding, ObjectRef, events, explanation::through, kinds, object, pod, printable, question::is_name,
-    reader::Reader, text, traffic::probe,
+    Error, Finding, ObjectRef, configuration, events, explanation::through, kinds, object, pod, printable,
+    question::is_name, reader::Reader, text, traffic::probe,
 };
 
 /// The number of pods with different symptoms that are examined.
 const PODS_MAX: usize = 200;
 const CUSTOM_KINDS_MAX: usize = 100;
+/// These answer a question about the object, but a healthy cluster has them too. Here they are hints.
+const ORDINARY: [&str; 4] = ["MissingRole", "RollingOut", "RunsSkipped", pod::STARTING];
 
 /// Pods are examined apart. Budgets show at the cordoned nodes that they hold.
 fn built_in_kinds() -> Vec<Resource> {
@@ -72,14 +74,12 @@ pub async fn survey(client: &Client, scope: &Scope) -> Result<Survey, Error> {
     }
     let mut reader = Reader::new(client);
     reader.surveyed = Some(namespace.to_owned());
-    reader.tries_ports = scope.connects;
-    reader.tries_network = scope.connects || scope.is_overview;
     reader.reads_logs = !scope.is_overview;
-    reader.not_tried("the logs and pages of ready pods (ask about their workload)");
+    reader.not_tried("the logs of ready pods (ask about their workload)");
     let mut causes = Causes::default();
     let covers = |plural: &str| only.as_ref().is_none_or(|kind| kind.group.is_empty() && kind.plural == plural);
     let (covers_nodes, covers_pods) = (covers("nodes"), covers("pods"));
-    if reader.tries_network && namespace.is_empty() && covers_nodes {
+    if (scope.connects || scope.is_overview) && namespace.is_empty() && covers_nodes {
         let nodes = reader.list::<Node>("").await.unwrap_or_default();
         causes.add(probe::nodes(&mut reader, &nodes).await);
     }
@@ -98,23 +98,31 @@ pub async fn survey(client: &Client, scope: &Scope) -> Result<Survey, Error> {
                 checked.extend(objects(&mut reader, kind, namespace, false, &mut causes).await);
             }
             other_warnings(&mut reader, namespace, &kinds, &mut causes).await;
+            if namespace.is_empty() {
+                causes.add(configuration::findings(&mut reader).await);
+            }
         }
     }
-    checked
-        .extend(reader.evidence.iter().filter(|it| it.starts_with("connections") || it.contains("dry run")).cloned());
+    checked.extend(reader.evidence.iter().filter(|it| it.starts_with("connections")).cloned());
 
-    let causes = causes.finish();
+    let mut guesses = Causes::default();
+    guesses.owners = std::mem::take(&mut causes.owners);
+    reader.hints.drain(..).for_each(|hint| guesses.add(vec![hint]));
+    let (mut hints, causes): (Vec<_>, Vec<_>) =
+        causes.finish().into_iter().partition(|it| ORDINARY.contains(&it.reason));
+    hints.extend(guesses.finish());
     let place = if namespace.is_empty() { "The cluster".to_owned() } else { format!("The namespace {namespace}") };
     let among = only.as_ref().map(|kind| format!(" among its {}", kind.plural)).unwrap_or_default();
     let verdict = match (causes.len(), reader.not_checked.is_empty()) {
-        (0, true) => format!("{place} shows no problem{among}."),
-        (0, false) => format!("{place} shows no problem{among} in what could be read."),
+        (0, true) => format!("{place}: no problem found{among}."),
+        (0, false) => format!("{place}: no problem found{among} in what could be read."),
         (number, _) => format!("{place} has {}{among}.", text::count(number, "problem")),
     };
     Ok(Survey {
         healthy: causes.is_empty() && reader.not_checked.is_empty(),
-        summary: printable(&(verdict + &reader.limits())),
+        summary: printable(&verdict),
         causes,
+        hints,
         checked: checked.iter().map(|line| printable(line)).collect(),
         not_checked: reader.not_checked.iter().map(|line| printable(line)).collect(),
         not_tried: reader.untried.iter().map(|line| printable(line)).collect(),
@@ -138,7 +146,7 @@ async fn pods(reader: &mut Reader<'_>, namespace: &str, causes: &mut Causes) -> 
             continue;
         }
         if pod::is_fine(pod) {
-            causes.add(through(&this, pod::warnings(reader, pod).await));
+            pod::add_warnings(reader, pod).await;
             continue;
         }
         let symptoms = pod::group::symptoms(pod, &down);
@@ -235,13 +243,16 @@ fn custom_kind(definition: &Object) -> Option<Resource> {
 async fn other_warnings(reader: &mut Reader<'_>, namespace: &str, kinds: &[Resource], causes: &mut Causes) {
     let mut examined: HashSet<&str> = kinds.iter().map(|kind| &*kind.kind).collect();
     examined.extend(["Node", "Pod"]);
-    let mut seen = HashSet::new();
     for event in reader.list::<Event>(namespace).await.unwrap_or_default() {
         let about = &event.involved_object;
         let this = ObjectRef::new(&about.kind, &about.namespace, &about.name);
-        let is_new = events::is_current(&event, None) && !examined.contains(about.kind.as_str());
-        if is_new && seen.insert(format!("{this} {}", event.reason)) {
+        if examined.contains(about.kind.as_str()) || configuration::is_settings(&this) {
+            continue;
+        }
+        if events::is_standing(&event) {
             causes.add(vec![events::finding(&event).at(this)]);
+        } else if events::is_current(&event, None) {
+            reader.hint(&this, [events::finding(&event)]);
         }
     }
 }

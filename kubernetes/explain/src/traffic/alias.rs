@@ -2,25 +2,16 @@
 
 use std::net::IpAddr;
 
-use api_types::{ApiObject, core::Service, networking::Ingress};
+use api_types::core::Service;
 
-use super::ingress;
-use crate::{Finding, explanation::Diagnosis, reader::Reader};
+use crate::{Finding, ObjectRef, explanation::Diagnosis, reader::Reader};
 
-pub async fn diagnose(reader: &mut Reader<'_>, service: &Service) -> Diagnosis {
+pub fn diagnose(reader: &mut Reader<'_>, service: &Service) -> Diagnosis {
     reader.not_tried("whether that name resolves, and a program listens there");
     let name = service.spec.external_name.as_str();
-    let mut finding = address_as_name(name);
-    // A proxy connects to such an address without DNS. A survey cannot know all proxies that may use the Service.
-    if finding.is_some() && (reader.surveyed.is_some() || is_backend(reader, service).await) {
-        finding = None;
-    }
-    Diagnosis { state: format!("it is an alias of {name}"), findings: Vec::from_iter(finding) }
-}
-
-async fn is_backend(reader: &mut Reader<'_>, service: &Service) -> bool {
-    let ingresses = reader.list::<Ingress>(service.namespace()).await.unwrap_or_default();
-    ingresses.iter().any(|it| ingress::backends(it).iter().any(|backend| backend.name == service.name()))
+    // A proxy connects to such an address without DNS.
+    reader.hint(&ObjectRef::of(service), address_as_name(name));
+    Diagnosis { state: format!("it is an alias of {name}"), findings: Vec::new() }
 }
 
 fn address_as_name(name: &str) -> Option<Finding> {

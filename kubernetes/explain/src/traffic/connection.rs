@@ -16,7 +16,7 @@ use super::{
     probe, service,
 };
 use crate::{
-    Connection, Error, Explanation, Finding, ObjectRef,
+    Connection, Error, Finding, ObjectRef, Report,
     explanation::through,
     pod,
     reader::{Lookup, Reader},
@@ -33,7 +33,7 @@ struct Tally {
     findings: Vec<Finding>,
 }
 
-pub async fn explain(client: &Client, connection: &Connection, connects: bool) -> Result<Explanation, Error> {
+pub async fn explain(client: &Client, connection: &Connection, connects: bool) -> Result<Report, Error> {
     let source: Pod = read(client, &connection.pod_namespace, &connection.pod).await?;
     let service = match read::<Service>(client, &connection.service_namespace, &connection.service).await {
         Err(Error::NotFound(missing)) => {
@@ -48,7 +48,8 @@ pub async fn explain(client: &Client, connection: &Connection, connects: bool) -
         let name = &service.spec.external_name;
         return Err(Error::Invalid(format!("{to} is only a DNS alias of {name}, whose address is not known here")));
     }
-    let reader = &mut Reader::new(client).connecting(connects);
+    let reader = &mut Reader::new(client);
+    reader.tries_ports = connects;
     let mut tally = Tally::default();
     let port = select_port(&service, connection)?;
     match &port {
@@ -63,6 +64,7 @@ pub async fn explain(client: &Client, connection: &Connection, connects: bool) -
             tally.findings.push(finding.with([service::describe_ports(&service)]).at(to.clone()));
         }
         Some(port) => {
+            reader.checked("the endpoints and NetworkPolicies");
             tally = follow(reader, &source, &service, port).await;
             if tally.passed > 0 && is_headless(&service) {
                 tally.findings.extend(headless::findings(reader, &service, port).await);
@@ -80,8 +82,8 @@ pub async fn explain(client: &Client, connection: &Connection, connects: bool) -
         }
     }
     let port = port.map_or_else(|| describe_port(connection), |port| format!("{}/{}", port.port, port.protocol));
-    let summary = tally.summary(&from, &format!("{to} on port {port}"), reader.is_proven()) + &reader.basis();
-    Ok(Explanation::new(to, summary, through(&from, tally.findings), std::mem::take(&mut reader.not_checked)))
+    let summary = tally.summary(&from, &format!("{to} on port {port}"), reader.has_connected);
+    Ok(Report::new(to, summary, through(&from, tally.findings), reader))
 }
 
 async fn read<K: BuiltIn>(client: &Client, namespace: &str, name: &str) -> Result<K, Error> {
@@ -258,13 +260,13 @@ pub async fn blocked_dns(reader: &mut Reader<'_>, source: &Pod) -> Option<Findin
 }
 
 impl Tally {
-    /// `is_proven` says that the endpoints have accepted real connections.
-    fn summary(&self, from: &ObjectRef, to: &str, is_proven: bool) -> String {
+    /// `has_connected` says that an endpoint has accepted a real connection.
+    fn summary(&self, from: &ObjectRef, to: &str, has_connected: bool) -> String {
         let Self { passed, dropped, unknown, allowed_by, findings } = self;
         let endpoints = text::count(passed + dropped + unknown, "endpoint");
-        let (reaches, but) = match (findings.is_empty(), is_proven) {
+        let (reaches, but) = match (findings.is_empty(), has_connected) {
             (true, true) => ("reaches", ""),
-            (true, false) => ("may connect to", " Nothing proves that a program answers."),
+            (true, false) => ("may connect to", ""),
             (false, _) => ("reaches", " Yet a connection may fail:"),
         };
         let has_failed = findings.iter().any(|finding| matches!(finding.reason, "PortClosed" | "PodNetwork"));
@@ -291,14 +293,7 @@ mod tests {
     fn only_a_real_connection_shows_that_a_pod_reaches_a_service() {
         let (tally, from) = (Tally { passed: 1, ..Tally::default() }, ObjectRef::new("Pod", "a", "b"));
         assert!(tally.summary(&from, "db", true).starts_with("Pod a/b reaches db"));
-        let unproven = tally.summary(&from, "db", false);
-        assert!(unproven.starts_with("Pod a/b may connect to db") && unproven.contains("Nothing proves"), "{unproven}");
-    }
-
-    #[test]
-    fn a_long_summary_keeps_its_end() {
-        let summary = "Checked: this. ".repeat(100) + "Not tried: that.";
-        let explanation = Explanation::new(ObjectRef::new("Pod", "a", "b"), summary.clone(), Vec::new(), Vec::new());
-        assert_eq!(explanation.summary, summary);
+        let untried = tally.summary(&from, "db", false);
+        assert!(untried.starts_with("Pod a/b may connect to db"), "{untried}");
     }
 }

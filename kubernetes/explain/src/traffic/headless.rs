@@ -10,14 +10,14 @@ use super::{
     probe::{self, Answer},
     service,
 };
-use crate::{Finding, reader::Reader};
+use crate::{Finding, ObjectRef, reader::Reader};
 
 pub const UNMAPPED: &str = "HeadlessPort";
 
 /// Whether the pods accept connections on the port that the client uses. The chains start below the Service.
 pub async fn findings(reader: &mut Reader<'_>, service: &Service, port: &ServicePort) -> Vec<Finding> {
     if !service.spec.ports.contains(port) {
-        reader.unproven("whether programs listen on this port, which the Service does not list");
+        reader.not_tried("whether programs listen on this port, which the Service does not list");
         return Vec::new();
     }
     let endpoints = service::endpoints(reader, service, Some(port)).await.unwrap_or_default();
@@ -32,9 +32,11 @@ pub async fn findings(reader: &mut Reader<'_>, service: &Service, port: &Service
         answer = Some(probe::port(reader, pod, port.port).await);
     }
     if !matches!(answer, Some(Answer::Accepted | Answer::Refused)) {
-        reader.unproven(format!("whether programs listen on port {}", port.port));
+        reader.not_tried(format!("whether programs listen on port {}", port.port));
     }
-    Vec::from_iter(pod.and_then(|pod| unmapped(port, endpoint.port, pod, answer.as_ref())))
+    let mut finding = pod.and_then(|pod| unmapped(port, endpoint.port, pod, answer.as_ref()));
+    reader.hint(&ObjectRef::of(service), finding.take_if(|_| answer != Some(Answer::Refused)));
+    Vec::from_iter(finding)
 }
 
 /// The program may listen on both ports. The pod's declared ports decide only if no connection does.

@@ -1,20 +1,18 @@
 //! Ingresses that no controller serves, whose backends or certificates are missing, or whose annotations
 //! have no effect.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::net::IpAddr;
 
 use api_types::{
     ApiObject, Json as _,
     core::{ConfigMap, Node, Pod, Protocol, Secret, Service, ServicePort},
-    networking::{Ingress, IngressClass, IngressServiceBackend, IngressTLS, NetworkPolicy},
+    networking::{Ingress, IngressClass, IngressServiceBackend, IngressTLS, NetworkPolicy, PathType},
 };
 use network::policies::Direction;
 use serde_json::json;
 
 use super::{
-    listening, pages, paths,
     policies::{self, Destination, Outcome},
-    probe::{self, Answer, Reply},
     service,
 };
 use crate::{
@@ -35,19 +33,10 @@ const TAKE_NGINX_CLASS: &str = r#"echo '{"apiVersion":"networking.k8s.io/v1","ki
 pub async fn diagnose(reader: &mut Reader<'_>, ingress: &Ingress) -> Diagnosis {
     let (namespace, spec, mut findings) = (ingress.namespace(), &ingress.spec, Vec::new());
     let backends = backends(ingress);
-    let (mut has_alias, mut served) = (false, Vec::<String>::new());
     reader.checked("its class, backends, endpoints and Secrets");
     for backend in &backends {
-        let service = reader.get::<Service>(namespace, &backend.name).await;
-        has_alias |= matches!(&service, Lookup::Found(service) if !service.spec.external_name.is_empty());
-        let found = backend_findings(reader, ingress, backend, &mut served).await;
+        let found = backend_findings(reader, ingress, backend).await;
         findings.extend(through(&ObjectRef::named::<Service>(namespace, &backend.name), found));
-    }
-    // A survey calls no object healthy, and would repeat this for each Ingress.
-    if reader.surveyed.is_none()
-        && let Some(doubt) = unproven_paths(ingress, &served)
-    {
-        reader.unproven(doubt);
     }
     let mut has_read_secrets = true;
     for tls in &spec.tls {
@@ -66,8 +55,8 @@ pub async fn diagnose(reader: &mut Reader<'_>, ingress: &Ingress) -> Diagnosis {
     }
     let has_address = !ingress.status.load_balancer.ingress.is_empty();
     let events = Events::of(reader, &ingress.metadata).await;
-    // An event stays after its problem is solved, so those about what was just checked are left out.
-    let mut warnings = events.warnings();
+    let (this, mut warnings) = (ObjectRef::of(ingress), events.standing());
+    reader.hint(&this, events.current(None).into_iter().map(events::finding).chain(fixed_rewrite(ingress)));
     let is_ours =
         warnings.iter().any(|event| event.reason == "UnsupportedAnnotation") || is_ours(reader, ingress).await;
     let unhonoured = if is_ours { ::ingress::unhonoured_annotations(ingress) } else { Vec::new() };
@@ -75,18 +64,28 @@ pub async fn diagnose(reader: &mut Reader<'_>, ingress: &Ingress) -> Diagnosis {
         let next = "Correct or remove the annotation. docs/rudder/ingress-nginx.md lists those that are honoured.";
         Finding::new("IngressAnnotation", format!("The annotation {sentence}."), next)
     }));
+    // Other nodes serve an Ingress that has an address.
+    reader
+        .hint(&this, warnings.extract_if(.., |it| has_address && it.reason == "PortUnavailable").map(events::finding));
+    // The checks above have said more about these.
+    let lacks_backend = findings.iter().any(|finding| finding.reason == BACKEND);
     warnings.retain(|event| match event.reason.as_str() {
         "UnsupportedAnnotation" => false,
         "InvalidAnnotation" => !unhonoured.iter().any(|sentence| event.message == sentence.as_str()),
-        "InvalidBackend" if event.message.starts_with("there is no Service") => false,
-        "InvalidBackend" => has_alias || !event.message.starts_with("the Service "),
-        "NoNodes" | "PortUnavailable" => !has_address,
+        "InvalidBackend" => !lacks_backend,
         _ => !(has_read_secrets && event.message.starts_with("there is no Secret")),
     });
-    let is_explained = warnings.iter().any(|event| matches!(event.reason.as_str(), "NoNodes" | "PortUnavailable"));
+    let is_explained = warnings
+        .iter()
+        .any(|event| matches!(event.reason.as_str(), "HostConflict" | "LimitExceeded" | "NoNodes" | "PortUnavailable"));
     findings.extend(warnings.into_iter().map(events::finding));
-    if !has_address && !is_explained {
-        findings.push(not_served(reader, ingress).await);
+    if !has_address && !is_explained && !reader.is_simulated().await {
+        let finding = not_served(reader, ingress).await;
+        // Another controller may serve an Ingress without publishing an address.
+        match reader.get::<IngressClass>("", class_name(ingress).unwrap_or_default()).await {
+            Lookup::Found(_) if !is_ours => reader.hint(&this, [finding]),
+            _ => findings.push(finding),
+        }
     }
     let state = format!(
         "{}, {}",
@@ -142,23 +141,18 @@ async fn is_ours(reader: &mut Reader<'_>, ingress: &Ingress) -> bool {
     }
 }
 
-/// A backend that accepts connections may not serve a path below `/`, unless it was seen to.
-fn unproven_paths(ingress: &Ingress, served: &[String]) -> Option<String> {
-    let all = ingress.spec.rules.iter().filter_map(|rule| rule.http.as_deref()).flat_map(|http| &http.paths);
-    let mut paths: BTreeSet<&str> = all.map(|it| it.path.as_str()).collect();
-    paths.retain(|path| !matches!(*path, "" | "/") && served.iter().all(|it| it.as_str() != *path));
-    if paths.is_empty() {
-        return None;
-    }
-    let hint = match ingress.annotation("nginx.ingress.kubernetes.io/rewrite-target") {
-        Some(_) => "after the rewrite",
-        None => "(without a rewrite they get the whole path, and one that serves only / answers 404)",
-    };
-    Some(format!("whether the backends serve {} {hint}", text::list(paths)))
+/// A target without a capture group is often copied from an example, and is right only for a single page.
+fn fixed_rewrite(ingress: &Ingress) -> Option<Finding> {
+    let target = ingress.annotation("nginx.ingress.kubernetes.io/rewrite-target").filter(|it| !it.contains('$'))?;
+    let mut paths = ingress.spec.rules.iter().filter_map(|rule| rule.http.as_deref()).flat_map(|http| &http.paths);
+    let path = &paths.find(|it| it.path_type != Some(PathType::Exact) && it.path != target)?.path;
+    let cause = format!("Its rewrite-target turns every path below {path} into {target}, also those of scripts.");
+    let next = "Remove the annotation, or keep the rest of the path: /app(/|$)(.*) with the target /$2.";
+    Some(Finding::new("FixedRewrite", cause, next))
 }
 
 /// Each backend once.
-pub fn backends(ingress: &Ingress) -> Vec<&IngressServiceBackend> {
+fn backends(ingress: &Ingress) -> Vec<&IngressServiceBackend> {
     let paths = ingress.spec.rules.iter().filter_map(|rule| rule.http.as_deref()).flat_map(|http| &http.paths);
     let all = paths.map(|path| &path.backend).chain(ingress.spec.default_backend.as_deref());
     let mut backends = Vec::new();
@@ -170,12 +164,7 @@ pub fn backends(ingress: &Ingress) -> Vec<&IngressServiceBackend> {
     backends
 }
 
-async fn backend_findings(
-    reader: &mut Reader<'_>,
-    ingress: &Ingress,
-    backend: &IngressServiceBackend,
-    served: &mut Vec<String>,
-) -> Vec<Finding> {
+async fn backend_findings(reader: &mut Reader<'_>, ingress: &Ingress, backend: &IngressServiceBackend) -> Vec<Finding> {
     let (namespace, name, wanted) = (ingress.namespace(), &backend.name, &backend.port);
     let service = match reader.get::<Service>(namespace, name).await {
         Lookup::Found(service) if service.spec.external_name.is_empty() => service,
@@ -188,7 +177,7 @@ async fn backend_findings(
             )];
         }
         Lookup::Found(_) => {
-            reader.unproven("a connection to the name that an ExternalName Service stands for");
+            reader.not_tried("a connection to the name that an ExternalName Service stands for");
             return Vec::new();
         }
         Lookup::Unknown => return Vec::new(),
@@ -203,70 +192,9 @@ async fn backend_findings(
             Finding::new(BACKEND, format!("The Service {name} has no port {wanted}."), "Correct the backend's port.");
         return vec![finding.with([service::describe_ports(&service)])];
     }
-    match service::endpoints(reader, &service, port).await {
-        Some(ready) if ready.is_empty() => service::without_endpoints(reader, &service, port).await,
-        _ => match denied(reader, ingress, &service, port).await {
-            Some(finding) => vec![finding],
-            None => {
-                let mut findings = listening::findings(reader, &service, port).await;
-                if findings.is_empty() {
-                    findings.extend(wrong_protocol(reader, ingress, &service, port).await);
-                }
-                if findings.is_empty() && reader.surveyed.is_none() {
-                    // Another controller may have its own annotations that restrict or change requests.
-                    if let Some(port) = port
-                        && is_ours(reader, ingress).await
-                    {
-                        findings.extend(paths::finding(reader, ingress, backend, (&*service, port), served).await);
-                    }
-                    findings.extend(pages::behind(reader, &service).await);
-                }
-                findings
-            }
-        },
-    }
-}
-
-/// Whether the built-in proxy speaks HTTP/1.1 without TLS to this port, as far as nothing asks for another protocol.
-fn gets_plain_http(ingress: &Ingress, port: &ServicePort) -> bool {
-    let has = |name: &str| ingress.annotation(&format!("nginx.ingress.kubernetes.io/{name}")).is_some();
-    matches!(port.app_protocol.as_deref(), None | Some("http")) && !has("backend-protocol") && !has("ssl-passthrough")
-}
-
-/// A backend that accepts connections may still not answer the proxy's requests. One endpoint stands for all.
-async fn wrong_protocol(
-    reader: &mut Reader<'_>,
-    ingress: &Ingress,
-    service: &Service,
-    port: Option<&ServicePort>,
-) -> Option<Finding> {
-    let port = port?;
-    if !reader.tries_ports || service.spec.selector.is_empty() || !gets_plain_http(ingress, port) {
-        return None;
-    }
-    let endpoints = service::endpoints(reader, service, Some(port)).await?;
-    let endpoint = endpoints.first()?;
-    let pods = service::pods(reader, service).await?;
-    let pod = pods.iter().find(|pod| endpoint.pod.as_deref() == Some(pod.name()))?;
-    if !listening::speaks_http(port, endpoint.port)
-        || !is_ours(reader, ingress).await
-        || probe::port(reader, pod, endpoint.port).await != Answer::Accepted
-    {
-        return None;
-    }
-    match probe::reply(reader, pod, endpoint.port).await {
-        Reply::Served => None,
-        Reply::Unclear => {
-            reader.unproven("whether the backends serve plain HTTP (a request got 400, a server error, or no answer)");
-            None
-        }
-        Reply::WantsTls => {
-            let cause = format!("The proxy sends plain HTTP to port {}, but the pods expect HTTPS there.", port.port);
-            let detail = format!("The pod {} has answered such a request with 400, and asks for TLS.", pod.name());
-            let next = format!("Set the port's appProtocol to https with {}.", ObjectRef::of(service).kubectl("edit"));
-            Some(Finding::new("BackendProtocol", cause, next).with([detail]))
-        }
-    }
+    let mut findings = service::as_backend(reader, &service, port).await;
+    findings.extend(denied(reader, ingress, &service, port).await);
+    findings
 }
 
 /// Finds a NetworkPolicy that keeps the built-in proxy, whose connections come from the nodes, from an endpoint.
@@ -278,7 +206,7 @@ async fn denied(
 ) -> Option<Finding> {
     let has_policies = !reader.list::<NetworkPolicy>(service.namespace()).await?.is_empty();
     if has_policies && !is_ours(reader, ingress).await {
-        reader.unproven("whether NetworkPolicies let its controller in");
+        reader.not_tried("whether NetworkPolicies let its controller in");
         return None;
     }
     reader.checked("NetworkPolicies");
@@ -356,26 +284,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_gets_plain_http_unless_another_protocol_is_set() {
-        let is_plain = |port: serde_json::Value, annotations: serde_json::Value| {
-            let ingress = Ingress::from_json(&json!({"metadata": {"annotations": annotations}})).unwrap();
-            gets_plain_http(&ingress, &ServicePort::from_json(&port).unwrap())
-        };
-        assert!(is_plain(json!({"name": "https", "port": 443}), json!({})));
-        assert!(!is_plain(json!({"port": 443, "appProtocol": "https"}), json!({})));
-        assert!(!is_plain(json!({"port": 443}), json!({"nginx.ingress.kubernetes.io/backend-protocol": "HTTPS"})));
-    }
-
-    #[test]
-    fn only_paths_below_the_root_are_unproven() {
-        let doubt = |path: &str, annotations: serde_json::Value| {
-            let spec = json!({"rules": [{"http": {"paths": [{"path": "/"}, {"path": path}]}}]});
-            let ingress = json!({"metadata": {"annotations": annotations}, "spec": spec});
-            unproven_paths(&Ingress::from_json(&ingress).unwrap(), &["/served".to_owned()])
-        };
-        assert_eq!([doubt("", json!({})), doubt("/served", json!({}))], [None, None]);
-        assert!(doubt("/api", json!({})).unwrap().contains("serve /api (without a rewrite"));
-        let rewrite = json!({"nginx.ingress.kubernetes.io/rewrite-target": "/"});
-        assert!(doubt("/api", rewrite).unwrap().ends_with("serve /api after the rewrite"));
+    fn only_a_rewrite_that_drops_the_rest_of_the_path_gets_a_hint() {
+        for (path, type_, target, expected) in [
+            ("/*", "ImplementationSpecific", "/", true),
+            ("/a", "Exact", "/", false),
+            ("/a/(.*)", "Prefix", "/$1", false),
+        ] {
+            let metadata = json!({"annotations": {"nginx.ingress.kubernetes.io/rewrite-target": target}});
+            let spec = json!({"rules": [{"http": {"paths": [{"path": path, "pathType": type_}]}}]});
+            let ingress = Ingress::from_json(&json!({"metadata": metadata, "spec": spec})).unwrap();
+            assert_eq!(fixed_rewrite(&ingress).is_some(), expected, "{path}");
+        }
     }
 }

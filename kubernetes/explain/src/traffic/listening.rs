@@ -17,22 +17,23 @@ const ENDPOINTS_MAX: usize = 3;
 const HTTP_PORTS: [i32; 9] = [80, 443, 3000, 8000, 8080, 8081, 8443, 8888, 9443];
 const HTTP_NAMES: [&str; 3] = ["http", "metrics", "web"];
 
-/// Tries `only` this port, or else all. The declared ports decide only where no connection can be tried. The chains
-/// start below the Service.
+/// Tries `only` this port, or else all. The declared ports give hints where no connection decides. The chains start
+/// below the Service.
 pub async fn findings(reader: &mut Reader<'_>, service: &Service, only: Option<&ServicePort>) -> Vec<Finding> {
     let suspicion = service::wrong_target_ports(reader, service).await;
     let mut mismatches = protocol::mismatches(reader, service, only).await;
     if !reader.tries_ports {
-        reader.unproven("whether the programs listen on their ports");
-        return mismatches.into_values().chain(suspicion).collect();
+        reader.not_tried("whether the programs listen on their ports (ask with --from POD --to SERVICE:PORT)");
+        reader.hint(&ObjectRef::of(service), mismatches.into_values().chain(suspicion));
+        return Vec::new();
     }
-    let (mut findings, mut is_accepted) = (Vec::<Finding>::new(), false);
+    let mut findings = Vec::<Finding>::new();
     for port in &service.spec.ports {
         if only.is_some_and(|only| only.port != port.port || only.protocol != port.protocol) {
             continue;
         }
         if port.protocol != Protocol::TCP || service.spec.selector.is_empty() {
-            reader.unproven("whether programs listen on UDP or SCTP ports, or behind a Service without a selector");
+            reader.not_tried("whether programs listen on UDP or SCTP ports, or behind a Service without a selector");
             continue;
         }
         let mut endpoints = service::endpoints(reader, service, Some(port)).await.unwrap_or_default();
@@ -41,7 +42,7 @@ pub async fn findings(reader: &mut Reader<'_>, service: &Service, only: Option<&
         for endpoint in &endpoints {
             let Some(pod) = pods.iter().find(|pod| endpoint.pod.as_deref() == Some(pod.name())) else { continue };
             if !speaks_http(port, endpoint.port) {
-                reader.unproven("whether programs listen on ports that are not known to speak HTTP");
+                reader.not_tried("whether programs listen on ports that are not known to speak HTTP");
                 let lost = probe::path(reader, pod).await;
                 let lost = lost.filter(|lost| findings.iter().all(|known| known.cause != lost.cause));
                 findings.extend(lost);
@@ -49,13 +50,12 @@ pub async fn findings(reader: &mut Reader<'_>, service: &Service, only: Option<&
             }
             let finding = match probe::port(reader, pod, endpoint.port).await {
                 Answer::Accepted => {
-                    is_accepted = true;
                     mismatches.remove(&port.port);
-                    reader.proves();
+                    reader.has_connected = true;
                     continue;
                 }
                 Answer::NotTried(why) => {
-                    reader.unproven(format!("connections to pods ({why})"));
+                    reader.not_tried(format!("connections to pods ({why})"));
                     continue;
                 }
                 Answer::Lost(why) => probe::unreachable(&pod.spec.node_name, pod, &why),
@@ -69,10 +69,9 @@ pub async fn findings(reader: &mut Reader<'_>, service: &Service, only: Option<&
             }
         }
     }
-    if findings.is_empty() && !is_accepted {
-        findings.extend(suspicion);
-    }
-    mismatches.into_values().chain(findings).collect()
+    let suspicion = suspicion.filter(|_| findings.is_empty() && !reader.has_connected);
+    reader.hint(&ObjectRef::of(service), mismatches.into_values().chain(suspicion));
+    findings
 }
 
 /// The API server's proxy always sends an HTTP request. Another program may store it as data, or block its sender.
@@ -87,7 +86,7 @@ pub fn speaks_http(port: &ServicePort, target: i32) -> bool {
     }
 }
 
-pub fn closed(port: i32) -> Finding {
+fn closed(port: i32) -> Finding {
     let cause = format!("Nothing listens on port {port} of the pod's address, where the Service sends to.");
     let next = "If the program listens on 127.0.0.1, make it listen on 0.0.0.0. If it uses another port, correct the \
                 Service's targetPort.";

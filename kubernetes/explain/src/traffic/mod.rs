@@ -3,7 +3,8 @@
 //! | module | job |
 //! |---|---|
 //! | `ingress` | classes, backends and certificates |
-//! | `paths` | what the backends answer for the paths of an Ingress |
+//! | `route` | the backends of Gateway API routes |
+//! | `request` | a URL that the user has named |
 //! | `connection` | from one pod to a port of a Service |
 //! | `headless` | ports of a headless Service, which no proxy maps |
 //! | `policies` | the NetworkPolicies on that way |
@@ -11,7 +12,6 @@
 //! | `elsewhere` | pods and Services that are in another namespace than expected |
 //! | `alias` | ExternalName Services |
 //! | `listening`, `probe` | whether the endpoints accept connections; connections through the API server |
-//! | `pages` | what the programs behind the ports answer, and what their logs say |
 //! | `protocol` | TCP ports whose pods declare another protocol |
 //! | `links` | connections from one node to the pods of another |
 
@@ -21,10 +21,10 @@ mod elsewhere;
 mod headless;
 pub mod ingress;
 mod links;
-pub mod listening;
-pub mod pages;
-mod paths;
+mod listening;
 mod policies;
 pub mod probe;
 mod protocol;
+pub mod request;
+pub mod route;
 pub mod service;

@@ -85,7 +85,7 @@ pub async fn closed_to_all(reader: &mut Reader<'_>, pods: &[Arc<Pod>]) -> Option
     let first = ObjectRef::of(&**policies.first()?);
     let are_all_isolated = pods.iter().all(|pod| policies.iter().any(|policy| isolates(policy, pod)));
     if !are_all_isolated || policies.iter().any(|policy| !policy.spec.ingress.is_empty()) {
-        reader.unproven("which clients NetworkPolicies let in (ask with --from and --to)");
+        reader.not_tried("which clients NetworkPolicies let in (ask with --from and --to)");
         return None;
     }
     let cause = format!("The policy {} isolates the Service's pods, and no ingress rule lets a client in.", first.name);

@@ -9,7 +9,7 @@ use api_types::{
     networking::NetworkPolicy,
 };
 use futures::future::join_all;
-use http::{Request, header};
+use http::Request;
 use http_body_util::BodyExt as _;
 use network::policies::Direction;
 use serde_json::{Value, json};
@@ -27,7 +27,6 @@ const CLOSED_PORT: i32 = 1;
 const PODS_PER_NODE: usize = 2;
 /// The API server's own errors are shorter, and a pod's answer may never end.
 const ANSWER_BYTES_MAX: usize = 8192;
-const PAGE_BYTES_MAX: usize = 65536;
 const NODES_MAX: usize = 100;
 const PROXY_ERROR: &str = "error trying to reach service";
 
@@ -41,50 +40,6 @@ pub enum Answer {
     NotTried(String),
 }
 
-/// What a program makes of a request in plain HTTP.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Reply {
-    /// Any answer that does not blame the protocol or the program, such as 404.
-    Served,
-    WantsTls,
-    Unclear,
-}
-
-/// The beginning of an answer. Its body is never shown, since it may hold anything.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Page {
-    pub code: u16,
-    pub location: String,
-    pub body: String,
-}
-
-impl Page {
-    pub fn is_success(&self) -> bool {
-        (200..300).contains(&self.code)
-    }
-
-    pub fn is_redirect(&self) -> bool {
-        (300..400).contains(&self.code)
-    }
-
-    fn error(&self) -> Option<Error> {
-        if self.is_success() {
-            return None;
-        }
-        let status = serde_json::from_str::<Value>(&self.body).ok().filter(|answer| answer["kind"] == "Status");
-        Some(Error::from_status(self.code, status.unwrap_or_else(|| json!({"message": self.body.trim()}))))
-    }
-
-    /// Fails if the answer is the API server's own.
-    fn of_program(self) -> Result<Self, Answer> {
-        let Some(error) = self.error() else { return Ok(self) };
-        match classify(&error) {
-            Answer::Accepted if !error.to_string().starts_with(PROXY_ERROR) => Ok(self),
-            other => Err(other),
-        }
-    }
-}
-
 async fn ask(client: &Client, path: String, limit: Duration) -> Answer {
     match tokio::time::timeout(limit, get(client, &path)).await {
         Ok(Ok(())) => Answer::Accepted,
@@ -95,25 +50,22 @@ async fn ask(client: &Client, path: String, limit: Duration) -> Answer {
 
 /// Reads only as much of the answer as tells whose it is.
 async fn get(client: &Client, path: &str) -> Result<(), Error> {
-    fetch(client, path, 0).await?.error().map_or(Ok(()), Err)
-}
-
-/// Reads about `page_bytes` of a successful answer. No redirect is followed.
-async fn fetch(client: &Client, path: &str, page_bytes: usize) -> Result<Page, Error> {
-    let request = Request::get(path).header(header::ACCEPT, "text/html, */*").body(api_client::body(Vec::<u8>::new()));
-    let request = request.map_err(|error| Error::Transport(error.into()))?;
-    let response = client.send(request).await?;
+    let request = Request::get(path).body(api_client::body(Vec::<u8>::new()));
+    let response = client.send(request.map_err(|error| Error::Transport(error.into()))?).await?;
     let code = response.status();
-    let location = response.headers().get(header::LOCATION).and_then(|it| it.to_str().ok()).unwrap_or("").to_owned();
-    let wanted = if code.is_success() { page_bytes } else { ANSWER_BYTES_MAX };
+    if code.is_success() {
+        return Ok(());
+    }
     let (mut body, mut bytes) = (response.into_body(), Vec::<u8>::new());
-    while bytes.len() < wanted {
+    while bytes.len() < ANSWER_BYTES_MAX {
         let Some(frame) = body.frame().await else { break };
         if let Ok(data) = frame.map_err(Error::Transport)?.into_data() {
             bytes.extend_from_slice(&data);
         }
     }
-    Ok(Page { code: code.as_u16(), location, body: String::from_utf8_lossy(&bytes).into_owned() })
+    let status = serde_json::from_slice::<Value>(&bytes).ok().filter(|answer| answer["kind"] == "Status");
+    let status = status.unwrap_or_else(|| json!({"message": String::from_utf8_lossy(&bytes).trim()}));
+    Err(Error::from_status(code.as_u16(), status))
 }
 
 fn classify(error: &Error) -> Answer {
@@ -138,11 +90,7 @@ fn classify(error: &Error) -> Answer {
 }
 
 fn pod_path(pod: &Pod, port: i32) -> String {
-    page_path(pod, port, text::TRIAL_PATH)
-}
-
-fn page_path(pod: &Pod, port: i32, path: &str) -> String {
-    format!("{}:{port}/proxy{path}", Resource::of::<Pod>().path(pod.namespace(), pod.name()))
+    format!("{}:{port}/proxy{}", Resource::of::<Pod>().path(pod.namespace(), pod.name()), text::TRIAL_PATH)
 }
 
 /// Connects to the closed port. Silence is the network's fault only if the pod refuses its own node: it may listen
@@ -195,80 +143,6 @@ pub async fn port(reader: &mut Reader<'_>, pod: &Pod, port: i32) -> Answer {
     }
     reader.remember(path, answer.clone());
     answer
-}
-
-/// Sends a request to a port that has accepted a connection, and judges the answer.
-pub async fn reply(reader: &mut Reader<'_>, pod: &Pod, port: i32) -> Reply {
-    if reader.is_late() {
-        return Reply::Unclear;
-    }
-    let path = pod_path(pod, port);
-    match tokio::time::timeout(PORT_TIMEOUT, get(reader.client, &path)).await {
-        Ok(Ok(())) => Reply::Served,
-        Ok(Err(error)) => judge(&error),
-        Err(_) => Reply::Unclear,
-    }
-}
-
-/// Asks the program on a port for a page, and records the outcome. The path must be safe as part of an API path.
-pub async fn page(reader: &mut Reader<'_>, pod: &Pod, port: i32, path: &str) -> Result<Page, Answer> {
-    let whole = page_path(pod, port, path);
-    let outcome = if reader.is_late() {
-        Err(Answer::NotTried("the time for it is used up".into()))
-    } else if pod.spec.host_network {
-        Err(Answer::NotTried("any program of the node may have that port".into()))
-    } else {
-        match tokio::time::timeout(PATH_TIMEOUT, fetch(reader.client, &whole, PAGE_BYTES_MAX)).await {
-            Ok(Ok(page)) => page.of_program(),
-            Ok(Err(error)) => Err(Answer::NotTried(error.to_string())),
-            Err(_) => Err(Answer::Lost(format!("no answer within {PATH_TIMEOUT:?}"))),
-        }
-    };
-    let what = format!("the page {path} on port {port}");
-    match &outcome {
-        Ok(page) => reader.checked(format!("{what} (status {})", page.code)),
-        Err(Answer::Accepted) => reader.not_tried(format!("{what} (no answer in plain HTTP)")),
-        Err(Answer::Refused) => reader.not_tried(format!("{what} (connection refused)")),
-        Err(Answer::Lost(why) | Answer::NotTried(why)) => reader.not_tried(format!("{what} ({why})")),
-    }
-    outcome
-}
-
-/// Whether the program redirects the path to itself even if it is told, as by the proxy, that the client uses HTTPS.
-pub async fn redirects_forever(client: &Client, pod: &Pod, port: i32, path: &str, page: &Page) -> bool {
-    if !page.is_redirect() || !is_same_page(&page.location, pod.status.pod_ip.as_str(), port, path) {
-        return false;
-    }
-    let request = Request::get(page_path(pod, port, path))
-        .header(header::ACCEPT, "text/html, */*")
-        .header("x-forwarded-proto", "https")
-        .header("x-forwarded-scheme", "https")
-        .header("x-forwarded-port", "443");
-    let Ok(request) = request.body(api_client::body(Vec::<u8>::new())) else { return false };
-    let Ok(Ok(response)) = tokio::time::timeout(PATH_TIMEOUT, client.send(request)).await else { return false };
-    let headers = response.headers();
-    // With a new cookie, a browser's next request is a different one.
-    response.status().is_redirection()
-        && !headers.contains_key(header::SET_COOKIE)
-        && headers.get(header::LOCATION).is_some_and(|it| it.as_bytes() == page.location.as_bytes())
-}
-
-/// The API server replaces the scheme and the pod's address with its own path, unless the port differs. A redirect to
-/// a name does not count: the request had the pod's address as its host, and the program may only correct that.
-fn is_same_page(location: &str, address: &str, port: i32, path: &str) -> bool {
-    location.ends_with(&format!(":{port}/proxy{path}"))
-        || location.replace(['[', ']'], "") == format!("https://{address}{path}")
-}
-
-/// nginx, Apache, Tomcat and Go's server answer plain HTTP on a TLS port with 400, and say why. Others just hang up.
-fn judge(error: &Error) -> Reply {
-    let message = error.to_string().to_lowercase();
-    let phrases = ["to https port", "to an https server", "ssl-enabled server port", "requires tls"];
-    match error.code() {
-        Some(400) if phrases.iter().any(|phrase| message.contains(*phrase)) => Reply::WantsTls,
-        Some(300..=399 | 401..=499) => Reply::Served,
-        _ => Reply::Unclear,
-    }
 }
 
 /// Finds whether packets get to a pod and back, without a connection to its program.
@@ -389,15 +263,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_that_wants_tls_is_recognized() {
-        let reply = |code: u16, message: &str| judge(&Error::from_status(code, json!({"message": message})));
-        assert_eq!(reply(400, "<center>The plain HTTP request was sent to HTTPS port</center>"), Reply::WantsTls);
-        assert_eq!(reply(400, "Client sent an HTTP request to an HTTPS server."), Reply::WantsTls);
-        assert_eq!([reply(404, "no page"), reply(302, "")], [Reply::Served, Reply::Served]);
-        assert_eq!([reply(400, "unknown host"), reply(503, PROXY_ERROR)], [Reply::Unclear, Reply::Unclear]);
-    }
-
-    #[test]
     fn the_answers_of_the_api_server_and_of_the_program_are_told_apart() {
         let answer = |code: u16, reason: &str, message: &str| {
             classify(&Error::from_status(code, json!({"reason": reason, "message": message})))
@@ -412,29 +277,5 @@ mod tests {
         for (code, reason) in [(403, "Forbidden"), (404, "NotFound"), (429, "")] {
             assert!(matches!(answer(code, reason, "no"), Answer::NotTried(_)), "{code}");
         }
-    }
-
-    #[test]
-    fn an_error_of_the_api_server_is_no_page() {
-        let code = |code: u16, body: String| Page { code, body, ..Page::default() }.of_program().map(|it| it.code);
-        let status =
-            |reason: &str, text: &str| json!({"kind": "Status", "reason": reason, "message": text}).to_string();
-        assert_eq!(code(502, "<h1>Bad Gateway</h1>".into()), Ok(502));
-        assert_eq!(code(403, String::new()), Ok(403));
-        let (closed, refused) = (format!("{PROXY_ERROR}: EOF"), format!("{PROXY_ERROR}: dial tcp: Connection refused"));
-        assert_eq!(code(503, status("ServiceUnavailable", &closed)), Err(Answer::Accepted));
-        assert_eq!(code(503, status("ServiceUnavailable", &refused)), Err(Answer::Refused));
-        assert!(matches!(code(500, status("InternalError", "no")), Err(Answer::NotTried(_))));
-        assert_eq!(code(429, "private".into()), Err(Answer::NotTried("too many requests".into())));
-    }
-
-    #[test]
-    fn only_a_redirect_to_the_same_host_and_path_can_be_a_loop() {
-        let is_same = |location: &str| is_same_page(location, "10.0.0.5", 80, "/");
-        let proxy = "/api/v1/namespaces/a/pods/b:80/proxy";
-        assert!(is_same(&format!("{proxy}/")) && is_same("https://10.0.0.5/"));
-        assert!(is_same_page("https://[fd00::5]/shop/", "fd00::5", 8080, "/shop/"));
-        assert!(!is_same(&format!("{proxy}/login")) && !is_same(&format!("{proxy}/?lang=en")));
-        assert!(!is_same("https://shop.test/") && !is_same(""));
     }
 }

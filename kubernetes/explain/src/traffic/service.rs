@@ -3,12 +3,13 @@
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 use api_types::{
-    ApiObject, IntOrString, Str,
+    ApiObject, IntOrString, Labels, Str,
+    apps::{Deployment, StatefulSet},
     core::{ContainerPort, Pod, Service, ServicePort, ServiceType},
     discovery::EndpointSlice,
 };
 
-use super::{alias, elsewhere, listening, pages, policies};
+use super::{alias, elsewhere, listening, policies};
 use crate::{
     Finding, ObjectRef,
     events::{self, Events},
@@ -19,6 +20,7 @@ use crate::{
 };
 
 const NO_ENDPOINTS: &str = "NoEndpoints";
+pub const SCALED_TO_ZERO: &str = "ScaledToZero";
 
 /// A ready endpoint of one port of a Service.
 pub struct Endpoint {
@@ -30,7 +32,7 @@ pub struct Endpoint {
 
 pub async fn diagnose(reader: &mut Reader<'_>, service: &Service) -> Diagnosis {
     if service.spec.type_ == ServiceType::ExternalName {
-        return alias::diagnose(reader, service).await;
+        return alias::diagnose(reader, service);
     }
     if is_built_in_dns(service) {
         reader.not_tried("a query, which `rudder status` sends on a node");
@@ -58,14 +60,46 @@ pub async fn diagnose(reader: &mut Reader<'_>, service: &Service) -> Diagnosis {
         findings.extend(policies::closed_to_all(reader, &selected).await);
     }
     if findings.is_empty() {
-        findings.extend(pages::of_service(reader, service).await);
-        findings.extend(pages::behind(reader, service).await);
+        findings = of_pods(reader, service).await;
     }
-    if service.spec.type_ == ServiceType::LoadBalancer && service.status.load_balancer.ingress.is_empty() {
+    // Unlike a route or a connection, a Service does not show that anybody needs those pods.
+    let parked = findings.pop_if(|finding| finding.reason == SCALED_TO_ZERO);
+    reader.hint(&ObjectRef::of(service), parked.filter(|_| reader.surveyed.is_none()));
+    // Operators keep Services for pods that may never exist, such as the replicas of a database with one instance.
+    if service.controller().is_some() && matches!(&findings[..], [only] if only.reason == NO_ENDPOINTS) {
+        reader.hint(&ObjectRef::of(service), findings.pop());
+    }
+    if service.spec.type_ == ServiceType::LoadBalancer
+        && service.status.load_balancer.ingress.is_empty()
+        && !reader.is_simulated().await
+    {
         state += ", no external address";
         findings.push(pending_load_balancer(reader, service).await);
     }
     Diagnosis { state, findings }
+}
+
+/// The problems of a port to which an Ingress or a route sends. The chains start below the Service.
+pub async fn as_backend(reader: &mut Reader<'_>, service: &Service, port: Option<&ServicePort>) -> Vec<Finding> {
+    if endpoints(reader, service, port).await.is_some_and(|ready| ready.is_empty()) {
+        return without_endpoints(reader, service, port).await;
+    }
+    let mut findings = listening::findings(reader, service, port).await;
+    findings.extend(of_pods(reader, service).await);
+    findings
+}
+
+/// The faults of the pods behind a Service that has endpoints. A survey has them already.
+async fn of_pods(reader: &mut Reader<'_>, service: &Service) -> Vec<Finding> {
+    if reader.surveyed.is_some() || reader.is_late() || service.spec.selector.is_empty() {
+        return Vec::new();
+    }
+    let mut pods = pods(reader, service).await.unwrap_or_default();
+    pods.retain(|pod| !pod.is_deleted());
+    pod::group::add_hints(reader, &pods).await;
+    let mut findings = pod::group::findings(reader, &pods).await;
+    findings.retain(|finding| finding.reason != pod::STARTING);
+    findings
 }
 
 /// The Service of Rudder's DNS server has no endpoints.
@@ -124,6 +158,11 @@ pub async fn without_endpoints(reader: &mut Reader<'_>, service: &Service, port:
         let cause = format!("No pod with the labels {selector} is a ready endpoint.");
         return vec![Finding::new(NO_ENDPOINTS, cause, "Ask about these pods as a user who may read them.")];
     };
+    if pods.iter().all(|pod| pod.is_deleted())
+        && let Some(finding) = workload_without_pods(reader, service).await
+    {
+        return vec![finding];
+    }
     if pods.is_empty() {
         let cause =
             format!("Its selector matches no pod: none that runs in {} has the labels {selector}.", this.namespace);
@@ -150,6 +189,26 @@ pub async fn without_endpoints(reader: &mut Reader<'_>, service: &Service, port:
         if findings.is_empty() { "The pods have just become ready: ask again." } else { "Remove the cause above." };
     findings.push(Finding::new(NO_ENDPOINTS, cause, next));
     findings
+}
+
+/// A selector that matches a workload's template is right, though it matches no pod. The chain is that workload.
+async fn workload_without_pods(reader: &mut Reader<'_>, service: &Service) -> Option<Finding> {
+    let deployments = reader.list::<Deployment>(service.namespace()).await.unwrap_or_default();
+    let sets = reader.list::<StatefulSet>(service.namespace()).await.unwrap_or_default();
+    let mut all: Vec<(&dyn ApiObject, &Labels, Option<i32>)> = Vec::new();
+    all.extend(deployments.iter().map(|it| (&**it as _, &it.spec.template.metadata.labels, it.spec.replicas)));
+    all.extend(sets.iter().map(|it| (&**it as _, &it.spec.template.metadata.labels, it.spec.replicas)));
+    all.retain(|(_, labels, _)| labels.contains_all(&service.spec.selector));
+    let (workload, _, replicas) = all.into_iter().max_by_key(|(.., replicas)| *replicas)?;
+    let (this, name) = (ObjectRef::of(workload), service.name());
+    let finding = if replicas == Some(0) {
+        let cause = format!("The Service {name} has no endpoints, because the {this} is scaled to 0 replicas.");
+        Finding::new(SCALED_TO_ZERO, cause, format!("To start it, run {}.", this.kubectl("scale --replicas=1")))
+    } else {
+        let cause = format!("The Service {name} has no endpoints, because the {this} has no pods.");
+        Finding::new(NO_ENDPOINTS, cause, format!("Ask about that {}.", this.kind))
+    };
+    Some(finding.at(this))
 }
 
 /// Shows the labels of pods that share a key or a value with the selector, the most similar first, which makes a typo
@@ -218,9 +277,7 @@ async fn pending_load_balancer(reader: &mut Reader<'_>, service: &Service) -> Fi
             "The address that it requests is not available.".to_owned(),
             format!("Request a free address of the pool in {POOL}, or none."),
         ),
-        (Some(_), _) => {
-            ("Its load balancer reports an error.".to_owned(), "Correct what the message names.".to_owned())
-        }
+        (Some(_), _) => ("Its load balancer reports an error.".to_owned(), String::new()),
         (None, Some(class)) => (
             format!("It has the loadBalancerClass {class}, and no controller of this class has given it an address."),
             "Install that controller, or create the Service again without the class.".to_owned(),

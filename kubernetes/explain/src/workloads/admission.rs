@@ -40,7 +40,7 @@ pub fn finding(namespace: &str, message: &str) -> Finding {
         let next = format!("Keep the requests and limits within `kubectl describe limitranges -n {namespace}`.");
         Finding::new(REFUSED, "A LimitRange refuses the pods.", next)
     } else {
-        Finding::new(REFUSED, "The API server refuses what the controller creates.", "Correct what the message names.")
+        Finding::new(REFUSED, "The API server refuses what the controller creates.", "")
     };
     finding.with([message.trim_start_matches("(combined from similar events): ")])
 }

@@ -7,7 +7,7 @@ pub mod sets;
 
 use api_types::{ApiObject, core::Pod, meta::LabelSelector};
 
-use crate::{Finding, ObjectRef, events::Events, explanation::Diagnosis, pod, reader::Reader, text, traffic::pages};
+use crate::{Finding, events::Events, explanation::Diagnosis, pod, reader::Reader, text};
 
 /// A pod that is this far past its grace period is stuck, and no longer part of a normal rollout.
 const OVERDUE_SECONDS: i64 = 30;
@@ -54,12 +54,7 @@ async fn replicated(
         findings.splice(..0, refused(reader, owner).await);
     }
     if findings.is_empty() {
-        findings = pod::group::warnings(reader, &pods).await;
-        findings.extend(pod::group::running(reader, &pods).await);
-        if let Some(ready) = pods.iter().find(|pod| pod.is_ready() && !pod.is_deleted()) {
-            let found = pages::of_pod(reader, ready).await;
-            findings.extend(found.map(|finding| finding.at(ObjectRef::of(&**ready))));
-        }
+        pod::group::add_hints(reader, &pods).await;
     }
     reader.checked("the states and events of its pods");
     findings
@@ -81,19 +76,8 @@ fn not_observed() -> Finding {
     Finding::new("RollingOut", cause, "Ask again. If this lasts, run `rudder status` on a server.")
 }
 
-/// Whether any finding is a fault, and not just a pod that needs more time, or one that is ready all the same.
+/// Whether any finding is a fault, and not just a pod that needs more time.
 fn has_fault(findings: &[Finding]) -> bool {
-    let harmless = [
-        pod::STARTING,
-        "NotScheduled",
-        "NotReady",
-        "Warning",
-        "PortClosed",
-        pages::ERROR_RESPONSE,
-        pod::log_errors::REASON,
-        pod::running::CLAIM_NOT_MOUNTED,
-        pod::running::NO_DNS_NAME,
-        pod::settings::STALE,
-    ];
+    let harmless = [pod::STARTING, "NotScheduled", "NotReady"];
     findings.iter().any(|finding| !harmless.contains(&finding.reason))
 }

@@ -39,6 +39,10 @@ pub struct Options {
     #[arg(long, value_name = "[NAMESPACE/]SERVICE[:PORT]", requires = "from", conflicts_with = "object")]
     to: Option<String>,
 
+    /// Sends one GET for this URL from this machine, and judges the answer too. No redirect is followed.
+    #[arg(long, requires = "object", conflicts_with_all = ["no_connect", "from", "ingress_migration"])]
+    url: Option<String>,
+
     /// The namespace. By default that of the kubeconfig's context, and all without an object or a kind.
     #[arg(long, short)]
     namespace: Option<String>,
@@ -51,7 +55,7 @@ pub struct Options {
     #[arg(long, conflicts_with_all = ["object", "from", "namespace"])]
     ingress_migration: bool,
 
-    /// Only reads objects, and tries no connection to pods, nodes or webhooks.
+    /// Only reads objects, and tries no connection to pods or nodes.
     #[arg(long)]
     no_connect: bool,
 
@@ -104,13 +108,11 @@ async fn answer(options: &Options) -> anyhow::Result<ExitCode> {
     let named = options.namespace.as_deref().filter(|name| !name.is_empty());
     let namespace = named.unwrap_or(&default);
     let object = options.object.join("/");
-    let explanation = if let Some((from, to)) = options.from.as_ref().zip(options.to.as_ref()) {
+    let report = if let Some((from, to)) = options.from.as_ref().zip(options.to.as_ref()) {
         let connection = Connection::parse(from, to, namespace)?;
-        match options.no_connect {
-            true => explain::explain_connection(&client, &connection).await?,
-            false => explain::try_connection(&client, &connection).await?,
-        }
+        explain::report_connection(&client, &connection, !options.no_connect).await?
     } else if !object.contains('/') {
+        anyhow::ensure!(options.url.is_none(), "--url needs the object that serves it, such as ingress/web");
         let is_everywhere = options.all_namespaces || object.is_empty() && named.is_none();
         let mut scope = Scope::namespace(if is_everywhere { "" } else { namespace });
         scope.kind = Some(object).filter(|kind| !kind.is_empty());
@@ -121,13 +123,10 @@ async fn answer(options: &Options) -> anyhow::Result<ExitCode> {
     } else {
         anyhow::ensure!(!options.all_namespaces, "--all-namespaces takes a kind, but no name");
         let target = Target::parse(&object, namespace)?;
-        match options.no_connect {
-            true => explain::explain(&client, &target).await?,
-            false => explain::explain_and_connect(&client, &target).await?,
-        }
+        explain::report(&client, &target, !options.no_connect, options.url.as_deref()).await?
     };
-    print(&explanation, options.output)?;
-    Ok(exit_code(explanation.healthy, explanation.findings.len()))
+    print(&report, options.output)?;
+    Ok(exit_code(report.explanation.healthy, report.explanation.findings.len()))
 }
 
 /// The warnings of each Ingress.

@@ -112,7 +112,14 @@ fn assert_why_tries_no_connection(kubeconfig: &Path) {
     for what in ["kubelets (the nodes are simulated)", "the pod network (the API server's proxy refuses them)"] {
         assert!(not_tried.contains(what), "{answer}");
     }
-    for wrong in ["PodNetwork", "NoEndpoints", "PortClosed", "KubeletUnreachable", "connections from the API server"] {
+    for wrong in [
+        "PodNetwork",
+        "NoEndpoints",
+        "LoadBalancerPending",
+        "IngressNotServed",
+        "KubeletUnreachable",
+        "connections from the API server",
+    ] {
         assert!(!answer.contains(wrong), "{answer}");
     }
 }
@@ -145,14 +152,16 @@ pub async fn workloads_complete_and_nothing_is_left_behind() {
     let client = &dev.client;
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     let claims = json!([{"metadata": {"name": "data"}, "spec": claim}]);
-    let service = json!({"metadata": metadata("web"), "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}});
+    let service = json!({"type": "LoadBalancer", "selector": {"app": "web"}, "ports": [{"port": 80}]});
+    let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
     let task = json!({"restartPolicy": "Never", "containers": [{"name": "main", "image": "a"}]});
     for (resource, object) in [
         (DEPLOYMENTS, workload("web", json!({"replicas": 4}))),
         (STATEFUL_SETS, workload("db", json!({"replicas": 2, "volumeClaimTemplates": claims}))),
         (DAEMON_SETS, workload("agent", json!({}))),
         (JOBS, json!({"metadata": metadata("task"), "spec": {"completions": 2, "template": {"spec": task}}})),
-        (SERVICES, service),
+        (SERVICES, json!({"metadata": metadata("web"), "spec": service})),
+        (INGRESSES, json!({"metadata": metadata("web"), "spec": {"defaultBackend": backend}})),
     ] {
         client.create(&resource, &object).await.unwrap();
     }
@@ -196,7 +205,7 @@ fn assert_a_shell_gets_no_other_cluster() {
     let (status, message) = run("-- /bin/bash");
     assert!(status == Some(1) && message.contains("rudder dev -- bash --norc"), "{message}");
     let (status, message) = run("-- /bin/bash --norc");
-    assert!(status == Some(0) && message.contains("kubectl is not installed"), "{message}");
+    assert!(status == Some(0) && message.contains("-fLo ~/.local/bin/kubectl"), "{message}");
 }
 
 pub async fn twenty_run_side_by_side_and_remove_only_their_users_abandoned_directories() {

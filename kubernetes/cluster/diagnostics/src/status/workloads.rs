@@ -21,10 +21,10 @@ const CAUSES_MAX: usize = 3;
 /// The survey reads many lists, and waits for connections that may hang.
 const SURVEY_TIMEOUT_FACTOR: u32 = 20;
 const SURVEY_TIMEOUT_MIN: Duration = Duration::from_secs(30);
-/// Other parts of the report have those of nodes, and the rest are normal states.
-const LEFT_OUT: [&str; 6] = ["NodeCordoned", "NodeNotReady", "NodePressure", "NoNodes", "RollingOut", "Starting"];
+/// Other parts of the report have these.
+const LEFT_OUT: [&str; 3] = ["NodeCordoned", "NodeNotReady", "NodePressure"];
 /// Faults of the cluster itself. Only these change the exit code: a tenant must not be able to fail a monitor.
-const OF_CLUSTER: [&str; 2] = ["KubeletUnreachable", "PodNetwork"];
+const OF_CLUSTER: [&str; 4] = ["KubeletUnreachable", "ManifestRefused", "PodNetwork", "PodRangeFull"];
 const DNS_TRIES: usize = 3;
 const DNS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -97,7 +97,8 @@ pub async fn check(
 }
 
 fn finding(cause: &RootCause) -> Finding {
-    Finding::warning(format!("{}: {}", cause.object, cause.cause), cause.next_step.as_str())
+    let cure = if cause.next_step.is_empty() { "`rudder why` shows the details" } else { &cause.next_step };
+    Finding::warning(format!("{}: {}", cause.object, cause.cause), cure)
 }
 
 /// `None` if another DNS server replaces the built-in one.

@@ -4,7 +4,7 @@ use clap::Arg;
 
 /// A command that is in no group is listed under "Other commands".
 pub const COMMAND_GROUPS: &[(&str, &[&str])] = &[
-    ("Development and tests", &["dev"]),
+    ("Development and tests", &["dev", "image"]),
     ("Machines", &["join", "token", "member", "leave", "adopt", "reset", "check-config"]),
     ("Troubleshooting", &["status", "doctor", "why", "console"]),
     ("Backups and history", &["backup", "restore", "history", "undelete", "volume"]),
@@ -74,6 +74,11 @@ pub const EXAMPLES: &[(&str, &str)] = &[
   rudder dev --from-backup /mnt/backups -- kubectl apply -f change.yaml",
     ),
     (
+        "rudder image",
+        "  docker save shop/web:1 | sudo rudder image import -
+  rudder image import web.tar.gz",
+    ),
+    (
         "rudder join",
         "  # As a worker. `rudder token` on a server prints this command
   rudder join https://10.0.0.1:6443 --token TOKEN
@@ -86,6 +91,7 @@ pub const EXAMPLES: &[(&str, &str)] = &[
   rudder why pods -A
   rudder why deploy/web
   rudder why -n shop pod db-0 -o json
+  rudder why ingress/web --url https://shop.example.org/cart
   # Whether a connection gets through, and which NetworkPolicy stops it
   rudder why --from client --to shop/db:5432",
     ),

@@ -1,6 +1,9 @@
 //! Verdicts that rest on real connections, the survey, and credential plugins.
 
-use api_client::{Client, DeleteOptions, Resource, resource::CONFIG_MAPS};
+use api_client::{
+    Client, DeleteOptions, Patch, Resource,
+    resource::{CONFIG_MAPS, SECRETS},
+};
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
 use testkit::{Machine, until};
@@ -8,14 +11,14 @@ use testkit::{Machine, until};
 use super::{ADMIN_CONF, expect};
 
 pub async fn verdicts_rest_on_connections(server: &Machine) {
-    expect(server, "rudder why svc/web", 0, &["Checked:", "connections from the API server"]).await;
-    expect(server, "rudder why secret/opaque", 0, &["shows no problem, but it has no condition"]).await;
+    expect(server, "rudder why svc/web", 0, &["Checked:", "whether the programs listen"]).await;
+    expect(server, "rudder why secret/opaque", 0, &["no condition says whether it works"]).await;
     let refused = ["a real connection has failed", "PortClosed:", "listens on 127.0.0.1"];
     expect(server, "rudder why --from shop/client --to shy", 1, &refused).await;
     expect(server, "rudder why --from shop/client --to shy --no-connect", 0, &["Not tried: whether"]).await;
     // The program listens on a port that its pod does not declare.
-    expect(server, "rudder why svc/undeclared --no-connect", 1, &["TargetPort:"]).await;
-    expect(server, "rudder why svc/undeclared", 0, &["is healthy"]).await;
+    expect(server, "rudder why svc/undeclared", 0, &["Hint, TargetPort:"]).await;
+    expect(server, "rudder why --from shop/client --to undeclared", 0, &["client reaches"]).await;
 
     // Pods that are silent even to their own node say nothing about the network between nodes.
     server.must("nft 'table ip cut { chain output { type filter hook output priority 0; tcp dport 1 drop; }; }'");
@@ -23,24 +26,40 @@ pub async fn verdicts_rest_on_connections(server: &Machine) {
     server.must("nft delete table ip cut");
 }
 
-pub async fn a_fine_status_is_not_enough(server: &Machine) {
-    let unproven = "shows no problem, but nothing proves that it works";
-    expect(server, "rudder why -n shop pod/client", 0, &[unproven, "the recent log of client"]).await;
-    expect(server, "rudder why svc/web --no-connect", 0, &[unproven]).await;
-    expect(server, "rudder why -n quiet sts/alone", 0, &[unproven, "need DNS names"]).await;
-    for (arguments, parts) in [
-        ("deploy/retrying", ["LogErrors: Deployment retrying > ReplicaSet", "Connection refused"]),
-        ("sts/ring", ["NoDNSName: StatefulSet ring > Pod ring-0 > Service peers", "is called ring"]),
-        ("job/meshed", ["ContainerLeftRunning: Job meshed > Pod", "while proxy runs"]),
-        ("--from on-host --to web.default:80", ["NoClusterDNS:", "ClusterFirstWithHostNet"]),
-        ("svc/other-key", ["matches no pod", "Pods there have: [app=ring]"]),
+pub async fn guesses_are_hints(server: &Machine, client: &Client) {
+    for (arguments, code, parts) in [
+        ("deploy/retrying", 0, ["Hint, LogErrors: Pod retrying-", "Connection refused"]),
+        ("sts/ring", 0, ["Hint, NoDNSName: Pod ring-0 > Service peers", "is called ring"]),
+        ("job/meshed", 0, ["Hint, ContainerLeftRunning: Pod meshed-", "while proxy runs"]),
+        ("--from on-host --to web.default:80", 1, ["NoClusterDNS:", "ClusterFirstWithHostNet"]),
+        ("svc/other-key", 1, ["matches no pod", "Pods there have: [app=ring]"]),
     ] {
-        expect(server, &format!("rudder why -n quiet {arguments}"), 1, &parts).await;
+        expect(server, &format!("rudder why -n quiet {arguments}"), code, &parts).await;
+    }
+    expect(server, "rudder why svc/parked", 0, &["Hint, ScaledToZero:"]).await;
+    client.patch(&SECRETS, "default", "opaque", &Patch::Merge(json!({"stringData": {"user": "b"}}))).await.unwrap();
+    expect(server, "rudder why pod/once", 0, &["Hint, StaleConfig: Pod once > Secret opaque"]).await;
+}
+
+/// The pod `once` ends with its first connection. Surveys have run before.
+pub async fn only_a_named_url_is_requested(server: &Machine) {
+    for object in ["ing/once", "svc/once", "pod/once"] {
+        expect(server, &format!("rudder why {object}"), 0, &[]).await;
+    }
+    for (arguments, code, part) in [
+        ("ing/served --url http://a.test/?s3cr3t-value", 0, "GET http://a.test/ (200 OK)"),
+        ("ing/served --url http://a.test/absent", 1, "is answered with 404"),
+        ("ing/served --url https://a.test/?s3cr3t-value", 1, "RequestFailed:"),
+        ("pod/once", 0, "it is ready"),
+        ("ing/once --url http://once.test/cron/run", 1, "ErrorResponse:"),
+        ("pod/once", 0, "Succeeded"),
+    ] {
+        expect(server, &format!("rudder why {arguments}"), code, &[part]).await;
     }
 }
 
 pub async fn the_survey_groups_by_root_cause(server: &Machine) {
-    let parts = ["\"MissingStorageClass\"", "\"CrashLoop\"", "\"PortClosed\"", "The license has expired."];
+    let parts = ["\"MissingStorageClass\"", "\"CrashLoop\"", "not-an-address", "The license has expired."];
     let survey: Object = serde_json::from_str(&expect(server, "rudder why -o json", 1, &parts).await).unwrap();
     let affecting = |kind: &str, name: &str| -> Vec<&str> {
         let is_meant = |object: &Object| object.text("/kind") == kind && object.text("/name") == name;
@@ -48,10 +67,11 @@ pub async fn the_survey_groups_by_root_cause(server: &Machine) {
         causes.map(|cause| cause.text("/reason")).collect()
     };
     assert_eq!(affecting("Deployment", "crowd"), ["Unschedulable"], "{survey}");
+    assert!(affecting("Service", "parked").is_empty(), "{survey}");
     assert_eq!(affecting("StatefulSet", "db"), ["MissingStorageClass"], "{survey}");
     assert_eq!(survey.items("/causes/0/affected").len(), 31, "29 more pods, a ReplicaSet, a Deployment: {survey}");
 
-    expect(server, "rudder why -n shop", 0, &["The namespace shop shows no problem.", "Checked: 1 pod"]).await;
+    expect(server, "rudder why -n shop", 0, &["The namespace shop: no problem found.", "Checked: 1 pod"]).await;
     let pods =
         expect(server, "rudder why pods", 1, &["The namespace default has", "among its pods", "OOMKilled"]).await;
     assert!(!pods.contains("Service ") && !pods.contains("quiet/"), "{pods}");
@@ -85,17 +105,10 @@ pub async fn a_dead_webhook_is_found(server: &Machine, client: &Client) {
         let (version, metadata) = (resource.api_version(), json!({"name": name}));
         json!({"apiVersion": version, "kind": resource.kind, "metadata": metadata, "webhooks": [webhook]})
     };
-    // Nothing listens on this port of the test machine.
-    let (url, service) =
-        (json!({"url": "https://127.0.0.1:9001"}), json!({"service": {"namespace": "shop", "name": "gone"}}));
-    for (name, client_config, evidence) in
-        [("url", url, "failed calling webhook"), ("service", service, "MissingService:")]
-    {
-        client.create(&resource, &webhook(name, client_config)).await.unwrap();
-        expect(server, &format!("rudder why validatingwebhookconfiguration/{name}"), 1, &["WebhookDown:", evidence])
-            .await;
-        client.delete(&resource, "", name, &DeleteOptions::default()).await.unwrap();
-    }
+    let service = json!({"service": {"namespace": "shop", "name": "gone"}});
+    client.create(&resource, &webhook("dead", service)).await.unwrap();
+    expect(server, "rudder why validatingwebhookconfiguration/dead", 1, &["WebhookDown:", "MissingService:"]).await;
+    client.delete(&resource, "", "dead", &DeleteOptions::default()).await.unwrap();
     let map = json!({"metadata": {"namespace": "default", "generateName": "after-"}});
     until("writes work again", async || client.create(&CONFIG_MAPS, &map).await.is_ok()).await;
 }

@@ -3,6 +3,7 @@
 mod evidence;
 pub mod links;
 mod objects;
+mod refusals;
 
 use std::time::{Duration, Instant};
 
@@ -58,7 +59,10 @@ const FAULTS: &[(&str, &[&str])] = &[
     ("svc/misspelt", &["NoEndpoints:", "has the labels app=wep", "Pods there have: [app=web]"]),
     ("svc/unready", &["ProbeFailed: Service unready > Pod unready", "NoEndpoints:"]),
     ("svc/bad-port-name", &["TargetPort:", "targetPort is https", "http 8080/TCP"]),
-    ("svc/bad-port", &["TargetPort:", "sends to port 80"]),
+    ("--from shop/client --to bad-port", &["TargetPort:", "has refused a connection to port 80"]),
+    ("httproute/parked", &["ScaledToZero: HTTPRoute parked > Service parked > Deployment parked"]),
+    ("cj/stuck", &["Unschedulable: CronJob stuck > Job", "RunsSkipped:"]),
+    ("pvc/data-db-0", &["The volume spare has the storageClassName \"slow\", and the claim asks for \"fast\""]),
     ("svc/ssh", &["LoadBalancerPending:", "port 22/TCP of the nodes is reserved"]),
     ("ing/site", &["Service gone, does not exist", "has no port 8080", "Secret site-tls", "class nginx does not"]),
     ("ns/old", &["Finalizer: Namespace old > ConfigMap old/held", "example.test/cleanup"]),
@@ -81,19 +85,22 @@ pub async fn each_fault_is_explained(lab: Lab) {
     server.start("").await;
     let client = server.client();
     until("pods can be created", async || client.get(&SERVICE_ACCOUNTS, "default", "default").await.is_ok()).await;
+    refusals::import_an_image(&server);
     objects::create(&client).await;
     client.delete(&NAMESPACES, "", "old", &DeleteOptions::default()).await.unwrap();
 
     for healthy in ["deploy/web", "svc/web", "node/m1", "job/done", "ing/served"] {
-        expect(&server, &format!("rudder why {healthy}"), 0, &["is healthy"]).await;
+        expect(&server, &format!("rudder why {healthy}"), 0, &["no problem found", "Checked: "]).await;
     }
     for (arguments, parts) in FAULTS {
         expect(&server, &format!("rudder why {arguments}"), 1, parts).await;
     }
     json_has_the_documented_fields(&server).await;
     evidence::verdicts_rest_on_connections(&server).await;
-    evidence::a_fine_status_is_not_enough(&server).await;
+    evidence::guesses_are_hints(&server, &client).await;
     evidence::the_survey_groups_by_root_cause(&server).await;
+    evidence::only_a_named_url_is_requested(&server).await;
+    refusals::each_goes_with_its_cure(&server, &client).await;
     policies_are_judged_as_the_kernel_does(&server, &client).await;
     a_user_gets_what_their_permissions_show(&server, &client).await;
     kubeconfigs_are_found_as_by_kubectl(&server).await;
@@ -109,6 +116,8 @@ pub async fn each_fault_is_explained(lab: Lab) {
         ("pod/", "is not KIND/NAME"),
         ("gadgets", "no kind \"gadgets\""),
         ("-A pod/gated", "takes a kind, but no name"),
+        ("ing/served --url a.test", "is not a URL"),
+        ("ing --url http://a.test", "needs the object"),
         ("--from client", "--to"),
         ("--from absent --to web:80", "Pod default/absent does not exist"),
     ] {
@@ -216,7 +225,7 @@ async fn policies_are_judged_as_the_kernel_does(server: &Machine, client: &Clien
     check(1, &["EgressDenied:", "NetworkPolicy shop/service-port"], false).await;
     add("shop", "target-port", egress(json!([{"port": 8080}]))).await;
     check(1, &["client reaches", "DNSBlocked:", "53/UDP"], true).await;
-    expect(server, "rudder why -n shop pod/client", 1, &["DNSBlocked:"]).await;
+    expect(server, "rudder why -n shop pod/client", 0, &["Hint, DNSBlocked:"]).await;
     until("the name is not found", async || !connects(name)).await;
     add("shop", "dns", egress(json!([{"port": 53, "protocol": "UDP"}]))).await;
     check(0, &["shop/target-port", "default/sales"], true).await;
@@ -261,7 +270,7 @@ async fn kubeconfigs_are_found_as_by_kubectl(server: &Machine) {
     let context = json!({"name": "shop", "context": {"cluster": "rudder", "user": "admin", "namespace": "shop"}});
     server.write("/run/shop.conf", json!({"current-context": "shop", "contexts": [context]}).to_string());
     let both = format!("KUBECONFIG=/run/absent:/run/shop.conf:{ADMIN_CONF} rudder why pod/client");
-    expect(server, &both, 0, &["Pod shop/client shows no problem"]).await;
+    expect(server, &both, 0, &["Pod shop/client: no problem found"]).await;
     expect(server, &format!("{both} --context rudder"), 2, &["Pod default/client does not exist"]).await;
     expect(server, &format!("{both} --context other"), 2, &["context \"other\" is missing"]).await;
     expect(server, "KUBECONFIG=/run/absent rudder why node/m1", 2, &["names no file"]).await;

@@ -15,6 +15,14 @@ const WIDGETS: Resource = Resource {
     namespaced: true,
 };
 
+const HTTP_ROUTES: Resource = Resource {
+    group: Cow::Borrowed("gateway.networking.k8s.io"),
+    version: Cow::Borrowed("v1"),
+    plural: Cow::Borrowed("httproutes"),
+    kind: Cow::Borrowed("HTTPRoute"),
+    namespaced: true,
+};
+
 const RESOURCES: &[Resource] = &[
     resource::CONFIG_MAPS,
     resource::CRON_JOBS,
@@ -26,6 +34,7 @@ const RESOURCES: &[Resource] = &[
     resource::NAMESPACES,
     resource::NODES,
     resource::PERSISTENT_VOLUME_CLAIMS,
+    resource::PERSISTENT_VOLUMES,
     resource::PODS,
     resource::POD_DISRUPTION_BUDGETS,
     resource::RESOURCE_QUOTAS,
@@ -35,6 +44,7 @@ const RESOURCES: &[Resource] = &[
     resource::SERVICES,
     resource::SERVICE_ACCOUNTS,
     resource::STATEFUL_SETS,
+    HTTP_ROUTES,
     WIDGETS,
 ];
 
@@ -49,7 +59,10 @@ pub async fn create(client: &Client) {
         until(&format!("{name} is in effect"), async || match &*resource.kind {
             "Namespace" => client.get(&resource::SERVICE_ACCOUNTS, name, "default").await.is_ok(),
             "ResourceQuota" => client.get(resource, namespace, name).await.unwrap().map("/status/used").is_some(),
-            "CustomResourceDefinition" => client.list(&WIDGETS, &Default::default()).await.is_ok(),
+            "CustomResourceDefinition" => {
+                let defined = RESOURCES.iter().find(|it| it.kind == created.text("/spec/names/kind")).unwrap();
+                client.list(defined, &Default::default()).await.is_ok()
+            }
             _ => true,
         })
         .await;

@@ -26,6 +26,7 @@
 # Images. The scenario runs the registry.
 - {kind: Secret, metadata: {name: opaque}, stringData: {password: s3cr3t-value}}
 - {kind: Pod, metadata: {name: bad-tag}, spec: {containers: [{image: "localhost:5000/public:nope"}]}}
+- {kind: Pod, metadata: {name: imported}, spec: {containers: [{image: "localhost:5000/imported"}]}}
 - {kind: Pod, metadata: {name: bad-name}, spec: {containers: [{image: "Not/Valid:"}]}}
 - {kind: Pod, metadata: {name: no-login}, spec: {imagePullSecrets: [{name: login}], containers: [{image: "localhost:5000/private:1"}]}}
 - {kind: Pod, metadata: {name: bad-login}, spec: {imagePullSecrets: [{name: opaque}], containers: [{image: "localhost:5000/private:1"}]}}
@@ -50,6 +51,7 @@
 - {kind: Pod, metadata: {name: dead}, spec: {containers: [{livenessProbe: {tcpSocket: {port: 81}, periodSeconds: 2, failureThreshold: 1}}]}}
 - {kind: Job, metadata: {name: migrate}, spec: {backoffLimit: 0, template: {spec: {restartPolicy: Never, containers: [{command: [sh, -c, 'echo no such table; exit 7']}]}}}}
 - {kind: CronJob, metadata: {name: nightly}, spec: {schedule: "0 3 1 1 *", suspend: true, jobTemplate: {spec: {template: {spec: {restartPolicy: Never, nodeSelector: {disk: ssd}, containers: [{}]}}}}}}
+- {kind: CronJob, metadata: {name: stuck}, spec: {schedule: "@every 10s", timeZone: UTC, concurrencyPolicy: Forbid, jobTemplate: {spec: {template: {spec: {restartPolicy: Never, nodeSelector: {disk: ssd}, containers: [{}]}}}}}}
 - {kind: Deployment, metadata: {name: paused}, spec: {paused: true, template: {spec: {containers: [{}]}}}}
 - {kind: Job, metadata: {name: done}, spec: {template: {spec: {restartPolicy: Never, containers: [{command: ["true"]}]}}}}
 - {kind: Pod, metadata: {name: slow-init}, spec: {initContainers: [{name: wait, image: "busybox:test", command: [sh, -c, 'echo waiting for db; sleep 9999']}], containers: [{}]}}
@@ -63,6 +65,7 @@
 - {kind: PersistentVolumeClaim, metadata: {name: unused}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}
 - {kind: PersistentVolumeClaim, metadata: {name: wanted}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}
 - {kind: Pod, metadata: {name: consumer}, spec: {nodeSelector: {disk: nvme}, volumes: [{name: data, persistentVolumeClaim: {claimName: wanted}}], containers: [{}]}}
+- {kind: PersistentVolume, metadata: {name: spare}, spec: {storageClassName: slow, accessModes: [ReadWriteOnce], capacity: {storage: 1Mi}, hostPath: {path: /run/spare}}}
 - kind: StatefulSet
   metadata: {name: db}
   spec:
@@ -99,6 +102,23 @@
 - {kind: Service, metadata: {name: alias}, spec: {type: ExternalName, externalName: web.shop.svc.cluster.local}}
 - {kind: Ingress, metadata: {name: alias}, spec: {ingressClassName: rudder, rules: [{host: b.test, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: alias, port: {number: 80}}}}]}}]}}
 
+# A route to a workload that is scaled to zero
+- {kind: Deployment, metadata: {name: parked}, spec: {replicas: 0, template: {spec: {containers: [{}]}}}}
+- {kind: Service, metadata: {name: parked}, spec: {selector: {app: parked}, ports: [{port: 80}]}}
+- kind: CustomResourceDefinition
+  metadata: {name: httproutes.gateway.networking.k8s.io, annotations: {api-approved.kubernetes.io: unapproved}}
+  spec:
+    group: gateway.networking.k8s.io
+    scope: Namespaced
+    names: {kind: HTTPRoute, plural: httproutes}
+    versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]
+- {kind: HTTPRoute, metadata: {name: parked}, spec: {rules: [{backendRefs: [{name: parked, port: 80}]}]}}
+
+# This pod ends with its first connection.
+- {kind: Pod, metadata: {name: once}, spec: {restartPolicy: Never, containers: [{command: [sh, -c, 'busybox nc -l -p 8080 -e true; true'], envFrom: [{secretRef: {name: opaque}}]}]}}
+- {kind: Service, metadata: {name: once}, spec: {selector: {app: once}, ports: [{port: 8080}]}}
+- {kind: Ingress, metadata: {name: once}, spec: {ingressClassName: rudder, rules: [{host: once.test, http: {paths: [{path: /cron/run, pathType: Prefix, backend: {service: {name: once, port: {number: 8080}}}}]}}]}}
+
 # This pod listens on its loopback for the port that it declares, and on all addresses for another.
 - kind: Pod
   metadata: {name: shy}
@@ -122,7 +142,6 @@
 - {kind: Namespace, metadata: {name: quiet}}
 - {kind: Deployment, metadata: {name: retrying, namespace: quiet}, spec: {template: {spec: {containers: [{command: [sh, -c, 'while :; do wget -q 127.0.0.1:81; sleep 5; done']}]}}}}
 - {kind: StatefulSet, metadata: {name: ring, namespace: quiet}, spec: {serviceName: peers, template: {spec: {containers: [{}]}}}}
-- {kind: StatefulSet, metadata: {name: alone, namespace: quiet}, spec: {serviceName: alone, template: {spec: {containers: [{}]}}}}
 - {kind: Service, metadata: {name: ring, namespace: quiet}, spec: {clusterIP: None, selector: {app: ring}}}
 - {kind: Service, metadata: {name: other-key, namespace: quiet}, spec: {selector: {name: ring}, ports: [{port: 80}]}}
 - {kind: Job, metadata: {name: meshed, namespace: quiet}, spec: {template: {spec: {restartPolicy: Never, containers: [{command: ["true"]}, {name: proxy, image: "busybox:test"}]}}}}

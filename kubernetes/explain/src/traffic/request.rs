@@ -1,0 +1,65 @@
+//! One `GET` for a URL that the user has named, sent from this machine as by any client.
+
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+use api_client::BoxError;
+use http::header::LOCATION;
+use reqwest::{Response, Url, redirect::Policy};
+use rustls::{ClientConfig, RootCertStore};
+use schema::{Object, ObjectExt as _};
+
+use crate::{Error, Finding, reader::Reader};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A name that does not resolve is tried at the address in `object`'s status, so that a site can be tested before its
+/// DNS record exists.
+pub async fn finding(reader: &mut Reader<'_>, object: &Object, text: &str) -> Result<Option<Finding>, Error> {
+    let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    let url = url.ok_or_else(|| Error::Invalid(format!("{text:?} is not a URL with http:// or https://")))?;
+    let mut address: Option<IpAddr> = None;
+    if let Some(name) = url.domain()
+        && tokio::net::lookup_host((name, 0)).await.is_err()
+    {
+        let fields = ["/status/loadBalancer/ingress/0/ip", "/status/addresses/0/value"];
+        address = fields.iter().find_map(|field| object.text(field).parse().ok());
+        if let Some(address) = address {
+            reader.not_tried(format!("the name {name}, which does not resolve here (the request went to {address})"));
+        }
+    }
+    // The rest of the URL may have a password or a token.
+    let request = format!("GET {}{}", url.origin().ascii_serialization(), url.path());
+    let response = match get(&url, address).await {
+        Ok(response) => response,
+        Err(error) => {
+            let error: &(dyn std::error::Error + 'static) = &*error;
+            let root = std::iter::successors(Some(error), |error| error.source()).last().map(ToString::to_string);
+            return Ok(Some(
+                Finding::new("RequestFailed", format!("{request} fails from this machine."), "").with(root),
+            ));
+        }
+    };
+    let status = response.status();
+    reader.checked(format!("{request} ({status})"));
+    if let Some(location) = response.headers().get(LOCATION).and_then(|it| it.to_str().ok()) {
+        reader.not_tried(format!("its redirect to {}", location.split('?').next().unwrap_or_default()));
+    }
+    // A page that wants a login or another method works.
+    let has_failed = status.is_server_error() || matches!(status.as_u16(), 400 | 404);
+    let next = "The program's log shows whether the request has arrived, and with which path.";
+    Ok(has_failed.then(|| Finding::new("ErrorResponse", format!("{request} is answered with {status}."), next)))
+}
+
+async fn get(url: &Url, address: Option<IpAddr>) -> Result<Response, BoxError> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let tls = ClientConfig::builder_with_provider(Arc::new(trust::provider()))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let mut client = reqwest::Client::builder().tls_backend_preconfigured(tls).redirect(Policy::none());
+    if let Some((name, address)) = url.domain().zip(address) {
+        client = client.no_proxy().resolve(name, (address, 0).into());
+    }
+    Ok(client.timeout(TIMEOUT).build()?.get(url.clone()).send().await.map_err(reqwest::Error::without_url)?)
+}
