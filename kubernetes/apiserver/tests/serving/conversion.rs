@@ -96,3 +96,25 @@ async fn a_field_is_owned_under_its_name_in_each_version() {
     let created = server.create(THINGS_V2, &other).await;
     assert_eq!(created.annotation("converted-to"), Some("a.example/v2"), "a write shows what a read does");
 }
+
+#[tokio::test]
+async fn a_policy_gets_its_parameters_in_the_version_that_it_names() {
+    let (server, api_version) = (server_with_things(convert).await, "a.example/v1");
+    let (group, metadata) = ("/apis/admissionregistration.k8s.io/v1", json!({"name": "keys"}));
+    let thing = json!({"apiVersion": api_version, "kind": "Thing", "metadata": metadata, "size": 1});
+    server.create("/apis/a.example/v1/things", &thing).await;
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]});
+    let spec = json!({
+        "paramKind": {"apiVersion": api_version, "kind": "Thing"}, "matchConstraints": {"resourceRules": [rule]},
+        "validations": [{"expression": "size(object.data) <= params.size"}],
+    });
+    server.create(&format!("{group}/validatingadmissionpolicies"), &json!({"metadata": metadata, "spec": spec})).await;
+    let reference = json!({"name": "keys", "parameterNotFoundAction": "Deny"});
+    let spec = json!({"policyName": "keys", "validationActions": ["Deny"], "paramRef": reference});
+    let binding = json!({"metadata": metadata, "spec": spec});
+    server.create(&format!("{group}/validatingadmissionpolicybindings"), &binding).await;
+    let path = format!("{}?dryRun=All", crate::MAPS);
+    let create = async |data: Value| server.post(&path, &json!({"metadata": metadata, "data": data})).await.0;
+    soon(async || create(json!({"a": "", "b": ""})).await == 422).await;
+    assert_eq!(create(json!({"a": ""})).await, 201);
+}

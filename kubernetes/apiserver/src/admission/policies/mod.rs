@@ -70,7 +70,7 @@ struct Invocation {
 impl Invocation {
     /// `None` if the parameter object cannot be read, and the policy ignores its failures.
     async fn load_params(&self, cluster: &Cluster) -> Result<Option<Arc<Object>>, Status> {
-        match self.params.load(cluster).await {
+        match self.params.load(cluster, &self.policy).await {
             Err(_) if self.policy.program.ignores_failures => Ok(None),
             loaded => loaded.map(Some),
         }

@@ -26,8 +26,19 @@ pub enum Param {
 }
 
 impl Param {
+    /// The object in the version that the policy's `paramKind` names.
+    pub async fn load(&self, cluster: &Cluster, policy: &Policy) -> Result<Arc<Object>, Status> {
+        let object = self.read(cluster).await?;
+        match (&policy.param_kind, object["apiVersion"].as_str()) {
+            (Some((wanted, _)), Some(preferred)) if wanted != preferred => {
+                cluster.view.convert(Object::clone(&object), wanted).await.map(Arc::new)
+            }
+            _ => Ok(object),
+        }
+    }
+
     /// Fails if the object has been deleted since: skipping it could also skip its successor.
-    pub async fn load(&self, cluster: &Cluster) -> Result<Arc<Object>, Status> {
+    async fn read(&self, cluster: &Cluster) -> Result<Arc<Object>, Status> {
         match self {
             Param::Kept(object) => Ok(object.clone()),
             Param::Named { group, resource, namespace, name } => {
