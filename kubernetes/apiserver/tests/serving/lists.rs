@@ -7,7 +7,7 @@ use rand::distr::{Alphanumeric, SampleString as _};
 use schema::{Encoding, ObjectExt, Strictness, codec};
 use serde_json::{Value, json};
 
-use crate::{MAPS, PODS, PROTOBUF, Server, first_event, named, pod};
+use crate::{MAPS, PODS, PROTOBUF, Server, first_event, named, pod, relay::Relay};
 
 const COUNT: usize = 600;
 
@@ -288,4 +288,27 @@ async fn an_eviction_finds_its_budget_on_a_later_page() {
     let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "a"}});
     let (code, status) = server.post(&format!("{PODS}/a/eviction"), &eviction).await;
     assert!(code == 429 && status.text("/details/causes/0/message").contains("b599"), "{status}");
+}
+
+#[tokio::test]
+async fn the_pods_of_a_node_are_listed_while_an_idle_store_reports_no_progress() {
+    let mut relay = None;
+    let server =
+        Server::start(|config| config.store = vec![relay.insert(Relay::start(&config.store[0], true)).url.clone()])
+            .await;
+    let (relay, mut watch) = (relay.unwrap(), server.open(&format!("{MAPS}?watch=1"), ("accept", "*/*")).await);
+    let mut large = pod("a");
+    (large["metadata"]["annotations"], large["spec"]["nodeName"]) = (json!({"a": "x".repeat(140_000)}), "n".into());
+    server.create(PODS, &large).await;
+    let of_node = "/api/v1/pods?fieldSelector=spec.nodeName=n";
+    assert_eq!(names(&server, of_node).await, ["a"]);
+    // The watch of ConfigMaps resumes after the newest revision. etcd then reports no progress to any on its stream.
+    // Whether that of pods resumes on the same stream is up to chance.
+    for name in ["a", "b", "c", "d", "e"] {
+        server.create(MAPS, &named(name)).await;
+        watch.frame().await.unwrap().unwrap();
+        relay.cut_once().await;
+        crate::soon(async || server.get(&format!("{MAPS}/a")).await.0 == 200).await;
+        assert_eq!(names(&server, of_node).await, ["a"]);
+    }
 }

@@ -39,6 +39,14 @@ impl Relay {
         });
         Relay { url: format!("unix://{}", path.display()), is_open, is_cut, _directory: directory }
     }
+
+    /// Breaks the current connections, and takes new ones.
+    pub async fn cut_once(&self) {
+        self.is_cut.send_replace(true);
+        // The listener and each connection have a receiver.
+        crate::soon(async || self.is_cut.receiver_count() == 1).await;
+        self.is_cut.send_replace(false);
+    }
 }
 
 async fn relay(mut client: UnixStream, mut store: UnixStream, is_open: watch::Sender<bool>) {

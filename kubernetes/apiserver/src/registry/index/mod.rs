@@ -57,9 +57,6 @@ const FEW_BYTES: usize = 128 << 10;
 const LONG_LIST_OBJECTS: usize = 256;
 /// How long a list waits for the index to catch up, before it reads the store instead.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How long the list of a node's pods waits, before it is refused. Reading all pods for each node would only add to
-/// the overload.
-const NODE_PATIENCE: Duration = Duration::from_secs(10);
 /// How many entries are matched in one turn of the task.
 const ENTRIES_PER_TURN: usize = 512;
 
@@ -153,12 +150,20 @@ pub async fn select(registry: &Arc<Registry>, query: &Query<'_>) -> Result<Optio
         let revision = if is_exact { least } else { state.revision };
         state.scan(range, revision, matcher.required, if selection.is_everything() { limit } else { usize::MAX })
     };
-    let patience = if is_of_node { NODE_PATIENCE } else { PATIENCE };
-    let Some(candidates) = index.read_at_least(registry, least, patience, scan).await else {
-        if is_of_node && !matches!(*index.phase.borrow(), Phase::Off) {
-            return Err(Status::new(429, "TooManyRequests", "the index of pods is behind the store").retry_after(1));
+    let mut newest = least;
+    let candidates = loop {
+        if let Some(candidates) = index.read_at_least(registry, least, PATIENCE, scan).await {
+            break candidates;
         }
-        return Ok(None);
+        if !is_of_node || matches!(*index.phase.borrow(), Phase::Off) {
+            return Ok(None);
+        }
+        // Reading all pods for each node would add to an overload, so that list waits while the store is written to.
+        // An idle etcd may never report progress: not while any watch of the stream starts after its revision.
+        let before = std::mem::replace(&mut newest, storage.revision_at(at).await?);
+        if newest == before {
+            return Ok(None);
+        }
     };
     let revision = candidates.revision;
     let (selected, later_keys) = matching(candidates, &matcher, limit).await;
