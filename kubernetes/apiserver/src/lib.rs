@@ -25,7 +25,7 @@
 //! | `config` | [`Config`] |
 //! | `transport` | outgoing TCP, TLS and gRPC connections; the egress selector |
 //! | `config_file` | reading and reloading configuration files |
-//! | `budget` | threads, memory and CPU time for costly requests |
+//! | `budget` | the account of bytes, and threads for costly requests |
 //! | `metrics` | the Prometheus metrics |
 //! | `api` | [`Status`], [`User`], [`RequestInfo`], [`Attributes`] |
 

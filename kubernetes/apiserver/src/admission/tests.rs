@@ -175,8 +175,8 @@ async fn concurrent_creates_cannot_exceed_a_quota() {
 async fn a_request_that_waits_for_a_thread_does_not_hold_up_the_quota() {
     let fixture = Arc::new(Fixture::new(&[("resourcequotas", quota(json!({"pods": "9"}), json!({"pods": "0"})))]));
     fixture.create("pods", pod(json!({}))).await.unwrap();
-    let pool = Arc::new(budget::Pool::new(2, budget::CPU_TIME_MAX));
-    let (budget, own) = (budget::Budget::new(&pool, pool.flow_of(&User::default(), "")), fixture.clone());
+    let pool = Arc::new(budget::Pool::new(2, 1 << 30));
+    let (budget, own) = (budget::Budget::new(&pool, pool.id(()), budget::Purpose::Write), fixture.clone());
     let creating = budget.run(Box::pin(async move { own.create("pods", pod(json!({}))).await }), || {});
     let mut waiting = Box::pin(futures::future::maybe_done(creating));
     let _ = futures::poll!(&mut waiting);

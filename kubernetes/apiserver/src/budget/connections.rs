@@ -11,16 +11,13 @@
 use std::{
     collections::{BTreeMap, HashMap},
     net::IpAddr,
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
+    sync::{Arc, Weak},
 };
 
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::FlowId;
+use super::account::{Account, FlowId, Purpose, Reservation, Turn};
 
 /// The state of TLS and HTTP.
 const CONNECTION_BYTES: usize = 48 << 10;
@@ -28,9 +25,8 @@ const CONNECTION_BYTES: usize = 48 << 10;
 const READ_BUFFER_BYTES_MAX: usize = 408 << 10;
 
 pub struct Connections {
-    /// The limit of each flow, and of all connections that belong to none.
-    bytes_max: AtomicUsize,
-    flows: Mutex<HashMap<FlowId, usize>>,
+    account: Arc<Account>,
+    /// Anyone can open these, so they take no room from the flows. They may take half as much as the account.
     unowned: Mutex<Unowned>,
 }
 
@@ -76,12 +72,8 @@ impl Unowned {
 }
 
 impl Connections {
-    pub fn new(bytes_max: usize) -> Arc<Connections> {
-        Arc::new(Connections { bytes_max: bytes_max.into(), flows: Mutex::default(), unowned: Mutex::default() })
-    }
-
-    pub fn set_limit(&self, bytes_max: usize) {
-        self.bytes_max.store(bytes_max, Relaxed);
+    pub fn new(account: Arc<Account>) -> Arc<Connections> {
+        Arc::new(Connections { account, unowned: Mutex::default() })
     }
 
     pub fn accept(self: &Arc<Self>, address: IpAddr) -> Arc<Connection> {
@@ -89,42 +81,6 @@ impl Connections {
             Connection { all: self.clone(), address, evicted: CancellationToken::new(), state: Mutex::default() };
         connection.received(0);
         Arc::new(connection)
-    }
-
-    fn charge(self: &Arc<Self>, flow: FlowId, bytes: usize) -> Option<Charge> {
-        let charge = Charge { all: self.clone(), flow, bytes: AtomicUsize::new(0) };
-        charge.grow(bytes).then_some(charge)
-    }
-}
-
-/// Bytes that count for a flow until this is dropped.
-struct Charge {
-    all: Arc<Connections>,
-    flow: FlowId,
-    bytes: AtomicUsize,
-}
-
-impl Charge {
-    fn grow(&self, bytes: usize) -> bool {
-        let mut flows = self.all.flows.lock();
-        let held = flows.entry(self.flow).or_default();
-        let fits = *held + bytes <= self.all.bytes_max.load(Relaxed);
-        if fits {
-            *held += bytes;
-            self.bytes.fetch_add(bytes, Relaxed);
-        }
-        fits
-    }
-}
-
-impl Drop for Charge {
-    fn drop(&mut self) {
-        let mut flows = self.all.flows.lock();
-        let Some(held) = flows.get_mut(&self.flow) else { return };
-        *held -= *self.bytes.get_mut();
-        if *held == 0 {
-            flows.remove(&self.flow);
-        }
     }
 }
 
@@ -150,17 +106,17 @@ struct State {
 /// The charge for a connection, which its long-running requests share.
 struct Ownership {
     connection: Arc<Connection>,
-    _charge: Charge,
+    _charge: Reservation,
 }
 
 /// A response extension that keeps a long-running request charged until its last clone is dropped.
 #[derive(Clone)]
-pub struct LongRunning(Arc<(Charge, Arc<Ownership>)>);
+pub struct LongRunning(Arc<(Mutex<Reservation>, Arc<Ownership>)>);
 
 impl LongRunning {
     /// Charges more bytes. Returns false if the flow has no room for them.
     pub fn grow(&self, bytes: usize) -> bool {
-        self.0.0.grow(bytes)
+        self.0.0.lock().grow(bytes)
     }
 }
 
@@ -182,28 +138,29 @@ impl Connection {
         if state.owner.strong_count() > 0 || self.evicted.is_cancelled() {
             return;
         }
-        let mut unowned = self.all.unowned.lock();
+        let (bytes_max, mut unowned) = (self.all.account.limit() / 2, self.all.unowned.lock());
         if let Some(number) = state.number {
             unowned.remove(self.address, number);
         }
         state.number = Some(unowned.insert(self.address, CONNECTION_BYTES + state.buffer_bytes, self.evicted.clone()));
-        while unowned.bytes > self.all.bytes_max.load(Relaxed)
+        while unowned.bytes > bytes_max
             && let Some(victim) = unowned.remove_victim()
         {
             victim.cancel();
         }
     }
 
-    /// Charges a long-running request of `bytes` to `flow`. `None` if the flow has no room for it.
-    pub fn begin(self: &Arc<Self>, flow: FlowId, bytes: usize, is_http2: bool) -> Option<LongRunning> {
-        let charge = self.all.charge(flow, bytes)?;
+    /// Charges a long-running request of `bytes` to a flow. `None` if the flow has no room for it.
+    pub fn begin(self: &Arc<Self>, key: (FlowId, Purpose), bytes: usize, is_http2: bool) -> Option<LongRunning> {
+        let take = |bytes| self.all.account.try_take(key, Turn::New, bytes);
+        let charge = Mutex::new(take(bytes)?);
         let mut state = self.state.lock();
         if let Some(owner) = state.owner.upgrade() {
             return Some(LongRunning(Arc::new((charge, owner))));
         }
         // HTTP/2 has small frames, so its read buffer does not grow.
         let bytes = CONNECTION_BYTES + if is_http2 { 0 } else { state.buffer_bytes };
-        let owner = Arc::new(Ownership { connection: self.clone(), _charge: self.all.charge(flow, bytes)? });
+        let owner = Arc::new(Ownership { connection: self.clone(), _charge: take(bytes)? });
         state.owner = Arc::downgrade(&owner);
         if let Some(number) = state.number.take() {
             self.all.unowned.lock().remove(self.address, number);
@@ -229,7 +186,12 @@ impl Drop for Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::budget::{CPU_TIME_MAX, Pool};
+    use crate::budget::Pool;
+
+    /// With room for ten connections of a flow, and ten without one.
+    fn connections() -> Arc<Connections> {
+        Connections::new(Pool::new(2, 20 * CONNECTION_BYTES).account)
+    }
 
     fn address(last: u8) -> IpAddr {
         [10, 0, 0, last].into()
@@ -237,7 +199,7 @@ mod tests {
 
     #[test]
     fn the_address_with_most_connections_loses_those_that_it_does_not_use() {
-        let (all, flow) = (Connections::new(10 * CONNECTION_BYTES), Pool::new(2, CPU_TIME_MAX).id(()));
+        let (all, flow) = (connections(), (FlowId(1), Purpose::Watch));
         let [other, watching, busy, ended] = [1, 2, 2, 2].map(|last| all.accept(address(last)));
         let _watch = watching.begin(flow, 1, true).unwrap();
         drop(ended.begin(flow, 1, true).unwrap());
@@ -260,7 +222,7 @@ mod tests {
     #[test]
     fn a_connection_counts_its_largest_request_and_not_their_sum() {
         for (is_http2, expected) in [(false, 100_000), (true, 1_000)] {
-            let all = Connections::new(usize::MAX);
+            let all = connections();
             let connection = all.accept(address(1));
             for bytes in std::iter::once(100_000).chain([1_000; 500]) {
                 connection.received(bytes);
@@ -272,15 +234,13 @@ mod tests {
 
     #[test]
     fn a_flow_is_charged_for_its_requests_and_once_for_their_connection() {
-        let (all, pool) = (Connections::new(10 * CONNECTION_BYTES), Pool::new(2, CPU_TIME_MAX));
-        let connection = all.accept(address(1));
-        let begin = |user: &str| connection.begin(pool.id(user), CONNECTION_BYTES, true);
-        let mut requests: Vec<_> = (0..20).map_while(|_| begin("alice")).collect();
-        assert_eq!(requests.len(), 9);
-        assert!(begin("bob").is_some() && !requests[0].grow(1));
-        requests.pop();
-        assert!(requests[0].grow(1) && begin("alice").is_none());
-        drop(requests);
-        assert!(all.flows.lock().is_empty());
+        let connection = connections().accept(address(1));
+        let begin = |flow, purpose| connection.begin((FlowId(flow), purpose), CONNECTION_BYTES, true);
+        let mut logs: Vec<_> = (0..20).map_while(|_| begin(1, Purpose::Session)).collect();
+        assert_eq!(logs.len(), 9);
+        assert!(begin(2, Purpose::Session).is_some() && !logs[0].grow(1));
+        assert!(begin(1, Purpose::Watch).is_some(), "its logs leave room for its watches");
+        logs.pop();
+        assert!(logs[0].grow(1) && begin(1, Purpose::Session).is_none());
     }
 }

@@ -1,21 +1,24 @@
 use std::{
     sync::{atomic::AtomicUsize, mpsc},
     thread,
+    time::Duration,
 };
 
 use futures::{FutureExt, future::join_all};
 use tokio::{sync::oneshot, task::JoinHandle};
 
-use super::*;
+use super::{account::QUEUE_LENGTH_MAX, *};
 use crate::api::User;
+
+const MIB: usize = 1 << 20;
 
 /// Two CPUs give each flow one thread.
 fn pool() -> Arc<Pool> {
-    Arc::new(Pool::new(2, CPU_TIME_MAX))
+    Arc::new(Pool::new(2, 128 * MIB))
 }
 
 fn budget(pool: &Arc<Pool>, user: &str) -> Arc<Budget> {
-    Budget::new(pool, pool.flow_of(&User { name: user.to_owned(), ..User::default() }, "a"))
+    Budget::new(pool, pool.flow_of(&User { name: user.to_owned(), ..User::default() }, "a"), Purpose::Write)
 }
 
 fn spawn<T: Send + 'static>(
@@ -38,7 +41,7 @@ async fn a_tenant_with_many_accounts_blocks_neither_the_runtime_nor_other_flows(
     let (pool, running) = (pool(), Arc::new(AtomicUsize::new(0)));
     let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
     let (mut releases, mut requests) = (Vec::new(), Vec::new());
-    for account in 0..REQUESTS_PER_FLOW_MAX {
+    for account in 0..20 {
         let ((release, released), started, running) = (mpsc::channel::<()>(), started.clone(), running.clone());
         releases.push(release);
         requests.push(spawn(&pool, &format!("system:serviceaccount:team:{account}"), async move {
@@ -51,16 +54,8 @@ async fn a_tenant_with_many_accounts_blocks_neither_the_runtime_nor_other_flows(
         }));
     }
     starts.recv().await.unwrap();
-    while budget(&pool, "system:serviceaccount:team:next").admit().is_ok() {
-        tokio::task::yield_now().await;
-    }
-    budget(&pool, "alice").admit().unwrap();
     assert!(!is_offloaded(&pool, "alice").await);
     spawn(&pool, "alice", offload()).await.unwrap().unwrap();
-    let team = User { name: "system:serviceaccount:team:leader".to_owned(), ..User::default() };
-    let lease = Budget::for_lease(&pool, pool.flow_of(&team, "a"));
-    lease.admit().unwrap();
-    lease.run(offload().boxed(), || {}).await.unwrap();
     drop(releases);
     assert!(join_all(requests).await.into_iter().all(|others| others.unwrap() == Ok(0)));
 }
@@ -68,7 +63,7 @@ async fn a_tenant_with_many_accounts_blocks_neither_the_runtime_nor_other_flows(
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_body_that_is_no_longer_polled_keeps_no_thread() {
     let pool = pool();
-    let thread = budget(&pool, "alice").flow().threads.take(1).await;
+    let thread = pool.thread(budget(&pool, "alice").flow).await;
     let mut unread = budget(&pool, "alice").run_for_body(offload().boxed()).boxed();
     // The first poll only asks for the offload.
     assert!(futures::poll!(&mut unread).is_pending() && futures::poll!(&mut unread).is_pending());
@@ -79,32 +74,8 @@ async fn a_body_that_is_no_longer_polled_keeps_no_thread() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_slow_request_offloads_the_next_ones_of_its_flow() {
-    let pool = pool();
-    let slow = async {
-        let began = thread_cpu_time();
-        while thread_cpu_time() - began <= SHARED_POLL_MAX {}
-    };
-    spawn(&pool, "alice", slow).await.unwrap().unwrap();
-    assert_eq!((is_offloaded(&pool, "alice").await, is_offloaded(&pool, "bob").await), (true, false));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn work_is_interrupted_when_its_cpu_time_is_spent() {
-    let pool = Arc::new(Pool::new(2, Duration::from_millis(20)));
-    let endless = async {
-        offload().await;
-        while check().is_ok() {
-            tokio::task::yield_now().await;
-        }
-    };
-    let status = spawn(&pool, "alice", endless).await.unwrap().unwrap_err();
-    assert_eq!((status.code, &*status.message), (413, "Request entity too large: it needs more than 20ms of CPU time"));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn work_is_interrupted_when_its_request_is_dropped() {
-    let pool = Arc::new(Pool::new(2, Duration::MAX));
+    let pool = pool();
     let (started, has_started) = oneshot::channel();
     let request = spawn(&pool, "alice", async {
         offload().await;
@@ -118,109 +89,78 @@ async fn work_is_interrupted_when_its_request_is_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn requests_that_need_memory_twice_stay_within_the_limit_and_all_end() {
-    let (pool, holders) = (pool(), Arc::new(AtomicUsize::new(0)));
-    let requests = (0..20).map(|_| {
-        let holders = holders.clone();
-        spawn(&pool, "alice", async move {
-            let _body = reserve(footprint::MAX / 2).await;
-            let others = holders.fetch_add(1, Ordering::SeqCst);
+async fn requests_that_fill_the_account_and_need_more_all_end_within_the_limit() {
+    let (pool, huge) = (pool(), Arc::new(AtomicUsize::new(0)));
+    let requests = (0..600).map(|number| {
+        let (budget, huge) = (budget(&pool, &(number % 70).to_string()), huge.clone());
+        let work = async move {
+            reserve_for_body(number % 7 * 8 * MIB).await;
             tokio::task::yield_now().await;
-            let _stored = reserve(2 * footprint::MAX).await;
+            // As a deletecollection does.
+            join_all([reserve(40 * MIB), reserve(90 * MIB)].map(|step| step.map(drop))).await;
+            let _stored = reserve(200 * MIB).await;
+            assert!(huge.fetch_add(1, Ordering::SeqCst) < 3 && in_flight() < 200 * MIB);
+            drop(reserve(PAGE_BYTES).await);
             tokio::task::yield_now().await;
-            holders.fetch_sub(1, Ordering::SeqCst);
-            others
-        })
-    });
-    assert!(join_all(requests).await.into_iter().all(|others| others.unwrap().unwrap() < 2));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_body_that_is_decoded_twice_leaves_room_for_the_stored_object() {
-    let update = spawn(&pool(), "alice", async {
-        reserve_for_body(footprint::MAX).await;
-        reserve_for_body(footprint::MAX).await;
-        drop(reserve(footprint::MAX).await);
-    });
-    tokio::time::timeout(Duration::from_secs(60), update).await.unwrap().unwrap().unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn bodies_beyond_the_share_of_a_flow_are_rejected_until_a_request_ends() {
-    let pool = pool();
-    let read = async |budget: &Arc<Budget>| {
-        budget.run(async { buffer(40 << 20).map(Reservation::keep) }.boxed(), || {}).await.unwrap()
-    };
-    let first = budget(&pool, "alice");
-    read(&first).await.unwrap();
-    assert_eq!(read(&budget(&pool, "alice")).await.unwrap_err().code, 429);
-    read(&budget(&pool, "bob")).await.unwrap();
-    drop(first);
-    read(&budget(&pool, "alice")).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_stalled_uploads_of_many_flows_leave_room_for_the_body_of_another() {
-    let pool = pool();
-    let stalled: Vec<Arc<Budget>> = (0..15).map(|user| budget(&pool, &user.to_string())).collect();
-    for budget in &stalled {
-        let upload = async { while buffer(1 << 20).map(Reservation::keep).is_ok() {} };
-        budget.run(upload.boxed(), || {}).await.unwrap();
-    }
-    spawn(&pool, "alice", async { buffer(3 << 20).map(drop) }).await.unwrap().unwrap().unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_large_list_delays_the_next_until_its_request_ends() {
-    let pool = pool();
-    let list = || read_list("secrets", async { Ok(()) }, |()| 1 << 30).boxed();
-    let (first, second) = (budget(&pool, "alice"), budget(&pool, "alice"));
-    first.run(list(), || {}).await.unwrap().unwrap();
-    let mut waiting = second.run(list(), || {}).boxed();
-    assert!(futures::poll!(&mut waiting).is_pending());
-    budget(&pool, "bob").run(list(), || {}).await.unwrap().unwrap();
-    drop(first);
-    waiting.await.unwrap().unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn unread_pages_delay_only_their_own_flow() {
-    let pool = pool();
-    let list = || read_list("secrets", async { Ok(()) }, |()| PAGE_BYTES).boxed();
-    let mut unread = Vec::new();
-    for user in ["a", "b", "c", "d", "alice"] {
-        for _ in 0..8 {
-            let request = budget(&pool, user);
-            request.run(list(), || {}).await.unwrap().unwrap();
-            unread.push(request);
+            huge.fetch_sub(1, Ordering::SeqCst);
+        };
+        async move {
+            assert!(budget.enter(3 * MIB).await);
+            budget.run(work.boxed(), || {}).await.unwrap();
         }
-    }
-    let ninth = budget(&pool, "alice");
-    let mut waiting = ninth.run(list(), || {}).boxed();
-    assert!(futures::poll!(&mut waiting).is_pending());
-    unread.pop();
-    waiting.await.unwrap().unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_reads_of_one_flow_and_resource_take_turns() {
-    let pool = pool();
-    let list = |resource: &'static str| read_list(resource, async { Ok(()) }, |()| 0).boxed();
-    let (first, second) = (budget(&pool, "alice"), budget(&pool, "alice"));
-    let mut reading = first.run(read_list("secrets", std::future::pending(), |()| 0).boxed(), || {}).boxed();
-    let mut waiting = second.run(list("secrets"), || {}).boxed();
-    assert!(futures::poll!(&mut reading).is_pending() && futures::poll!(&mut waiting).is_pending());
-    budget(&pool, "alice").run(list("pods"), || {}).await.unwrap().unwrap();
-    budget(&pool, "bob").run(list("secrets"), || {}).await.unwrap().unwrap();
-    drop(reading);
-    waiting.await.unwrap().unwrap();
+    });
+    tokio::time::timeout(Duration::from_secs(120), join_all(requests)).await.unwrap();
 }
 
 #[test]
-fn two_flows_leave_a_whole_share_of_memory_and_anonymous_requests_are_one_flow() {
+fn each_flow_leaves_as_much_as_it_takes_and_heartbeats_always_fit() {
     let pool = pool();
-    let shares = ["a", "b", "c"].map(|user| budget(&pool, user).flow().memory.try_take(footprint::MAX as u32));
-    assert!(shares.iter().all(Option::is_some));
+    let take = |user: usize, bytes| pool.account.try_take((pool.id(user), Purpose::Write), Turn::New, bytes);
+    let held: Vec<Vec<_>> = (0..100).map(|user| std::iter::from_fn(|| take(user, MIB)).collect()).collect();
+    assert_eq!(held.iter().map(Vec::len).take(7).collect::<Vec<_>>(), [64, 32, 16, 8, 4, 4, 4]);
+    assert_eq!(pool.account.in_flight(), 193 * MIB);
+    assert!(take(100, REQUEST_BYTES).is_some());
+    drop(held);
+    assert_eq!(pool.account.in_flight(), 0);
+}
+
+#[test]
+fn new_requests_wait_in_order_in_a_bounded_queue() {
+    let pool = pool();
+    let (account, key) = (&pool.account, (pool.id("alice"), Purpose::Write));
+    let _held = account.charge(key, 62 * MIB);
+    let queued = |bytes| {
+        let mut taking = account.take(key, Turn::New, bytes).boxed();
+        assert!((&mut taking).now_or_never().is_none());
+        taking
+    };
+    let (large, small) = (queued(3 * MIB), (1..QUEUE_LENGTH_MAX).map(|_| queued(1)).collect::<Vec<_>>());
+    assert!(account.try_take(key, Turn::New, 1).is_none());
+    assert!(account.take(key, Turn::New, 1).now_or_never().unwrap().is_none());
+    drop(large);
+    assert!(small.into_iter().all(|taking| taking.now_or_never().flatten().is_some()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_read_waits_without_its_object_while_its_flow_has_too_much_output() {
+    let (pool, (reads, mut objects)) = (pool(), tokio::sync::mpsc::unbounded_channel());
+    let unread = pool.account.charge((budget(&pool, "alice").flow, Purpose::Output), 65 * MIB);
+    let object = move || {
+        let (object, is_dropped) = oneshot::channel::<()>();
+        reads.send(is_dropped).unwrap();
+        async { Ok(object) }
+    };
+    let get = spawn(&pool, "alice", read(object, |_| MIB));
+    objects.recv().await.unwrap().await.unwrap_err();
+    spawn(&pool, "bob", reserve(MIB)).await.unwrap().unwrap();
+    assert!(objects.is_empty() && !budget(&pool, "alice").try_enter(0));
+    drop(unread);
+    get.await.unwrap().unwrap().unwrap();
+}
+
+#[test]
+fn anonymous_requests_are_one_flow() {
+    let pool = pool();
     let anonymous = User { name: "system:anonymous".to_owned(), ..User::default() };
     assert_eq!(pool.flow_of(&anonymous, "a"), pool.flow_of(&anonymous, "b"));
 }
@@ -240,7 +180,7 @@ fn only_the_pods_of_kube_system_have_a_flow_for_each_node() {
 #[tokio::test]
 async fn a_single_threaded_runtime_keeps_all_work() {
     let work = async {
-        let _memory = reserve(footprint::MAX).await;
+        let _memory = reserve_decoded(footprint::MAX).await;
         thread::current().id()
     };
     assert_eq!(budget(&pool(), "alice").run(work.boxed(), || {}).await, Ok(thread::current().id()));

@@ -1,19 +1,14 @@
-//! Counts the bytes that wait for clients to read them, and limits them for the whole server.
+//! Charges the bytes that wait for clients to read them, and closes the stalled streams of a flow that has too many.
 //!
-//! `server/edge.rs` takes a [`Charge`] for whatever it hands to a connection. While the server is over its limit:
-//!
-//! - a flow that holds a large part gets 429 for new requests, and its watches pause;
-//! - stalled streams are closed, first those of the flow whose stalled streams hold most.
+//! `server/edge.rs` takes a [`Charge`] for whatever it hands to a connection.
 //!
 //! A stream is identified by the task that writes it: hyper has one for each HTTP/2 stream and HTTP/1 connection.
 
 use std::{
-    cmp::Reverse,
     collections::{HashMap, HashSet},
-    pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, Ordering::Relaxed},
     },
     task::{Context, Poll, Waker},
     time::Duration,
@@ -21,27 +16,31 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::{
-    sync::Notify,
     task,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep},
 };
 use tracing::warn;
 
-use super::FlowId;
+use super::account::{Account, FlowId, Purpose, Reservation};
+use crate::metrics::Refusal;
 
-pub const BYTES_MAX: usize = 128 << 20;
-/// A flow that holds no more than this is served as usual, whatever the others hold.
-const GUARANTEED_BYTES: usize = 16 << 20;
 /// A stream is stalled if its client has taken nothing for this long.
-pub const STALLED_AFTER: Duration = Duration::from_secs(5);
+pub const STALLED_AFTER: Duration = Duration::from_secs(15);
+/// The same for the responses that no wait for memory precedes, and that would pile up meanwhile.
+const UNOWNED_STALLED_AFTER: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A response extension that says whose memory the response takes.
 #[derive(Debug, Clone, Copy)]
 pub struct Owner {
     pub flow: FlowId,
-    /// Whether the response keeps a reservation, for which other requests of the flow may wait.
-    pub has_reservation: bool,
+    /// Whether the body is not read while the flow has too much output. Such a body must hold no output itself.
+    pub pauses: bool,
+}
+
+impl Owner {
+    /// The owner of all responses that name none, such as refusals and discovery.
+    pub const NONE: Owner = Owner { flow: FlowId(0), pauses: false };
 }
 
 /// What a connection shares with [`Unsent`], so that it can be closed, or one of its streams.
@@ -72,20 +71,10 @@ impl Connection {
     }
 }
 
-#[derive(Default)]
 pub struct Unsent {
-    state: Mutex<State>,
-    /// Changes only under the lock of `state`.
-    bytes: AtomicUsize,
-    exceeded: Notify,
-}
-
-#[derive(Default)]
-struct State {
+    pub account: Arc<Account>,
     /// Only those that have a charge.
-    streams: HashMap<task::Id, Stream>,
-    flows: HashMap<FlowId, usize>,
-    paused_watches: Vec<Waker>,
+    streams: Mutex<HashMap<task::Id, Stream>>,
 }
 
 struct Stream {
@@ -93,28 +82,28 @@ struct Stream {
     connection: Arc<Connection>,
     task: Waker,
     charges: usize,
-    bytes: usize,
+    _overhead: Reservation,
     progressed_at: Instant,
     awaits_end: bool,
 }
 
 impl Stream {
-    fn is_stalled(&self, now: Instant) -> bool {
-        self.progressed_at + STALLED_AFTER <= now
+    fn patience(&self) -> Duration {
+        if self.owner.flow == Owner::NONE.flow { UNOWNED_STALLED_AFTER } else { STALLED_AFTER }
     }
 
     /// A reset cannot pass a blocked socket, so then the connection is closed. Its client reads no other stream either.
-    fn close(&self, id: task::Id, now: Instant) {
+    /// Returns false if this is not the first attempt.
+    fn close(&self, id: task::Id, now: Instant) -> bool {
+        let is_first = self.connection.reset.lock().insert(id);
         match &*self.connection.blocked.lock() {
-            Some((since, writer)) if *since + STALLED_AFTER <= now => {
+            Some((since, writer)) if *since + self.patience() <= now => {
                 self.connection.is_closed.store(true, Relaxed);
                 writer.wake_by_ref();
             }
-            _ => {
-                self.connection.reset.lock().insert(id);
-                self.task.wake_by_ref();
-            }
+            _ => self.task.wake_by_ref(),
         }
+        is_first
     }
 }
 
@@ -122,10 +111,14 @@ impl Stream {
 pub struct Charge {
     unsent: Arc<Unsent>,
     stream: task::Id,
-    bytes: usize,
+    _bytes: Reservation,
 }
 
 impl Unsent {
+    pub fn new(account: Arc<Account>) -> Arc<Unsent> {
+        Arc::new(Unsent { account, streams: Mutex::default() })
+    }
+
     /// Counts `bytes` for the current task's stream. `overhead` is counted once while the stream has any charge.
     pub fn charge(
         self: &Arc<Self>,
@@ -136,116 +129,48 @@ impl Unsent {
         cx: &Context<'_>,
     ) -> Charge {
         let (id, now) = (task::id(), Instant::now());
-        let State { streams, flows, .. } = &mut *self.state.lock();
+        let purpose = if owner.flow == Owner::NONE.flow { Purpose::Unowned } else { Purpose::Output };
+        let charge = |bytes| self.account.charge((owner.flow, purpose), bytes);
+        let (bytes, mut streams) = (charge(bytes), self.streams.lock());
         let stream = streams.entry(id).or_insert_with(|| Stream {
             owner,
             connection: connection.clone(),
             task: cx.waker().clone(),
             charges: 0,
-            bytes: 0,
+            _overhead: charge(overhead),
             progressed_at: now,
             awaits_end: false,
         });
-        let added = if stream.charges == 0 { bytes + overhead } else { bytes };
         stream.charges += 1;
-        stream.bytes += added;
-        *flows.entry(stream.owner.flow).or_default() += added;
-        if self.bytes.fetch_add(added, Relaxed) + added > BYTES_MAX {
-            self.exceeded.notify_one();
-        }
-        Charge { unsent: self.clone(), stream: id, bytes }
+        Charge { unsent: self.clone(), stream: id, _bytes: bytes }
     }
 
     /// Waits until the current task's stream has no charge.
     pub fn poll_sent(&self) -> Poll<()> {
-        let mut state = self.state.lock();
-        let Some(stream) = state.streams.get_mut(&task::id()) else { return Poll::Ready(()) };
+        let mut streams = self.streams.lock();
+        let Some(stream) = streams.get_mut(&task::id()) else { return Poll::Ready(()) };
         stream.awaits_end = true;
         Poll::Pending
     }
 
-    fn is_exceeded(&self) -> bool {
-        self.bytes.load(Relaxed) > BYTES_MAX
-    }
-
-    /// Whether the flow may produce more output.
-    pub fn has_room(&self, flow: FlowId) -> bool {
-        !self.is_exceeded() || self.state.lock().flows.get(&flow).is_none_or(|bytes| *bytes <= GUARANTEED_BYTES)
-    }
-
-    pub fn poll_room(&self, flow: FlowId, cx: &Context<'_>) -> Poll<()> {
-        if self.has_room(flow) {
-            return Poll::Ready(());
-        }
-        self.state.lock().paused_watches.push(cx.waker().clone());
-        // The limit may have been met again meanwhile, and then nothing else would cause another check.
-        self.exceeded.notify_one();
-        Poll::Pending
-    }
-
-    /// Closes stalled streams whenever the server is over its limit. It never returns.
+    /// Closes stalled streams whenever their flow is congested. It never returns.
     pub async fn enforce(&self) {
         loop {
-            self.exceeded.notified().await;
-            loop {
-                // A stall is the absence of events.
-                sleep(CHECK_INTERVAL).await;
-                let paused = std::mem::take(&mut self.state.lock().paused_watches);
-                paused.into_iter().for_each(Waker::wake);
-                if !self.is_exceeded() {
-                    break;
-                }
-                self.close_stalled();
-            }
-        }
-    }
-
-    /// Leaves half of the limit to stalled streams, so that a paused client is not closed for what others read slowly.
-    fn close_stalled(&self) {
-        let (state, now) = (self.state.lock(), Instant::now());
-        let mut stalled: Vec<_> = state.streams.iter().filter(|(_, stream)| stream.is_stalled(now)).collect();
-        let mut flows = HashMap::<FlowId, usize>::new();
-        for (_, stream) in &stalled {
-            *flows.entry(stream.owner.flow).or_default() += stream.bytes;
-        }
-        // Each stream is ranked by what its flow still holds when the flow's older streams are gone.
-        stalled.sort_unstable_by_key(|(_, stream)| stream.progressed_at);
-        let mut left: usize = flows.values().sum();
-        let mut ranked = Vec::with_capacity(stalled.len());
-        for (id, stream) in stalled {
-            let of_flow = flows.entry(stream.owner.flow).or_default();
-            ranked.push((*of_flow, *id, stream));
-            *of_flow -= stream.bytes;
-        }
-        ranked.sort_unstable_by_key(|(of_flow, ..)| Reverse(*of_flow));
-        let mut streams = 0;
-        for (_, id, stream) in ranked {
-            if left <= BYTES_MAX / 2 {
-                break;
-            }
-            stream.close(id, now);
-            (left, streams) = (left - stream.bytes, streams + 1);
-        }
-        drop(state);
-        if streams > 0 {
-            warn!(streams, "closing responses that their clients do not read");
-        }
-    }
-
-    /// Waits for memory of the flow, and meanwhile closes its stalled streams that keep a reservation. The pods of a
-    /// DaemonSet are one flow, and a few that hang would otherwise hold up the rest until the request timeout.
-    pub async fn reclaim_for<T>(&self, flow: FlowId, memory: impl Future<Output = T>) -> T {
-        let mut memory = pin!(memory);
-        loop {
+            self.account.pressure().await;
             // A stall is the absence of events.
-            if let Ok(memory) = timeout(2 * CHECK_INTERVAL, memory.as_mut()).await {
-                return memory;
-            }
-            let (state, now) = (self.state.lock(), Instant::now());
-            for (id, stream) in &state.streams {
-                if stream.owner.flow == flow && stream.owner.has_reservation && stream.is_stalled(now) {
-                    stream.close(*id, now);
+            sleep(CHECK_INTERVAL).await;
+            let (now, mut streams) = (Instant::now(), 0);
+            for (id, stream) in self.streams.lock().iter() {
+                if stream.progressed_at + stream.patience() <= now
+                    && self.account.is_congested(stream.owner.flow)
+                    && stream.close(*id, now)
+                {
+                    Refusal::RequestMemory.count();
+                    streams += 1;
                 }
+            }
+            if streams > 0 {
+                warn!(streams, "closing responses that their clients do not read");
             }
         }
     }
@@ -255,7 +180,7 @@ impl Charge {
     /// Records that the client has taken some of the bytes.
     pub fn progress(&self) {
         let now = Instant::now();
-        if let Some(stream) = self.unsent.state.lock().streams.get_mut(&self.stream) {
+        if let Some(stream) = self.unsent.streams.lock().get_mut(&self.stream) {
             stream.progressed_at = now;
         }
     }
@@ -263,23 +188,11 @@ impl Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        let (now, mut state) = (Instant::now(), self.unsent.state.lock());
-        let Some(stream) = state.streams.get_mut(&self.stream) else { return };
-        stream.charges -= 1;
-        let (flow, is_last) = (stream.owner.flow, stream.charges == 0);
-        let freed = if is_last { stream.bytes } else { self.bytes };
-        (stream.bytes, stream.progressed_at) = (stream.bytes - freed, now);
-        if let Some(bytes) = state.flows.get_mut(&flow) {
-            *bytes -= freed;
-            if *bytes == 0 {
-                state.flows.remove(&flow);
-            }
-        }
-        let is_relieved = self.unsent.bytes.fetch_sub(freed, Relaxed) - freed <= BYTES_MAX * 3 / 4;
-        let paused = if is_relieved { std::mem::take(&mut state.paused_watches) } else { Vec::new() };
-        let ended = if is_last { state.streams.remove(&self.stream) } else { None };
-        drop(state);
-        paused.into_iter().for_each(Waker::wake);
+        let (now, mut streams) = (Instant::now(), self.unsent.streams.lock());
+        let Some(stream) = streams.get_mut(&self.stream) else { return };
+        (stream.charges, stream.progressed_at) = (stream.charges - 1, now);
+        let ended = if stream.charges == 0 { streams.remove(&self.stream) } else { None };
+        drop(streams);
         if let Some(stream) = ended {
             stream.connection.reset.lock().remove(&self.stream);
             if stream.awaits_end {

@@ -217,7 +217,8 @@ pub async fn with_audit(
             budget::offload_for(bytes.len()).await;
             decode_body(&headers, &bytes, omits_managed_fields)
         });
-        let content = Budget::new(&server.pool, flow).run(decoding, || {}).await.unwrap_or_default();
+        let content =
+            Budget::new(&server.pool, flow, budget::Purpose::Read).run(decoding, || {}).await.unwrap_or_default();
         event["responseStatus"] = status(code, &content);
         if decision.level == Level::RequestResponse {
             event["responseObject"] = content;

@@ -9,7 +9,7 @@ use futures::{
 };
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
-use hyper::body::Frame;
+use hyper::body::{Body as _, Frame};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
@@ -36,7 +36,7 @@ pub fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
-/// From `late` on, the request counts as costly, so that it gives up its seat and counts towards its flow's limit.
+/// From `late` on, the request counts as costly, so that it gives up its seat.
 async fn next_frame(body: &mut Body, late: Instant) -> Option<Result<Frame<Bytes>, BoxError>> {
     // A stall is the absence of events.
     if let Ok(frame) = timeout_at(late, body.frame()).await {
@@ -46,40 +46,32 @@ async fn next_frame(body: &mut Body, late: Instant) -> Option<Result<Frame<Bytes
     body.frame().await
 }
 
+/// The most that [`read`] keeps of a body.
+pub fn length_max(body: &Body) -> usize {
+    body.size_hint().upper().map_or(BODY_BYTES_MAX, |length| length.min(BODY_BYTES_MAX as u64) as usize)
+}
+
 /// Reads a whole request body.
 pub async fn read(mut body: Body) -> Result<Bytes, Status> {
-    let mut first = Bytes::new();
-    let mut all = BytesMut::new();
-    let mut buffered = Vec::new();
-    let (mut length, mut accounted, mut rejection) = (0, budget::SHARED_BYTES_MAX, None);
+    let (mut first, mut all) = (Bytes::new(), BytesMut::new());
+    let announced = body.size_hint().lower().min(BODY_BYTES_MAX as u64) as usize;
     let late = Instant::now() + SEATED_READ_MAX;
     while let Some(frame) = next_frame(&mut body, late).await {
         let frame = frame.map_err(|error| Status::bad_request(format!("the body cannot be read: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
-        length += data.len();
-        if length > BODY_BYTES_MAX {
+        if first.len() + all.len() + data.len() > BODY_BYTES_MAX {
             return Err(budget::too_large(&format!("limit is {BODY_BYTES_MAX}")));
-        }
-        if length > accounted && rejection.is_none() {
-            let more = (length - accounted).next_multiple_of(budget::SHARED_BYTES_MAX);
-            accounted += more;
-            rejection = budget::buffer(more).map(|reservation| buffered.push(reservation)).err();
-        }
-        // The rest is read all the same, because many clients read no response before they have sent their body.
-        if rejection.is_some() {
-            (first, all, buffered) = Default::default();
-            continue;
         }
         // Most bodies arrive in one frame, which is used without copying.
         if first.is_empty() && all.is_empty() {
             first = data;
             continue;
         }
+        all.reserve(announced.saturating_sub(all.len()));
         all.extend_from_slice(&std::mem::take(&mut first));
         all.extend_from_slice(&data);
     }
-    buffered.into_iter().for_each(budget::Reservation::keep);
-    rejection.map_or_else(|| Ok(if all.is_empty() { first } else { all.freeze() }), Err)
+    Ok(if all.is_empty() { first } else { all.freeze() })
 }
 
 /// Generates a response body within a budget.

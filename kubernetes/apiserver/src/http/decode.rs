@@ -26,10 +26,6 @@ impl From<Media> for Encoding {
 
 /// Reserves the memory for decoding a body until the request ends, or rejects the body. Only protobuf needs its type.
 async fn reserve(body: &[u8], encoding: Encoding, of: Option<&Type>) -> Result<(), Status> {
-    let may_have_aliases = encoding == Encoding::Yaml && body.contains(&b'*');
-    if body.len() <= budget::UNMEASURED_BYTES_MAX && !may_have_aliases {
-        return Ok(());
-    }
     budget::offload_for(body.len()).await;
     let bytes = match encoding {
         Encoding::Json => footprint::of_json(body),

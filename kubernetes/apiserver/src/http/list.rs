@@ -1,13 +1,12 @@
 //! Streams the body of a list response.
 //!
 //! JSON and YAML are encoded while the client reads them, so a list of any length needs the memory of one page. Protobuf is
-//! length-prefixed: pages are buffered while they fit, the later ones compressed. The rest are read twice, to measure
-//! and to send them.
+//! length-prefixed: pages are buffered while memory is spare, the later ones compressed. The rest are read twice, to
+//! measure and to send them.
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use schema::{Object, TypeRef, codec};
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::{
     body::Chunks,
@@ -25,28 +24,6 @@ use crate::{
 const BUFFERED_BYTES_MAX: usize = 16 << 20;
 /// A page is encoded in parts of about this size.
 const BATCH_BYTES: usize = 1 << 20;
-/// A permit for each byte of the compressed pages of all lists. A list may exceed it by one page.
-static COMPRESSED_BYTES: Semaphore = Semaphore::const_new(32 << 20);
-
-/// A page of a long protobuf list.
-struct Compressed {
-    block: Box<[u8]>,
-    /// `None` if the page compresses badly, or the memory for such pages is used up.
-    permit: Option<SemaphorePermit<'static>>,
-}
-
-impl Compressed {
-    fn new(chunk: &[u8]) -> Compressed {
-        let block: Box<[u8]> = lz4_flex::compress_prepend_size(chunk).as_slice().into();
-        let bytes = u32::try_from(block.len()).ok().filter(|_| block.len() <= chunk.len() / 2);
-        let permit = bytes.and_then(|bytes| COMPRESSED_BYTES.try_acquire_many(bytes).ok());
-        Compressed { block, permit }
-    }
-
-    fn into_chunk(self) -> Bytes {
-        lz4_flex::decompress_size_prepended(&self.block).expect("the block was compressed in this process").into()
-    }
-}
 
 pub async fn chunks(encoder: Encoder, mut listing: ListResult) -> Result<Chunks, Status> {
     let (list, field) = encoder.empty_list(&listing.meta);
@@ -54,28 +31,27 @@ pub async fn chunks(encoder: Encoder, mut listing: ListResult) -> Result<Chunks,
     let item_type = of.as_ref().and_then(|of| of.field(field)?.shape.object().cloned());
     if accepted.media == Media::Protobuf {
         let of = of.ok_or_else(|| Status::new(406, "NotAcceptable", "this list has no protobuf form"))?;
-        let (mut buffered, mut bytes) = (Vec::new(), 0);
-        while bytes < BUFFERED_BYTES_MAX
-            && let Some(page) = listing.next().await?
-        {
+        let (mut buffered, mut compressed, mut bytes, mut goes_on) = (Vec::new(), Vec::<Box<[u8]>>::new(), 0, true);
+        while goes_on && let Some(page) = listing.next().await? {
             let chunk = encode(&encoder, page, item_type.as_ref()).await?;
-            bytes += chunk.len();
-            buffered.push(chunk);
-        }
-        let mut compressed: Vec<Compressed> = Vec::new();
-        while compressed.last().is_none_or(|last| last.permit.is_some())
-            && let Some(page) = listing.next().await?
-        {
-            let chunk = encode(&encoder, page, item_type.as_ref()).await?;
-            bytes += chunk.len();
-            compressed.push(Compressed::new(&chunk));
+            let length = chunk.len();
+            if bytes < BUFFERED_BYTES_MAX {
+                goes_on = listing.is_over() || budget::keep_spare(length);
+                buffered.push(chunk);
+            } else {
+                let block = lz4_flex::compress_prepend_size(&chunk);
+                goes_on = length == 0 || block.len() <= length / 2 && budget::keep_spare(block.len());
+                compressed.push(block.as_slice().into());
+            }
+            bytes += length;
         }
         let mut rest = items(encoder.clone(), listing.clone(), item_type.clone());
         while let Some(chunk) = rest.try_next().await? {
             bytes += chunk.len();
         }
         let (before, after) = codec::around_protobuf_items(&list, &of, bytes);
-        let buffered = buffered.into_iter().chain(compressed.into_iter().map(Compressed::into_chunk));
+        let unpack = |block: Box<[u8]>| lz4_flex::decompress_size_prepended(&block).expect("it was compressed above");
+        let buffered = buffered.into_iter().chain(compressed.into_iter().map(unpack).map(Bytes::from));
         let first = stream::iter(std::iter::once(before.into()).chain(buffered)).map(Ok);
         return Ok(first.chain(items(encoder, listing, item_type)).chain(stream::iter([Ok(after.into())])).boxed());
     }

@@ -29,7 +29,6 @@ mod seat;
 mod starting;
 pub mod state;
 mod subresources;
-mod unread;
 mod warnings;
 pub mod watch;
 
@@ -53,9 +52,12 @@ use self::{
 use crate::{
     api::{Status, User, Verb},
     authorization::{Action, node::node_name},
-    budget::{self, Budget},
-    flow_control::waiting_bodies::{self, wait_with_body},
-    metrics::{self, Labels},
+    budget::{self, Budget, Purpose, unsent::Owner},
+    flow_control::{
+        Rejection,
+        waiting_bodies::{self, wait_with_body},
+    },
+    metrics::{self, Labels, Refusal},
     registry::{RequestState, loopback::LoopbackClient, metadata::new_uid, patch::APPLY},
     storage::Fence,
 };
@@ -177,7 +179,8 @@ pub async fn serve(
 ) -> Result<Response<Body>, Status> {
     let (mut parts, target, query, mut user) = known;
     let is_dry_run = query.find("dryRun").is_some();
-    let reject = |retry_after: u32| {
+    let reject = |guard: Refusal, retry_after: u32| {
+        guard.count();
         let labels = labels(server, &parts, &target);
         server.metrics.requests.terminated(&labels, 429);
         let mut response = too_many_requests(retry_after);
@@ -188,7 +191,7 @@ pub async fn serve(
     let is_paced = node_name(&user).is_some() && resumes_volume_watch(&target, &query);
     let _starting = match is_paced.then(|| server.flow.volume_watches.start(server.is_bootstrapped())).transpose() {
         Ok(permit) => permit,
-        Err(retry_after) => return reject(retry_after),
+        Err(retry_after) => return reject(Refusal::Priority, retry_after),
     };
     // This precedes authorization, because on the first start the bootstrap roles are not all written yet.
     starting::check(server, &target)?;
@@ -202,7 +205,7 @@ pub async fn serve(
             Box::pin(wait_with_body(&parts, &target.info.namespace, server.flow.enter(&user, &target.info)));
         match entering.await {
             Ok(seat) => seat,
-            Err(why) => return reject(waiting_bodies::retry_after(&why, renews_lease(&target))),
+            Err(why) => return reject(Refusal::Priority, waiting_bodies::retry_after(&why, renews_lease(&target))),
         }
     } else {
         None
@@ -221,10 +224,29 @@ pub async fn serve(
     let turn = server.flow.hold_back(&mut seat, &user, &target.info, is_dry_run);
     let Ok(_ticket) = wait_with_body(&parts, &target.info.namespace, turn).await else {
         // The queue takes seconds to move, and clients that came back each second would take the CPU that moves it.
-        return reject(rand::random_range(5..=15));
+        return reject(Refusal::Priority, rand::random_range(5..=15));
     };
     let deadline = if long_running { None } else { Some(Instant::now() + request_timeout(server, &query)?) };
+    let (limit, is_lease) = (server.registry.config.limits.request, renews_lease(&target));
+    let is_write = !matches!(parts.method, http::Method::GET | http::Method::HEAD);
     let flow = server.pool.flow_of(&user, &target.info.namespace);
+    // A busy controller would lose its leadership if its Lease queued behind its other requests.
+    let flow = if is_lease { server.pool.id((flow, "leases")) } else { flow };
+    let budget = Budget::new(&server.pool, flow, if is_write { Purpose::Write } else { Purpose::Read });
+    let seat_uids = seat.as_mut().map(|seat| [take(&mut seat.schema_uid), take(&mut seat.level_uid)]);
+    let bytes = initial_bytes(server, &target, &query, &user, (!long_running).then_some(&body));
+    if target.info.is_resource && !budget.try_enter(bytes) {
+        // Other flows can use the seat meanwhile, and the account's own queue now paces this one.
+        seat = None;
+        let _connection = long_running::keep_connection(&parts, flow);
+        let turn = async {
+            let entered = tokio::time::timeout_at(deadline.unwrap_or(Instant::now() + limit), budget.enter(bytes));
+            entered.await.map_err(|_| Rejection::TimeOut)?.then_some(()).ok_or(Rejection::QueueFull)
+        };
+        if let Err(why) = Box::pin(wait_with_body(&parts, &target.info.namespace, turn)).await {
+            return reject(Refusal::RequestMemory, waiting_bodies::retry_after(&why, is_lease));
+        }
+    }
     let charge = if long_running {
         long_running::charge(&mut parts, &target, &query, flow)?
     } else {
@@ -233,10 +255,8 @@ pub async fn serve(
     let notes = RequestState::until(deadline.map(Instant::into_std));
     let context = Arc::new(RequestContext { parts, target, query, user, notes });
     let is_listing = matches!(context.target.info.verb, Verb::List | Verb::Watch);
-    let mut budget = if renews_lease(&context.target) { Budget::for_lease } else { Budget::new }(&server.pool, flow);
-    let seat_uids = seat.as_mut().map(|seat| [take(&mut seat.schema_uid), take(&mut seat.level_uid)]);
     // A request that is queued for the pool would keep other flows from their seats. A list needs its seat for longer.
-    let mut early_seat = if is_listing { None } else { seat.take() };
+    let mut early_seat = if is_listing && context.target.info.name.is_empty() { None } else { seat.take() };
     let handling = async {
         let info = &context.target.info;
         let answer = async {
@@ -244,8 +264,6 @@ pub async fn serve(
                 let answer: BoxFuture<'_, _> = Box::pin(root::serve(server, &context, body));
                 return answer.await;
             }
-            budget.admit()?;
-            budget.check_unsent()?;
             let body = audit_context.record_body(body, &context.parts.headers, &budget, || early_seat = None).await?;
             if let Some(remote) = server.registry.remote(&info.group, &info.version) {
                 let loopback = LoopbackClient(server.registry.clone());
@@ -253,14 +271,7 @@ pub async fn serve(
             }
             serve_resource(server, &context, body, &budget, || early_seat = None).await
         };
-        // Many reads may have begun before the first of their responses was counted.
-        let answer = answer.await.and_then(|response| {
-            if is_large_read(&context, &response) {
-                budget.check_unsent()?;
-            }
-            Ok(response)
-        });
-        let mut response = answer.unwrap_or_else(|status| {
+        let mut response = answer.await.unwrap_or_else(|status| {
             refusal(&status, &context.accepted(EndpointRestrictions::PLAIN).unwrap_or_else(|_| Negotiated::json()))
         });
         for warning in warnings::headers(&context.notes.warnings.lock()) {
@@ -270,13 +281,12 @@ pub async fn serve(
     };
     let began = Instant::now();
     let labels = labels(server, &context.parts, &context.target);
-    let is_write = !matches!(context.parts.method, http::Method::GET | http::Method::HEAD);
-    let limit = server.registry.config.limits.request;
     let mut response = if let Some(deadline) = deadline {
         let _running = server.metrics.requests.begin(is_write);
         match tokio::time::timeout_at(deadline, handling).await {
             Ok(response) => response,
             Err(_) => {
+                Refusal::Deadline.count();
                 server.metrics.requests.terminated(&labels, 504);
                 let status = Status::timeout("request did not complete within the allotted timeout", 0);
                 refusal(&status, &Negotiated::json())
@@ -301,18 +311,19 @@ pub async fn serve(
             response.headers_mut().insert(name, uid);
         }
     }
+    let verb = context.target.info.verb;
     if !long_running && response.body().size_hint().exact().is_none() {
-        // Only a list still uses the memory that it has reserved.
-        if !is_listing {
-            budget = Budget::new(&server.pool, flow);
-        }
-        response = response.map(|body| body::within(budget.clone(), body));
+        budget.respond(matches!(verb, Verb::List | Verb::DeleteCollection));
+        response = response.map(|body| body::within(budget, body));
     }
-    response.extensions_mut().insert(budget.owner());
+    if context.target.info.is_resource {
+        // A watch pauses by itself, between its batches.
+        response.extensions_mut().insert(Owner { flow, pauses: long_running && verb != Verb::Watch });
+    }
     if let Some(charge) = charge {
         response.extensions_mut().insert(charge);
     }
-    match context.target.info.verb {
+    match verb {
         Verb::List if !long_running => response = response.map(|body| seat::hold_for_list(seat, body, limit)),
         Verb::Watch => response = seat::hold_for_initial_events(seat, response, began, limit),
         _ => {}
@@ -332,11 +343,15 @@ async fn serve_resource(
     budget.run(work, on_offload).await?
 }
 
-/// Whether the response may be large, and can be dropped because its request has had no effect.
-fn is_large_read(context: &RequestContext, response: &Response<Body>) -> bool {
-    context.parts.method == http::Method::GET
-        && context.target.info.subresource != "proxy"
-        && response.body().size_hint().upper().is_none_or(|bytes| bytes > budget::SHARED_BYTES_MAX as u64)
+/// The memory that a request needs to begin: for the `body` that it buffers, or for the first page of a list.
+fn initial_bytes(server: &Server, target: &ParsedPath, query: &Query, user: &User, body: Option<&Body>) -> usize {
+    let info = &target.info;
+    let reads_page = (matches!(info.verb, Verb::List | Verb::DeleteCollection) || starts_with_objects(target, query))
+        && info.name.is_empty()
+        // After a restart all nodes wait for the index at once, and their lists are short.
+        && node_name(user).is_none()
+        && server.registry.remote(&info.group, &info.version).is_none();
+    body.map_or(0, body::length_max).max(if reads_page { budget::PAGE_BYTES } else { 0 })
 }
 
 /// Whether the request is a watch that first sends the current objects, which is as much work as a list.

@@ -146,7 +146,9 @@ impl<'a> Request<'a> {
         let context = registry::list::revision(version)?;
         let at = if version == "0" { At::Any } else { At::Newest };
         let key = self.resource.key(self.namespace(), &self.context.target.info.name);
-        let (found, revision) = self.server.registry.storage_for(self.resource).get(&key, at).await?;
+        let storage = self.server.registry.storage_for(self.resource);
+        let bytes = |(found, _): &(Option<Stored>, i64)| found.as_ref().map_or(0, |found| found.value.len());
+        let (found, revision) = budget::read(|| storage.get(&key, at), bytes).await?;
         if context > revision {
             return Err(too_new(context, revision));
         }
@@ -189,21 +191,20 @@ impl<'a> Request<'a> {
         let options = ListOptions::read(&self.context.query, false)?;
         let (selection, prefix) = self.selection(&options).await?;
         let (registry, detail) = (&self.server.registry, encoder.detail());
-        let listing = registry::list::list(registry, self.resource, &prefix, selection, &options, detail);
-        self.list_response(encoder, self.read_list(Box::pin(listing), ListResult::bytes_to_reserve).await?).await
+        let listing = || registry::list::list(registry, self.resource, &prefix, &selection, &options, detail);
+        self.list_response(encoder, Box::pin(self.read_list(listing)).await?).await
     }
 
     /// Reads the start of a list within the request's budget.
-    async fn read_list<T>(
-        &self,
-        read: impl Future<Output = Result<T, Status>>,
-        bytes: impl FnOnce(&T) -> usize,
-    ) -> Result<T, Status> {
-        // Kubelets list and watch many single objects at once.
-        if !self.context.target.info.name.is_empty() {
-            return read.await;
-        }
-        budget::read_list((&self.resource.group, &self.resource.plural), read, bytes).await
+    async fn read_list<F>(&self, read: impl Fn() -> F) -> Result<ListResult, Status>
+    where
+        F: Future<Output = Result<ListResult, Status>>,
+    {
+        // Kubelets list and watch many single objects at once, so no page was reserved for those.
+        let is_single = !self.context.target.info.name.is_empty();
+        let listing = if is_single { budget::read(read, ListResult::bytes).await } else { read().await }?;
+        budget::settle(listing.bytes());
+        Ok(listing)
     }
 
     async fn list_response(&self, encoder: Encoder, listing: ListResult) -> Result<Response<Body>, Status> {
@@ -219,8 +220,8 @@ impl<'a> Request<'a> {
         let registry = &self.server.registry;
         let start = if options.initial_events == Some(true) {
             // The first page tells the revision, so that a watch of one object takes a single read.
-            let listing = registry::list::initial(registry, self.resource, &prefix, &selection);
-            let listing = self.read_list(Box::pin(listing), ListResult::bytes_to_reserve).await?;
+            let listing = || registry::list::initial(registry, self.resource, &prefix, &selection);
+            let listing = Box::pin(self.read_list(listing)).await?;
             if context > listing.meta.revision {
                 return Err(too_new(context, listing.meta.revision));
             }
@@ -340,22 +341,30 @@ impl<'a> Request<'a> {
         let write_options = WriteOptions { is_for_collection: true, ..write_options };
         let (selection, prefix) = self.selection(&list_options).await?;
         let (registry, is_selective) = (&self.server.registry, !selection.is_everything());
-        let listing = registry::list::list(registry, self.resource, &prefix, selection, &list_options, Detail::Whole);
-        let mut listing = self.read_list(Box::pin(listing), ListResult::bytes_to_reserve).await?;
+        let listing =
+            || registry::list::list(registry, self.resource, &prefix, &selection, &list_options, Detail::Whole);
+        let mut listing = Box::pin(self.read_list(listing)).await?;
         let (call, mut deleted, mut bytes) = (self.call(&write_options), Vec::new(), 0);
+        let mut keeps_deleted = true;
         while let Some(mut items) = listing.next_whole().await? {
             items.retain(|item| {
                 let key = String::from_utf8_lossy(&item.key);
                 !registry::is_system_priority_class(self.resource, key.rsplit('/').next().unwrap_or(""))
             });
-            bytes += items.iter().map(|item| item.value.len()).sum::<usize>();
+            let sizes = items.iter().map(|item| item.value.len());
+            let (page_bytes, largest) = (sizes.clone().sum::<usize>(), sizes.fold(1, usize::max));
+            bytes += page_bytes;
+            keeps_deleted &=
+                bytes <= budget::PAGE_BYTES || bytes <= DELETED_BYTES_MAX && budget::keep_spare(page_bytes);
+            // With its flow's overdraft, a request would decode all of them at once.
+            let concurrency = (budget::PAGE_BYTES / 2 / largest).clamp(1, DELETE_CONCURRENCY);
             let deletes = stream::iter(items).map(|item| delete_listed(call, &options, is_selective, item));
-            deleted.extend(deletes.buffered(DELETE_CONCURRENCY).try_collect::<Vec<Stored>>().await?);
-            if bytes > DELETED_BYTES_MAX {
+            deleted.extend(deletes.buffered(concurrency).try_collect::<Vec<Stored>>().await?);
+            if !keeps_deleted {
                 deleted.clear();
             }
         }
-        if bytes > DELETED_BYTES_MAX {
+        if !keeps_deleted {
             let status =
                 json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 200});
             return self.answer(200, &encoder, document(&encoder.accepted, &status)?);

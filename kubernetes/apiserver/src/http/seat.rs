@@ -19,7 +19,7 @@ use super::{
     body::{Body, BoxError},
     watch::InitialEvents,
 };
-use crate::flow_control::Seat;
+use crate::{flow_control::Seat, metrics::Refusal};
 
 /// Waits for the response to a long-running request, which has no deadline. Releases its seat after `limit`.
 pub async fn hold_until_response<F: Future>(seat: &mut Option<Seat>, response: F, limit: Duration) -> F::Output {
@@ -41,12 +41,12 @@ pub fn hold_for_initial_events(
     began: Instant,
     limit: Duration,
 ) -> Response<Body> {
-    let Some(InitialEvents { sent, has_reservation }) = response.extensions_mut().remove() else { return response };
+    let Some(InitialEvents { sent, are_large }) = response.extensions_mut().remove() else { return response };
     host::task::spawn(async move {
         let _ = timeout(limit.saturating_sub(began.elapsed()), sent.cancelled()).await;
         drop(seat);
     });
-    if has_reservation { response.map(|body| hold_for_list(None, body, limit)) } else { response }
+    if are_large { response.map(|body| hold_for_list(None, body, limit)) } else { response }
 }
 
 /// Releases the seat of a list when its body is sent, or after `limit`. A body that the client does not read for
@@ -77,6 +77,7 @@ async fn enforce(state: Arc<Mutex<State>>, limit: Duration) {
             let (mut state, now) = (state.lock(), Instant::now());
             let deadline = state.unread_since.unwrap_or(now) + limit;
             if deadline <= now {
+                Refusal::Deadline.count();
                 state.body = None;
                 return;
             }

@@ -24,11 +24,10 @@ use super::{
     body::{self, Body, BoxError},
     encode::Encoder,
     state::Server,
-    unread::{Frames, Unread},
 };
 use crate::{
     api::{PeerAddress, Status},
-    budget::{self, Backlog, Budget, FlowId, Pool},
+    budget::{self, Budget, FlowId, Pool, Purpose, Reservation},
     catalog::Resource,
     registry::{
         list::ListResult,
@@ -41,9 +40,13 @@ use crate::{
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 /// A bookmark is sent this long before the watch times out, for clients that have the same timeout.
 const LAST_BOOKMARK_MARGIN: Duration = Duration::from_secs(2);
-/// Events are coalesced into chunks of up to this size. A larger batch is a [`Backlog`] of the flow.
+/// Events are coalesced into chunks of up to this size.
 const CHUNK_BYTES: usize = 64 << 10;
-const TOO_SLOW: &str = "too many events wait for the watches of this client";
+/// Initial events of more bytes than this must be read in time, like a list.
+const LARGE_BYTES: usize = 512 << 10;
+
+/// Encoded events, each with the revision that a client has reached with it.
+type Frames = Vec<(i64, Bytes)>;
 
 /// Where a watch starts.
 pub enum Start {
@@ -75,11 +78,10 @@ impl BookmarkPhase {
 pub struct InitialEvents {
     /// Cancelled when the last of them has been read from the store, or the watch has ended.
     pub sent: CancellationToken,
-    /// Whether memory is reserved for them until the client has read them.
-    pub has_reservation: bool,
+    pub are_large: bool,
 }
 
-/// A response extension of a body that keeps nothing but what it has reserved, or counted as a [`Backlog`].
+/// A response extension of a body that keeps nothing but what it has charged as output.
 #[derive(Clone, Copy)]
 pub struct CountsItself;
 
@@ -100,7 +102,7 @@ impl Initial {
         let frames = page.iter().map(|item| self.encoder.frame(Kind::Added, &item.value, item.revision));
         let bookmark = (is_last && self.ends_with_bookmark).then(|| self.encoder.bookmark(revision, true));
         let frames = frames.chain(bookmark).flatten().map(|frame| (revision, frame)).collect();
-        Ok(Encoded { initial: frames, rest: (!is_last).then_some(self), events: None })
+        Ok(Encoded { frames, rest: (!is_last).then_some(self) })
     }
 }
 
@@ -109,17 +111,14 @@ struct Terms {
     deadline: Instant,
     pool: Arc<Pool>,
     flow: FlowId,
-    /// Keeps the memory of the initial events reserved while any of them is queued.
-    reserved: Option<Arc<Budget>>,
-    /// Nothing else is queued until this is sent.
-    unread: Option<Unread>,
+    /// The charge for the batch that is being encoded or sent, unless it is a single chunk.
+    output: Option<Reservation>,
 }
 
 /// A page of initial objects and what remains after it, or a batch of later events.
 struct Encoded {
-    initial: Frames,
+    frames: Frames,
     rest: Option<Initial>,
-    events: Option<Unread>,
 }
 
 /// The frames that are being encoded within a budget.
@@ -172,21 +171,16 @@ pub fn response(
         bookmarks: bookmarks.then(|| request.get().copied().unwrap_or_else(BookmarkPhase::random)),
         encoding: None,
         ready: VecDeque::new(),
-        terms: Box::new(Terms {
-            deadline,
-            pool: server.pool.clone(),
-            flow,
-            reserved: budget::with_reservation(),
-            unread: None,
-        }),
+        terms: Box::new(Terms { deadline, pool: server.pool.clone(), flow, output: None }),
         timer: Box::pin(sleep_until(deadline)),
         sent_revision: revision,
         is_over: false,
     };
     if let Start::Everything(listing) = start {
         let sent = CancellationToken::new();
-        let has_reservation = state.terms.reserved.is_some();
-        response.extensions_mut().insert(InitialEvents { sent: sent.clone(), has_reservation });
+        let bytes = listing.bytes();
+        state.charge(bytes);
+        response.extensions_mut().insert(InitialEvents { sent: sent.clone(), are_large: bytes > LARGE_BYTES });
         let initial = Initial {
             listing,
             encoder: state.encoder.clone(),
@@ -208,18 +202,6 @@ impl hyper::body::Body for Stream {
             if let Some(bytes) = self.take() {
                 return Poll::Ready(Some(Ok(Frame::data(bytes))));
             }
-            let terms = &mut *self.terms;
-            if let Some(unread) = &mut terms.unread {
-                ready!(terms.pool.unsent.poll_room(terms.flow, cx));
-                // The client may have a part of a frame, so the response cannot end in order.
-                let Some(chunk) = unread.next_chunk(CHUNK_BYTES) else {
-                    return Poll::Ready(Some(Err(TOO_SLOW.into())));
-                };
-                if unread.is_sent() {
-                    terms.unread = None;
-                }
-                return Poll::Ready(Some(Ok(Frame::data(chunk))));
-            }
             if self.is_over {
                 return Poll::Ready(None);
             }
@@ -235,10 +217,10 @@ impl Stream {
             let encoded = ready!(encoding.poll_unpin(cx));
             self.encoding = None;
             match encoded {
-                Ok(Encoded { initial, rest, events }) => {
-                    self.enqueue_frames(initial);
-                    self.enqueue_unread(events);
+                Ok(Encoded { frames, rest }) => {
+                    self.enqueue_frames(frames);
                     if let Some(rest) = rest {
+                        self.charge(self.ready.iter().map(Bytes::len).sum::<usize>().max(rest.listing.bytes()));
                         self.encode(rest.next().boxed());
                     }
                 }
@@ -247,13 +229,13 @@ impl Stream {
             return Poll::Ready(());
         }
         self.ready.shrink_to_fit();
-        self.terms.reserved = None;
+        self.terms.output = None;
         if self.end.poll_unpin(cx).is_ready() {
             self.is_over = true;
         } else if self.timer.poll_unpin(cx).is_ready() {
             self.on_timer();
         } else {
-            ready!(self.terms.pool.unsent.poll_room(self.terms.flow, cx));
+            ready!(self.terms.pool.account.poll_output_room(self.terms.flow, cx));
             match ready!(self.follower.poll_next(cx)) {
                 Ok(events) => self.enqueue(events),
                 Err(status) => self.fail(&status),
@@ -274,14 +256,13 @@ impl Stream {
         }
     }
 
-    /// Takes queued frames as one chunk. Without a reservation it takes all, because only chunks are counted.
+    /// Takes queued frames as one chunk.
     fn take(&mut self) -> Option<Bytes> {
         if self.ready.len() < 2 {
             return self.ready.pop_front();
         }
-        let bytes_max = if self.terms.reserved.is_some() { CHUNK_BYTES } else { usize::MAX };
         let (mut count, mut bytes) = (0, 0);
-        while let Some(next) = self.ready.get(count).filter(|next| bytes + next.len() <= bytes_max) {
+        while let Some(next) = self.ready.get(count).filter(|next| bytes + next.len() <= CHUNK_BYTES) {
             (count, bytes) = (count + 1, bytes + next.len());
         }
         if count < 2 {
@@ -292,23 +273,22 @@ impl Stream {
         Some(chunk.freeze())
     }
 
-    /// Each step has a new budget, so that a long watch neither runs out of CPU time nor stays on the pool.
+    /// Each step has a new budget, so that a long watch does not stay on the pool.
     fn encode(&mut self, work: Encoding) {
-        let budget = Budget::new(&self.terms.pool, self.terms.flow);
+        let budget = Budget::new(&self.terms.pool, self.terms.flow, Purpose::Read);
         self.encoding = Some(Box::pin(async move { budget.run_for_body(work).await? }));
     }
 
+    fn charge(&mut self, bytes: usize) {
+        let Terms { pool, flow, output, .. } = &mut *self.terms;
+        *output = (bytes > CHUNK_BYTES).then(|| pool.account.charge((*flow, Purpose::Output), bytes));
+    }
+
     fn enqueue_frames(&mut self, frames: Frames) {
+        self.charge(frames.iter().map(|(_, frame)| frame.len()).sum());
         for (revision, frame) in frames {
             self.sent_revision = revision;
             self.ready.push_back(frame);
-        }
-    }
-
-    fn enqueue_unread(&mut self, unread: Option<Unread>) {
-        if let Some(unread) = unread {
-            self.sent_revision = unread.revision;
-            self.terms.unread = Some(unread);
         }
     }
 
@@ -319,23 +299,13 @@ impl Stream {
         let events: Vec<(Kind, Arc<Event>)> = events.collect();
         let is_costly = |value: &Bytes| value.len() > budget::SHARED_BYTES_MAX && self.encoder.cost(value) > 0;
         if !events.iter().any(|(kind, event)| event.value(*kind).is_some_and(is_costly)) {
-            let frames = frames(&self.encoder, &events);
-            if frames.iter().map(|(_, frame)| frame.len()).sum::<usize>() <= CHUNK_BYTES {
-                return self.enqueue_frames(frames);
-            }
-            let unread = Unread::new(&self.terms.pool, self.terms.flow, frames);
-            return self.enqueue_unread(unread);
+            return self.enqueue_frames(frames(&self.encoder, &events));
         }
-        let (encoder, pool, flow) = (self.encoder.clone(), self.terms.pool.clone(), self.terms.flow);
-        // Any number of watches may wait for the flow's threads.
-        let blocks = events.iter().map(|(_, event)| (Arc::as_ptr(event).addr(), event.bytes())).collect();
-        let waiting = Backlog::new(&pool, flow, events, blocks);
+        self.charge(events.iter().map(|(_, event)| event.bytes()).sum());
+        let encoder = self.encoder.clone();
         self.encode(Box::pin(async move {
             budget::offload().await;
-            let events = waiting.get().ok_or_else(|| Status::new(429, "TooManyRequests", TOO_SLOW).retry_after(1))?;
-            drop(waiting);
-            let events = Unread::new(&pool, flow, frames(&encoder, &events));
-            Ok(Encoded { initial: Vec::new(), rest: None, events })
+            Ok(Encoded { frames: frames(&encoder, &events), rest: None })
         }));
     }
 

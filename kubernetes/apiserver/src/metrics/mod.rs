@@ -4,14 +4,15 @@ pub mod admission;
 pub mod alerts;
 pub mod authentication;
 mod health;
+mod refusals;
 mod requests;
 pub mod steps;
 
 use api_client::metrics::{Pages, encode, register};
 use prometheus::{IntGauge, IntGaugeVec, Opts, Registry};
 
-pub use self::requests::Labels;
 use self::requests::Requests;
+pub use self::{refusals::Refusal, requests::Labels};
 use crate::api::VERSION;
 
 const DURATION_BUCKETS: [f64; 23] = [
@@ -32,6 +33,7 @@ pub struct Metrics {
 
 impl Default for Metrics {
     fn default() -> Metrics {
+        std::sync::LazyLock::force(&refusals::REFUSALS);
         let all = Registry::new();
         let gauge =
             |name: &str, help: &str, labels: &[&str]| register(&all, IntGaugeVec::new(Opts::new(name, help), labels));

@@ -278,9 +278,9 @@ mod tests {
             let _ = futures::poll!(&mut call);
             calls.recv_timeout(within).is_ok()
         });
-        let pool = Arc::new(budget::Pool::new(2, budget::CPU_TIME_MAX));
+        let pool = Arc::new(budget::Pool::new(2, 1 << 30));
         let flow = pool.flow_of(&crate::api::User::default(), "");
-        assert_eq!(budget::Budget::new(&pool, flow).run(work, || {}).await, Ok(true));
+        assert_eq!(budget::Budget::new(&pool, flow, budget::Purpose::Write).run(work, || {}).await, Ok(true));
     }
 
     #[test]

@@ -21,8 +21,9 @@ use crate::{
     storage::{At, Cursor, Stored, next_key, too_new},
 };
 
-/// A page of a list with a limit ends early at this size and returns a continue token.
-const LIMITED_BYTES_MAX: usize = 64 << 20;
+/// A page of a list with a limit is kept whole, because its continue token precedes its items. So it ends early at
+/// this size, or sooner if no memory is spare.
+const LIMITED_BYTES_MAX: usize = 8 << 20;
 /// Up to this many remaining keys are cheap to recount, so the continue token omits the count.
 const RECOUNT_MAX: i64 = 100;
 
@@ -52,8 +53,6 @@ impl ListMeta {
 pub struct Listed {
     pub key: Bytes,
     pub revision: i64,
-    /// The size of the stored value.
-    pub value_bytes: usize,
     pub content: Content,
 }
 
@@ -67,7 +66,7 @@ pub enum Content {
 
 impl From<Stored> for Listed {
     fn from(Stored { key, value, revision, protobuf, .. }: Stored) -> Listed {
-        Listed { key, revision, value_bytes: value.len(), content: Content::Whole { value, protobuf } }
+        Listed { key, revision, content: Content::Whole { value, protobuf } }
     }
 }
 
@@ -155,7 +154,7 @@ impl ListResult {
     }
 
     /// The memory for the objects that have been read, or for a later page, whose size is not known yet.
-    pub fn bytes_to_reserve(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         let later = if self.has_later_pages() { budget::PAGE_BYTES } else { 0 };
         self.read.iter().flatten().map(Listed::bytes).sum::<usize>().max(later)
     }
@@ -194,7 +193,7 @@ pub async fn list(
     registry: &Arc<Registry>,
     resource: &Arc<Resource>,
     prefix: &str,
-    selection: SelectionPredicate,
+    selection: &SelectionPredicate,
     options: &ListOptions,
     detail: Detail,
 ) -> Result<ListResult, Status> {
@@ -221,7 +220,7 @@ pub async fn list(
         at = At::Exactly(requested);
     }
 
-    let query = Query { resource, prefix, start: &start, selection: &selection, at, limit, detail };
+    let query = Query { resource, prefix, start: &start, selection, at, limit, detail };
     let listing = read(registry, &query, remaining).await;
     match listing {
         Err(status) if status.code == 410 && !options.continue_token.is_empty() => {
@@ -261,7 +260,7 @@ async fn read(registry: &Arc<Registry>, query: &Query<'_>, remaining: Option<i64
         }
     }
     let cursor = selection.cursor(registry, resource, prefix, at).starting_at(Bytes::copy_from_slice(start), remaining);
-    read_from(Source::Store(cursor), query).await
+    read_from(Source::Store(cursor.with_first_page(index::keys_in_page(registry, query))), query).await
 }
 
 async fn read_from(mut source: Source, query: &Query<'_>) -> Result<ListResult, Status> {
@@ -275,10 +274,12 @@ async fn read_from(mut source: Source, query: &Query<'_>) -> Result<ListResult, 
     while !source.is_over() {
         let wanted = if selection.is_everything() { limit - items.len() } else { usize::MAX };
         let mut page = source.next(selection, wanted).await?.into_iter();
+        let page_bytes: usize = page.as_slice().iter().flatten().map(Listed::bytes).sum();
+        bytes += page_bytes;
+        let is_full = bytes >= LIMITED_BYTES_MAX || bytes >= budget::PAGE_BYTES && !budget::keep_spare(page_bytes);
         while let Some(item) = page.find_map(|item| item) {
             let (revision, remaining) = (source.revision(), source.remaining() + page.len() as i64);
-            bytes += item.value_bytes;
-            if remaining > 0 && (items.len() + 1 == limit || bytes >= LIMITED_BYTES_MAX) {
+            if remaining > 0 && (items.len() + 1 == limit || is_full && page.as_slice().iter().all(Option::is_none)) {
                 let start = String::from_utf8_lossy(&next_key(&item.key[prefix.len()..])).into_owned();
                 let remaining = selection.is_everything().then_some(remaining);
                 let token = Token { revision, start, remaining: remaining.filter(|count| *count > RECOUNT_MAX) };

@@ -171,20 +171,15 @@ impl View for LoopbackClient {
         Box::pin(async move {
             let resource = self.resource(group, resource)?;
             let mut cursor = Cursor::below(self.0.storage_for(&resource), resource.prefix(namespace), At::Newest);
+            let _page = budget::reserve(budget::PAGE_BYTES).await;
             while !cursor.is_over() {
-                let visit_page = async {
-                    let page = cursor.next().await?;
-                    let bytes: usize = page.iter().map(|stored| stored.value.len()).sum();
-                    budget::offload_for(bytes).await;
-                    for stored in page {
-                        let key = stored.key.clone();
-                        visit(Self::object(&resource, &stored.into()).map_err(|status| at_key(status, &key))?);
-                    }
-                    Ok(())
-                };
-                // A flow's scans take turns, or each would wait for a thread with a page in memory. Lists have other
-                // turns, in which they wait for memory that this request may hold.
-                budget::read_list(("scan", &resource.group, &resource.plural), visit_page, |()| 0).await?;
+                let page = cursor.next().await?;
+                let bytes: usize = page.iter().map(|stored| stored.value.len()).sum();
+                budget::offload_for(bytes).await;
+                for stored in page {
+                    let key = stored.key.clone();
+                    visit(Self::object(&resource, &stored.into()).map_err(|status| at_key(status, &key))?);
+                }
             }
             Ok(())
         })

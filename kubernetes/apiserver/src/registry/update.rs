@@ -134,7 +134,7 @@ async fn replace(
 ) -> Result<Step, Status> {
     let resource = call.resource;
     let _memory = match change {
-        Change::Patch(patch) if patch.copies() => budget::reserve(footprint::MAX).await,
+        Change::Patch(patch) if patch.copies() => budget::reserve_decoded(footprint::MAX).await,
         _ => call.reserve_for(&stored.value).await,
     };
     let old = Arc::new(resource.decode_for_update(stored)?);

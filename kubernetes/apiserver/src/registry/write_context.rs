@@ -15,7 +15,7 @@ use crate::{
     admission::Admission,
     api::{Attributes, Operation, Status, User, shortened},
     authorization::{Action, Authorizer},
-    budget::{self, Reservation},
+    budget::{self, Reserved},
     catalog::Resource,
     metrics::steps,
     storage::{At, Outcome, is_too_large},
@@ -101,8 +101,8 @@ impl WriteContext<'_> {
 
     /// Reserves the memory for decoding a stored value. A loopback write is a step of another request, which may hold
     /// reservations and locks, so it must not wait.
-    pub(super) async fn reserve_for(&self, value: &[u8]) -> Reservation {
-        if self.guard.is_some() { budget::reserve_for(value).await } else { Reservation::default() }
+    pub(super) async fn reserve_for(&self, value: &[u8]) -> Reserved {
+        if self.guard.is_some() { budget::reserve_for(value).await } else { None }
     }
 
     /// Checks a permission that a write needs in addition to that of the request itself.

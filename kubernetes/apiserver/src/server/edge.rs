@@ -20,7 +20,6 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::{
     budget::{
-        FlowId,
         connections::LongRunning,
         unsent::{Charge, Connection, Owner, Unsent},
     },
@@ -31,9 +30,9 @@ use crate::{
     transport::dial::Stream,
 };
 
-/// The estimate of what a stream holds besides the bytes that it has produced: a list's next object, the state of gzip,
-/// the buffers of a proxied connection.
-const PRODUCER_BYTES: usize = 1 << 20;
+/// The estimate of what a stream holds besides the bytes that it has produced: the state of gzip, or the buffers of a
+/// proxied connection.
+const PRODUCER_BYTES: usize = 256 << 10;
 /// The estimate of a stream's own state, which is most of what a short response holds.
 const STREAM_BYTES: usize = 4 << 10;
 /// An HTTP/2 stream cannot be reset once its end is queued, so only a single chunk of up to this size is sent with it.
@@ -46,14 +45,12 @@ pub struct Edge(Arc<Shared>);
 struct Shared {
     unsent: Arc<Unsent>,
     connection: Arc<Connection>,
-    /// The flow of responses that name no owner, such as refusals.
-    peer: FlowId,
     upgraded_by: OnceLock<(Owner, Option<LongRunning>)>,
 }
 
 impl Edge {
-    pub fn new(unsent: Arc<Unsent>, peer: FlowId) -> Edge {
-        Edge(Arc::new(Shared { unsent, connection: Arc::default(), peer, upgraded_by: OnceLock::new() }))
+    pub fn new(unsent: Arc<Unsent>) -> Edge {
+        Edge(Arc::new(Shared { unsent, connection: Arc::default(), upgraded_by: OnceLock::new() }))
     }
 
     pub fn socket<S>(&self, stream: S) -> Socket<S> {
@@ -64,7 +61,7 @@ impl Edge {
     pub fn response<G>(self, mut response: Response<Body>, version: Version, guard: G) -> Response<Outgoing<G>> {
         let long_running = response.extensions_mut().remove::<LongRunning>();
         let extensions = response.extensions();
-        let owner = extensions.get().copied().unwrap_or(Owner { flow: self.0.peer, has_reservation: false });
+        let owner = extensions.get().copied().unwrap_or(Owner::NONE);
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             self.0.upgraded_by.get_or_init(|| (owner, long_running.clone()));
         }
@@ -114,6 +111,9 @@ impl<G: Unpin> hyper::body::Body for Outgoing<G> {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Chunk>, BoxError>>> {
         let this = self.get_mut();
+        if this.owner.pauses {
+            ready!(this.edge.0.unsent.account.poll_output_room(this.owner.flow, cx));
+        }
         let Some(frame) = ready!(Pin::new(&mut this.body).poll_frame(cx)).transpose()? else {
             if this.delays_end {
                 this.body = Body::default();

@@ -50,10 +50,7 @@ pub async fn listen(address: SocketAddr, server: &Arc<Server>, tasks: &TaskTrack
     let socket = trust::net::bind_exactly(address, server.registry.config.shares_port).map_err(failed)?;
     let listener = socket.listen(BACKLOG).map_err(failed)?;
     let bound = listener.local_addr().map_err(failed)?;
-    let (unsent, all) = (server.pool.unsent.clone(), tasks.clone());
-    tasks
-        .spawn_boxed(server.registry.stopping.clone().run_until_cancelled_owned(async move { unsent.enforce().await }));
-    let server = server.clone();
+    let (server, all) = (server.clone(), tasks.clone());
     tasks.spawn_boxed(async move {
         loop {
             let accepted = tokio::select! {
@@ -98,7 +95,7 @@ async fn serve(stream: TcpStream, address: PeerAddress, connection: Arc<Connecti
     let (limits, close) = (server.registry.config.limits.clone(), closing.clone());
     let streams = limits.streams;
     let revoked = revoked(server.clone(), certificates.clone());
-    let edge = Edge::new(server.pool.unsent.clone(), server.pool.id(address.0));
+    let edge = Edge::new(server.pool.unsent.clone());
     let phase = BookmarkPhase::random();
     let waiting_bodies = WaitingBodies::default();
     let handle = move |mut request: Request<Incoming>| {
@@ -238,10 +235,10 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
     use super::*;
-    use crate::budget::{CPU_TIME_MAX, Pool};
+    use crate::budget::Pool;
 
     fn edge() -> Edge {
-        Edge::new(Arc::default(), Pool::new(2, CPU_TIME_MAX).id(()))
+        Edge::new(Pool::new(2, 1 << 30).unsent)
     }
 
     /// Serves responses that never end, like watches.

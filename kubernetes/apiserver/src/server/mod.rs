@@ -29,7 +29,7 @@ use crate::{
     audit::Auditor,
     authentication::Authenticator,
     authorization::Authorizer,
-    budget::{self, Pool, connections::Connections},
+    budget::{Pool, connections::Connections},
     config::Config,
     flow_control::{self, FlowController},
     http::{
@@ -91,6 +91,8 @@ pub struct Handle {
 
 /// How long shutdown waits for requests in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The memory of a machine whose own cannot be read.
+const ASSUMED_MEMORY_BYTES: usize = 2 << 30;
 /// The timeout of store requests.
 const STORE_TIMEOUT: Duration = Duration::from_secs(34);
 
@@ -110,7 +112,7 @@ pub fn start_with_store(
 
 /// Like [`start_with_store`]. With `space` the server enforces the store's quota, and slows the clients that write most.
 pub fn start_with_quota(
-    config: Config,
+    mut config: Config,
     connect: Box<dyn FnOnce(Options) -> client::Result<Client> + Send>,
     space: Option<Arc<dyn StoreSpace>>,
 ) -> BoxFuture<'static, Result<Handle, Error>> {
@@ -128,6 +130,9 @@ pub fn start_with_quota(
             encryption = reloads.then(|| rules.clone().follow(file));
             storage = storage.with_encryption(rules);
         }
+        let memory = space::memory_limit().unwrap_or(ASSUMED_MEMORY_BYTES);
+        let pool = Arc::new(Pool::new(std::thread::available_parallelism().map_or(1, usize::from), memory / 4));
+        config.limits.cache_bytes = config.limits.cache_bytes.min(memory / 16);
         let registry = Arc::new(Registry::new(config, storage));
         if let Some(space) = space {
             registry.space.get_or_init(|| space::Guard::new(space));
@@ -161,11 +166,8 @@ pub fn start_with_quota(
             registry: registry.clone(),
             audit,
             flow: Arc::new(FlowController::new(config.limits.seats)),
-            pool: Arc::new(Pool::new(
-                std::thread::available_parallelism().map_or(1, usize::from),
-                budget::CPU_TIME_MAX,
-            )),
-            connections: Connections::new(space::memory_limit().map_or(usize::MAX, |limit| limit / 8)),
+            connections: Connections::new(pool.account.clone()),
+            pool: pool.clone(),
             metrics: Metrics::default(),
             documents: OpenApiCache::default(),
             bootstrapped: AtomicBool::new(false),
@@ -174,6 +176,9 @@ pub fn start_with_quota(
             mounted_for_nodes: OnceLock::new(),
         });
         server.authenticator.start().await.map_err(Error::Authentication)?;
+        tasks.spawn_boxed(
+            registry.stopping.clone().run_until_cancelled_owned(async move { pool.unsent.enforce().await }),
+        );
         let address = match config.listen {
             Some(address) => Some(listener::listen(address, &server, &tasks).await?),
             None => None,
@@ -270,10 +275,10 @@ impl Handle {
         self.server.registry.storage.encryption().reload(path).await.map_err(Error::Encryption)
     }
 
-    /// Limits the memory of each flow's long-running requests, and of all connections without a flow. The default is an
-    /// eighth of the process's limit.
+    /// Limits the memory of a flow's requests, and of all connections without a flow. All flows together get twice as
+    /// much. The default is an eighth of the process's limit.
     pub fn limit_connection_memory(&self, bytes: usize) {
-        self.server.connections.set_limit(bytes);
+        self.server.pool.account.set_limit(bytes.saturating_mul(2));
     }
 
     /// The listen address, if there is a listener.

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{At, KEYS_PER_TXN, PAGE, Packed, Packer, Page, Storage, Stored, after, next_key};
-use crate::api::Status;
+use crate::{api::Status, budget::PAGE_BYTES};
 
 /// etcd limits pages only by key count, so after the first page the count adapts to the size of the values.
 const FIRST_KEYS: usize = 500;
-const PAGE_BYTES: usize = 2 << 20;
 /// A page this small is still in the CPU cache when it is sent.
 const UNPACKED_BYTES: usize = 256 << 10;
 
@@ -58,6 +57,11 @@ impl Cursor {
     /// Resumes at `start`. `remaining` is the number of keys from there on, if an earlier page reported it.
     pub fn starting_at(self, start: Bytes, remaining: Option<i64>) -> Cursor {
         Cursor { start, remaining: remaining.filter(|remaining| *remaining > 0), ..self }
+    }
+
+    /// Shortens the first page, if the objects are known to be large.
+    pub(crate) fn with_first_page(self, keys: Option<usize>) -> Cursor {
+        Cursor { keys: keys.map_or(self.keys, |keys| keys.min(self.keys)), ..self }
     }
 
     /// The revision of all pages. It may be 0 before the first page.

@@ -255,7 +255,7 @@ async fn a_client_gets_its_response_before_goaway() {
 }
 
 #[tokio::test]
-async fn a_user_who_leaves_many_responses_unread_is_refused_and_others_are_served() {
+async fn a_user_who_leaves_many_responses_unread_waits_and_others_are_served() {
     let listening = Listening::start(|config| {
         config.token_file = Some("a,a,1,system:masters\nb,b,2,system:masters".to_owned());
         config.limits.streams = 1000;
@@ -272,18 +272,21 @@ async fn a_user_who_leaves_many_responses_unread_is_refused_and_others_are_serve
         sender.send_request(request.body(String::new()).unwrap()).await.unwrap()
     };
     let (path, mut unread) = (format!("{MAPS}/large"), Vec::new());
-    while let response = get("a", &path).await
+    listening.server.handle.limit_connection_memory(8 << 20);
+    while let response = get("a", &format!("{path}?timeout=1s")).await
         && response.status() != 429
     {
-        assert!(response.status() == 200 && unread.len() < 500, "{}", response.status());
+        assert!(unread.len() < 100, "{}", response.status());
         unread.push(response);
     }
-    assert!(unread.len() > 128, "{}", unread.len());
+    assert!(unread.len() > 7, "{}", unread.len());
+    let metrics = listening.server.get("/metrics").await.1;
+    let series = r#"rudder_refused_requests_total{guard="request-memory"} "#;
+    assert!(metrics.text("").lines().any(|line| line.strip_prefix(series).is_some_and(|count| count != "0")));
     assert_eq!(get("b", &path).await.status(), 200);
     assert_eq!(get("a", "/version").await.status(), 200);
     drop(unread);
-    let recovery = async { while get("a", &path).await.status() != 200 {} };
-    tokio::time::timeout(std::time::Duration::from_secs(60), recovery).await.expect("the resets free the memory");
+    assert_eq!(get("a", &path).await.status(), 200);
 }
 
 #[tokio::test]

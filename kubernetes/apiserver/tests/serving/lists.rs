@@ -290,6 +290,24 @@ async fn an_eviction_finds_its_budget_on_a_later_page() {
     assert!(code == 429 && status.text("/details/causes/0/message").contains("b599"), "{status}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn pages_of_large_objects_end_early_and_unread_ones_hold_up_nothing() {
+    let (server, _) = filled_with(30_000).await;
+    let path = format!("{MAPS}?limit=500");
+    // The index tells the size of the objects, and the first list starts it.
+    crate::soon(async || server.bytes(&path, ("accept", "*/*")).await.len() < 12 << 20).await;
+    server.handle.limit_connection_memory(64 << 20);
+    let mut unread = Vec::new();
+    for _ in 0..8 {
+        unread.push(server.open(&path, ("accept", "*/*")).await);
+    }
+    assert_eq!(names(&server, &path).await.len(), COUNT);
+    server.create(MAPS, &json!({"metadata": {"name": "release"}, "data": {"a": "x".repeat(600_000)}})).await;
+    for response in unread {
+        assert!(response.status() == 200 && response.collect().await.is_ok());
+    }
+}
+
 #[tokio::test]
 async fn the_pods_of_a_node_are_listed_while_an_idle_store_reports_no_progress() {
     let mut relay = None;

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{StreamExt, future::join_all, stream};
+use futures::{FutureExt, StreamExt, future::join_all, stream};
 use http::Method;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use schema::ObjectExt;
 use serde_json::json;
+use tokio_util::sync::CancellationToken;
 
-use crate::{MAPS, PODS, PROTOBUF, Server, first_event, named, soon};
+use crate::{MAPS, PODS, PROTOBUF, Server, first_event, named};
 
 #[tokio::test]
 async fn oversized_patches_are_rejected_and_change_nothing() {
@@ -92,26 +93,25 @@ async fn large_objects_pass_through_every_verb_and_their_errors_stay_small() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_flow_with_too_many_costly_requests_still_renews_its_lease() {
+async fn a_burst_of_writes_waits_its_turn_beside_the_reads_and_leases_of_its_flow() {
     const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
-    let server = Server::start(|_| {}).await;
-    let uploads = (0..300).map(|_| {
-        let start = stream::iter([Ok(Frame::data(Bytes::from(vec![b' '; 40_000])))]);
-        let stalled = api_client::Body::new(StreamBody::new(start.chain(stream::pending())));
-        server.send(http::Request::post(MAPS).body(stalled).unwrap())
+    let (server, sending) = (Server::start(|_| {}).await, CancellationToken::new());
+    server.handle.limit_connection_memory(64 << 20);
+    let uploads = (0..300).map(|number| {
+        let rest = sending.clone().cancelled_owned().map(move |()| named(&format!("m{number}")).to_string());
+        let parts = stream::iter([" ".repeat(33_000)]).chain(rest.into_stream());
+        let body = api_client::Body::new(StreamBody::new(parts.map(|part| Ok(Frame::data(Bytes::from(part))))));
+        server.send(http::Request::post(MAPS).body(body).unwrap())
     });
-    let election = async {
-        soon(async || server.get(MAPS).await.0 == 429).await;
-        server.create(LEASES, &named("a")).await;
-        let (path, kind) = (format!("{LEASES}/a"), "application/json");
-        let mut lease = server.get(&path).await.1;
-        lease["spec"] = json!({"holderIdentity": "a"});
-        assert_eq!(server.ask(Method::PUT, &path, kind, &lease.to_string()).await.0, 200);
+    let others = async {
+        for name in ["a", "b", "c"] {
+            server.create(LEASES, &named(name)).await;
+            assert_eq!(server.get(MAPS).await.0, 200);
+        }
+        sending.cancel();
     };
-    tokio::select! {
-        _ = join_all(uploads) => panic!("the uploads have ended"),
-        () = election => {}
-    }
+    let (responses, ()) = tokio::join!(join_all(uploads), others);
+    assert!(responses.iter().all(|response| response.status() == 201));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -133,28 +133,21 @@ async fn a_watch_is_aborted_only_if_its_unread_initial_events_are_large() {
     assert!(small.frame().await.unwrap().is_ok());
 }
 
-#[tokio::test]
-async fn the_oldest_unread_watch_is_aborted_when_its_flow_holds_too_many_events() {
-    let mut urls = Vec::new();
-    let server = Server::start(|config| urls.clone_from(&config.store)).await;
-    let large = json!({
-        "kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a", "namespace": "default"},
-        "data": {"a": "x".repeat(1_000_000)},
-    });
-    let (store, mut watches) = (client::Client::connect(urls).unwrap(), Vec::new());
-    let value = apiserver::storage::value::encode(&large);
-    for _ in 0..70 {
-        let put = store.put(client::Put::new("/registry/configmaps/default/a", value.clone())).await.unwrap();
-        let before = put.header.unwrap().revision - 1;
-        let mut watch = server.open(&format!("{MAPS}?watch=1&resourceVersion={before}"), ("accept", "*/*")).await;
-        let start = watch.frame().await.unwrap().unwrap().into_data().unwrap();
-        watches.push((watch, start.to_vec()));
-    }
-    assert!(watches[0].0.frame().await.unwrap().is_err());
-    let (mut newest, mut line) = watches.pop().unwrap();
-    while !line.ends_with(b"\n") {
-        line.extend_from_slice(&newest.frame().await.unwrap().unwrap().into_data().unwrap());
-    }
-    let event: serde_json::Value = serde_json::from_slice(&line).unwrap();
-    assert_eq!(event["object"]["data"], large["data"]);
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn requests_that_need_more_than_the_whole_account_all_succeed() {
+    let server = Server::start(|_| {}).await;
+    server.handle.limit_connection_memory(256 << 10);
+    let client = async |number: usize| {
+        let (name, text) = (format!("m{number}"), "x".repeat(200_000));
+        let (path, only) = (format!("{MAPS}/{name}"), format!("{MAPS}?fieldSelector=metadata.name={name}"));
+        server.create(MAPS, &json!({"metadata": {"name": name}, "data": {"a": text}})).await;
+        assert_eq!(server.merge(&path, &json!({"data": {"b": text}})).await.0, 200);
+        assert_eq!((server.get(&path).await.0, server.get(&only).await.0), (200, 200));
+        let watch = server.open(&format!("{only}&watch=1"), ("accept", "*/*")).await;
+        assert_eq!(first_event(watch).await["object"].name(), name);
+        assert!(server.bytes(MAPS, ("accept", PROTOBUF)).await.len() > 400_000);
+    };
+    join_all((0..8).map(client)).await;
+    assert_eq!(server.ask(Method::DELETE, MAPS, "", "").await.0, 200);
+    assert!(server.get(MAPS).await.1.items("/items").is_empty());
 }

@@ -9,7 +9,8 @@
 //! until the index has reached it, and reads the selected keys at the index's revision.
 //!
 //! Invariants:
-//! - A list from the index has the items, order and continue token that the store gives at the same revision.
+//! - A list from the index has the items, order and continue token that the store gives at the same revision. Only a
+//!   page that ends early for its size may end elsewhere.
 //! - Where the index is missing, behind or in doubt, the list reads the store.
 //! - Entries and copies have a limit in bytes, and none of them holds a Secret's data.
 
@@ -43,6 +44,7 @@ pub use self::{cache::Detail, reader::Reader};
 use super::{Registry, selection::SelectionPredicate};
 use crate::{
     api::Status,
+    budget::PAGE_BYTES,
     catalog::Resource,
     metrics::steps,
     storage::{At, after},
@@ -181,6 +183,20 @@ pub async fn select(registry: &Arc<Registry>, query: &Query<'_>) -> Result<Optio
         fills_cache,
         is_serializable: at == At::Any,
     }))
+}
+
+/// How many objects from the query's start on fill a page, if the index knows that few do.
+pub fn keys_in_page(registry: &Registry, query: &Query<'_>) -> Option<usize> {
+    let Query { resource, prefix, start, selection, .. } = *query;
+    let stored = resource.stored.as_ref().filter(|_| selection.only_name(resource, prefix).is_none())?;
+    let index = registry.indexes.by_prefix.lock().get(&stored.prefix)?.clone();
+    let (phase, end, mut bytes) = (index.phase.borrow(), after(prefix), 0);
+    let entries = phase.state()?.entries(Range { start: prefix.as_bytes().max(start), end: &end });
+    let last = entries.take(LONG_LIST_OBJECTS).position(|entry| {
+        bytes += entry.value_bytes;
+        bytes >= PAGE_BYTES
+    });
+    Some(last? + 1)
 }
 
 fn has_few(state: &State, range: Range<'_>) -> bool {

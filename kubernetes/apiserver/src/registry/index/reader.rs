@@ -16,7 +16,6 @@ use crate::{
     storage::{KEYS_PER_TXN, Storage, Stored},
 };
 
-const FETCHED_BYTES_MAX: usize = 2 << 20;
 /// A page this small is still in the CPU cache when it is sent.
 const UNPACKED_BYTES_MAX: usize = 256 << 10;
 
@@ -65,7 +64,7 @@ impl Reader {
         let unread = &self.selected[self.read..];
         for Selected { entry, is_certain } in unread {
             if unpacked_bytes >= UNPACKED_BYTES_MAX
-                || missing_bytes >= FETCHED_BYTES_MAX
+                || missing_bytes >= budget::PAGE_BYTES
                 || missing.len() == KEYS_PER_TXN
             {
                 break;
@@ -105,7 +104,7 @@ impl Reader {
             Detail::Summary => entry.cached.summary().map(Content::Summary),
         }?;
         let key = Bytes::copy_from_slice(&entry.key);
-        Some(Listed { key, revision: entry.revision, value_bytes: entry.value_bytes, content })
+        Some(Listed { key, revision: entry.revision, content })
     }
 
     /// Returns one object for each entry.

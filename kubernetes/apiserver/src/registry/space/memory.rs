@@ -5,9 +5,8 @@
 //!
 //! | memory in use | |
 //! |---|---|
-//! | below 60 % | no limit |
+//! | below 60 %, without the requests in progress | no limit |
 //! | from 60 % | each namespace may grow by an allowance. The one that causes the shortage is soon through it |
-//! | from 80 % | an allowance only for as much as was deleted |
 //! | from 90 % | no allowance |
 //!
 //! Without an allowance, a namespace gets what a full store takes ([`super::reserve`]).
@@ -22,10 +21,9 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::{Target, Write, reserve::Reserve};
-use crate::api::Status;
+use crate::{api::Status, budget};
 
 const SHORT_PERCENT: u64 = 60;
-const FULL_PERCENT: u64 = 80;
 const EXHAUSTED_PERCENT: u64 = 90;
 /// A namespace's allowance, and what stands for the quota in the reserve, as fractions of the memory.
 const ALLOWANCE_DIVISOR: u64 = 256;
@@ -38,8 +36,6 @@ pub struct Shortage {
     measure: Box<dyn Fn() -> Option<Memory> + Send>,
     measured: Option<(Instant, Option<Memory>)>,
     grown: HashMap<String, Growth>,
-    /// The most live data that the store has had since memory became short.
-    live_max: u64,
     renewed_at: Instant,
     reserve: Reserve,
 }
@@ -66,7 +62,6 @@ impl Shortage {
             measure,
             measured: None,
             grown: HashMap::new(),
-            live_max: 0,
             renewed_at: Instant::now(),
             reserve: Reserve::default(),
         }
@@ -74,13 +69,11 @@ impl Shortage {
 
     /// Returns the bytes that it has charged to the namespace's allowance.
     pub(super) fn admit(&mut self, write: &Write<'_>, live: u64, now: Instant) -> Result<u64, Status> {
-        let Some(memory) = self.memory(now).filter(|memory| memory.percent() >= SHORT_PERCENT) else {
+        let Some(memory) = self.memory(now).filter(|memory| is_short(*memory)) else {
             self.grown.clear();
-            self.live_max = 0;
             self.reserve.renew();
             return Ok(0);
         };
-        self.live_max = self.live_max.max(live);
         // No component caches Events. `kube-system` has the pods that the cluster itself needs, also to delete volumes.
         if write.is_status() || write.target == Target::Event || write.namespace == "kube-system" {
             return Ok(0);
@@ -96,8 +89,7 @@ impl Shortage {
         }
         let grown = self.grown.entry(write.namespace.to_owned()).or_default();
         grown.release(grown.live.saturating_sub(live));
-        let percent_max = if live < self.live_max { EXHAUSTED_PERCENT } else { FULL_PERCENT };
-        if memory.percent() < percent_max && grown.bytes < allowance {
+        if memory.percent() < EXHAUSTED_PERCENT && grown.bytes < allowance {
             *grown = Growth { bytes: grown.bytes + write.growth(), live };
             if grown.bytes >= allowance {
                 warn!(namespace = write.namespace, "the server is short of memory, and refuses further objects there");
@@ -118,6 +110,12 @@ impl Shortage {
         self.measured.take_if(|(at, _)| now >= *at + MEASUREMENT_INTERVAL);
         self.measured.get_or_insert_with(|| (now, (self.measure)())).1
     }
+}
+
+/// Deleting objects would not free the memory of requests. That is an estimate, so it excuses at most a fifth.
+fn is_short(memory: Memory) -> bool {
+    let passing = || (budget::in_flight() as u64).min(memory.limit / 5);
+    memory.percent() >= SHORT_PERCENT && Memory { used: memory.used - passing(), ..memory }.percent() >= SHORT_PERCENT
 }
 
 /// The code is that of a ResourceQuota. After a 5xx a controller would list its objects to see what was stored.

@@ -20,6 +20,8 @@ use super::WriteContext;
 use crate::{
     api::{Status, User},
     authorization::node::node_name,
+    budget,
+    metrics::Refusal,
     storage::Outcome,
 };
 
@@ -120,10 +122,14 @@ impl Guard {
         let Some((live, quota)) = self.store.live_and_quota_bytes().filter(|_| !write.is_vital()) else {
             return Ok(0);
         };
-        self.reserve.lock().admit(&write, live, quota)?;
-        let delay = self.throttle.lock().admit(&write, quota, Instant::now())?;
-        let charged = self.memory.lock().admit(&write, live, Instant::now())?;
+        self.reserve.lock().admit(&write, live, quota).inspect_err(|_| Refusal::StoreQuota.count())?;
+        let delay =
+            self.throttle.lock().admit(&write, quota, Instant::now()).inspect_err(|_| Refusal::WriteRate.count())?;
+        let charged =
+            self.memory.lock().admit(&write, live, Instant::now()).inspect_err(|_| Refusal::ObjectMemory.count())?;
         if !delay.is_zero() {
+            // This gives up the seat.
+            budget::offload().await;
             // The delay is the throttle itself: it slows the client that writes much.
             tokio::time::sleep(delay).await;
         }

@@ -62,20 +62,46 @@ async fn a_loop_is_slowed_to_the_rate_and_nobody_else_is() {
         guard.admit(rewrite(&format!("{TENANT}{written}"), "tenant", LARGE)).await.unwrap();
         written += LARGE;
         assert!(written > 240 << 20 || began.elapsed().is_zero(), "a bulk install is not delayed");
-        assert!(written < (256 + 600) << 20);
+        assert!(written < (258 + 4 * 600) << 20);
     }
-    assert!(written > (240 + 600) << 20);
-    assert!(passes_at_once(&guard, rewrite(TENANT, "tenant", 5000)).await);
+    assert!(written > (240 + 4 * 600) << 20);
+    assert!(passes_at_once(&guard, write(TENANT, Target::Lease, "tenant", Some(500), 500)).await);
     for (user, namespace) in [("alice", "tenant"), (CONTROLLER, "tenant"), ("system:serviceaccount:a:b", "a")] {
         assert!(passes_at_once(&guard, rewrite(user, namespace, LARGE)).await, "{user}");
     }
 
-    let results = join_all((0..50).map(|_| guard.admit(rewrite(TENANT, "tenant", LARGE)))).await;
+    let results = join_all((0..150).map(|_| guard.admit(rewrite(TENANT, "tenant", LARGE)))).await;
     let refused: Vec<Status> = results.into_iter().filter_map(Result::err).collect();
-    assert_eq!((refused.len(), refused[0].code), (48, 429));
+    assert_eq!((refused.len(), refused[0].code), (11, 429));
     // The delay that the refusal names is what is tested. The clock is paused.
     tokio::time::sleep(Duration::from_secs(refused[0].details["retryAfterSeconds"].as_u64().unwrap())).await;
     assert!(passes_at_once(&guard, rewrite(TENANT, "tenant", LARGE)).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_write_gets_its_turn_among_small_ones() {
+    let guard = Arc::new(guard(0).0);
+    guard.admit(rewrite(TENANT, "tenant", QUOTA / 8)).await.unwrap();
+    for guard in vec![guard.clone(); 10] {
+        tokio::spawn(async move { while guard.admit(rewrite(TENANT, "tenant", 150_000)).await.is_ok() {} });
+    }
+    let began = Instant::now();
+    for _ in 0..10 {
+        guard.admit(rewrite(TENANT, "tenant", LARGE)).await.unwrap();
+    }
+    assert!(began.elapsed() < Duration::from_secs(10));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn requests_in_progress_cause_no_shortage() {
+    let pool = Arc::new(budget::Pool::new(2, 250 << 20));
+    let _lists = pool.account.charge((pool.id("reader"), budget::Purpose::Output), 400 << 20);
+    for (percent, is_charged) in [(79, false), (80, true)] {
+        let (guard, _) = guard_with_memory(percent);
+        let create = Box::pin(async move { guard.admit(write("alice", Target::Other, "shop", None, 300)).await });
+        let charged = budget::Budget::new(&pool, pool.id(()), budget::Purpose::Write).run(create, || {}).await;
+        assert_eq!(charged.unwrap().unwrap() > 0, is_charged);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -175,13 +201,9 @@ async fn deleting_objects_ends_the_refusals_although_the_memory_stays_resident()
     let (guard, percent, live) = guard_with_memory_and_store(60, 100 << 20);
     assert_eq!(pods_taken(&guard, "tenant", 2000).await, 1000);
     percent.store(83, Relaxed);
-    assert_eq!(pods_taken(&guard, "shop", 1).await, 0);
     live.store(1 << 20, Relaxed);
     assert_eq!((pods_taken(&guard, "tenant", 2000).await, pods_taken(&guard, "shop", 1).await), (1000, 1));
     percent.store(90, Relaxed);
-    assert_eq!(pods_taken(&guard, "shop", 1).await, 0);
-    percent.store(83, Relaxed);
-    live.store(100 << 20, Relaxed);
     assert_eq!(pods_taken(&guard, "shop", 1).await, 0);
 }
 
@@ -218,9 +240,9 @@ async fn an_object_that_grows_and_shrinks_does_not_use_up_the_allowance() {
 
 #[tokio::test(start_paused = true)]
 async fn full_memory_takes_only_what_a_cure_and_the_nodes_need() {
-    let (guard, _) = guard_with_memory(80);
+    let (guard, _) = guard_with_memory(90);
     let status = guard.admit(write("alice", Target::Other, "shop", None, 300)).await.unwrap_err();
-    assert!(status.code == 403 && status.message.contains("it uses 800 of 1000 MiB"), "{status}");
+    assert!(status.code == 403 && status.message.contains("it uses 900 of 1000 MiB"), "{status}");
     for write in [
         write(TENANT, Target::Subresource, "tenant", Some(3000), 3300),
         write(TENANT, Target::Other, "tenant", Some(LARGE), LARGE),

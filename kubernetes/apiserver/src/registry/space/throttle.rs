@@ -1,33 +1,28 @@
 //! Slows the writer that fills the store with history: a token bucket of bytes for each writer in each namespace.
 //!
-//! A write waits until the bucket holds several times its size. So the writer of large objects stalls while the bucket
-//! still has tokens for the small writes of those who share it.
+//! Writes wait in the order of their arrival. The rate is more than etcd takes from a whole cluster, whose quota must
+//! hold ten minutes of history, and half of what the compaction by size keeps up with.
 
 use std::{collections::HashMap, time::Duration};
 
 use tokio::time::Instant;
 
-use super::{Write, Writer};
+use super::{Target, Write, Writer};
 use crate::api::Status;
 
 /// The burst and the rate per second as fractions of the quota, and their least values.
 const BURST_DIVISOR: u64 = 8;
 const BURST_BYTES_MIN: u64 = 64 << 20;
-const RATE_DIVISOR: u64 = 2048;
-const RATE_BYTES_MIN: u64 = 1 << 20;
-/// The components write all pods of a namespace, about eight times each. With this factor they get at least what etcd
-/// takes from a whole cluster, whose quota must hold ten minutes of history.
-const COMPONENT_RATE_FACTOR: u64 = 4;
-/// How many times its size a write needs in the bucket.
-const HEADROOM: u64 = 8;
-/// A write that would wait longer is refused, because it holds a seat and its object meanwhile.
-const DELAY_MAX: Duration = Duration::from_secs(2);
+const RATE_DIVISOR: u64 = 512;
+const RATE_BYTES_MIN: u64 = 4 << 20;
+/// A write that would wait longer is refused, because it might miss its deadline.
+const DELAY_MAX: Duration = Duration::from_secs(30);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub struct Throttle {
-    /// When each bucket will be full again. A bucket that is not here is full.
-    full_at: HashMap<(Writer, String), Instant>,
+    /// When each bucket will be full again. A bucket that is not here is full. Leases cannot wait, and have their own.
+    full_at: HashMap<(Writer, String, bool), Instant>,
     swept_at: Option<Instant>,
 }
 
@@ -39,11 +34,11 @@ impl Throttle {
             self.swept_at = Some(now);
         }
         let (burst, rate) = ((quota / BURST_DIVISOR).max(BURST_BYTES_MIN), (quota / RATE_DIVISOR).max(RATE_BYTES_MIN));
-        let rate = if write.writer == Writer::Component { rate * COMPONENT_RATE_FACTOR } else { rate };
         let refill = |bytes: u64| Duration::from_secs_f64(bytes as f64 / rate as f64);
-        let full_at = self.full_at.entry((write.writer.clone(), write.namespace.to_owned())).or_insert(now);
+        let bucket = (write.writer.clone(), write.namespace.to_owned(), write.target == Target::Lease);
+        let full_at = self.full_at.entry(bucket).or_insert(now);
         let missing = full_at.saturating_duration_since(now);
-        let delay = missing.saturating_sub(refill(burst.saturating_sub(HEADROOM * write.bytes)));
+        let delay = missing.saturating_sub(refill(burst.saturating_sub(write.bytes)));
         // A controller's workers serve all namespaces, so they must not wait for one.
         let delay_max = if write.writer == Writer::Component { Duration::ZERO } else { DELAY_MAX };
         if delay > delay_max {

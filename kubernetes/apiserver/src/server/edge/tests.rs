@@ -13,17 +13,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::{
-    budget::{
-        Budget, CPU_TIME_MAX, Pool,
-        unsent::{BYTES_MAX, STALLED_AFTER},
-    },
+    budget::{Pool, unsent::STALLED_AFTER},
     http::body,
     server::listener::serve_http,
 };
 
 const OBJECT_BYTES: usize = 4 << 20;
-/// Enough responses to exceed the limit.
-const MANY: usize = BYTES_MAX / OBJECT_BYTES + 8;
+/// Enough responses to exceed a flow's part of the account.
+const MANY: usize = 20;
 
 /// Answers `/USER/KIND` with a large object. The tests' clock is paused, so their sleeps take no time.
 struct Fixture {
@@ -33,7 +30,7 @@ struct Fixture {
 
 impl Fixture {
     fn start() -> Fixture {
-        let pool = Arc::new(Pool::new(2, CPU_TIME_MAX));
+        let pool = Arc::new(Pool::new(2, 32 * OBJECT_BYTES));
         let unsent = pool.unsent.clone();
         tokio::spawn(async move { unsent.enforce().await });
         Fixture { pool, object: vec![b'x'; OBJECT_BYTES].into() }
@@ -54,10 +51,12 @@ impl Fixture {
                 "stream" => Response::new(StreamBody::new(stream::iter([Ok(Frame::data(object))])).boxed_unsync()),
                 _ => body::response(200, "text/plain", object),
             };
-            response.extensions_mut().insert(Owner { flow: pool.id(user), has_reservation: kind == "reserved" });
+            if user != "nobody" {
+                response.extensions_mut().insert(Owner { flow: pool.id(user), pauses: kind == "log" });
+            }
             async { response }
         };
-        let edge = Edge::new(self.pool.unsent.clone(), self.pool.id(()));
+        let edge = Edge::new(self.pool.unsent.clone());
         tokio::spawn(serve_http(server, edge, 1000, CancellationToken::new(), handle));
         client
     }
@@ -70,7 +69,7 @@ impl Fixture {
     }
 
     fn has_room(&self, user: &str) -> bool {
-        self.pool.unsent.has_room(self.pool.id(user))
+        !self.pool.account.is_congested(self.pool.id(user))
     }
 }
 
@@ -80,7 +79,7 @@ async fn is_whole(mut client: DuplexStream, read: usize) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_stalled_connections_of_the_largest_flow_are_closed() {
+async fn only_the_stalled_connections_of_a_congested_flow_are_closed() {
     for kind in ["object", "stream", "upgrade"] {
         let (fixture, path) = (Fixture::start(), format!("/alice/{kind}"));
         let (paused, mut reader) = (fixture.http1(&format!("/bob/{kind}")).await, fixture.http1(&path).await);
@@ -97,11 +96,7 @@ async fn only_the_stalled_connections_of_the_largest_flow_are_closed() {
         }
         assert!(fixture.has_room("alice"), "{kind}");
         assert!(is_whole(reader, 8000).await && is_whole(paused, 0).await, "{kind}");
-        let mut kept = 0;
-        for client in unread {
-            kept += usize::from(is_whole(client, 0).await);
-        }
-        assert!((1..BYTES_MAX / 2 / OBJECT_BYTES).contains(&kept), "{kind}: {kept}");
+        assert!(!is_whole(unread.remove(0), 0).await, "{kind}");
     }
 }
 
@@ -131,44 +126,38 @@ async fn stalled_http2_streams_are_reset_and_their_connection_goes_on() {
         assert_eq!(sender.send_request(request()).await.unwrap().status(), 200);
         if window > 0 {
             assert_eq!(read + reader.collect().await.unwrap().to_bytes().len(), OBJECT_BYTES);
-            let mut kept = 0;
-            for response in responses {
-                kept += usize::from(response.collect().await.is_ok());
-            }
-            assert!((1..=BYTES_MAX / 2 / OBJECT_BYTES).contains(&kept), "{kind}: {kept}");
+            assert!(responses.remove(0).collect().await.is_err(), "{kind}");
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_paused_watch_resumes_when_the_responses_are_read() {
+async fn a_paused_stream_resumes_when_the_responses_are_read() {
     let (fixture, mut clients) = (Fixture::start(), Vec::new());
     for _ in 0..MANY {
         clients.push(fixture.http1("/alice/object").await);
     }
     // The clock is paused, so this ends once the server has nothing left to do.
     sleep(Duration::from_millis(1)).await;
-    let (unsent, flow, began) = (fixture.pool.unsent.clone(), fixture.pool.id("alice"), Instant::now());
-    assert_eq!(Budget::new(&fixture.pool, flow).check_unsent().unwrap_err().code, 429);
-    Budget::for_lease(&fixture.pool, flow).check_unsent().unwrap();
-    let mut watch = tokio::spawn(poll_fn(move |cx| unsent.poll_room(flow, cx)));
-    assert!(timeout(Duration::from_millis(1), &mut watch).await.is_err());
+    let (mut log, began) = (tokio::spawn(is_whole(fixture.http1("/alice/log").await, 0)), Instant::now());
+    assert!(timeout(Duration::from_millis(1), &mut log).await.is_err());
     for client in clients {
         assert!(is_whole(client, 0).await);
     }
-    watch.await.unwrap();
+    assert!(log.await.unwrap());
     assert!(began.elapsed() < Duration::from_millis(100));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_waits_for_memory_closes_the_stalled_lists_of_its_flow() {
+async fn responses_without_an_owner_take_no_room_from_the_flows_and_are_closed() {
     let (fixture, mut clients) = (Fixture::start(), Vec::new());
-    for path in ["/alice/reserved", "/alice/object", "/bob/reserved"] {
-        clients.push(fixture.http1(path).await);
+    for _ in 0..3 * MANY {
+        clients.push(fixture.http1("/nobody/object").await);
     }
-    // The sleep stands for a request that waits for memory all this time.
-    fixture.pool.unsent.reclaim_for(fixture.pool.id("alice"), sleep(2 * STALLED_AFTER)).await;
-    for (client, is_kept) in clients.into_iter().zip([false, true, true]) {
-        assert_eq!(is_whole(client, 0).await, is_kept);
+    for _ in 0..10 {
+        // A stall is defined by time, which is paused here and advances at once.
+        sleep(STALLED_AFTER / 15).await;
+        assert!(fixture.has_room("alice"));
     }
+    assert!(!is_whole(clients.remove(0), 0).await);
 }

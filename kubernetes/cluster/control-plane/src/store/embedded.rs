@@ -70,7 +70,7 @@ impl fmt::Debug for Direct {
 impl LocalKv for Direct {
     fn range(&self, request: pb::RangeRequest) -> LocalCall<'_, pb::RangeResponse> {
         // The API server chooses a page's number of keys before it knows their size, and follows `more`.
-        const PAGE_BYTES: usize = 8 << 20;
+        const PAGE_BYTES: usize = 4 << 20;
         Box::pin(self.0.page(request, PAGE_BYTES))
     }
 
