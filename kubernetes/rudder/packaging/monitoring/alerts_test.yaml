@@ -187,3 +187,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: kube-etcd, instance: a}
             exp_annotations: {summary: "The store of a is full: new objects, such as pods, are refused."}
+  - name: a lack of memory is reported; other refusals are quiet
+    interval: 1m
+    input_series:
+      - {series: 'rudder_refused_requests_total{guard="object-memory",instance="a"}', values: '0x10 3x30'}
+      - {series: 'rudder_refused_requests_total{guard="priority",instance="a"}', values: '0+5x40'}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: RudderMemoryShort
+        exp_alerts:
+          - exp_labels: {severity: warning, guard: object-memory, instance: a}
+            exp_annotations: {summary: "a refuses requests for lack of memory (object-memory)."}
+      - {eval_time: 30m, alertname: RudderMemoryShort, exp_alerts: []}

@@ -119,6 +119,11 @@ additionalPrometheusRulesMap:
             labels: {severity: critical}
             annotations:
               summary: "{{ $labels.file }} on {{ $labels.instance }} expires within 7 days, or has expired."
+          - alert: RudderMemoryShort
+            expr: increase(rudder_refused_requests_total{guard=~".+-memory"}[10m]) > 0
+            labels: {severity: warning}
+            annotations:
+              summary: "{{ $labels.instance }} refuses requests for lack of memory ({{ $labels.guard }})."
           - alert: RudderStoreNearlyFull
             expr: etcd_mvcc_db_total_size_in_use_in_bytes{job="kube-etcd"} / (etcd_server_quota_backend_bytes{job="kube-etcd"} > 0) >= 0.8
             for: 5m

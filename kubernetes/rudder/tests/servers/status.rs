@@ -82,7 +82,7 @@ pub async fn status_shows_failing_backups_and_a_full_store(lab: Lab) {
     assert!(refusal.contains("database space exceeded") && refusal.contains("quota-backend-bytes"), "{refusal}");
     let advice =
         ["m1 has raised the alarm NOSPACE", "delete objects, or restart", "higher --store-arg quota-backend-bytes"];
-    status_until(&server, ERROR, &advice).await;
+    status_until(&server, ERROR, &[&advice[..], &["by the guard store-quota"]].concat()).await;
 
     // The server starts with a store that is far beyond its quota, and a namespace can be deleted in it.
     server.stop().await;

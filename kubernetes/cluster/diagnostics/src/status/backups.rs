@@ -2,13 +2,11 @@
 
 use std::time::{Duration, SystemTime};
 
-use http::Method;
 use time::OffsetDateTime;
 use tokio::{task::spawn_blocking, time::timeout};
 
 use super::{
     Backup, Options,
-    cluster::{Cluster, Health},
     machine::{Machine, Role},
 };
 use crate::findings::Finding;
@@ -57,12 +55,6 @@ fn backup_of(target: &'static str, complete: Option<SystemTime>) -> Backup {
     let complete = complete.map(OffsetDateTime::from);
     let age_seconds = complete.map(|time| (OffsetDateTime::now_utc() - time).whole_seconds().max(0));
     Backup { target, last_success: complete.map(schema::time::format), age_seconds, read_back_age_seconds: None }
-}
-
-pub(super) async fn metrics(cluster: &Cluster, limit: Duration) -> Option<String> {
-    let own = cluster.servers.iter().find(|server| server.is_own && server.status == Health::Ready)?;
-    let text = timeout(limit, own.client.as_ref()?.request_bytes(Method::GET, "/metrics", None)).await.ok()?.ok()?;
-    String::from_utf8(text.to_vec()).ok()
 }
 
 fn sample(metrics: &str, name: &str, target: &str) -> Option<u64> {

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`screen`] | the text |
 //! | [`cluster`] | asks the servers, and finds what is wrong with them |
-//! | [`store`], [`nodes`], [`backups`], [`volumes`], [`certificates`] | one part of the report each, with its findings |
+//! | [`store`], [`nodes`], [`backups`], [`volumes`], [`certificates`], [`refusals`] | one part of the report each, with its findings |
 //! | [`workloads`] | the problems that `rudder why` finds, and this node's DNS server |
 //! | [`machine`] | this machine's role, process and credentials, from its data directory |
 
@@ -14,6 +14,7 @@ pub(crate) mod certificates;
 pub(crate) mod cluster;
 pub(crate) mod machine;
 mod nodes;
+mod refusals;
 mod screen;
 mod store;
 #[cfg(feature = "embedded-store")]
@@ -25,11 +26,14 @@ use std::{path::PathBuf, time::Duration};
 use anyhow::Context as _;
 use cluster_config::data_dir::{DataDir, listing::Certificate};
 use host::privileges;
+use http::Method;
 use serde::Serialize;
+use time::OffsetDateTime;
+use tokio::time::timeout;
 
 pub use self::screen::render;
 use self::{
-    cluster::{Cluster, Server},
+    cluster::{Cluster, Health, Server},
     machine::{Machine, Role},
 };
 use crate::findings::{Finding, Severity};
@@ -56,6 +60,7 @@ pub struct Report {
     store: Option<store::Store>,
     backups: Option<Vec<Backup>>,
     volumes: Option<Volumes>,
+    refusals: Option<Vec<refusals::Refusals>>,
     certificates: Vec<Certificate>,
     nodes: Option<nodes::Nodes>,
     workloads: Option<workloads::Workloads>,
@@ -103,9 +108,11 @@ pub async fn read(data_dir: &DataDir, options: &Options, version: &'static str) 
     let cluster = Cluster::read(&machine, options.timeout).await;
     let mut findings = Vec::from_iter(machine.finding());
     findings.extend(cluster.findings(&machine));
+    let metrics = metrics(&cluster, options.timeout).await;
+    let refusals = metrics.as_ref().map(|metrics| refusals::read(metrics, OffsetDateTime::now_utc().unix_timestamp()));
+    findings.extend(refusals.iter().flatten().filter_map(refusals::Refusals::finding));
     #[cfg(feature = "embedded-store")]
     let (backups, volumes) = {
-        let metrics = backups::metrics(&cluster, options.timeout).await;
         let backups = backups::read(&machine, metrics.as_deref(), options, &mut findings).await;
         (backups, metrics.and_then(|metrics| volumes::read(&metrics, &mut findings)))
     };
@@ -126,9 +133,16 @@ pub async fn read(data_dir: &DataDir, options: &Options, version: &'static str) 
         store: cluster.store,
         backups,
         volumes,
+        refusals,
         certificates,
         nodes: cluster.nodes.and_then(Result::ok),
         workloads,
         findings,
     })
+}
+
+async fn metrics(cluster: &Cluster, limit: Duration) -> Option<String> {
+    let own = cluster.servers.iter().find(|server| server.is_own && server.status == Health::Ready)?;
+    let text = timeout(limit, own.client.as_ref()?.request_bytes(Method::GET, "/metrics", None)).await.ok()?.ok()?;
+    String::from_utf8(text.to_vec()).ok()
 }
