@@ -38,7 +38,7 @@ const BEHIND_TICKS_MAX: u32 = 3 * TICKS_PER_TIMEOUT / 2;
 #[derive(Default)]
 pub struct Stall {
     pub is_hung: AtomicBool,
-    /// A majority has applied what this member is still writing.
+    /// A majority applied an election timeout ago what this member is still writing.
     pub is_behind: AtomicBool,
     /// It has been behind for too long to lead, and nobody should wait for its answers.
     pub has_resigned: watch::Sender<bool>,
@@ -97,7 +97,7 @@ impl Monitor {
             let successor = self.successor(stalled, tick).await;
             // A late answer does not undo what the majority has applied.
             behind_ticks += u32::from(successor.is_some() || behind_ticks > 0);
-            self.stall.is_behind.store(behind_ticks > 0, Ordering::Relaxed);
+            self.stall.is_behind.store(behind_ticks >= TICKS_PER_TIMEOUT, Ordering::Relaxed);
             if let Some(successor) = successor.filter(|_| behind_ticks >= BEHIND_TICKS_MAX) {
                 self.resign(successor).await;
             }
