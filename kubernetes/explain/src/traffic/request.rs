@@ -1,11 +1,10 @@
 //! One `GET` for a URL that the user has named, sent from this machine as by any client.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{net::IpAddr, time::Duration};
 
 use api_client::BoxError;
 use http::header::LOCATION;
 use reqwest::{Response, Url, redirect::Policy};
-use rustls::{ClientConfig, RootCertStore};
 use schema::{Object, ObjectExt as _};
 
 use crate::{Error, Finding, reader::Reader};
@@ -51,12 +50,7 @@ pub async fn finding(reader: &mut Reader<'_>, object: &Object, text: &str) -> Re
 }
 
 async fn get(url: &Url, address: Option<IpAddr>) -> Result<Response, BoxError> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let tls = ClientConfig::builder_with_provider(Arc::new(trust::provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let tls = trust::ServerVerifier::new(trust::system_roots()).into_client().with_no_client_auth();
     let mut client = reqwest::Client::builder().tls_backend_preconfigured(tls).redirect(Policy::none());
     if let Some((name, address)) = url.domain().zip(address) {
         client = client.no_proxy().resolve(name, (address, 0).into());
