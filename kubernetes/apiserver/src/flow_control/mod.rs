@@ -3,9 +3,11 @@
 //! Each request is classified into a FlowSchema by its user and attributes. If the schema's priority level has no free
 //! seat, the request waits in a bounded queue or is rejected.
 //!
-//! One addition keeps an overloaded cluster working: [`backpressure`] from the nodes to those who create and bind pods.
+//! Two additions keep an overloaded cluster working: [`backpressure`] from the nodes to those who create and bind pods,
+//! and a limit on [`borrowing`] while the CPU is the bottleneck.
 
 mod backpressure;
+mod borrowing;
 #[cfg(test)]
 mod overload_tests;
 mod rules;
@@ -23,9 +25,10 @@ use std::{
 };
 
 use backpressure::{Backpressure, Stage, Ticket};
+use borrowing::Borrowing;
 use futures::StreamExt;
 use host::task::SpawnTracked as _;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rules::FlowSchema;
 use schema::{Object, ObjectExt, time};
 pub use seats::Rejection;
@@ -36,7 +39,7 @@ use tracing::warn;
 use volume_watches::VolumeWatches;
 
 use crate::{
-    api::{RequestInfo, User},
+    api::{RequestInfo, User, Verb},
     authorization::node::node_name,
     bootstrap::flow_control::{GROUP, is_mandatory, restore},
     loopback::{Change, View},
@@ -76,6 +79,7 @@ pub struct FlowController {
     state: RwLock<Arc<State>>,
     seats: Arc<Seats>,
     backpressure: Arc<Backpressure>,
+    borrowing: Mutex<Borrowing>,
     pub volume_watches: VolumeWatches,
 }
 
@@ -87,11 +91,19 @@ pub struct Seat {
 }
 
 /// An executing request of a node, which reports its end.
-struct NodeRequest(Arc<Backpressure>);
+struct NodeRequest {
+    flow: Arc<FlowController>,
+    /// When it got its seat, if it is a write.
+    write_began: Option<Instant>,
+}
 
 impl Drop for NodeRequest {
     fn drop(&mut self) {
-        self.0.node_request_ended();
+        self.flow.backpressure.node_request_ended();
+        let record = |began: Instant| self.flow.borrowing.lock().record(began.elapsed(), borrowing::busy_time);
+        if let Some(limit) = self.write_began.and_then(record) {
+            self.flow.seats.limit_borrowing(limit);
+        }
     }
 }
 
@@ -105,6 +117,7 @@ impl FlowController {
     pub fn new(seats: usize) -> FlowController {
         FlowController {
             backpressure: Arc::default(),
+            borrowing: Mutex::new(Borrowing::new(seats)),
             state: RwLock::default(),
             seats: Arc::new(Seats::new(seats)),
             volume_watches: VolumeWatches::new(
@@ -129,7 +142,8 @@ impl FlowController {
             }
         };
         let seat = taken.inspect_err(|why| steps::record_rejection(name, level, began, why.reason()))?;
-        let of_node = node.map(|_| NodeRequest(self.backpressure.clone()));
+        let is_write = matches!(info.verb, Verb::Create | Verb::Update | Verb::Patch);
+        let of_node = node.map(|_| NodeRequest { flow: self.clone(), write_began: is_write.then(Instant::now) });
         let seat = (seat, steps::record_dispatch(name, level, began), of_node);
         Ok(Some(Seat { schema_uid: schema.uid.clone(), level_uid: uid.clone(), _seat: seat }))
     }
@@ -246,7 +260,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::api::Verb;
 
     fn flow() -> Arc<FlowController> {
         let level =

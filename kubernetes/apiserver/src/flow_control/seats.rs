@@ -13,12 +13,14 @@ use std::{
 
 use parking_lot::Mutex;
 use schema::{Object, ObjectExt};
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::Instant};
 
 use crate::metrics::steps;
 
 /// The queue wait limit: a quarter of the default request timeout.
 const QUEUE_WAIT_LIMIT: Duration = Duration::from_secs(15);
+/// How long a limit on borrowing lasts. The measurements that would lift it may stop.
+const BORROWING_LIMIT_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Why a request was rejected.
 #[derive(Debug, PartialEq, Eq)]
@@ -147,6 +149,8 @@ struct PriorityLevels {
     by_name: HashMap<String, PriorityLevel>,
     /// The server's total concurrency limit.
     seats: usize,
+    /// How many seats a level may have beyond its nominal ones, and until when that holds.
+    borrowing_limit: Option<(usize, Instant)>,
     last_id: u64,
 }
 
@@ -156,6 +160,10 @@ impl PriorityLevels {
         let Some(level) = self.by_name.get(name) else { return true };
         if level.is_exempt || level.in_use < level.reserved {
             return true;
+        }
+        let borrowed = level.in_use.checked_sub(level.nominal);
+        if self.borrowing_limit.is_some_and(|(limit, until)| borrowed >= Some(limit) && Instant::now() < until) {
+            return false;
         }
         let limited = self.by_name.iter().filter(|(other, level)| !level.is_exempt && *other != name);
         let others: usize = limited.map(|(_, level)| level.in_use.max(level.reserved)).sum();
@@ -252,6 +260,13 @@ impl Seats {
         levels.dispatch();
     }
 
+    /// Lets no level have more than `limit` seats beyond its nominal ones. Executing requests keep theirs.
+    pub fn limit_borrowing(&self, limit: usize) {
+        let mut levels = self.0.lock();
+        levels.borrowing_limit = Some((limit, Instant::now() + BORROWING_LIMIT_LIFETIME));
+        levels.dispatch();
+    }
+
     /// Waits for a seat. `flow` is the hash of the flow schema's name and the flow distinguisher.
     pub async fn take(self: &Arc<Self>, level: &str, flow: u64) -> Result<Seat, Rejection> {
         let seat = || Seat { seats: self.clone(), level: level.to_owned() };
@@ -307,6 +322,31 @@ mod tests {
         assert_eq!(seats.take("b", 0).await.err(), Some(Rejection::QueueFull));
         in_use.pop();
         assert!(seats.take("b", 0).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_limit_on_borrowing_leaves_the_nominal_seats_and_expires() {
+        let seats = Arc::new(Seats::new(600));
+        seats.configure(&[("a".to_owned(), level(1, 50, 0)), ("b".to_owned(), level(1, 50, 0))].into());
+        let available = || std::iter::from_fn(|| seats.take("a", 0).now_or_never()?.ok()).collect::<Vec<_>>();
+        for (limit, expected) in [(600, 450), (20, 320), (0, 300)] {
+            seats.limit_borrowing(limit);
+            assert_eq!(available().len(), expected);
+        }
+        tokio::time::advance(BORROWING_LIMIT_LIFETIME).await;
+        assert_eq!(available().len(), 450);
+    }
+
+    #[tokio::test]
+    async fn a_higher_limit_on_borrowing_serves_those_that_wait() {
+        let seats = Arc::new(Seats::new(2));
+        seats.configure(&[("a".to_owned(), level(1, 100, 1)), ("b".to_owned(), level(1, 100, 1))].into());
+        seats.limit_borrowing(0);
+        let _own = seats.take("a", 0).await.unwrap();
+        let mut waiting = seats.take("a", 0).boxed();
+        assert!((&mut waiting).now_or_never().is_none());
+        seats.limit_borrowing(1);
+        assert!(waiting.now_or_never().unwrap().is_ok());
     }
 
     #[tokio::test]
