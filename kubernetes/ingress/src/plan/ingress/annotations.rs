@@ -10,7 +10,8 @@ pub const UNSUPPORTED: &str = "UnsupportedAnnotation";
 /// Values are copied into each route.
 const MAX_VALUE: usize = 64 * 1024;
 /// These allow nothing if they are empty. Any other empty annotation counts as absent, as in ingress-nginx.
-const ALLOWING: [&str; 3] = ["allowlist-source-range", "whitelist-source-range", "cors-allow-credentials"];
+const ALLOWING: [&str; 4] =
+    ["allowlist-source-range", "whitelist-source-range", "cors-allow-origin", "cors-allow-credentials"];
 
 /// What gets 503 because a restriction cannot be honoured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -12,8 +12,9 @@ async fn with_canary(main: &[&str], canary: &[&str]) -> Running {
 }
 
 #[tokio::test]
-async fn an_invalid_origin_is_skipped_and_an_empty_list_allows_all() {
-    for (list, allowed) in [("b.test, https://b.test", "https://b.test"), ("b.test", ""), (" ", "*")] {
+async fn an_invalid_origin_is_skipped_and_an_empty_list_allows_none() {
+    // ingress-nginx differs: its empty list allows all.
+    for (list, allowed) in [("b.test, https://b.test", "https://b.test"), ("b.test", ""), (" ", "")] {
         let proxy = serving(&["enable-cors=true", &format!("cors-allow-origin={list}")]).await;
         assert_eq!(proxy.ask("a/", &["Origin: https://b.test"]).await.header("access-control-allow-origin"), allowed);
     }
