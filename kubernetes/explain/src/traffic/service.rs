@@ -38,6 +38,10 @@ pub async fn diagnose(reader: &mut Reader<'_>, service: &Service) -> Diagnosis {
         reader.not_tried("a query, which `rudder status` sends on a node");
         return Diagnosis { state: "each node serves its address".into(), findings: Vec::new() };
     }
+    // It outlives the last site, and an Ingress reports an absent proxy itself.
+    if service.namespace() == "kube-system" && service.label("app.kubernetes.io/managed-by") == Some("rudder-ingress") {
+        return Diagnosis { state: "it leads to the Ingress proxy while that runs".into(), findings: Vec::new() };
+    }
     reader.checked("its endpoints");
     // A headless Service may have no ports.
     let mut ports: Vec<Option<&ServicePort>> = service.spec.ports.iter().map(Some).collect();

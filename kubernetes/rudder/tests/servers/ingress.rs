@@ -109,6 +109,7 @@ pub async fn an_ingress_is_served_through_updates_and_restarts(lab: Lab) {
     has_addresses(&client, &[&server]).await;
     client.delete(&INGRESSES, "default", "web", &DeleteOptions::default()).await.unwrap();
     until("the ports are free", async || proxies(&server).is_empty()).await;
+    server.must("rudder why -n kube-system svc/rudder-ingress --no-connect");
 
     client.create(&INGRESSES, &ingress()).await.unwrap();
     client.patch(&NODES, "", worker.name(), &label("".into())).await.unwrap();
