@@ -67,6 +67,8 @@ pub async fn diagnose(reader: &mut Reader<'_>, ingress: &Ingress) -> Diagnosis {
     // Other nodes serve an Ingress that has an address.
     reader
         .hint(&this, warnings.extract_if(.., |it| has_address && it.reason == "PortUnavailable").map(events::finding));
+    // A shared host is served with the certificate of its first Ingress.
+    reader.hint(&this, warnings.extract_if(.., |it| it.message.contains("is not used for")).map(events::finding));
     // The checks above have said more about these.
     let lacks_backend = findings.iter().any(|finding| finding.reason == BACKEND);
     warnings.retain(|event| match event.reason.as_str() {
