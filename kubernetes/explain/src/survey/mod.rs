@@ -14,15 +14,20 @@ use schema::{Object, ObjectExt as _};
 
 use self::causes::Causes;
 use crate::{
-    Error, Finding, ObjectRef, configuration, events, explanation::through, kinds, object, pod, printable,
-    question::is_name, reader::Reader, text, traffic::probe,
+    Error, Finding, ObjectRef, configuration, events,
+    explanation::through,
+    kinds, object, pod, printable,
+    question::is_name,
+    reader::Reader,
+    text,
+    traffic::{probe, service::SCALED_TO_ZERO},
 };
 
 /// The number of pods with different symptoms that are examined.
 const PODS_MAX: usize = 200;
 const CUSTOM_KINDS_MAX: usize = 100;
 /// These answer a question about the object, but a healthy cluster has them too. Here they are hints.
-const ORDINARY: [&str; 4] = ["MissingRole", "RollingOut", "RunsSkipped", pod::STARTING];
+const ORDINARY: [&str; 5] = ["MissingRole", "RollingOut", "RunsSkipped", SCALED_TO_ZERO, pod::STARTING];
 
 /// Pods are examined apart. Budgets show at the cordoned nodes that they hold.
 fn built_in_kinds() -> Vec<Resource> {
