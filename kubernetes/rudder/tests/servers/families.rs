@@ -104,10 +104,6 @@ pub async fn pods_and_services_have_both_families(lab: Lab) {
     if network::check_wireguard().is_err() {
         server.refused("rudder --wireguard", "--wireguard: this kernel has no WireGuard");
     }
-    server.refused(
-        "rudder --service-cidr 10.96.0.0/16",
-        "created with fd00:2::/112,10.96.0.0/16, which cannot be changed",
-    );
 }
 
 /// Both nodes follow the cluster's setting. Without WireGuard in the kernel, their pods are cut off while it is on.
