@@ -208,7 +208,13 @@ impl Step<'_> {
             Phase::Returned if volume.trash_request.is_none() => Next::Commit,
             Phase::Returned | Phase::FirstCopy | Phase::FinalCopy => wait_for(&volume.home.node),
             Phase::Copied => self.await_companions().unwrap_or_else(|| self.switch()),
-            Phase::Stopping { pods: None } => self.list_pods(),
+            Phase::Stopping { pods: None } => match &transfer.fetch {
+                Some(Fetch::Done { lost: Some(files) }) if !transfer.allows_incomplete => Next::Abandon(format!(
+                    "the copy is damaged, so these files would be incomplete: {files}. --to takes another copy, and \
+                     --allow-incomplete this one"
+                )),
+                _ => self.list_pods(),
+            },
             Phase::Stopping { pods: Some(uids) } => self.stop_pods(uids, plan),
             Phase::Restoring => wait_for(&transfer.to.node),
             Phase::Restored => self.await_companions().unwrap_or(Next::Commit),

@@ -191,6 +191,9 @@ pub struct Transfer {
     pub leaves_deleted_node: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fetch: Option<Fetch>,
+    /// Whether a restore goes on if its download finds the copy damaged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allows_incomplete: bool,
 }
 
 /// The download of a restore before its pods are stopped. It is no [`Phase`], which older servers could not read.
@@ -291,6 +294,7 @@ impl Transfer {
             note: None,
             is_cancelled: false,
             leaves_deleted_node: false,
+            allows_incomplete: false,
         }
     }
 

@@ -42,6 +42,10 @@ pub struct Options {
     #[arg(long)]
     allow_inconsistent: bool,
 
+    /// Restores what is readable of a damaged copy. Lost parts of files become zeros.
+    #[arg(long)]
+    allow_incomplete: bool,
+
     /// Does not ask for confirmation.
     #[arg(long, short)]
     yes: bool,
@@ -115,7 +119,9 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         {
             println!("WARNING: only a part of this copy may be readable: {error:#}");
         }
-        transfers.push((volume, copy.repository, Transfer::new(token(), Kind::Restore, to, Some(copy.snapshot))));
+        let mut transfer = Transfer::new(token(), Kind::Restore, to, Some(copy.snapshot));
+        transfer.allows_incomplete = options.allow_incomplete;
+        transfers.push((volume, copy.repository, transfer));
     }
     if !options.together && !partners.is_empty() {
         let (claim, others) = (&found.claim, claims(&partners));

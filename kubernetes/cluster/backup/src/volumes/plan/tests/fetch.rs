@@ -3,13 +3,14 @@
 use super::*;
 
 /// Whether a restore evicts its pod, if the node answers each fetch with `outcome`, or never takes it up.
-fn evicts(outcome: Option<Outcome>) -> bool {
+fn evicts(outcome: Option<Outcome>, allows_incomplete: bool) -> bool {
     let (mut world, name) = (World::new(0), VOLUMES[0]);
     world.has_faults = false;
     world.schedule("a");
     world.change(name, |volume| {
         let mut transfer = Transfer::new("id".into(), Kind::Restore, volume.home.clone(), Some("snapshot".into()));
         transfer.fetch = Some(if outcome.is_some() { Fetch::Running } else { Fetch::Offered });
+        transfer.allows_incomplete = allows_incomplete;
         volume.begin(transfer);
     });
     for _ in 0..2 * ATTEMPTS {
@@ -23,11 +24,18 @@ fn evicts(outcome: Option<Outcome>) -> bool {
 
 #[test]
 fn a_restore_whose_download_fails_stops_no_pod() {
-    assert!(!evicts(Some(Outcome::Failed { error: "the disk is full".into() })));
-    assert!(evicts(Some(Outcome::Fetched { lost: None })));
+    assert!(!evicts(Some(Outcome::Failed { error: "the disk is full".into() }), false));
+    assert!(evicts(Some(Outcome::Fetched { lost: None }), false));
+}
+
+#[test]
+fn a_damaged_copy_is_restored_only_if_that_is_allowed() {
+    for is_allowed in [false, true] {
+        assert_eq!(evicts(Some(Outcome::Fetched { lost: Some("table".into()) }), is_allowed), is_allowed);
+    }
 }
 
 #[test]
 fn an_older_node_restores_without_a_fetch() {
-    assert!(evicts(None));
+    assert!(evicts(None, false));
 }
