@@ -6,10 +6,9 @@ use schema::time::{format, human_duration};
 
 use super::{copies::VolumeCopy, state::Volume};
 
-/// How many seconds of a volume's data a restore gives up by itself, so that it fits the others of its pod.
+/// How many seconds of a volume's data a restore gives up by itself, so that it fits the others of its pod or is
+/// consistent. A much older copy may be of a database that was still empty.
 const LAG_SECONDS_MAX: i64 = 3 * 3600;
-/// How many it gives up for a consistent copy. A much older one may be of a database that was still empty.
-const CONSISTENT_LAG_SECONDS_MAX: i64 = 86_400;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chosen {
@@ -26,14 +25,14 @@ pub fn newest_at(copies: &[VolumeCopy], moment: i64) -> Option<Chosen> {
 }
 
 /// The last copy up to `moment` that is known to be consistent.
-pub fn last_consistent(copies: &[VolumeCopy], moment: i64) -> Option<&VolumeCopy> {
+fn last_consistent(copies: &[VolumeCopy], moment: i64) -> Option<&VolumeCopy> {
     copies.iter().rfind(|copy| !copy.may_be_inconsistent && copy.time.unix_timestamp() <= moment)
 }
 
-/// The copies to choose from: none after the [`last_consistent`] one, unless that is much older.
+/// The copies to choose from: none after the last consistent one, unless that is much older.
 pub fn preferred(copies: &[VolumeCopy], moment: i64) -> &[VolumeCopy] {
     let Some((sound, newest)) = last_consistent(copies, moment).zip(newest_at(copies, moment)) else { return copies };
-    let is_recent = newest.time - sound.time.unix_timestamp() <= CONSISTENT_LAG_SECONDS_MAX;
+    let is_recent = newest.time - sound.time.unix_timestamp() <= LAG_SECONDS_MAX;
     if is_recent { &copies[..copies.partition_point(|copy| copy.time <= sound.time)] } else { copies }
 }
 
@@ -127,8 +126,8 @@ mod tests {
     }
 
     #[test]
-    fn a_consistent_copy_is_preferred_for_a_day_and_the_other_one_is_named() {
-        let limit = 10 + CONSISTENT_LAG_SECONDS_MAX;
+    fn a_consistent_copy_is_preferred_for_three_hours_and_the_other_one_is_named() {
+        let limit = 10 + LAG_SECONDS_MAX;
         let mut all = copies(&[(5, "a"), (10, "sound"), (limit, "b"), (limit + 1, "c")]);
         all.iter_mut().for_each(|copy| copy.may_be_inconsistent = copy.snapshot != "sound");
         for (moment, snapshot, said) in [

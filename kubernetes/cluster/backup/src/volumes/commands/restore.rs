@@ -108,12 +108,6 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         if let Some(warning) = copies.warning(&volume.name, &copy, moment) {
             println!("{warning}");
         }
-        if copy.may_be_inconsistent && !options.allow_inconsistent {
-            ensure!(
-                choice::last_consistent(&copies.of(&volume.name).await?, copy.time).is_none(),
-                "choose between the older consistent copy, with --to, and this one, with --allow-inconsistent"
-            );
-        }
         if copies.has_target()
             && let Err(error) = copies.check(&copy).await
         {
