@@ -27,7 +27,7 @@ use cluster_config::{
     yaml,
 };
 use control_plane::membership::peer;
-use host::{address, privileges};
+use host::{address, families::HasFamily as _, privileges};
 use node_agent::join::discovery;
 
 use super::{Command, CommandLine, help, why};
@@ -86,14 +86,18 @@ fn parse_from(arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, Files)> 
 }
 
 /// All servers may have one file, whose `server` is the address of the first. A token proves that the cluster exists.
-/// A host name or a loopback address may lead each machine to itself.
+/// A host name or a loopback address may lead each machine to itself, and a further address, such as keepalived's,
+/// may move between them.
 fn is_first_server(join: &JoinOptions) -> bool {
     let has_file = join.token_file.as_ref().is_some_and(|path| path.try_exists().unwrap_or(true));
     let server = discovery::server_url(&join.server).ok().and_then(|url| peer::address(&url));
     let is_own = |server: SocketAddr| {
+        let (family, floating) = (server.ip().family(), network::floating::held());
+        let given = join.cluster.node.node_ip.as_ref().and_then(|given| given.of(family));
         server.port() == join.cluster.port
             && !server.ip().is_loopback()
-            && address::is_local(server.ip(), &network::floating::held()).unwrap_or(false)
+            && given.or_else(|| address::find(family, &[], &floating).ok()) == Some(server.ip())
+            && address::is_local(server.ip(), &floating).unwrap_or(false)
     };
     join.control_plane && join.token.is_none() && !has_file && server.is_some_and(is_own)
 }
