@@ -35,7 +35,7 @@ pub struct Options {
     #[arg(long, env = "RUDDER_DISABLE", value_name = "PART", value_delimiter = ',', num_args = 0..=1)]
     pub disable: Option<Vec<BuiltIn>>,
 
-    /// Makes --disable the cluster's new list. Without this flag, a list that differs from the cluster's is refused.
+    /// Makes --disable the cluster's new list. Without this flag, the cluster keeps the list that it has.
     #[arg(long, env = "RUDDER_CHANGE_DISABLED", value_parser = clap::builder::BoolishValueParser::new())]
     pub change_disabled: bool,
 }

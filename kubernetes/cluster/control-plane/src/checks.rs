@@ -76,7 +76,11 @@ pub(crate) fn checked_node(
     stored: &StoredCluster,
 ) -> anyhow::Result<Node> {
     let ranges = stored_cluster::resolve_ranges(options, stored)?;
-    let disabled = stored.tolerate(options.disabled(stored.disabled.as_ref()))?;
+    // The kubelet obeys --cloud-provider in any case, so two load balancers would compete.
+    let has_two_balancers = options.node.parts.cloud.is_external()
+        && stored.disabled.as_ref().is_some_and(|disabled| !disabled.contains(BuiltIn::LoadBalancer));
+    let disabled = options.disabled(stored.disabled.as_ref());
+    let disabled = if has_two_balancers { Some(disabled?) } else { stored.tolerate(disabled)? };
     let disabled = disabled.or_else(|| stored.disabled.clone()).unwrap_or_default();
     options.parts.wireguard.check(!disabled.contains(BuiltIn::PodNetwork))?;
     check_ranges(options, &ranges)?;

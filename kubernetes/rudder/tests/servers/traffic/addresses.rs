@@ -106,6 +106,7 @@ pub async fn pool_addresses_move_and_dns_settings_reach_workers(lab: Lab) {
     assert!(holds(&server, "10.88.0.201"));
 
     server.stop().await;
+    server.refused("rudder --cloud-provider external", "--change-disabled");
     server.start("--cloud-provider external --change-disabled").await;
     until("the load balancer is gone", async || {
         let service = client.get(&SERVICES, "default", "one").await.unwrap();
