@@ -56,6 +56,8 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 pub const STALE: Duration = Duration::from_secs(120);
 /// The first read-back leaves the disk to a server that starts.
 const READ_BACK_DELAY: Duration = Duration::from_secs(600);
+/// A read-back that has failed is repeated before its alert fires.
+const READ_BACK_RETRY: Duration = Duration::from_secs(3600);
 /// How long the last upload may delay the exit.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -427,8 +429,10 @@ impl Work {
         loop {
             if let Err(error) = self.read_back(stop).await {
                 tracing::error!("the backups cannot be read back: {error:#}");
+                sleep(READ_BACK_RETRY).await;
+            } else {
+                sleep(DAY).await;
             }
-            sleep(DAY).await;
         }
     }
 

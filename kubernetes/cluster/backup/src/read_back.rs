@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     keys,
-    s3::{Objects, mirror::Piece},
+    s3::{Objects, is_archived, mirror::Piece},
 };
 
 /// In this many days all objects in the bucket are read.
@@ -37,10 +37,14 @@ pub async fn in_bucket(bucket: &impl Objects, pieces: &[Piece], day: u64) -> any
         piece.object.hash(&mut hasher);
         if hasher.finish() % CYCLE_DAYS == day % CYCLE_DAYS
             && let Some(original) = piece.original().await?
-            // The last piece of a log may have grown since.
-            && !bucket.get(&piece.object).await?.starts_with(&original)
         {
-            return Ok(Some(format!("{} differs from what was uploaded", piece.object)));
+            let uploaded = match bucket.get(&piece.object).await {
+                Err(error) if is_archived(&error) => continue,
+                uploaded => uploaded?,
+            };
+            // The last piece of a log may have grown since.
+            if !uploaded.starts_with(&original) {
+            return Ok(Some(format!("{} differs from what was uploaded", piece.object)));}
         }
     }
     Ok(None)
