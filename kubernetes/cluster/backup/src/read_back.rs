@@ -44,7 +44,8 @@ pub async fn in_bucket(bucket: &impl Objects, pieces: &[Piece], day: u64) -> any
             };
             // The last piece of a log may have grown since.
             if !uploaded.starts_with(&original) {
-            return Ok(Some(format!("{} differs from what was uploaded", piece.object)));}
+                return Ok(Some(format!("{} differs from what was uploaded", piece.object)));
+            }
         }
     }
     Ok(None)
