@@ -8,7 +8,7 @@
 //! |---|---|
 //! | computing | [`offload`], [`offload_for`] |
 //! | decoding an object that is kept across an await | [`reserve_decoded`], [`reserve_for`], [`reserve_for_body`] |
-//! | reading from the store | [`reserve`], [`read`] |
+//! | reading from the store | [`reserve`], [`read`], [`page_read`] |
 //! | keeping what could be read again | [`keep_spare`] |
 //! | waiting under a timeout that fails open, or for a lock that all flows share | [`in_own_task`] |
 //!
@@ -35,7 +35,7 @@ use parking_lot::Mutex;
 use schema::{codec::footprint, interrupt};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
-    sync::Notify,
+    sync::{Notify, OwnedSemaphorePermit},
 };
 use tokio_util::task::AbortOnDropHandle;
 
@@ -307,6 +307,12 @@ where
     let reserved = Box::pin(budget.wait_for(bytes)).await;
     budget.kept.lock().extend(reserved);
     read().await
+}
+
+/// Waits until the flow may read another page of unknown size. The holder must not wait for memory or for a client.
+pub async fn page_read(queue: &str) -> Option<OwnedSemaphorePermit> {
+    let budget = current()?;
+    Some(budget.pool.page_read(budget.flow, queue).await)
 }
 
 /// Reserves bytes that the current request can do without. Returns false if they are better left to others.

@@ -15,6 +15,8 @@ use super::{
 };
 use crate::api::User;
 
+const PAGE_READS_PER_FLOW: usize = 4;
+
 pub struct Pool {
     pub account: Arc<Account>,
     pub unsent: Arc<Unsent>,
@@ -22,6 +24,7 @@ pub struct Pool {
     threads: Arc<Semaphore>,
     threads_per_flow: usize,
     /// Only a flow's part is queued for `threads`, so one with many requests delays others no more than one with a few.
+    /// The permits for reading pages are here too, under IDs of their own.
     flows: Mutex<HashMap<FlowId, Arc<Semaphore>>>,
 }
 
@@ -60,11 +63,16 @@ impl Pool {
     }
 
     pub(super) async fn thread(&self, flow: FlowId) -> [OwnedSemaphorePermit; 2] {
-        let own = self.threads_of(flow).acquire_owned().await.expect("it is never closed");
+        let own = self.semaphore(flow, self.threads_per_flow).acquire_owned().await.expect("it is never closed");
         [own, self.threads.clone().acquire_owned().await.expect("it is never closed")]
     }
 
-    fn threads_of(&self, flow: FlowId) -> Arc<Semaphore> {
+    pub(super) async fn page_read(&self, flow: FlowId, queue: &str) -> OwnedSemaphorePermit {
+        let reads = self.semaphore(self.id((flow, "pages", queue)), PAGE_READS_PER_FLOW);
+        reads.acquire_owned().await.expect("it is never closed")
+    }
+
+    fn semaphore(&self, flow: FlowId, permits: usize) -> Arc<Semaphore> {
         let mut flows = self.flows.lock();
         if flows.len() == flows.capacity() {
             flows.retain(|_, threads| Arc::strong_count(threads) > 1);
@@ -72,6 +80,6 @@ impl Pool {
             let kept = flows.len();
             flows.reserve(kept);
         }
-        flows.entry(flow).or_insert_with(|| Arc::new(Semaphore::new(self.threads_per_flow))).clone()
+        flows.entry(flow).or_insert_with(|| Arc::new(Semaphore::new(permits))).clone()
     }
 }

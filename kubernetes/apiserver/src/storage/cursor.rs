@@ -5,7 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{At, KEYS_PER_TXN, PAGE, Packed, Packer, Page, Storage, Stored, after, next_key};
-use crate::{api::Status, budget::PAGE_BYTES};
+use crate::{
+    api::Status,
+    budget::{self, PAGE_BYTES},
+};
 
 /// etcd limits pages only by key count, so after the first page the count adapts to the size of the values.
 const FIRST_KEYS: usize = 500;
@@ -127,7 +130,12 @@ impl Cursor {
         let known = self.remaining.filter(|remaining| *remaining > keys as i64);
         let end = known.and_then(|_| storage.landmarks.lock().ahead(prefix, &start));
         let before = end.clone().unwrap_or_else(|| after(prefix).into());
+        // A conversion webhook may be slow, or list something itself, so other lists do not queue behind it.
+        let permit = budget::page_read(if storage.conversion.is_some() { prefix } else { "" }).await;
         let mut page = storage.page(before, prefix, &start, keys, self.at).await?;
+        if permit.is_some() {
+            trim(&mut page);
+        }
         if let Some(last) = page.items.last() {
             self.start = next_key(&last.key);
         }
@@ -141,5 +149,34 @@ impl Cursor {
             storage.landmarks.lock().note(prefix.as_bytes().max(&start), &self.start);
         }
         Ok(page)
+    }
+}
+
+/// Cuts a page that is far larger than what a request is charged for it. The rest is read again.
+fn trim(page: &mut Page) {
+    let (mut kept, mut bytes) = (0, 0);
+    for item in &page.items {
+        kept += usize::from(bytes < PAGE_BYTES);
+        bytes += item.value.len();
+    }
+    if bytes > 2 * PAGE_BYTES {
+        page.remaining += (page.items.len() - kept) as i64;
+        // The objects share the buffer of the store's response.
+        page.items = page.items[..kept].iter().map(Stored::detached).collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_cut_from_an_oversized_page_remains_to_be_read() {
+        let item = Stored::new(Bytes::from_static(b"key"), Bytes::from(vec![0; PAGE_BYTES / 2]), 1);
+        for (count, expected) in [(0, (0, 5)), (4, (4, 5)), (16, (2, 19))] {
+            let mut page = Page { items: vec![item.clone(); count], revision: 1, remaining: 5 };
+            trim(&mut page);
+            assert_eq!((page.items.len(), page.remaining), expected);
+        }
     }
 }
