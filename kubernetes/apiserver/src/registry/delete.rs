@@ -16,7 +16,7 @@ use super::{Item, WriteContext, strategies::custom_resource_definition::mark_ter
 use crate::{
     api::{Cause, Operation, Status, paths},
     catalog::Resource,
-    storage::{At, Outcome},
+    storage::Outcome,
 };
 
 #[derive(Debug, Clone, Default)]
@@ -98,7 +98,7 @@ pub async fn delete(call: &WriteContext<'_>, options: &DeleteOptions) -> Result<
     }
     let storage = call.registry.storage_for(resource);
     let key = resource.key(call.namespace, call.name);
-    let mut current = storage.get(&key, At::Newest).await?.0;
+    let mut current = call.read_current(&storage, &key).await?;
     loop {
         let stored = current.ok_or_else(|| call.not_found())?;
         let _memory = call.reserve_for(&stored.value).await;

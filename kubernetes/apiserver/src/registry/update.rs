@@ -16,7 +16,7 @@ use crate::{
     authorization::Action,
     budget,
     catalog::Resource,
-    storage::{At, Outcome, Stored, value},
+    storage::{Outcome, Stored, value},
 };
 
 /// How to compute the new object from the current one.
@@ -38,7 +38,7 @@ pub async fn update(call: &WriteContext<'_>, change: &Change<'_>, may_create: bo
     let key = call.resource.key(namespace, call.name);
     let guess = storage.guess(&key);
     let mut is_cached = guess.is_some();
-    let mut current = if is_cached { guess } else { storage.get(&key, At::Newest).await?.0 };
+    let mut current = if is_cached { guess } else { call.read_current(&storage, &key).await? };
     loop {
         let Some(stored) = current else {
             if !may_create && !call.resource.creates_on_update || !call.subresource.is_empty() {
@@ -47,7 +47,7 @@ pub async fn update(call: &WriteContext<'_>, change: &Change<'_>, may_create: bo
             match create_on_update(call, change, namespace).await {
                 // A concurrent request has created the object.
                 Err(status) if status.is_already_exists() && !call.options.dry_run => {
-                    current = storage.get(&key, At::Newest).await?.0;
+                    current = call.read_current(&storage, &key).await?;
                     if current.is_none() {
                         return Err(status);
                     }
@@ -59,7 +59,7 @@ pub async fn update(call: &WriteContext<'_>, change: &Change<'_>, may_create: bo
         let step = replace(call, change, namespace, &stored).await;
         if std::mem::take(&mut is_cached) && has_written_nothing(&step, &stored) {
             // The cached value may be stale, and no transaction has checked it.
-            current = storage.get(&key, At::Newest).await?.0;
+            current = call.read_current(&storage, &key).await?;
             if current.as_ref().is_none_or(|current| current.revision != stored.revision || current.is_stale) {
                 continue;
             }

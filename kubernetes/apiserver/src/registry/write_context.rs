@@ -18,7 +18,7 @@ use crate::{
     budget::{self, Reserved},
     catalog::Resource,
     metrics::steps,
-    storage::{At, Outcome, is_too_large},
+    storage::{At, Outcome, Storage, Stored, is_too_large},
 };
 
 /// The headers of a response have room for fewer and shorter warnings than these limits allow.
@@ -103,6 +103,16 @@ impl WriteContext<'_> {
     /// reservations and locks, so it must not wait.
     pub(super) async fn reserve_for(&self, value: &[u8]) -> Reserved {
         if self.guard.is_some() { budget::reserve_for(value).await } else { None }
+    }
+
+    /// Reads the object to change, and charges it until the response. A deletecollection has been charged for a page,
+    /// and would otherwise add up all that it deletes.
+    pub(super) async fn read_current(&self, storage: &Storage, key: &str) -> Result<Option<Stored>, Status> {
+        let is_charged = self.guard.is_some() && !self.options.is_for_collection;
+        let bytes = |(found, _): &(Option<Stored>, i64)| {
+            found.as_ref().filter(|_| is_charged).map_or(0, |found| found.value.len())
+        };
+        Ok(budget::read(|| storage.get(key, At::Newest), bytes).await?.0)
     }
 
     /// Checks a permission that a write needs in addition to that of the request itself.
