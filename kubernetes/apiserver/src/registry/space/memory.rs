@@ -5,7 +5,8 @@
 //!
 //! | memory in use | |
 //! |---|---|
-//! | below 60 %, without the requests in progress | no limit |
+//! | below 60 % | no limit |
+//! | from 60 % only with the requests in progress | growth is not counted, but a used allowance stays used |
 //! | from 60 % | each namespace may grow by an allowance. The one that causes the shortage is soon through it |
 //! | from 90 % | no allowance |
 //!
@@ -69,7 +70,7 @@ impl Shortage {
 
     /// Returns the bytes that it has charged to the namespace's allowance.
     pub(super) fn admit(&mut self, write: &Write<'_>, live: u64, now: Instant) -> Result<u64, Status> {
-        let Some(memory) = self.memory(now).filter(|memory| is_short(*memory)) else {
+        let Some(memory) = self.memory(now).filter(|memory| memory.percent() >= SHORT_PERCENT) else {
             self.grown.clear();
             self.reserve.renew();
             return Ok(0);
@@ -89,6 +90,9 @@ impl Shortage {
         }
         let grown = self.grown.entry(write.namespace.to_owned()).or_default();
         grown.release(grown.live.saturating_sub(live));
+        if grown.bytes < allowance && !is_short(memory) {
+            return Ok(0);
+        }
         if memory.percent() < EXHAUSTED_PERCENT && grown.bytes < allowance {
             *grown = Growth { bytes: grown.bytes + write.growth(), live };
             if grown.bytes >= allowance {

@@ -102,6 +102,16 @@ async fn requests_in_progress_cause_no_shortage() {
         let charged = budget::Budget::new(&pool, pool.id(()), budget::Purpose::Write).run(create, || {}).await;
         assert_eq!(charged.unwrap().unwrap() > 0, is_charged);
     }
+
+    // Nor do they end one.
+    let (guard, _) = guard_with_memory(70);
+    let large = || write("alice", Target::Other, "shop", None, LARGE);
+    for _ in 0..5 {
+        guard.admit(large()).await.unwrap();
+    }
+    let create = Box::pin(async move { guard.admit(large()).await });
+    let refused = budget::Budget::new(&pool, pool.id(()), budget::Purpose::Write).run(create, || {}).await;
+    assert_eq!(refused.unwrap().unwrap_err().code, 403);
 }
 
 #[tokio::test(start_paused = true)]
