@@ -4,7 +4,7 @@
 //! of the account, two get a third each, and something is always left for the next. Whatever the others hold, a flow has
 //! a small guarantee for each [`Purpose`], so that its uploads do not stop its reads, nor its logs its watches.
 //!
-//! No request waits for one that waits for it:
+//! Within the server, no request waits for one that waits for it:
 //!
 //! - A new request waits while it holds nothing.
 //! - A request that needs more goes before new ones. If there is no room, it gets its flow's overdraft, and does not
@@ -12,6 +12,9 @@
 //! - Output is charged without waiting, and sending it needs no further bytes. While a flow has too much, its requests
 //!   wait and its streams pause, until the clients read it or [`super::unsent`] closes their responses.
 //! - Streams do not end by themselves, so nothing waits for them: one that does not fit is refused.
+//!
+//! A write keeps its bytes while it calls a webhook, so the webhook's own requests in the same flow can wait until that
+//! call times out. Token and access reviews therefore have a separate flow.
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -232,6 +232,9 @@ pub async fn serve(
     let flow = server.pool.flow_of(&user, &target.info.namespace);
     // A busy controller would lose its leadership if its Lease queued behind its other requests.
     let flow = if is_lease { server.pool.id((flow, "leases")) } else { flow };
+    // A webhook may ask for a review while the write that called it holds up the flow's other writes.
+    let is_review = matches!(target.info.group.as_str(), "authentication.k8s.io" | "authorization.k8s.io");
+    let flow = if is_review { server.pool.id((flow, "reviews")) } else { flow };
     let budget = Budget::new(&server.pool, flow, if is_write { Purpose::Write } else { Purpose::Read });
     let seat_uids = seat.as_mut().map(|seat| [take(&mut seat.schema_uid), take(&mut seat.level_uid)]);
     let bytes = initial_bytes(server, &target, &query, &user, (!long_running).then_some(&body));
