@@ -345,8 +345,20 @@ impl<'a> Request<'a> {
             || registry::list::list(registry, self.resource, &prefix, &selection, &list_options, Detail::Whole);
         let mut listing = Box::pin(self.read_list(listing)).await?;
         let (call, mut deleted, mut bytes) = (self.call(&write_options), Vec::new(), 0);
-        let mut keeps_deleted = true;
-        while let Some(mut items) = listing.next_whole().await? {
+        let (mut keeps_deleted, mut limit) = (true, list_options.limit);
+        loop {
+            let Some(mut items) = listing.next_whole().await? else {
+                if limit == 0 || listing.meta.continue_token.is_empty() {
+                    break;
+                }
+                // A page of large objects ends before the limit, and clients do not continue a deletecollection.
+                let continue_token = listing.meta.continue_token.clone();
+                let rest = ListOptions { limit, continue_token, ..ListOptions::default() };
+                let next = registry::list::list(registry, self.resource, &prefix, &selection, &rest, Detail::Whole);
+                listing = Box::pin(next).await?;
+                continue;
+            };
+            limit = limit.saturating_sub(items.len());
             items.retain(|item| {
                 let key = String::from_utf8_lossy(&item.key);
                 !registry::is_system_priority_class(self.resource, key.rsplit('/').next().unwrap_or(""))
