@@ -129,7 +129,8 @@ async fn any_revision_is_restored_as_a_reader_saw_it() {
     let recording = Recording::start(&[member.endpoint()], 1);
     for round in 0..4 {
         recording.grow(20).await;
-        wait_until("a full backup", || metric(&member, "pintle_backup_full_total") >= 1.0).await;
+        // The first one after a kill may be of the same entry as the last one before it.
+        wait_until("a new full backup", || metric(&member, "pintle_backup_full_total") >= 2.0).await;
         match round % 2 {
             0 => assert_eq!(member.stop(), Some(0)),
             _ => {
