@@ -54,6 +54,8 @@ const ARENA_BLOCK_BYTES: usize = 64 << 10;
 const OPEN_FILES_MAX: i32 = 4096;
 /// How far a cursor steps before it seeks instead.
 pub(crate) const STEPS_MAX: usize = 8;
+/// The same within one step. A deleted version is two records: itself and its deletion marker.
+pub(crate) const SKIPPED_RECORDS_MAX: u64 = 2 * STEPS_MAX as u64;
 
 pub(crate) struct Db {
     raw: DB,
@@ -236,8 +238,7 @@ impl Db {
 
     pub fn versions(&self) -> Versions<'_> {
         let mut options = ReadOptions::default();
-        // A deleted version is two records: itself and its deletion marker.
-        options.set_max_skippable_internal_keys(2 * STEPS_MAX as u64);
+        options.set_max_skippable_internal_keys(SKIPPED_RECORDS_MAX);
         Versions(self.cursor_with(DATA, options))
     }
 
@@ -313,7 +314,7 @@ impl Db {
         Ok(files.iter().map(|file| file.size as u64).sum())
     }
 
-    pub fn cursor_with(&self, family: &'static str, options: ReadOptions) -> Cursor<'_> {
+    fn cursor_with(&self, family: &'static str, options: ReadOptions) -> Cursor<'_> {
         Cursor { raw: self.raw.raw_iterator_cf_opt(self.cf(family), options), db: self }
     }
 
@@ -547,12 +548,6 @@ impl Cursor<'_> {
 pub(crate) struct Versions<'a>(Cursor<'a>);
 
 impl Versions<'_> {
-    /// The next record, if it is near. After `None`, [`Versions::advance_to`] must follow, which reports any error.
-    pub fn step(&mut self) -> Option<(&[u8], &[u8])> {
-        self.0.next();
-        self.0.raw.item()
-    }
-
     /// Moves to the first key not below `target`: by steps while it is near and ahead, else by a seek.
     pub fn advance_to(&mut self, target: &[u8]) -> Result<(), StorageError> {
         for step in 0..STEPS_MAX {

@@ -46,6 +46,7 @@ mod index;
 mod keys;
 mod lease;
 mod load;
+mod lookup;
 pub mod planted;
 mod range;
 mod record;

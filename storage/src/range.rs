@@ -18,6 +18,7 @@ use proto::{
     },
     mvccpb::KeyValue,
 };
+use rocksdb::ReadOptions;
 
 use crate::{
     db::{DATA, Db, STEPS_MAX},
@@ -25,6 +26,7 @@ use crate::{
     event::Event,
     index::{Entry, Index},
     keys,
+    lookup::Lookup,
     record::Kind,
     stream::after,
 };
@@ -196,19 +198,12 @@ impl Snapshot<'_> {
             }
             return Ok(());
         }
-        let mut cursor = self.db.versions();
+        let mut lookup = Lookup::new(self.db, ReadOptions::default);
         let mut wanted = Vec::new();
         for (i, (key, entry)) in entries.enumerate() {
             wanted.clear();
             keys::put_data_key(key, entry.mod_revision, &mut wanted);
-            // Mostly it is the next one.
-            let item = match cursor.step() {
-                Some((at, value)) if at == wanted => Some(value),
-                _ => {
-                    cursor.advance_to(&wanted)?;
-                    cursor.item()?.and_then(|(at, value)| (at == wanted).then_some(value))
-                }
-            };
+            let item = lookup.record(&wanted)?;
             let version = self.db.open_version(&wanted, item.ok_or_else(|| missing(key, entry))?)?;
             out.put(key, version.ok_or_else(|| missing(key, entry))?);
             if i + 1 == SAMPLE {
@@ -322,7 +317,7 @@ impl Snapshot<'_> {
         Ok(())
     }
 
-    /// Fetches the values that are not there yet: one by one when few, else along one cursor.
+    /// Fetches the values that are not there yet. A few are not worth a cursor.
     fn fetch(&self, found: &mut [Found]) -> Result<(), Failed> {
         if found.len() <= STEPS_MAX {
             for found in found.iter_mut().filter(|found| !found.has_value) {
@@ -331,16 +326,15 @@ impl Snapshot<'_> {
             }
             return Ok(());
         }
-        let mut cursor = self.db.versions();
+        let mut lookup = Lookup::new(self.db, ReadOptions::default);
         for found in found.iter_mut().filter(|found| !found.has_value) {
             if let Some(kv) = self.pending(found.at) {
                 found.kv = kv.clone();
             } else {
                 let wanted = keys::data_key(&found.kv.key, found.at);
-                cursor.advance_to(&wanted)?;
-                let kv = match cursor.item()? {
-                    Some((at, value)) if at == wanted => self.db.decode_version(at, value, &found.kv.key)?,
-                    _ => None,
+                let kv = match lookup.record(&wanted)? {
+                    Some(value) => self.db.decode_version(&wanted, value, &found.kv.key)?,
+                    None => None,
                 };
                 let missing = || Failed::Missing { key: found.kv.key.clone(), revision: found.at };
                 found.kv = kv.ok_or_else(missing)?;

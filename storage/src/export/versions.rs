@@ -1,10 +1,9 @@
 //! All versions in order of revisions, although `data` is sorted by key.
 //!
-//! A window of events is sorted by key, and its versions are read into a buffer: with a cursor where they are neighbours,
-//! which is several times cheaper, and with gets where they are scattered. What does not fit into the buffer is read
+//! A window of events is sorted by key, and its versions are read into a buffer. What does not fit into the buffer is read
 //! when it is visited, so memory is bounded whatever the size of the values.
 
-use std::{cmp::Ordering, ops::Range};
+use std::ops::Range;
 
 use bytes::Bytes;
 use prost::Message;
@@ -12,9 +11,10 @@ use proto::{Revision, mvccpb::KeyValue};
 
 use super::Export;
 use crate::{
-    db::{Cursor, DATA, EVENTS},
+    db::{DATA, EVENTS},
     error::StorageError,
     keys,
+    lookup::Lookup,
     record::Kind,
 };
 
@@ -22,13 +22,6 @@ const WINDOW_EVENTS: usize = 4096;
 const WINDOW_KEY_BYTES: usize = 1 << 20;
 /// The buffer takes no further version once it has this size.
 const BUFFER_BYTES: usize = 8 << 20;
-/// The cursor steps over so many records, or so many bytes, before it seeks.
-const STEPS_MAX: usize = 8;
-const STEPPED_BYTES_MAX: usize = 32 << 10;
-/// A seek reads a block of every table of level 0, where a get has Bloom filters. After so many seeks in a row, so many
-/// versions are read with gets.
-const SEEKS_MAX: usize = 3;
-const GETS_AFTER_SEEKS: usize = 128;
 
 impl Export<'_> {
     /// [`Export::each_version`], with each version as an encoded [`KeyValue`].
@@ -91,9 +84,7 @@ struct Version {
 
 struct Reader<'a> {
     export: &'a Export<'a>,
-    cursor: Cursor<'a>,
-    seeks_in_a_row: usize,
-    gets_left: usize,
+    lookup: Lookup<'a>,
     buffer: Vec<u8>,
     /// The last version that was not in the buffer.
     single: Vec<u8>,
@@ -101,8 +92,7 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn new(export: &'a Export<'a>) -> Self {
-        let cursor = export.db.cursor_with(DATA, export.uncached());
-        Reader { export, cursor, seeks_in_a_row: 0, gets_left: 0, buffer: Vec::new(), single: Vec::new() }
+        Reader { export, lookup: Lookup::new(export.db, || export.uncached()), buffer: Vec::new(), single: Vec::new() }
     }
 
     /// Reads the puts of a window in key order, as many as fit.
@@ -115,42 +105,10 @@ impl<'a> Reader<'a> {
             if begin >= BUFFER_BYTES {
                 break;
             }
-            self.read(version)?;
+            self.export.encode(version, self.lookup.record(&version.data_key)?, &mut self.buffer)?;
             version.buffered = Some(begin..self.buffer.len());
         }
         Ok(())
-    }
-
-    fn read(&mut self, version: &Version) -> Result<(), StorageError> {
-        if self.gets_left > 0 {
-            self.gets_left -= 1;
-            return self.export.get(version, &mut self.buffer);
-        }
-        if self.step_to(&version.data_key)? {
-            self.seeks_in_a_row = 0;
-        } else {
-            self.cursor.seek(&version.data_key);
-            self.seeks_in_a_row += 1;
-            if self.seeks_in_a_row == SEEKS_MAX {
-                (self.seeks_in_a_row, self.gets_left) = (0, GETS_AFTER_SEEKS);
-            }
-        }
-        let record = self.cursor.item()?.filter(|(at, _)| *at == version.data_key).map(|(_, record)| record);
-        self.export.encode(version, record, &mut self.buffer)
-    }
-
-    /// Whether a few steps have brought the cursor to `wanted`.
-    fn step_to(&mut self, wanted: &[u8]) -> Result<bool, StorageError> {
-        let (mut steps, mut bytes) = (0, 0);
-        while let Some((at, record)) = self.cursor.item()? {
-            (steps, bytes) = (steps + 1, bytes + record.len());
-            match at.cmp(wanted) {
-                Ordering::Equal => return Ok(true),
-                Ordering::Less if steps <= STEPS_MAX && bytes <= STEPPED_BYTES_MAX => self.cursor.next(),
-                Ordering::Less | Ordering::Greater => break,
-            }
-        }
-        Ok(false)
     }
 
     fn encoded(&mut self, version: &Version) -> Result<&[u8], StorageError> {
