@@ -71,8 +71,7 @@ async fn wait_archived(member: &Member) {
 fn restore_to(backups: &Path, goal: Goal, member: Option<u64>, to: &Path) -> Result<Restored, BackupError> {
     let membership = Membership { data_dir: Some(to.into()), ..Membership::default() };
     let request = Request { dir: backups.into(), goal, cluster: None, member, membership };
-    // A restore blocks on tokio's channels. Within a task, they stay pending once its budget is used up.
-    std::thread::spawn(move || restore(&request, &Progress::hidden())).join().unwrap()
+    restore(&request, &Progress::hidden())
 }
 
 /// All keys at a revision, from a member that is started on the restored directory.

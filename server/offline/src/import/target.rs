@@ -164,7 +164,8 @@ impl Target {
         if self.wal_dir.is_some() {
             etcd_guard::guard_wal_dir(&wal).map_err(|error| ImportError::io(&wal, error))?;
         }
-        futures::executor::block_on(begin_log(&wal, beginning))?;
+        // Within a tokio task, the log's channels would stay pending for ever once the task's budget is used up.
+        futures::executor::block_on(tokio::task::unconstrained(begin_log(&wal, beginning)))?;
         self.identity.write(&partial.join("identity"))?;
 
         for dir in [store, &wal, partial] {
