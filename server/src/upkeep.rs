@@ -26,6 +26,7 @@ pub fn bound_log(ctx: Arc<Context>, catch_up_entries: u64) {
     let bytes = LOG_BYTES.max((LOG_BYTES / CATCH_UP_ENTRIES).saturating_mul(catch_up_entries));
     host::spawn(ctx.shutdown.clone().run_until_cancelled_owned(async move {
         loop {
+            // A pace: each trim flushes the store, and only the next one can purge what that has flushed.
             sleep(INTERVAL).await;
             ctx.node.trim_log(bytes).await;
         }
