@@ -33,6 +33,8 @@ pub type Observations = BTreeMap<Signal, Observation>;
 pub struct State {
     /// When each threshold that is met was first observed, by its index.
     first_observed: BTreeMap<usize, Time>,
+    /// The indices of those whose grace period has passed.
+    due: Vec<usize>,
     /// When a threshold of each signal was last met.
     last_observed: BTreeMap<Signal, Time>,
 }
@@ -45,22 +47,20 @@ impl State {
         observed: &Observations,
         now: Time,
     ) -> (Vec<NodeConditionType>, Option<Threshold>) {
-        let known = std::mem::take(&mut self.first_observed);
+        let (known, was_due) = (std::mem::take(&mut self.first_observed), std::mem::take(&mut self.due));
         for (index, threshold) in thresholds.list.iter().enumerate() {
             let Some(observed) = observed.get(&threshold.signal) else { continue };
-            // A threshold that is met stays so until the minimum reclaim is reached.
-            let reclaim = if known.contains_key(&index) { threshold.reclaim.of(observed.capacity) } else { 0 };
+            // A threshold that is past its grace period stays met until the minimum reclaim is reached.
+            let reclaim = if was_due.contains(&index) { threshold.reclaim.of(observed.capacity) } else { 0 };
             if observed.available < threshold.least.of(observed.capacity).saturating_add(reclaim) {
-                self.first_observed.insert(index, known.get(&index).copied().unwrap_or(now));
+                let since = known.get(&index).copied().unwrap_or(now);
+                self.due.extend((now.since(since) >= threshold.grace.unwrap_or(Duration::ZERO)).then_some(index));
+                self.first_observed.insert(index, since);
                 self.last_observed.insert(threshold.signal, now);
             }
         }
         self.last_observed.retain(|_, last| *last == now || now.since(*last) < thresholds.shown);
-        let due = self
-            .first_observed
-            .iter()
-            .filter(|(index, since)| now.since(**since) >= thresholds.list[**index].grace.unwrap_or(Duration::ZERO));
-        let first = due.map(|(index, _)| thresholds.list[*index]).min_by_key(|threshold| threshold.signal);
+        let first = self.due.iter().map(|index| thresholds.list[*index]).min_by_key(|threshold| threshold.signal);
         let mut conditions: Vec<_> = self.last_observed.keys().map(|signal| signal.condition()).collect();
         conditions.sort_by(|one, other| one.as_str().cmp(other.as_str()));
         conditions.dedup();
@@ -223,6 +223,23 @@ mod tests {
         assert_eq!(at(90, 1 << 20), (pressure.clone(), Some(false)));
         assert_eq!(at(100, 2 << 30), (pressure, None));
         assert_eq!(at(500, 2 << 30), (vec![], None));
+    }
+
+    #[test]
+    fn the_minimum_reclaim_applies_only_after_the_grace_period() {
+        let mut settings = Settings::default();
+        settings.document["evictionSoft"] = json!({"memory.available": "1Gi"});
+        settings.document["evictionSoftGracePeriod"] = json!({"memory.available": "1m"});
+        settings.document["evictionMinimumReclaim"] = json!({"memory.available": "500Mi"});
+        let (thresholds, mut state) = (Thresholds::of(&settings).unwrap(), State::default());
+        let mut evicts = |seconds: u64, mebibytes: i64| {
+            let observation = Observation { available: mebibytes << 20, capacity: 8 << 30 };
+            let observed = BTreeMap::from([(Signal::MemoryAvailable, observation)]);
+            state.next(&thresholds, &observed, Time(1) + Duration::from_secs(seconds)).1.is_some()
+        };
+        assert_eq!([evicts(0, 900), evicts(10, 1200), evicts(70, 1200)], [false; 3]);
+        assert_eq!([evicts(80, 900), evicts(140, 900), evicts(150, 1200)], [false, true, true]);
+        assert!(!evicts(160, 1600));
     }
 
     #[test]
