@@ -171,7 +171,8 @@ pub fn local_storage_eviction(usage: &PodUsage) -> Option<(&'static str, Termina
     };
     let container = || {
         usage.containers.iter().find_map(|container| {
-            let (_, spec) = spec::container(pod, &container.name)?;
+            // As upstream, init containers and sidecars are held only to the pod's total.
+            let spec = pod.spec.containers.iter().find(|spec| spec.name == container.name)?;
             let limit = spec.resources.limits.get("ephemeral-storage")?;
             exceeds(container.root.bytes + container.logs.bytes, limit.value()).then(|| {
                 format!("Container {} exceeded its local ephemeral storage limit \"{limit}\". ", container.name)
@@ -275,6 +276,22 @@ mod tests {
         };
         assert_eq!(select_victim(Signal::NodeFsAvailable, &pods, &disk).unwrap().pod.name(), "writer");
         assert_eq!(pods[1].storage().bytes, 1 << 30);
+    }
+
+    #[test]
+    fn an_init_container_is_held_only_to_the_storage_limit_of_the_pod() {
+        let limited =
+            |name: &str, limit: &str| json!({"name": name, "resources": {"limits": {"ephemeral-storage": limit}}});
+        let (small, large) = (limited("c", "1Mi"), limited("other", "1Gi"));
+        let signal = |spec: &serde_json::Value, bytes: u64| {
+            let mut usage = PodUsage::of_memory(Arc::new(Pod::from_json(&json!({"spec": spec})).unwrap()), 0);
+            usage.containers[0].root.bytes = bytes;
+            local_storage_eviction(&usage).map(|(signal, _)| signal)
+        };
+        let with_init = json!({"initContainers": [small], "containers": [large]});
+        assert_eq!(signal(&with_init, 2 << 20), None);
+        assert_eq!(signal(&with_init, 2 << 30), Some("ephemeralpodfs.limit"));
+        assert_eq!(signal(&json!({"containers": [small, large]}), 2 << 20), Some("ephemeralcontainerfs.limit"));
     }
 
     #[test]
