@@ -161,7 +161,8 @@ async fn stop_pods(host: &Host) {
                 rejected: false,
             };
             let status = host.status_cache.find(pod.namespace(), pod.name());
-            if host.terminations.send((pod.uid().to_owned(), termination)).await.is_ok()
+            if !pod.is_terminal()
+                && host.terminations.send((pod.uid().to_owned(), termination)).await.is_ok()
                 && let Some(mut status) = status
             {
                 let _ = status.wait_for(|pod| pod.is_terminal()).await;

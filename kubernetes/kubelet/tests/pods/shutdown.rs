@@ -34,6 +34,9 @@ pub async fn running_and_waiting_pods_are_ended(options: Options) {
     let options = Options { shutdown_grace: (Duration::from_secs(60), Duration::ZERO), ..options };
     let running = tokio::spawn(kubelet::run(api.client(), options, stop.clone()));
     until("the short delay is reported", || api.has_event("test", "ShutdownDelayTooShort")).await;
+    let exiting = json!({"name": "c", "command": ["sh", "-c", "exit 0"]});
+    create(api, "long-done", json!({"restartPolicy": "Never", "containers": [exiting]}));
+    pod(api, "long-done", |pod| pod["status"]["phase"] == "Succeeded").await;
     create(api, "interrupted", json!({}));
     create(api, "too-late", json!({"containers": [{"name": "c", "resources": {"limits": {GPU: "1"}}}]}));
     assert_eq!(outcome(api, "interrupted").await, "Running");
@@ -43,6 +46,8 @@ pub async fn running_and_waiting_pods_are_ended(options: Options) {
     assert_eq!(outcome(api, "too-late").await, "NodeShutdown");
     let stopped = pod(api, "interrupted", |pod| pod["status"]["phase"] == "Failed").await;
     assert_eq!(stopped["status"]["reason"], "Terminated");
+    let finished = api.get("pods", "long-done").unwrap().to_string();
+    assert!(!finished.contains("DisruptionTarget"), "{finished}");
     stop.cancel();
     running.await.unwrap().unwrap();
 }
