@@ -214,7 +214,10 @@ async fn route(server: &Server, parts: &[&str], request: Request<Body>) -> Resul
         ["configz"] if is_get && debugging => {
             Ok(json(&serde_json::json!({"kubeletconfig": host.options.effective_config()})))
         }
-        ["stats", "summary"] if is_get => Ok(json(&stats::summary(host, &server.stats).await)),
+        ["stats", "summary"] if is_get => {
+            let only_cpu_and_memory = query.split('&').any(|pair| pair == "only_cpu_and_memory=true");
+            Ok(json(&stats::summary(host, &server.stats, only_cpu_and_memory).await))
+        }
         ["metrics", page @ ..] if is_get => {
             let text = metrics(server, page.first().copied().unwrap_or_default()).await?;
             let mut response = Response::new(body(text));

@@ -18,21 +18,24 @@ use crate::{
     time::Time,
 };
 
-pub async fn summary(host: &Host, provider: &Arc<StatsProvider>) -> Value {
-    let (snapshot, cgroups) = (provider.snapshot().await, &host.cgroups);
-    let time = snapshot.time.rfc3339();
-    let node_fs = disk(&host.options.root_dir).unwrap_or_default();
-    let images = host.image_disk().await;
+/// With `only_cpu_and_memory` it has no disk usage, and so waits for neither the runtime nor a volume.
+pub async fn summary(host: &Host, provider: &Arc<StatsProvider>, only_cpu_and_memory: bool) -> Value {
+    let snapshot = if only_cpu_and_memory { provider.cpu_and_memory() } else { provider.snapshot().await };
+    let (time, cgroups) = (snapshot.time.rfc3339(), &host.cgroups);
+    let node_fs = (!only_cpu_and_memory).then(|| disk(&host.options.root_dir).unwrap_or_default());
     let mut node = json!({
         "nodeName": host.options.node_name,
         "startTime": (Time(snapshot.time.0 - uptime_nanoseconds())).rfc3339(),
         "cpu": cpu(&snapshot.node, &time),
         "memory": memory(&snapshot.node, u64::try_from(host.machine.memory).unwrap_or(0), &time),
         "network": network(&interfaces(Path::new("/proc/net/dev")), &time),
-        "fs": fs_stats(&node_fs, None, &time),
-        "runtime": {"imageFs": fs_stats(&images, None, &time), "containerFs": fs_stats(&images, None, &time)},
         "swap": {"time": time, "swapUsageBytes": snapshot.node.usage.swap},
     });
+    if let Some(node_fs) = &node_fs {
+        let images = fs_stats(&host.image_disk().await, None, &time);
+        node["fs"] = fs_stats(node_fs, None, &time);
+        node["runtime"] = json!({"imageFs": images, "containerFs": images});
+    }
     if let Ok(max_pid) = pid_max() {
         node["rlimit"] = json!({"time": time, "maxpid": max_pid, "curproc": snapshot.node.usage.processes});
     }
@@ -46,7 +49,7 @@ pub async fn summary(host: &Host, provider: &Arc<StatsProvider>) -> Value {
         });
         node["systemContainers"] = json!([with_pressure(stats, cgroups, &cgroups.pods_path(), &time)]);
     }
-    let pods: Vec<Value> = snapshot.pods.iter().map(|pod| pod_stats(pod, cgroups, &node_fs, &time)).collect();
+    let pods: Vec<Value> = snapshot.pods.iter().map(|pod| pod_stats(pod, cgroups, node_fs.as_ref(), &time)).collect();
     json!({"node": with_pressure(node, cgroups, "/", &time), "pods": pods})
 }
 
@@ -123,7 +126,7 @@ fn fs_stats(disk: &Disk, used: Option<DiskUsage>, time: &str) -> Value {
     })
 }
 
-fn pod_stats(usage: &PodUsage, cgroups: &Cgroups, node_fs: &Disk, time: &str) -> Value {
+fn pod_stats(usage: &PodUsage, cgroups: &Cgroups, node_fs: Option<&Disk>, time: &str) -> Value {
     let pod = &usage.pod;
     let containers = usage
         .containers
@@ -135,27 +138,32 @@ fn pod_stats(usage: &PodUsage, cgroups: &Cgroups, node_fs: &Disk, time: &str) ->
         "containers": containers.collect::<Vec<_>>(),
         "cpu": cpu(&usage.measured, time),
         "memory": memory(&usage.measured, usage.measured.usage.memory_limit, time),
-        "volume": usage.volumes.iter().map(|volume| volume_stats(volume, pod, time)).collect::<Vec<_>>(),
-        "ephemeral-storage": fs_stats(node_fs, Some(usage.storage()), time),
         "process_stats": {"process_count": usage.measured.usage.processes},
         "swap": {"time": time, "swapUsageBytes": usage.measured.usage.swap},
     });
+    if let Some(node_fs) = node_fs {
+        stats["volume"] = usage.volumes.iter().map(|volume| volume_stats(volume, pod, time)).collect();
+        stats["ephemeral-storage"] = fs_stats(node_fs, Some(usage.storage()), time);
+    }
     if !usage.interfaces.is_empty() {
         stats["network"] = network(&usage.interfaces, time);
     }
     with_pressure(stats, cgroups, &usage.cgroup, time)
 }
 
-fn container_stats(container: &ContainerUsage, node_fs: &Disk, time: &str) -> Value {
-    json!({
+fn container_stats(container: &ContainerUsage, node_fs: Option<&Disk>, time: &str) -> Value {
+    let mut stats = json!({
         "name": container.name.as_str(),
         "startTime": container.started.rfc3339(),
         "cpu": cpu(&container.measured, time),
         "memory": memory(&container.measured, container.measured.usage.memory_limit, time),
-        "rootfs": fs_stats(node_fs, Some(container.root), time),
-        "logs": fs_stats(node_fs, Some(container.logs), time),
         "swap": {"time": time, "swapUsageBytes": container.measured.usage.swap},
-    })
+    });
+    if let Some(node_fs) = node_fs {
+        stats["rootfs"] = fs_stats(node_fs, Some(container.root), time);
+        stats["logs"] = fs_stats(node_fs, Some(container.logs), time);
+    }
+    stats
 }
 
 fn volume_stats(volume: &VolumeUsage, pod: &Pod, time: &str) -> Value {

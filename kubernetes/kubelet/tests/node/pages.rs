@@ -29,6 +29,11 @@ pub async fn the_kubelet_describes_itself(kubelet: &Kubelet) {
     let summary = kubelet.document("/stats/summary").await.unwrap();
     assert_eq!(summary.text("/node/systemContainers/0/name"), "pods");
     assert!(summary.int("/node/systemContainers/0/memory/workingSetBytes") > Some(0));
+    let brief = kubelet.document("/stats/summary?only_cpu_and_memory=true").await.unwrap();
+    assert!(brief.pointer("/pods/0/memory/workingSetBytes").is_some(), "{brief}");
+    for path in ["/node/fs", "/node/runtime/imageFs", "/pods/0/ephemeral-storage"] {
+        assert!(summary.pointer(path).is_some() && brief.pointer(path).is_none(), "{path}");
+    }
     let has_pressure = fs::read("/proc/pressure/io").is_ok();
     assert_eq!(summary.int("/node/io/psi/some/total").is_some(), has_pressure);
     let series = "container_pressure_cpu_waiting_seconds_total{container=\"\",id=\"/\"";

@@ -133,7 +133,7 @@ fn is_unreachable(node: &Node) -> bool {
 }
 
 async fn summary(client: Client, node: String, field: &'static str) -> Option<(String, Value)> {
-    let path = format!("{}/proxy/stats/summary", NODES.path("", &node));
+    let path = format!("{}/proxy/stats/summary?only_cpu_and_memory=true", NODES.path("", &node));
     let response = tokio::time::timeout(SUMMARY_TIMEOUT, client.ask(Method::GET, &path, None)).await;
     match response.unwrap_or_else(|elapsed| Err(Error::Transport(elapsed.into()))) {
         Ok(mut summary) => Some((node, Value::get_mut(&mut summary, field)?.take())),
