@@ -103,10 +103,14 @@ async fn pods(client: &Client, query: Query<'_>) -> Result<Vec<Value>, Error> {
     let pods = query.select::<Pod>(client).await?;
     let names = pods.iter().filter_map(|pod| pod.spec.node_name.non_empty());
     let summaries = summaries(client, names.map(str::to_owned).collect(), "pods").await;
-    let stats: HashMap<&str, &Value> =
-        summaries.values().filter_map(Value::as_array).flatten().map(|pod| (pod.text("/podRef/uid"), pod)).collect();
+    let stats = summaries.values().filter_map(Value::as_array).flatten();
+    let stats: HashMap<[&str; 3], &Value> = stats
+        .map(|pod| (["/podRef/namespace", "/podRef/name", "/podRef/uid"].map(|path| pod.text(path)), pod))
+        .collect();
     let metrics = pods.iter().filter_map(|pod| {
-        let stats = stats.get(pod.uid())?;
+        // A static pod has another uid on its node than its mirror pod.
+        let uid = pod.annotation("kubernetes.io/config.mirror").unwrap_or(pod.uid());
+        let stats = stats.get(&[pod.namespace(), pod.name(), uid])?;
         let containers = stats.items("/containers").iter();
         // A pod is left out until all its containers have a sample: a missing sample does not mean zero usage.
         let containers: Option<Vec<Value>> =
@@ -251,6 +255,27 @@ mod tests {
             let found = summaries(&client, [silent, "unready"].map(str::to_owned).into(), "node").await;
             assert_eq!((found.len(), began.elapsed().as_secs()), (1, seconds), "{silent}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_mirror_pod_has_the_usage_of_its_own_static_pod() {
+        let client = Client::over(Service::new(tower::service_fn(|request: Request<Body>| async move {
+            let response = if request.uri().path().contains("/proxy/") {
+                let container = json!({"name": "c", "cpu": {"usageNanoCores": 1}, "memory": {"workingSetBytes": 1}});
+                let reference = json!({"namespace": "a", "name": "web", "uid": "hash"});
+                json!({"pods": [{"podRef": reference, "containers": [container]}]})
+            } else {
+                let items = ["web", "other"].map(|name| {
+                    let annotations = json!({"kubernetes.io/config.mirror": "hash"});
+                    let metadata = json!({"namespace": "a", "name": name, "uid": name, "annotations": annotations});
+                    json!({"metadata": metadata, "spec": {"nodeName": "n"}})
+                });
+                json!({"metadata": {"resourceVersion": "1"}, "items": items})
+            };
+            Ok::<_, BoxError>(Response::new(body(response.to_string())))
+        })));
+        let found = pods(&client, Query::default()).await.unwrap();
+        assert_eq!(found.iter().map(|pod| pod.text("/metadata/name")).collect::<Vec<_>>(), ["web"]);
     }
 
     #[test]
