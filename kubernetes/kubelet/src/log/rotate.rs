@@ -127,6 +127,12 @@ fn rotated_files(log: &Path) -> Vec<PathBuf> {
 /// Renames the log, compresses the earlier files, and removes the oldest so that at most `files` remain. Returns the
 /// new name.
 fn archive(log: &Path, files: usize) -> io::Result<PathBuf> {
+    // An archive is incomplete while its original exists.
+    for part in rotated_files(log) {
+        if part.extension().is_some_and(|end| end == "gz") && part.with_extension("").exists() {
+            fs::remove_file(part)?;
+        }
+    }
     let mut old = rotated_files(log);
     // Two of the files are the one that is renamed now and its successor.
     let surplus = old.len().saturating_sub(files.saturating_sub(2));
@@ -167,6 +173,18 @@ pub fn remove(log: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_interrupted_compression_is_repeated() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |suffix: &str| directory.path().join(format!("0.log{suffix}"));
+        for (suffix, text) in [("", "new"), (".20260101-000000", "old"), (".20260101-000000.gz", "cut off")] {
+            fs::write(path(suffix), text).unwrap();
+        }
+        archive(&path(""), 3).unwrap();
+        let archived = flate2::read::GzDecoder::new(File::open(path(".20260101-000000.gz")).unwrap());
+        assert_eq!(io::read_to_string(archived).unwrap(), "old");
+    }
 
     #[test]
     fn the_oldest_files_are_removed() {
