@@ -124,7 +124,7 @@ impl<'a, O: Owner> ControllerRefManager<'a, O> {
     ) -> Result<Claimed<K>, Stop> {
         let selects = self.owner.matcher();
         let matches = |object: &K| selects(object.labels()) && matches(object);
-        let mut owned = view.controlled_by::<K>(self.owner.uid());
+        let mut owned = view.controlled_by::<K>(self.owner.namespace(), self.owner.uid());
         owned.retain(|object| include(object));
         let unmatched: Vec<_> = owned.extract_if(.., |object| !matches(object)).collect();
         if self.owner.is_deleted() {
@@ -231,5 +231,18 @@ mod tests {
         assert_eq!(affected_owners::<Pod, ReplicaSet>(&added, &view), [Key::new("a", "7")]);
         assert_eq!(ControllerRefManager::new(&set("7")).orphans::<Pod>(&view), [Arc::new(pod("7"))]);
         assert_eq!(view.cost(), 2);
+    }
+
+    #[test]
+    fn an_owner_reference_from_another_namespace_is_ignored() {
+        let set = json!({"metadata": {"namespace": "a", "name": "web", "uid": "1"}, "spec": {"selector": {}}});
+        let set = ReplicaSet::from_json(&set).unwrap();
+        let pod = |namespace: &str| {
+            let owner = json!({"kind": "ReplicaSet", "name": "web", "uid": "1", "controller": true});
+            Pod::from_json(&json!({"metadata": {"namespace": namespace, "ownerReferences": [owner]}})).unwrap()
+        };
+        let view = View::fixed().with(pod("a")).with(pod("b"));
+        let claimed = ControllerRefManager::new(&set).claim::<Pod>(&view, |_| true);
+        assert!(matches!(claimed, Ok(Claimed::Objects(pods)) if pods == [Arc::new(pod("a"))]));
     }
 }

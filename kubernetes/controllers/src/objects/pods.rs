@@ -81,10 +81,11 @@ pub fn by_node(pod: &Pod) -> Vec<Str> {
     if pod.spec.node_name.is_empty() { Vec::new() } else { vec![pod.spec.node_name.clone()] }
 }
 
-/// Indexes the terminating pods by the uid of their controller.
+/// Indexes the terminating pods by `namespace/uid` of their controller.
 #[inline(never)]
 pub fn terminating_by_controller(pod: &Pod) -> Vec<Str> {
-    pod.controller().filter(|_| is_terminating(pod)).map(|owner| owner.uid.clone()).into_iter().collect()
+    let owner = pod.controller().filter(|_| is_terminating(pod));
+    owner.map(|owner| Str::from(format!("{}/{}", pod.namespace(), owner.uid))).into_iter().collect()
 }
 
 /// A pod from the template, controlled by `owner`. The API server generates its name.

@@ -133,9 +133,11 @@ impl View {
         }
     }
 
-    /// The objects whose controller has this uid.
-    pub fn controlled_by<K: BuiltIn>(&self, owner_uid: &str) -> Vec<Arc<K>> {
-        self.by_index(by_controller::<K>, owner_uid)
+    /// The objects of a namespace whose controller has this uid. Anyone can name the uid from another namespace.
+    pub fn controlled_by<K: BuiltIn>(&self, namespace: &str, owner_uid: &str) -> Vec<Arc<K>> {
+        let mut objects = self.by_index(by_controller::<K>, owner_uid);
+        objects.retain(|object| object.namespace() == namespace);
+        objects
     }
 
     /// The objects of a namespace that have no controller.

@@ -114,8 +114,10 @@ fn pods_to_delete<K: AsReplicaSet>(
     now: OffsetDateTime,
 ) -> Vec<Arc<Pod>> {
     if count < active.len() {
-        let siblings = set.controller().map(|owner| view.controlled_by::<K>(&owner.uid)).unwrap_or_default();
-        let related: Vec<_> = siblings.iter().flat_map(|sibling| view.controlled_by(sibling.uid())).collect();
+        let siblings =
+            set.controller().map(|owner| view.controlled_by::<K>(set.namespace(), &owner.uid)).unwrap_or_default();
+        let related: Vec<_> =
+            siblings.iter().flat_map(|sibling| view.controlled_by(set.namespace(), sibling.uid())).collect();
         sort_for_deletion(&mut active, &related, now);
     }
     active.truncate(count);
@@ -130,7 +132,7 @@ fn calculate_status<K: AsReplicaSet>(
 ) -> ReplicaSetStatus {
     let number = |counts: &dyn Fn(&Pod) -> bool| count(active.iter().filter(|pod| counts(pod)).count());
     let labels = set.template().map(|template| &template.metadata.labels);
-    let terminating = view.by_index(pods::terminating_by_controller, set.uid());
+    let terminating = view.by_index(pods::terminating_by_controller, &format!("{}/{}", set.namespace(), set.uid()));
     let terminating = terminating.iter().filter(|pod| set.selects(pod.labels()));
     ReplicaSetStatus {
         observed_generation: set.metadata().generation,

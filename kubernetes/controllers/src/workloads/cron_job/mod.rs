@@ -37,7 +37,7 @@ impl Controller for CronJobs {
 
     fn plan(&self, key: &Key, view: &View, now: OffsetDateTime) -> Planned {
         let Some(cron_job) = view.by_key::<CronJob>(key) else { return Ok(Plan::none()) };
-        let mut jobs = view.controlled_by::<Job>(cron_job.uid());
+        let mut jobs = view.controlled_by::<Job>(cron_job.namespace(), cron_job.uid());
         jobs.sort_by_key(|job| (job.status.start_time.is_none(), job.status.start_time, job.metadata.name.clone()));
         let mut sync = CronJobSync {
             cron_job: &cron_job,

@@ -39,8 +39,8 @@ fn old_pods_running(rollout: &Rollout, view: &View) -> bool {
     // The end of each old pod causes a sync, so the pods are listed only once none is terminating.
     old.any(|set| {
         set.status.replicas > 0
-            || view.count_by_index(terminating_by_controller, set.uid()) > 0
-            || view.controlled_by::<Pod>(set.uid()).iter().any(|pod| !pod.is_terminal())
+            || view.count_by_index(terminating_by_controller, &format!("{}/{}", set.namespace(), set.uid())) > 0
+            || view.controlled_by::<Pod>(set.namespace(), set.uid()).iter().any(|pod| !pod.is_terminal())
     })
 }
 
