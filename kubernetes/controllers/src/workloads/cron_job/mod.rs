@@ -80,10 +80,14 @@ impl CronJobSync<'_> {
         self.plan.events.push(Event::warning(self.cron_job, reason, message));
     }
 
-    /// The scheduled time in the Job's name.
+    fn job_name(&self, scheduled: OffsetDateTime) -> String {
+        format!("{}-{}", self.cron_job.name(), scheduled.unix_timestamp() / 60)
+    }
+
+    /// `None` for a Job that a user made from the template or copied.
     fn scheduled_time(&self, job: &Job) -> Option<Time> {
-        let minutes: i64 = job.name().strip_prefix(self.cron_job.name())?.strip_prefix('-')?.parse().ok()?;
-        OffsetDateTime::from_unix_timestamp(minutes.checked_mul(60)?).ok().map(Time::from)
+        let time = schema::time::parse(job.annotation(SCHEDULED_TIMESTAMP)?)?;
+        (job.name() == self.job_name(time)).then(|| time.into())
     }
 
     /// Updates the active list and the last times from the Jobs in the cache.
@@ -216,7 +220,7 @@ impl CronJobSync<'_> {
         }
         let Some(schedule) = self.parse_schedule(zone.clone()) else { return };
         let Some(due) = self.due_time(&schedule, view.state()) else { return };
-        let name = format!("{}-{}", cron_job.name(), due.unix_timestamp() / 60);
+        let name = self.job_name(due);
         if view.get::<Job>(cron_job.namespace(), &name).is_some() {
             return;
         }
@@ -270,4 +274,43 @@ fn new_job(cron_job: &CronJob, name: &str, scheduled_time: &str) -> Job {
     };
     metadata.annotations.insert(SCHEDULED_TIMESTAMP, scheduled_time);
     Job { metadata, spec: template.spec.clone(), ..Job::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use api_types::Json;
+    use serde_json::json;
+
+    use super::*;
+
+    fn cron_job(schedule: &str) -> CronJob {
+        let metadata = json!({"namespace": "a", "name": "c", "uid": "1", "creationTimestamp": "2026-01-01T00:00:30Z"});
+        CronJob::from_json(&json!({"metadata": metadata, "spec": {"schedule": schedule}})).unwrap()
+    }
+
+    fn plan_at(view: &View, time: &str) -> Plan {
+        CronJobs.plan(&Key::new("a", "c"), view, schema::time::parse(time).unwrap()).unwrap()
+    }
+
+    fn only_write<K: ApiObject>(plan: &Plan) -> &K {
+        let [Step::One(write)] = &plan.steps[..] else { panic!("expected one write") };
+        write.object().expect("another kind was written")
+    }
+
+    #[test]
+    fn a_number_in_the_name_of_a_manual_job_is_not_a_scheduled_time() {
+        let cron_job = cron_job("0 * * * *");
+        let mut manual = new_job(&cron_job, "c-1767225700", "");
+        manual.metadata.annotations.remove(SCHEDULED_TIMESTAMP);
+        let plan = plan_at(&View::fixed().with(cron_job).with(manual), "2026-01-01T01:00:00Z");
+        assert_eq!(only_write::<Job>(&plan).annotation(SCHEDULED_TIMESTAMP), Some("2026-01-01T01:00:00Z"));
+    }
+
+    #[test]
+    fn the_last_schedule_time_keeps_its_seconds() {
+        let (view, due) = (View::fixed().with(cron_job("@every 70s")), "2026-01-01T00:01:40Z");
+        let job = only_write::<Job>(&plan_at(&view, due)).clone();
+        let plan = plan_at(&view.with(job), due);
+        assert_eq!(only_write::<CronJob>(&plan).status.to_json()["lastScheduleTime"], due);
+    }
 }
