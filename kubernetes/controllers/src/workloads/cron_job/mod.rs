@@ -189,7 +189,9 @@ impl CronJobSync<'_> {
         let last = changed_at.map_or(last, |changed_at| changed_at.datetime().max(last));
         let cutoff = spec.starting_deadline_seconds.map(|seconds| self.now.saturating_sub(Duration::seconds(seconds)));
         let (due, missed) = times::most_recent(schedule, cutoff.map_or(last, |cutoff| cutoff.max(last)), self.now);
-        if let Some(next) = schedule.next(self.now) {
+        // An `@every` schedule counts from its last time, not from this sync.
+        let upcoming = [due.unwrap_or(last), self.now].into_iter().filter_map(|time| schedule.next(time));
+        if let Some(next) = upcoming.filter(|next| *next > self.now).min() {
             self.plan.requeue_after((next + NEXT_SCHEDULE_DELTA - self.now).try_into().unwrap_or_default());
         }
         let due = due?;
@@ -198,11 +200,7 @@ impl CronJobSync<'_> {
                 "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
             self.warn("TooManyMissedTimes", message.into());
         }
-        if cutoff.is_some_and(|cutoff| due < cutoff) {
-            self.warn("MissSchedule", format!("Missed scheduled time to start a job: {}", times::rfc1123(due)));
-            return None;
-        }
-        (self.status.last_schedule_time.map(Time::datetime) != Some(due)).then_some(due)
+        Some(due)
     }
 
     fn start_job(&mut self, view: &View) {
@@ -312,5 +310,11 @@ mod tests {
         let job = only_write::<Job>(&plan_at(&view, due)).clone();
         let plan = plan_at(&view.with(job), due);
         assert_eq!(only_write::<CronJob>(&plan).status.to_json()["lastScheduleTime"], due);
+    }
+
+    #[test]
+    fn a_restart_does_not_postpone_an_interval() {
+        let plan = plan_at(&View::fixed().with(cron_job("@every 1h")), "2026-01-01T00:50:30Z");
+        assert_eq!(plan.requeue_after.unwrap().as_secs(), 600);
     }
 }

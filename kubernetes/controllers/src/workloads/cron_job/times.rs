@@ -41,12 +41,6 @@ pub fn rfc3339(time: OffsetDateTime, zone: &TimeZone) -> String {
     format!("{}{offset}", time.strftime("%Y-%m-%dT%H:%M:%S"))
 }
 
-/// `Mon, 02 Jan 2006 15:04:05 +0000`
-pub fn rfc1123(time: OffsetDateTime) -> String {
-    let timestamp = jiff::Timestamp::from_second(time.unix_timestamp()).unwrap_or_default();
-    timestamp.strftime("%a, %d %b %Y %H:%M:%S +0000").to_string()
-}
-
 #[cfg(test)]
 mod tests {
     use schema::time::parse;
