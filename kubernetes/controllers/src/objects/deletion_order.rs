@@ -1,7 +1,7 @@
-//! Which pods are deleted first when a workload scales down (`ActivePodsWithRanks` in
+//! Which pods are deleted first when a workload scales down (`ActivePods` and `ActivePodsWithRanks` in
 //! `pkg/controller/controller_utils.go`).
 
-use std::{cmp::Ordering, collections::HashMap, sync::Arc};
+use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
 use api_types::{
     ApiObject, Str, Time,
@@ -18,40 +18,32 @@ pub fn sort_for_deletion(pods: &mut [Arc<Pod>], related: &[Arc<Pod>], now: Offse
     for pod in related.iter().filter(|pod| pods::is_active(pod)) {
         *on_node.entry(&pod.spec.node_name).or_default() += 1;
     }
-    pods.sort_by_cached_key(|pod| Rank::of(pod, on_node.get(&*pod.spec.node_name).copied().unwrap_or(0), now));
+    // Ages are compared by powers of two (upstream's `LogarithmicScaleDown`), so similar pods go in random order.
+    let age = |since: OffsetDateTime| (now - since).whole_nanoseconds().checked_ilog2().map_or(-1, i64::from);
+    pods.sort_by_cached_key(|pod| Rank::of(pod, on_node.get(&*pod.spec.node_name).copied().unwrap_or(0), age));
 }
 
-/// The pod with the lowest rank is deleted first.
-#[derive(PartialEq, Eq)]
+/// Like [`sort_for_deletion`], with exact ages: a Job gives up the pods that have done the least work.
+pub fn sort_by_progress(pods: &mut [Arc<Pod>]) {
+    pods.sort_by_cached_key(|pod| Rank::of(pod, 0, |since| -since.unix_timestamp()));
+}
+
+/// The pod with the lowest rank is deleted first. Upstream's comparison is not transitive, on which a sort may panic.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     is_scheduled: bool,
     phase: u8,
     is_ready: bool,
     deletion_cost: i32,
-    related_on_node: usize,
-    ready: Option<Age>,
-    restarts: (i32, i32),
-    created: Age,
+    related_on_node: Reverse<usize>,
+    ready_age: Option<i64>,
+    restarts: Reverse<(i32, i32)>,
+    age: Option<i64>,
     uid: Str,
 }
 
-/// Ages are compared by powers of two (upstream's `LogarithmicScaleDown`), so pods of similar age go in random order.
-#[derive(PartialEq, Eq)]
-struct Age {
-    since: Option<OffsetDateTime>,
-    magnitude: i64,
-}
-
-impl Age {
-    fn new(since: Option<OffsetDateTime>, now: OffsetDateTime) -> Self {
-        let age = since.map_or(0, |since| (now - since).whole_nanoseconds());
-        let magnitude = if age > 0 { i64::from(age.ilog2()) } else { -1 };
-        Self { since, magnitude }
-    }
-}
-
 impl Rank {
-    fn of(pod: &Pod, related_on_node: usize, now: OffsetDateTime) -> Self {
+    fn of(pod: &Pod, related_on_node: usize, age: impl Fn(OffsetDateTime) -> i64 + Copy) -> Self {
         let is_ready = pod.is_ready();
         Self {
             is_scheduled: !pod.spec.node_name.is_empty(),
@@ -62,45 +54,12 @@ impl Rank {
             },
             is_ready,
             deletion_cost: deletion_cost(pod),
-            related_on_node,
-            ready: is_ready.then(|| Age::new(pods::ready_transition_time(pod), now)),
-            restarts: restarts(pod),
-            created: Age::new(pod.metadata.creation_timestamp.map(Time::datetime), now),
+            related_on_node: Reverse(related_on_node),
+            ready_age: pods::ready_transition_time(pod).filter(|_| is_ready).map(age),
+            restarts: Reverse(restarts(pod)),
+            age: pod.metadata.creation_timestamp.map(Time::datetime).map(age),
             uid: pod.metadata.uid.clone(),
         }
-    }
-
-    fn by_age(&self, own: &Age, other: &Self, others: &Age) -> Ordering {
-        if own.since == others.since {
-            return Ordering::Equal;
-        }
-        if own.since.is_none() || others.since.is_none() {
-            return own.since.is_some().cmp(&others.since.is_some());
-        }
-        own.magnitude.cmp(&others.magnitude).then_with(|| self.uid.cmp(&other.uid))
-    }
-}
-
-impl Ord for Rank {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.is_scheduled
-            .cmp(&other.is_scheduled)
-            .then_with(|| self.phase.cmp(&other.phase))
-            .then_with(|| self.is_ready.cmp(&other.is_ready))
-            .then_with(|| self.deletion_cost.cmp(&other.deletion_cost))
-            .then_with(|| other.related_on_node.cmp(&self.related_on_node))
-            .then_with(|| match (&self.ready, &other.ready) {
-                (Some(own), Some(others)) => self.by_age(own, other, others),
-                _ => Ordering::Equal,
-            })
-            .then_with(|| other.restarts.cmp(&self.restarts))
-            .then_with(|| self.by_age(&self.created, other, &other.created))
-    }
-}
-
-impl PartialOrd for Rank {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
     }
 }
 
@@ -167,5 +126,17 @@ mod tests {
         sorted.reverse();
         sort_for_deletion(&mut sorted, &expected, now);
         assert_eq!(names(&sorted), names(&expected));
+    }
+
+    #[test]
+    fn pods_that_were_created_within_seconds_have_a_total_order() {
+        let now = schema::time::parse("2026-01-01T12:00:00Z").unwrap();
+        let pod = |number: usize| {
+            let (uid, created) = (format!("{:03}", number * 37 % 200), format!("2026-01-01T10:00:0{}Z", number % 3));
+            Arc::new(Pod::from_json(&json!({"metadata": {"uid": uid, "creationTimestamp": created}})).unwrap())
+        };
+        let mut pods: Vec<_> = (0..200).map(pod).collect();
+        sort_for_deletion(&mut pods, &[], now);
+        assert!(pods.iter().map(|pod| pod.uid()).is_sorted());
     }
 }

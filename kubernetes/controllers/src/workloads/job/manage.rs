@@ -10,7 +10,7 @@ use super::{
     sync::JobSync,
 };
 use crate::{
-    objects::{deletion_order::sort_for_deletion, pods},
+    objects::{deletion_order::sort_by_progress, pods},
     runner::Write,
 };
 
@@ -94,7 +94,7 @@ impl JobSync<'_> {
                 }
             }
             for mut pods in by_index.into_values() {
-                sort_for_deletion(&mut pods, &[], self.now);
+                sort_by_progress(&mut pods);
                 rest.extend(pods.pop());
                 excess.extend(pods);
             }
@@ -102,7 +102,7 @@ impl JobSync<'_> {
             rest.clone_from(&self.active);
         }
         if excess.len() < count {
-            sort_for_deletion(&mut rest, &[], self.now);
+            sort_by_progress(&mut rest);
             excess.extend(rest.into_iter().take(count - excess.len()));
         }
         excess

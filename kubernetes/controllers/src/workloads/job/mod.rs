@@ -129,8 +129,10 @@ fn sync_job(job: &Job, view: &View, now: OffsetDateTime) -> Planned {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use api_types::{Json, salvage};
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -148,5 +150,20 @@ mod tests {
         let view = View::fixed().with(job).with(pod("running", None)).with(pod("old", Some("2026-01-01T00:00:00Z")));
         let plan = Jobs.plan(&Key::new("a", "j"), &view, OffsetDateTime::UNIX_EPOCH).unwrap();
         assert!(matches!(&plan.steps[..], [Step::Parallel(writes)] if writes.len() == 1));
+    }
+
+    /// A sync at 12:00 that has counted the pods.
+    fn counted<'a>(job: &'a Job, pods: &[Value]) -> JobSync<'a> {
+        let pods = pods.iter().map(|pod| Arc::new(Pod::from_json(pod).unwrap())).collect();
+        let mut sync = JobSync::new(job, pods, schema::time::parse("2026-01-01T12:00:00Z").unwrap());
+        sync.count_pods(None);
+        sync
+    }
+
+    #[test]
+    fn less_parallelism_deletes_the_newest_pod() {
+        let pod = |uid: &str, created: &str| json!({"metadata": {"uid": uid, "creationTimestamp": created}});
+        let pods = [pod("a", "2026-01-01T10:00:00Z"), pod("b", "2026-01-01T10:30:00Z")];
+        assert_eq!(counted(&Job::default(), &pods).manage(0).0[0].uid(), "b");
     }
 }
