@@ -58,10 +58,11 @@ impl JobSync<'_> {
                 let unseen = stored.iter().copied().filter(|pod| !state.recorded_pods.contains(pod.uid()));
                 with(state.record, &unseen.collect::<Vec<_>>())
             }
-            // After a restart the record is rebuilt from the pods that were counted before.
+            // After a restart the record is rebuilt from the pods that were counted before. A deleted pod may never
+            // have counted: a suspension ends pods as failed.
             None => {
-                let counted =
-                    self.pods.iter().map(Arc::as_ref).filter(|pod| pod.is_terminal() && !pod::is_tracked(pod));
+                let untracked = self.pods.iter().map(Arc::as_ref).filter(|pod| !pod::is_tracked(pod));
+                let counted = untracked.filter(|pod| pod.is_terminal() && !pod.is_deleted());
                 with(BackoffRecord::default(), &counted.chain(stored.iter().copied()).collect::<Vec<_>>())
             }
         };

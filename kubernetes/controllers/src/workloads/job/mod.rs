@@ -166,4 +166,10 @@ mod tests {
         let pods = [pod("a", "2026-01-01T10:00:00Z"), pod("b", "2026-01-01T10:30:00Z")];
         assert_eq!(counted(&Job::default(), &pods).manage(0).0[0].uid(), "b");
     }
+
+    #[test]
+    fn pods_that_a_suspension_ended_cause_no_backoff() {
+        let ended = json!({"metadata": {"deletionTimestamp": "2026-01-01T12:00:00Z"}, "status": {"phase": "Failed"}});
+        assert_eq!(counted(&Job::default(), &[ended]).manage(0).1.len(), 1);
+    }
 }
