@@ -50,7 +50,9 @@ impl BackoffRecord {
 
 /// When the last container terminated. Falls back to when the pod became unready, was deleted, or was created.
 pub fn finished_at(pod: &Pod) -> OffsetDateTime {
-    let containers = pod.status.container_statuses.iter();
+    let init = pod.status.init_container_statuses.iter();
+    let sidecars = init.filter(|status| pod.spec.sidecars().any(|sidecar| sidecar.name == status.name));
+    let containers = pod.status.container_statuses.iter().chain(sidecars);
     let terminated: Option<Vec<_>> =
         containers.map(|container| container.state.terminated.as_ref()?.finished_at).collect();
     let unready = || {
@@ -90,5 +92,14 @@ mod tests {
         assert_eq!(delay(many, 19), Some(600));
         let reset = many.with([pod(30)].iter(), [pod(25), pod(31)].iter());
         assert_eq!((reset.failures, delay(reset, 31)), (1, Some(10)));
+    }
+
+    #[test]
+    fn a_pod_finishes_with_its_last_sidecar() {
+        let ended = |name: &str, at: &str| json!([{"name": name, "state": {"terminated": {"finishedAt": at}}}]);
+        let (first, last) = ("2026-01-01T12:00:00Z", "2026-01-01T12:00:30Z");
+        let spec = json!({"initContainers": [{"name": "proxy", "restartPolicy": "Always"}]});
+        let status = json!({"containerStatuses": ended("main", first), "initContainerStatuses": ended("proxy", last)});
+        assert_eq!(format(finished_at(&Pod::from_json(&json!({"spec": spec, "status": status})).unwrap())), last);
     }
 }
