@@ -37,7 +37,8 @@ impl JobSync<'_> {
             self.succeeded = total(job.status.succeeded, new_succeeded + uncounted_succeeded.len());
             return;
         }
-        let succeeded = tracked.iter().filter(|pod| pod::has_succeeded(pod));
+        // A terminating pod that was recorded as failed may still succeed, but never enters `completedIndexes`.
+        let succeeded = new.iter().filter(|pod| pod::has_succeeded(pod));
         self.succeeded_indexes = self.stored_indexes.with(succeeded.filter_map(|pod| pod::index(pod, job)));
         self.succeeded = self.succeeded_indexes.len();
         if let Some(limit) = job.spec.backoff_limit_per_index {

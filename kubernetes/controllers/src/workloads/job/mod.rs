@@ -172,4 +172,14 @@ mod tests {
         let ended = json!({"metadata": {"deletionTimestamp": "2026-01-01T12:00:00Z"}, "status": {"phase": "Failed"}});
         assert_eq!(counted(&Job::default(), &[ended]).manage(0).1.len(), 1);
     }
+
+    #[test]
+    fn a_pod_that_was_recorded_as_failed_does_not_complete_its_index() {
+        let spec = json!({"completionMode": "Indexed", "completions": 1});
+        let job = json!({"spec": spec, "status": {"uncountedTerminatedPods": {"failed": ["a"]}}});
+        let annotations = json!({"batch.kubernetes.io/job-completion-index": "0"});
+        let metadata = json!({"uid": "a", "annotations": annotations, "finalizers": [TRACKING_FINALIZER]});
+        let pod = json!({"metadata": metadata, "status": {"phase": "Succeeded"}});
+        assert_eq!(counted(&Job::from_json(&job).unwrap(), &[pod]).succeeded, 0);
+    }
 }
