@@ -182,4 +182,11 @@ mod tests {
         let pod = json!({"metadata": metadata, "status": {"phase": "Succeeded"}});
         assert_eq!(counted(&Job::from_json(&job).unwrap(), &[pod]).succeeded, 0);
     }
+
+    #[test]
+    fn a_long_name_is_cut_before_the_index() {
+        let job = Job::from_json(&json!({"metadata": {"name": "j".repeat(60)}})).unwrap();
+        let name = pod::new_indexed(&job, 12, None).metadata.generate_name;
+        assert_eq!(name.as_str(), format!("{}-12-", "j".repeat(54)));
+    }
 }

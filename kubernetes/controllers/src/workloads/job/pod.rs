@@ -17,7 +17,7 @@ const FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-failure-count";
 const IGNORED_FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 const COMPLETION_INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 /// The longest `generateName` that leaves room for the random suffix.
-const GENERATE_NAME_MAX: usize = 248;
+const GENERATE_NAME_MAX: usize = 58;
 
 /// The pod's completion index, if it has one that is in range.
 pub fn index(pod: &Pod, job: &Job) -> Option<i64> {
