@@ -270,6 +270,8 @@ impl AutoscalerSync<'_> {
         self.history.record_scale_event(scale.spec.replicas, replicas, self.now);
         let (key, mut scale) = (Key::from_object(scale), scale.clone());
         scale.spec.replicas = replicas;
+        // The target's status often changes while the metrics are read. Upstream repeats the update on a conflict.
+        scale.metadata.resource_version = Str::default();
         let message = format!("New size: {replicas}; reason: {reason}");
         let update = Write::new(resource, key, Action::Update { subresource: "scale", object: Arc::new(scale) })
             .on_success(Event::normal(self.hpa, "SuccessfulRescale", message.clone()))

@@ -8,7 +8,7 @@ use api_types::{
 use serde_json::{Value, json};
 
 use super::{metrics::MetricError, *};
-use crate::runner::Read;
+use crate::runner::{Read, Step};
 
 const RESOURCE_PATH: &str = "/apis/metrics.k8s.io/v1beta1/namespaces/ns/pods?labelSelector=app%3Dweb";
 
@@ -121,4 +121,19 @@ fn only_the_first_of_many_overlapping_autoscalers_are_named() {
     let view = (0..50).map(hpa).fold(View::fixed(), View::with);
     let expected: Vec<Str> = (1..=10).map(|number| hpa(number).name().into()).collect();
     assert_eq!(Selectors::default().overlapping(&hpa(0), &[], &view), expected);
+}
+
+#[test]
+fn a_rescale_does_not_conflict_with_a_status_update_of_the_target() {
+    let spec =
+        json!({"maxReplicas": 2, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "a"}});
+    let metadata = json!({"namespace": "ns", "name": "a", "resourceVersion": "7"});
+    let hpa = HorizontalPodAutoscaler::from_json(&json!({"metadata": metadata, "spec": spec})).unwrap();
+    let scale = Scale::from_json(&json!({"metadata": metadata, "spec": {"replicas": 3}})).unwrap();
+    let read = Read::path("/apis/apps/v1/namespaces/ns/deployments/a/scale".into());
+    let view = View::fixed().with(hpa).with_response(read, Ok(scale));
+    let plan = Autoscaler::default().plan(&Key::new("ns", "a"), &view, OffsetDateTime::UNIX_EPOCH).unwrap();
+    let [Step::One(write)] = &plan.steps[..] else { panic!("expected one write") };
+    let written = write.object::<Scale>().unwrap();
+    assert_eq!((written.spec.replicas, written.metadata.resource_version.as_str()), (2, ""));
 }
