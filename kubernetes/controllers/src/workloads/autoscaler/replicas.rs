@@ -7,6 +7,7 @@ use api_types::{
     ApiObject, Str,
     core::{Pod, PodConditionType, PodPhase},
     meta::ConditionStatus,
+    rules::PodResourcesOptions,
 };
 use time::{Duration, OffsetDateTime};
 
@@ -181,12 +182,12 @@ fn round_up(replicas: f64) -> i32 {
     replicas.ceil().min(f64::from(i32::MAX)) as i32
 }
 
-/// The request of one container or of the pod, in thousandths. Unlike `Pod::requests` it fails if one is missing, and
-/// it ignores init containers and overhead.
+/// The request of one container or of the pod, in thousandths. Without pod-level requests, each container must have
+/// one, and init containers and overhead are ignored.
 fn request(pod: &Pod, resource: &str, container: Option<&str>) -> Result<i64, ReplicaError> {
     let name = || pod.metadata.name.clone();
-    if let Some(resources) = pod.spec.resources.as_ref().filter(|own| container.is_none() && !own.requests.is_empty()) {
-        let request = resources.requests.get(resource).map(|request| request.milli_value());
+    if container.is_none() && pod.spec.resources.as_ref().is_some_and(|own| !own.requests.is_empty()) {
+        let request = pod.requests(&PodResourcesOptions::default()).get(resource).map(|request| request.milli_value());
         return request.ok_or_else(|| ReplicaError::MissingPodRequest { resource: resource.into(), pod: name() });
     }
     let containers = pod.spec.containers.iter().chain(pod.spec.sidecars());

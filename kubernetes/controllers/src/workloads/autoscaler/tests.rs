@@ -29,11 +29,9 @@ fn evaluate(metric: &Value, path: &str, items: &Value) -> Result<Proposal, Box<M
         .with_response(Read::path("/apis".into()), Ok(APIGroupList::from_json(&json!({"groups": groups})).unwrap()))
         .with_response(Read::<APIResourceList>::path("/apis/apps/v1beta2".into()), Err(not_found))
         .with_response(Read::json(path.into()), Ok(json!({"items": items})));
-    let tolerances = Tolerances::of(&HorizontalPodAutoscaler::default().spec);
-    let now = OffsetDateTime::UNIX_EPOCH;
     let evaluator = Evaluator {
         client: MetricsClient { view: &view, namespace: "ns", pod_selector: "app=web" },
-        calculator: ReplicaCalculator { pods: &pods, current: 2, status_replicas: 2, tolerances, now },
+        calculator: calculator(&pods),
     };
     evaluator.evaluate(&MetricSpec::from_json(metric).unwrap()).unwrap().map_err(Box::new)
 }
@@ -136,4 +134,18 @@ fn a_rescale_does_not_conflict_with_a_status_update_of_the_target() {
     let [Step::One(write)] = &plan.steps[..] else { panic!("expected one write") };
     let written = write.object::<Scale>().unwrap();
     assert_eq!((written.spec.replicas, written.metadata.resource_version.as_str()), (2, ""));
+}
+
+fn calculator(pods: &[Arc<Pod>]) -> ReplicaCalculator<'_> {
+    let tolerances = Tolerances::of(&HorizontalPodAutoscaler::default().spec);
+    ReplicaCalculator { pods, current: 2, status_replicas: 2, tolerances, now: OffsetDateTime::UNIX_EPOCH }
+}
+
+#[test]
+fn containers_supply_a_request_that_the_pod_level_lacks() {
+    let containers = json!([{"resources": {"requests": {"memory": "1"}}}]);
+    let spec = json!({"resources": {"requests": {"cpu": "1"}}, "containers": containers});
+    let pods = [Arc::new(Pod::from_json(&json!({"metadata": {"name": "a"}, "spec": spec})).unwrap())];
+    let usage = [(Str::from("a"), client::PodMetric { value: 3000, ..Default::default() })];
+    assert_eq!(calculator(&pods).for_utilization(usage.into(), "memory", None, 100).unwrap().0, 3);
 }
