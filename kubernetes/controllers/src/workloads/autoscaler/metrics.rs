@@ -206,7 +206,7 @@ impl Evaluator<'_> {
             }
             (_, total @ 1..) => {
                 current.value = Some(schema::Quantity::milli(value).into());
-                self.calculator.for_total(value, total)
+                self.calculator.for_total(value, total).map_err(MetricError::Replicas)?
             }
             _ => return Err(MetricError::NoValueTarget),
         };

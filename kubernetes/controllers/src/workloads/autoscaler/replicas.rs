@@ -99,10 +99,16 @@ impl ReplicaCalculator<'_> {
     }
 
     /// For a target value of a metric that describes all pods together.
-    pub fn for_total(&self, value: i64, target: i64) -> i32 {
+    pub fn for_total(&self, value: i64, target: i64) -> Result<i32, ReplicaError> {
         let ratio = value as f64 / target as f64;
         let ready = self.pods.iter().filter(|pod| pod.status.phase == PodPhase::Running && pod.is_ready()).count();
-        if self.tolerances.is_within(ratio) { self.current } else { round_up(ratio * ready as f64) }
+        if self.tolerances.is_within(ratio) {
+            Ok(self.current)
+        } else if self.pods.is_empty() {
+            Err(ReplicaError::NoPods)
+        } else {
+            Ok(round_up(ratio * ready as f64))
+        }
     }
 
     /// Like [`Self::for_total`], with a target for each pod. Also returns the current value for each pod.

@@ -149,3 +149,14 @@ fn containers_supply_a_request_that_the_pod_level_lacks() {
     let usage = [(Str::from("a"), client::PodMetric { value: 3000, ..Default::default() })];
     assert_eq!(calculator(&pods).for_utilization(usage.into(), "memory", None, 100).unwrap().0, 3);
 }
+
+#[test]
+fn a_target_without_pods_is_not_scaled_down_under_load() {
+    let read = Read::json("/apis/external.metrics.k8s.io/v1beta1/namespaces/ns/lag?".into());
+    let view = View::fixed().with_response(read, Ok(json!({"items": [{"value": "50"}]})));
+    let client = MetricsClient { view: &view, namespace: "ns", pod_selector: "app=web" };
+    let evaluator = Evaluator { client, calculator: calculator(&[]) };
+    let metric = json!({"type": "External", "external": {"metric": {"name": "lag"}, "target": {"value": "10"}}});
+    let proposal = evaluator.evaluate(&MetricSpec::from_json(&metric).unwrap()).unwrap();
+    assert!(matches!(proposal, Err(MetricError::Replicas(_))));
+}
