@@ -61,10 +61,8 @@ fn claim_changed(delta: &Delta<PersistentVolumeClaim>, view: &View) -> Vec<Key> 
     let claim = delta.object();
     let mut keys = vec![delta.key()];
     keys.extend(claim.spec.volume_name.non_empty().map(|volume| Key::new("", volume)));
-    // A claim may be deleted halfway through binding, when only the volume refers to it.
-    if delta.new.is_none() {
-        keys.extend(view.by_index(volumes_by_claim_uid, claim.uid()).iter().map(|volume| Key::from_object(&**volume)));
-    }
+    // A volume may refer to a claim that does not name it: the claim was deleted halfway, or bound to another volume.
+    keys.extend(view.by_index(volumes_by_claim_uid, claim.uid()).iter().map(|volume| Key::from_object(&**volume)));
     keys
 }
 
@@ -75,9 +73,10 @@ fn volume_changed(delta: &Delta<PersistentVolume>, _: &View) -> Vec<Key> {
     keys.extend(local_path::by_directory(volume).into_iter().map(|name| Key::new("", name)));
     keys.extend(delta.states().flat_map(remover::queued_by_node).map(|node| Key::new(REMOVAL_KEYS, node)));
     keys.extend(delta.states().flat_map(trash::requested_by_node).map(|node| Key::new(REMOVAL_KEYS, node)));
-    if let Some(claim) = &volume.spec.claim_ref {
-        keys.push(Key::new(&claim.namespace, &claim.name));
-    } else if delta.new.is_some() {
+    // The former claim restores a `claimRef` that was removed, or else another claim could get its data.
+    let claims = delta.states().filter_map(|volume| volume.spec.claim_ref.as_ref());
+    keys.extend(claims.map(|claim| Key::new(&claim.namespace, &claim.name)));
+    if volume.spec.claim_ref.is_none() && delta.new.is_some() {
         keys.push(class_key(class::of_volume(volume)));
     }
     keys
@@ -132,4 +131,36 @@ fn volumes_by_node(volume: &PersistentVolume) -> Vec<Str> {
 #[inline(never)]
 fn claims_by_selected_node(claim: &PersistentVolumeClaim) -> Vec<Str> {
     claim.metadata.annotations.get(SELECTED_NODE).cloned().into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use api_types::Json;
+    use serde_json::json;
+
+    use super::*;
+
+    fn reserved_volume() -> PersistentVolume {
+        let claim = json!({"namespace": "n", "name": "data", "uid": "1"});
+        PersistentVolume::from_json(&json!({"metadata": {"name": "disk"}, "spec": {"claimRef": claim}})).unwrap()
+    }
+
+    #[test]
+    fn a_claim_is_synced_when_its_volume_stops_referring_to_it() {
+        let (old, mut new) = (reserved_volume(), reserved_volume());
+        new.spec.claim_ref = None;
+        let keys = Watch::keys_for(&[Watch::new(volume_changed)], Some(&old), Some(&new), &View::fixed());
+        assert!(keys.contains(&Key::new("n", "data")));
+    }
+
+    #[test]
+    fn a_volume_is_synced_when_its_claim_binds_to_another() {
+        let old = json!({"metadata": {"namespace": "n", "name": "data", "uid": "1"}});
+        let old = PersistentVolumeClaim::from_json(&old).unwrap();
+        let mut new = old.clone();
+        new.spec.volume_name = "other".into();
+        let view = View::fixed().with(reserved_volume());
+        let keys = Watch::keys_for(&[Watch::new(claim_changed)], Some(&old), Some(&new), &view);
+        assert!(keys.contains(&Key::new("", "disk")));
+    }
 }
