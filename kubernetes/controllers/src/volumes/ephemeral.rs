@@ -8,17 +8,10 @@ use api_types::{
 };
 use time::OffsetDateTime;
 
-use super::ephemeral_claim_name;
+use super::{ephemeral_claim_name, pods_of_claim};
 use crate::runner::{Controller, Event, Plan, Planned, View, Watch, Write};
 
 pub struct EphemeralVolumes;
-
-#[derive(Debug, thiserror::Error)]
-#[error("PVC {claim} was not created for pod {pod} (pod is not owner)")]
-struct NotOwner {
-    claim: Key,
-    pod: Key,
-}
 
 impl Controller for EphemeralVolumes {
     fn watches(&self) -> Vec<Watch> {
@@ -26,7 +19,12 @@ impl Controller for EphemeralVolumes {
             let mut volumes = delta.new.iter().flat_map(|pod| &pod.spec.volumes);
             if volumes.any(|volume| volume.ephemeral.is_some()) { vec![delta.key()] } else { Vec::new() }
         });
-        vec![pods, Watch::owned::<PersistentVolumeClaim, Pod>()]
+        // Pods are found by the claim's name, because a pod waits for another owner's claim to be deleted.
+        let claims = Watch::new(|delta: &Delta<PersistentVolumeClaim>, view: &View| {
+            let pods = pods_of_claim(delta.object().namespace(), delta.object().name(), view);
+            pods.iter().map(|pod| Key::from_object(&**pod)).collect()
+        });
+        vec![pods, claims]
     }
 
     fn plan(&self, key: &Key, view: &View, _now: OffsetDateTime) -> Planned {
@@ -35,9 +33,13 @@ impl Controller for EphemeralVolumes {
         for volume in &pod.spec.volumes {
             let Some(source) = &volume.ephemeral else { continue };
             let name = ephemeral_claim_name(&pod, volume);
+            let failed = |cause: &str| {
+                Event::warning(&*pod, "FailedBinding", format!("ephemeral volume {}: {cause}", volume.name))
+            };
             if let Some(claim) = view.get::<PersistentVolumeClaim>(&key.namespace, &name) {
                 if claim.controller().is_none_or(|owner| owner.uid != pod.uid()) {
-                    plan.fail(NotOwner { claim: Key::from_object(&*claim), pod: key.clone() });
+                    let claim = Key::from_object(&*claim);
+                    plan.events.push(failed(&format!("PVC {claim} was not created for pod {key} (pod is not owner)")));
                 }
                 continue;
             }
@@ -49,9 +51,27 @@ impl Controller for EphemeralVolumes {
                 ..ObjectMeta::named(&key.namespace, &name)
             };
             let claim = PersistentVolumeClaim { metadata, spec: template.spec.clone(), ..Default::default() };
-            let failed = Event::warning(&*pod, "FailedBinding", format!("ephemeral volume {}: ", volume.name));
-            plan.write(Write::create(claim).on_failure(failed));
+            plan.write(Write::create(claim).on_failure(failed("")));
         }
         Ok(plan)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api_types::Json;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_pod_reports_a_foreign_claim_and_is_synced_when_that_is_deleted() {
+        let spec = json!({"volumes": [{"name": "tmp", "ephemeral": {}}]});
+        let pod = Pod::from_json(&json!({"metadata": {"namespace": "n", "name": "job"}, "spec": spec})).unwrap();
+        let claim = PersistentVolumeClaim { metadata: ObjectMeta::named("n", "job-tmp"), ..Default::default() };
+        let (key, view) = (Key::new("n", "job"), View::fixed().with(pod));
+        assert!(Watch::keys_for(&EphemeralVolumes.watches(), Some(&claim), None, &view).contains(&key));
+        let plan = EphemeralVolumes.plan(&key, &view.with(claim), OffsetDateTime::UNIX_EPOCH).unwrap();
+        assert!(plan.steps.is_empty() && plan.events[0].reason == "FailedBinding");
     }
 }
