@@ -23,7 +23,7 @@ steps:
       kind: ClusterRole
       name: "system:certificates.k8s.io:kubelet-serving-approver"
     subjects: [{kind: ServiceAccount, namespace: kube-system, name: certificate-controller}]
-# The approver asks only once, so the authorizer must have seen the first binding.
+# The authorizer has seen the bindings after this time, so the approvers need no retries.
 - keep: {seconds: 15, expect: {of: clusterrolebindings/node-renewal}}
 - create-as:
     node: node-1

@@ -14,7 +14,7 @@ use super::{
     CertificateOptions,
     request::{NODE_CLIENT, is_pending, node_name, validate, with_condition},
 };
-use crate::runner::{Controller, Event, Plan, Planned, Read, View, Watch, Write};
+use crate::runner::{Controller, Event, Plan, Planned, Read, Stop, View, Watch, Write};
 
 pub struct Approver(pub CertificateOptions);
 
@@ -26,6 +26,10 @@ enum ProtectedNode {
     #[error("a Node named {0:?} exists: choose another name, or approve this request if the machine takes its place")]
     Exists(String),
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("the requester lacks the permission for automatic approval")]
+struct NotPermitted;
 
 /// The last warning that was recorded for a request.
 #[derive(PartialEq)]
@@ -72,7 +76,8 @@ impl Controller for Approver {
                 return Ok(approve(&csr, message, now));
             }
         }
-        Ok(Plan::none())
+        // No event announces that the permission was granted, or has reached the authorizer's cache.
+        Err(Stop::retry(NotPermitted))
     }
 }
 

@@ -206,3 +206,12 @@ fn a_withheld_request_says_what_to_leave_out() {
         assert!(approval(view(), &approver, &request("system:node:other", rest)).is_err());
     }
 }
+
+#[test]
+fn a_request_is_reviewed_again_after_a_denial() {
+    let csr = CertificateSigningRequest::from_json(&client_csr(TOKEN_USER, "a")).unwrap();
+    let view = View::fixed().with_response(access_review(&csr, "nodeclient"), Ok(SubjectAccessReview::default()));
+    let approver = Approver(CertificateOptions::default());
+    let planned = approver.plan(&Key::new("", "csr"), &view.with(csr), OffsetDateTime::UNIX_EPOCH);
+    assert!(matches!(planned, Err(crate::runner::Stop::Retry(_))));
+}
