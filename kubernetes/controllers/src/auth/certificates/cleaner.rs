@@ -37,8 +37,8 @@ impl Controller for RequestCleaner {
 
 fn expiration(csr: &CertificateSigningRequest) -> Option<OffsetDateTime> {
     let conditions = &csr.status.conditions;
-    let rejected = conditions.iter().find(|condition| condition.type_ != RequestConditionType::Approved);
-    let (since, ttl) = match (rejected, conditions.first()) {
+    let rejected = conditions.find(RequestConditionType::Denied).or(conditions.find(RequestConditionType::Failed));
+    let (since, ttl) = match (rejected, conditions.find(RequestConditionType::Approved)) {
         (Some(rejected), _) => (rejected.last_update_time, FINISHED_TTL),
         (None, Some(approved)) if csr.status.certificate.is_empty() => (approved.last_update_time, PENDING_TTL),
         (None, Some(approved)) => (approved.last_update_time, FINISHED_TTL),

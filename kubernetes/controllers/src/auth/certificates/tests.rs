@@ -215,3 +215,14 @@ fn a_request_is_reviewed_again_after_a_denial() {
     let planned = approver.plan(&Key::new("", "csr"), &view.with(csr), OffsetDateTime::UNIX_EPOCH);
     assert!(matches!(planned, Err(crate::runner::Stop::Retry(_))));
 }
+
+#[test]
+fn a_custom_condition_does_not_finish_a_request() {
+    let time = schema::time::format(OffsetDateTime::from_unix_timestamp(NOW - 7200).unwrap());
+    let is_deleted = |type_: &str| {
+        let status = json!({"conditions": [{"type": type_, "status": "True", "lastUpdateTime": time}]});
+        let request = json!({"metadata": {"name": "csr", "creationTimestamp": time}, "status": status});
+        !plan(View::fixed(), &RequestCleaner, &request).steps.is_empty()
+    };
+    assert_eq!(["Denied", "Failed", "Approved", "InReview"].map(is_deleted), [true, true, false, false]);
+}
