@@ -136,18 +136,25 @@ fn sort_by_text<T, J: Json>(items: &mut [T], part: fn(&T) -> &J) {
 }
 
 /// Drops the addresses beyond [`ADDRESSES_MAX`], those that are not ready first. Returns whether there were any.
-fn truncate(subsets: &mut [EndpointSubset]) -> bool {
+fn truncate(subsets: &mut Vec<EndpointSubset>) -> bool {
     let total: usize = subsets.iter().map(|subset| subset.addresses.len() + subset.not_ready_addresses.len()).sum();
     if total <= ADDRESSES_MAX {
         return false;
     }
     let mut capacity = ADDRESSES_MAX;
-    let mut limit = |addresses: &mut List<EndpointAddress>| {
-        addresses.truncate(capacity);
-        capacity -= addresses.len();
-    };
-    subsets.iter_mut().for_each(|subset| limit(&mut subset.addresses));
-    subsets.iter_mut().for_each(|subset| limit(&mut subset.not_ready_addresses));
+    let (ready, not_ready): (Vec<_>, Vec<_>) =
+        subsets.iter_mut().map(|subset| (&mut subset.addresses, &mut subset.not_ready_addresses)).unzip();
+    for lists in [ready, not_ready] {
+        let mut left: usize = lists.iter().map(|list| list.len()).sum();
+        for list in lists {
+            let share = (list.len() * capacity).div_ceil(left.max(1));
+            left -= list.len();
+            list.truncate(share);
+            capacity -= list.len();
+        }
+    }
+    // The API server rejects a subset without addresses.
+    subsets.retain(|subset| !subset.addresses.is_empty() || !subset.not_ready_addresses.is_empty());
     true
 }
 
@@ -176,15 +183,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn truncation_keeps_ready_addresses_first() {
+    fn truncation_prefers_ready_addresses_and_leaves_no_subset_empty() {
         let subset = |ready, not_ready| EndpointSubset {
             addresses: vec![EndpointAddress::default(); ready].into(),
             not_ready_addresses: vec![EndpointAddress::default(); not_ready].into(),
             ..EndpointSubset::default()
         };
-        assert!(!truncate(&mut [subset(600, 400)]));
-        let mut subsets = [subset(600, 300), subset(300, 300)];
-        assert!(truncate(&mut subsets));
-        assert_eq!(subsets, [subset(600, 100), subset(300, 0)]);
+        let truncated = |mut subsets: Vec<EndpointSubset>| truncate(&mut subsets).then_some(subsets);
+        assert_eq!(truncated(vec![subset(600, 400)]), None);
+        assert_eq!(truncated(vec![subset(1000, 0), subset(0, 1)]).unwrap(), [subset(1000, 0)]);
+        assert_eq!(truncated(vec![subset(1000, 5), subset(250, 0)]).unwrap(), [subset(800, 0), subset(200, 0)]);
+        assert_eq!(truncated(vec![subset(600, 300), subset(300, 300)]).unwrap(), [subset(600, 50), subset(300, 50)]);
     }
 }
