@@ -82,11 +82,9 @@ fn desired_slices(endpoints: &Endpoints, events: &mut Vec<Event>) -> Slices {
     for subset in &endpoints.subsets {
         let ready = subset.addresses.iter().map(|address| (address, true));
         let all = ready.chain(subset.not_ready_addresses.iter().map(|address| (address, false)));
-        let mut valid: Vec<_> =
+        let valid: Vec<_> =
             all.filter_map(|(address, ready)| Some((address.ip.as_str().parse().ok()?, address, ready))).collect();
         invalid += subset.addresses.len() + subset.not_ready_addresses.len() - valid.len();
-        skipped += valid.len().saturating_sub(ADDRESSES_PER_SUBSET_MAX);
-        valid.truncate(ADDRESSES_PER_SUBSET_MAX);
 
         let ports: List<EndpointPort> = subset.ports.iter().map(endpoint_port).collect();
         for wanted in [AddressType::IPv4, AddressType::IPv6] {
@@ -101,6 +99,12 @@ fn desired_slices(endpoints: &Endpoints, events: &mut Vec<Event>) -> Slices {
             });
             slice.endpoints.extend(of_type.map(|(ip, address, ready)| to_endpoint(*ip, address, *ready)));
         }
+    }
+    // Subsets with the same ports count as one, since a slice can hold no more than this.
+    for slice in slices.values_mut().filter(|slice| slice.endpoints.len() > ADDRESSES_PER_SUBSET_MAX) {
+        skipped += slice.endpoints.len() - ADDRESSES_PER_SUBSET_MAX;
+        slice.endpoints.sort_by_key(|endpoint| endpoint.conditions.ready != Some(true));
+        slice.endpoints.truncate(ADDRESSES_PER_SUBSET_MAX);
     }
     if invalid > 0 {
         let message = format!("Skipped {invalid} invalid IP addresses when mirroring to EndpointSlices");
@@ -179,5 +183,15 @@ mod tests {
         assert!(slices.values().all(|slice| slice.endpoints.len() == 2));
         let labels = slices.values().map(|slice| slice.labels().get("a").map(std::ptr::from_ref));
         assert_eq!(labels.collect::<std::collections::HashSet<_>>().len(), 1);
+    }
+
+    #[test]
+    fn merged_subsets_fit_into_a_slice() {
+        let subset = |number: usize| json!({"addresses": [{"ip": format!("fd00::{number}")}], "ports": [{"port": 80}]});
+        let subsets: Vec<Value> = (1..=1001).map(subset).collect();
+        let mut events = Vec::new();
+        let slices = desired_slices(&Endpoints::from_json(&json!({"subsets": subsets})).unwrap(), &mut events);
+        assert_eq!(slices.values().map(|slice| slice.endpoints.len()).max(), Some(1000));
+        assert_eq!(events[0].reason, "TooManyAddressesToMirror");
     }
 }
