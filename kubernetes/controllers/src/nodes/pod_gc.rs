@@ -1,5 +1,5 @@
 //! The pod garbage collector (`podgc/gc_controller.go`): force-deletes pods that no kubelet will remove, and the oldest
-//! terminated pods above a threshold.
+//! terminated pods above a threshold, evicted ones first.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -71,7 +71,7 @@ impl Controller for PodGc {
         pods.retain(|pod| pod.is_terminal());
         let excess = self.terminated_pod_threshold.map_or(0, |threshold| pods.len().saturating_sub(threshold));
         if excess > 0 {
-            pods.sort_by_key(|pod| pod.metadata.creation_timestamp);
+            pods.sort_by_key(|pod| (pod.status.reason != "Evicted", pod.metadata.creation_timestamp));
             deletes.extend(pods.iter().take(excess).map(|pod| force_delete(pod, None)));
         }
         let mut plan = Plan::none();
@@ -110,5 +110,18 @@ mod tests {
         let first = collector.plan(&key, &view, now).unwrap();
         let second = collector.plan(&key, &view.after(first), now + time::Duration::seconds(QUARANTINE_SECONDS));
         assert!(matches!(second, Err(Stop::Read(reads)) if reads.len() == 3));
+    }
+
+    #[test]
+    fn evicted_pods_are_collected_before_older_ones() {
+        let pod = |name: &str, year: u32, reason: &str| {
+            let metadata = json!({"name": name, "creationTimestamp": format!("{year}-01-01T00:00:00Z")});
+            Pod::from_json(&json!({"metadata": metadata, "status": {"phase": "Failed", "reason": reason}})).unwrap()
+        };
+        let view = View::fixed().with(pod("job", 2020, "")).with(pod("web", 2021, "Evicted"));
+        let collector = PodGc { terminated_pod_threshold: Some(1) };
+        let plan = collector.plan(&Key::default(), &view, OffsetDateTime::UNIX_EPOCH).unwrap();
+        let [Step::ParallelChains(chains)] = plan.steps.as_slice() else { panic!("one step is planned") };
+        assert!(chains.len() == 1 && chains[0][0].key == Key::new("", "web"));
     }
 }
