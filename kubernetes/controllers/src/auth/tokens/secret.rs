@@ -24,9 +24,10 @@ pub fn text<'a>(secret: &'a Secret, key: &str) -> Option<&'a str> {
     str::from_utf8(secret.data.get(key)?).ok()
 }
 
-/// When a bootstrap token expires, if it does.
+/// When a bootstrap token expires, if it does. An invalid time counts as past, as it does in authentication.
 pub fn expiration(secret: &Secret) -> Option<OffsetDateTime> {
-    schema::time::parse(text(secret, "expiration")?)
+    let text = text(secret, "expiration").filter(|text| !text.is_empty())?;
+    Some(schema::time::parse(text).unwrap_or(OffsetDateTime::UNIX_EPOCH))
 }
 
 pub fn service_account_tokens() -> Selection {
