@@ -23,7 +23,9 @@ pub fn has_rule(pod: &Pod) -> bool {
 /// The container whose exit caused the latest restart of all containers.
 pub fn trigger<'a>(pod: &Pod, observed: &'a Observed) -> Option<&'a RuntimeContainer> {
     let matches = |exited: &&RuntimeContainer| {
-        let container = spec::container(pod, &exited.name);
+        // The kubelet itself stops the sidecars of a finished pod, together with their sandbox.
+        let is_live = observed.sandboxes.iter().any(|sandbox| sandbox.ready && sandbox.id == exited.sandbox);
+        let container = spec::container(pod, &exited.name).filter(|(role, _)| *role != Role::Sidecar || is_live);
         let action = container.and_then(|(_, container)| spec::rule_action(container, exited.exit_code));
         exited.state == RuntimeState::Exited && action == Some(&RestartAllContainers)
     };

@@ -434,3 +434,17 @@ fn a_pod_stays_initialized_while_its_containers_are_in_backoff() {
     }
     assert!(world.pod.status.conditions.is_true(PodConditionType::Initialized));
 }
+
+#[test]
+fn the_stop_of_a_sidecar_does_not_run_a_finished_pod_again() {
+    let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "NotIn", "values": [0]}}]);
+    let init = json!([{"name": "s", "restartPolicy": "Always", "restartPolicyRules": rules}]);
+    let mut world =
+        World::new(json!({"restartPolicy": "Never", "initContainers": init, "containers": [{"name": "c"}]}));
+    world.run();
+    world.exit("s", 1);
+    assert_eq!(world.run(), ["Stopping container c to restart all containers", "start s", "start c"]);
+    world.exit("c", 0);
+    assert_eq!(world.run(), ["stop all", "unmount"]);
+    assert_eq!(world.phase(), "Succeeded");
+}
