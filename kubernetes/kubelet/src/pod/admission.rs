@@ -243,8 +243,7 @@ pub fn check_resources(pod: &Pod, node: &Node, others: &[Arc<Pod>]) -> Result<()
 
 /// The number and protocol of each host port, with its address. `None` stands for all addresses.
 fn host_ports(pod: &Pod) -> impl Iterator<Item = ((i32, &str), Option<&str>)> {
-    let ports = pod.spec.all_containers().flat_map(|container| &container.ports).filter(|port| port.host_port > 0);
-    ports.map(|port| {
+    spec::host_ports(pod).map(|port| {
         let protocol = if port.protocol == Protocol::Unset { "TCP" } else { port.protocol.as_str() };
         ((port.host_port, protocol), Some(port.host_ip.as_str()).filter(|address| !matches!(*address, "" | "0.0.0.0")))
     })
@@ -362,5 +361,16 @@ mod tests {
         let volume = json!({"projected": {"sources": [{"serviceAccountToken": {}}, {"serviceAccountToken": {}}, {}]}});
         let with = |count| check(&fixture(json!({"spec": {"volumes": vec![&volume; count]}})), &state(&node), &[]);
         assert_eq!((with(128), with(129).unwrap_err().reason.as_str()), (Ok(()), "TooManyTokens"));
+    }
+
+    #[test]
+    fn of_the_init_containers_only_sidecars_hold_host_ports() {
+        let ports = json!([{"hostPort": 80}]);
+        let collides = |container: Value| {
+            let pod: Pod = fixture(json!({"spec": {"initContainers": [container]}}));
+            ports_conflict(&pod, &[Arc::new(pod.clone())])
+        };
+        assert!(collides(json!({"ports": ports, "restartPolicy": "Always"})));
+        assert!(!collides(json!({"ports": ports})));
     }
 }

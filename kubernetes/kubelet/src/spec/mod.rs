@@ -9,8 +9,8 @@ pub mod resources;
 use api_types::{
     ApiObject,
     core::{
-        Container, ContainerRestartPolicy, ContainerRestartRuleAction, ContainerRestartRuleOnExitCodesOperator,
-        ObjectReference, Pod, PodPhase, RestartPolicy,
+        Container, ContainerPort, ContainerRestartPolicy, ContainerRestartRuleAction,
+        ContainerRestartRuleOnExitCodesOperator, ObjectReference, Pod, PodPhase, RestartPolicy,
     },
 };
 
@@ -55,6 +55,12 @@ pub fn container<'a>(pod: &'a Pod, name: &str) -> Option<(Role, &'a Container)> 
 pub fn container_statuses(pod: &Pod) -> impl Iterator<Item = &api_types::core::ContainerStatus> {
     let status = &pod.status;
     status.container_statuses.iter().chain(&status.init_container_statuses).chain(&status.ephemeral_container_statuses)
+}
+
+/// The ports that the pod holds on the node. The scheduler reserves none for an init container that is no sidecar.
+pub fn host_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
+    let ports = pod.spec.sidecars().chain(&pod.spec.containers).flat_map(|container| &container.ports);
+    ports.filter(|port| port.host_port > 0)
 }
 
 pub fn role(pod: &Pod, name: &str) -> Option<Role> {

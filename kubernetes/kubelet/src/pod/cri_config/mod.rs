@@ -23,7 +23,10 @@ use crate::{
     options::Options,
     paths,
     runtime::{cri, labels},
-    spec::expansion::{Budget, expand},
+    spec::{
+        expansion::{Budget, expand},
+        host_ports,
+    },
 };
 
 /// Upstream's `generatePodSandboxConfig`.
@@ -63,9 +66,7 @@ pub fn sandbox(
 }
 
 fn port_mappings(pod: &Pod) -> Vec<cri::PortMapping> {
-    let ports = pod.spec.all_containers().flat_map(|container| &container.ports);
-    ports
-        .filter(|port| port.host_port != 0)
+    host_ports(pod)
         .map(|port| cri::PortMapping {
             protocol: match port.protocol {
                 Protocol::UDP => cri::Protocol::Udp,
