@@ -66,6 +66,7 @@ pub fn generate(pod: &Pod, observed: &Observed, state: &WorkerState, node_ips: &
         Some(termination) => (PodPhase::Failed, (&termination.reason).into(), (&termination.message).into()),
         None => (phase::of_pod(pod, &init, &regular, is_replaced, terminated), old.reason.clone(), old.message.clone()),
     };
+    let (host_ips, pod_ips) = (ips(node_ips), pod_ips(pod, &phase, observed, node_ips));
     let mut conditions = conditions::generate(pod, &phase, &init, &regular, observed, state, now);
     // Controllers replace a pod as soon as its phase is terminal, and the two must not write to one volume together.
     // So the phase waits for the containers to stop, while the pod is already not ready. A termination may have
@@ -80,7 +81,6 @@ pub fn generate(pod: &Pod, observed: &Observed, state: &WorkerState, node_ips: &
         (reason, message) = (old.reason.clone(), old.message.clone());
         conditions.retain(|condition| condition.type_ != PodConditionType::DisruptionTarget);
     }
-    let (host_ips, pod_ips) = (ips(node_ips), pod_ips(pod, observed, node_ips));
     let resources = pod_resources(pod);
     PodStatus {
         phase,
@@ -113,12 +113,12 @@ fn ips(addresses: &[String]) -> Vec<Ip> {
 }
 
 /// A terminating or terminal pod keeps its last addresses.
-fn pod_ips(pod: &Pod, observed: &Observed, node_ips: &[String]) -> Vec<Ip> {
+fn pod_ips(pod: &Pod, phase: &PodPhase, observed: &Observed, node_ips: &[String]) -> Vec<Ip> {
     if pod.spec.host_network {
         return ips(node_ips);
     }
     let current = observed.sandboxes.first().map_or(&[][..], |sandbox| &sandbox.addresses);
-    if current.is_empty() && (pod.is_deleted() || pod.is_terminal()) {
+    if current.is_empty() && (pod.is_deleted() || phase.is_terminal()) {
         return pod.status.pod_ips.iter().map(|entry| entry.ip.clone()).collect();
     }
     ips(current)

@@ -114,7 +114,9 @@ impl World {
                     (container.state, container.exit_code, container.finished) =
                         (RuntimeState::Exited, self.stop_code, self.now);
                 }
-                self.observed.sandboxes.iter_mut().for_each(|sandbox| sandbox.ready = false);
+                for sandbox in &mut self.observed.sandboxes {
+                    (sandbox.ready, sandbox.addresses) = (false, Vec::new());
+                }
                 self.state.stopped_sandboxes.extend(self.observed.sandboxes.iter().map(|sandbox| sandbox.id.clone()));
             }
             Step::Purge => self.observed = Observed::default(),
@@ -447,4 +449,13 @@ fn the_stop_of_a_sidecar_does_not_run_a_finished_pod_again() {
     world.exit("c", 0);
     assert_eq!(world.run(), ["stop all", "unmount"]);
     assert_eq!(world.phase(), "Succeeded");
+}
+
+#[test]
+fn a_pod_that_the_kubelet_stops_still_shows_its_address() {
+    let mut world = World::new(json!({"activeDeadlineSeconds": 60, "containers": [{"name": "c"}]}));
+    world.run();
+    world.pass(60);
+    world.run();
+    assert_eq!((world.phase().as_str(), world.pod.status.pod_ip.as_str()), ("Failed", "10.0.0.1"));
 }
