@@ -8,7 +8,7 @@ use std::{
 
 use api_types::{
     ApiObject,
-    core::{Container, Pod, PodConditionType},
+    core::{Container, Pod, PodConditionType, ResourceRequirements},
 };
 
 use super::allocation::Allocation;
@@ -31,8 +31,8 @@ pub struct WorkerState {
     pub pod_error: Option<SyncError>,
     /// Why a container could not start, by container name (upstream's reason cache).
     pub container_errors: HashMap<String, SyncError>,
-    /// By container name.
-    pub restart_backoff: HashMap<String, Backoff>,
+    /// By container name, with the resources of the last attempt.
+    pub restart_backoff: HashMap<String, (Backoff, ResourceRequirements)>,
     /// Ids of containers that were stopped in order to run again. They restart whatever their exit code.
     pub replaced: HashSet<String>,
     /// Ids of containers that a `RestartAllContainers` rule replaces.
@@ -75,11 +75,17 @@ impl WorkerState {
         self.is_replaced(&exited.id) || spec::should_restart(pod, container, exited.exit_code)
     }
 
-    /// Lengthens the backoff for a restart after `last`, up to `longest`. A new image starts with the shortest again.
+    /// The backoff for a restart after `last`. There is none with a new image or size, which may be the cure.
+    pub fn backoff_after(&self, container: &Container, last: &RuntimeContainer) -> Option<&Backoff> {
+        let (backoff, resources) = self.restart_backoff.get(&last.name)?;
+        (last.hash == labels::hash(container) && *resources == container.resources).then_some(backoff)
+    }
+
+    /// Lengthens the backoff for a restart after `last`, up to `longest`.
     pub fn record_restart(&mut self, container: &Container, last: &RuntimeContainer, longest: Duration, now: Time) {
-        let earlier = self.restart_backoff.get(&last.name).filter(|_| last.hash == labels::hash(container));
-        let next = Backoff::next(earlier, last.finished, now);
-        self.restart_backoff.insert(last.name.clone(), Backoff { delay: next.delay.min(longest), ..next });
+        let mut next = Backoff::next(self.backoff_after(container, last), last.finished, now);
+        next.delay = next.delay.min(longest);
+        self.restart_backoff.insert(last.name.clone(), (next, container.resources.clone()));
     }
 
     /// Whether the startup probe has passed, or there is none.

@@ -216,10 +216,10 @@ impl Planner<'_> {
         let name = container.name.as_str();
         let retry_at = self.state.container_errors.get(name).map(|error| error.retry_at);
         let retry_at = retry_at.filter(|retry_at| *retry_at <= self.now + Backoff::MAX).unwrap_or(Time(0));
-        // A container with a new image starts without backoff.
-        let failed = last.filter(|last| last.state == RuntimeState::Exited && last.hash == labels::hash(container));
-        let failed = failed.filter(|last| last.finished <= self.now);
-        retry_at.max(failed.map_or(Time(0), |last| Backoff::until(self.state.restart_backoff.get(name), last.finished)))
+        let failed = last.filter(|last| last.state == RuntimeState::Exited && last.finished <= self.now);
+        retry_at.max(
+            failed.map_or(Time(0), |last| Backoff::until(self.state.backoff_after(container, last), last.finished)),
+        )
     }
 
     /// Stops a running container whose spec has changed or whose probe has failed.

@@ -64,7 +64,9 @@ pub fn status(
     let completed_init = role == Some(Role::Init) && succeeded;
     let restarts = !state.is_terminating(pod) && !completed_init && state.should_restart(pod, container, latest);
     if exited && restarts {
-        if let Some(waiting) = error.clone().or_else(|| crash_loop(pod, latest, state, now)) {
+        if let Some(waiting) =
+            error.clone().or_else(|| crash_loop(pod, latest, state.backoff_after(container, latest)?, now))
+        {
             last = std::mem::replace(&mut current, waiting);
         }
     } else if latest.state == RuntimeState::Created {
@@ -147,8 +149,7 @@ fn is_ready(
     }
 }
 
-fn crash_loop(pod: &Pod, exited: &RuntimeContainer, state: &WorkerState, now: Time) -> Option<ContainerState> {
-    let backoff = state.restart_backoff.get(&exited.name)?;
+fn crash_loop(pod: &Pod, exited: &RuntimeContainer, backoff: &Backoff, now: Time) -> Option<ContainerState> {
     (Backoff::until(Some(backoff), exited.finished) > now).then(|| {
         let (delay, name, pod) = (duration_text(backoff.delay), &exited.name, spec::full_name(pod));
         waiting(CRASH_LOOP_BACK_OFF, &format!("back-off {delay} restarting failed container={name} pod={pod}"))

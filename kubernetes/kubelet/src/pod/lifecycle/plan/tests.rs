@@ -459,3 +459,15 @@ fn a_pod_that_the_kubelet_stops_still_shows_its_address() {
     world.run();
     assert_eq!((world.phase().as_str(), world.pod.status.pod_ip.as_str()), ("Failed", "10.0.0.1"));
 }
+
+#[test]
+fn a_resize_ends_the_restart_backoff() {
+    let mut world = World::new(json!({"containers": [{"name": "c"}]}));
+    for _ in 0..2 {
+        world.run();
+        world.exit("c", 137);
+    }
+    assert_eq!(world.run(), ["wait 9"]);
+    world.pod.spec.containers[0].resources = fixture(json!({"limits": {"memory": "1Gi"}}));
+    assert_eq!(world.run(), ["start c"]);
+}
