@@ -215,11 +215,12 @@ impl Planner<'_> {
     fn earliest_start(&self, container: &Container, last: Option<&RuntimeContainer>) -> Time {
         let name = container.name.as_str();
         let retry_at = self.state.container_errors.get(name).map(|error| error.retry_at);
-        let retry_at = retry_at.filter(|retry_at| *retry_at <= self.now + Backoff::MAX).unwrap_or(Time(0));
+        // The worker wakes at this time even if the backoff is longer, because the status changes.
+        if let Some(retry_at) = retry_at.filter(|at| self.now < *at && *at <= self.now + Backoff::MAX) {
+            return retry_at;
+        }
         let failed = last.filter(|last| last.state == RuntimeState::Exited && last.finished <= self.now);
-        retry_at.max(
-            failed.map_or(Time(0), |last| Backoff::until(self.state.backoff_after(container, last), last.finished)),
-        )
+        failed.map_or(Time(0), |last| Backoff::until(self.state.backoff_after(container, last), last.finished))
     }
 
     /// Stops a running container whose spec has changed or whose probe has failed.

@@ -64,9 +64,10 @@ pub fn status(
     let completed_init = role == Some(Role::Init) && succeeded;
     let restarts = !state.is_terminating(pod) && !completed_init && state.should_restart(pod, container, latest);
     if exited && restarts {
-        if let Some(waiting) =
-            error.clone().or_else(|| crash_loop(pod, latest, state.backoff_after(container, latest)?, now))
-        {
+        // A failed start shows its own error first, and then the backoff, on which alerts depend.
+        let is_recent = state.container_errors.get(name).is_some_and(|error| error.retry_at > now);
+        let backoff = state.backoff_after(container, latest).filter(|_| !is_recent);
+        if let Some(waiting) = backoff.and_then(|backoff| crash_loop(pod, latest, backoff, now)).or(error) {
             last = std::mem::replace(&mut current, waiting);
         }
     } else if latest.state == RuntimeState::Created {

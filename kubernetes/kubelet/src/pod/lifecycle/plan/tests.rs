@@ -5,7 +5,12 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    pod::{gc::evictable_containers, restart_all, state::ProbeResults, status},
+    pod::{
+        gc::evictable_containers,
+        restart_all,
+        state::{ProbeResults, SyncError},
+        status,
+    },
     runtime::observed::Sandbox,
     spec::fixture,
 };
@@ -469,5 +474,23 @@ fn a_resize_ends_the_restart_backoff() {
     }
     assert_eq!(world.run(), ["wait 9"]);
     world.pod.spec.containers[0].resources = fixture(json!({"limits": {"memory": "1Gi"}}));
+    assert_eq!(world.run(), ["start c"]);
+}
+
+#[test]
+fn a_container_that_cannot_start_is_in_a_crash_loop() {
+    let mut world = World::new(json!({"containers": [{"name": "c"}]}));
+    for _ in 0..2 {
+        world.run();
+        world.exit("c", 128);
+    }
+    let retry_at = world.now + Duration::from_secs(5);
+    let error = SyncError { reason: "RunContainerError", message: String::new(), retry_at };
+    world.state.container_errors.insert("c".into(), error);
+    for (step, reason) in [("wait 5", "RunContainerError"), ("wait 4", "CrashLoopBackOff")] {
+        assert_eq!(world.run(), [step]);
+        assert_eq!(world.pod.status.container_statuses[0].state.waiting.as_ref().unwrap().reason.as_str(), reason);
+        world.pass(5);
+    }
     assert_eq!(world.run(), ["start c"]);
 }
