@@ -84,17 +84,12 @@ pub async fn ensure(
         }
     }
 
-    if let Some((backoff, last_error)) = state.pull_backoff.get(image) {
-        let retry_at = backoff.updated + backoff.delay;
-        if retry_at > Time::now() {
-            let message = format!("Back-off pulling image \"{image}\"");
-            record(Kind::Normal, "BackOff", &message);
-            return Err(SyncError {
-                reason: "ImagePullBackOff",
-                message: format!("{message}: {last_error}"),
-                retry_at,
-            });
-        }
+    if let Some((backoff, last_error)) = state.pull_backoff.get(image)
+        && let Some(retry_at) = next_check(backoff, Time::now())
+    {
+        let message = format!("Back-off pulling image \"{image}\"");
+        record(Kind::Normal, "BackOff", &message);
+        return Err(SyncError { reason: "ImagePullBackOff", message: format!("{message}: {last_error}"), retry_at });
     }
     record(Kind::Normal, "Pulling", &format!("Pulling image \"{image}\""));
     match pull(host, pod, &tagged, sandbox).await {
@@ -112,6 +107,12 @@ pub async fn ensure(
             Err(SyncError { reason: "ErrImagePull", message, retry_at: now + ERROR_SHOWN })
         }
     }
+}
+
+/// Returns `None` when the backoff is over. It delays only the pull: the image may be imported or changed meanwhile.
+fn next_check(backoff: &Backoff, now: Time) -> Option<Time> {
+    let end = backoff.updated + backoff.delay;
+    (end > now).then(|| end.min(now + Backoff::INITIAL))
 }
 
 /// The image, if it is on the node and this pod may use it without a request to the registry.
@@ -237,4 +238,16 @@ async fn pull_with_any(
 
 async fn pulled(runtime: &Runtime, reference: &str) -> Result<cri::Image, Status> {
     runtime.image(reference).await?.ok_or_else(|| Status::not_found("the image is gone right after its pull"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_looks_for_its_image_during_the_pull_backoff() {
+        let at = |seconds| Time(0) + Duration::from_secs(seconds);
+        let backoff = Backoff { delay: Backoff::MAX, updated: at(0) };
+        assert_eq!([2, 295, 300].map(|now| next_check(&backoff, at(now))), [Some(at(12)), Some(at(300)), None]);
+    }
 }
