@@ -32,7 +32,7 @@ pub fn message_file(status: &cri::ContainerStatus) -> Option<&Path> {
 pub async fn termination_message(status: &cri::ContainerStatus) -> String {
     let annotation = |key: &str| status.annotations.get(key).map_or("", String::as_str);
     let written = match message_file(status) {
-        Some(file) => read(file, read_start).await,
+        Some(file) => read(file, message_tail).await,
         None => String::new(),
     };
     let from_log = written.is_empty() && annotation(labels::MESSAGE_POLICY) == "FallbackToLogsOnError";
@@ -57,24 +57,24 @@ async fn read(path: &Path, read: fn(&Path) -> Option<String>) -> String {
     }
 }
 
-fn read_start(path: &Path) -> Option<String> {
+fn message_tail(path: &Path) -> Option<String> {
     // A volume mounted at the message's path makes this a file of the pod's choice.
     let file = rustix::fs::open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()).ok()?;
-    let bytes = crate::tree::read_regular(file, MAX_LENGTH).ok()?;
-    Some(String::from_utf8_lossy(&bytes).into_owned())
+    tail(crate::tree::open_regular(file).ok()?, MAX_LENGTH).map(|(text, _)| text)
+}
+
+/// The last `limit` bytes, and whether the file has more.
+fn tail(mut file: File, limit: u64) -> Option<(String, bool)> {
+    let length = file.metadata().ok()?.len();
+    file.seek(SeekFrom::Start(length.saturating_sub(limit))).ok()?;
+    let mut bytes = Vec::new();
+    file.take(limit).read_to_end(&mut bytes).ok()?;
+    Some((String::from_utf8_lossy(&bytes).into_owned(), length > limit))
 }
 
 fn log_tail(path: &Path) -> Option<String> {
-    let mut file = File::open(path).ok()?;
-    let length = file.metadata().ok()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(LOG_TAIL))).ok()?;
-    let mut bytes = Vec::new();
-    file.take(LOG_TAIL).read_to_end(&mut bytes).ok()?;
-    let stored = String::from_utf8_lossy(&bytes);
-    let mut lines: Vec<&str> = stored.lines().collect();
-    if length > LOG_TAIL {
-        lines.remove(0);
-    }
+    let (stored, is_cut) = tail(File::open(path).ok()?, LOG_TAIL)?;
+    let lines: Vec<&str> = stored.lines().skip(usize::from(is_cut)).collect();
     let last = &lines[lines.len().saturating_sub(LOG_LINES)..];
     let text: String = last.iter().filter_map(|line| content(line)).collect();
     let mut from = text.len().saturating_sub(MAX_LOG_LENGTH);
@@ -118,6 +118,8 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(termination_message(&status).await, "bye");
+        std::fs::write(&file, "x".repeat(5000) + "bye").unwrap();
+        assert_eq!(termination_message(&status).await, "x".repeat(4093) + "bye");
         std::fs::write(&file, "").unwrap();
         assert_eq!(termination_message(&status).await, "no config\n");
         status.exit_code = 0;

@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub use open::{open_beneath, open_directory, proc_path, read_file, read_regular};
+pub use open::{open_beneath, open_directory, open_regular, proc_path, read_file};
 pub use remove::{empty_directory, remove_tree};
 pub use walk::{Kind, mount_id, open_child, walk};
 

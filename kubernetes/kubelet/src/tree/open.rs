@@ -86,21 +86,21 @@ pub fn proc_path(file: impl AsFd) -> PathBuf {
 /// be shown to the pod's owner.
 pub fn read_file(directory: &Path, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     let directory = open_directory(directory)?;
-    open_beneath(directory, path).and_then(|file| read_regular(file, limit)).map_err(at(path))
+    let (file, mut bytes) = (open_beneath(directory, path).and_then(open_regular), Vec::new());
+    file.and_then(|file| file.take(limit).read_to_end(&mut bytes)).map_err(at(path))?;
+    Ok(bytes)
 }
 
-/// The first `limit` bytes behind an `O_PATH` descriptor. Only a regular file is opened: a FIFO would block, and a
+/// Reopens an `O_PATH` descriptor for reading. Only a regular file is opened: a FIFO would block, and a
 /// device node made by a pod would be read with root's permissions.
-pub fn read_regular(file: impl AsFd, limit: u64) -> io::Result<Vec<u8>> {
+pub fn open_regular(file: impl AsFd) -> io::Result<File> {
     if FileType::from_raw_mode(rustix::fs::fstat(&file)?.st_mode) != FileType::RegularFile {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
     }
     // Without NONBLOCK, a lease that the pod holds on the file would delay the call.
     let opened =
         rustix::fs::open(proc_path(&file), OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?;
-    let mut bytes = Vec::new();
-    File::from(opened).take(limit).read_to_end(&mut bytes)?;
-    Ok(bytes)
+    Ok(File::from(opened))
 }
 
 #[cfg(test)]
