@@ -237,12 +237,15 @@ impl Scheduler {
     }
 
     fn on_assigned_pod(&mut self, key: &ObjectKey, object: &Arc<Pod>) {
+        let was_assumed = self.assumed_pods.contains_key(key);
         self.remove_pending_pod(key);
         let (old, pod) = (self.cache.pod(key), self.parser.parse(object.clone()));
-        if self.cache.set_pod(pod.clone(), &object.spec.node_name) {
-            if let Some((node, old)) = old {
-                self.requeue_for(&ClusterEvent::AssignedPodRemoved(node, &old));
-            }
+        let has_changed = self.cache.set_pod(pod.clone(), &object.spec.node_name);
+        if has_changed && let Some((node, old)) = old {
+            self.requeue_for(&ClusterEvent::AssignedPodRemoved(node, &old));
+        }
+        // The cache already has an assumed pod, but the pods that wait for it have not been retried.
+        if has_changed || was_assumed {
             self.requeue_for(&ClusterEvent::AssignedPodAdded(&pod));
         }
     }

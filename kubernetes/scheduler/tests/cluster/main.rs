@@ -332,3 +332,11 @@ async fn many_pods_are_scheduled_in_one_turn_of_a_busy_runtime() {
     });
     assert!(other_task.await.unwrap() < 100);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_with_affinity_follows_a_pod_that_is_scheduled_later() {
+    let term = json!({"topologyKey": HOST, "labelSelector": {"matchLabels": {"app": "db"}}});
+    let spec = json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
+    let add = |api: &Api| api.merge("pods", "db", json!({"metadata": {"labels": {"app": "db"}}, "spec": {}}));
+    waits_until(&[], spec, "pod affinity", add).await;
+}
