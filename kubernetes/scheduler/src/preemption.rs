@@ -82,7 +82,7 @@ pub fn check_eligibility(filters: &Filters<'_>, resolvable: &[NodeIndex]) -> Res
     Ok(())
 }
 
-fn is_being_preempted(pod: &PodInfo) -> bool {
+pub fn is_being_preempted(pod: &PodInfo) -> bool {
     let condition = pod.object.status.conditions.find(PodConditionType::DisruptionTarget);
     pod.is_terminating() && condition.is_some_and(|target| target.is_true() && target.reason == PREEMPTION_BY_SCHEDULER)
 }

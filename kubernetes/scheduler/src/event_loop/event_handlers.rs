@@ -23,6 +23,7 @@ use crate::{
     cache::{Cache, NominatedPod},
     framework::{DEFAULT_SCHEDULER_NAME, ObjectKey, PodInfo, parse_selector},
     plugins::{ClusterEvent, is_node_local, may_fit_now, should_requeue},
+    preemption::is_being_preempted,
 };
 
 type AnyDelta = Delta<dyn ApiObject>;
@@ -312,8 +313,11 @@ impl Scheduler {
             profile(pod).is_some_and(|profile| should_requeue(event, pod, plugins, profile, cache))
         });
         let Some(node) = event.node() else { return };
+        // A nominated pod that does not fit after the last victim has left must preempt again.
+        let was_last_victim = matches!(event, ClusterEvent::AssignedPodRemoved(_, pod) if is_being_preempted(pod))
+            && !cache.nodes()[node].pods.iter().any(|pod| is_being_preempted(pod));
         for pod in &cache.nodes()[node].nominated_pods {
-            if profile(pod).is_some_and(|profile| may_fit_now(pod, node, profile, cache)) {
+            if was_last_victim || profile(pod).is_some_and(|profile| may_fit_now(pod, node, profile, cache)) {
                 self.queue.requeue_pod(&pod.key(), now);
             }
         }

@@ -3,7 +3,7 @@
 use super::{NODE_FILTERS, NodeContext, QUEUEING_HINTS};
 use crate::{
     cache::Cache,
-    framework::{NodeIndex, ObjectKey, PluginSet, PodDelta, PodInfo, Profile},
+    framework::{NodeIndex, ObjectKey, Plugin, PluginSet, PodDelta, PodInfo, Profile},
 };
 
 pub enum ClusterEvent<'a> {
@@ -61,9 +61,18 @@ pub fn should_requeue(
         rejected_by.remove(*plugin);
     }
     let Some(node) = event.node() else { return false };
-    NODE_FILTERS.iter().any(|(plugin, _)| plugin.is_some_and(|plugin| rejected_by.contains(plugin)))
-        && NodeContext::new(profile, &pod.signature, &cache.nodes()[node])
-            .is_some_and(|context| context.run_filters_with_nominated_pods().is_none())
+    if !NODE_FILTERS.iter().any(|(plugin, _)| plugin.is_some_and(|plugin| rejected_by.contains(plugin))) {
+        return false;
+    }
+    let (node, is_lower) = (&cache.nodes()[node], |other: &PodInfo| other.priority() < pod.priority());
+    // Preemption has failed with all pods of lower priority removed, so the removal of one does not help it.
+    let may_preempt = rejected_by.contains(Plugin::DefaultPreemption)
+        && !matches!(event, ClusterEvent::AssignedPodRemoved(_, other) if is_lower(other));
+    let removed: Vec<_> =
+        node.pods.iter().map(|other| &**other).filter(|other| may_preempt && is_lower(other)).collect();
+    let added: Vec<_> = node.nominated_from(pod.priority()).collect();
+    NodeContext::new(profile, &pod.signature, node)
+        .is_some_and(|context| context.run_filters_after(PodDelta { removed: &removed, added: &added }).is_none())
 }
 
 /// Whether the pod passes the node-local filters on the node for which it is nominated.

@@ -207,6 +207,10 @@ fn run_post_filter(filters: &Filters<'_>, offset: usize, dry_runs: (&mut DryRuns
             Ok(candidate) => nomination = Nomination::Preempt(candidate),
             Err(reason) => error.post_filter_message = format!("{of_claims}, preemption: {reason}").into(),
         }
+        if matches!(nomination, Nomination::Clear) {
+            // The pod is also retried when a node becomes a candidate.
+            error.unschedulable_plugins.insert(Plugin::DefaultPreemption);
+        }
     } else {
         error.post_filter_message = of_claims.into();
     }

@@ -340,3 +340,33 @@ async fn a_pod_with_affinity_follows_a_pod_that_is_scheduled_later() {
     let add = |api: &Api| api.merge("pods", "db", json!({"metadata": {"labels": {"app": "db"}}, "spec": {}}));
     waits_until(&[], spec, "pod affinity", add).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_pod_preempts_as_soon_as_that_helps() {
+    let api = running(&["a"], "d").await;
+    for (name, priority) in [("low", 1), ("peer", 9)] {
+        api.merge("pods", name, json!({"spec": {"nodeName": "a", "priority": priority, "containers": cpu("1")}}));
+    }
+    api.merge("pods", "p", json!({"spec": {"priority": 9, "containers": cpu("2")}}));
+    settle().await;
+    assert!(!get(&api, "pods", "low").is_deleted());
+    api.delete("pods", "peer");
+    settle().await;
+    assert!(get(&api, "pods", "low").is_deleted());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_preemptor_that_cannot_use_its_victims_place_preempts_again() {
+    let api = running(&["a", "b"], "d").await;
+    for (node, priority) in [("a", 1), ("b", 2)] {
+        api.merge("pods", node, json!({"spec": {"nodeName": node, "priority": priority, "containers": cpu("2")}}));
+    }
+    api.merge("pods", "p", json!({"spec": {"priority": 9, "containers": cpu("2")}}));
+    settle().await;
+    assert_eq!(get(&api, "pods", "p")["status"]["nominatedNodeName"], "a");
+    api.merge("nodes", "a", json!({"spec": {"unschedulable": true}}));
+    settle().await;
+    api.delete("pods", "a");
+    settle().await;
+    assert_eq!(get(&api, "pods", "p")["status"]["nominatedNodeName"], "b");
+}
