@@ -65,7 +65,9 @@ impl Scheduler {
     }
 
     pub(super) fn handle_error(&mut self, queued: QueuedPod, error: &dyn Error) {
-        self.report_failure(&queued, Outcome::Error, &error.to_string(), None);
+        // The nominated node is always tried first, and may be the cause.
+        self.clear_nomination(&queued.pod.key());
+        self.report_failure(&queued, Outcome::Error, &error.to_string(), Some(""));
         self.queue.add_failed(queued, PluginSet::default(), Instant::now());
     }
 

@@ -370,3 +370,15 @@ async fn a_preemptor_that_cannot_use_its_victims_place_preempts_again() {
     settle().await;
     assert_eq!(get(&api, "pods", "p")["status"]["nominatedNodeName"], "b");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_binding_ends_the_nomination() {
+    let api = running(&["a"], "d").await;
+    add_user(&api, "p");
+    api.merge("pods", "p", json!({"status": {"nominatedNodeName": "a"}}));
+    settle().await;
+    api.merge(CLAIMS, "data", json!({"metadata": {"annotations": {SELECTED_NODE: null}}}));
+    settle().await;
+    assert_pending(&api, "p", "provisioning failed");
+    assert_eq!(get(&api, "pods", "p").text("/status/nominatedNodeName"), "");
+}
