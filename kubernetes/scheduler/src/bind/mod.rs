@@ -18,7 +18,7 @@ pub use claim_waiters::ClaimWaiters;
 pub use claims::{ClaimBinder, release_left_over};
 pub use quorum::Quorum;
 use tokio::{
-    sync::OwnedSemaphorePermit,
+    sync::{OwnedSemaphorePermit, SetOnce},
     time::{sleep, timeout},
 };
 pub use volumes::VolumeBinder;
@@ -40,10 +40,37 @@ pub enum BindError {
     Claims(#[from] claims::Error),
     #[error("too many other pods of the gang did not get their volumes or devices")]
     Gang,
+    #[error("the binding was cancelled: {0}")]
+    Cancelled(&'static str),
     #[error(transparent)]
     Extender(#[from] ExtenderError),
     #[error("running Bind plugin \"DefaultBinder\": {0}")]
     DefaultBinder(#[from] api_client::Error),
+}
+
+/// Ends a pod's wait for volumes and devices. It holds the reason, or `None` if the wait has ended first.
+#[derive(Default)]
+pub struct Cancellation(SetOnce<Option<&'static str>>);
+
+impl Cancellation {
+    /// Returns false if it is too late, so that the pod may be bound.
+    pub fn cancel(&self, reason: &'static str) -> bool {
+        self.decide(Some(reason)).is_some()
+    }
+
+    fn decide(&self, reason: Option<&'static str>) -> Option<&'static str> {
+        let _ = self.0.set(reason);
+        self.0.get().copied().flatten()
+    }
+
+    async fn run(&self, wait: impl Future<Output = Result<(), BindError>>) -> Result<(), BindError> {
+        tokio::select! {
+            biased;
+            _ = self.0.wait() => {}
+            result = wait => result?,
+        }
+        self.decide(None).map_or(Ok(()), |reason| Err(BindError::Cancelled(reason)))
+    }
 }
 
 /// The steps before the Binding, for a pod with claims, unbound volumes or a gang.
@@ -52,6 +79,7 @@ pub struct PreBind {
     pub volumes: VolumeBinder,
     pub quorum: Option<Arc<Quorum>>,
     pub recorder: EventRecorder,
+    pub cancellation: Arc<Cancellation>,
 }
 
 impl PreBind {
@@ -65,13 +93,13 @@ impl PreBind {
     ) -> Result<(), BindError> {
         let reserved = self.claims.reserve(claims).await;
         drop(permit);
-        let prepare = async {
+        let prepare = self.cancellation.run(async {
             reserved?;
             if !volumes.is_empty() {
                 self.volumes.bind(volumes).await?;
             }
             Ok(self.claims.wait_for_devices(&self.recorder, node_name).await?)
-        };
+        });
         let result = match &self.quorum {
             None => prepare.await,
             Some(quorum) => {

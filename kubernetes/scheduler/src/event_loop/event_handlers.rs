@@ -156,7 +156,11 @@ impl Scheduler {
 
     fn on_node(&mut self, delta: &Delta<Node>) {
         let Some(new) = &delta.new else {
-            self.cache.remove_node(delta.object().name());
+            let name = delta.object().name();
+            for pod in self.cache.node_index(name).into_iter().flat_map(|node| &self.cache.nodes()[node].pods) {
+                self.cancel_pre_bind(&pod.key(), "the node was deleted");
+            }
+            self.cache.remove_node(name);
             return self.requeue_for(&ClusterEvent::NodeDeleted);
         };
         if let Some(node) = self.cache.set_node(new.clone()) {
@@ -226,6 +230,9 @@ impl Scheduler {
 
     fn on_pod(&mut self, delta: &Delta<Pod>) {
         let key = ObjectKey::of(&**delta.object());
+        if delta.new.as_ref().is_none_or(|pod| pod.is_deleted() && pod.spec.node_name.is_empty()) {
+            self.cancel_pre_bind(&key, "the pod was deleted");
+        }
         // The shared informer has terminal pods too. They use no resources, so they count as deleted.
         match delta.new.as_ref().filter(|pod| !pod.is_terminal()) {
             Some(pod) if pod.spec.node_name.is_empty() => self.on_pending_pod(key, delta.old.as_deref(), pod),
@@ -270,6 +277,7 @@ impl Scheduler {
 
     fn remove_pending_pod(&mut self, key: &ObjectKey) {
         self.queue.remove(key);
+        self.pre_binds.remove(key);
         if self.assumed_pods.remove(key).is_some() && self.assumed_pods.is_empty() {
             self.assumed_pods.shrink_to(super::WRITES_MAX as usize);
         }

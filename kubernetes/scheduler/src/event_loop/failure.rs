@@ -115,6 +115,10 @@ impl Scheduler {
         for victim in victims.into_iter().filter(|victim| !victim.is_terminating()) {
             let (client, recorder) = (self.client.clone(), self.recorders[profile].clone());
             let message = format!("Preempted by pod {} on node {node_name}", preemptor.uid());
+            if self.cancel_pre_bind(&victim.key(), "the pod was preempted") {
+                recorder.record(&*victim.object, Kind::Normal, "Preempted", message);
+                continue;
+            }
             let patch = status::preempted(&victim.object, &self.options.profiles[profile].name, now());
             let (permit, preemptor) = (self.reserve_write(), preemptor.key());
             self.writes.spawn_boxed(async move {

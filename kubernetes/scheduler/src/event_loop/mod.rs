@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use crate::{
-    bind::ClaimWaiters,
+    bind::{Cancellation, ClaimWaiters},
     cache::Cache,
     config::Options,
     framework::{ObjectKey, PodParser},
@@ -62,6 +62,8 @@ struct Scheduler {
     parser: PodParser,
     /// The pods that have a node in the cache, but for which the informer has not reported one yet.
     assumed_pods: HashMap<ObjectKey, QueuedPod>,
+    /// The assumed pods whose binding cycle has a PreBind step.
+    pre_binds: HashMap<ObjectKey, Arc<Cancellation>>,
     write_permits: Arc<Semaphore>,
     /// Dropping the scheduler aborts the writes, so that none follows the loss of the lease.
     writes: JoinSet<WriteResult>,
@@ -92,6 +94,7 @@ async fn take_turns(client: Client, options: Options, stop: CancellationToken) {
         algorithm: Algorithm::default(),
         parser: PodParser::default(),
         assumed_pods: HashMap::new(),
+        pre_binds: HashMap::new(),
         write_permits: Arc::new(Semaphore::new(WRITES_MAX as usize)),
         writes: JoinSet::new(),
         claims: client.informer(),

@@ -12,10 +12,10 @@ use tracing::{info, warn};
 use super::Scheduler;
 use crate::{
     allocator::AllocationError,
-    bind::{BindError, ClaimBinder, PreBind, Quorum, VolumeBinder, bind_pod},
+    bind::{BindError, Cancellation, ClaimBinder, PreBind, Quorum, VolumeBinder, bind_pod},
     cache::{ClaimBinding, VolumeBindings},
     extender::ExtenderError,
-    framework::{FitError, NodeIndex, Plugin, PluginSet, PodInfo},
+    framework::{FitError, NodeIndex, ObjectKey, Plugin, PluginSet, PodInfo},
     metrics::{METRICS, Outcome},
     plugins::{ClusterEvent, PodClaims, find_volume_bindings},
     queue::QueuedPod,
@@ -216,7 +216,14 @@ impl Scheduler {
         };
         let claims =
             ClaimBinder::new(self.client.clone(), self.resource_claims.clone(), reservation.pod.object.clone());
-        Some(Box::new(PreBind { claims, volumes, quorum, recorder: self.recorders[profile].clone() }))
+        let cancellation = Arc::new(Cancellation::default());
+        self.pre_binds.insert(reservation.pod.key(), cancellation.clone());
+        Some(Box::new(PreBind { claims, volumes, quorum, recorder: self.recorders[profile].clone(), cancellation }))
+    }
+
+    /// Fails the binding cycle of a pod that still waits for volumes or devices. Returns false for any other pod.
+    pub(super) fn cancel_pre_bind(&self, key: &ObjectKey, reason: &'static str) -> bool {
+        self.pre_binds.get(key).is_some_and(|cancellation| cancellation.cancel(reason))
     }
 
     /// Forgets the assumed devices. After a failure it also forgets the pod and its volumes, and requeues the pod.
@@ -232,6 +239,7 @@ impl Scheduler {
             return;
         }
         let Some(queued) = self.assumed_pods.remove(&key) else { return };
+        self.pre_binds.remove(&key);
         self.remove_from_node(&key);
         if matches!(&error, BindError::DefaultBinder(error) if error.is_not_found()) {
             return info!(pod = %key, "the pod was deleted before it was bound");

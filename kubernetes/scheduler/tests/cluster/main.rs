@@ -382,3 +382,43 @@ async fn a_failed_binding_ends_the_nomination() {
     assert_pending(&api, "p", "provisioning failed");
     assert_eq!(get(&api, "pods", "p").text("/status/nominatedNodeName"), "");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_victim_that_waits_for_its_volume_is_not_deleted() {
+    let api = running(&["a"], "d").await;
+    let volumes = json!([{"persistentVolumeClaim": {"claimName": "data"}}]);
+    api.merge("pods", "victim", json!({"spec": {"volumes": volumes, "containers": cpu("2")}}));
+    settle().await;
+    api.merge("pods", "p", json!({"spec": {"priority": 9, "containers": cpu("2")}}));
+    settle().await;
+    assert_eq!(node_of(&api, "p"), "a");
+    assert_pending(&api, "victim", "Insufficient cpu");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_not_bound_to_a_node_that_was_deleted_while_its_volume_was_made() {
+    let api = running(&["a", "b"], "d").await;
+    add_user(&api, "p");
+    settle().await;
+    let deleted = selected(&api);
+    api.delete("nodes", &deleted);
+    settle().await;
+    api.merge(VOLUMES, "v", json!({"spec": {"csi": {"driver": "d", "volumeHandle": "v"}}}));
+    bind_claim(&api, "v");
+    settle().await;
+    assert_eq!(node_of(&api, "p"), if deleted == "a" { "b" } else { "a" });
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_terminating_pod_that_waits_for_its_volume_gives_up_its_place() {
+    let api = running(&["a"], "d").await;
+    let spec = json!({"volumes": [{"persistentVolumeClaim": {"claimName": "data"}}], "containers": cpu("2")});
+    api.merge("pods", "job", json!({"metadata": {"finalizers": ["example.com/keep"]}, "spec": spec}));
+    settle().await;
+    api.merge("pods", "p", json!({"spec": {"containers": cpu("2")}}));
+    settle().await;
+    assert_pending(&api, "p", "Insufficient cpu");
+    api.client().ask(Method::DELETE, "/api/v1/namespaces/default/pods/job", None).await.unwrap();
+    settle().await;
+    assert_eq!(node_of(&api, "p"), "a");
+}
