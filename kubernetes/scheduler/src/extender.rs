@@ -61,6 +61,15 @@ pub enum ExtenderError {
     Timeout { url: String, verb: String },
 }
 
+/// Go's decoder ignores the case of field names, so extenders answer with `NodeNames`, `nodeNames` or `nodenames`.
+fn lowercase_fields(response: Value) -> Value {
+    match response {
+        Value::Array(items) => items.into_iter().map(lowercase_fields).collect(),
+        Value::Object(fields) => fields.into_iter().map(|(name, value)| (name.to_lowercase(), value)).collect(),
+        other => other,
+    }
+}
+
 fn code_or_message(error: &api_client::Error) -> String {
     error.code().map_or_else(|| error.to_string(), |code| format!("code {code}"))
 }
@@ -124,12 +133,12 @@ impl Extender {
             Err(_) if self.is_ignorable => return Ok(Vec::new()),
             response => response?,
         };
-        let accepted: HashSet<&str> = match response["NodeNames"].as_array() {
+        let accepted: HashSet<&str> = match response["nodenames"].as_array() {
             Some(names) if self.is_node_cache_capable => names.iter().filter_map(Value::as_str).collect(),
-            _ => response.items("/Nodes/items").iter().map(ObjectExt::name).collect(),
+            _ => response.items("/nodes/items").iter().map(ObjectExt::name).collect(),
         };
         nodes.retain(|node| accepted.contains(node.name()));
-        let failed = ["/FailedAndUnresolvableNodes", "/FailedNodes"].into_iter().filter_map(|list| response.map(list));
+        let failed = ["/failedandunresolvablenodes", "/failednodes"].into_iter().filter_map(|list| response.map(list));
         Ok(failed.flatten().map(|(_, reason)| reason.as_str().unwrap_or("").to_owned()).collect())
     }
 
@@ -140,7 +149,7 @@ impl Extender {
         }
         let response = self.send(&self.prioritize_verb, &self.arguments(pod, nodes)).await.unwrap_or_default();
         let factor = self.weight * (MAX_NODE_SCORE / MAX_EXTENDER_PRIORITY);
-        let score = |entry: &Value| (entry.text("/Host").to_owned(), entry.int("/Score").unwrap_or(0) * factor);
+        let score = |entry: &Value| (entry.text("/host").to_owned(), entry.int("/score").unwrap_or(0) * factor);
         response.items("").iter().map(score).collect()
     }
 
@@ -165,8 +174,10 @@ impl Extender {
     async fn send(&self, verb: &str, arguments: &Value) -> Result<Value, ExtenderError> {
         let path = format!("/{verb}");
         match tokio::time::timeout(self.timeout, self.client.ask(Method::POST, &path, Some(arguments))).await {
-            Ok(Ok(response)) if response.text("/Error").is_empty() => Ok(response),
-            Ok(Ok(response)) => Err(ExtenderError::Reported(response.text("/Error").to_owned())),
+            Ok(Ok(response)) => match lowercase_fields(response) {
+                response if response.text("/error").is_empty() => Ok(response),
+                response => Err(ExtenderError::Reported(response.text("/error").to_owned())),
+            },
             Ok(Err(source)) => Err(ExtenderError::Request { url: self.url.clone(), verb: verb.into(), source }),
             Err(_) => Err(ExtenderError::Timeout { url: self.url.clone(), verb: verb.into() }),
         }
@@ -244,5 +255,36 @@ mod tests {
         let arguments = extender().arguments(&pod, &nodes);
         assert_eq!(arguments["Pod"]["spec"]["future"], 1);
         assert_eq!(arguments["Nodes"]["items"][0]["spec"]["future"], 1);
+    }
+
+    /// An extender that answers one request.
+    async fn answering(response: Value) -> Extender {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        host::task::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.read_u8().await.unwrap();
+            let body = response.to_string();
+            let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+            stream.write_all(response.as_bytes()).await.unwrap();
+            let _ = stream.read_to_end(&mut Vec::new()).await;
+        });
+        let config = json!({"urlPrefix": url, "filterVerb": "f", "prioritizeVerb": "p", "httpTimeout": "60s"});
+        Extender::from_config(&config).unwrap()
+    }
+
+    #[tokio::test]
+    async fn the_fields_of_a_response_may_have_any_case() {
+        let node = json!({"metadata": {"name": "n"}});
+        let (pod, mut nodes) = decode(&json!({}), std::slice::from_ref(&node)).unwrap();
+        for field in ["Nodes", "nodes"] {
+            let extender = answering(json!({field: {"items": [node]}, "failedNodes": {"m": "full"}})).await;
+            assert_eq!(extender.filter_nodes(&pod, &mut nodes).await.unwrap(), ["full"]);
+            assert_eq!(nodes.len(), 1);
+        }
+        let extender = answering(json!([{"host": "n", "Score": 3}])).await;
+        assert_eq!(extender.score_nodes(&pod, &nodes).await, [("n".to_owned(), 30)]);
+        assert!(answering(json!({"error": "no"})).await.bind_pod(&pod, "n").await.is_err());
     }
 }
