@@ -27,8 +27,8 @@ pub struct Extender {
     weight: i64,
     /// Whether the extender caches nodes itself, and so gets only their names.
     is_node_cache_capable: bool,
-    /// Whether scheduling continues without the extender if its filter fails.
-    is_ignorable: bool,
+    /// Whether scheduling continues without the extender if a call fails.
+    pub(crate) is_ignorable: bool,
     /// The extender is called only for pods that use one of these resources, or for all pods if there are none.
     managed_resources: Vec<String>,
     timeout: Duration,

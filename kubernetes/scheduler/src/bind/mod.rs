@@ -128,7 +128,10 @@ pub async fn bind_pod(
 ) -> Result<(), BindError> {
     if let Some(extender) = extender {
         // Boxing keeps this rare case out of the size of every binding task.
-        return Ok(Box::pin(extender.bind_pod(pod, node_name)).await?);
+        match Box::pin(extender.bind_pod(pod, node_name)).await {
+            Err(error) if extender.is_ignorable => tracing::warn!(%error, "binding the pod without the extender"),
+            result => return Ok(result?),
+        }
     }
     let binding = Binding {
         metadata: ObjectMeta { uid: pod.metadata.uid.clone(), ..ObjectMeta::named(pod.namespace(), pod.name()) },

@@ -422,3 +422,15 @@ async fn a_terminating_pod_that_waits_for_its_volume_gives_up_its_place() {
     settle().await;
     assert_eq!(node_of(&api, "p"), "a");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_bound_without_an_ignorable_extender_that_does_not_answer() {
+    let api = cluster(&["a"], "d").await;
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", silent.local_addr().unwrap());
+    let extender = scheduler::Extender::from_config(&json!({"urlPrefix": url, "bindVerb": "bind", "ignorable": true}));
+    start(&api, Options { extenders: vec![extender.unwrap()], ..Options::default() });
+    api.merge("pods", "p", json!({"spec": {}}));
+    settle().await;
+    assert_eq!(node_of(&api, "p"), "a");
+}
