@@ -26,7 +26,6 @@ use tokio::{
     task::{AbortHandle, JoinSet},
     time::Instant,
 };
-use tracing::warn;
 
 use super::metrics::Metrics;
 use crate::{
@@ -34,6 +33,7 @@ use crate::{
     http::{HttpResponse, listen, response, serve},
     kernel::Family,
     objects,
+    retry::Retry,
 };
 
 /// The proxy is unhealthy if a change has waited this long to reach the kernel.
@@ -77,7 +77,7 @@ struct State {
 #[derive(Default)]
 pub struct Health {
     state: Mutex<State>,
-    listeners: Mutex<BTreeMap<Key, (u16, Vec<IpAddr>, Vec<AbortHandle>)>>,
+    listeners: Mutex<BTreeMap<(Key, SocketAddr), AbortHandle>>,
     pub metrics: Metrics,
     /// The client whose requests the metrics page shows.
     client: Option<Client>,
@@ -117,35 +117,34 @@ impl Health {
     }
 
     /// Serves exactly these health checks on these addresses from now on.
-    pub async fn set_checks(self: &Arc<Self>, checks: &BTreeMap<Key, HealthCheck>, addresses: &[IpAddr]) {
+    pub fn set_checks(self: &Arc<Self>, checks: &BTreeMap<Key, HealthCheck>, addresses: &[IpAddr]) {
         self.state.lock().checks.clone_from(checks);
-        let mut new = Vec::new();
-        {
-            let mut listeners = self.listeners.lock();
-            listeners.retain(|service, (port, bound, tasks)| {
-                let stays = bound == addresses && checks.get(service).is_some_and(|check| check.port == *port);
-                if !stays {
-                    tasks.iter().for_each(AbortHandle::abort);
-                }
-                stays
-            });
-            new.extend(checks.iter().filter(|(service, _)| !listeners.contains_key(*service)));
-        }
-        for (service, check) in new {
-            let mut tasks = Vec::new();
-            for address in addresses {
-                match TcpListener::bind((*address, check.port)).await {
-                    Ok(listener) => {
-                        let (health, service) = (self.clone(), service.clone());
-                        let task = host::task::spawn(serve(listener, move |_| health.serve_health_check(&service)));
-                        tasks.push(task.abort_handle());
-                    }
-                    Err(error) => {
-                        warn!(%service, port = check.port, %error, "cannot serve the health check node port");
-                    }
-                }
+        let mut listeners = self.listeners.lock();
+        listeners.retain(|(service, at), task| {
+            let stays =
+                addresses.contains(&at.ip()) && checks.get(service).is_some_and(|check| check.port == at.port());
+            if !stays {
+                task.abort();
             }
-            self.listeners.lock().insert(service.clone(), (check.port, addresses.to_vec(), tasks));
+            stays
+        });
+        for (service, check) in checks {
+            for at in addresses.iter().map(|address| SocketAddr::new(*address, check.port)) {
+                let start = || host::task::spawn(self.clone().run_health_check(service.clone(), at)).abort_handle();
+                listeners.entry((service.clone(), at)).or_insert_with(start);
+            }
+        }
+    }
+
+    /// The port may still be in use, by the kube-proxy that this proxy replaces or for a deleted Service.
+    async fn run_health_check(self: Arc<Self>, service: Key, at: SocketAddr) {
+        let mut retry = Retry::default();
+        loop {
+            let bind = async { TcpListener::bind(at).await.map_err(|source| Error::Listen { at, source }) };
+            if let Some(listener) = retry.run("a health check node port is not served", bind).await {
+                return serve(listener, move |_| self.serve_health_check(&service)).await;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }
 
@@ -277,5 +276,17 @@ mod tests {
         let found = check(&fixture(json!({"spec": spec})), &slice(endpoints), "a");
         assert_eq!(found, Some(HealthCheck { port: 32000, local_endpoints: 1 }));
         assert_eq!(check(&fixture(json!({"spec": {"type": "NodePort"}})), &[], "a"), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_health_check_is_served_once_its_port_is_free() {
+        let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let (health, at) = (Arc::new(Health::default()), taken.local_addr().unwrap());
+        let checks = BTreeMap::from([(Key::new("a", "web"), HealthCheck { port: at.port(), local_endpoints: 1 })]);
+        health.set_checks(&checks, &[at.ip()]);
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        drop(taken);
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        std::net::TcpStream::connect(at).unwrap();
     }
 }

@@ -159,7 +159,7 @@ impl Proxier {
                 self.health.metrics.without_endpoints(*family, internal, external);
             }
             if std::mem::take(&mut self.health_checks_changed) || is_full_sync {
-                self.health.set_checks(&self.health_checks, &self.node_info.node_port_addresses).await;
+                self.health.set_checks(&self.health_checks, &self.node_info.node_port_addresses);
             }
             // Even an empty sleep lasts until the timer's next millisecond.
             if !self.options.pause.is_zero() {
