@@ -51,6 +51,9 @@ pub struct HealthCheck {
 
 /// Only a LoadBalancer Service with `externalTrafficPolicy: Local` has a health check.
 pub fn check(service: &Service, slices: &[Arc<EndpointSlice>], node: &str) -> Option<HealthCheck> {
+    if service.label(objects::SERVICE_PROXY_NAME_LABEL).is_some() {
+        return None;
+    }
     let spec = &service.spec;
     if spec.type_ != ServiceType::LoadBalancer || spec.external_traffic_policy != ServiceExternalTrafficPolicy::Local {
         return None;
@@ -288,5 +291,12 @@ mod tests {
         drop(taken);
         tokio::time::sleep(Duration::from_secs(30)).await;
         std::net::TcpStream::connect(at).unwrap();
+    }
+
+    #[test]
+    fn the_health_check_of_another_proxys_service_is_left_to_it() {
+        let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 32000});
+        let metadata = json!({"labels": {"service.kubernetes.io/service-proxy-name": "other"}});
+        assert_eq!(check(&fixture(json!({"metadata": metadata, "spec": spec})), &[], "a"), None);
     }
 }
