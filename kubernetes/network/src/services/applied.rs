@@ -286,6 +286,15 @@ fn record_stale_entries(before: Option<&ServicePort>, port: &ServicePort, update
         });
         let usable = || port.cluster_endpoints.iter().chain(&port.local_endpoints).copied().collect();
         update.stale_sessions.extend(new_frontends(with_valid_sessions, port).map(|frontend| (frontend, usable())));
+        // Each connection renews its session, so one with another node's endpoint would outlast a change to `Local`.
+        let only_local =
+            |frontend: &Frontend| (*frontend, port.local_endpoints.iter().copied().collect::<BTreeSet<_>>());
+        if port.internal_policy_local && before.is_some_and(|old| !old.internal_policy_local) {
+            update.stale_sessions.extend([only_local(&port.cluster)]);
+        }
+        if port.external_policy_local && before.is_some_and(|old| !old.external_policy_local) {
+            update.stale_sessions.extend(port.external.iter().map(only_local));
+        }
     }
 }
 
@@ -555,6 +564,18 @@ add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 
             }
             let unserved = frontends.iter().filter(|frontend| port.frontends().all(|it| it != *frontend));
             flows.extend(unserved.map(|frontend| (*frontend, SocketAddr::new(frontend.address, frontend.port))));
+        }
+    }
+
+    #[test]
+    fn sessions_with_other_nodes_end_when_a_policy_becomes_local() {
+        for (policy, port) in [("internalTrafficPolicy", 80), ("externalTrafficPolicy", 30080)] {
+            let mut applied = AppliedServices::default();
+            let with = |value: &str| service(json!({"sessionAffinity": "ClientIP", policy: value}), &[1, 11]);
+            change(&mut applied, "web", with("Cluster"));
+            let stale = change(&mut applied, "web", with("Local")).stale_sessions;
+            let kept: Vec<_> = stale.into_iter().map(|(frontend, kept)| (frontend.port, kept)).collect();
+            assert_eq!(kept, [(port, BTreeSet::from([SocketAddr::from(([10, 1, 0, 1], 8080))]))]);
         }
     }
 }
