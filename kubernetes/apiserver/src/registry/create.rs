@@ -40,6 +40,8 @@ pub async fn create(call: &WriteContext<'_>, mut object: Object) -> Result<Writt
 /// The steps after mutating admission.
 pub(super) async fn put(call: &WriteContext<'_>, mut object: Object) -> Result<Written, Status> {
     let resource = call.resource;
+    // Admission may have changed the namespace, but the request is authorized only for its own.
+    metadata::place(&mut object, if resource.namespaced { call.namespace } else { "" })?;
     metadata::fill(&mut object);
     let base = object.text("/metadata/generateName");
     if object.name().is_empty() && !base.is_empty() {

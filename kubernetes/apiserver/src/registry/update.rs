@@ -160,6 +160,7 @@ async fn replace(
     metadata::place(&mut new, namespace)?;
     check_name(call, &new)?;
     let mut new = call.mutate(Operation::Update, new, Some(&old)).await?;
+    metadata::place(&mut new, namespace)?;
 
     let given = new.resource_version();
     if given.is_empty() || given == "0" {

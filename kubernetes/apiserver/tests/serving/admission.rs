@@ -65,3 +65,35 @@ async fn a_policy_applies_to_webhook_configurations_but_not_to_bindings_or_revie
     server.create("/apis/authentication.k8s.io/v1/selfsubjectreviews", &json!({})).await;
     assert_eq!(server.ask(Method::DELETE, &format!("{bindings}/b"), "", "").await.0, 200);
 }
+
+/// Sets a ConfigMap's namespace to its `data.to`, and marks it as seen.
+fn relocate(request: Request<Bytes>) -> Response<String> {
+    let mut review: Value = serde_json::from_slice(request.body()).unwrap();
+    let asked = review["request"].take();
+    let patch = json!([
+        {"op": "add", "path": "/metadata/namespace", "value": asked.text("/object/data/to")},
+        {"op": "add", "path": "/data/seen", "value": "yes"},
+    ]);
+    let patch = BASE64_STANDARD.encode(patch.to_string());
+    review["response"] = json!({"uid": asked["uid"], "allowed": true, "patchType": "JSONPatch", "patch": patch});
+    Response::new(review.to_string())
+}
+
+#[tokio::test]
+async fn a_mutated_object_stays_in_the_namespace_of_its_request() {
+    let server = Server::start(|_| {}).await;
+    let (port, bundle) = backend::start("127.0.0.1", relocate).await;
+    let rule = json!({"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
+    let hook = json!({"name": "a.b.example", "admissionReviewVersions": ["v1"], "sideEffects": "None", "rules": [rule],
+        "timeoutSeconds": 30, "clientConfig": {"url": format!("https://127.0.0.1:{port}"), "caBundle": bundle}});
+    let configuration = json!({"metadata": {"name": "a"}, "webhooks": [hook]});
+    server.create(&format!("{GROUP}/mutatingwebhookconfigurations"), &configuration).await;
+    let map = |to: &str| json!({"metadata": {"name": "a"}, "data": {"to": to}});
+    soon(async || server.create(&format!("{MAPS}?dryRun=All"), &map("default")).await["data"]["seen"] == "yes").await;
+
+    assert_eq!(server.post(MAPS, &map("kube-system")).await.0, 400);
+    assert_eq!(server.create(MAPS, &map("")).await.namespace(), "default");
+    for (to, code) in [("kube-system", 400), ("", 200)] {
+        assert_eq!(server.merge(&format!("{MAPS}/a"), &map(to)).await.0, code, "{to:?}");
+    }
+}
