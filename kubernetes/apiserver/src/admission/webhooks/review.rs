@@ -77,6 +77,8 @@ pub enum ResponseError {
     PatchEncoding(#[from] base64::DecodeError),
     #[error("received undecodable patch in webhook response: {0}")]
     PatchSyntax(#[from] serde_json::Error),
+    #[error("received undecodable patch in webhook response: it is not a list of operations")]
+    PatchShape,
 }
 
 /// Parses and validates the response to the request with this `uid`.
@@ -100,27 +102,34 @@ pub fn parse_response(review: &Value, uid: &str, version: &str, is_mutating: boo
             _ => {}
         }
     }
-    if let Some(kind) = kind.filter(|kind| *kind != "JSONPatch") {
-        return Err(ResponseError::PatchType(kind.to_owned()));
-    }
-    let patch: Option<Value> = match patch {
-        _ if !is_mutating => None,
-        "" => None,
-        text => {
-            let bytes = BASE64_STANDARD.decode(text)?;
-            // serde_json only supplies the message for a patch that does not parse.
-            Some(schema::codec::parse_json(&bytes).map_or_else(|| serde_json::from_slice(&bytes), Ok)?)
-        }
+    let allowed = response["allowed"] == true;
+    let patch = match kind {
+        // A bad patch must not turn a denial into a failed call, which `failurePolicy: Ignore` lets pass.
+        _ if !is_mutating || !allowed || patch.is_empty() => None,
+        Some(kind) if version == "v1" && kind != "JSONPatch" => return Err(ResponseError::PatchType(kind.to_owned())),
+        _ => decode_patch(patch)?,
     };
     let texts = |value: &Value| value.as_str().map(str::to_owned);
     let annotations = response["auditAnnotations"].as_object().into_iter().flatten();
     Ok(Response {
-        allowed: response["allowed"] == true,
-        patch: patch.filter(|patch| patch.as_array().is_none_or(|operations| !operations.is_empty())),
+        allowed,
+        patch,
         warnings: response.items("/warnings").iter().filter_map(texts).collect(),
         annotations: annotations.filter_map(|(key, value)| Some((key.clone(), texts(value)?))).collect(),
         status: response["status"].clone(),
     })
+}
+
+/// `None` for a patch without operations. Go encodes a nil slice as `null`.
+fn decode_patch(text: &str) -> Result<Option<Value>, ResponseError> {
+    let bytes = BASE64_STANDARD.decode(text)?;
+    // serde_json only supplies the message for a patch that does not parse.
+    let patch: Value = schema::codec::parse_json(&bytes).map_or_else(|| serde_json::from_slice(&bytes), Ok)?;
+    match patch {
+        Value::Null => Ok(None),
+        Value::Array(operations) => Ok((!operations.is_empty()).then_some(Value::Array(operations))),
+        _ => Err(ResponseError::PatchShape),
+    }
 }
 
 /// The Status that the client receives when a webhook denies the request.

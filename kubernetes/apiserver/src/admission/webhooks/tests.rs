@@ -144,3 +144,24 @@ async fn an_unreachable_webhook_fails_the_request_unless_it_fails_open() {
         "a.example.org"
     );
 }
+
+#[tokio::test]
+async fn a_patch_counts_only_if_it_has_operations_and_the_request_is_allowed() {
+    use base64::{Engine, prelude::BASE64_STANDARD};
+    let mut codes = Vec::new();
+    for (allowed, kind, patch, changes) in [
+        (false, "JSONPatch", "[", json!({"failurePolicy": "Ignore"})),
+        (true, "JSONPatch", "{}", json!({"failurePolicy": "Ignore"})),
+        (true, "JSONPatch", "{}", json!({})),
+        (true, "JSONPatch", "null", json!({})),
+        (true, "", "[]", json!({"admissionReviewVersions": ["v1beta1"]})),
+    ] {
+        let response = json!({"allowed": allowed, "patchType": kind, "patch": BASE64_STANDARD.encode(patch)});
+        let server = server(vec![response]).await;
+        // As in a delete, there is no object to patch.
+        let mut attributes = Attributes { object: Value::Null, ..attributes() };
+        let result = run("mutating", &[configuration("a", server.address, changes)], &mut attributes).await;
+        codes.push(result.err().map(|status| status.code));
+    }
+    assert_eq!(codes, [Some(400), None, Some(500), None, None]);
+}
