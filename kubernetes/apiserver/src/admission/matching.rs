@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::cluster::Cluster;
 use crate::{
-    api::{Attributes, Status},
+    api::{Attributes, Operation, Status},
     catalog::api_version,
     loopback::Served,
 };
@@ -103,7 +103,10 @@ impl Matching {
         }
         let internal_error = |error: &SelectorError| Status::internal(&error.to_string());
         let objects = self.objects.as_ref().map_err(internal_error)?;
-        let is_selected = |object: &Object| !object.is_null() && objects.matches(object);
+        // The options of a CONNECT cannot have labels, so not even `DoesNotExist` selects them.
+        let is_selected = |object: &Object| {
+            attributes.operation != Operation::Connect && !object.is_null() && objects.matches(object)
+        };
         if !objects.is_everything() && !is_selected(&attributes.object) && !is_selected(attributes.old()) {
             return Ok(None);
         }

@@ -165,3 +165,17 @@ async fn a_patch_counts_only_if_it_has_operations_and_the_request_is_allowed() {
     }
     assert_eq!(codes, [Some(400), None, Some(500), None, None]);
 }
+
+#[tokio::test]
+async fn an_object_selector_never_matches_an_exec() {
+    let server = server(Vec::new()).await;
+    let rules = json!([{"operations": ["*"], "apiGroups": [""], "apiVersions": ["*"], "resources": ["pods/*"]}]);
+    let mut exec = Attributes::creating("pods", json!({"apiVersion": "v1", "kind": "PodExecOptions"}));
+    (exec.operation, exec.subresource) = (crate::api::Operation::Connect, "exec".to_owned());
+    let opt_out = json!({"matchExpressions": [{"key": "skip", "operator": "DoesNotExist"}]});
+    for (selector, calls) in [(opt_out, 0), (json!({}), 1)] {
+        let changes = json!({"rules": rules, "objectSelector": selector});
+        run("validating", &[configuration("a", server.address, changes)], &mut exec).await.unwrap();
+        assert_eq!(server.requests.lock().len(), calls);
+    }
+}
