@@ -158,8 +158,9 @@ fn check(limit: &Value, requests: &Amounts, limits: &Amounts, errors: &mut Vec<S
             (None, _) => errors.push(format!("{start}, but no request is specified or request is 0")),
             (_, None) => errors.push(format!("{start}, but no limit is specified or limit is 0")),
             (Some(request), Some(limit)) => {
-                let ratio = limit.as_f64() / request.as_f64();
-                if ratio > max.as_f64() {
+                // Dividing whole numbers rounds once, so equal ratios compare as equal.
+                let ratio = limit.milli_value() as f64 / request.milli_value() as f64;
+                if ratio > max.milli_value() as f64 / 1000.0 {
                     errors.push(format!("{start}, but provided ratio is {ratio:.6}"));
                 }
             }

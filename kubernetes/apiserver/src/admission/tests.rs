@@ -383,3 +383,17 @@ async fn an_encoded_object_is_not_kept_decoded_and_reads_back_equal() {
     assert_eq!(cache.get("a", "b").await.unwrap().decode().await, stored);
     assert_eq!(Arc::strong_count(&stored), owners);
 }
+
+#[tokio::test]
+async fn a_limit_may_be_exactly_the_largest_multiple_of_its_request() {
+    let limits = json!([{"type": "Container", "maxLimitRequestRatio": {"cpu": "3"}}]);
+    let range = json!({"metadata": {"namespace": "a", "name": "r"}, "spec": {"limits": limits}});
+    let fixture = Fixture::new(&[("limitranges", range)]);
+    for request in 1..=100 {
+        for (limit, is_admitted) in [(3 * request, true), (3 * request + 1, false)] {
+            let resources = json!({"requests": {"cpu": format!("{request}m")}, "limits": {"cpu": format!("{limit}m")}});
+            let pod = pod(json!({"containers": [{"name": "c", "resources": resources}]}));
+            assert_eq!(fixture.create("pods", pod).await.is_ok(), is_admitted, "{resources}");
+        }
+    }
+}
