@@ -120,3 +120,8 @@ async fn a_webhook_is_reached_by_its_endpoint_or_its_external_name() {
         assert!(message.ends_with("denied the request: None"), "{message}");
     }
 }
+
+#[tokio::test]
+async fn namespace_exists_lets_a_namespace_be_created() {
+    with("NamespaceExists", Value::Null).await.create("/api/v1/namespaces", &named("new")).await;
+}

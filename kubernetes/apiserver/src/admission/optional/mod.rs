@@ -47,7 +47,8 @@ pub async fn mutate(enabled: Plugins, cluster: &Cluster, attributes: &mut Attrib
 pub async fn validate(enabled: Plugins, cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
     let is_written = attributes.is_create() || attributes.is_update();
     let namespace = &attributes.namespace;
-    if enabled.has(Plugin::NamespaceExists) && !namespace.is_empty() && cluster.namespace(namespace).await?.is_none() {
+    let is_namespaced = !namespace.is_empty() && !attributes.is("", "namespaces");
+    if enabled.has(Plugin::NamespaceExists) && is_namespaced && cluster.namespace(namespace).await?.is_none() {
         return Err(Status::not_found("", "namespaces", namespace));
     }
     if enabled.has(Plugin::LimitPodHardAntiAffinityTopology) && attributes.is_pod() && is_written {
