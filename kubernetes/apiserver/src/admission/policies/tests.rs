@@ -131,3 +131,14 @@ async fn a_policy_changes_the_object() {
     let attributes = admit(objects(&all), 1).await.unwrap();
     assert_eq!(attributes.object.label("team"), Some("x"));
 }
+
+#[tokio::test]
+async fn the_audit_action_records_the_first_failure() {
+    let validations = ["first", "second"].map(|message| json!({"expression": "false", "message": message}));
+    let all = [
+        policy("validating", json!({"validations": validations})),
+        binding("validating", json!({"validationActions": ["Audit"]})),
+    ];
+    let annotations = admit(objects(&all), 1).await.unwrap().annotations;
+    assert!(annotations["validation.policy.admission.k8s.io/validation_failure"].contains("first"));
+}

@@ -102,7 +102,7 @@ fn apply_actions(invocation: &Invocation, denial: &Denial, attributes: &mut Attr
                     json!(binding.actions)
                 );
                 let key = "validation.policy.admission.k8s.io/validation_failure".to_owned();
-                attributes.annotations.insert(key, note);
+                attributes.annotations.entry(key).or_insert(note);
             }
         }
     }
