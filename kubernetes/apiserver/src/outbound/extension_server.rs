@@ -1,6 +1,6 @@
 //! Connections to aggregated API servers.
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, select_ok};
 use http::{HeaderName, HeaderValue, Request, header};
 use http_body_util::{BodyExt, Limited};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -22,6 +22,9 @@ use crate::{
 };
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of requests that must fail before a server is unavailable, as in upstream.
+const CHECK_ATTEMPTS: usize = 5;
+const CHECK_FAILED: &str = "FailedDiscoveryCheck";
 
 /// The size limit for discovery and OpenAPI documents, in bytes.
 const DOCUMENT_BYTES_MAX: usize = 64 << 20;
@@ -63,15 +66,19 @@ impl ExtensionServer {
         (of("groupPriorityMinimum"), of("versionPriority"))
     }
 
+    fn host(&self) -> String {
+        format!("{}.{}.svc", self.object.text("/spec/service/name"), self.object.text("/spec/service/namespace"))
+    }
+
     /// Connects to an endpoint of the APIService's Service.
     pub async fn dial(&self, view: &dyn View) -> Result<(Connection, String), (&'static str, String)> {
         let service = &self.object["spec"]["service"];
         let (namespace, name) = (service.text("/namespace"), service.text("/name"));
         let port = service.int("/port").and_then(|port| port.try_into().ok()).unwrap_or(443);
         let (address, port) = resolve_service(view, namespace, name, port, Route::Endpoint).await?;
-        let failed = |why: String| ("FailedDiscoveryCheck", why);
+        let failed = |why: String| (CHECK_FAILED, why);
         let tls = self.tls.as_ref().map_err(|why| failed(why.to_string()))?;
-        let host = format!("{name}.{namespace}.svc");
+        let host = self.host();
         let connection = connect(&view.egress(), (&address, port), Some(tls), &host).await;
         let connection = connection.map_err(|status| failed(status.message))?;
         Ok((connection, host))
@@ -83,11 +90,21 @@ impl ExtensionServer {
         self.read(view, "/openapi/v2").await.ok()
     }
 
+    /// Like [`read`](Self::read), but a failure is confirmed by further requests, which may reach other replicas.
+    pub async fn check(&self, view: &dyn View, path: &str) -> Result<Value, (&'static str, String)> {
+        match self.read(view, path).await {
+            Err((CHECK_FAILED, _)) => {}
+            found => return found,
+        }
+        let attempts: Vec<_> = (1..CHECK_ATTEMPTS).map(|_| Box::pin(self.read(view, path))).collect();
+        Ok(select_ok(attempts).await?.0)
+    }
+
     /// Fetches a JSON document. The error is the reason and message for the `Available` condition.
     pub async fn read(&self, view: &dyn View, path: &str) -> Result<Value, (&'static str, String)> {
-        let (connection, host) = self.dial(view).await?;
+        let host = self.host();
         let failed = |why: &dyn std::fmt::Display| {
-            ("FailedDiscoveryCheck", format!("failing or missing response from https://{host}{path}: {why}"))
+            (CHECK_FAILED, format!("failing or missing response from https://{host}{path}: {why}"))
         };
         let mut request = Request::get(path)
             .header(header::HOST, &host)
@@ -100,6 +117,7 @@ impl ExtensionServer {
             &User { name: "system:kube-aggregator".to_owned(), groups, ..User::default() },
         );
         let fetching = async {
+            let (connection, _) = self.dial(view).await?;
             let response = forward(request, connection, None).await.map_err(|error| failed(&error))?;
             if !response.status().is_success() {
                 return Err(failed(&format!("bad status from https://{host}{path}: {}", response.status().as_u16())));
@@ -128,5 +146,27 @@ pub fn set_identity_headers(request: &mut Request<Body>, user: &User) {
     for (key, values) in &user.extra {
         let name = format!("x-remote-extra-{}", utf8_percent_encode(key, NON_ALPHANUMERIC));
         values.iter().for_each(|value| add(&name, value));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tokio::{net::TcpListener, time::timeout};
+
+    use super::*;
+    use crate::testing::FakeView;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_timeout_of_a_read_includes_connecting() {
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let view = FakeView::new();
+        let spec = json!({"type": "ExternalName", "externalName": "127.0.0.1"});
+        view.put("services", json!({"metadata": {"namespace": "a", "name": "s"}, "spec": spec}));
+        let service = json!({"namespace": "a", "name": "s", "port": silent.local_addr().unwrap().port()});
+        let object = json!({"spec": {"service": service, "insecureSkipTLSVerify": true}});
+        let remote = ExtensionServer::new(None, Arc::new(object));
+        let read = timeout(2 * CHECK_TIMEOUT, remote.read(&*view, "/apis")).await.unwrap();
+        assert_eq!(read.unwrap_err().0, "FailedDiscoveryCheck");
     }
 }

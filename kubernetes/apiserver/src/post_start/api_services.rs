@@ -165,7 +165,7 @@ async fn check_all(loopback: &LoopbackClient, known: &BTreeMap<String, Arc<Objec
     let checks = known.values().map(|object| async {
         let mut remote = ExtensionServer::new(loopback.0.proxy_client.read().as_ref(), object.clone());
         let group_version_path = format!("apis/{}/{}", remote.group, remote.version);
-        let found = remote.read(loopback, &format!("/{group_version_path}")).await;
+        let found = remote.check(loopback, &format!("/{group_version_path}")).await;
         if found.is_ok() {
             // Not every server publishes OpenAPI v3.
             let documents = remote.read(loopback, "/openapi/v3").await.unwrap_or_default();

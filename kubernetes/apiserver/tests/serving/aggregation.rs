@@ -59,3 +59,30 @@ async fn an_api_service_is_stale_until_available_and_gets_the_user_without_crede
     assert!(server.get(DOCUMENT).await.1["headers"].is_string());
     assert_eq!(server.get("/openapi/v2").await.1["paths"][THINGS]["get"]["operationId"], "listThing");
 }
+
+/// Returns a server that has checked the APIService of this group once.
+async fn aggregating(group: &str, handler: fn(Request<Bytes>) -> Response<String>) -> Server {
+    let mut urls = Vec::new();
+    let server = Server::start(|config| urls.clone_from(&config.store)).await;
+    let (port, bundle) = backend::start("a.default.svc", handler).await;
+    backend::behind_service(&server, urls, port).await;
+    let registered = json!({"metadata": {"name": format!("v1.{group}")}, "spec": {
+        "group": group, "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1,
+        "service": {"namespace": "default", "name": "a"}, "caBundle": bundle,
+    }});
+    server.create("/apis/apiregistration.k8s.io/v1/apiservices", &registered).await;
+    soon(async || server.get(&format!("/apis/{group}")).await.0 == 200).await;
+    server
+}
+
+#[tokio::test]
+async fn one_failed_request_does_not_make_an_api_service_unavailable() {
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+    fn fail_once(_: Request<Bytes>) -> Response<String> {
+        static HAS_FAILED: AtomicBool = AtomicBool::new(false);
+        let code: u16 = if HAS_FAILED.swap(true, Relaxed) { 200 } else { 500 };
+        Response::builder().status(code).body("{}".to_owned()).unwrap()
+    }
+    let server = aggregating("b.example", fail_once).await;
+    assert_eq!(server.get("/apis/b.example/v1").await.0, 200);
+}
