@@ -1,6 +1,6 @@
 //! Legacy and aggregated discovery of API groups, versions and resources.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use http::{HeaderValue, Response, header};
 use schema::ObjectExt;
@@ -222,27 +222,30 @@ fn remote_version(remote: &ExtensionServer) -> Value {
         let or = |field: &str, own: &str| of[field].as_str().filter(|text| !text.is_empty()).unwrap_or(own).to_owned();
         json!({"group": or("group", &remote.group), "version": or("version", &remote.version), "kind": of["kind"]})
     };
-    let mut resources: Vec<Value> = Vec::new();
-    for of in listed.iter().filter(|of| !of.text("/name").contains('/')) {
+    let mut resources: BTreeMap<&str, Value> = BTreeMap::new();
+    for of in listed {
         let name = of.text("/name");
-        let parts =
-            listed.iter().filter_map(|part| Some((part.text("/name").strip_prefix(name)?.strip_prefix('/')?, part)));
-        let parts: Vec<Value> = parts
-            .map(|(part, of)| json!({"subresource": part, "responseKind": kind(of), "verbs": of["verbs"]}))
-            .collect();
-        let mut entry = json!({
-            "resource": name, "responseKind": kind(of), "singularResource": of["singularName"], "verbs": of["verbs"],
-            "scope": if of["namespaced"] == true { "Namespaced" } else { "Cluster" },
+        let (name, part) = name.split_once('/').unwrap_or((name, ""));
+        let scope = if of["namespaced"] == true { "Namespaced" } else { "Cluster" };
+        // A subresource may be listed without its parent. Clients skip a parent whose kind is empty.
+        let entry = resources.entry(name).or_insert_with(|| {
+            json!({"resource": name, "scope": scope, "singularResource": "", "verbs": [],
+                "responseKind": {"group": "", "version": "", "kind": ""}})
         });
-        for field in ["shortNames", "categories"] {
-            if of[field].is_array() {
+        if part.is_empty() {
+            entry["responseKind"] = kind(of);
+            entry["singularResource"] = of["singularName"].clone();
+            for field in ["verbs", "shortNames", "categories"].into_iter().filter(|field| of[*field].is_array()) {
                 entry[field] = of[field].clone();
             }
+        } else {
+            let part = json!({"subresource": part, "responseKind": kind(of), "verbs": of["verbs"]});
+            match &mut entry["subresources"] {
+                Value::Array(parts) => parts.push(part),
+                none => *none = json!([part]),
+            }
         }
-        if !parts.is_empty() {
-            entry["subresources"] = parts.into();
-        }
-        resources.push(entry);
     }
+    let resources: Vec<Value> = resources.into_values().collect();
     json!({"version": remote.version, "resources": resources, "freshness": "Current"})
 }

@@ -86,3 +86,18 @@ async fn one_failed_request_does_not_make_an_api_service_unavailable() {
     let server = aggregating("b.example", fail_once).await;
     assert_eq!(server.get("/apis/b.example/v1").await.0, 200);
 }
+
+#[tokio::test]
+async fn discovery_has_subresources_whose_parent_is_not_listed() {
+    fn list(_: Request<Bytes>) -> Response<String> {
+        let resources = ["pods/rate", "things/status", "things"]
+            .map(|name| json!({"name": name, "kind": "Thing", "namespaced": true, "verbs": ["get"]}));
+        Response::new(json!({"resources": resources}).to_string())
+    }
+    let server = aggregating("c.example", list).await;
+    let all: Value = serde_json::from_slice(&server.bytes("/apis", ("accept", DISCOVERY)).await).unwrap();
+    let resources = all.items("/items").last().unwrap().items("/versions/0/resources");
+    let fields = ["/resource", "/responseKind/kind", "/subresources/0/subresource"];
+    let found: Vec<_> = resources.iter().map(|resource| fields.map(|field| resource.text(field))).collect();
+    assert_eq!(found, [["pods", "", "rate"], ["things", "Thing", "status"]]);
+}
