@@ -20,7 +20,7 @@ pub use crate::{
         Family,
         links::{Link, all as links},
     },
-    pod_network::BRIDGE,
+    pod_network::{BRIDGE, cni::missing_chained_plugin},
     routes::{VXLAN_PORT, WIREGUARD_PORT},
 };
 

@@ -35,7 +35,8 @@ pub struct Directory {
     pub warnings: Vec<String>,
 }
 
-pub fn scan(network: &PodNetwork) -> Result<Directory, Error> {
+/// The names of the configuration files, in the order in which the runtime considers them.
+fn file_names(network: &PodNetwork) -> Result<Vec<String>, Error> {
     let at = |source| Error::File { path: network.conf_dir.clone(), source };
     let mut names = Vec::new();
     match fs::read_dir(&network.conf_dir) {
@@ -48,10 +49,14 @@ pub fn scan(network: &PodNetwork) -> Result<Directory, Error> {
         Err(error) => return Err(at(error)),
     }
     names.retain(|name| matches!(name.rsplit_once('.'), Some((_, "conf" | "conflist" | "json"))));
-    names.retain(|name| !FILES.contains(&name.as_str()) && !name.starts_with('.'));
+    names.retain(|name| !name.starts_with('.'));
     names.sort();
+    Ok(names)
+}
+
+pub fn scan(network: &PodNetwork) -> Result<Directory, Error> {
     let mut directory = Directory { foreign: None, file: FILE, warnings: Vec::new() };
-    for name in names {
+    for name in file_names(network)?.into_iter().filter(|name| !FILES.contains(&name.as_str())) {
         let path = network.conf_dir.join(&name);
         if !OTHER_TOOLS.iter().any(|tool| name.contains(tool)) {
             match is_other_network(&path, network) {
@@ -118,6 +123,16 @@ fn has_plugin(network: &PodNetwork, name: &str) -> bool {
 pub fn missing_plugins(network: &PodNetwork, bridged: bool) -> Vec<&'static str> {
     let needed = [if bridged { "bridge" } else { "ptp" }, "host-local", "portmap", "loopback"];
     needed.into_iter().filter(|plugin| !has_plugin(network, plugin)).collect()
+}
+
+/// A plugin that the built-in network's configuration names, and that the runtime would not find. Service meshes append
+/// theirs to our file, or to a copy that comes before it.
+pub fn missing_chained_plugin(network: &PodNetwork) -> Result<Option<String>, Error> {
+    // `scan` warns of files that cannot be read.
+    let mut all = file_names(network)?.into_iter().filter_map(|name| read(&network.conf_dir.join(name)).ok());
+    let Some(own) = all.find(|configuration| configuration["name"] == NAME) else { return Ok(None) };
+    let mut plugins = own.items("/plugins").iter().map(|plugin| plugin.text("/type"));
+    Ok(plugins.find(|plugin| !has_plugin(network, plugin)).map(str::to_owned))
 }
 
 /// Without iptables, newer versions of portmap use nftables, and refuse conditions in iptables' syntax.
@@ -223,6 +238,18 @@ mod tests {
         assert_eq!(written["plugins"][0]["mtu"], 1450);
         assert_eq!(written["plugins"][0]["ipam"]["ranges"][1][0]["subnet"], "fd00:1::/64");
         assert_eq!(written["plugins"][2]["type"], "istio-cni");
+    }
+
+    #[test]
+    fn a_chained_plugin_is_missing_until_it_is_in_a_plugin_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let network = network(dir.path());
+        let mut chained = conflist(&network, &[], true).unwrap();
+        chained["plugins"].as_array_mut().unwrap().push(json!({"type": "istio-cni"}));
+        write(&network.conf_dir, FILE, chained).unwrap();
+        assert_eq!(missing_chained_plugin(&network).unwrap().as_deref(), Some("istio-cni"));
+        fs::write(dir.path().join("istio-cni"), "").unwrap();
+        assert_eq!(missing_chained_plugin(&network).unwrap(), None);
     }
 
     #[test]

@@ -147,17 +147,23 @@ pub fn check_cni(setup: &Setup) -> anyhow::Result<Outcome> {
             format!("{} configures another pod network, so the built-in one is off", file.display()),
             "if it is left over, remove the file and restart rudder. If it is meant, use --disable pod-network",
         )),
-        (None, true) => (!cni.missing_plugins.is_empty()).then(|| {
+        (None, true) if cni.missing_plugins.is_empty() => inspect::missing_chained_plugin(&network)?.map(|plugin| {
+            Finding::warning(
+                format!("the pod network's chained CNI plugin {plugin} is not in {directories}, so new pods wait"),
+                "install it there: a service mesh's chart has a value for the directory of CNI binaries",
+            )
+        }),
+        (None, true) => {
             let directory = plugin_directory(|path| Path::new(path).exists());
             let setting = match setup.runtime.is_crio() {
                 true => format!("add \"{directory}\" to plugin_dirs in /etc/crio/crio.conf.d"),
                 false => format!("set bin_dir = \"{directory}\" in {CONFIG}"),
             };
-            Finding::error(
+            Some(Finding::error(
                 format!("the runtime finds no CNI plugins {} in {directories}", cni.missing_plugins.join(", ")),
                 format!("install containernetworking-plugins, and {setting}"),
-            )
-        }),
+            ))
+        }
     };
     Ok(Outcome::new(format!("plugins in {directories}"), Vec::from_iter(finding)))
 }
