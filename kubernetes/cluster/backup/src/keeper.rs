@@ -16,6 +16,7 @@ use client::Get;
 use cluster_config::{data_dir::DataDir, options::backup::Options};
 use control_plane::membership::{self, state::State};
 use host::files;
+use node_agent::machine;
 use offline::backup::room;
 use parking_lot::Mutex;
 use prometheus::{IntCounterVec, IntGauge, IntGaugeVec};
@@ -37,6 +38,7 @@ use crate::{
     },
     scratch,
     series::{self, DAY, Info},
+    source::has_target,
 };
 
 /// How often the store syncs its archived log. Each sync costs an idle server several blocks of disk writes.
@@ -60,6 +62,9 @@ const READ_BACK_DELAY: Duration = Duration::from_secs(600);
 const READ_BACK_RETRY: Duration = Duration::from_secs(3600);
 /// How long the last upload may delay the exit.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub const PAUSED: &str = "backups are paused: this server has new hardware, and may be a clone";
+pub const PAUSED_CURE: &str = "if the former machine stays off, stop rudder, run `rudder adopt`, and start it again";
 
 static LAST_SUCCESS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     let help = "Up to when the backup in the directory or in S3 is complete.";
@@ -116,6 +121,21 @@ pub fn check(flags: &Options, has_embedded_store: bool) -> anyhow::Result<()> {
         tracing::warn!("no backups are made with --etcd-servers: back up that store and the pki directory");
     }
     Ok(())
+}
+
+/// Turns the backups of a possible clone off. It would add to the original's, and prune data that those need.
+pub fn pause_in_clone(flags: &mut Options, data_dir: &DataDir) {
+    if !machine::may_be_clone(data_dir) {
+        return;
+    }
+    if has_target(&flags.storage) {
+        tracing::warn!("{PAUSED}; {PAUSED_CURE}");
+        // This raises the alert for old backups.
+        LAST_SUCCESS.with_label_values(&["directory"]).set(0);
+        flags.backup = false;
+    } else if let Err(error) = machine::adopt(data_dir) {
+        tracing::warn!("the record of this machine is not current: {error:#}");
+    }
 }
 
 /// Call it before the store starts.

@@ -33,24 +33,34 @@ pub enum Owner {
 impl Machine {
     /// Judges a directory that `recorded` has used last. `has_address` is whether this machine has that one's address.
     pub fn owner(&self, recorded: &Self, has_address: bool, is_only_server: bool) -> Owner {
-        let differs = |own: &str, other: &str| !own.is_empty() && !other.is_empty() && own != other;
-        let has_other_hardware = differs(&self.hardware, &recorded.hardware);
-        let has_other_cards = !self.cards.is_empty()
-            && !recorded.cards.is_empty()
-            && !self.cards.iter().any(|card| recorded.cards.contains(card));
         let traits = [
-            (has_other_hardware, "hardware id"),
+            (differs(&self.hardware, &recorded.hardware), "hardware id"),
             (differs(&self.machine_id, &recorded.machine_id), "machine id"),
             (differs(&self.host_name, &recorded.host_name), "host name"),
-            (has_other_cards, "MAC address"),
+            (self.has_other_cards(recorded), "MAC address"),
         ];
         let changed: Vec<_> =
             traits.into_iter().filter_map(|(has_changed, name)| has_changed.then_some(name)).collect();
         // The address excuses a container that was created again, but not a clone with a static address. An only
         // server in a new board looks like such a clone, and has no other to keep its cluster up.
-        let is_excused = has_address && (is_only_server || !(has_other_hardware && has_other_cards));
+        let is_excused = has_address && (is_only_server || !self.has_other_board(recorded));
         if changed.len() < 2 || is_excused { Owner::ThisMachine } else { Owner::Another(changed) }
     }
+
+    /// True of a moved disk and of a cloned virtual machine alike.
+    pub fn has_other_board(&self, recorded: &Self) -> bool {
+        differs(&self.hardware, &recorded.hardware) && self.has_other_cards(recorded)
+    }
+
+    fn has_other_cards(&self, recorded: &Self) -> bool {
+        !self.cards.is_empty()
+            && !recorded.cards.is_empty()
+            && !self.cards.iter().any(|card| recorded.cards.contains(card))
+    }
+}
+
+fn differs(own: &str, other: &str) -> bool {
+    !own.is_empty() && !other.is_empty() && own != other
 }
 
 #[cfg(test)]

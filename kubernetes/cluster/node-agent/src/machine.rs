@@ -33,6 +33,8 @@ struct Record {
     node: Option<String>,
     /// Where the node's kubelet listened.
     kubelet: Option<SocketAddr>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    may_be_clone: bool,
 }
 
 impl Record {
@@ -84,10 +86,20 @@ async fn runs_at(node: &str, kubelet: SocketAddr, data_dir: &DataDir) -> bool {
     matches!(response, Ok(Ok(_) | Err(Error::Status { .. })))
 }
 
+/// Whether the directory has come to another board without `rudder adopt`. The original may run on another network.
+pub fn may_be_clone(data_dir: &DataDir) -> bool {
+    Record::read(data_dir).is_ok_and(|record| record.may_be_clone || this_machine().has_other_board(&record.machine))
+}
+
 /// Keeps the record current, so that changes of the machine do not add up. A full disk must not stop a start.
 pub fn record(data_dir: &DataDir, node: &Node) {
     let kubelet = Some(SocketAddr::new(node.address, node.kubelet.port));
-    let current = Record { machine: this_machine(), node: Some(node.name.clone()), kubelet };
+    let current = Record {
+        machine: this_machine(),
+        node: Some(node.name.clone()),
+        kubelet,
+        may_be_clone: may_be_clone(data_dir),
+    };
     if !Record::read(data_dir).is_ok_and(|found| found == current)
         && let Err(error) = current.write(data_dir)
     {
@@ -97,7 +109,8 @@ pub fn record(data_dir: &DataDir, node: &Node) {
 
 /// Makes the directory this machine's. Until its first start here, the node is still looked for at its last address.
 pub fn adopt(data_dir: &DataDir) -> anyhow::Result<()> {
-    Record { machine: this_machine(), ..Record::read(data_dir).unwrap_or_default() }.write(data_dir)
+    Record { machine: this_machine(), may_be_clone: false, ..Record::read(data_dir).unwrap_or_default() }
+        .write(data_dir)
 }
 
 /// Makes the directory this machine's, without a past.

@@ -21,7 +21,8 @@ pub struct StoreSupport<'a> {
 }
 
 impl<'a> StoreSupport<'a> {
-    pub fn prepare(options: &ClusterOptions) -> anyhow::Result<()> {
+    pub fn prepare(options: &mut ClusterOptions) -> anyhow::Result<()> {
+        keeper::pause_in_clone(&mut options.backup, &DataDir::at(&options.node.data.data_dir));
         keeper::prepare(&backup_settings(options))
     }
 

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 pub struct StoreSupport<'a>(std::marker::PhantomData<&'a ()>);
 
 impl<'a> StoreSupport<'a> {
-    pub fn prepare(_: &ClusterOptions) -> anyhow::Result<()> {
+    pub fn prepare(_: &mut ClusterOptions) -> anyhow::Result<()> {
         Ok(())
     }
 

@@ -95,10 +95,10 @@ async fn start_and_serve(options: &ClusterOptions, stop: &CancellationToken) -> 
     kubelet::thaw_pods();
     let disk = check_start(options, &data_dir).await?;
     data_dir.secure()?;
+    let options = &mut options.clone();
     StoreSupport::prepare(options)?;
     key_files::recover(&data_dir.pki())?;
 
-    let options = &mut options.clone();
     options.node.recorded_address = State::read(&data_dir)?.and_then(|state| state.recorded_address());
     let local = LocalMember::open(&data_dir, disk, &options.node, &options.store, options.port)?;
     let result = run_member(options, &data_dir, &local, stop).await;

@@ -172,3 +172,37 @@ pub async fn an_only_server_takes_no_other_keys_or_store(lab: Lab) {
     server.refused("rudder restore --dry-run --from /var/lib/copy", flag);
     server.must(&format!("rudder restore --dry-run --from /var/lib/copy {flag}"));
 }
+
+#[cfg(feature = "embedded-store")]
+pub async fn a_possible_clone_leaves_the_backups_alone(lab: Lab) {
+    const FLAGS: &str = "--backup-dir /var/lib/share";
+    let server = lab.machine();
+    server.must(
+        "mkdir -p /var/lib/share /run/class/dmi/id; cp -a /sys/class/net /run/class
+         echo new >/run/class/dmi/id/product_uuid; mount --bind /run/class /sys/class",
+    );
+    server.start(FLAGS).await;
+    crate::backups::backed_up(&server, &server.client(), FLAGS, 1).await;
+    server.stop().await;
+    let path = format!("{DATA}/machine.json");
+    let mut record: serde_json::Value = serde_json::from_str(&server.must(&format!("cat {path}"))).unwrap();
+    record["machine"]["hardware"] = json!("former");
+    record["machine"]["cards"] = json!(["former"]);
+    server.write(&path, record.to_string());
+
+    let backups = || server.must("find /var/lib/share -type f | sort | xargs cksum");
+    let before = backups();
+    let is_paused = || crate::doctor::run(&server, "rudder status").1.contains("backups are paused");
+    for name in ["first-start", "second-start"] {
+        server.start(FLAGS).await;
+        crate::membership::write(&server, name).await;
+        assert_eq!(backups(), before);
+        until("the status warns", async || is_paused()).await;
+        server.stop().await;
+    }
+    assert_eq!(backups(), before);
+    server.must("rudder adopt --yes");
+    server.start(FLAGS).await;
+    crate::backups::backed_up(&server, &server.client(), FLAGS, 1).await;
+    assert!(!is_paused());
+}

@@ -86,6 +86,7 @@ fn main() -> ExitCode {
             identity::copies_and_removed_servers_leave_the_cluster_alone,
             identity::an_only_server_takes_no_other_keys_or_store,
             identity::an_only_server_waits_for_its_disk_and_moves_with_it,
+            identity::a_possible_clone_leaves_the_backups_alone,
             upgrade::a_cluster_is_upgraded_and_grows_with_its_pods_running,
             releases::data_and_backups_of_earlier_releases_open,
             why::each_fault_is_explained,

@@ -28,6 +28,9 @@ pub(super) async fn read(
             timeout(options.timeout, spawn_blocking(move || backup::on_disk::last_write(&data_dir, directory))).await;
         return Some(Vec::from_iter(written.ok()?.ok()?.map(|time| backup_of("directory", Some(time)))));
     };
+    if node_agent::machine::may_be_clone(&machine.data_dir) {
+        findings.push(Finding::warning(backup::keeper::PAUSED, backup::keeper::PAUSED_CURE));
+    }
     let mut backups = Vec::new();
     for (target, interval) in [("directory", Duration::ZERO), ("s3", options.backup_s3_interval)] {
         let Some(seconds) = sample(metrics, "rudder_backup_last_success_timestamp_seconds", target) else { continue };
