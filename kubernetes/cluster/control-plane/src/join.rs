@@ -28,7 +28,7 @@ use tokio::time::timeout;
 use crate::{
     checks,
     membership::{
-        identity, local, peer,
+        identity, local, lost_disk, peer,
         protocol::{self, Candidate, Keys, Remote, Settings, Unauthorized},
         state::{ExternalStore, Stage, State},
         token::{self, KIND as SERVER_TOKEN, Token},
@@ -85,6 +85,8 @@ pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool
         }
     }
     let token = token.context("--token is missing")?;
+    let peer_port = options.cluster.store.peer_port.unwrap_or(peer::DEFAULT_PORT);
+    let server = instead_of_itself(&server, options.cluster.port, peer_port).await.unwrap_or(server);
     let _step = Step::begin(&format!("Fetching the cluster's keys from {server}"));
     let authority = retry::until_answered(|| discovery::authority(&server, &token.authority)).await?;
     let remote = Remote::new(&server, authority, token.credential)?;
@@ -94,7 +96,6 @@ pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool
     let _lock = lock(data_dir, as_service && state.is_some()).await?;
     preflight::port_is_free("--port", options.cluster.port)?;
     let node = checks::joining_node(&options.cluster, data_dir, &settings.ranges.parse()?)?;
-    let peer_port = options.cluster.store.peer_port.unwrap_or(peer::DEFAULT_PORT);
     let candidate = Candidate {
         name: node.name.clone(),
         api: SocketAddr::new(node.address, options.cluster.port),
@@ -132,6 +133,14 @@ pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool
     state.cluster = settings.roll.and_then(|roll| roll.cluster);
     (state.peer, state.ranges, state.generation) = (candidate.peer, Some(settings.ranges), keys.generation);
     State { stage: joining(options), external: ExternalStore::of(&options.cluster.store), ..state }.write(data_dir)
+}
+
+/// A file for all servers tells a reinstalled first server to join itself. It joins one that calls its peer port, which
+/// must prove the token's authority like any other. Another machine's address cannot be bound, and gives `None`.
+async fn instead_of_itself(server: &str, api_port: u16, peer_port: u16) -> Option<String> {
+    let named = peer::address(server).filter(|named| named.port() == api_port)?;
+    let caller = lost_disk::calling_server(SocketAddr::new(named.ip(), peer_port), api_port).await?;
+    Some(peer::url(SocketAddr::new(caller, api_port)))
 }
 
 fn replaced(options: &JoinOptions) -> Option<String> {

@@ -114,6 +114,14 @@ async fn run_member(
     local: &LocalMember,
     stop: &CancellationToken,
 ) -> Result<(), Halt> {
+    // Automation would take a token from a second cluster as soon as that serves.
+    if let Some(address) = options.first_server
+        && let Err(removed) = local.check_first_start(address).await
+    {
+        // `rudder reset` knows Rudder's directory by this file.
+        data_dir.save_node_name(local.name())?;
+        return Err(removed.into());
+    }
     let mut admission = None;
     if let Some(ranges) = local.state().ranges.filter(|_| local.state().is_joining()) {
         let node = joining_node(options, data_dir, &ranges.parse()?)?;

@@ -17,7 +17,7 @@ use tokio::{
 
 use crate::{
     machines::{boot_without_lease, give_lease},
-    membership::{members, write},
+    membership::{has, members, write},
 };
 
 const CONFIG: &str = "
@@ -94,6 +94,26 @@ pub async fn one_file_makes_a_cluster_that_survives_a_power_cut(lab: Lab) {
     successor.start(&join).await;
     successor.run_pod(&a.client(), successor.name(), SCRIPT).await;
     has_logs_and_exec(&a, successor.name()).await;
+}
+
+pub async fn a_reinstalled_first_server_joins_with_the_same_file(lab: Lab) {
+    let [a, b, c] = lab.servers("").await;
+    write(&b, "kept").await;
+    a.wipe();
+    write(&b, "later").await;
+    let config = format!("server: {}\ncontrol-plane: true\ntoken-file: /etc/rudder/token", a.url());
+    a.write("/etc/rudder/config.yaml", &config);
+    let is_refused = || a.refused("timeout 100 rudder", "takes this machine for a member of its cluster");
+    is_refused();
+    a.must("cd /var/lib/rudder; test ! -e store/member; test ! -e pki/ca.key");
+    a.must("rudder reset --yes; test ! -e /var/lib/rudder/server.json");
+    a.write("/etc/rudder/config.yaml", &config);
+    is_refused();
+
+    distribute_token(&[&b, &a]);
+    a.start("").await;
+    assert!(has(&a, "kept").await);
+    assert_eq!(members(&c), "m1 m2 m3");
 }
 
 fn distribute_token(servers: &[&Machine]) {

@@ -110,6 +110,10 @@ pub struct ClusterOptions {
     #[command(flatten)]
     pub node: NodeOptions,
 
+    /// This machine's address, if a file for all servers names it in `server`.
+    #[arg(skip)]
+    pub first_server: Option<IpAddr>,
+
     #[command(flatten)]
     pub parts: ServerPartOptions,
 

@@ -347,8 +347,8 @@ impl LocalMember {
         changes::update_address(self.store(), &Move { member, peer }).await
     }
 
-    /// Fails if this start has created a cluster on a machine that is a member of another. It runs beside the start,
-    /// which would otherwise take seconds longer for everyone.
+    /// Fails if this start creates a cluster on a machine that is a member of another. That takes seconds, so it runs
+    /// beside the start unless the settings are those of several servers.
     pub async fn check_first_start(&self, address: IpAddr) -> Result<(), Removed> {
         let _listening = self.0.listening.lock().await;
         let former = lost_disk::former_cluster(SocketAddr::new(address, self.0.peer_port), self.0.api_port);

@@ -21,12 +21,18 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first byte of a TLS ClientHello.
 const HANDSHAKE_RECORD: u8 = 22;
 
-/// Listens on the peer port for a moment, and describes the cluster that calls it.
-pub async fn former_cluster(address: SocketAddr, api_port: u16) -> Option<String> {
+/// Listens on the peer port for a moment, and returns the address of a server that calls it.
+pub async fn calling_server(address: SocketAddr, api_port: u16) -> Option<IpAddr> {
     // A port that is in use belongs to another program.
     let caller = timeout(WINDOW, repeated_caller(peer::bind(address).ok()?)).await.ok()??;
     // The members of a former etcd call too.
     timeout(STATUS_TIMEOUT, status(SocketAddr::new(caller, api_port))).await.ok()??;
+    Some(caller)
+}
+
+/// Describes the cluster that calls the peer port.
+pub async fn former_cluster(address: SocketAddr, api_port: u16) -> Option<String> {
+    let caller = calling_server(address, api_port).await?;
     Some(format!(
         "the server at {caller} takes this machine for a member of its cluster, so no second cluster is created here \
          (if one is intended, run `rudder member remove` there first)"

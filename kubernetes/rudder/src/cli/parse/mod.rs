@@ -10,7 +10,7 @@ use std::{
     env,
     ffi::OsString,
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
 };
 
@@ -79,8 +79,12 @@ fn parse_from(arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, Files)> 
             }
             Ok((line, files))
         }
-        Some(Command::Join(join)) if is_first_server(join) => parse_as(arguments, false),
-        Some(Command::Join(join)) => read_token_file(join).map(|()| parsed),
+        Some(Command::Join(join)) => {
+            let Some(address) = first_server(join) else { return read_token_file(join).map(|()| parsed) };
+            let (mut line, files) = parse_as(arguments, false)?;
+            line.options.first_server = Some(address);
+            Ok((line, files))
+        }
         _ => Ok(parsed),
     }
 }
@@ -88,9 +92,9 @@ fn parse_from(arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, Files)> 
 /// All servers may have one file, whose `server` is the address of the first. A token proves that the cluster exists.
 /// A host name or a loopback address may lead each machine to itself, and a further address, such as keepalived's,
 /// may move between them.
-fn is_first_server(join: &JoinOptions) -> bool {
+fn first_server(join: &JoinOptions) -> Option<IpAddr> {
     let has_file = join.token_file.as_ref().is_some_and(|path| path.try_exists().unwrap_or(true));
-    let server = discovery::server_url(&join.server).ok().and_then(|url| peer::address(&url));
+    let server = discovery::server_url(&join.server).ok().and_then(|url| peer::address(&url))?;
     let is_own = |server: SocketAddr| {
         let (family, floating) = (server.ip().family(), network::floating::held());
         let given = join.cluster.node.node_ip.as_ref().and_then(|given| given.of(family));
@@ -99,7 +103,7 @@ fn is_first_server(join: &JoinOptions) -> bool {
             && given.or_else(|| address::find(family, &[], &floating).ok()) == Some(server.ip())
             && address::is_local(server.ip(), &floating).unwrap_or(false)
     };
-    join.control_plane && join.token.is_none() && !has_file && server.is_some_and(is_own)
+    (join.control_plane && join.token.is_none() && !has_file && is_own(server)).then_some(server.ip())
 }
 
 /// With `may_join`, the setting `server` turns plain `rudder` into `rudder join`.
