@@ -213,7 +213,7 @@ impl Step<'_> {
                     "the copy is damaged, so these files would be incomplete: {files}. --to takes another copy, and \
                      --allow-incomplete this one"
                 )),
-                _ => self.list_pods(),
+                _ => self.await_downloads(is_declined).unwrap_or_else(|| self.list_pods()),
             },
             Phase::Stopping { pods: Some(uids) } => self.stop_pods(uids, plan),
             Phase::Restoring => wait_for(&transfer.to.node),
@@ -244,6 +244,28 @@ impl Step<'_> {
             };
             if theirs.phase < self.transfer.phase {
                 next = Some(Next::Wait(Some(format!("the claim {} is not as far yet", other.claim))));
+            }
+        }
+        next
+    }
+
+    /// `None` once the other volumes of a restore are ready for the pods to stop. `is_declined` is whether the node has
+    /// not taken up this volume's download, so that it will not take up theirs.
+    fn await_downloads(&self, is_declined: bool) -> Option<Next> {
+        let mut next = None;
+        for other in self.transfer.together.iter().filter_map(|name| self.cluster.volumes.get(name)) {
+            if let Some(reason) = &other.failure {
+                return Some(Next::Abandon(format!("the claim {} of the same pod stays: {reason}", other.claim)));
+            }
+            let Some(theirs) = &other.transfer else { continue };
+            let is_ready = match &theirs.fetch {
+                Some(Fetch::Offered) => is_declined,
+                Some(Fetch::Running) => false,
+                Some(Fetch::Done { lost }) => lost.is_none() || theirs.allows_incomplete,
+                None => true,
+            };
+            if theirs.phase == self.transfer.phase && (theirs.is_cancelled || !is_ready) {
+                next = Some(Next::Wait(Some(format!("the claim {} is not downloaded yet", other.claim))));
             }
         }
         next

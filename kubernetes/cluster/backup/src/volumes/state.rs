@@ -194,6 +194,9 @@ pub struct Transfer {
     /// Whether a restore goes on if its download finds the copy damaged.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allows_incomplete: bool,
+    /// The other volumes of a restore. The pods run until all are downloaded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub together: Vec<String>,
 }
 
 /// The download of a restore before its pods are stopped. It is no [`Phase`], which older servers could not read.
@@ -295,6 +298,7 @@ impl Transfer {
             is_cancelled: false,
             leaves_deleted_node: false,
             allows_incomplete: false,
+            together: Vec::new(),
         }
     }
 

@@ -27,6 +27,7 @@ pub fn describe(volume: &Volume) -> Option<String> {
         Phase::FirstCopy => format!("copying on {home} while the pods run"),
         Phase::Copied => "the first copy is done".into(),
         _ if transfer.is_fetching() => format!("writing the data on {to} while the pods run"),
+        Phase::Stopping { pods: None } if transfer.note.is_some() => "waiting while the pods run".into(),
         Phase::Stopping { .. } => "stopping the pods".into(),
         Phase::FinalCopy => format!("copying the last changes on {home}"),
         Phase::Restoring => format!("writing the data on {to}"),

@@ -115,6 +115,8 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         }
         let mut transfer = Transfer::new(token(), Kind::Restore, to, Some(copy.snapshot));
         transfer.allows_incomplete = options.allow_incomplete;
+        transfer.together =
+            volumes.iter().map(|other| other.name.clone()).filter(|name| *name != volume.name).collect();
         transfers.push((volume, copy.repository, transfer));
     }
     if !options.together && !partners.is_empty() {
