@@ -32,8 +32,8 @@ pub async fn displaced(roster: &Roster, candidate: &Candidate, data_dir: &DataDi
         let member = server.member.and_then(|id| roster.member(id));
         let has_name = *name == candidate.name;
         let has_url = server.url == peer::url(candidate.api);
-        let peer_url = candidate.peer.map(peer::url);
-        let has_address = has_url || member.is_some_and(|member| member.peer_ur_ls.first() == peer_url.as_ref());
+        let listed = member.and_then(|member| peer::address(member.peer_ur_ls.first()?));
+        let has_address = has_url || (listed.is_some() && listed == candidate.peer);
         let is_named = candidate.replace.as_ref() == Some(name);
         let is_own = candidate.member.is_some() && server.member == candidate.member;
         if is_own || !(has_name || has_address || is_named) {
@@ -99,21 +99,26 @@ pub async fn promote(store: &Client, member: u64) -> anyhow::Result<()> {
     }
 }
 
-/// The member listens at `peer`, so another that is recorded there has moved too, as when two swap their DHCP leases.
-/// That one is left without an address until it tells its new one.
+/// Another member may still be recorded at `peer`, as when two swap their DHCP leases. It is left alone: two that took
+/// each other's address away at once would cost the leader its majority.
 pub async fn update_address(store: &Client, &Move { member, peer }: &Move) -> anyhow::Result<()> {
-    let urls = vec![peer::url(peer)];
     let members = store.member_list(true).await?.members;
-    match members.iter().find(|found| found.peer_ur_ls == urls) {
-        Some(holder) if holder.id == member => return Ok(()),
-        Some(holder) if members.iter().any(|found| found.id == member) => {
-            // The store wants a URL of its own for each member.
-            store.member_update(MemberId(holder.id), vec![format!("unix:///dev/null/{:x}", holder.id)]).await?;
-        }
-        _ => {}
+    let own = members.iter().find(|found| found.id == member);
+    if own.and_then(|own| peer::address(own.peer_ur_ls.first()?)) != Some(peer) {
+        let taken: Vec<String> = members.into_iter().flat_map(|found| found.peer_ur_ls).collect();
+        store.member_update(MemberId(member), vec![unused_url(peer, &taken)]).await?;
     }
-    store.member_update(MemberId(member), urls).await?;
     Ok(())
+}
+
+/// The store wants a different text for each member's URL. Zeros before the port give that for one address.
+fn unused_url(peer: SocketAddr, taken: &[String]) -> String {
+    let mut url = peer::url(peer);
+    let port_start = url.len() - peer.port().to_string().len();
+    while taken.contains(&url) {
+        url.insert(port_start, '0');
+    }
+    url
 }
 
 /// Removes a server other than the one that `store` belongs to.
@@ -150,4 +155,21 @@ async fn with_retries<T, F: Future<Output = Result<T, Error>>>(
         }
     }
     change().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_at_one_address_get_different_urls_for_it() {
+        for address in ["192.0.2.1:2380", "[2001:db8::1]:2380"] {
+            let (address, mut taken) = (address.parse().unwrap(), Vec::new());
+            for _ in 0..3 {
+                let url = unused_url(address, &taken);
+                assert!(!taken.contains(&url) && peer::address(&url) == Some(address), "{url}");
+                taken.push(url);
+            }
+        }
+    }
 }
