@@ -42,6 +42,7 @@ use super::{
     acknowledged::Acknowledged,
     append_to_wire, appended_from_wire,
     connect::{PeerChannel, Reach},
+    swaps::Swaps,
     transfer,
     travelling::Travelling,
     vote_request_to_wire, voted_from_wire,
@@ -103,6 +104,7 @@ pub struct Peers {
     travelling: Travelling,
     contact: LeaderContact,
     reachability: Reachability,
+    swaps: Arc<Mutex<Swaps>>,
 }
 
 pub type Metrics = openraft::alias::WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>;
@@ -139,6 +141,7 @@ impl Peers {
             travelling,
             contact,
             reachability,
+            swaps: Arc::default(),
         }
     }
 
@@ -163,7 +166,9 @@ impl Peers {
 
     fn newest_urls(&self, member: u64) -> Option<Vec<String>> {
         let metrics = self.metrics.get()?.borrow_watched();
-        Some(metrics.membership_config.membership().get_node(&member)?.urls.clone())
+        let stored = &metrics.membership_config;
+        let (index, peer) = (stored.log_id().as_ref().map(|id| id.index), stored.membership().get_node(&member)?);
+        Some(self.swaps.lock().urls(index, member, &peer.urls))
     }
 
     /// Closes the connections to those that are no members any more.
@@ -309,7 +314,7 @@ impl Connection {
         let client = peers.kept(&peers.voting, self.target, &urls, SILENCES * timeout);
         let task = host::spawn(tokio::time::timeout(2 * timeout, ask(client)));
         let answer = task.map(|ended| match ended {
-            Ok(Ok(answer)) => answer,
+            Ok(Ok(answer)) => answer.inspect_err(|error| peers.swaps.lock().note(&urls, error)),
             _ => Err(Status::unavailable("the request for a vote was not answered")),
         });
         Ok(voted_from_wire(call(option, answer).await?).map_err(malformed)?)
@@ -463,11 +468,15 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             if self.is_for_heartbeats {
                 requests.metadata_mut().insert(HEARTBEAT, AsciiMetadataValue::from_static("true"));
             }
-            let (reachability, target) = (self.peers.reachability(), self.target);
-            let opened = self.client().append_stream(requests).inspect(|response| {
-                if response.as_ref().is_ok_and(|response| response.metadata().contains_key(UNREACHABLE)) {
-                    reachability.note_report(target);
+            // This brings `self.urls` up to date too.
+            self.client();
+            let Connection { peers, target, urls, client, .. } = self;
+            let opened = client.append_stream(requests).inspect(|response| match response {
+                Ok(response) if response.metadata().contains_key(UNREACHABLE) => {
+                    peers.reachability.note_report(*target)
                 }
+                Ok(_) => {}
+                Err(error) => peers.swaps.lock().note(urls, error),
             });
             match call(&option, opened).await {
                 Ok(responses) => Ok(responses_of(responses, told, leader, awaited).boxed()),

@@ -9,6 +9,7 @@ pub mod connect;
 #[cfg(fuzzing)]
 pub(crate) mod fuzzing;
 pub mod server;
+mod swaps;
 pub mod transfer;
 pub mod travelling;
 
@@ -41,6 +42,8 @@ fn id_in(metadata: &MetadataMap, name: &str) -> Option<u64> {
 }
 
 const OTHER_CLUSTER: &str = "cluster ID mismatch";
+/// Callers read the id that follows, up to a comma.
+const OTHER_MEMBER: &str = "member ID mismatch: this is ";
 
 /// Who calls; 0 when it does not say.
 fn sender(metadata: &MetadataMap) -> MemberId {
@@ -64,7 +67,7 @@ fn check_target(metadata: &MetadataMap, cluster: u64, member: u64) -> Result<(),
             Err(Status::failed_precondition(format!("{OTHER_CLUSTER}: this is {cluster:x}, the call is for {of:x}")))
         }
         (_, Some(to)) if to != member => {
-            Err(Status::failed_precondition(format!("member ID mismatch: this is {member:x}, the call is for {to:x}")))
+            Err(Status::failed_precondition(format!("{OTHER_MEMBER}{member:x}, the call is for {to:x}")))
         }
         (Some(_), Some(_)) => Ok(()),
         _ => Err(Status::failed_precondition("the call names no cluster and member: it is not from a member")),

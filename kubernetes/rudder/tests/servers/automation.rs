@@ -4,10 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use api_client::{
     ClientConfig,
-    resource::{LEASES, PODS},
+    resource::{CONFIG_MAPS, LEASES, PODS},
 };
 use http::Method;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
+use serde_json::json;
 use testkit::{ADMIN_CONF, Lab, Machine, until};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -65,12 +66,9 @@ pub async fn one_file_makes_a_cluster_that_survives_a_power_cut(lab: Lab) {
     let lease = client.get(&LEASES, "kube-system", "kube-controller-manager").await.unwrap();
     assert_eq!(lease["spec"]["leaseDurationSeconds"], 30, "the servers share an address, and none is alone");
 
-    // The next starts have the files of a second run. Only a server that has moved reaches a majority after the cut, so
-    // one of those needs the newest write.
+    // The next starts have the files of a second run.
     distribute_token(&servers);
-    a.power_off();
-    write(&b, "last").await;
-    [&b, &c, &router, &worker].into_iter().for_each(Machine::power_off);
+    [&a, &b, &c, &router, &worker].into_iter().for_each(Machine::power_off);
     servers.iter().for_each(|server| server.power_on());
     tokio::join!(boot_without_lease(&a), boot_without_lease(&b), boot_without_lease(&c));
     router.power_on();
@@ -114,6 +112,25 @@ pub async fn a_reinstalled_first_server_joins_with_the_same_file(lab: Lab) {
     a.start("").await;
     assert!(has(&a, "kept").await);
     assert_eq!(members(&c), "m1 m2 m3");
+}
+
+pub async fn two_servers_swap_addresses_while_the_third_has_the_newest_log(lab: Lab) {
+    let [a, b, c] = lab.servers("").await;
+    // A leader that stops hands over. With `c` behind, `a` leads in the end, and appends a write that `b` lacks.
+    c.stop().await;
+    write(&a, "kept").await;
+    b.stop().await;
+    let object = json!({"metadata": {"name": "uncommitted", "namespace": "default"}});
+    let _ = timeout(Duration::from_secs(2), a.client().create(&CONFIG_MAPS, &object)).await;
+    a.kill().await;
+    for (server, address) in [(&b, c.address()), (&c, b.address())] {
+        server.must("ip address flush dev eth0");
+        give_lease(server, address);
+    }
+    a.must("ip neigh flush all");
+    tokio::join!(a.start(""), b.start(""), c.start(""));
+    assert!(has(&a, "kept").await);
+    assert_eq!(members(&a), "m1 m2 m3");
 }
 
 fn distribute_token(servers: &[&Machine]) {

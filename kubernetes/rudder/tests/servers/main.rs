@@ -80,6 +80,7 @@ fn main() -> ExitCode {
             volume_sets::the_claims_of_one_pod_are_copied_and_restored_together,
             volume_backups::lost_copies_are_noticed_and_made_again,
             automation::a_reinstalled_first_server_joins_with_the_same_file,
+            automation::two_servers_swap_addresses_while_the_third_has_the_newest_log,
             membership::a_lost_majority_is_recovered,
             former_servers::only_a_replacement_stops_a_serving_majority,
             former_servers::a_server_that_was_not_saved_is_asked_all_the_same,
