@@ -4,7 +4,11 @@ use std::net::SocketAddr;
 
 use anyhow::{bail, ensure};
 use cluster_config::{
-    built_ins::BuiltIn, data_dir::DataDir, options::ClusterOptions, parts, preflight, ranges::Ranges,
+    built_ins::{BuiltIn, Disabled},
+    data_dir::DataDir,
+    options::ClusterOptions,
+    parts, preflight,
+    ranges::Ranges,
 };
 use lifecycle::{
     disk::{Disk, Role},
@@ -69,6 +73,11 @@ pub fn joining_node(options: &ClusterOptions, data_dir: &DataDir, ranges: &Range
     checked_node(options, data_dir, &StoredCluster::with(ranges))
 }
 
+/// The kubelet obeys `--cloud-provider` in any case, so a start cannot ignore it: two load balancers would compete.
+pub fn has_two_balancers(options: &ClusterOptions, stored: Option<&Disabled>) -> bool {
+    options.node.parts.cloud.is_external() && stored.is_some_and(|disabled| !disabled.contains(BuiltIn::LoadBalancer))
+}
+
 /// The node that the flags describe, checked against the machine and the stored cluster.
 pub(crate) fn checked_node(
     options: &ClusterOptions,
@@ -76,11 +85,9 @@ pub(crate) fn checked_node(
     stored: &StoredCluster,
 ) -> anyhow::Result<Node> {
     let ranges = stored_cluster::resolve_ranges(options, stored)?;
-    // The kubelet obeys --cloud-provider in any case, so two load balancers would compete.
-    let has_two_balancers = options.node.parts.cloud.is_external()
-        && stored.disabled.as_ref().is_some_and(|disabled| !disabled.contains(BuiltIn::LoadBalancer));
+    let is_refused = has_two_balancers(options, stored.disabled.as_ref());
     let disabled = options.disabled(stored.disabled.as_ref());
-    let disabled = if has_two_balancers { Some(disabled?) } else { stored.tolerate(disabled)? };
+    let disabled = if is_refused { Some(disabled?) } else { stored.tolerate(disabled)? };
     let disabled = disabled.or_else(|| stored.disabled.clone()).unwrap_or_default();
     options.parts.wireguard.check(!disabled.contains(BuiltIn::PodNetwork))?;
     check_ranges(options, &ranges)?;

@@ -82,7 +82,10 @@ pub async fn servers_join_leave_and_are_replaced(lab: Lab) {
     tokio::time::sleep(Duration::from_secs(2)).await;
     c.refused("rudder member remove m2", "would be no majority");
     b.stop().await;
-    b.start("--cluster-domain other.example --service-cidr 10.91.0.0/16 --disable dns --virtual-ip 10.89.0.1").await;
+    let flags = "--cluster-domain other.example --service-cidr 10.91.0.0/16 --disable dns --virtual-ip 10.89.0.1";
+    b.start(flags).await;
+    let (_, report) = crate::doctor::run(&b, &format!("rudder doctor -o json {flags}"));
+    assert!(report.contains("a setting is ignored") && !report.contains("a start would be refused"), "{report}");
     for flag in ["--cluster-domain", "--service-cidr", "--disable", "--virtual-ip"] {
         assert!(b.log().contains(&format!("a setting is ignored: {flag}")), "{flag}");
     }

@@ -54,6 +54,8 @@ pub struct Setup {
     pub links: Vec<Link>,
     /// The errors with which a start would be refused.
     refusals: Vec<String>,
+    /// The settings that a start would warn of, and do without.
+    ignored: Vec<String>,
 }
 
 impl Setup {
@@ -94,6 +96,7 @@ impl Setup {
             disabled: Disabled::default(),
             has_wireguard: false,
             refusals: Vec::new(),
+            ignored: Vec::new(),
             options,
             data_dir,
             machine,
@@ -126,9 +129,18 @@ impl Setup {
         if self.role == Role::Server {
             self.note(preflight::tls_names(&options.tls_san));
             self.has_wireguard = options.parts.wireguard.wireguard.unwrap_or(is_encrypted);
-            self.disabled = self.note(options.disabled(disabled.as_ref())).or(disabled).unwrap_or_default();
-            if existing.is_some() || !joins {
-                self.ranges = self.note(checks::checked_ranges(&options, existing.as_ref())).or(existing);
+            let given = options.disabled(disabled.as_ref());
+            let is_refused = checks::has_two_balancers(&options, disabled.as_ref());
+            let given = if is_refused { self.note(given) } else { self.tolerate(given) };
+            self.disabled = given.or(disabled).unwrap_or_default();
+            if let Some(existing) = &existing {
+                let mut others = options.clone();
+                (others.cluster_cidr, others.service_cidr, others.cluster_domain) = (None, None, None);
+                if self.note(checks::checked_ranges(&others, Some(existing))).is_some() {
+                    self.tolerate(checks::checked_ranges(&options, Some(existing)));
+                }
+            } else if !joins {
+                self.ranges = self.note(checks::checked_ranges(&options, None));
             }
         }
         let node = self.ranges.clone().map(|ranges| Node::new(self.name.clone(), ranges, &options.node));
@@ -137,7 +149,7 @@ impl Setup {
                 self.addresses = node.addresses.to_vec();
                 let virtual_ip =
                     if self.role == Role::Server { virtual_ip::check(options.virtual_ip, &node) } else { Ok(()) };
-                self.note(virtual_ip);
+                self.tolerate(virtual_ip);
             }
             None => self.addresses.extend(address::find(Family::V4, &[], &network::floating::held()).ok()),
         }
@@ -164,6 +176,14 @@ impl Setup {
         let noted = result.map_err(|error| config_file::describe(&error));
         self.refusals.extend(noted.as_ref().err().filter(|message| !self.refusals.contains(message)).cloned());
         noted.ok()
+    }
+
+    /// For a setting that refuses only a first start or a join.
+    fn tolerate<T>(&mut self, result: anyhow::Result<T>) -> Option<T> {
+        if self.machine.as_ref().is_none_or(|machine| machine.state.is_joining()) {
+            return self.note(result);
+        }
+        result.inspect_err(|error| self.ignored.push(config_file::describe(error))).ok()
     }
 
     pub fn runs(&self, part: BuiltIn) -> bool {
@@ -232,5 +252,7 @@ pub fn check(setup: &Setup) -> anyhow::Result<Outcome> {
     }
     let cure = "correct that flag, variable or key of the configuration file";
     let refusal = |message: &String| Finding::error(format!("a start would be refused: {message}"), cure);
-    Ok(Outcome::new(summary, setup.refusals.iter().map(refusal).collect()))
+    let ignored =
+        setup.ignored.iter().map(|message| Finding::warning(format!("a setting is ignored: {message}"), cure));
+    Ok(Outcome::new(summary, setup.refusals.iter().map(refusal).chain(ignored).collect()))
 }
