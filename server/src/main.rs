@@ -2,7 +2,11 @@
 
 mod memory;
 
-use std::{process::ExitCode, time::Duration};
+use std::{
+    io::{self, Write as _},
+    process::ExitCode,
+    time::Duration,
+};
 
 use server::{
     ETCD_VERSION,
@@ -29,18 +33,14 @@ fn main() -> ExitCode {
         std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
     let flags = match Flags::read(std::env::args().skip(1), environment) {
         Ok(flags) => flags,
-        Err(FlagError::Help) => {
-            print!("{}", flags::help());
-            return ExitCode::SUCCESS;
-        }
+        Err(FlagError::Help) => return print(&flags::help()),
         Err(error) => {
             eprintln!("pintle: {error}");
             return ExitCode::from(2);
         }
     };
     if flags.is_true("version") {
-        print_version();
-        return ExitCode::SUCCESS;
+        return print(&version());
     }
     let (flags, file) = match flags.get("config-file") {
         "" => (flags, None),
@@ -98,9 +98,20 @@ fn refuse(error: &dyn std::error::Error) -> ExitCode {
     ExitCode::FAILURE
 }
 
-fn print_version() {
-    println!("etcd Version: {ETCD_VERSION}");
-    println!("Pintle Version: {}", env!("CARGO_PKG_VERSION"));
-    println!("Git SHA: {}", option_env!("PINTLE_COMMIT").unwrap_or("unknown"));
-    println!("OS/Arch: {}/{}", std::env::consts::OS, std::env::consts::ARCH);
+/// Unlike `print!`, it does not panic when the reader has gone, as in `etcd --version | head -1`.
+fn print(text: &str) -> ExitCode {
+    match io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => refuse(&error),
+        _ => ExitCode::SUCCESS,
+    }
+}
+
+fn version() -> String {
+    format!(
+        "etcd Version: {ETCD_VERSION}\nPintle Version: {}\nGit SHA: {}\nOS/Arch: {}/{}\n",
+        env!("CARGO_PKG_VERSION"),
+        option_env!("PINTLE_COMMIT").unwrap_or("unknown"),
+        std::env::consts::OS,
+        std::env::consts::ARCH,
+    )
 }

@@ -287,3 +287,13 @@ fn a_panic_while_applying_ends_the_process() {
     member.wait_for_log("applying the log has panicked");
     assert_eq!(member.exit_code(), Some(1));
 }
+
+#[test]
+fn the_version_and_the_help_end_quietly_at_a_closed_pipe() {
+    for flag in ["--version", "--help"] {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let output = Command::new(env!("CARGO_BIN_EXE_pintle")).arg(flag).stdout(writer).output().unwrap();
+        assert!(output.status.success() && output.stderr.is_empty(), "{flag}: {output:?}");
+    }
+}
