@@ -17,6 +17,10 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
     PublicKeyData as _,
 };
+use rsa::{
+    pkcs8::{EncodePrivateKey as _, LineEnding},
+    sha2::digest::common::getrandom::SysRng,
+};
 use rustls::pki_types::{
     CertificateDer,
     pem::{self, PemObject as _},
@@ -237,9 +241,24 @@ fn invalid(path: &Path, error: impl Into<BoxError>) -> Error {
 
 /// Reads the service account key (PEM) in any form that the API server takes, or generates it.
 fn token_key(path: &Path) -> Result<String, Error> {
-    let Some(text) = files::read_if_exists(path)? else { return Ok(key_pair(path)?.serialize_pem()) };
+    let Some(text) = files::read_if_exists(path)? else {
+        let key = new_token_key().map_err(|error| invalid(path, error))?;
+        files::write(path, &key, 0o600)?;
+        return Ok(key);
+    };
     jwt::Signer::from_pem(text.as_bytes()).map_err(|error| invalid(path, error))?;
     Ok(text)
+}
+
+/// RSA, because some verifiers take only RS256. PKCS #8, because release 0.2.0 reads no other form.
+pub(crate) fn new_token_key() -> anyhow::Result<String> {
+    let key = rsa::PrivateKey::new(&mut SysRng, 2048)?;
+    Ok(key.to_pkcs8_pem(LineEnding::LF)?.as_str().to_owned())
+}
+
+/// Spares a throwaway cluster the search for RSA primes in [`Keys::open`].
+pub fn ensure_ecdsa_token_key(pki: &Path) -> Result<(), Error> {
+    key_pair(&pki.join("sa.key")).map(drop)
 }
 
 /// Reads the private key in this file, or generates it.

@@ -98,7 +98,7 @@ fn successor(old: &str, old_key: &str, common_name: &str, key: &KeyPair) -> anyh
 
 fn token_key(set: &mut KeyFiles, phase: Option<Phase>) -> anyhow::Result<()> {
     match phase {
-        Some(Phase::Trust) => drop(set.files.insert(OTHER_TOKEN_KEY.into(), KeyPair::generate()?.serialize_pem())),
+        Some(Phase::Trust) => drop(set.files.insert(OTHER_TOKEN_KEY.into(), certificates::new_token_key()?)),
         Some(Phase::Use) => {
             let (old, new) = (set.get(TOKEN_KEY)?.to_owned(), set.get(OTHER_TOKEN_KEY)?.to_owned());
             set.files.extend([(TOKEN_KEY.into(), new), (OTHER_TOKEN_KEY.into(), old)]);
@@ -183,5 +183,23 @@ mod tests {
             }
         }
         assert!(seen[4].1.decrypt(key, &seen[8].0).await.is_err());
+    }
+
+    #[test]
+    fn new_and_rotated_token_keys_are_rsa_in_pkcs8() {
+        let directory = tempfile::tempdir().unwrap();
+        let read = || Keys::open(directory.path()).unwrap().service_accounts;
+        let first = read();
+        assert_eq!(read(), first);
+        step(directory.path(), Target::ServiceAccountKey);
+        step(directory.path(), Target::ServiceAccountKey);
+        assert_ne!(read(), first);
+        for key in [first, read()] {
+            // Release 0.2.0 reads the file in this way.
+            let key = KeyPair::from_pem(&key).unwrap().serialize_pem();
+            let signer = jwt::Signer::from_pem(key.as_bytes()).unwrap();
+            assert_eq!(signer.public.algorithm(), "RS256");
+            signer.sign(&serde_json::json!({})).unwrap();
+        }
     }
 }

@@ -16,7 +16,7 @@ use api_client::{
 use apiserver::{Config, FrontProxy, ServiceAccounts};
 use control_plane::{halt::Halt, loopback::Loopback, store::Store};
 use credentials::{
-    certificates::{Keys, Subject},
+    certificates::{Keys, Subject, ensure_ecdsa_token_key},
     generation::KeyGeneration,
     kubeconfig,
 };
@@ -71,7 +71,9 @@ impl Cluster {
         new_nodes: u16,
         copied: Option<Copied>,
     ) -> anyhow::Result<Self> {
-        let generation = Arc::new(KeyGeneration::open(&directory.path().join("pki"))?);
+        let pki = directory.path().join("pki");
+        ensure_ecdsa_token_key(&pki)?;
+        let generation = Arc::new(KeyGeneration::open(&pki)?);
         let keys = &generation.keys;
         let server = store.start_api_server(api_server_config(directory, keys, copied.as_ref())?).await?;
         let loopback = Loopback::new(server.service(), watch::channel(generation.clone()).1)?;
