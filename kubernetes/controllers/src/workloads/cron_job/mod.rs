@@ -24,6 +24,8 @@ use crate::{
 
 /// Added to each requeue, so that clock skew cannot wake the controller just before the scheduled time.
 const NEXT_SCHEDULE_DELTA: Duration = Duration::milliseconds(100);
+/// A last scheduled time that is further ahead is wrong, unless a Job has it.
+const CLOCK_SKEW_MAX: Duration = Duration::days(7);
 /// More missed times than this cause a warning.
 const MANY_MISSED: i64 = 100;
 const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
@@ -93,6 +95,10 @@ impl CronJobSync<'_> {
     /// Updates the active list and the last times from the Jobs in the cache.
     fn observe_jobs(&mut self, jobs: &[Arc<Job>]) {
         let stored = &self.cron_job.status;
+        // Earlier releases took a number in a manual Job's name for a time. Counting from now repeats no run.
+        if stored.last_schedule_time.is_some_and(|last| last.datetime() - self.now > CLOCK_SKEW_MAX) {
+            self.status.last_schedule_time = Some(self.now.into());
+        }
         for job in jobs {
             let scheduled = self.scheduled_time(job);
             let is_new = scheduled > stored.last_schedule_time;
@@ -316,5 +322,18 @@ mod tests {
     fn a_restart_does_not_postpone_an_interval() {
         let plan = plan_at(&View::fixed().with(cron_job("@every 1h")), "2026-01-01T00:50:30Z");
         assert_eq!(plan.requeue_after.unwrap().as_secs(), 600);
+    }
+
+    #[test]
+    fn a_last_schedule_time_in_the_far_future_is_reset() {
+        let plan_with = |last: &str| {
+            let status = CronJobStatus::from_json(&json!({"lastScheduleTime": last})).unwrap();
+            plan_at(&View::fixed().with(CronJob { status, ..cron_job("* * * * *") }), "2026-01-01T05:00:30Z")
+        };
+        assert!(plan_with("2026-01-02T00:00:00Z").steps.is_empty());
+        let reset = only_write::<CronJob>(&plan_with("5330-01-01T00:00:00Z")).clone();
+        let due = "2026-01-01T05:01:00Z";
+        let plan = plan_at(&View::fixed().with(reset), due);
+        assert_eq!(only_write::<Job>(&plan).annotation(SCHEDULED_TIMESTAMP), Some(due));
     }
 }
