@@ -70,9 +70,16 @@ struct Invocation {
 impl Invocation {
     /// `None` if the parameter object cannot be read, and the policy ignores its failures.
     async fn load_params(&self, cluster: &Cluster) -> Result<Option<Arc<Object>>, Status> {
-        match self.params.load(cluster, &self.policy).await {
-            Err(_) if self.policy.program.ignores_failures => Ok(None),
-            loaded => loaded.map(Some),
+        self.policy.apply_failure_policy(self.params.load(cluster, &self.policy).await)
+    }
+}
+
+impl Policy {
+    /// `None` for an error that `failurePolicy: Ignore` lets pass.
+    fn apply_failure_policy<T>(&self, result: Result<T, Status>) -> Result<Option<T>, Status> {
+        match result {
+            Err(_) if self.program.ignores_failures => Ok(None),
+            result => result.map(Some),
         }
     }
 }
@@ -117,9 +124,11 @@ impl Policies {
             if own.is_empty() {
                 continue;
             }
-            let Some(matched) = policy.matching.matched_version(cluster, attributes).await? else { continue };
+            let matched = policy.matching.matched_version(cluster, attributes).await;
+            let Some(matched) = policy.apply_failure_policy(matched)?.flatten() else { continue };
             for binding in own {
-                if binding.matching.matched_version(cluster, attributes).await?.is_none() {
+                let bound = binding.matching.matched_version(cluster, attributes).await;
+                if policy.apply_failure_policy(bound)?.flatten().is_none() {
                     continue;
                 }
                 match params::collect(cluster, attributes, &policy, binding).await {

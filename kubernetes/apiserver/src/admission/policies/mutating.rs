@@ -97,7 +97,9 @@ async fn invoke(
     should_invoke: bool,
 ) -> Result<(Option<Object>, Vec<String>), Status> {
     let program = &invocation.policy.program;
-    let mut versioned = invocation.matched.of(cluster, attributes).await?.into_owned();
+    let versioned = invocation.matched.of(cluster, attributes).await;
+    let Some(versioned) = invocation.policy.apply_failure_policy(versioned)? else { return Ok((None, Vec::new())) };
+    let mut versioned = versioned.into_owned();
     let request = input::request(&versioned, attributes);
     let first = Activation { attributes: &versioned, request: &request, params, namespace, decisions };
     match decisions.resolve(&cluster.authorizer, || program.matches(&first.input())).await {

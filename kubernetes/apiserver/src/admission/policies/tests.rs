@@ -142,3 +142,17 @@ async fn the_audit_action_records_the_first_failure() {
     let annotations = admit(objects(&all), 1).await.unwrap().annotations;
     assert!(annotations["validation.policy.admission.k8s.io/validation_failure"].contains("first"));
 }
+
+#[tokio::test]
+async fn the_failure_policy_applies_to_an_error_in_matching() {
+    let invalid = json!({"matchExpressions": [{"key": "a", "operator": "Near"}]});
+    for kind in ["mutating", "validating"] {
+        for (broken, field) in ["matchConstraints", "matchResources"].into_iter().enumerate() {
+            for on_failure in ["Ignore", "Fail"] {
+                let mut all = [policy(kind, json!({"failurePolicy": on_failure})), binding(kind, json!({}))];
+                all[broken].1["spec"][field]["objectSelector"] = invalid.clone();
+                assert_eq!(admit(objects(&all), 1).await.is_ok(), on_failure == "Ignore", "{kind} {field}");
+            }
+        }
+    }
+}

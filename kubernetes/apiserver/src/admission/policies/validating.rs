@@ -42,7 +42,8 @@ impl Engine {
             let Some(params) = invocation.load_params(cluster).await? else { continue };
             let began = Instant::now();
             let verdict = {
-                let versioned = invocation.matched.of(cluster, attributes).await?;
+                let versioned = invocation.matched.of(cluster, attributes).await;
+                let Some(versioned) = invocation.policy.apply_failure_policy(versioned)? else { continue };
                 let request = input::request(&versioned, attributes);
                 let activation = Activation {
                     attributes: &versioned,
