@@ -356,6 +356,11 @@ async fn optional_plugins_work_when_they_are_turned_on() {
     let made = fixture.create("pods", pod(json!({}))).await.unwrap();
     assert_eq!(made["spec"]["containers"][0]["imagePullPolicy"], "Always");
     assert_eq!(made["spec"]["nodeSelector"], json!({"pool": "a"}));
+    let mut mutated = create("pods", made);
+    mutated.object["spec"]["containers"][0]["imagePullPolicy"] = "Never".into();
+    let refusal = fixture.admission.validate(&mut mutated).await.unwrap_err();
+    assert!(refusal.message.contains("spec.containers[0].imagePullPolicy"));
+    fixture.update("pods", mutated.object.clone(), mutated.object).await.unwrap();
     let service = json!({"metadata": {"namespace": "a", "name": "s"}, "spec": {"externalIPs": ["192.0.2.1"]}});
     assert!(fixture.create("services", service).await.unwrap_err().contains("Use of external IPs is denied"));
     fixture.create("configmaps", json!({"metadata": {"namespace": "new", "name": "m"}})).await.unwrap();

@@ -51,6 +51,9 @@ pub async fn validate(enabled: Plugins, cluster: &Cluster, attributes: &Attribut
     if enabled.has(Plugin::NamespaceExists) && is_namespaced && cluster.namespace(namespace).await?.is_none() {
         return Err(Status::not_found("", "namespaces", namespace));
     }
+    if enabled.has(Plugin::AlwaysPullImages) && attributes.is_pod() && is_written {
+        pods::check_pull_policies(attributes)?;
+    }
     if enabled.has(Plugin::LimitPodHardAntiAffinityTopology) && attributes.is_pod() && is_written {
         pods::check_affinity(attributes)?;
     }

@@ -12,12 +12,16 @@ fn containers(pod: &Object) -> impl Iterator<Item = &Value> {
     lists.into_iter().flat_map(|list| pod.items(list))
 }
 
-/// Sets the pull policy to `Always`, so that a pod cannot use a cached image without credentials for it.
-pub fn pull_always(attributes: &mut Attributes) {
+fn is_update_without_new_images(attributes: &Attributes) -> bool {
     let images = |pod: &Object| -> BTreeSet<String> {
         containers(pod).map(|container| container.text("/image").to_owned()).collect()
     };
-    if attributes.is_update() && images(&attributes.object).is_subset(&images(attributes.old())) {
+    attributes.is_update() && images(&attributes.object).is_subset(&images(attributes.old()))
+}
+
+/// Sets the pull policy to `Always`, so that a pod cannot use a cached image without credentials for it.
+pub fn pull_always(attributes: &mut Attributes) {
+    if is_update_without_new_images(attributes) {
         return;
     }
     let spec = &mut attributes.object["spec"];
@@ -31,6 +35,28 @@ pub fn pull_always(attributes: &mut Attributes) {
             image["pullPolicy"] = "Always".into();
         }
     }
+}
+
+/// Refuses a pull policy that a webhook or a policy has set after [`pull_always`].
+pub fn check_pull_policies(attributes: &Attributes) -> Result<(), Status> {
+    if is_update_without_new_images(attributes) {
+        return Ok(());
+    }
+    for list in ["initContainers", "containers", "ephemeralContainers", "volumes"] {
+        for (index, item) in attributes.object["spec"][list].as_array().into_iter().flatten().enumerate() {
+            let (field, policy) = match list {
+                "volumes" if item["image"].is_null() => continue,
+                "volumes" => ("image.pullPolicy", item.text("/image/pullPolicy")),
+                _ => ("imagePullPolicy", item.text("/imagePullPolicy")),
+            };
+            if policy != "Always" {
+                return Err(attributes.forbidden(&format!(
+                    "spec.{list}[{index}].{field}: Unsupported value: {policy:?}: supported values: \"Always\""
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Adds a toleration for each extended resource that the pod requests, so that it can run on dedicated nodes.
