@@ -29,6 +29,7 @@ use api_types::{
     core::Pod,
     meta::ConditionStatus,
 };
+use parking_lot::Mutex;
 use schema::{LabelSelector, SelectorError};
 use time::OffsetDateTime;
 
@@ -56,7 +57,8 @@ pub struct Autoscaler {
 struct LastSync {
     at: OffsetDateTime,
     generation: i64,
-    history: History,
+    /// A rescale is added after the plan, once its write has succeeded.
+    history: Arc<Mutex<History>>,
 }
 
 /// Why the target's pods are not known.
@@ -91,7 +93,7 @@ impl Controller for Autoscaler {
             return Ok(plan);
         }
         plan.requeue_after(SYNC_PERIOD);
-        let history = last.map(|last| last.history.clone()).unwrap_or_default();
+        let history = last.map(|last| last.history.lock().clone()).unwrap_or_default();
         let status = hpa.status.clone();
         let mut sync = AutoscalerSync { hpa: &hpa, selectors: &self.selectors, view, now, history, status, plan };
         let target = sync.get_scale()?;
@@ -267,7 +269,6 @@ impl AutoscalerSync<'_> {
     }
 
     fn rescale(&mut self, resource: &Resource, scale: &Scale, replicas: i32, reason: &str) {
-        self.history.record_scale_event(scale.spec.replicas, replicas, self.now);
         let (key, mut scale) = (Key::from_object(scale), scale.clone());
         scale.spec.replicas = replicas;
         // The target's status often changes while the metrics are read. Upstream repeats the update on a conflict.
@@ -282,7 +283,8 @@ impl AutoscalerSync<'_> {
     /// Writes the status after the scale, so that it can report how that update went.
     fn finish(self, rescaled_to: Option<i32>) -> Plan {
         let Self { hpa, now, history, mut status, mut plan, .. } = self;
-        plan.set_state(LastSync { at: now, generation: hpa.metadata.generation, history });
+        let history = Arc::new(Mutex::new(history));
+        plan.set_state(LastSync { at: now, generation: hpa.metadata.generation, history: history.clone() });
         let hpa = hpa.clone();
         plan.then(move |outcome| {
             match rescaled_to {
@@ -296,6 +298,7 @@ impl AutoscalerSync<'_> {
                     let message = format!("the HPA controller was able to update the target scale to {replicas}");
                     set_condition(&mut status, AbleToScale, true, "SucceededRescale", &message, now);
                     status.last_scale_time = Some(now.into());
+                    history.lock().record_scale_event(status.current_replicas, replicas, now);
                 }
                 None => {}
             }

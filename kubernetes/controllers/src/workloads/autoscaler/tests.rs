@@ -8,7 +8,7 @@ use api_types::{
 use serde_json::{Value, json};
 
 use super::{metrics::MetricError, *};
-use crate::runner::{Read, Step};
+use crate::runner::{Outcome, Read, Step};
 
 const RESOURCE_PATH: &str = "/apis/metrics.k8s.io/v1beta1/namespaces/ns/pods?labelSelector=app%3Dweb";
 
@@ -159,4 +159,30 @@ fn a_target_without_pods_is_not_scaled_down_under_load() {
     let metric = json!({"type": "External", "external": {"metric": {"name": "lag"}, "target": {"value": "10"}}});
     let proposal = evaluator.evaluate(&MetricSpec::from_json(&metric).unwrap()).unwrap();
     assert!(matches!(proposal, Err(MetricError::Replicas(_))));
+}
+
+#[test]
+fn a_refused_rescale_does_not_count_against_the_policies() {
+    let external = json!({"metric": {"name": "lag"}, "target": {"type": "AverageValue", "averageValue": "10"}});
+    let spec = json!({
+        "maxReplicas": 9, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "a"},
+        "metrics": [{"type": "External", "external": external}],
+        "behavior": {"scaleUp": {"policies": [{"type": "Pods", "value": 1, "periodSeconds": 600}]}},
+    });
+    let hpa = json!({"metadata": {"namespace": "ns", "name": "a"}, "spec": spec});
+    let scale = json!({"spec": {"replicas": 2}, "status": {"replicas": 2, "selector": "app=web"}});
+    for failed in [true, false] {
+        let read_scale = Read::path("/apis/apps/v1/namespaces/ns/deployments/a/scale".into());
+        let read_metric = Read::json("/apis/external.metrics.k8s.io/v1beta1/namespaces/ns/lag?".into());
+        let view = View::fixed()
+            .with(HorizontalPodAutoscaler::from_json(&hpa).unwrap())
+            .with_response(read_scale, Ok(Scale::from_json(&scale).unwrap()))
+            .with_response(read_metric, Ok(json!({"items": [{"value": "50"}]})));
+        let (autoscaler, key, now) = (Autoscaler::default(), Key::new("ns", "a"), OffsetDateTime::UNIX_EPOCH);
+        let mut first = autoscaler.plan(&key, &view, now).unwrap();
+        assert_eq!(first.steps.len(), 1);
+        first.then.take().unwrap()(&Outcome { failed, ..Outcome::default() });
+        let second = autoscaler.plan(&key, &view.after(first), now + 2 * SYNC_PERIOD).unwrap();
+        assert_eq!(second.steps.len(), usize::from(failed));
+    }
 }
