@@ -67,7 +67,8 @@ impl Controller for AttachDetach {
                 keys
             }),
             Watch::new(|delta: &Delta<Node>, _: &View| {
-                let state = |node: &Node| (node.status.volumes_in_use.clone(), is_out_of_service(node));
+                let state =
+                    |node: &Node| (node.status.volumes_in_use.clone(), is_out_of_service(node), wants_attach(node));
                 let is_same = delta.old.as_deref().map(state) == delta.new.as_deref().map(state);
                 if is_same { Vec::new() } else { vec![delta.key()] }
             }),
@@ -136,7 +137,7 @@ impl Controller for AttachDetach {
             }
         }
         plan.attempt(Step::Parallel(detaches));
-        if node.is_some() {
+        if node.is_some_and(wants_attach) {
             attach(&key.name, desired, &mut self.attachments.lock(), view, &mut plan)?;
         }
         if !attachments.is_empty() {
@@ -144,6 +145,11 @@ impl Controller for AttachDetach {
         }
         Ok(plan)
     }
+}
+
+/// Whether the kubelet leaves attaching to this controller. Losing the annotation detaches nothing from a pod.
+fn wants_attach(node: &Node) -> bool {
+    node.annotation("volumes.kubernetes.io/controller-managed-attach-detach").is_some()
 }
 
 /// Fails if the node has changed: the cached one may lack a volume that the kubelet has just reported in use, or that

@@ -1,6 +1,6 @@
 # The nodes `a` and `b` have no kubelet: each case reports which volumes are in use, and plays the attacher.
 shared:
-  node: &node {apiVersion: v1, kind: Node, metadata: {name: a}}
+  node: &node {apiVersion: v1, kind: Node, metadata: {name: a, annotations: &managed {volumes.kubernetes.io/controller-managed-attach-detach: "true"}}}
   volume: &volume
     apiVersion: v1
     kind: PersistentVolume
@@ -108,6 +108,15 @@ cases:
     - [*first-ends, *second]
     - keep: {seconds: 350, expect: *attached-to-a}
     - expect: {of: volumeattachments, has: {spec: {nodeName: b}}, within: 50}
+
+  volume-is-attached-only-if-the-node-asks-for-it:
+    controllers: *controllers
+    steps:
+    - create: {apiVersion: v1, kind: Node, metadata: {name: a}}
+    - [{create: *claim}, *csi, *bind, *first]
+    - keep: {seconds: 5, expect: {of: volumeattachments, count: 0}}
+    - patch: {of: nodes/a, with: {metadata: {annotations: *managed}}}
+    - expect: *attached-to-a
 
   volume-leaves-a-node-that-is-out-of-service:
     controllers: *controllers
