@@ -63,6 +63,11 @@ pub fn host_ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
     ports.filter(|port| port.host_port > 0)
 }
 
+/// The exit code by which an init container is judged. A script may exit with 0 after the OOM kill of a command in it.
+pub fn init_exit_code(exit_code: i32, reason: &str) -> i32 {
+    if exit_code == 0 && reason == "OOMKilled" { 137 } else { exit_code }
+}
+
 pub fn role(pod: &Pod, name: &str) -> Option<Role> {
     container(pod, name).map(|(role, _)| role)
 }

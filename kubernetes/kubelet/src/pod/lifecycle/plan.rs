@@ -155,10 +155,11 @@ impl Planner<'_> {
                 }
                 Some(last) if last.state == RuntimeState::Unknown => return Some(stop_unknown(last)),
                 Some(last) if last.state == RuntimeState::Exited && !sidecar => {
-                    if last.exit_code == 0 {
+                    let exit_code = spec::init_exit_code(last.exit_code, &last.reason);
+                    if exit_code == 0 {
                         continue;
                     }
-                    if !spec::should_restart(pod, container, last.exit_code) {
+                    if !spec::should_restart(pod, container, exit_code) {
                         return Some(terminate(pod, observed, state));
                     }
                     self.start(container, Some(last))

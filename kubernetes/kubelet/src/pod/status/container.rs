@@ -4,8 +4,8 @@ use api_types::{
     ApiObject, List, Str,
     core::{
         Container, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting,
-        ContainerStatus, ContainerUser, LinuxContainerUser, Pod, RecursiveReadOnlyMode, ResourceRequirements,
-        VolumeMount, VolumeMountStatus,
+        ContainerStatus, ContainerUser, LinuxContainerUser, Pod, PodConditionType, RecursiveReadOnlyMode,
+        ResourceRequirements, VolumeMount, VolumeMountStatus,
     },
 };
 
@@ -58,7 +58,10 @@ pub fn status(
     };
 
     let role = spec::role(pod, name);
-    let (exited, succeeded) = (latest.state == RuntimeState::Exited, latest.exit_code == 0);
+    let exited = latest.state == RuntimeState::Exited;
+    let is_initialized = pod.status.conditions.is_true(PodConditionType::Initialized);
+    let succeeded =
+        spec::init_exit_code(latest.exit_code, if is_initialized { "" } else { latest.reason.as_str() }) == 0;
     let mut current = api_state(latest);
     let mut last = observed.previous(name).map(api_state).or_else(|| Some(old?.last_state.clone())).unwrap_or_default();
     let completed_init = role == Some(Role::Init) && succeeded;

@@ -18,7 +18,9 @@ pub fn of_pod(
     let (mut pending, mut running) = (false, false);
     for (container, status) in pod.spec.init_containers.iter().zip(init) {
         let sidecar = container.is_sidecar();
-        match exit_code(status) {
+        // The runtime may report an OOM kill late, which must not fail a pod that already runs.
+        let reason = status.state.terminated.as_ref().filter(|_| !initialized).map_or("", |exit| exit.reason.as_str());
+        match exit_code(status).map(|code| spec::init_exit_code(code, reason)) {
             _ if sidecar && status.state.running.is_some() => {
                 running = true;
                 pending |= !initialized && status.started != Some(true);

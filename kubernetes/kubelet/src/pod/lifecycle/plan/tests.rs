@@ -494,3 +494,20 @@ fn a_container_that_cannot_start_is_in_a_crash_loop() {
     }
     assert_eq!(world.run(), ["start c"]);
 }
+
+#[test]
+fn an_init_container_fails_after_an_oom_kill_whatever_its_exit_code() {
+    for (policy, step, phase) in
+        [("Always", "start i", "Pending"), ("OnFailure", "start i", "Pending"), ("Never", "stop all", "Failed")]
+    {
+        let mut world = World::new(
+            json!({"restartPolicy": policy, "initContainers": [{"name": "i"}], "containers": [{"name": "c"}]}),
+        );
+        world.run();
+        world.exit("i", 0);
+        world.observed.containers[0].reason = "OOMKilled".into();
+        assert_eq!(world.run()[0], step);
+        assert_eq!(world.phase(), phase);
+        assert!(!world.pod.status.conditions.is_true(PodConditionType::Initialized));
+    }
+}
