@@ -338,7 +338,8 @@ impl Worker {
             host.events.record(pod, Kind::Normal, "SandboxChanged", message);
         }
         let grace_override = state.termination.as_ref().and_then(|termination| termination.grace_period);
-        let grace = grace_override.unwrap_or(i64::MAX).min(spec::grace_period(pod));
+        // As upstream, `preStop` hooks get a second even without a grace period.
+        let grace = grace_override.unwrap_or(i64::MAX).min(spec::grace_period(pod)).max(1);
         let stopped = stop::pod(host, pod, observed, grace, &mut self.stop_times, state).await;
         stopped.inspect_err(|status| {
             host.events.record(pod, Kind::Warning, "FailedKillPod", format!("error killing pod: {}", status.message()));
