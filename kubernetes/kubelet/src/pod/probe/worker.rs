@@ -19,6 +19,8 @@ use crate::{host::Host, time::Time, volume::gate};
 /// The delays in milliseconds between extra attempts before the first period of a startup or readiness probe over the
 /// network. A server that needs half a second then does not wait for a whole period. Failures in them are not counted.
 const WARM_UP_DELAYS: [u64; 6] = [50, 100, 200, 400, 800, 1600];
+/// The longest period for a container that is not ready. Upstream probes it at each sync of its pod.
+const UNREADY_PERIOD_MAX: Duration = Duration::from_secs(60);
 
 pub struct ProbeWorker {
     pub host: Arc<Host>,
@@ -115,18 +117,20 @@ async fn repeat<C: Future<Output = Outcome>, A: Future<Output = Option<bool>>>(
             sleep(delay).await;
         }
     }
-    let (mut last, mut consecutive) = (None, 0_i32);
+    let (mut last, mut consecutive, mut reported) = (None, 0_i32, false);
     loop {
         if let Some(passed) = attempt().await.filter(|passed| *passed || next >= counts_from) {
             consecutive = if last == Some(passed) { consecutive.saturating_add(1) } else { 1 };
             last = Some(passed);
             if consecutive >= if passed { probe.success_threshold } else { probe.failure_threshold } {
                 report(passed);
+                reported = passed;
                 if type_ == ProbeType::Startup || (type_ == ProbeType::Liveness && !passed) {
                     return;
                 }
             }
         }
+        let period = if type_ == ProbeType::Readiness && !reported { period.min(UNREADY_PERIOD_MAX) } else { period };
         next = (next + period).max(Instant::now());
         sleep_until(next).await;
     }
@@ -155,5 +159,16 @@ mod tests {
             repeat(&probe, type_, check, || ready(Some(is_up())), report).await;
             assert_eq!(result.get(), Some(expected), "{type_:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_readiness_period_applies_only_to_a_ready_container() {
+        let probe = Probe { period_seconds: 600, ..Probe::default() };
+        let (began, results) = (Instant::now(), std::cell::RefCell::new(Vec::new()));
+        let attempt = || ready(Some(began.elapsed() >= seconds(5)));
+        let report = |passed| results.borrow_mut().push((passed, began.elapsed().as_secs()));
+        let probing = repeat(&probe, ProbeType::Readiness, || ready(Outcome::Success), attempt, report);
+        tokio::time::timeout(seconds(700), probing).await.unwrap_err();
+        assert_eq!(results.take(), [(false, 0), (true, 60), (true, 660)]);
     }
 }
