@@ -199,6 +199,14 @@ fn set_resources(options: &Options, machine: &Machine, status: &mut NodeStatus) 
         ]
     };
     let storage = disk(&options.root_dir).map_or(0, |disk| disk.capacity);
+    // A re-imaged machine has none of its extended resources until their providers advertise them again.
+    if !machine.machine_id.is_empty()
+        && status.node_info.machine_id.non_empty().is_some_and(|old| old != machine.machine_id)
+    {
+        let old = status.capacity.clone();
+        let extended = old.keys().filter(|name| name.contains('/') && !name.contains("kubernetes.io/"));
+        status.capacity.extend(extended.map(|name| (name.as_str(), digits(0))));
+    }
     status.capacity.extend(resources(machine.cpus * 1000, machine.memory, bytes(storage)));
     let allocatable = allocatable(options, machine);
     status.allocatable.clone_from(&status.capacity);
@@ -286,5 +294,15 @@ mod tests {
         assert_eq!(RuntimeState::of(&runtime).await.runtime.as_deref(), Some("container runtime is down"));
         assert!(RuntimeInfo::of(&runtime).await.images.is_none());
         assert_eq!(began.elapsed().as_secs(), 35);
+    }
+
+    #[test]
+    fn a_reimaged_machine_starts_without_extended_resources() {
+        let machine = Machine { machine_id: "new".into(), ..Machine::default() };
+        for (id, left) in [("old", 0), ("new", 4), ("", 4)] {
+            let mut status: NodeStatus = fixture(json!({"capacity": {"x.io/gpu": "4"}, "nodeInfo": {"machineID": id}}));
+            set_resources(&Options::default(), &machine, &mut status);
+            assert_eq!([&status.capacity, &status.allocatable].map(|list| amount(list, "x.io/gpu")), [Some(left); 2]);
+        }
     }
 }
