@@ -32,7 +32,8 @@ pub async fn summary(host: &Host, provider: &Arc<StatsProvider>, only_cpu_and_me
         "swap": {"time": time, "swapUsageBytes": snapshot.node.usage.swap},
     });
     if let Some(node_fs) = &node_fs {
-        let images = fs_stats(&host.image_disk().await, None, &time);
+        let used = host.runtime.image_filesystems().await.unwrap_or_default().into_iter().next().map(DiskUsage::from);
+        let images = fs_stats(&host.image_disk().await, used, &time);
         node["fs"] = fs_stats(node_fs, None, &time);
         node["runtime"] = json!({"imageFs": images, "containerFs": images});
     }
