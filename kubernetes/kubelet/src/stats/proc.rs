@@ -26,6 +26,20 @@ pub fn interfaces(table: &Path) -> Vec<Interface> {
     lines.filter(|interface| interface.name != "lo").collect()
 }
 
+/// The memory cgroup of a process, unless it is the root or outside this cgroup namespace.
+pub fn cgroup(pid: &str) -> Option<String> {
+    let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    let (_, path) =
+        [":memory:/", "0::/"].into_iter().find_map(|key| text.lines().find_map(|line| line.split_once(key)))?;
+    (!path.is_empty() && !path.starts_with("..")).then(|| path.to_owned())
+}
+
+/// The cgroup of the process that listens on a Unix socket. With socket activation, the kernel names only systemd.
+pub async fn cgroup_of_server(endpoint: &str) -> Option<String> {
+    let stream = tokio::net::UnixStream::connect(endpoint.trim_start_matches("unix://")).await.ok()?;
+    cgroup(&stream.peer_cred().ok()?.pid().filter(|pid| *pid > 1)?.to_string())
+}
+
 /// The usage of the whole machine, as a cgroup would count it.
 pub fn node_usage() -> Usage {
     // Idle and I/O wait are not usage, and the time of guests is already part of user and nice.

@@ -48,8 +48,8 @@ const LOCAL: [&str; 3] = ["kubernetes.io~secret", "kubernetes.io~projected", "ku
 const LOCAL_WAIT: Duration = Duration::from_secs(10);
 /// How many measurements a snapshot waits for at a time.
 const PARALLEL: usize = 8;
-/// The key of the CPU sample of all pods together.
-const ALL_PODS: &str = "pods";
+/// The names of the system containers, which are also the keys of their CPU samples.
+const SYSTEM_CONTAINERS: [&str; 3] = ["pods", "kubelet", "runtime"];
 
 pub struct StatsProvider {
     host: Arc<Host>,
@@ -78,7 +78,7 @@ impl StatsProvider {
         let node = self.measured("", proc::node_usage(), time);
         let pods = self.host.status_cache.list().into_iter().filter_map(|pod| self.pod_usage(pod, time));
         let pods: Vec<PodUsage> = pods.collect();
-        let mut cgroups = HashSet::from(["", ALL_PODS]);
+        let mut cgroups: HashSet<&str> = SYSTEM_CONTAINERS.into_iter().chain([""]).collect();
         for pod in &pods {
             cgroups.insert(&pod.cgroup);
             cgroups.extend(pod.containers.iter().map(|container| container.cgroup.as_str()));
@@ -119,10 +119,18 @@ impl StatsProvider {
         self.pause_image.get_or_try_init(find).await.map_or("", String::as_str)
     }
 
-    /// The usage of all pods together. Eviction does not need it, so it is not part of a snapshot.
-    pub fn all_pods(&self) -> Option<Measured> {
-        let cgroups = &self.host.cgroups;
-        Some(self.measured(ALL_PODS, cgroups.usage(&cgroups.pods_path()).ok()?, Time::now()))
+    /// The name, cgroup and usage of each. Eviction does not need them, so they are not part of a snapshot.
+    pub async fn system_containers(&self) -> Vec<(&'static str, String, Measured)> {
+        let (cgroups, own) = (&self.host.cgroups, proc::cgroup("self"));
+        // A runtime in the kubelet's cgroup is already counted.
+        let runtime = proc::cgroup_of_server(&self.host.options.runtime_endpoint).await;
+        let runtime = runtime.filter(|path| Some(path) != own.as_ref());
+        let paths = SYSTEM_CONTAINERS.into_iter().zip([Some(cgroups.pods_path()), own, runtime]);
+        let measured = paths.filter_map(|(name, path)| {
+            let usage = cgroups.usage(path.as_deref()?).ok()?;
+            Some((name, path?, self.measured(name, usage, Time::now())))
+        });
+        measured.collect()
     }
 
     /// Makes the next snapshot measure the volumes again.

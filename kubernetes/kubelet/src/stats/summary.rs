@@ -40,16 +40,17 @@ pub async fn summary(host: &Host, provider: &Arc<StatsProvider>, only_cpu_and_me
     if let Ok(max_pid) = pid_max() {
         node["rlimit"] = json!({"time": time, "maxpid": max_pid, "curproc": snapshot.node.usage.processes});
     }
-    if let Some(all) = provider.all_pods() {
+    let system = provider.system_containers().await.into_iter().map(|(name, cgroup, all)| {
         let stats = json!({
-            "name": "pods",
+            "name": name,
             "startTime": host.start_time.rfc3339(),
             "cpu": cpu(&all, &time),
             "memory": memory(&all, all.usage.memory_limit, &time),
             "swap": {"time": time, "swapUsageBytes": all.usage.swap},
         });
-        node["systemContainers"] = json!([with_pressure(stats, cgroups, &cgroups.pods_path(), &time)]);
-    }
+        with_pressure(stats, cgroups, &cgroup, &time)
+    });
+    node["systemContainers"] = system.collect();
     let pods: Vec<Value> = snapshot.pods.iter().map(|pod| pod_stats(pod, cgroups, node_fs.as_ref(), &time)).collect();
     json!({"node": with_pressure(node, cgroups, "/", &time), "pods": pods})
 }
