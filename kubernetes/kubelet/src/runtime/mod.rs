@@ -373,7 +373,9 @@ impl Runtime {
         auth: Option<cri::AuthConfig>,
         sandbox_config: Option<cri::PodSandboxConfig>,
     ) -> Result<String, Status> {
-        let request = cri::PullImageRequest { image: Some(image_spec(name)), auth, sandbox_config };
+        let annotations = sandbox_config.as_ref().map(|sandbox| sandbox.annotations.clone()).unwrap_or_default();
+        let image = Some(cri::ImageSpec { annotations, ..image_spec(name) });
+        let request = cri::PullImageRequest { image, auth, sandbox_config };
         Ok(runtime_call("pull_image", self.images.clone().pull_image(request)).await?.into_inner().image_ref)
     }
 
