@@ -118,7 +118,8 @@ fn without_container(
     }
     let is_initialized = || pod.spec.containers.iter().any(|regular| observed.latest(&regular.name).is_some());
     if spec::role(pod, &container.name) == Some(Role::Init) && is_initialized() {
-        let completed = ContainerStateTerminated { reason: "Completed".into(), ..Default::default() };
+        let message = "Unable to get init container status. It has completed, because the pod is initialized".into();
+        let completed = ContainerStateTerminated { reason: "Completed".into(), message, ..Default::default() };
         let state = ContainerState { terminated: Some(completed.into()), ..ContainerState::default() };
         let (name, image) = (container.name.clone(), container.image.clone());
         return ContainerStatus { name, image, state, ready: true, started: Some(false), ..old };

@@ -428,6 +428,9 @@ fn a_pod_runs_although_nothing_records_its_init_container() {
     world.pod.status = Default::default();
     world.observed.containers.retain(|container| container.name == "c");
     assert_eq!(world.phase(), "Running");
+    world.run();
+    let exit = world.pod.status.init_container_statuses[0].state.terminated.as_ref().unwrap();
+    assert!(exit.message.contains("Unable to get init container status"));
 }
 
 #[test]
