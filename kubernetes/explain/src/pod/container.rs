@@ -118,6 +118,10 @@ async fn crash(
         format!("`kubectl logs -n {} {} -c {name}{}`", pod.namespace(), pod.name(), if previous { " -p" } else { "" });
     let finding = if run.reason == OOM_KILLED {
         out_of_memory(pod, container)
+    } else if let Some(event) = events.of_container(name).find(|event| is_failed_hook(event, run)) {
+        let cause = format!("The kubelet stops the container {name}, because its postStart hook fails.");
+        let next = format!("Correct lifecycle.postStart. The hook also fails if the program exits first: see {logs}.");
+        Finding::new("ContainerStart", cause, next).with([events::describe(event)])
     } else if let Some(kind) = killing_probe(events, name, run) {
         let cause = format!("The kubelet kills the container {name}, because its {} probe fails.", kind.to_lowercase());
         let next =
@@ -183,6 +187,14 @@ fn killing_probe(events: &Events, container: &str, run: &ContainerStateTerminate
     })
 }
 
+/// Whether the `postStart` hook failed in this run. Its event may have been dropped, so earlier ones count too if
+/// there were several and the exit code shows a signal.
+fn is_failed_hook(event: &Event, run: &ContainerStateTerminated) -> bool {
+    event.reason == "FailedPostStartHook"
+        && (events::last_seen(event) >= run.started_at
+            || event.count > 1 && matches!(run.exit_code, KILLED | TERMINATED))
+}
+
 /// `kind` is `Liveness`, `Readiness` or `Startup`.
 fn probe_failure<'a>(events: &'a Events, container: &'a str, kind: &str) -> Option<&'a Event> {
     let prefix = format!("{kind} probe ");
@@ -232,5 +244,17 @@ mod tests {
         assert!(is_crashing(100, 120, 5, "Error") && is_crashing(100, 5000, 1, "OOMKilled"));
         assert!(!is_crashing(100, 2, 5, "Error") && !is_crashing(700, 5000, 5, "OOMKilled"));
         assert!(!is_crashing(5, 120, 1, "Error") && !is_crashing(5, 120, 5, "Unknown"));
+    }
+
+    #[test]
+    fn an_earlier_failed_hook_does_not_explain_a_crash() {
+        let explains = |minute: u8, count: i32, code: i32| {
+            let time = format!("2026-01-01T00:0{minute}:00Z");
+            let event = json!({"reason": "FailedPostStartHook", "lastTimestamp": time, "count": count});
+            let run = json!({"startedAt": "2026-01-01T00:05:00Z", "exitCode": code});
+            is_failed_hook(&Event::from_json(&event).unwrap(), &ContainerStateTerminated::from_json(&run).unwrap())
+        };
+        assert!(explains(5, 1, 0) && explains(1, 9, 137));
+        assert!(!explains(1, 9, 1) && !explains(1, 1, 137));
     }
 }
