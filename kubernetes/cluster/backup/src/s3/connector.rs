@@ -17,9 +17,15 @@ use trust::ServerVerifier;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a whole request, which carries 8 MiB at most.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// Uplinks are often slow. This allows 0.12 Mbit/s, and is as long as a node waits for its upload.
+const LARGE_UPLOAD_TIMEOUT: Duration = Duration::from_secs(600);
+const LARGE_UPLOAD_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Debug)]
-pub struct Connector(reqwest::Client);
+pub struct Connector {
+    ordinary: reqwest::Client,
+    large_uploads: reqwest::Client,
+}
 
 impl Connector {
     /// Trusts the authorities in `ca_file`, or else the system's.
@@ -33,13 +39,16 @@ impl Connector {
             ServerVerifier::new(trust::system_roots())
         };
         let tls = verifier.into_client().with_no_client_auth();
-        let client = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
-            .no_proxy()
-            .redirect(reqwest::redirect::Policy::none())
-            .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(REQUEST_TIMEOUT);
-        Ok(Self(client.build()?))
+        let client = |timeout: Duration| {
+            reqwest::Client::builder()
+                .tls_backend_preconfigured(tls.clone())
+                .no_proxy()
+                .redirect(reqwest::redirect::Policy::none())
+                .connect_timeout(CONNECT_TIMEOUT)
+                .timeout(timeout)
+                .build()
+        };
+        Ok(Self { ordinary: client(REQUEST_TIMEOUT)?, large_uploads: client(LARGE_UPLOAD_TIMEOUT)? })
     }
 }
 
@@ -57,7 +66,9 @@ impl HttpService for Connector {
         Self: 'b,
     {
         Box::pin(async move {
-            let response = HttpService::call(&self.0, request).await?;
+            let is_large = request.body().content_length() > LARGE_UPLOAD_BYTES;
+            let client = if is_large { &self.large_uploads } else { &self.ordinary };
+            let response = HttpService::call(client, request).await?;
             if response.status() == StatusCode::NOT_IMPLEMENTED {
                 // `Bucket::explain` reads the status from this text.
                 return Err(HttpError::new(HttpErrorKind::Unknown, io::Error::other("status code: 501")));
