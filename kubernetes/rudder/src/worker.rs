@@ -62,7 +62,8 @@ async fn run_node(
         credentials: None,
     };
     let mut supervisor = Supervisor::default();
-    balancer.start(&mut supervisor);
+    let address = if kubelet.address.is_unspecified() { node.address } else { kubelet.address };
+    balancer.start(&mut supervisor, (address, kubelet.port).into());
     node.start(&mut supervisor, clients, kubelet.clone())?;
     let has_moved = tokio::select! {
         () = stop.cancelled() => {

@@ -1,4 +1,4 @@
-//! The path prefix that the embedding program serves to nodes.
+//! The paths that only nodes may use: the tunnel's, and the embedding program's prefix.
 
 use futures::future::BoxFuture;
 use http::{Request, Response};

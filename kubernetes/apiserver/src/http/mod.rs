@@ -29,6 +29,7 @@ mod seat;
 mod starting;
 pub mod state;
 mod subresources;
+mod tunnel;
 mod warnings;
 pub mod watch;
 
@@ -93,9 +94,12 @@ async fn handle(server: Arc<Server>, request: Request<Body>) -> Response<Body> {
         let response: BoxFuture<'static, _> = Box::pin(tower::ServiceExt::oneshot(service.clone(), request));
         return response.await.unwrap_or_else(|error| body::response(500, "text/plain", error.to_string()));
     }
-    let for_nodes = server.mounted_for_nodes.get();
-    if let Some((_, service)) = for_nodes.filter(|(prefix, _)| request.uri().path().starts_with(prefix)) {
-        let response: BoxFuture<'_, _> = Box::pin(for_nodes::serve(&server, service.clone(), request));
+    let for_nodes = match server.mounted_for_nodes.get() {
+        Some((prefix, service)) if request.uri().path().starts_with(prefix) => Some(service.clone()),
+        _ => (request.uri().path() == tunnel::PATH).then(|| tunnel::service(server.clone())),
+    };
+    if let Some(service) = for_nodes {
+        let response: BoxFuture<'_, _> = Box::pin(for_nodes::serve(&server, service, request));
         return response.await.unwrap_or_else(|status| refusal(&status, &Negotiated::json()));
     }
     let (parts, body) = request.into_parts();

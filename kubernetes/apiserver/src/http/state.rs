@@ -22,6 +22,7 @@ use crate::{
     },
     metrics::Metrics,
     registry::{AccessControl, Registry},
+    transport::tunnels::Tunnels,
 };
 
 /// The state that all request handlers share.
@@ -32,6 +33,7 @@ pub struct Server {
     /// The TLS configuration for new client connections.
     pub serving: RwLock<Option<Arc<ServerConfig>>>,
     pub kubelet_tls: RwLock<KubeletTls>,
+    pub tunnels: Tunnels,
     /// The TLS configuration for proxying to pods and Services. It does not verify certificates.
     pub insecure_tls: Arc<ClientConfig>,
     pub audit: Option<Auditor>,

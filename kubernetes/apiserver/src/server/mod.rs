@@ -172,6 +172,7 @@ pub fn start_with_quota(
             documents: OpenApiCache::default(),
             bootstrapped: AtomicBool::new(false),
             readiness: SharedCheck::default(),
+            tunnels: Default::default(),
             mounted: OnceLock::new(),
             mounted_for_nodes: OnceLock::new(),
         });

@@ -5,6 +5,7 @@ pub mod egress;
 pub mod grpc_socket;
 mod identity;
 mod peer;
+pub mod tunnels;
 
 pub use self::{
     egress::{Egress, Network},

@@ -39,6 +39,14 @@ nft 'add table ip router
 /// No machine has the gateway's address, so a worker reaches only the public address of the servers.
 const OUTSIDE: &str =
     "ip address flush dev eth0; ip address add 10.66.0.2/24 dev eth0; ip route replace default via 10.66.0.254";
+/// The servers see another address than the Node's, and get no answer from the kubelet's port.
+const BEHIND_NAT: &str = "
+ip address add 10.66.0.3/32 dev eth0
+nft 'add table ip home
+     add chain ip home out { type nat hook postrouting priority 90; }
+     add rule ip home out ip saddr 10.66.0.2 tcp dport 6443 snat to 10.66.0.3
+     add chain ip home in { type filter hook input priority 0; }
+     add rule ip home in iifname eth0 tcp dport 10250 drop'";
 const SCRIPT: &str = "echo hello; exec sleep 1000";
 
 pub async fn one_file_makes_a_cluster_that_survives_a_power_cut(lab: Lab) {
@@ -91,6 +99,17 @@ pub async fn one_file_makes_a_cluster_that_survives_a_power_cut(lab: Lab) {
     successor.must(OUTSIDE);
     successor.start(&join).await;
     successor.run_pod(&a.client(), successor.name(), SCRIPT).await;
+    has_logs_and_exec(&a, successor.name()).await;
+
+    successor.stop().await;
+    successor.must(BEHIND_NAT);
+    successor.start(&format!("{join} --node-ip 10.66.0.2")).await;
+    has_logs_and_exec(&a, successor.name()).await;
+    // `kubectl top` reads this.
+    let summary = format!("/api/v1/nodes/{}/proxy/stats/summary", successor.name());
+    until("the node has statistics", async || a.client().ask(Method::GET, &summary, None).await.is_ok()).await;
+    a.stop().await;
+    a.start("").await;
     has_logs_and_exec(&a, successor.name()).await;
 }
 

@@ -1,6 +1,7 @@
 //! The pod subresources that are proxied to the kubelet: `log`, `exec`, `attach` and `portforward`.
 
 use form_urlencoded::Serializer;
+use futures::future::{BoxFuture, Either, select};
 use http::{HeaderValue, Request as HttpRequest, Response, header};
 use rustls::pki_types::ServerName;
 use schema::{Object, ObjectExt};
@@ -15,6 +16,7 @@ use crate::{
         proxy_request,
         query::Query,
         resources::Request,
+        state::Server,
     },
     loopback::View,
     registry::loopback::LoopbackClient,
@@ -31,10 +33,10 @@ pub struct Kubelet<'a> {
 }
 
 impl<'a> Kubelet<'a> {
-    pub async fn of(request: &Request<'_>, name: &'a str) -> Result<Self, Status> {
-        let node = LoopbackClient(request.server.registry.clone()).get("", "nodes", "", name).await?;
+    pub async fn of(server: &Server, name: &'a str) -> Result<Self, Status> {
+        let node = LoopbackClient(server.registry.clone()).get("", "nodes", "", name).await?;
         let all = node.items("/status/addresses");
-        let preferred = &request.server.registry.config.kubelet_addresses;
+        let preferred = &server.registry.config.kubelet_addresses;
         let found = preferred.iter().find_map(|kind| all.iter().find(|address| address["type"] == *kind));
         let Some(host) = found.map(|address| address.text("/address").to_owned()) else {
             return Err(Status::internal(&format!("no preferred addresses found; known addresses: {}", json!(all))));
@@ -43,13 +45,34 @@ impl<'a> Kubelet<'a> {
         Ok(Self { node: name, host, port: known.filter(|port| *port != 0).unwrap_or(DEFAULT_PORT) })
     }
 
-    /// Connects to `address`, which is the host or one of its addresses, with the kubelet client certificate.
+    /// Connects to `address`, which is the host or one of its addresses, with the kubelet client certificate. If the
+    /// node has a tunnel, or opens one meanwhile, the faster way is taken.
     pub async fn connect(&self, request: &Request<'_>, address: &str) -> Result<Connection, Status> {
         let is_log = request.context.target.info.subresource == "log";
         let skip_verify = is_log && request.context.query.flag("insecureSkipTLSVerifyBackend") == Some(true);
-        let tls = request.server.kubelet_tls.read().clone();
+        let server: &Server = request.server;
+        let direct: BoxFuture<'_, _> = Box::pin(self.dial(server, address, skip_verify));
+        let called: BoxFuture<'_, _> = Box::pin(server.tunnels.call(self.node));
+        let deadline = tokio::time::Instant::now() + CONNECT;
+        let stream = match select(direct, called).await {
+            Either::Left((Err(status), called)) if server.tunnels.is_open(self.node) => {
+                tokio::time::timeout_at(deadline, called).await.map_err(|_| status)?
+            }
+            Either::Left((direct, _)) => return direct,
+            Either::Right((stream, _)) => stream,
+        };
+        self.handshake(server, stream, skip_verify).await
+    }
+
+    /// Connects without a tunnel.
+    pub async fn dial(&self, server: &Server, address: &str, skip_verify: bool) -> Result<Connection, Status> {
+        let stream = connect(&server.registry.config.egress, (address, self.port), None, "").await?;
+        self.handshake(server, stream, skip_verify).await
+    }
+
+    async fn handshake(&self, server: &Server, stream: Connection, skip_verify: bool) -> Result<Connection, Status> {
+        let tls = server.kubelet_tls.read().clone();
         let name = ServerName::try_from(self.host.clone()).map_err(|error| unreachable(&error))?;
-        let stream = connect(&request.server.registry.config.egress, (address, self.port), None, "").await?;
         let stream = tokio::time::timeout(CONNECT, tls.handshake(stream, self.node, name, skip_verify)).await;
         stream.map_err(|elapsed| unreachable(&elapsed))?.map_err(|error| unreachable(&error))
     }
@@ -57,7 +80,7 @@ impl<'a> Kubelet<'a> {
 
 /// Connects to a node's kubelet. Also returns its `host:port`.
 async fn dial_kubelet(request: &Request<'_>, node: &str) -> Result<(Connection, String), Status> {
-    let kubelet = Kubelet::of(request, node).await?;
+    let kubelet = Kubelet::of(request.server, node).await?;
     Ok((kubelet.connect(request, &kubelet.host).await?, authority(&kubelet.host, kubelet.port)))
 }
 

@@ -2,7 +2,7 @@
 
 mod binding;
 mod eviction;
-mod kubelet;
+pub mod kubelet;
 mod links;
 mod proxy;
 mod scale;

@@ -121,7 +121,7 @@ async fn dial_node(
     name: &ProxyTarget<'_>,
     port: Option<u16>,
 ) -> Result<(Connection, String), Status> {
-    let kubelet = Kubelet::of(request, name.name).await?;
+    let kubelet = Kubelet::of(request.server, name.name).await?;
     let port = port.unwrap_or(kubelet.port);
     let found = tokio::net::lookup_host((kubelet.host.as_str(), port)).await;
     let addresses: Vec<IpAddr> =

@@ -8,8 +8,9 @@
 pub mod announcement;
 mod candidates;
 mod link;
+mod tunnel;
 
-use std::{convert::Infallible, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::HashMap, convert::Infallible, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use api_client::{Body, Client, Informer, Selection, Service};
 use api_types::discovery::EndpointSlice;
@@ -29,6 +30,7 @@ use tracing::{info, warn};
 use self::{
     candidates::{Candidate, KnownServers},
     link::{Link, Readiness},
+    tunnel::Tunnel,
 };
 
 /// A silent server is left after the sum of these three times at most.
@@ -115,27 +117,34 @@ impl Balancer {
         })))
     }
 
-    pub fn start(&self, supervisor: &mut Supervisor) {
+    /// `kubelet` is where this machine reaches its own kubelet.
+    pub fn start(&self, supervisor: &mut Supervisor, kubelet: SocketAddr) {
         let balancer = self.clone();
         supervisor.spawn("balancer", move |stop| {
             let balancer = balancer.clone();
             async move {
-                let both = async { tokio::join!(balancer.0.monitor(), balancer.discover()) };
+                let both = async { tokio::join!(balancer.0.monitor(), balancer.discover(kubelet)) };
                 stop.run_until_cancelled(both).await;
                 Ok::<_, Infallible>(())
             }
         });
     }
 
-    /// Keeps the list of servers up to date with the endpoints of the `kubernetes` Service.
-    async fn discover(&self) {
+    /// Keeps the list of servers up to date with the endpoints of the `kubernetes` Service, and offers each a tunnel.
+    async fn discover(&self, kubelet: SocketAddr) {
         let selection = Selection::all().namespace("default").fields("metadata.name=kubernetes");
         let mut changes = Informer::<EndpointSlice>::start(self.client(), selection).subscribe();
+        let mut tunnels: HashMap<SocketAddr, AbortOnDropHandle<()>> = HashMap::new();
         loop {
-            if let Some(slice) = changes.recv().await.new
-                && let Err(error) = self.0.known.lock().update(&candidates::addresses(&slice))
-            {
+            let Some(slice) = changes.recv().await.new else { continue };
+            let servers = candidates::addresses(&slice);
+            if let Err(error) = self.0.known.lock().update(&servers) {
                 warn!(%error, "the list of servers could not be saved");
+            }
+            tunnels.retain(|server, _| servers.contains(server));
+            for server in servers {
+                let tunnel = Tunnel { kubeconfig: self.0.kubeconfig.clone(), server, kubelet };
+                tunnels.entry(server).or_insert_with(|| AbortOnDropHandle::new(host::task::spawn(tunnel.offer())));
             }
         }
     }
