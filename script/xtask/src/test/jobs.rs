@@ -33,6 +33,10 @@ pub fn quick(packages: &[Value]) -> Result<Vec<Job>> {
         }
     }
     jobs.push(Job { name: "documentation".to_owned(), command: documentation });
+    // Cargo has built `rudder` and `pintle` for their packages' integration tests.
+    let mut reference = Command::new("script/reference");
+    reference.arg("--check").arg(target_directory()?.join("debug"));
+    jobs.push(Job { name: "documentation:reference".to_owned(), command: reference });
     Ok(jobs)
 }
 
