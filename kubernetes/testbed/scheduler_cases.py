@@ -4,7 +4,7 @@ The objects have the defaults that an API server would fill in, where a schedule
 small sets, so that selectors match and resources collide. Start times and volume sizes are distinct within a cluster,
 because kube-scheduler breaks ties among victims and among volumes at random.
 
-No case has one of the deliberate differences in docs/rudder/scheduler.md, or a state that no scheduler brings about: two pods with
+No case has one of the deliberate differences in docs/rudder/differences.md, or a state that no scheduler brings about: two pods with
 one host port on a node, or with one ReadWriteOncePod claim.
 """
 import random
