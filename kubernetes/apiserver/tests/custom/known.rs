@@ -1,4 +1,4 @@
-//! The differences from kube-apiserver that have a known reason. `docs/development/testing.md` lists them.
+//! The differences from kube-apiserver that have a known reason.
 //!
 //! A reason must account for everything that differs, or a fault could hide behind it.
 
