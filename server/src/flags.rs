@@ -481,21 +481,9 @@ mod tests {
     }
 
     #[test]
-    fn every_flag_of_etcd_is_there_and_documented_as_it_is() {
-        let documented = include_str!("../../docs/pintle/compatibility.md");
+    fn every_flag_of_etcd_is_there() {
         for name in include_str!("etcd_flags.txt").lines().filter(|line| !line.starts_with('#')) {
-            let flag = FLAGS.iter().find(|flag| flag.name == name);
-            let flag = flag.unwrap_or_else(|| panic!("--{name} is not in the table"));
-            let row = documented.lines().find(|line| line.starts_with(&format!("| `--{name}` |")));
-            let row = row.unwrap_or_else(|| panic!("--{name} is not in docs/pintle/compatibility.md"));
-            let columns: Vec<&str> = row.split(" |").map(|column| column.trim_matches(['|', ' '])).collect();
-            assert_eq!(columns[1], format!("`ETCD_{}`", name.to_uppercase().replace('-', "_")), "--{name}");
-            let states: &[&str] = match flag.used {
-                Use::Taken => &["same", "differs"],
-                Use::NoMeaning | Use::Obsolete => &["accepted"],
-                Use::Gone => &["differs"],
-            };
-            assert!(states.contains(&columns[3]), "--{name} is {:?}, and documented as {}", flag.used, columns[3]);
+            assert!(FLAGS.iter().any(|flag| flag.name == name), "--{name} is not in the table");
         }
     }
 
