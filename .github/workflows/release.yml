@@ -15,6 +15,9 @@ jobs:
   package:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
+    env:
+      # Without this variable of the repository, the release has no container image.
+      DEBIAN_MIRROR: ${{ vars.DEBIAN_MIRROR }}
     steps:
       - uses: actions/checkout@v4
         with:
