@@ -134,5 +134,7 @@ eventBurst: 10000
 END
   "$testbed/images" seed "$(hosts disk "$host")/containerd"
   hosts start "$host" containerd containerd
+  # The ctr of containerd 2 does not wait for a missing socket.
+  hosts run "$host" timeout 60 sh -c 'until [ -S /run/containerd/containerd.sock ]; do sleep 0.1; done'
   hosts run "$host" ctr --connect-timeout 60s version >/dev/null
 }
