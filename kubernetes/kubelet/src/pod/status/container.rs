@@ -76,6 +76,11 @@ pub fn status(
     } else if latest.state == RuntimeState::Created {
         current = not_started();
     }
+    // The API server refuses every later status of a container that was `terminated` and restarts against its policy.
+    let against_policy = state.replaced.contains(&latest.id) && !spec::should_restart(pod, container, latest.exit_code);
+    if restarts && against_policy && current.terminated.is_some() {
+        last = std::mem::replace(&mut current, waiting("ContainerCreating", ""));
+    }
 
     let started = latest.state == RuntimeState::Running && state.is_started(container, latest);
     let has_resources = role != Some(Role::Ephemeral) || container.resources != ResourceRequirements::default();

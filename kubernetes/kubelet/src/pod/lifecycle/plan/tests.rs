@@ -392,6 +392,24 @@ fn a_clean_exit_after_a_failed_probe_does_not_complete_the_pod() {
 }
 
 #[test]
+fn a_container_that_restarts_against_its_policy_is_not_reported_as_terminated() {
+    for (policy, image) in [("OnFailure", "c"), ("Never", "other")] {
+        let mut world = World::new(json!({"restartPolicy": policy, "containers": [{"name": "c"}]}));
+        world.stop_code = 0;
+        world.run();
+        world.pod.spec.containers[0].image = image.into();
+        world.state.probes.insert("c0".into(), ProbeResults { liveness: Some(false), ..Default::default() });
+        let stop = next(&world.pod, &world.observed, &world.state, world.now);
+        world.take(stop);
+        let status = status::generate(&world.pod, &world.observed, &world.state, &[], world.now);
+        let stopped = &status.container_statuses[0];
+        assert!(stopped.state.waiting.is_some() && stopped.last_state.terminated.is_some(), "{policy}");
+        assert_eq!(world.phase(), "Running");
+        assert_eq!(world.run(), ["start c"]);
+    }
+}
+
+#[test]
 fn a_clean_exit_for_a_new_sandbox_does_not_complete_the_pod() {
     let mut world = World::new(json!({"restartPolicy": "OnFailure", "containers": [{"name": "c"}, {"name": "done"}]}));
     world.stop_code = 0;
