@@ -199,6 +199,8 @@ impl CronJobSync<'_> {
         let upcoming = [due.unwrap_or(last), self.now].into_iter().filter_map(|time| schedule.next(time));
         if let Some(next) = upcoming.filter(|next| *next > self.now).min() {
             self.plan.requeue_after((next + NEXT_SCHEDULE_DELTA - self.now).try_into().unwrap_or_default());
+        } else {
+            self.warn("InvalidSchedule", format!("invalid schedule: {} : no date matches it", spec.schedule));
         }
         let due = due?;
         if missed > MANY_MISSED {
@@ -316,6 +318,15 @@ mod tests {
         let job = only_write::<Job>(&plan_at(&view, due)).clone();
         let plan = plan_at(&view.with(job), due);
         assert_eq!(only_write::<CronJob>(&plan).status.to_json()["lastScheduleTime"], due);
+    }
+
+    #[test]
+    fn a_schedule_that_never_fires_gets_a_warning() {
+        for (schedule, warnings) in [("0 0 30 2 *", 1), ("0 0 29 2 *", 0)] {
+            let plan = plan_at(&View::fixed().with(cron_job(schedule)), "2026-01-01T00:50:30Z");
+            let invalid = plan.events.iter().filter(|event| event.reason == "InvalidSchedule");
+            assert_eq!(invalid.count(), warnings, "{schedule}");
+        }
     }
 
     #[test]
