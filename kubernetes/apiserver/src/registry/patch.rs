@@ -90,6 +90,16 @@ impl Patch {
         matches!(self, Patch::Json(operations) if operations.items("").iter().any(|one| one["op"] == "copy"))
     }
 
+    /// The error for a `result` that cannot be decoded. As in upstream, a strategic patch is quoted instead of its
+    /// result, so a mistake in `kubectl patch` or `kubectl apply` does not print a Secret's other keys.
+    pub(crate) fn invalid(&self, result: &[u8], why: &str) -> Status {
+        let quoted = match self {
+            Patch::Strategic(patch) => patch.to_string(),
+            _ => String::from_utf8_lossy(result).into_owned(),
+        };
+        Status::invalid("", "", "", &[Cause::invalid("patch", quoted, why)])
+    }
+
     /// Applies the patch to an object in the resource's version.
     pub fn apply(&self, object: &mut Object, of: &schema::Type) -> Result<(), Status> {
         let done = match self {
@@ -132,7 +142,7 @@ impl WriteContext<'_> {
             self.decode_patched(patch, object)
         };
         // Most patches change only the status, and `record` takes the old `managedFields` if they are missing. Errors
-        // quote the whole object, so a failure is repeated with it.
+        // may quote the whole object, so a failure is repeated with it.
         let slim = patch.scope().and_then(|scope| {
             // Pruning and defaulting of a custom resource need the whole object.
             let is_affected = |name: &str| {
@@ -171,8 +181,7 @@ impl WriteContext<'_> {
         };
         let text = Bytes::from(serde_json::to_vec(&object).expect("a JSON value can be written to memory"));
         *self.notes.body.lock() = text.clone();
-        let invalid =
-            |why: &str| Status::invalid("", "", "", &[Cause::invalid("patch", &*String::from_utf8_lossy(&text), why)]);
+        let invalid = |why: &str| patch.invalid(&text, why);
         let mut object = object;
         if self.resource.built_in.is_some() {
             let decoded = codec::decode(&text, &self.resource.schema, Encoding::Json, validation.collecting())

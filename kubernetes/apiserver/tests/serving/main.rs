@@ -18,6 +18,7 @@ mod index;
 mod lists;
 mod operations;
 mod owners;
+mod patches;
 mod plugins;
 mod pressure;
 mod proxies;

@@ -100,11 +100,7 @@ pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, 
             patch.apply(&mut scale, &of)?;
             let text = scale.to_string();
             let read = schema::decode(text.as_bytes(), &of, Encoding::Json, options.field_validation);
-            scale = read
-                .map_err(|error| {
-                    Status::invalid("", "", "", &[Cause::invalid("patch", text.as_str(), &error.to_string())])
-                })?
-                .object;
+            scale = read.map_err(|error| patch.invalid(text.as_bytes(), &error.to_string()))?.object;
         }
         registry::check_name(&call, &scale)?;
         if !["", old.resource_version()].contains(&scale.resource_version()) {
