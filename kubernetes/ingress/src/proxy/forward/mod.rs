@@ -31,7 +31,10 @@ use super::{
     stream,
     table::{Site, Table, Target},
 };
-use crate::{config::Tls, path};
+use crate::{
+    config::{PathMatch, Tls},
+    path,
+};
 
 /// What decides the protocol in which a backend gets a request.
 #[derive(Clone, Copy, PartialEq)]
@@ -126,7 +129,8 @@ async fn forward(
         };
         // Load balancers that were set up for ingress-nginx check this path, without a site's name.
         let is_unnamed = || site.is_none_or(|site| table.is_for_any_host(site));
-        if route.is_none() && *path == *b"/healthz" && connection.frontend.gateway == 0 && is_unnamed() {
+        let has_no_rule = || route.as_ref().is_none_or(|route| route.config.path == PathMatch::Any);
+        if *path == *b"/healthz" && has_no_rule() && connection.frontend.gateway == 0 && is_unnamed() {
             return Err(Reply::empty(StatusCode::OK));
         }
         (route, headers::rewrite(&mut head.headers, &authority, connection, &table), table.settings.compresses)

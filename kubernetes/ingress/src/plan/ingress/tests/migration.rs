@@ -120,6 +120,16 @@ async fn a_health_check_is_answered_unless_an_ingress_has_its_host_or_path() {
 }
 
 #[tokio::test]
+async fn a_default_backend_does_not_get_the_health_check() {
+    let mut site = chart(&["a /app Prefix"], &["whitelist-source-range=192.0.2.0/24"]);
+    site["spec"]["defaultBackend"] = json!({"service": {"name": "web", "port": {"number": 80}}});
+    let proxy = Running::new(&[site]).await;
+    for (request, expected) in [("192.0.2.1/healthz", "200"), ("192.0.2.1/", "403"), ("a/healthz", "403")] {
+        assert_eq!(&proxy.ask(request, &[]).await.0[9..12], expected, "{request}");
+    }
+}
+
+#[tokio::test]
 async fn only_a_listed_load_balancer_names_the_client_by_the_proxy_protocol() {
     for (range, client, expected) in
         [("127.0.0.1", "192.0.2.1", "200"), ("127.0.0.1", "192.0.2.2", "403"), ("192.0.2.0/24", "192.0.2.1", "400")]
