@@ -87,7 +87,7 @@ pub struct Plan {
     pub config: Config,
     /// By the name that routes use.
     pub backends: BTreeMap<String, Wanted>,
-    /// The Ingresses that have a route.
+    /// The Ingresses that have a route, or a rule that only names a host.
     pub served: BTreeSet<Key>,
     pub record: String,
     /// See [`Settings::published`].

@@ -107,7 +107,8 @@ impl<'a> Collector<'a, '_> {
             if policy.ingress.spec.rules.iter().any(|rule| rule.host == name) || host.entries.len() > count {
                 self.add_host_options(name, host, policy);
             }
-            if host.entries.len() > count {
+            let only_names_host = policy.ingress.spec.rules.iter().any(|rule| rule.host == name && rule.http.is_none());
+            if host.entries.len() > count || only_names_host {
                 self.plan.served.insert(Key::from_object(policy.ingress));
             }
         }

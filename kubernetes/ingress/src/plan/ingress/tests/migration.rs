@@ -129,6 +129,16 @@ async fn a_default_backend_does_not_get_the_health_check() {
     }
 }
 
+#[test]
+fn an_ingress_that_only_holds_a_certificate_is_served_unless_its_host_is_taken() {
+    let holders = ["first", "second"].map(|namespace| {
+        let mut holder = with_tls(ingress(namespace, &[]), "*.any.test", "tls");
+        holder["spec"]["rules"] = json!([{"host": "*.any.test"}]);
+        holder
+    });
+    assert_eq!(Vec::from_iter(planned(&holders, "").served), [Key::new("first", "first")]);
+}
+
 #[tokio::test]
 async fn only_a_listed_load_balancer_names_the_client_by_the_proxy_protocol() {
     for (range, client, expected) in
