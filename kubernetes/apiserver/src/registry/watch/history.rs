@@ -80,7 +80,7 @@ impl History {
         self.cache.lock().segments.retain(|(_, used)| used.elapsed() < RETENTION);
     }
 
-    #[cfg(test)]
+    #[cfg(all(test, feature = "system-tests"))]
     pub fn segments(&self) -> usize {
         self.cache.lock().segments.len()
     }
