@@ -38,7 +38,8 @@ async fn a_week_of_copies_is_thinned_and_each_costs_only_its_changes() {
     let (files, now) = (RepositoryFiles::new(&one.server.repositories.target, VOLUME), schema::time::now());
     let kept = files.listed(FileKind::Snapshot).await.unwrap();
     let hours = Vec::from_iter(kept.iter().map(|(_, file)| (now.unix_timestamp() - file.modified) / 3600));
-    for (ages, count) in [(0..24, 24..=24), (25..73, 7..=9), (73..168, 3..=5)] {
+    // The copy that covers the start of the last three days stays too. Its age depends on the time of day.
+    for (ages, count) in [(0..24, 24..=24), (25..73, 7..=9), (79..168, 3..=5)] {
         assert!(count.contains(&hours.iter().filter(|age| ages.contains(*age)).count()), "{ages:?} of {hours:?}");
     }
     assert_eq!(keeping::copies(&one.flags).inspect(true).await.unwrap(), 0);
