@@ -132,7 +132,7 @@ pub fn pause_in_clone(flags: &mut Options, data_dir: &DataDir) {
         tracing::warn!("{PAUSED}; {PAUSED_CURE}");
         // This raises the alert for old backups.
         LAST_SUCCESS.with_label_values(&["directory"]).set(0);
-        flags.backup = false;
+        (flags.backup, flags.is_paused) = (false, true);
     } else if let Err(error) = machine::adopt(data_dir) {
         tracing::warn!("the record of this machine is not current: {error:#}");
     }

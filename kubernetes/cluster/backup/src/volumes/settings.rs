@@ -13,11 +13,14 @@ pub struct Settings {
     pub has_target: bool,
     /// The time between scheduled backups. `None` without a target, with `--backup=false`, and with an interval of 0.
     pub interval: Option<Duration>,
+    /// Whether the target is only read, because this server may be a clone.
+    pub is_paused: bool,
 }
 
 impl Settings {
     pub fn new(flags: &Options) -> Self {
         let (has_target, interval) = (has_target(&flags.storage), flags.backup_volumes_interval);
-        Self { has_target, interval: (has_target && flags.backup && !interval.is_zero()).then_some(interval) }
+        let interval = (has_target && flags.backup && !interval.is_zero()).then_some(interval);
+        Self { has_target, interval, is_paused: flags.is_paused }
     }
 }

@@ -22,6 +22,10 @@ pub struct Options {
     )]
     pub backup: bool,
 
+    /// Set on a server that may be a clone. Unlike `--backup=false`, it also refuses the copies that commands ask for.
+    #[arg(skip)]
+    pub is_paused: bool,
+
     /// For how many days every moment stays restorable.
     #[arg(long, env = "RUDDER_BACKUP_KEEP", default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..))]
     pub backup_keep: u16,

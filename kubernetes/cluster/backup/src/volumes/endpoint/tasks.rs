@@ -15,11 +15,14 @@ use tokio::{
 };
 
 use super::{Endpoint, Node, files::FULL};
-use crate::volumes::{
-    expiry,
-    repositories::Wanted,
-    sets,
-    state::{Due, Fetch, Volume, printable},
+use crate::{
+    keeper::{PAUSED, PAUSED_CURE},
+    volumes::{
+        expiry,
+        repositories::Wanted,
+        sets,
+        state::{Due, Fetch, Volume, printable},
+    },
 };
 
 /// How many tasks a node gets at a time.
@@ -201,6 +204,8 @@ impl Endpoint {
             server.settings.has_target || volume.needs_repository(),
             "volumes have no backups: give the servers --backup-s3 or --backup-dir"
         );
+        let is_backup = matches!(due.action, Action::Backup { .. });
+        ensure!(!(is_backup && server.settings.is_paused), "{PAUSED}; {PAUSED_CURE}");
         let is_only_server = (server.count_servers)().await? == 1;
         // The target of a move may ask another server, which would fail only after the pods have stopped.
         ensure!(
@@ -212,7 +217,7 @@ impl Endpoint {
         let mut wanted = Wanted {
             cluster: server.cluster().await?,
             recorded: volume.backups.repository.as_deref(),
-            is_backup: matches!(due.action, Action::Backup { .. }),
+            is_backup,
             is_only_server,
         };
         let inherited = match wanted.recorded.and_then(|id| id.parse().ok()) {

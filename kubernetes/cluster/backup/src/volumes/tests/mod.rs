@@ -114,8 +114,11 @@ impl Cluster {
     }
 
     fn start_as(&self, lineage: &Lineage, name: &str, servers: usize, flags: &[String]) -> Running {
+        self.start_with(lineage, name, servers, options(flags))
+    }
+
+    fn start_with(&self, lineage: &Lineage, name: &str, servers: usize, options: Options) -> Running {
         fs::create_dir_all(self.path(name)).unwrap();
-        let options = options(flags);
         let repositories = Repositories::new(&options.storage, &DataDir::at(&self.path(name)), lineage);
         let count: CountServers = Box::new(move || std::future::ready(Ok(servers)).boxed());
         let server = Server::new(self.api.client(), repositories, Settings::new(&options), Duration::ZERO, count);

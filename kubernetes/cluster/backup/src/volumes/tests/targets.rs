@@ -168,3 +168,12 @@ async fn a_bucket_without_conditional_writes_gets_a_pack_once_with_a_signed_chec
     assert_eq!(s3.headers["content-md5"], "kAFQmDzST7DWlj99KOF/cg==");
     assert!(s3.headers["authorization"].to_str().unwrap().contains("content-md5"));
 }
+
+#[tokio::test]
+async fn a_possible_clone_makes_no_copy_on_request() {
+    let cluster = Cluster::new().await;
+    let (flags, s3) = bucket(&cluster).await;
+    let paused = cluster.start_with(&Lineage::default(), "one", 1, Options { is_paused: true, ..options(&flags) });
+    assert!(paused.repository_id().await.unwrap_err().contains("rudder adopt"));
+    assert!(s3.lock().objects.is_empty());
+}
