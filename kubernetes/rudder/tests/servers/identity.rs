@@ -201,7 +201,10 @@ pub async fn a_possible_clone_leaves_the_backups_alone(lab: Lab) {
         server.stop().await;
     }
     assert_eq!(backups(), before);
+    let is_trial = || server.must(&format!("rudder restore --dry-run {FLAGS}")).contains("is a TRIAL");
+    assert!(is_trial());
     server.must("rudder adopt --yes");
+    assert!(!is_trial());
     server.start(FLAGS).await;
     crate::backups::backed_up(&server, &server.client(), FLAGS, 1).await;
     assert!(!is_paused());

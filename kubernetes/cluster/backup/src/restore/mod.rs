@@ -22,6 +22,7 @@ use control_plane::membership::{self, state::State, survey};
 use credentials::{certificates, encryption::Decryptor, key_files};
 use host::files;
 use lifecycle::plan::{Intent, Purpose};
+use node_agent::machine;
 use offline::{
     backup::{
         Time,
@@ -106,7 +107,8 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     let mut backups = Collection::open(&options.source, true).await?;
     backups.select_cluster(options.cluster.as_deref().unwrap_or_default())?;
     let cluster = backups.series.iter().find_map(|series| Some(series.info.as_ref()?.cluster.clone()));
-    let intent = Intent { replaces: options.replace, is_forced: options.force };
+    // A restore in place would end the pause of a clone's backups, and give it the original's.
+    let intent = Intent { replaces: options.replace, is_forced: options.force || machine::may_be_clone(&data_dir) };
     let request = Request::new(&options.source, intent, cluster.unwrap_or_default()).await;
     // A dry run may go on beside the server.
     let _lock = (!options.dry_run).then(|| data_dir.lock()).transpose()?;
