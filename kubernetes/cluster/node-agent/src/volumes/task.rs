@@ -183,6 +183,7 @@ impl Runner {
                 Ok(self.back_up_alone(task, true).await)
             }
             Action::Fetch { snapshot } => {
+                let _hold = self.fetched.hold();
                 drop(self.fetched.take(&task.volume, snapshot));
                 let (scratch, lost) = self.download(task, &volume, snapshot, OnDamage::Continue).await?;
                 self.fetched.keep(&task.volume, snapshot, scratch);
