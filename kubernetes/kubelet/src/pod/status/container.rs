@@ -60,12 +60,17 @@ pub fn status(
     let role = spec::role(pod, name);
     let exited = latest.state == RuntimeState::Exited;
     let is_initialized = pod.status.conditions.is_true(PodConditionType::Initialized);
-    let succeeded =
-        spec::init_exit_code(latest.exit_code, if is_initialized { "" } else { latest.reason.as_str() }) == 0;
+    let init_code = spec::init_exit_code(latest.exit_code, if is_initialized { "" } else { latest.reason.as_str() });
+    let succeeded = init_code == 0;
     let mut current = api_state(latest);
     let mut last = observed.previous(name).map(api_state).or_else(|| Some(old?.last_state.clone())).unwrap_or_default();
     let completed_init = role == Some(Role::Init) && succeeded;
-    let restarts = !state.is_terminating(pod) && !completed_init && state.should_restart(pod, container, latest);
+    // An exit that was reported before its OOM kill became known cannot be taken back.
+    let retries_init = role == Some(Role::Init)
+        && spec::should_restart(pod, container, init_code)
+        && old.is_none_or(|old| old.state.terminated.is_none());
+    let restarts =
+        !state.is_terminating(pod) && !completed_init && (retries_init || state.should_restart(pod, container, latest));
     if exited && restarts {
         // A failed start shows its own error first, and then the backoff, on which alerts depend.
         let is_recent = state.container_errors.get(name).is_some_and(|error| error.retry_at > now);
@@ -77,7 +82,8 @@ pub fn status(
         current = not_started();
     }
     // The API server refuses every later status of a container that was `terminated` and restarts against its policy.
-    let against_policy = state.replaced.contains(&latest.id) && !spec::should_restart(pod, container, latest.exit_code);
+    let against_policy = (retries_init || state.replaced.contains(&latest.id))
+        && !spec::should_restart(pod, container, latest.exit_code);
     if restarts && against_policy && current.terminated.is_some() {
         last = std::mem::replace(&mut current, waiting("ContainerCreating", ""));
     }

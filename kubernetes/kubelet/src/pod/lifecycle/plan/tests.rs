@@ -532,3 +532,17 @@ fn an_init_container_fails_after_an_oom_kill_whatever_its_exit_code() {
         assert!(!world.pod.status.conditions.is_true(PodConditionType::Initialized));
     }
 }
+
+#[test]
+fn an_init_container_that_exits_with_0_after_each_oom_kill_is_in_a_crash_loop() {
+    let spec = json!({"restartPolicy": "OnFailure", "initContainers": [{"name": "i"}], "containers": [{"name": "c"}]});
+    let mut world = World::new(spec);
+    for reason in ["ContainerCreating", "CrashLoopBackOff"] {
+        world.run();
+        world.exit("i", 0);
+        world.observed.containers[0].reason = "OOMKilled".into();
+        let status = status::generate(&world.pod, &world.observed, &world.state, &[], world.now);
+        assert_eq!(status.init_container_statuses[0].state.waiting.as_ref().unwrap().reason.as_str(), reason);
+        assert!(!status.conditions.is_true(PodConditionType::Initialized));
+    }
+}
