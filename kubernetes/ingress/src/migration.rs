@@ -10,7 +10,7 @@ use api_client::{Client, Error, Key, Selection};
 use api_types::{
     ApiObject, BuiltIn,
     core::{ConfigMap, Secret, Service},
-    networking::Ingress,
+    networking::{Ingress, IngressClass},
 };
 
 use crate::{
@@ -18,16 +18,24 @@ use crate::{
     plan::{self, Input, Lookup, gateway, ingress::class, settings::Settings},
 };
 
+const INGRESS_NGINX: &str = "k8s.io/ingress-nginx";
+const NOT_NAMED_NGINX: &str =
+    "set ingressClassName to nginx: only that class has all of ingress-nginx's defaults, such as HSTS";
+
 /// Returns the warnings that each Ingress would get in a new cluster of Rudder that serves its class alone.
 /// If they name several classes, each also gets a warning that these would share their addresses.
 ///
-/// It reads the Ingresses of all namespaces and the objects that they name, and fails if one cannot be read.
+/// It reads all IngressClasses and Ingresses and the objects that they name, and fails if one cannot be read.
 pub async fn check_migration(client: &Client) -> Result<BTreeMap<Key, Vec<String>>, Error> {
     let mut all = client.api::<Ingress>().list(&Selection::all()).await?;
     all.sort_by_key(|ingress| ingress.metadata.creation_timestamp);
     let mut warnings = BTreeMap::from_iter(all.iter().map(|ingress| (Key::from_object(ingress), Vec::new())));
     let mut by_class: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let ingress_classes = client.api::<IngressClass>().list(&Selection::all()).await?;
     for ingress in all {
+        if loses_nginx_defaults(&ingress, &ingress_classes) {
+            warnings.entry(Key::from_object(&ingress)).or_default().push(NOT_NAMED_NGINX.to_owned());
+        }
         by_class.entry(class::name_in(&ingress).map(str::to_owned)).or_default().push(Arc::new(ingress));
     }
     let (mut objects, mut settings, gateways) = (Objects::default(), Settings::default(), &gateway::Objects::default());
@@ -62,6 +70,14 @@ pub async fn check_migration(client: &Client) -> Result<BTreeMap<Key, Vec<String
         }
     }
     Ok(warnings)
+}
+
+/// Whether ingress-nginx serves it under another class name than [`class::NGINX`], or without one.
+fn loses_nginx_defaults(ingress: &Ingress, classes: &[IngressClass]) -> bool {
+    let name = class::name_in(ingress);
+    let mut of_nginx = classes.iter().filter(|class| class.spec.controller == INGRESS_NGINX);
+    name != Some(class::NGINX)
+        && of_nginx.any(|class| name.map_or(class::is_default(class), |name| name == class.name()))
 }
 
 #[derive(Default)]

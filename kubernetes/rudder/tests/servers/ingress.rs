@@ -206,6 +206,12 @@ pub async fn the_class_is_not_the_default_beside_another_controller(lab: Lab) {
     write_certificate(&client).await;
     let printed = check();
     assert!(printed.contains("default/web would work unchanged") && printed.contains("exit 0"), "{printed}");
+    let metadata = json!({"name": "public", "annotations": {DEFAULT: "true"}});
+    let public = json!({"metadata": metadata, "spec": {"controller": "k8s.io/ingress-nginx"}});
+    client.create(&INGRESS_CLASSES, &public).await.unwrap();
+    let printed = check();
+    assert!(printed.contains("set ingressClassName to nginx") && printed.contains("exit 1"), "{printed}");
+    client.delete(&INGRESS_CLASSES, "", "public", &DeleteOptions::default()).await.unwrap();
 
     let created = schema::time::parse(created.text("/metadata/creationTimestamp")).unwrap();
     until("the Ingress is older than the next start", async || {
