@@ -1,4 +1,4 @@
-# Sourced by the examples' `prepare` scripts that make a stand-in for an official image with Java and Python.
+# Sourced by the examples' `prepare` scripts that make a stand-in for an official image with Python, or with Java and Python.
 set -euo pipefail
 umask 022
 stand_ins=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -18,8 +18,21 @@ add_user() {
   printf '%s\n' root:x:0: "$1:x:$2:" >"$root/etc/group"
 }
 
-# make_image NAME PACKAGES CONFIG. The C library is taken whole, since jars have native code that links to it.
-make_image() {
-  local python="python3-minimal python3.11-minimal libpython3.11-minimal libpython3.11-stdlib"
-  "$stand_ins/../images" tree "$root" "bash libc6 openjdk-17-jre-headless $python $2" "$3" "docker.io/library/$1"
+# add_python_packages ARGUMENT…: `pip install` for the image's Python.
+add_python_packages() {
+  local packages=$root/usr/local/lib/python3.11/dist-packages
+  python3 -m pip install -q --no-compile --no-warn-conflicts --python-version 3.11 --only-binary :all: --target "$packages" "$@"
+  # The scripts name the Python that ran pip.
+  sed -i '1s,^#!.*python.*,#!/usr/bin/python3,' "$packages"/bin/*
+  mv "$packages/bin" "$root/usr/local/"
 }
+
+# make_python_image FULL_NAME PACKAGES CONFIG. The C library is taken whole, since wheels and jars have native code that
+# links to it.
+make_python_image() {
+  local python="python3-minimal python3.11-minimal libpython3.11-minimal libpython3.11-stdlib"
+  "$stand_ins/../images" tree "$root" "bash libc6 $python $2" "$3" "$1"
+}
+
+# make_image NAME PACKAGES CONFIG: the same with Java, for an image of Docker Hub's library.
+make_image() { make_python_image "docker.io/library/$1" "openjdk-17-jre-headless $2" "$3"; }
