@@ -31,6 +31,7 @@ use crate::{
     destination::Destination,
     history,
     keys::{self, Keys},
+    pause::{PAUSED, PAUSED_CURE},
     promotion, read_back, recorded_target,
     s3::{
         Bucket, Retention,
@@ -62,9 +63,6 @@ const READ_BACK_DELAY: Duration = Duration::from_secs(600);
 const READ_BACK_RETRY: Duration = Duration::from_secs(3600);
 /// How long the last upload may delay the exit.
 const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
-
-pub const PAUSED: &str = "backups are paused: this server has new hardware, and may be a clone";
-pub const PAUSED_CURE: &str = "if the former machine stays off, stop rudder, run `rudder adopt`, and start it again";
 
 static LAST_SUCCESS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     let help = "Up to when the backup in the directory or in S3 is complete.";

@@ -12,7 +12,7 @@
 //! | [`restore`], [`inspect`] | `rudder restore`; `rudder backup list` and `verify` |
 //! | [`replacement`], [`promotion`] | the statement that a restored cluster has replaced its original; `rudder backup promote` |
 //! | [`on_disk`] | the backups on this machine, for `rudder status` and `rudder reset` |
-//! | [`keeper`] | what a running server does besides its store |
+//! | [`keeper`], [`pause`] | what a running server does besides its store; the messages of a possible clone |
 //! | [`read_back`] | its daily check for damage |
 //! | [`destination`] | which series it writes to, while a disk comes and goes |
 //! | [`history`] | the past of objects: `rudder history` and `rudder undelete` |
@@ -33,6 +33,7 @@ pub mod keeper;
 pub mod keys;
 mod moment;
 pub mod on_disk;
+pub mod pause;
 mod promotion;
 mod read_back;
 mod recorded_target;

@@ -29,7 +29,7 @@ pub(super) async fn read(
         return Some(Vec::from_iter(written.ok()?.ok()?.map(|time| backup_of("directory", Some(time)))));
     };
     if node_agent::machine::may_be_clone(&machine.data_dir) {
-        findings.push(Finding::warning(backup::keeper::PAUSED, backup::keeper::PAUSED_CURE));
+        findings.push(Finding::warning(backup::pause::PAUSED, backup::pause::PAUSED_CURE));
     }
     let mut backups = Vec::new();
     for (target, interval) in [("directory", Duration::ZERO), ("s3", options.backup_s3_interval)] {

@@ -16,7 +16,7 @@ use tokio::{
 
 use super::{Endpoint, Node, files::FULL};
 use crate::{
-    keeper::{PAUSED, PAUSED_CURE},
+    pause::{PAUSED, PAUSED_CURE},
     volumes::{
         expiry,
         repositories::Wanted,
