@@ -177,13 +177,16 @@ fn an_ipv4_cluster_filters_ipv6_only_on_its_own_bridge() {
     world.second.sh("ip addr add fe80::3/64 dev eth0 nodad");
     let index = world.first.sh("ip -o link show eth0 | cut -d: -f1");
     let link_local = format!("[fe80::3%{}]:8080", index.trim());
-    crate::world::eventually(|| {
-        request(&world.first, &link_local).strip_prefix("second").map(drop).ok_or("no link".into())
-    });
 
     pass_gate(&world, &pod("new", &[]), "10.1.0.2");
     assert_eq!(request(&world.first, &link_local), "nothing");
     assert_eq!(world.node.sh(&format!("cat {SYSCTL}")), "0\n");
+
+    // Only the bridge's option drops the packets. This cannot be shown first, because any sync may set the option.
+    crate::world::eventually(|| {
+        world.node.sh("ip link set cni0 type bridge nf_call_ip6tables 0");
+        request(&world.first, &link_local).strip_prefix("second").map(drop).ok_or("no link".into())
+    });
 }
 
 #[test]
