@@ -176,7 +176,7 @@ pub async fn an_only_server_takes_no_other_keys_or_store(lab: Lab) {
 #[cfg(feature = "embedded-store")]
 pub async fn a_possible_clone_leaves_the_backups_alone(lab: Lab) {
     const FLAGS: &str = "--backup-dir /var/lib/share";
-    let server = lab.machine();
+    let [server, second] = lab.machines();
     server.must(
         "mkdir -p /var/lib/share /run/class/dmi/id; cp -a /sys/class/net /run/class
          echo new >/run/class/dmi/id/product_uuid; mount --bind /run/class /sys/class",
@@ -198,6 +198,9 @@ pub async fn a_possible_clone_leaves_the_backups_alone(lab: Lab) {
         crate::membership::write(&server, name).await;
         assert_eq!(backups(), before);
         until("the status warns", async || is_paused()).await;
+        let join = server.join_arguments("--control-plane");
+        second.refused(&format!("timeout 100 rudder {join}"), "may be a clone, so no server can join it");
+        second.must(&format!("cd {DATA}; test ! -e server.json && test ! -e pki/ca.key"));
         server.stop().await;
     }
     assert_eq!(backups(), before);
@@ -208,4 +211,5 @@ pub async fn a_possible_clone_leaves_the_backups_alone(lab: Lab) {
     server.start(FLAGS).await;
     crate::backups::backed_up(&server, &server.client(), FLAGS, 1).await;
     assert!(!is_paused());
+    second.join_server(&server, "").await;
 }

@@ -15,7 +15,7 @@ use api_types::core::{self, NodeConditionType};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::{Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
-use node_agent::node::Node;
+use node_agent::{machine, node::Node};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
@@ -150,6 +150,13 @@ impl Endpoint {
     /// Sends the keys only if the join can be expected to succeed.
     async fn keys(&self, candidate: &Candidate) -> anyhow::Result<Keys> {
         let (store, data_dir) = (self.local.store(), self.local.data_dir());
+        // A further server would not share the pause of the backups, and would write into the original's target.
+        ensure!(
+            self.local.state().external.is_some() || !machine::may_be_clone(data_dir),
+            "{} has new hardware, and may be a clone, so no server can join it. If its former machine stays off, stop \
+             rudder on the new one, run `rudder adopt`, and start it again",
+            self.node.name
+        );
         let _changing = self.changing.lock().await;
         let displaced = changes::displaced(&changes::roster(store).await?, candidate, data_dir).await?;
         self.check_node(candidate, &displaced).await?;
