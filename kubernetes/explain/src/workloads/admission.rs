@@ -40,7 +40,7 @@ pub fn finding(namespace: &str, message: &str) -> Finding {
         let next = format!("Keep the requests and limits within `kubectl describe limitranges -n {namespace}`.");
         Finding::new(REFUSED, "A LimitRange refuses the pods.", next)
     } else {
-        Finding::new(REFUSED, "The API server refuses what the controller creates.", "")
+        Finding::new(REFUSED, "The API server refuses what the controller creates.", "Correct what the message names.")
     };
     finding.with([message.trim_start_matches("(combined from similar events): ")])
 }
@@ -58,8 +58,10 @@ mod tests {
             ("admission webhook \"a.test\" denied the request: no", "webhook a.test refuses"),
             ("error looking up service account x/robot: serviceaccount \"robot\" not found", "service account robot"),
             ("pods \"a\" is forbidden: maximum cpu usage per Container is 1, but limit is 2", "LimitRange"),
+            ("Pod \"a\" is invalid: spec.containers[0].image: Required value", "API server refuses"),
         ] {
-            assert!(finding("x", message).cause.contains(cause), "{message}");
+            let found = finding("x", message);
+            assert!(found.cause.contains(cause) && !found.next_step.is_empty(), "{message}");
         }
     }
 }
