@@ -207,7 +207,7 @@ async fn denied(
     port: Option<&ServicePort>,
 ) -> Option<Finding> {
     let has_policies = !reader.list::<NetworkPolicy>(service.namespace()).await?.is_empty();
-    if has_policies && !is_ours(reader, ingress).await {
+    if has_policies && (!is_ours(reader, ingress).await || policies::are_disabled(reader).await) {
         reader.not_tried("whether NetworkPolicies let its controller in");
         return None;
     }

@@ -4,7 +4,7 @@ use std::{net::IpAddr, sync::Arc};
 
 use api_types::{
     ApiObject, Json as _,
-    core::{Namespace, Pod, Protocol},
+    core::{ConfigMap, Namespace, Pod, Protocol},
     meta::{LabelSelector, ObjectMeta},
     networking::NetworkPolicy,
 };
@@ -32,7 +32,7 @@ pub enum Outcome {
     /// With the policy that allows the packet, if the pod is isolated.
     Passes(Option<ObjectRef>),
     Dropped(Finding),
-    /// Policies or namespaces cannot be read.
+    /// Policies or namespaces cannot be read, or a policy that denies the packet may not be enforced.
     Unknown,
 }
 
@@ -72,8 +72,27 @@ pub async fn judge(reader: &mut Reader<'_>, source: &Pod, to: &Destination, dire
     match packet.verdict(direction, policies.iter().map(|policy| &**policy)) {
         Verdict::NotIsolated => Outcome::Passes(None),
         Verdict::Allowed(policy) => Outcome::Passes(Some(ObjectRef::of(policy))),
-        Verdict::Denied(isolating) => Outcome::Dropped(denied(&packet, direction, &isolating)),
+        Verdict::Denied(isolating) => {
+            let denial = denied(&packet, direction, &isolating);
+            if_enforced(reader, denial).await.map_or(Outcome::Unknown, Outcome::Dropped)
+        }
     }
+}
+
+/// Whether the cluster runs with `--disable policies`. Another program may enforce them then, or none.
+pub async fn are_disabled(reader: &mut Reader<'_>) -> bool {
+    let Lookup::Found(info) = reader.get::<ConfigMap>("kube-public", "cluster-info").await else { return false };
+    info.data.get_str("disabled").unwrap_or_default().split(',').any(|part| part.trim() == "policies")
+}
+
+/// Turns a denial, whose chain is its policy, into a hint if Rudder does not enforce it.
+async fn if_enforced(reader: &mut Reader<'_>, mut denial: Finding) -> Option<Finding> {
+    if !are_disabled(reader).await {
+        return Some(denial);
+    }
+    let policy = denial.chain.pop()?;
+    reader.hint(&policy, [denial.with(["With --disable policies, this holds only if another program enforces it."])]);
+    None
 }
 
 /// Finds policies that let no client in to any of the pods. What other policies do depends on the client.
@@ -90,7 +109,7 @@ pub async fn closed_to_all(reader: &mut Reader<'_>, pods: &[Arc<Pod>]) -> Option
     }
     let cause = format!("The policy {} isolates the Service's pods, and no ingress rule lets a client in.", first.name);
     let next = format!("Add an ingress rule, in a new policy or with {}.", first.kubectl("edit"));
-    Some(Finding::new("IngressDenied", cause, next).at(first))
+    if_enforced(reader, Finding::new("IngressDenied", cause, next).at(first)).await
 }
 
 /// Reads the namespace only if a policy selects by more than its name, since many users may not read namespaces.
@@ -150,4 +169,38 @@ fn denied(packet: &Packet<'_>, direction: Direction, isolating: &[&NetworkPolicy
     };
     let reason = if direction == Direction::Ingress { "IngressDenied" } else { "EgressDenied" };
     Finding::new(reason, cause, next).with(isolating.iter().map(rules)).at(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use api_client::{ClientConfig, Resource};
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_denial_is_only_a_hint_where_policies_are_disabled() {
+        let mut config = ClientConfig::default();
+        config.server = "http://127.0.0.1:0".to_owned();
+        let client = config.connect().unwrap();
+        let metadata = json!({"namespace": "a", "name": "b"});
+        let pod = json!({"metadata": metadata, "status": {"podIPs": [{"ip": "10.0.0.1"}]}});
+        let pod = Arc::new(Pod::from_json(&pod).unwrap());
+        let policy = json!({"metadata": metadata, "spec": {"podSelector": {}, "policyTypes": ["Ingress"]}});
+        let policies = Some(vec![Arc::new(NetworkPolicy::from_json(&policy).unwrap())]);
+        let (address, protocol) = (IpAddr::from([10, 0, 0, 2]), Protocol::TCP);
+        let to = Destination { address, protocol, port: 80, pod: Some(pod.clone()), is_built_in_dns: false };
+        for (disabled, is_enforced) in [("dns", true), ("dns,policies", false)] {
+            let info = Arc::new(ConfigMap::from_json(&json!({"data": {"disabled": disabled}})).unwrap());
+            let mut reader = Reader::new(&client);
+            // The reader answers from its cache alone.
+            reader.has_given_up = true;
+            reader.remember(Resource::of::<ConfigMap>().path("kube-public", "cluster-info"), Lookup::Found(info));
+            reader.remember(format!("{}?&", Resource::of::<NetworkPolicy>().path("a", "")), policies.clone());
+            let outcome = judge(&mut reader, &pod, &to, Direction::Ingress).await;
+            assert_eq!(matches!(outcome, Outcome::Dropped(_)), is_enforced);
+            assert_eq!(closed_to_all(&mut reader, std::slice::from_ref(&pod)).await.is_some(), is_enforced);
+            assert_eq!(reader.hints.len(), if is_enforced { 0 } else { 2 });
+        }
+    }
 }
