@@ -9,6 +9,7 @@ use std::collections::HashSet;
 
 use api_types::core::{ContainerRestartRuleAction::RestartAllContainers, Pod};
 
+use super::state::WorkerState;
 use crate::{
     runtime::observed::{Observed, RuntimeContainer, RuntimeState},
     spec::{self, Role},
@@ -23,9 +24,7 @@ pub fn has_rule(pod: &Pod) -> bool {
 /// The container whose exit caused the latest restart of all containers.
 pub fn trigger<'a>(pod: &Pod, observed: &'a Observed) -> Option<&'a RuntimeContainer> {
     let matches = |exited: &&RuntimeContainer| {
-        // The kubelet itself stops the sidecars of a finished pod, together with their sandbox.
-        let is_live = observed.sandboxes.iter().any(|sandbox| sandbox.ready && sandbox.id == exited.sandbox);
-        let container = spec::container(pod, &exited.name).filter(|(role, _)| *role != Role::Sidecar || is_live);
+        let container = spec::container(pod, &exited.name);
         let action = container.and_then(|(_, container)| spec::rule_action(container, exited.exit_code));
         exited.state == RuntimeState::Exited && action == Some(&RestartAllContainers)
     };
@@ -49,8 +48,21 @@ pub fn start_group(pod: &Pod, observed: &Observed, first: &str) -> Vec<String> {
     group
 }
 
+/// Updates `state.outdated`, unless the pod has ended: then the kubelet's own signal causes its sidecars' exits.
+pub fn mark_outdated(pod: &Pod, observed: &Observed, state: &mut WorkerState, now: Time) {
+    // A restarted kubelet has lost `has_finished`, and must not repeat work that has succeeded.
+    let has_succeeded = !observed.sandboxes.iter().any(|sandbox| sandbox.ready)
+        && pod.spec.containers.iter().all(|container| {
+            let exited = observed.latest(&container.name).filter(|last| last.state == RuntimeState::Exited);
+            exited.is_some_and(|last| last.exit_code == 0 && !state.should_restart(pod, container, last))
+        });
+    if !(state.has_finished || has_succeeded || state.is_terminating(pod)) {
+        state.outdated = outdated(pod, observed, now);
+    }
+}
+
 /// Ids of the containers that have to be replaced.
-pub fn outdated(pod: &Pod, observed: &Observed, now: Time) -> HashSet<String> {
+fn outdated(pod: &Pod, observed: &Observed, now: Time) -> HashSet<String> {
     let Some(trigger) = trigger(pod, observed) else { return HashSet::new() };
     let outdated = observed.containers.iter().filter(|container| {
         // Without the annotation the creation time decides, unless the clock was set back.

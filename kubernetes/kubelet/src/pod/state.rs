@@ -37,6 +37,8 @@ pub struct WorkerState {
     pub replaced: HashSet<String>,
     /// Ids of containers that a `RestartAllContainers` rule replaces.
     pub outdated: HashSet<String>,
+    /// Whether this kubelet has begun to stop the pod for good while its sandbox worked.
+    pub has_finished: bool,
     /// Ids of sandboxes that this kubelet has stopped. The runtime shows a sandbox that died the same way, but that one
     /// holds its address and host ports until it is stopped.
     pub stopped_sandboxes: HashSet<String>,

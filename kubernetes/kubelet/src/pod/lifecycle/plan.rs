@@ -52,6 +52,11 @@ pub enum Step {
 }
 
 impl Step {
+    /// Whether this step ends the pod for another reason than the loss of its sandbox.
+    pub fn finishes(&self, pod: &Pod, observed: &Observed) -> bool {
+        matches!(self, Self::StopPod { recreate: false }) && observed.usable_sandbox(pod.spec.host_network).is_some()
+    }
+
     /// The ids of the containers that this step stops in order to run them again. Their exit codes say nothing about
     /// their work: many programs exit with 0 on SIGTERM.
     pub fn replaces(&self, pod: &Pod, observed: &Observed) -> Vec<String> {

@@ -151,7 +151,7 @@ impl Worker {
             }
             let now = Time::now();
             self.state.has_prepared_claims = self.host.dra.is_used_by(pod.uid());
-            self.state.outdated = restart_all::outdated(&pod, &observed, now);
+            restart_all::mark_outdated(&pod, &observed, &mut self.state, now);
             let status = monitor.status(&pod, &observed, &mut self.state, now);
             if status.phase == PodPhase::Running
                 && let Some(created) = self.created.take()
@@ -181,6 +181,7 @@ impl Worker {
                 }
                 step => {
                     self.state.replaced.extend(step.replaces(&pod, &observed));
+                    self.state.has_finished |= step.finishes(&pod, &observed);
                     let (mut desired, mut termination) =
                         (self.signals.desired.clone(), self.signals.termination.clone());
                     let earlier = self.state.termination.clone();

@@ -48,7 +48,7 @@ impl World {
         let mut steps = Vec::new();
         loop {
             assert!(steps.len() < 50, "it never waits: {steps:?}");
-            self.state.outdated = restart_all::outdated(&self.pod, &self.observed, self.now);
+            restart_all::mark_outdated(&self.pod, &self.observed, &mut self.state, self.now);
             self.pod.status = status::generate(&self.pod, &self.observed, &self.state, &[], self.now);
             let step = next(&self.pod, &self.observed, &self.state, self.now);
             steps.push(match &step {
@@ -77,6 +77,7 @@ impl World {
 
     fn take(&mut self, step: Step) {
         self.state.replaced.extend(step.replaces(&self.pod, &self.observed));
+        self.state.has_finished |= step.finishes(&self.pod, &self.observed);
         match step {
             Step::Fail(termination) => self.state.termination = Some(termination),
             Step::MountVolumes => self.state.volumes = VolumeState::Mounted,
@@ -463,18 +464,51 @@ fn a_pod_stays_initialized_while_its_containers_are_in_backoff() {
     assert!(world.pod.status.conditions.is_true(PodConditionType::Initialized));
 }
 
-#[test]
-fn the_stop_of_a_sidecar_does_not_run_a_finished_pod_again() {
+/// A running pod whose sidecar restarts all containers when it fails.
+fn with_watching_sidecar() -> World {
     let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "NotIn", "values": [0]}}]);
     let init = json!([{"name": "s", "restartPolicy": "Always", "restartPolicyRules": rules}]);
     let mut world =
         World::new(json!({"restartPolicy": "Never", "initContainers": init, "containers": [{"name": "c"}]}));
     world.run();
-    world.exit("s", 1);
-    assert_eq!(world.run(), ["Stopping container c to restart all containers", "start s", "start c"]);
+    world
+}
+
+#[test]
+fn the_stop_of_a_sidecar_does_not_run_a_finished_pod_again() {
+    for (code, phase) in [(0, "Succeeded"), (1, "Failed")] {
+        let mut world = with_watching_sidecar();
+        world.exit("s", 1);
+        assert_eq!(world.run(), ["Stopping container c to restart all containers", "start s", "start c"]);
+        world.exit("c", code);
+        assert_eq!(world.run(), ["stop all", "unmount"]);
+        assert_eq!(world.phase(), phase);
+    }
+}
+
+#[test]
+fn a_restarted_kubelet_does_not_repeat_a_success_for_a_stopped_sidecar() {
+    let mut world = with_watching_sidecar();
     world.exit("c", 0);
-    assert_eq!(world.run(), ["stop all", "unmount"]);
+    world.take(Step::StopPod { recreate: false });
+    world.state = WorkerState::default();
+    assert!(!world.run().contains(&"sandbox 1".to_owned()));
     assert_eq!(world.phase(), "Succeeded");
+}
+
+#[test]
+fn the_rule_of_a_sidecar_fires_when_the_sandbox_dies() {
+    let mut world = with_watching_sidecar();
+    world.observed.sandboxes[0].ready = false;
+    assert_eq!(world.run(), ["stop all", "sandbox 1", "start s", "start c"]);
+
+    // The node reboots.
+    world.exit("c", 255);
+    world.exit("s", 255);
+    world.observed.sandboxes[0].ready = false;
+    world.state = WorkerState::default();
+    assert_eq!(world.run(), ["mount", "stop all, go on", "sandbox 2", "start s", "start c"]);
+    assert_eq!(world.phase(), "Running");
 }
 
 #[test]
