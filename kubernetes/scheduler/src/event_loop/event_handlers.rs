@@ -201,7 +201,12 @@ impl Scheduler {
 
     fn on_device_class(&mut self, delta: &Delta<DeviceClass>) {
         if self.cache.update_device_class(delta) {
-            self.queue.requeue_if(Instant::now(), |_| true, |queued| !queued.pod.signature.requests.scalars.is_empty());
+            self.queue.requeue_if(
+                Instant::now(),
+                |_| true,
+                |_| true,
+                |queued| !queued.pod.signature.requests.scalars.is_empty(),
+            );
         }
         self.requeue_for(&ClusterEvent::DevicesChanged);
     }
@@ -316,7 +321,8 @@ impl Scheduler {
     pub(super) fn requeue_for(&mut self, event: &ClusterEvent<'_>) {
         let (cache, profiles, now) = (&self.cache, &self.options.profiles, Instant::now());
         let profile = |pod: &PodInfo| profiles.iter().find(|profile| profile.name == pod.scheduler_name());
-        self.queue.requeue_if(now, is_node_local, |queued| {
+        let may_help = |plugins| event.may_help(plugins);
+        self.queue.requeue_if(now, may_help, is_node_local, |queued| {
             let (pod, plugins) = (&queued.pod, queued.unschedulable_plugins);
             profile(pod).is_some_and(|profile| should_requeue(event, pod, plugins, profile, cache))
         });

@@ -31,6 +31,12 @@ pub enum ClusterEvent<'a> {
 }
 
 impl ClusterEvent<'_> {
+    /// Whether the hints of these plugins are worth asking. Every binding adds a pod, and few hints react to that.
+    pub fn may_help(&self, rejected_by: PluginSet) -> bool {
+        let wait_for_pods = [Plugin::PodTopologySpread, Plugin::InterPodAffinity, Plugin::GangScheduling];
+        !matches!(self, Self::AssignedPodAdded(_)) || wait_for_pods.iter().any(|plugin| rejected_by.contains(*plugin))
+    }
+
     /// The node that may have become feasible for the node-local filters.
     pub fn node(&self) -> Option<NodeIndex> {
         match self {

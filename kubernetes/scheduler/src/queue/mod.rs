@@ -34,8 +34,8 @@ pub struct SchedulingQueue {
     in_backoff: BTreeMap<(Instant, u64), ObjectKey>,
     /// Ordered by the time of the rejection.
     unschedulable: BTreeMap<(Instant, u64), ObjectKey>,
-    /// The unschedulable pods again, by group and sequence number.
-    groups: BTreeMap<Group, BTreeMap<u64, ObjectKey>>,
+    /// The unschedulable pods again, by the plugins that rejected them.
+    rejected: BTreeMap<PluginSet, Groups>,
     /// The namespaces that let others go first after a slow cycle, and until when.
     yielding: HashMap<Str, Instant>,
     backoff: Backoff,
@@ -52,13 +52,15 @@ pub struct QueuedPod {
     sequence: u64,
 }
 
-/// The address of a signature, a scheduler name, and the plugins that rejected the pods.
-type Group = (usize, Str, PluginSet);
+/// The address of a signature, and a scheduler name.
+type Group = (usize, Str);
+/// Pods by group and sequence number.
+type Groups = BTreeMap<Group, BTreeMap<u64, ObjectKey>>;
 
 impl QueuedPod {
     fn group(&self) -> Group {
         let signature = Arc::as_ptr(&self.pod.signature).addr();
-        (signature, self.pod.object.spec.scheduler_name.clone(), self.unschedulable_plugins)
+        (signature, self.pod.object.spec.scheduler_name.clone())
     }
 }
 
@@ -86,7 +88,7 @@ impl SchedulingQueue {
             active: BTreeMap::new(),
             in_backoff: BTreeMap::new(),
             unschedulable: BTreeMap::new(),
-            groups: BTreeMap::new(),
+            rejected: BTreeMap::new(),
             yielding: HashMap::new(),
             backoff,
             last_sequence: 0,
@@ -190,14 +192,18 @@ impl SchedulingQueue {
     /// Retries the unschedulable pods for which `hint` returns true (upstream's `MoveAllToActiveOrBackoffQueue`).
     /// Pods with the same signature, profile and rejecting plugins form a group. If `is_shared` returns true for those
     /// plugins, one pod's hint decides for the group, so an event costs no more when thousands of replicas wait.
+    /// If `may_help` returns false for the plugins, their pods are not visited at all.
     pub fn requeue_if(
         &mut self,
         now: Instant,
+        may_help: impl Fn(PluginSet) -> bool,
         is_shared: impl Fn(PluginSet) -> bool,
         mut hint: impl FnMut(&QueuedPod) -> bool,
     ) {
         let (mut hint, mut keys) = (|key: &&ObjectKey| hint(&self.pods[*key].0), Vec::new());
-        for ((_, _, plugins), pods) in &self.groups {
+        let concerned = self.rejected.iter().filter(|(plugins, _)| may_help(**plugins));
+        for (plugins, pods) in concerned.flat_map(|(plugins, groups)| groups.values().map(move |pods| (plugins, pods)))
+        {
             if !is_shared(*plugins) {
                 keys.extend(pods.values().filter(&mut hint).cloned());
             } else if pods.values().next().is_some_and(|first| hint(&first)) {
@@ -271,11 +277,15 @@ impl SchedulingQueue {
             }
             State::Backoff => self.in_backoff.remove(&(self.backoff_end(&queued), queued.sequence)),
             State::Unschedulable => {
-                if let Entry::Occupied(mut group) = self.groups.entry(queued.group()) {
+                let groups = self.rejected.entry(queued.unschedulable_plugins).or_default();
+                if let Entry::Occupied(mut group) = groups.entry(queued.group()) {
                     group.get_mut().remove(&queued.sequence);
                     if group.get().is_empty() {
                         group.remove();
                     }
+                }
+                if groups.is_empty() {
+                    self.rejected.remove(&queued.unschedulable_plugins);
                 }
                 self.unschedulable.remove(&(queued.last_failure, queued.sequence))
             }
@@ -292,7 +302,8 @@ impl SchedulingQueue {
             }
             State::Backoff => self.in_backoff.insert((self.backoff_end(&queued), sequence), key.clone()),
             State::Unschedulable => {
-                self.groups.entry(queued.group()).or_default().insert(sequence, key.clone());
+                let groups = self.rejected.entry(queued.unschedulable_plugins).or_default();
+                groups.entry(queued.group()).or_default().insert(sequence, key.clone());
                 self.unschedulable.insert((queued.last_failure, sequence), key.clone())
             }
             State::Gated => None,
@@ -348,13 +359,18 @@ mod tests {
         assert_eq!(next(&mut queue, now), Some("a".into()));
         now += Duration::from_secs(60);
         assert_eq!(next(&mut queue, now), None);
-        queue.requeue_if(now, |_| false, |queued| queued.unschedulable_plugins.contains(Plugin::NodePorts));
+        queue.requeue_if(now, |_| true, |_| false, |queued| queued.unschedulable_plugins.contains(Plugin::NodePorts));
         assert_eq!(next(&mut queue, now), None);
-        queue.requeue_if(now, |_| false, |queued| queued.unschedulable_plugins.contains(Plugin::NodeResourcesFit));
+        queue.requeue_if(
+            now,
+            |_| true,
+            |_| false,
+            |queued| queued.unschedulable_plugins.contains(Plugin::NodeResourcesFit),
+        );
         assert_eq!(next(&mut queue, now), Some("a".into()));
 
         // The pod is in backoff, but is popped because no other pod is active.
-        queue.requeue_if(now, |_| false, |_| true);
+        queue.requeue_if(now, |_| true, |_| false, |_| true);
         assert_eq!(queue.lengths(), Lengths { backoff: 1, ..Lengths::default() });
         assert_eq!(next(&mut queue, now), Some("a".into()));
         assert_eq!(queue.next_deadline(), Some(now + MAX_UNSCHEDULABLE_DURATION));
@@ -374,12 +390,30 @@ mod tests {
         queue.requeue_if(
             now,
             |_| true,
+            |_| true,
             |queued| {
                 hints += 1;
                 queued.pod.priority() == 1
             },
         );
         assert_eq!((hints, queue.lengths()), (2, Lengths { backoff: 50, unschedulable: 50, ..Lengths::default() }));
+    }
+
+    #[test]
+    fn pods_that_an_event_cannot_help_are_not_visited() {
+        let (mut queue, now) = (SchedulingQueue::new(BACKOFF), Instant::now());
+        for plugin in [Plugin::NodeResourcesFit, Plugin::VolumeBinding, Plugin::InterPodAffinity] {
+            add(&mut queue, &plugin.to_string(), json!({}), now);
+            let queued = queue.pop(now).unwrap();
+            queue.add_failed(queued, PluginSet::of(&[plugin]), now);
+        }
+        let mut hints = 0;
+        let count = |_: &QueuedPod| {
+            hints += 1;
+            true
+        };
+        queue.requeue_if(now, |plugins| plugins.contains(Plugin::InterPodAffinity), |_| false, count);
+        assert_eq!((hints, queue.lengths().unschedulable, queue.rejected.len()), (1, 2, 2));
     }
 
     #[test]
