@@ -105,7 +105,8 @@ impl Controller {
     fn needs_pods(&self, volume: &Volume, cluster: &Cluster, now: i64) -> bool {
         let is_due = self.settings.interval.is_some_and(|interval| plan::is_backup_due(volume, cluster, interval, now));
         let is_neighbour = |other: &Volume| other.name != volume.name && other.namespace == volume.namespace;
-        volume.transfer.is_some() || (is_due && cluster.volumes.values().any(is_neighbour))
+        volume.transfer.is_some()
+            || ((is_due || volume.backups.is_queued) && cluster.volumes.values().any(is_neighbour))
     }
 
     /// Reads what transfers and sets depend on. The pods come from the API server and after the volumes, so the list has every

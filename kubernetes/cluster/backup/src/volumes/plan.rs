@@ -56,13 +56,15 @@ pub fn plan(
     if backups.is_excluded && backups.is_scheduled {
         backups.request = None;
     }
+    backups.is_queued &= volume.wants_copy();
+    if backups.is_queued && has_turn(&cluster.group(volume), cluster, clock.now) {
+        (backups.is_queued, backups.requested_at) = (false, clock.now);
+    }
     match &volume.transfer {
         Some(transfer) => Step { volume, transfer, cluster, clock }.take(&mut plan, token),
         None if interval.is_some_and(|interval| is_backup_due(volume, cluster, interval, clock.now)) => {
             let members = sets::members(volume, cluster);
-            let is_free =
-                |member: &&Volume| member.backups.request.is_none() && !awaits_replica(member, cluster, clock.now);
-            if members.iter().all(is_free) {
+            if members.iter().all(|member| member.backups.request.is_none()) && has_turn(&members, cluster, clock.now) {
                 sets::request(&mut plan.next, &members, token(), true, clock.now);
                 plan.next.backups.is_set_too_large = sets::is_too_large(volume, cluster);
             }
@@ -99,14 +101,15 @@ pub fn is_backup_due(volume: &Volume, cluster: &Cluster, interval: Duration, now
         && cluster.working_node(&volume.home.node).is_ok()
 }
 
-/// Whether another replica of the volume's workload is being copied, and so may be frozen at any time.
-fn awaits_replica(volume: &Volume, cluster: &Cluster, now: i64) -> bool {
-    cluster.volumes.values().any(|other| {
-        other.backups.request.is_some()
-            && other.namespace == volume.namespace
+/// Whether no other replica of these volumes' workloads is being copied. Such a one may be frozen at any time.
+fn has_turn(own: &[&Volume], cluster: &Cluster, now: i64) -> bool {
+    !cluster.volumes.values().any(|other| {
+        other.wants_copy()
+            && !other.backups.is_queued
             && now.abs_diff(other.backups.requested_at) < TURN_SECONDS
             && cluster.working_node(&other.home.node).is_ok()
-            && cluster.are_replicas(volume, other)
+            && own.iter().all(|volume| volume.name != other.name)
+            && own.iter().any(|volume| volume.namespace == other.namespace && cluster.are_replicas(volume, other))
     })
 }
 

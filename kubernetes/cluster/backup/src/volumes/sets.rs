@@ -44,9 +44,10 @@ pub fn copied_with<'a>(volume: &Volume, cluster: &'a Cluster) -> Vec<&'a Volume>
     cluster.volumes.values().filter(is_partner).collect()
 }
 
-/// Requests a backup of a volume and the other `members`.
+/// Requests a backup of a volume and the other `members`. The schedule asks only when it is their turn.
 pub fn request(volume: &mut Volume, members: &[&Volume], token: String, is_scheduled: bool, now: i64) {
     volume.request_backup(token.clone(), is_scheduled, now);
+    volume.backups.is_queued = !is_scheduled;
     let volumes: Vec<String> = members.iter().map(|member| member.name.clone()).collect();
     volume.backups.set = (volumes.len() > 1).then_some(Set { request: token, volumes });
 }
@@ -74,7 +75,7 @@ pub fn is_awaited(volume: &Volume, leader: &Volume) -> bool {
 /// Gives the volume the request of a set that waits for it. Of two that are due, the later one wins.
 pub fn follow(volume: &mut Volume, cluster: &Cluster) {
     let rank = |one: &Volume| pending(one).map(|set| (one.backups.requested_at, set.request.clone()));
-    let leaders = cluster.volumes.values().filter(|leader| is_awaited(volume, leader));
+    let leaders = cluster.volumes.values().filter(|leader| !leader.backups.is_queued && is_awaited(volume, leader));
     if let Some(leader) = leaders.max_by_key(|leader| rank(leader)).filter(|leader| rank(leader) > rank(volume))
         && let Some(set) = pending(leader)
     {

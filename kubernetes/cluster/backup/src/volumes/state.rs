@@ -108,6 +108,10 @@ pub struct Backups {
     pub is_set_too_large: bool,
     /// Whether the schedule made that request.
     pub is_scheduled: bool,
+    /// Whether a command's backup, or the first copy of a move, waits for its turn among the replicas. Only the
+    /// controller gives turns, so two commands cannot both take one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_queued: bool,
     /// When the latest backup was requested or the volume came to its node, in seconds since the epoch.
     pub requested_at: i64,
     /// Why the latest backup failed.
@@ -414,6 +418,11 @@ impl Volume {
         self.transfer.is_some()
     }
 
+    /// Whether a copy that may freeze the pods is queued or under way.
+    pub fn wants_copy(&self) -> bool {
+        self.backups.request.is_some() || self.transfer.as_ref().is_some_and(|one| one.phase == Phase::FirstCopy)
+    }
+
     /// The snapshot that a transfer is going to restore. It must not expire.
     pub fn pinned_snapshot(&self) -> Option<&str> {
         self.transfer.as_ref()?.snapshot.as_deref()
@@ -433,8 +442,9 @@ impl Volume {
             return due(leftover.request.clone(), Action::Discard { trash_seconds });
         }
         let is_home = node == self.home.node;
+        let has_turn = is_home && !self.backups.is_queued;
         let Some(transfer) = &self.transfer else {
-            let request = self.backups.request.clone().filter(|_| is_home && self.is_bound)?;
+            let request = self.backups.request.clone().filter(|_| has_turn && self.is_bound)?;
             let action = Action::Backup { is_final: false };
             return Some(Due { request, action, is_scheduled: self.backups.is_scheduled });
         };
@@ -446,7 +456,7 @@ impl Volume {
             _ if transfer.is_fetching() && node == transfer.to.node => {
                 due(transfer.request("fetch"), Action::Fetch { snapshot: transfer.snapshot.clone()? })
             }
-            Phase::FirstCopy if is_home => due(transfer.request("first"), Action::Backup { is_final: false }),
+            Phase::FirstCopy if has_turn => due(transfer.request("first"), Action::Backup { is_final: false }),
             Phase::FinalCopy if is_home => due(transfer.request("final"), Action::Backup { is_final: true }),
             Phase::Awaiting | Phase::Returned if is_home => restore(Existing::Keep),
             Phase::Restoring if node == transfer.to.node && transfer.is_recovery() => restore(Existing::Adopt),
@@ -543,7 +553,7 @@ impl Volume {
     pub fn request_backup(&mut self, request: String, is_scheduled: bool, now: i64) {
         (self.backups.request, self.backups.is_scheduled) = (Some(request), is_scheduled);
         (self.backups.requested_at, self.backups.is_outdated) = (now, false);
-        self.backups.is_set_too_large = false;
+        (self.backups.is_set_too_large, self.backups.is_queued) = (false, false);
     }
 
     pub fn begin(&mut self, transfer: Transfer) {

@@ -69,6 +69,8 @@ fn state(volume: &Volume) -> String {
         format!("the last backup failed: {error}")
     } else if let Some(damage) = &volume.backups.read_back.damage {
         format!("damaged until the next copy: {damage}")
+    } else if volume.backups.is_queued {
+        "a backup waits until no other replica is being copied".into()
     } else if volume.backups.request.is_some() {
         "a backup is due".into()
     } else if let Some(leftover) = volume.leftovers.first() {

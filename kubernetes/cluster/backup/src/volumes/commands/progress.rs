@@ -24,6 +24,7 @@ pub fn describe(volume: &Volume) -> Option<String> {
     };
     let step = match transfer.phase {
         Phase::Awaiting | Phase::Returned => format!("node {home} looks for the directory, or restores it"),
+        Phase::FirstCopy if volume.backups.is_queued => "waiting until no other replica is being copied".into(),
         Phase::FirstCopy => format!("copying on {home} while the pods run"),
         Phase::Copied => "the first copy is done".into(),
         _ if transfer.is_fetching() => format!("writing the data on {to} while the pods run"),

@@ -64,6 +64,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
             ensure_idle(volume)?;
             ensure!(volume.home == found.home, "{} was moved meanwhile", volume.claim);
             volume.begin(transfer.clone());
+            volume.backups.is_queued = true;
             Ok(())
         };
         moving.push(update(&client, name, begin).await?);

@@ -34,6 +34,38 @@ fn a_replica_waits_while_another_is_copied() {
 }
 
 #[test]
+fn simultaneous_commands_copy_one_replica_at_a_time() {
+    let control = |cluster: &mut Cluster| {
+        for name in VOLUMES {
+            let clock = Clock { now: 10_000, waited: Duration::ZERO };
+            let next = plan(&cluster.volumes[name], cluster, None, clock, String::new).next;
+            cluster.volumes.insert(name.into(), next);
+        }
+    };
+    let due = |cluster: &Cluster| [0, 1].map(|index| cluster.volumes[VOLUMES[index]].due(NODES[index], 0));
+    for moves in [[false, false], [false, true], [true, false], [true, true]] {
+        let mut cluster = replicas();
+        for (volume, is_move) in cluster.volumes.values_mut().zip(moves) {
+            let token = volume.name.clone();
+            if is_move {
+                let to = Place { node: "c".into(), hostname: "c".into() };
+                volume.begin(Transfer::new(token, Kind::Move { with: Vec::new() }, to, None));
+                volume.backups.is_queued = true;
+            } else {
+                sets::request(volume, &[], token, false, 0);
+            }
+        }
+        assert_eq!(due(&cluster), [None, None]);
+        control(&mut cluster);
+        let [Some(first), None] = due(&cluster) else { panic!("{moves:?}: {:?}", due(&cluster)) };
+        let outcome = Outcome::Uploaded { error: "the hook failed".into(), has_stalled: false };
+        assert!(cluster.volumes.get_mut(VOLUMES[0]).unwrap().report("a", &first.request, &outcome, 10_000));
+        control(&mut cluster);
+        assert!(matches!(due(&cluster), [None, Some(_)]), "{moves:?}");
+    }
+}
+
+#[test]
 fn a_recovery_waits_for_a_node_without_another_replica() {
     let mut cluster = replicas();
     let mut volume = cluster.volumes[VOLUMES[0]].clone();
