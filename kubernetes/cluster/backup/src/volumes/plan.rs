@@ -218,7 +218,7 @@ impl Step<'_> {
                 )),
                 _ => self.await_downloads(is_declined).unwrap_or_else(|| self.list_pods()),
             },
-            Phase::Stopping { pods: Some(uids) } => self.stop_pods(uids, plan),
+            Phase::Stopping { pods: Some(uids) } => self.await_listing().unwrap_or_else(|| self.stop_pods(uids, plan)),
             Phase::Restoring => wait_for(&transfer.to.node),
             Phase::Restored => self.await_companions().unwrap_or(Next::Commit),
         }
@@ -260,7 +260,11 @@ impl Step<'_> {
             if let Some(reason) = &other.failure {
                 return Some(Next::Abandon(format!("the claim {} of the same pod stays: {reason}", other.claim)));
             }
-            let Some(theirs) = &other.transfer else { continue };
+            // The command was interrupted between the claims. None can have finished: see `await_listing`.
+            let Some(theirs) = other.transfer.as_ref().filter(|theirs| theirs.kind == Kind::Restore) else {
+                let claim = &other.claim;
+                return Some(Next::Abandon(format!("the restore of the claim {claim} of the same pod has not begun")));
+            };
             let is_ready = match &theirs.fetch {
                 Some(Fetch::Offered) => is_declined,
                 Some(Fetch::Running) => false,
@@ -272,6 +276,14 @@ impl Step<'_> {
             }
         }
         next
+    }
+
+    /// `None` once the other volumes of a restore have listed their pods too. Until then they need to see this transfer.
+    fn await_listing(&self) -> Option<Next> {
+        let is_behind = |theirs: &Transfer| theirs.phase == (Phase::Stopping { pods: None });
+        let mut others = self.transfer.together.iter().filter_map(|name| self.cluster.volumes.get(name));
+        let other = others.find(|other| other.transfer.as_ref().is_some_and(is_behind))?;
+        Some(Next::Wait(Some(format!("the claim {} is not as far yet", other.claim))))
     }
 
     /// Holds the volume of a move. The first copy may have taken hours, so the command's checks are repeated.

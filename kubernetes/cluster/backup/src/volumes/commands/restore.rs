@@ -16,7 +16,7 @@ use crate::{
         choice::{self, Chosen},
         copies::Copies,
         sets,
-        state::{Kind, Transfer, Volume, token},
+        state::{Kind, Phase, Transfer, Volume, token},
     },
 };
 
@@ -115,8 +115,8 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         }
         let mut transfer = Transfer::new(token(), Kind::Restore, to, Some(copy.snapshot));
         transfer.allows_incomplete = options.allow_incomplete;
-        transfer.together =
-            volumes.iter().map(|other| other.name.clone()).filter(|name| *name != volume.name).collect();
+        let others = volumes.iter().filter(|other| other.name != volume.name && !is_past_download(other));
+        transfer.together = others.map(|other| other.name.clone()).collect();
         transfers.push((volume, copy.repository, transfer));
     }
     if !options.together && !partners.is_empty() {
@@ -145,6 +145,12 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
 
 fn claims(volumes: &[&Volume]) -> String {
     volumes.iter().map(|volume| volume.claim.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+/// Whether an earlier command's restore may end at any time, so that no other claim can wait for it.
+fn is_past_download(volume: &Volume) -> bool {
+    let restore = volume.transfer.as_ref().filter(|transfer| transfer.kind == Kind::Restore);
+    restore.is_some_and(|transfer| transfer.phase > (Phase::Stopping { pods: None }))
 }
 
 /// A restore takes the place of the recovery after `rudder restore`.

@@ -89,3 +89,19 @@ fn claims_on_an_older_node_do_not_wait_for_each_other() {
     VOLUMES.repeat(2).into_iter().for_each(|name| world.control(name));
     assert!(!world.evicted.is_empty());
 }
+
+#[test]
+fn a_command_that_is_interrupted_between_the_claims_restores_none() {
+    let mut world = restore_together("running");
+    world.change(VOLUMES[1], |volume| volume.transfer = None);
+    answer(&mut world, VOLUMES[0], &Outcome::Fetched { lost: None });
+    assert!(world.evicted.is_empty());
+    assert!(world.cluster.volumes[VOLUMES[0]].failure.as_ref().unwrap().contains("has not begun"));
+}
+
+#[test]
+fn a_claim_does_not_finish_before_the_other_has_seen_its_restore() {
+    let mut world = restore_together("offered");
+    (0..3).for_each(|_| world.control(VOLUMES[0]));
+    assert!(world.evicted.is_empty());
+}
