@@ -28,7 +28,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use self::{
-    protocol::{Poll, Task},
+    protocol::{Poll, Task, Tasks},
     server::Server,
     task::Runner,
 };
@@ -44,11 +44,12 @@ const TASK_LIFETIME: Duration = Duration::from_secs(180);
 pub(crate) async fn run(client: Client, volumes: LocalVolumes) -> Infallible {
     let server = Server::new(client);
     let runner = Arc::new(Runner::new(server.clone(), volumes));
-    follow(&server, |task, set| runner.clone().run(task, set)).await
+    follow(&server, |task, set| runner.clone().run(task, set), |restoring| runner.fetched.retain(restoring)).await
 }
 
 /// Keeps one call of `start` running for each task that the server lists. It also gets all tasks with that request.
-async fn follow<F>(server: &Server, start: impl Fn(Task, Vec<Task>) -> F) -> Infallible
+/// `retain` gets each [`Tasks::restoring`].
+async fn follow<F>(server: &Server, start: impl Fn(Task, Vec<Task>) -> F, retain: impl Fn(&[String])) -> Infallible
 where
     F: Future<Output = ()> + Send + 'static,
 {
@@ -57,7 +58,10 @@ where
     loop {
         let (poll, asked) = (Poll { known: running.keys().cloned().collect(), fetches: true }, Instant::now());
         let delay = match server.tasks(&poll).await {
-            Ok(tasks) => {
+            Ok(Tasks { tasks, restoring }) => {
+                if let Some(restoring) = restoring {
+                    retain(&restoring);
+                }
                 let key = |task: &Task| (task.volume.clone(), task.request.clone());
                 let is_unchanged = poll.is_current(tasks.iter().map(|task| (&*task.volume, &*task.request)));
                 // A task ends only by a panic.
@@ -112,9 +116,19 @@ mod tests {
     async fn a_server_without_the_endpoint_is_asked_rarely() {
         for code in [403, 404] {
             let (server, requests) = fake(vec![(code, String::new())]);
-            timeout(HOUR, follow(&server, |_, _| async {})).await.unwrap_err();
+            timeout(HOUR, follow(&server, |_, _| async {}, |_| {})).await.unwrap_err();
             assert_eq!(requests.lock().len(), 20);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_list_of_restores_frees_downloads() {
+        let restoring = |volumes: &[&str]| (200, json!({"tasks": [], "restoring": volumes}).to_string());
+        let (server, _) = fake(vec![restoring(&["pvc-1"]), listing(&[]), restoring(&[]), (503, String::new())]);
+        let kept: Mutex<Vec<String>> = Mutex::default();
+        let retain = |volumes: &[String]| kept.lock().push(volumes.concat());
+        timeout(HOUR, follow(&server, |_, _| async {}, retain)).await.unwrap_err();
+        assert_eq!(*kept.lock(), ["pvc-1", ""]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -135,7 +149,7 @@ mod tests {
                 std::future::pending().await
             }
         };
-        timeout(HOUR, follow(&server, start)).await.unwrap_err();
+        timeout(HOUR, follow(&server, start, |_| {})).await.unwrap_err();
         let seconds: Vec<_> = ended.lock().iter().map(|(request, time)| (request.clone(), time.as_secs())).collect();
         assert!(matches!(&seconds[..], [(a, 2), (b, 180..=196)] if a == "a" && b == "b"), "{seconds:?}");
     }

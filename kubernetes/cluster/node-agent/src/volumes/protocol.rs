@@ -101,6 +101,9 @@ impl Poll {
 pub struct Tasks {
     /// At most one for each volume. The node starts them in this order.
     pub tasks: Vec<Task>,
+    /// The volumes that are being restored on the node, also those without a task now. It frees what it has fetched for
+    /// any other. A change of this list does not end a poll. `None` from an older server.
+    pub restoring: Option<Vec<String>>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

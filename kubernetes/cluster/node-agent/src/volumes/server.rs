@@ -13,7 +13,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::protocol::{File, POLL_TIME, Poll, Report, Route, Task, Tasks};
+use super::protocol::{File, POLL_TIME, Poll, Report, Route, Tasks};
 
 /// The limit of a poll or a report.
 const CALL_TIMEOUT: Duration = POLL_TIME.saturating_add(Duration::from_secs(30));
@@ -46,10 +46,10 @@ impl Server {
         Self { client, uploads: Arc::new(Semaphore::new(UPLOADS_MAX)) }
     }
 
-    pub async fn tasks(&self, poll: &Poll) -> Result<Vec<Task>, Error> {
+    pub async fn tasks(&self, poll: &Poll) -> Result<Tasks, Error> {
         let poll = serde_json::to_vec(poll).map_err(transport)?;
         let response = self.send(Method::POST, &Route::Tasks.path(), poll.into(), CALL_TIMEOUT).await?;
-        Ok(serde_json::from_slice::<Tasks>(&response).map_err(transport)?.tasks)
+        serde_json::from_slice(&response).map_err(transport)
     }
 
     pub async fn report(&self, report: &Report) -> Result<(), Error> {

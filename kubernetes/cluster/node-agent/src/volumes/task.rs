@@ -42,7 +42,7 @@ pub struct Runner {
     server: Server,
     volumes: LocalVolumes,
     lanes: Lanes,
-    fetched: Fetched,
+    pub fetched: Fetched,
     /// The backups that are under way, by their request.
     sets: Mutex<HashMap<String, WeakShared<BoxFuture<'static, Outcomes>>>>,
 }
@@ -183,7 +183,6 @@ impl Runner {
                 Ok(self.back_up_alone(task, true).await)
             }
             Action::Fetch { snapshot } => {
-                let _hold = self.fetched.hold();
                 drop(self.fetched.take(&task.volume, snapshot));
                 let (scratch, lost) = self.download(task, &volume, snapshot, OnDamage::Continue).await?;
                 self.fetched.keep(&task.volume, snapshot, scratch);

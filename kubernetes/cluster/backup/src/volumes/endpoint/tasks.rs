@@ -21,7 +21,7 @@ use crate::{
         expiry,
         repositories::Wanted,
         sets,
-        state::{Due, Fetch, Volume, printable},
+        state::{Due, Fetch, Kind, Volume, printable},
     },
 };
 
@@ -50,6 +50,12 @@ fn busy_nodes(object: &PersistentVolume) -> Vec<Str> {
     nodes.sort_unstable();
     nodes.dedup();
     nodes.into_iter().map(Str::from).collect()
+}
+
+/// The index of volumes by the node that they are being restored on.
+fn restoring_node(object: &PersistentVolume) -> Vec<Str> {
+    let transfer = Volume::read(object).ok().and_then(|volume| volume.transfer);
+    transfer.iter().filter(|one| one.kind == Kind::Restore).map(|one| Str::from(one.to.node.as_str())).collect()
 }
 
 fn is_due(volume: &Volume, node: &str, request: &str) -> bool {
@@ -84,7 +90,9 @@ impl Endpoint {
             // The node would cancel a task that another server has given it, and that this one has yet to prepare.
             // The deadline is the protocol's: it lets the node notice a server that is gone.
             if !(is_current || lacks_known) || timeout_at(deadline, changed.changed()).await.is_err() {
-                return Ok(Tasks { tasks });
+                let objects = self.server.volumes.by_index(restoring_node, &node.name);
+                let restoring = Some(objects.iter().map(|object| object.name().to_owned()).collect());
+                return Ok(Tasks { tasks, restoring });
             }
         }
     }

@@ -93,3 +93,22 @@ async fn a_waiting_poll_ends_when_its_task_does() {
     one.report("a", &task, Outcome::Failed { error: "no disk".into() }).await;
     assert!(poll.await.is_empty());
 }
+
+#[tokio::test]
+async fn a_node_without_a_task_learns_whether_its_download_is_still_needed() {
+    let cluster = Cluster::new().await;
+    let one = cluster.start("one", 1, &[cluster.directory("backups")]);
+    let restoring = async |node: &str| {
+        let poll = serde_json::to_vec(&Poll { known: vec![Default::default()], fetches: true }).unwrap();
+        let (_, response) = one.ask(node, Method::POST, &Route::Tasks.path(), &poll).await;
+        serde_json::from_slice::<Tasks>(&response).unwrap().restoring.unwrap()
+    };
+    let to = Place { node: "b".into(), hostname: "b".into() };
+    let mut transfer = Transfer::new(token(), Kind::Restore, to, Some(Id::of(b"text").to_string()));
+    transfer.enter(Phase::Stopping { pods: Some(Vec::new()) });
+    one.change(|volume| volume.begin(transfer.clone())).await;
+    assert_eq!(restoring("b").await, [VOLUME]);
+    assert!(restoring("a").await.is_empty());
+    one.change(|volume| volume.abandon("it was cancelled".into())).await;
+    assert!(restoring("b").await.is_empty());
+}
