@@ -370,7 +370,10 @@ impl Node {
 
     /// Who leads, and how far the log has come, now.
     pub fn status(&self) -> Status {
-        Status { applied_index: *self.inner.applied.borrow(), ..self.inner.leadership.now() }
+        let applied_index = *self.inner.applied.borrow();
+        let status = self.inner.leadership.now();
+        // After a restart, Raft's committed index is 0 until there is a leader.
+        Status { applied_index, committed_index: status.committed_index.max(applied_index), ..status }
     }
 
     /// What of the status nearly every request asks for. Costs next to nothing.

@@ -80,6 +80,24 @@ async fn a_write_is_possible_again_after_the_leaders_death() {
     assert!(hashes.windows(2).all(|pair| pair[0] == pair[1]), "{hashes:?}");
 }
 
+/// Operators compare this index to choose the member from which they rebuild a cluster.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_restarts_without_a_majority_reports_its_committed_index() {
+    let mut cluster = Cluster::start(3).await;
+    let leader = cluster.leader().await;
+    // The log notes an entry as committed together with a later one.
+    for _ in 0..5 {
+        put_on(cluster.node(leader), "a", "1").await;
+    }
+    for i in 0..3 {
+        cluster.crash(i).await;
+    }
+    cluster.start_node(leader).await;
+    until(|| cluster.node(leader).status().applied_index > 0).await;
+    let status = cluster.node(leader).status();
+    assert!(status.committed_index >= status.applied_index, "{status:?}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn members_whose_disks_are_slow_elect_a_leader() {
     let mut cluster = Cluster::start(0).await;
