@@ -57,6 +57,10 @@ pub async fn one_file_makes_a_cluster_that_survives_a_power_cut(lab: Lab) {
     for server in servers {
         server.must(&route);
         server.write("/etc/rudder/config.yaml", CONFIG);
+    }
+    let (_, report) = a.run("rudder doctor 2>&1");
+    assert!(!report.contains("token-file"), "{report}");
+    for server in servers {
         server.spawn("");
     }
     a.ready().await;

@@ -176,6 +176,8 @@ fn parse_as(mut arguments: Vec<OsString>, may_join: bool) -> anyhow::Result<(Com
     })?;
     let mut line = CommandLine::from_arg_matches(&matches)?;
     match &mut line.command {
+        // The first server creates the cluster, so it has no token, and no server to reach.
+        Some(Command::Doctor(options)) if first_server(&options.join).is_some() => options.join.server.clear(),
         Some(Command::Doctor(options)) => read_token_file(&mut options.join)?,
         None if !has_server => refuse_join_keys(&files, &line.options)?,
         Some(Command::CheckConfig(options)) if !has_server => refuse_join_keys(&files, options)?,
