@@ -17,7 +17,7 @@ use crate::{
     keys::{self, Keys},
     promotion, recorded_target,
     source::SourceOptions,
-    volumes::{choice, copies::Copies, state::Volume},
+    volumes::{choice, copies::Copies, read_back, state::Volume},
 };
 
 const API_TIMEOUT: Duration = Duration::from_secs(30);
@@ -59,9 +59,10 @@ impl Command {
         }
         if options.from_server.is_none() {
             let copies = Copies::open(options)?;
-            count += copies.inspect(verifies).await?;
+            let failed = copies.inspect(verifies).await?;
+            count += failed.len();
             if verifies && options.from.is_empty() {
-                count += check_claims(options, &copies).await?;
+                count += check_claims(options, &copies, &failed).await?;
             }
         }
         ensure!(count == 0, "the backups have {count} problem{}", if count == 1 { "" } else { "s" });
@@ -70,8 +71,8 @@ impl Command {
 }
 
 /// A repository that is gone leaves no trace in the target, so this asks the cluster which copies there should be.
-/// Returns how many are missing.
-async fn check_claims(options: &SourceOptions, copies: &Copies) -> anyhow::Result<usize> {
+/// Returns how many are missing. It also has the servers read back the volumes in `failed`.
+async fn check_claims(options: &SourceOptions, copies: &Copies, failed: &[String]) -> anyhow::Result<usize> {
     let not_checked = |why: &str| -> anyhow::Result<usize> {
         print(&format!("Not checked that each claim has its last copy: {why}.\n"))?;
         Ok(0)
@@ -89,18 +90,26 @@ async fn check_claims(options: &SourceOptions, copies: &Copies) -> anyhow::Resul
     let list = async {
         let client = Client::from_kubeconfig(&options.data_dir().admin_conf())?;
         // A server that hangs gives no event.
-        anyhow::Ok(timeout(API_TIMEOUT, client.api::<PersistentVolume>().list(&Selection::all())).await??)
+        let stored = timeout(API_TIMEOUT, client.api::<PersistentVolume>().list(&Selection::all())).await??;
+        anyhow::Ok((client, stored))
     };
-    let stored = match list.await {
-        Ok(stored) => stored,
+    let (client, stored) = match list.await {
+        Ok(listed) => listed,
         Err(error) => return not_checked(&format!("no server answers on this machine ({error:#})")),
     };
     let mut missing = 0;
     for volume in stored.iter().filter_map(|stored| Volume::read(stored).ok()).filter(|volume| volume.is_bound) {
+        let (namespace, claim) = (&volume.namespace, &volume.claim);
+        if failed.contains(&volume.name) {
+            timeout(API_TIMEOUT, read_back::request(&client, &volume.name)).await??;
+            print(&format!(
+                "{namespace}/{claim}\n  the servers begin to read its copies back within an hour; a copy that is made \
+                 before that may be damaged too\n"
+            ))?;
+        }
         if let Some(last) = choice::recorded(&volume)
             && !copies.has(&volume.name, &last).await?
         {
-            let (namespace, claim) = (&volume.namespace, &volume.claim);
             print(&format!(
                 "{namespace}/{claim}\n  PROBLEM: its last copy is gone; `rudder volume backup -n {namespace} {claim}` \
                  makes a new one\n"

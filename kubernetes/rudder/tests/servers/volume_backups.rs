@@ -163,6 +163,7 @@ pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
 
     server.must(&format!("rm -r {repository}/data"));
     server.refused("rudder backup verify", "the repository is damaged");
+    server.refused("rudder backup verify", "the servers begin to read its copies back");
     server.refused(dry_run, "this copy cannot be restored");
     server.must("timeout 300 rudder volume backup data");
     assert!(server.must(dry_run).contains("It can be restored"));

@@ -207,15 +207,15 @@ impl Copies {
         Ok(all)
     }
 
-    /// For `rudder backup list` and `verify`: prints each repository, and returns how many have a problem.
-    pub async fn inspect(&self, verifies: bool) -> anyhow::Result<usize> {
-        let mut problems = 0;
+    /// For `rudder backup list` and `verify`: prints each repository, and returns the volumes with a problem.
+    pub async fn inspect(&self, verifies: bool) -> anyhow::Result<Vec<String>> {
+        let mut problems = Vec::new();
         for (target, _) in &self.targets {
             let (mut volumes, _) = target.children("").await.with_context(|| target.place.to_string())?;
             volumes.sort();
             for volume in volumes {
                 let text = self.describe(target, &volume, verifies).await.unwrap_or_else(|error| {
-                    problems += 1;
+                    problems.push(volume.clone());
                     format!("  PROBLEM: {error:#}\n")
                 });
                 print(&format!("{}/{volume}\n{text}", target.place))?;

@@ -36,7 +36,7 @@ mod key_cache;
 mod metrics;
 pub(crate) mod placement;
 mod plan;
-mod read_back;
+pub(crate) mod read_back;
 mod repositories;
 mod retention;
 mod server;

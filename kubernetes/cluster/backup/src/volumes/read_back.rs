@@ -4,13 +4,14 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use api_client::Client;
 use bytes::Bytes;
 use restic::{FileKind, Id, MAX_FILE_BYTES, Repository};
 use tokio::{task::spawn_blocking, time::timeout};
 
 use super::{
     retention::DAY,
-    server::Server,
+    server::{Server, change_volume},
     state::{Volume, printable},
     storage::RepositoryFiles,
     target::Target,
@@ -37,9 +38,17 @@ pub async fn run(server: &Server, now: i64) -> Vec<anyhow::Error> {
     failures
 }
 
+/// Makes the next pass read all of a volume's repository. New copies build on a damaged pack until a pass has read it.
+pub async fn request(client: &Client, name: &str) -> anyhow::Result<()> {
+    change_volume(client, name, |volume: &mut Volume| volume.backups.read_back.is_requested = true).await.map(drop)
+}
+
 fn is_due(volume: &Volume, now: i64) -> bool {
+    let state = &volume.backups.read_back;
     // A restore may be reading the very pack that would be renamed.
-    volume.transfer.is_none() && volume.backups.last.is_some() && (now - volume.backups.read_back.tried).abs() >= DAY
+    volume.transfer.is_none()
+        && volume.backups.last.is_some()
+        && (state.is_requested || (now - state.tried).abs() >= DAY)
 }
 
 async fn read_back(server: &Server, name: &str, now: i64) -> anyhow::Result<()> {
@@ -60,13 +69,17 @@ async fn read_back(server: &Server, name: &str, now: i64) -> anyhow::Result<()> 
     for kind in [FileKind::Key, FileKind::Snapshot, FileKind::Index] {
         wanted.extend(files.listed(kind).await?.into_iter().map(|file| (kind, file)));
     }
-    let packs = share(files.listed(FileKind::Pack).await?, backups.read_back.last_pack);
+    let mut packs = files.listed(FileKind::Pack).await?;
+    if !backups.read_back.is_requested {
+        packs = share(packs, backups.read_back.last_pack);
+    }
     let last_pack = packs.last().map(|(id, _)| *id);
     wanted.extend(packs.into_iter().map(|file| (FileKind::Pack, file)));
     // This comes first, so that failures and restarts neither add to the traffic nor keep later packs unread.
     let begin = |volume: &mut Volume| {
         volume.backups.read_back.tried = now;
         volume.backups.read_back.last_pack = last_pack;
+        volume.backups.read_back.is_requested = false;
     };
     server.change(name, begin).await?;
 

@@ -66,10 +66,7 @@ impl Server {
 
     /// Reads a volume from the store's majority, so the answer is not that of a server which is behind.
     pub async fn current(&self, name: &str) -> anyhow::Result<Option<PersistentVolume>> {
-        match self.client.api::<PersistentVolume>().get("", name).await {
-            Err(error) if error.is_not_found() => Ok(None),
-            found => Ok(Some(found?)),
-        }
+        read_volume(&self.client, name).await
     }
 
     pub async fn current_state(&self, name: &str) -> anyhow::Result<Option<Volume>> {
@@ -78,25 +75,7 @@ impl Server {
 
     /// Applies `change` to the volume's current state. `None` if there is no such volume.
     pub async fn change<T>(&self, name: &str, change: impl Fn(&mut Volume) -> T) -> anyhow::Result<Option<T>> {
-        let mut conflict = None;
-        for _ in 0..CONFLICTS_MAX {
-            let Some(mut object) = self.current(name).await? else { return Ok(None) };
-            let before = Volume::read(&object).with_context(|| format!("volume {name}"))?;
-            let mut after = before.clone();
-            let result = change(&mut after);
-            if after != before {
-                after.write(&mut object);
-                match self.client.api::<PersistentVolume>().update(&object).await {
-                    Err(error) if error.is_conflict() => {
-                        conflict = Some(error);
-                        continue;
-                    }
-                    updated => updated?,
-                };
-            }
-            return Ok(Some(result));
-        }
-        conflict.map_or(Ok(None), |error| Err(error.into()))
+        change_volume(&self.client, name, change).await
     }
 
     /// Records a warning on the volume's claim.
@@ -113,4 +92,38 @@ impl Server {
         };
         self.events.record_for(about, Kind::Warning, reason, message);
     }
+}
+
+async fn read_volume(client: &Client, name: &str) -> anyhow::Result<Option<PersistentVolume>> {
+    match client.api::<PersistentVolume>().get("", name).await {
+        Err(error) if error.is_not_found() => Ok(None),
+        found => Ok(Some(found?)),
+    }
+}
+
+/// Like [`Server::change`], for a command that has only a client.
+pub async fn change_volume<T>(
+    client: &Client,
+    name: &str,
+    change: impl Fn(&mut Volume) -> T,
+) -> anyhow::Result<Option<T>> {
+    let mut conflict = None;
+    for _ in 0..CONFLICTS_MAX {
+        let Some(mut object) = read_volume(client, name).await? else { return Ok(None) };
+        let before = Volume::read(&object).with_context(|| format!("volume {name}"))?;
+        let mut after = before.clone();
+        let result = change(&mut after);
+        if after != before {
+            after.write(&mut object);
+            match client.api::<PersistentVolume>().update(&object).await {
+                Err(error) if error.is_conflict() => {
+                    conflict = Some(error);
+                    continue;
+                }
+                updated => updated?,
+            };
+        }
+        return Ok(Some(result));
+    }
+    conflict.map_or(Ok(None), |error| Err(error.into()))
 }

@@ -143,6 +143,9 @@ pub struct ReadBack {
     pub succeeded: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_pack: Option<restic::Id>,
+    /// `rudder backup verify` has failed on the repository, so the next pass reads all of it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_requested: bool,
     /// It stays until a backup that was requested afterwards has succeeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub damage: Option<String>,

@@ -55,3 +55,22 @@ async fn the_read_back_finds_damage_and_the_next_copy_repairs_it() {
     fs::remove_dir_all(cluster.path("target/volumes").join(VOLUME)).unwrap();
     assert!(read_on(&one, 99).await.contains("rudder_volume_backup_damaged{"));
 }
+
+#[tokio::test]
+async fn a_requested_read_back_does_not_wait_for_its_turn() {
+    let cluster = Cluster::new().await;
+    let one = cluster.start("one", 1, &[cluster.directory("target")]);
+    one.back_up("text").await;
+    assert!(!read_on(&one, 1).await.contains("damaged"));
+    let files = RepositoryFiles::new(&one.server.repositories.target, VOLUME);
+    let packs = files.listed(FileKind::Pack).await.unwrap();
+    let path = cluster.path("target/volumes").join(&packs[0].1.name);
+    let mut bytes = fs::read(&path).unwrap();
+    bytes[0] ^= 1;
+    fs::write(path, bytes).unwrap();
+
+    read_back::request(&one.server.client, VOLUME).await.unwrap();
+    assert!(read_on(&one, 1).await.contains("rudder_volume_backup_damaged{"));
+    let backups = one.state().await.backups;
+    assert!(backups.is_outdated && !backups.read_back.is_requested);
+}

@@ -123,12 +123,12 @@ async fn verify_finds_a_damaged_pack_and_an_old_copy_is_overdue() {
     let (flags, s3) = targets::bucket(&cluster).await;
     let one = cluster.start("one", 1, &flags);
     one.back_up("text").await;
-    assert_eq!(copies(&one.flags).inspect(true).await.unwrap(), 0);
+    assert_eq!(copies(&one.flags).inspect(true).await.unwrap().len(), 0);
     for (_, (bytes, _)) in s3.lock().objects.iter_mut().filter(|(name, _)| name.contains("/data/")) {
         *bytes = vec![0; bytes.len()].into();
     }
-    assert_eq!(copies(&one.flags).inspect(false).await.unwrap(), 0);
-    assert_eq!(copies(&one.flags).inspect(true).await.unwrap(), 1);
+    assert_eq!(copies(&one.flags).inspect(false).await.unwrap().len(), 0);
+    assert_eq!(copies(&one.flags).inspect(true).await.unwrap(), [VOLUME]);
 
     let metrics = || {
         let mut families = Metrics::new(&one.server).unwrap().collect();
@@ -207,5 +207,5 @@ async fn what_a_failed_backup_has_uploaded_is_removed() {
     assert!(stays(b"new", full).await);
     assert!(expiry::run(&one.server, 7).await.unwrap().is_empty());
     assert_eq!([b"old", b"new"].map(|content| path(FileKind::Pack, Id::of(content)).exists()), [false, true]);
-    assert_eq!(copies(&one.flags).inspect(true).await.unwrap(), 0);
+    assert_eq!(copies(&one.flags).inspect(true).await.unwrap().len(), 0);
 }

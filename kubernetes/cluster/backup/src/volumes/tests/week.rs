@@ -42,5 +42,5 @@ async fn a_week_of_copies_is_thinned_and_each_costs_only_its_changes() {
     for (ages, count) in [(0..24, 24..=24), (25..73, 7..=9), (79..168, 3..=5)] {
         assert!(count.contains(&hours.iter().filter(|age| ages.contains(*age)).count()), "{ages:?} of {hours:?}");
     }
-    assert_eq!(keeping::copies(&one.flags).inspect(true).await.unwrap(), 0);
+    assert_eq!(keeping::copies(&one.flags).inspect(true).await.unwrap().len(), 0);
 }
