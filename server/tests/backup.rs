@@ -11,7 +11,9 @@ use std::{
 use offline::{
     backup::{
         BackupError, Time,
+        archive::describe,
         catalog::{Catalog, Goal},
+        manifest::write_json,
         restore::{Request, Restored, Settings, restore, restore_with},
         segment,
         verify::verify,
@@ -358,6 +360,45 @@ async fn damage_to_any_file_is_named_and_nothing_is_restored_from_it() {
     }
     assert!(kinds.len() >= 7, "{kinds:?}");
     assert_whole(backups.path());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_records_before_damage_are_restored_only_when_asked_for() {
+    let (dir, backups) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    run_and_put(dir.path(), backups.path(), true, "first").await;
+    run_and_put(dir.path(), backups.path(), false, "sound").await;
+    let chain = Catalog::read(backups.path()).unwrap().members.remove(0).chains.remove(0);
+    let (file, id) = (chain.segments.last().unwrap(), chain.manifest.chain);
+    let mut entries = segment::read(&file.path, id).unwrap().entries;
+    let last = entries.last().unwrap().clone();
+    let sound = file.manifest.last_revision;
+    // Two more records follow, and the first of them is damaged.
+    entries.extend([1, 2].map(|step: u64| segment::Entry {
+        index: last.index + step,
+        revision: sound + 1,
+        ..last.clone()
+    }));
+    let (mut bytes, seed) = segment::header(id, file.manifest.first_index);
+    entries.iter().for_each(|entry| entry.encode(seed, &mut bytes));
+    let length = bytes.len();
+    bytes[length - last.bytes() - 1] ^= 1;
+    fs::write(&file.path, bytes).unwrap();
+    let manifest = segment::manifest_path(&file.path);
+    write_json(&manifest, &describe(id, &entries, length as u64, 0)).unwrap();
+
+    for is_complete in [true, false] {
+        if !is_complete {
+            fs::remove_file(&manifest).unwrap();
+        }
+        let scratch = TempDir::new().unwrap();
+        let attempt = |goal: Goal| restore_to(backups.path(), goal, None, &scratch.path().join("d"));
+        assert_eq!(verify(backups.path(), &Progress::hidden()).unwrap().problems.len(), 1);
+        let error = attempt(Goal::Newest).unwrap_err().to_string();
+        assert!(error.contains("damaged at offset") && error.contains(&format!("Revision {sound} ")), "{error}");
+        assert!(attempt(Goal::Revision(sound + 1)).is_err());
+        assert!(attempt(Goal::Time(last.time)).is_err(), "the damaged record has that time too");
+        assert_eq!(attempt(Goal::Revision(sound)).unwrap().revision, sound);
+    }
 }
 
 /// The file's name without its numbers, and what it stands in.

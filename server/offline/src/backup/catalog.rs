@@ -144,7 +144,7 @@ impl Catalog {
             chain.bases.extend(manifest.map(|manifest| Base { dir: base_dir, manifest }));
         }
         for (_, path) in self.take(segments(dir)).unwrap_or_default() {
-            let segment = read_segment(&path, &chain.manifest);
+            let segment = read_segment(&path, &chain.manifest, &mut self.problems);
             chain.segments.extend(self.take(segment).flatten());
         }
         Some(chain)
@@ -273,12 +273,17 @@ fn required<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T, BackupErro
     read_json(path)?.ok_or_else(missing).at(path)
 }
 
-/// None for one that holds no entry yet.
-fn read_segment(path: &Path, chain: &ChainManifest) -> Result<Option<Segment>, BackupError> {
+/// None for one that holds no entry yet. One without a manifest ends before its damage, which is added to `problems`.
+fn read_segment(
+    path: &Path,
+    chain: &ChainManifest,
+    problems: &mut Vec<BackupError>,
+) -> Result<Option<Segment>, BackupError> {
     if let Some(manifest) = read_json(&manifest_path(path))? {
         return Ok(Some(Segment { path: path.into(), manifest, is_complete: true, rest: 0 }));
     }
-    let read = segment::read(path, chain.chain)?;
+    let (read, damage) = segment::read_until_damage(path, chain.chain)?;
+    problems.extend(damage);
     if read.entries.is_empty() {
         return Ok(None);
     }

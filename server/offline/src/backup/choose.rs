@@ -218,21 +218,22 @@ impl<'a> Covered<'a> {
         found.filter(|_| self.span.first.revision < revision)
     }
 
-    /// None if the segment of that time cannot be read.
+    /// None if the segment of that time cannot be read up to it.
     fn claim(&self, time: Time) -> Option<Claim> {
         let base = self.span.base_for(Goal::Time(time))?.point();
         let starts = self.chain.segments.iter().map(|segment| segment.manifest.first_time);
         let until = starts.filter(|start| *start > time).fold(self.span.last.time, Time::min);
         let mut claim = Claim { revision: base.revision, since: base.time, until };
         let Some(file) = self.segment_at(time) else { return Some(claim) };
-        for entry in segment::read(&file.path, self.chain.manifest.chain).ok()?.entries {
+        let (read, damage) = segment::read_until_damage(&file.path, self.chain.manifest.chain).ok()?;
+        for entry in read.entries {
             if entry.time > time {
                 claim.until = claim.until.min(entry.time);
-                break;
+                return Some(claim);
             }
             (claim.revision, claim.since) = (claim.revision.max(entry.revision), claim.since.max(entry.time));
         }
-        Some(claim)
+        damage.is_none().then_some(claim)
     }
 }
 

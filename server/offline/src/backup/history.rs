@@ -63,7 +63,7 @@ pub fn versions(
     let at_base = |kv: KeyValue| Version { revision: kv.mod_revision, time: None, value: Some(kv.value) };
     let mut versions: Vec<Version> = found.kvs.into_iter().map(at_base).collect();
     let Some((_, until)) = named else { return Ok(versions) };
-    replay(&store, &choice, Goal::Time(until), progress, &mut |batch: &[Entry]| {
+    replay(&store, &choice, until, progress, &mut |batch: &[Entry]| {
         for version in collector.seen.lock().expect("the collector does not panic").drain(..) {
             let entry = batch.iter().find(|entry| entry.revision >= version.revision).or(batch.last());
             versions.push(Version { time: entry.map(|entry| entry.time), ..version });
@@ -72,15 +72,27 @@ pub fn versions(
     Ok(versions)
 }
 
-/// The index of the first command in the span that contains `key`, and the time of the last.
-fn naming(chain: &Chain, span: &Span<'_>, key: &[u8], progress: &Progress) -> Result<Option<(u64, Time)>, BackupError> {
+/// The index of the first command in the span that contains `key`, and a goal that includes the last.
+fn naming(chain: &Chain, span: &Span<'_>, key: &[u8], progress: &Progress) -> Result<Option<(u64, Goal)>, BackupError> {
     let (finder, mut named) = (memchr::memmem::Finder::new(key), None);
     let indexes = span.first.index + 1..=span.last.index;
     for file in chain.segments.iter().filter(|file| indexes.contains(&file.manifest.last_index)) {
         progress.check()?;
-        for entry in segment::read(&file.path, chain.manifest.chain)?.entries {
+        let (read, damage) = segment::read_until_damage(&file.path, chain.manifest.chain)?;
+        let is_damaged = damage.is_some();
+        // The span ends before the damage only if the segment has no manifest.
+        if let Some(damage) = damage.filter(|_| file.is_complete) {
+            return Err(damage);
+        }
+        for entry in read.entries {
             if indexes.contains(&entry.index) && entry.command.is_some_and(|command| finder.find(&command).is_some()) {
-                named = Some((named.map_or(entry.index, |(first, _)| first), entry.time));
+                // A replay to a time must read the next record, which may be the damaged one.
+                let goal = if is_damaged && entry.revision != 0 {
+                    Goal::Revision(entry.revision)
+                } else {
+                    Goal::Time(entry.time)
+                };
+                named = Some((named.map_or(entry.index, |(first, _)| first), goal));
             }
         }
     }

@@ -207,7 +207,7 @@ impl Replay<'_> {
             if self.is_done() || is_later || segment.manifest.first_index > index + 1 {
                 break;
             }
-            let read = segment::read(&segment.path, choice.chain.manifest.chain)?;
+            let (read, damage) = segment::read_until_damage(&segment.path, choice.chain.manifest.chain)?;
             let mut rest = &read.entries[read.entries.partition_point(|entry| entry.index <= index)..];
             while !rest.is_empty() && !self.is_done() {
                 let batch = self.next_batch(rest);
@@ -220,6 +220,13 @@ impl Replay<'_> {
                 rest = &rest[batch..];
                 let left = segment.manifest.bytes * rest.len() as u64 / read.entries.len() as u64;
                 progress.at(done + segment.manifest.bytes - left)?;
+            }
+            if let Some(mut damage) = damage.filter(|_| !self.is_done()) {
+                if let BackupError::Damaged { detail, .. } = &mut damage {
+                    let revision = self.store.revision();
+                    *detail = format!("{detail}\nRevision {revision} can be restored: ask for it by its number");
+                }
+                return Err(damage);
             }
             done += segment.manifest.bytes;
         }

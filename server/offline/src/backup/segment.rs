@@ -253,6 +253,24 @@ pub fn read(path: &Path, chain: ChainId) -> Result<Segment, BackupError> {
     Ok(Segment { is_complete: true, ..segment })
 }
 
+/// Like [`read`], but a damaged segment gives the records before the damage, and the damage.
+pub(super) fn read_until_damage(path: &Path, chain: ChainId) -> Result<(Segment, Option<BackupError>), BackupError> {
+    let damage = match read(path, chain) {
+        Ok(segment) => return Ok((segment, None)),
+        Err(error) => error,
+    };
+    let BackupError::Damaged { offset, .. } = damage else { return Err(damage) };
+    let manifest: Option<SegmentManifest> = read_json(&manifest_path(path))?;
+    let mut bytes = Bytes::from(fs::read(path).at(path)?);
+    bytes.truncate(offset as usize);
+    // The other branch of a rollback has a segment of the same name, whose records are sound too.
+    let is_described = |first: &Entry| manifest.as_ref().is_none_or(|manifest| manifest.first_time == first.time);
+    match parse(path, &bytes, chain) {
+        Ok(sound) if sound.entries.first().is_none_or(is_described) => Ok((sound, Some(damage))),
+        _ => Err(damage),
+    }
+}
+
 fn parse(path: &Path, bytes: &Bytes, chain: ChainId) -> Result<Segment, BackupError> {
     let damaged = |offset: usize, detail: String| Err(BackupError::damaged(path, offset as u64, detail));
     if bytes.len() < HEADER_BYTES || &bytes[..8] != MAGIC {

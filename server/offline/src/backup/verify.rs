@@ -152,7 +152,11 @@ impl Verifier<'_> {
         match checked {
             Err(BackupError::Import(interrupted)) => Err(interrupted.into()),
             Err(problem) => {
-                self.found.problems.push(problem.to_string());
+                // The catalog has already named the damage in a segment without a manifest.
+                let problem = problem.to_string();
+                if !self.found.problems.contains(&problem) {
+                    self.found.problems.push(problem);
+                }
                 Ok(())
             }
             Ok(()) => Ok(()),
