@@ -264,7 +264,11 @@ impl Collection {
             self.series[source].fetch(|path| path == segment).await?;
         }
         let chosen = chooser.choose(goal, &self.problems()).map_err(|refusal| {
-            anyhow!("{refusal}\nName another moment with --to, or choose other backups with --from or --from-server")
+            let newest = chooser.newest().filter(|_| goal == Goal::Newest && !self.problems().is_empty());
+            let other = newest.map(|newest| self.other_series(newest.member.cluster, goal, None)).unwrap_or_default();
+            anyhow!(
+                "{refusal}\nName another moment with --to, or choose other backups with --from or --from-server{other}"
+            )
         })?;
         let Some((source, Choice { member, chain, base })) = chosen else { return Err(self.not_covered(goal)) };
         let series = &self.series[source];
@@ -274,6 +278,28 @@ impl Collection {
             shared.chain(log.map(|segment| segment.path.clone())).chain([base.dir.clone()]).collect();
         series.fetch(|path| needed.iter().any(|needed| path.starts_with(needed))).await?;
         Ok((series, Choice { member, chain, base }))
+    }
+
+    /// A line that names the newest series of `store` that has the goal and no known damage, if there is one. The user
+    /// decides, since the damage may hide a newer state.
+    pub(crate) fn other_series(&self, store: u64, goal: Goal, failed: Option<&Series>) -> String {
+        // `--from-server` selects every copy of a series, so a damaged copy rules out the name.
+        let mut damaged: Vec<&str> = self
+            .series
+            .iter()
+            .filter(|found| !found.problems.is_empty())
+            .map(|found| series::name(&found.dir))
+            .collect();
+        damaged.extend(failed.map(|found| series::name(&found.dir)));
+        let usable = self.coverage().filter(|covered| {
+            covered.member.cluster == store
+                && covered.span.base_for(goal).is_some()
+                && !damaged.contains(&series::name(&covered.series.dir))
+        });
+        usable.max_by_key(|covered| covered.span.last.revision).map_or_else(String::new, |covered| {
+            let (server, name) = (covered.series.server(), series::name(&covered.series.dir));
+            format!("\n{server} has {} with no known damage. To use them, add --from-server {name}", covered.span)
+        })
     }
 
     fn not_covered(&self, goal: Goal) -> anyhow::Error {

@@ -25,7 +25,7 @@ use lifecycle::plan::{Intent, Purpose};
 use node_agent::machine;
 use offline::{
     backup::{
-        Time,
+        BackupError, Time,
         catalog::Goal,
         restore::{Restored, restore_into},
     },
@@ -248,7 +248,13 @@ async fn build(
         })
     });
     progress.end();
-    let restored = restored.map_err(|error| anyhow!("{}{advice}", series.explain(&error)))?;
+    let restored = restored.map_err(|error: anyhow::Error| {
+        let other = match error.downcast_ref::<BackupError>() {
+            Some(BackupError::Damaged { .. }) => backups.other_series(choice.member.cluster, options.to, Some(series)),
+            _ => String::new(),
+        };
+        anyhow!("{}{advice}{other}", series.explain(&error))
+    })?;
     Ok((restored, decided.context("the restored state was not checked")?))
 }
 

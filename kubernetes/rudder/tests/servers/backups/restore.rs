@@ -95,6 +95,14 @@ pub async fn in_place(server: &Machine) {
         server.refused("rudder backup verify --from /var/lib/copy", "PROBLEM");
         server.refused("rudder restore --from /var/lib/copy", cause);
     }
+    // Of equal series the last is read. Its damage shows in the manifests, or only in the replay.
+    let intact = "20000101T000000Z-peer-00000000";
+    for damage in ["rm", "truncate -s -1000"] {
+        server.must("rm -r /var/lib/copy; cp -r /var/lib/rudder/backups /var/lib/copy");
+        server
+            .must(&format!("cd /var/lib/copy; S=$(ls -d *Z-*); cp -r $S {intact}; {damage} $S/*/*/chain-*/log-*.log"));
+        server.refused("rudder restore --from /var/lib/copy", &format!("add --from-server {intact}"));
+    }
     // A manifest that is intact, but names a file outside of the store.
     server.must("rm -r /var/lib/copy; cp -r /var/lib/rudder/backups /var/lib/copy");
     let path = server.path(&server.must("ls /var/lib/copy/*/*/*/chain-*/base-*/manifest.json | tail -1"));
