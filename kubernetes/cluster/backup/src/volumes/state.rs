@@ -143,7 +143,7 @@ pub struct ReadBack {
     pub succeeded: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_pack: Option<restic::Id>,
-    /// `rudder backup verify` has failed on the repository, so the next pass reads all of it.
+    /// `rudder backup verify` or a restore has failed on the repository, so the next pass reads all of it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_requested: bool,
     /// It stays until a backup that was requested afterwards has succeeded.
@@ -481,6 +481,7 @@ impl Volume {
     /// The endpoint may also report a failure in the node's place, if it cannot open the repository for a task.
     pub fn report(&mut self, node: &str, request: &str, outcome: &Outcome, now: i64) -> bool {
         let Some(due) = self.due(node, 0).filter(|due| due.request == request) else { return false };
+        let is_download = matches!(due.action, Action::Fetch { .. } | Action::Restore { .. });
         match (due.action, outcome) {
             (Action::Discard { .. }, Outcome::Discarded) => self.leftovers.retain(|leftover| leftover.node != node),
             (
@@ -504,7 +505,7 @@ impl Volume {
                     doubt: doubt.as_deref().map(printable),
                 });
                 (self.backups.request, self.backups.error) = (None, None);
-                if !self.backups.is_outdated {
+                if !self.backups.is_outdated && !self.backups.read_back.is_requested {
                     self.backups.read_back.damage = None;
                 }
                 if let Some(transfer) = &mut self.transfer {
@@ -547,6 +548,10 @@ impl Volume {
             }
             // The node repeats a discard that has failed.
             _ => return false,
+        }
+        if is_download && shows_damage(outcome) {
+            self.backups.read_back.is_requested = true;
+            self.backups.read_back.damage = Some("a restore could not read all of its copy".to_owned());
         }
         self.backups.has_stalled =
             self.backups.error.is_some() && matches!(outcome, Outcome::Uploaded { has_stalled: true, .. });
@@ -614,6 +619,15 @@ pub fn edit<T>(stored: &mut Object, change: impl FnOnce(&mut Volume) -> T) -> Op
         }
     }
     Some(result)
+}
+
+fn shows_damage(outcome: &Outcome) -> bool {
+    match outcome {
+        Outcome::Fetched { lost } => lost.is_some(),
+        // Nodes report an error only as text.
+        Outcome::Failed { error } => error.contains(&restic::Error::Damaged(String::new()).to_string()),
+        _ => false,
+    }
 }
 
 fn parse<T: DeserializeOwned + Default>(volume: &PersistentVolume, name: &'static str) -> Result<T, Unusable> {

@@ -39,7 +39,9 @@ pub(super) fn read(metrics: &str, findings: &mut Vec<Finding>) -> Option<Volumes
     if !damaged.is_empty() {
         findings.push(Finding::warning(
             format!("claims whose copies are damaged: {}", names(&damaged)),
-            "`rudder volume backup -n NAMESPACE CLAIM` makes a sound one",
+            "`rudder volume backup -n NAMESPACE CLAIM` makes a sound one once the servers have read the copies back, \
+             which begins within an hour. A claim that `rudder volume list` shows as recovering first needs `rudder \
+             volume restore` with an earlier --to or --allow-incomplete",
         ));
     }
     let read_back = by_claim(metrics, "rudder_volume_backup_read_back_timestamp_seconds");

@@ -3,7 +3,7 @@
 use prometheus::core::Collector as _;
 
 use super::*;
-use crate::volumes::{metrics::Metrics, read_back, retention::DAY};
+use crate::volumes::{metrics::Metrics, read_back, retention::DAY, state};
 
 /// Returns the metrics afterwards.
 async fn read_on(running: &Running, day: i64) -> String {
@@ -73,4 +73,30 @@ async fn a_requested_read_back_does_not_wait_for_its_turn() {
     assert!(read_on(&one, 1).await.contains("rudder_volume_backup_damaged{"));
     let backups = one.state().await.backups;
     assert!(backups.is_outdated && !backups.read_back.is_requested);
+}
+
+#[tokio::test]
+async fn damage_that_a_restore_finds_is_shown_until_a_copy_follows_the_read_back() {
+    let cluster = Cluster::new().await;
+    let one = cluster.start("one", 1, &[cluster.directory("target")]);
+    one.back_up("text").await;
+    for (outcome, is_damage) in [
+        (Outcome::Failed { error: "the disk is full".into() }, false),
+        (Outcome::Failed { error: restic::Error::Damaged("a pack".into()).to_string() }, true),
+        (Outcome::Fetched { lost: Some("table".into()) }, true),
+    ] {
+        let restore = |volume: &mut Volume| {
+            let home = volume.home.clone();
+            volume.begin(state::Transfer::new(token(), state::Kind::Restore, home.clone(), Some("snapshot".into())));
+            let request = volume.due(&home.node, 0).unwrap().request;
+            assert!(volume.report(&home.node, &request, &outcome, 0));
+            volume.abandon("refused".into());
+        };
+        one.change(restore).await;
+        one.back_up("text").await;
+        assert_eq!(one.state().await.backups.read_back.is_requested, is_damage);
+        assert_eq!(read_on(&one, 1).await.contains("rudder_volume_backup_damaged{"), is_damage);
+        one.back_up("text").await;
+        assert_eq!(one.state().await.backups.read_back.damage, None);
+    }
 }
