@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use api_types::{
     ApiObject, Str,
-    core::{Namespace, Node, Pod, PodConditionType},
+    core::{Namespace, Node, PersistentVolume, Pod, PodConditionType},
     rules::PodResourcesOptions,
 };
 use scheduler::WhatIf;
@@ -13,6 +13,8 @@ use scheduler::WhatIf;
 use crate::{Finding, claim, reader::Reader, text};
 
 const UNSCHEDULABLE: &str = "Unschedulable";
+/// The annotation that says why no pod may start with a volume.
+const HOLD: &str = "rudder.io/hold";
 /// The number of different reasons that are listed.
 const LINES_MAX: usize = 10;
 const ANY_STEP: &str = "Change the pod or a node so that these reasons no longer apply, or add a node.";
@@ -37,6 +39,12 @@ pub async fn finding(reader: &mut Reader<'_>, pod: &Pod) -> Finding {
     if let Some(node) = pod.status.nominated_node_name.non_empty() {
         let cause = format!("The pod waits for the node {node}, where other pods are stopped to make room for it.");
         return Finding::new("NotScheduled", cause, "Wait, and ask again.").with([&condition.message]);
+    }
+    if !claim::names(pod).is_empty() {
+        let volumes = reader.list::<PersistentVolume>("").await.unwrap_or_default();
+        if let Some(finding) = volumes.iter().find_map(|volume| held(volume, pod)) {
+            return finding;
+        }
     }
     let recorded = format!("The scheduler says: {}", condition.message);
     let by_node = obstacles(reader, pod).await.unwrap_or_default();
@@ -64,6 +72,20 @@ pub async fn finding(reader: &mut Reader<'_>, pod: &Pod) -> Finding {
     }
     let next = if steps.is_empty() { ANY_STEP.to_owned() } else { steps.join(" Or: ") };
     Finding::new(UNSCHEDULABLE, "No node can take the pod.", next).with(details)
+}
+
+/// A volume that is leaving its node fits no node, whatever is changed in the pod or the nodes.
+fn held(volume: &PersistentVolume, pod: &Pod) -> Option<Finding> {
+    let (why, holder) = (volume.annotation(HOLD)?, volume.spec.claim_ref.as_ref()?);
+    let (namespace, name) = (holder.namespace.as_str(), holder.name.to_string());
+    if namespace != pod.namespace() || !claim::names(pod).contains(&name) {
+        return None;
+    }
+    let next = format!(
+        "`rudder volume list` shows the progress. If the claim is recovering from a damaged copy, run `rudder volume \
+         restore -n {namespace} {name} --node NODE` with an earlier --to or --allow-incomplete."
+    );
+    Some(Finding::new(UNSCHEDULABLE, format!("The pod waits for the claim {name}: {why}."), next))
 }
 
 /// Returns `None` if something that the filters need cannot be read, or if the reason is the same for all nodes.
@@ -173,4 +195,31 @@ fn is_earlier_revision(pod: &Pod, other: &Pod) -> bool {
     };
     let is_other_template = pod.label("pod-template-hash") != other.label("pod-template-hash");
     is_other_template && deployment(pod).is_some() && deployment(pod) == deployment(other)
+}
+
+#[cfg(test)]
+mod tests {
+    use api_types::Json as _;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_pod_waits_for_its_held_volume() {
+        let spec = json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]});
+        let pod = Pod::from_json(&json!({"metadata": {"namespace": "shop"}, "spec": spec})).unwrap();
+        let with = |annotation: &str, namespace: &str, name: &str| {
+            let volume = json!({
+                "metadata": {"annotations": {annotation: "it is being restored"}},
+                "spec": {"claimRef": {"namespace": namespace, "name": name}},
+            });
+            held(&PersistentVolume::from_json(&volume).unwrap(), &pod)
+        };
+        let found = with(HOLD, "shop", "data").unwrap();
+        assert_eq!(found.cause, "The pod waits for the claim data: it is being restored.");
+        assert!(found.next_step.contains("rudder volume restore -n shop data"));
+        assert!(with("other", "shop", "data").is_none());
+        assert!(with(HOLD, "other", "data").is_none());
+        assert!(with(HOLD, "shop", "other").is_none());
+    }
 }
