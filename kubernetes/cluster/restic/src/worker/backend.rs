@@ -110,7 +110,20 @@ fn file(kind: FileType, id: &rustic_core::Id) -> (FileKind, Id) {
 
 /// rustic's error, on one line.
 pub fn describe(error: &RusticError) -> String {
-    error.display_log().trim_start_matches("Error: ").replace('\n', " ")
+    one_line(error.display_log().trim_start_matches("Error: "))
+}
+
+/// rustic prints a nested error as a report of many lines, with a backtrace. This keeps only the reports' messages.
+pub fn one_line(text: &str) -> String {
+    let mut parts = text.split("`rustic_core` experienced an error");
+    let mut kept: Vec<&str> = vec![parts.next().unwrap_or_default().trim_end_matches([' ', ':'])];
+    for message in parts.filter_map(|report| report.split_once("Message:\n")?.1.lines().next()) {
+        let message = message.trim_end_matches('.');
+        if !kept.contains(&message) {
+            kept.push(message);
+        }
+    }
+    kept.join(": ").replace('\n', " ")
 }
 
 /// The storage's errors never reach rustic, so what fails in it has met a missing or invalid file.
@@ -183,5 +196,18 @@ impl WriteBackend for Backend {
         let (kind, id) = file(kind, id);
         parent::request(Request::Remove(kind, id), &[]);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_nested_error_gives_only_its_messages() {
+        let inner = RusticError::new(ErrorKind::Cryptography, "MAC check failed.").attach_context("nonce", "1");
+        let outer = RusticError::with_source(ErrorKind::Internal, "No blob.", inner);
+        assert_eq!(one_line(&format!("pack 1 : {outer}")), "pack 1: No blob: MAC check failed");
+        assert!(describe(&outer).ends_with("caused by: MAC check failed"));
     }
 }

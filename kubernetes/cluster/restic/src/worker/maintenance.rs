@@ -6,7 +6,7 @@ use rayon::prelude::*;
 use rustic_core::{CheckOptions, PruneOptions, jiff::Span, repofile::SnapshotFile};
 
 use super::{
-    backend::{Backend, damaged},
+    backend::{Backend, damaged, one_line},
     index,
     keys::Open,
     parent,
@@ -66,6 +66,6 @@ pub fn check(repository: &Open, read_data: bool) -> Result<(), Error> {
     }
     // rustic does not export the type of the levels.
     let findings: Vec<_> = results.0.iter().filter(|(level, _)| format!("{level:?}") != "Warn").collect();
-    let first: Vec<_> = findings.iter().take(3).map(|(_, finding)| finding.to_string().replace('\n', " ")).collect();
+    let first: Vec<_> = findings.iter().take(3).map(|(_, finding)| one_line(&finding.to_string())).collect();
     Err(Error::Damaged(format!("{} ({} findings in all)", first.join("; "), findings.len())))
 }
