@@ -40,15 +40,12 @@ pub async fn run(server: &Server, now: i64) -> Vec<anyhow::Error> {
 
 /// Makes the next pass read all of a volume's repository. New copies build on a damaged pack until a pass has read it.
 pub async fn request(client: &Client, name: &str) -> anyhow::Result<()> {
-    change_volume(client, name, |volume: &mut Volume| volume.backups.read_back.is_requested = true).await.map(drop)
+    change_volume(client, name, |volume: &mut Volume| volume.backups.read_back.request()).await.map(drop)
 }
 
 fn is_due(volume: &Volume, now: i64) -> bool {
-    let state = &volume.backups.read_back;
     // A restore may be reading the very pack that would be renamed.
-    volume.transfer.is_none()
-        && volume.backups.last.is_some()
-        && (state.is_requested || (now - state.tried).abs() >= DAY)
+    volume.transfer.is_none() && volume.backups.last.is_some() && (now - volume.backups.read_back.tried).abs() >= DAY
 }
 
 async fn read_back(server: &Server, name: &str, now: i64) -> anyhow::Result<()> {
@@ -79,7 +76,6 @@ async fn read_back(server: &Server, name: &str, now: i64) -> anyhow::Result<()> 
     let begin = |volume: &mut Volume| {
         volume.backups.read_back.tried = now;
         volume.backups.read_back.last_pack = last_pack;
-        volume.backups.read_back.is_requested = false;
     };
     server.change(name, begin).await?;
 
@@ -94,6 +90,9 @@ async fn read_back(server: &Server, name: &str, now: i64) -> anyhow::Result<()> 
         target.add_by_hash(&aside, content).await.with_context(|| format!("{} is damaged", file.name))?;
         target.remove(&file.name).await.with_context(|| format!("{} is damaged", file.name))?;
         record_damage(server, name, &format!("{} does not fit its hash", file.name)).await?;
+    }
+    if backups.read_back.is_requested {
+        server.change(name, |volume: &mut Volume| volume.backups.read_back.is_requested = false).await?;
     }
     let repository = Repository::new(&worker(), files.storage(), opened.key);
     // A worker that hangs gives no event.

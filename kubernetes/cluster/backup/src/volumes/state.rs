@@ -143,12 +143,18 @@ pub struct ReadBack {
     pub succeeded: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_pack: Option<restic::Id>,
-    /// `rudder backup verify` or a restore has failed on the repository, so the next pass reads all of it.
+    /// `rudder backup verify` or a restore has failed on the repository, and no pass has read all of it since.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_requested: bool,
     /// It stays until a backup that was requested afterwards has succeeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub damage: Option<String>,
+}
+
+impl ReadBack {
+    pub fn request(&mut self) {
+        (self.is_requested, self.tried) = (true, 0);
+    }
 }
 
 /// Volumes that are [copied at one moment](super::sets).
@@ -550,7 +556,7 @@ impl Volume {
             _ => return false,
         }
         if is_download && shows_damage(outcome) {
-            self.backups.read_back.is_requested = true;
+            self.backups.read_back.request();
             self.backups.read_back.damage = Some("a restore could not read all of its copy".to_owned());
         }
         self.backups.has_stalled =

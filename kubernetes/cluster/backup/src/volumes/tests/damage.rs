@@ -67,10 +67,16 @@ async fn a_requested_read_back_does_not_wait_for_its_turn() {
     let path = cluster.path("target/volumes").join(&packs[0].1.name);
     let mut bytes = fs::read(&path).unwrap();
     bytes[0] ^= 1;
-    fs::write(path, bytes).unwrap();
 
+    // A pack above the size limit makes the pass fail, and the request outlasts that.
+    fs::File::create(&path).unwrap().set_len(restic::MAX_FILE_BYTES as u64 + 1).unwrap();
     read_back::request(&one.server.client, VOLUME).await.unwrap();
-    assert!(read_on(&one, 1).await.contains("rudder_volume_backup_damaged{"));
+    one.state().await;
+    assert_eq!(read_back::run(&one.server, DAY).await.len(), 1);
+    assert!(one.state().await.backups.read_back.is_requested);
+
+    fs::write(path, bytes).unwrap();
+    assert!(read_on(&one, 2).await.contains("rudder_volume_backup_damaged{"));
     let backups = one.state().await.backups;
     assert!(backups.is_outdated && !backups.read_back.is_requested);
 }
