@@ -122,6 +122,14 @@ impl SelectionPredicate {
         self.exact("metadata.name").filter(|name| is_single_scope && !name.contains('/'))
     }
 
+    /// Whether this is a kubelet's selection, and the object neither comes to nor leaves its node. The hub has already
+    /// read the nodes, so this saves parsing both values again.
+    fn stays_on_node(&self, event: &Event) -> bool {
+        let is_one_term = self.labels.is_everything() && self.fields.terms().len() == 1 && self.schemas.is_none();
+        let node = self.exact("spec.nodeName").filter(|node| is_one_term && !node.is_empty());
+        node.is_some_and(|node| event.nodes().into_iter().flatten().all(|found| found == node))
+    }
+
     /// The value that the field selector requires for `field`, if any.
     pub fn exact(&self, field: &str) -> Option<&str> {
         self.fields.exact(field)
@@ -141,7 +149,9 @@ impl WatchFilter {
         match self {
             WatchFilter::Key(key) => event.kind_unfiltered().filter(|_| event.key == key.as_bytes()),
             WatchFilter::Below(prefix, _) if !event.key.starts_with(prefix.as_bytes()) => None,
-            WatchFilter::Below(_, selection) if selection.is_everything() => event.kind_unfiltered(),
+            WatchFilter::Below(_, selection) if selection.is_everything() || selection.stays_on_node(event) => {
+                event.kind_unfiltered()
+            }
             WatchFilter::Below(_, selection) => {
                 event.kind_for_filter(&selection.projection, |object| selection.matches(object))
             }
