@@ -50,7 +50,6 @@ mod tests {
         tree.args([
             "tree",
             "--locked",
-            "--offline",
             "--prefix=none",
             "--format={p} [{f}]",
             "--edges=no-proc-macro",
