@@ -15,7 +15,8 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    # Enough for an empty cache on 2 cores: a job that is ended saves no cache, so the next one would start over.
+    timeout-minutes: 240
     # The scripts install Debian's packages, and the tests create namespaces, mounts and containers.
     container:
       image: debian:bookworm
