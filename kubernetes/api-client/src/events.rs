@@ -11,7 +11,7 @@ use std::{
 };
 
 use api_types::{
-    ApiObject, Json, Time,
+    ApiObject, Json, Map, Str, Time,
     core::{self, EventSource, ObjectReference},
     meta::ObjectMeta,
 };
@@ -59,6 +59,7 @@ struct Event {
     kind: Kind,
     reason: String,
     message: String,
+    annotations: Map<Str>,
     at: OffsetDateTime,
 }
 
@@ -105,9 +106,21 @@ impl EventRecorder {
 
     /// Records an event about whatever `about` refers to, such as one container of a pod.
     pub fn record_for(&self, about: ObjectReference, kind: Kind, reason: &str, message: impl Into<String>) {
-        let message = message.into();
+        self.record_annotated(about, Map::new(), kind, reason, message.into());
+    }
+
+    /// Records an event with annotations. A series of equal events keeps those of its first.
+    pub fn record_annotated(
+        &self,
+        about: ObjectReference,
+        annotations: Map<Str>,
+        kind: Kind,
+        reason: &str,
+        message: String,
+    ) {
         debug!(component = %self.component, host = %self.host, object = %about.name, reason, message, "event");
-        let event = Event { about, kind, reason: reason.to_owned(), message, at: OffsetDateTime::now_utc() };
+        let event =
+            Event { about, kind, reason: reason.to_owned(), message, annotations, at: OffsetDateTime::now_utc() };
         if self.sender.try_send(event).is_err() {
             // A burst drops thousands, so only every power of two is logged.
             let dropped = self.dropped.fetch_add(1, Ordering::Relaxed) + 1;
@@ -164,7 +177,7 @@ impl Writer {
         let name = format!("{}.{:x}", event.about.name, event.at.unix_timestamp_nanos());
         let (component, host) = (&self.component, &self.host);
         let object = core::Event {
-            metadata: ObjectMeta::named(namespace, &name),
+            metadata: ObjectMeta { annotations: event.annotations, ..ObjectMeta::named(namespace, &name) },
             involved_object: event.about.clone(),
             type_: format!("{:?}", event.kind).into(),
             reason: event.reason.into(),
@@ -299,6 +312,21 @@ mod tests {
             }
             assert_eq!(names.len(), 1, "a repeated create must not store a second Event");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn annotations_are_stored_with_the_event() {
+        let (client, mut requests) = recorder();
+        let recorder = EventRecorder::new(client, "kubelet", "n1");
+        recorder.record_annotated(
+            ObjectReference::default(),
+            [("a", "b")].into(),
+            Kind::Warning,
+            "Evicted",
+            String::new(),
+        );
+        let (_, _, event) = requests.recv().await.unwrap();
+        assert_eq!(event["metadata"]["annotations"], json!({"a": "b"}));
     }
 
     #[tokio::test(start_paused = true)]

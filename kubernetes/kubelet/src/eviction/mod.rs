@@ -12,7 +12,7 @@ mod plan;
 use std::{collections::HashSet, path::Path, sync::Arc, time::Duration};
 
 use api_client::Kind;
-use api_types::{ApiObject, Str, core::NodeConditionType};
+use api_types::{ApiObject, Map, Str, core::NodeConditionType};
 use futures::future::join_all;
 use procfs::{Current, Meminfo};
 use tokio::{sync::watch, time::Instant};
@@ -114,8 +114,9 @@ pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::
         match plan::select_victim(threshold.signal, &snapshot.pods, &disk) {
             Some(usage) => {
                 let observation = observations[&threshold.signal];
-                let termination = plan::pressure_eviction(&threshold, observation, usage, thresholds.pod_grace);
-                evict(&host, usage, termination, threshold.signal.name()).await;
+                let (termination, annotations) =
+                    plan::pressure_eviction(&threshold, observation, usage, thresholds.pod_grace);
+                evict(&host, usage, termination, annotations, threshold.signal.name()).await;
             }
             None => warn!(resource, "no pod can be evicted"),
         }
@@ -143,7 +144,7 @@ async fn enforce_storage_limits(host: &Host, pods: &[PodUsage], evicted: &mut Ha
     evicted.retain(|uid| pods.iter().any(|usage| usage.pod.metadata.uid == *uid));
     let evictions = pods.iter().filter(|usage| !usage.pod.is_terminal()).filter_map(|usage| {
         let (signal, termination) = plan::local_storage_eviction(usage)?;
-        evicted.insert(usage.pod.metadata.uid.clone()).then(|| evict(host, usage, termination, signal))
+        evicted.insert(usage.pod.metadata.uid.clone()).then(|| evict(host, usage, termination, Map::new(), signal))
     });
     !join_all(evictions).await.is_empty()
 }
@@ -168,10 +169,16 @@ async fn wait_for_next_round(host: &Host) {
     }
 }
 
-async fn evict(host: &Host, usage: &PodUsage, termination: Termination, signal: &str) {
+async fn evict(host: &Host, usage: &PodUsage, termination: Termination, annotations: Map<Str>, signal: &str) {
     let pod = &*usage.pod;
     info!(pod = pod.name(), namespace = pod.namespace(), why = termination.message, "evicting a pod");
-    host.events.record(pod, Kind::Warning, "Evicted", termination.message.clone());
+    host.events.record_annotated(
+        pod.object_reference(),
+        annotations,
+        Kind::Warning,
+        "Evicted",
+        termination.message.clone(),
+    );
     host.metrics.record_eviction(signal);
     if host.terminations.send((pod.uid().to_owned(), termination)).await.is_ok() {
         // The sandbox of an evicted pod is removed last, after its volumes, logs and containers.

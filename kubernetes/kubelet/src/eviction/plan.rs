@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use api_types::{ApiObject, core::NodeConditionType};
+use api_types::{ApiObject, Map, Str, core::NodeConditionType};
 use schema::{Format, Quantity};
 
 use super::file_systems::Contents;
@@ -119,17 +119,30 @@ fn bytes(value: i64) -> String {
     Quantity::new(value, Format::Binary).to_string()
 }
 
+/// Also returns the annotations of the `Evicted` event, which repeat the message for programs.
 pub fn pressure_eviction(
     threshold: &Threshold,
     observed: Observation,
     usage: &PodUsage,
     pod_grace: i64,
-) -> Termination {
+) -> (Termination, Map<Str>) {
     let resource = threshold.signal.resource();
     let amount = |value: i64| if matches!(resource, "inodes" | "pids") { value.to_string() } else { bytes(value) };
     let (least, available) = (amount(threshold.least.of(observed.capacity)), amount(observed.available));
     let mut message =
         format!("The node was low on resource: {resource}. Threshold quantity: {least}, available: {available}. ");
+    let mut annotations: Map<Str> = [("starved_resource", resource)].into();
+    if resource == "memory"
+        && let Some(request) = usage.pod.spec.resources.as_ref().and_then(|own| own.requests.get(resource))
+    {
+        let (name, used) = (usage.pod.name(), bytes(saturate(usage.measured.usage.working_set)));
+        message.push_str(&format!(
+            "Pod {name} was using {used}, request is {request}, has larger consumption of {resource}. "
+        ));
+        annotations.insert("offending_pod", name);
+        annotations.insert("offending_pod_usage", used);
+    }
+    let (mut offenders, mut amounts) = (Vec::new(), Vec::new());
     for container in &usage.containers {
         let Some((_, spec)) = spec::container(&usage.pod, &container.name) else { continue };
         let used = match resource {
@@ -144,11 +157,17 @@ pub fn pressure_eviction(
             message.push_str(&format!(
                 "Container {name} was using {used}, request is {request}, has larger consumption of {resource}. "
             ));
+            offenders.push(name.as_str());
+            amounts.push(used);
         }
     }
+    annotations.insert("offending_containers", offenders.join(","));
+    annotations.insert("offending_containers_usage", amounts.join(","));
     let own = usage.pod.spec.termination_grace_period_seconds.unwrap_or(i64::MAX);
     let grace = if threshold.grace.is_some() { own.min(pod_grace) } else { 1 };
-    Termination { reason: "Evicted".into(), message, grace_period: Some(grace), disrupted: true, rejected: false }
+    let termination =
+        Termination { reason: "Evicted".into(), message, grace_period: Some(grace), disrupted: true, rejected: false };
+    (termination, annotations)
 }
 
 /// Evicts a pod that exceeds one of its own storage limits, regardless of node pressure. The text is the eviction
@@ -262,7 +281,26 @@ mod tests {
         let observed = Observation { available: 1 << 20, capacity: 1 << 30 };
         let text = "The node was low on resource: memory. Threshold quantity: 100Mi, available: 1Mi. \
                     Container c was using 3Mi, request is 1Mi, has larger consumption of memory. ";
-        assert_eq!(pressure_eviction(&threshold, observed, &usage, 0).message, text);
+        assert_eq!(pressure_eviction(&threshold, observed, &usage, 0).0.message, text);
+    }
+
+    #[test]
+    fn the_annotations_name_the_resource_and_who_used_it() {
+        let spec = json!({"resources": {"requests": {"memory": "1Mi"}}, "containers": [{"name": "c"}]});
+        let pod = Pod::from_json(&json!({"metadata": {"name": "p"}, "spec": spec})).unwrap();
+        let usage = PodUsage::of_memory(Arc::new(pod), 3 << 20);
+        let threshold = Thresholds::of(&Settings::default()).unwrap().list[0];
+        let observed = Observation { available: 1 << 20, capacity: 1 << 30 };
+        let (termination, annotations) = pressure_eviction(&threshold, observed, &usage, 0);
+        assert!(termination.message.contains("Pod p was using 3Mi, request is 1Mi"));
+        let expected = [
+            ("starved_resource", "memory"),
+            ("offending_pod", "p"),
+            ("offending_pod_usage", "3Mi"),
+            ("offending_containers", "c"),
+            ("offending_containers_usage", "3Mi"),
+        ];
+        assert_eq!(annotations, Map::<Str>::from(expected));
     }
 
     #[test]
