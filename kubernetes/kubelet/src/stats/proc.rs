@@ -46,7 +46,11 @@ pub fn node_usage() -> Usage {
     let ticks = KernelStats::current().map_or(0, |KernelStats { total, .. }| {
         total.user + total.nice + total.system + [total.irq, total.softirq, total.steal].iter().flatten().sum::<u64>()
     });
+    let events = procfs::vmstat().unwrap_or_default();
+    let count = |name: &str| events.get(name).map_or(0, |count| count.unsigned_abs());
     Usage {
+        page_faults: count("pgfault"),
+        major_page_faults: count("pgmajfault"),
         cpu: ticks.saturating_mul(NANOSECONDS_PER_TICK),
         processes: LoadAverage::current().map_or(0, |load| load.max.into()),
         ..Meminfo::current().map(|memory| memory_usage(&memory)).unwrap_or_default()
@@ -83,6 +87,6 @@ mod tests {
     #[test]
     fn the_counters_of_this_machine_are_read() {
         let usage = node_usage();
-        assert!(usage.cpu > 0 && usage.memory > 0 && usage.processes > 0, "{usage:?}");
+        assert!(usage.cpu > 0 && usage.memory > 0 && usage.processes > 0 && usage.page_faults > 0, "{usage:?}");
     }
 }
