@@ -1,4 +1,4 @@
-//! A cgroup's CPU settings, throttling, peak memory and block I/O, in v1 and v2. Only `/metrics/cadvisor` reads them.
+//! A cgroup's limits, throttling, memory details and block I/O, in v1 and v2. Only `/metrics/cadvisor` reads them.
 
 use std::{collections::BTreeMap, fs};
 
@@ -29,6 +29,9 @@ pub struct Details {
     pub user_nanoseconds: u64,
     pub system_nanoseconds: u64,
     pub memory_peak: Option<u64>,
+    pub memory_limit_hits: u64,
+    pub mapped_file_bytes: u64,
+    pub threads_max: Option<u64>,
 }
 
 impl Cgroups {
@@ -45,6 +48,9 @@ impl Cgroups {
                 user_nanoseconds: field(&stat, "user_usec").saturating_mul(1000),
                 system_nanoseconds: field(&stat, "system_usec").saturating_mul(1000),
                 memory_peak: word("", "memory.peak", 0),
+                memory_limit_hits: field(&self.read("", path, "memory.events"), "max"),
+                mapped_file_bytes: field(&self.read("", path, "memory.stat"), "file_mapped"),
+                threads_max: word("", "pids.max", 0),
             };
         }
         // It counts hundredths of a second.
@@ -56,6 +62,9 @@ impl Cgroups {
             user_nanoseconds: field(&stat, "user").saturating_mul(10_000_000),
             system_nanoseconds: field(&stat, "system").saturating_mul(10_000_000),
             memory_peak: word("memory", "memory.max_usage_in_bytes", 0),
+            memory_limit_hits: word("memory", "memory.failcnt", 0).unwrap_or(0),
+            mapped_file_bytes: field(&self.read("memory", path, "memory.stat"), "total_mapped_file"),
+            threads_max: word("pids", "pids.max", 0),
         }
     }
 
@@ -137,6 +146,9 @@ mod tests {
             ("cpu/other/cpu.cfs_quota_us", "-1\n"),
             ("cpuacct/pod/cpuacct.stat", "user 2\nsystem 1\n"),
             ("memory/pod/memory.max_usage_in_bytes", "9\n"),
+            ("memory/pod/memory.failcnt", "5\n"),
+            ("memory/pod/memory.stat", "mapped_file 1\ntotal_mapped_file 6\n"),
+            ("pids/pod/pids.max", "7\n"),
             ("cpu/pod/cpu.stat", "nr_periods 10\nnr_throttled 4\nthrottled_time 7000\n"),
             ("blkio/pod/blkio.throttle.io_serviced_recursive", "8:0 Read 3\n8:0 Write 4\n8:0 Total 7\nTotal 7\n"),
             ("blkio/pod/blkio.throttle.io_service_bytes_recursive", "8:0 Read 1\n8:0 Write 2\n8:0 Sync 3\nTotal 3\n"),
@@ -146,6 +158,9 @@ mod tests {
             ("pod/cpu.max", "500 1000\n"),
             ("other/cpu.max", "max 1000\n"),
             ("pod/memory.peak", "9\n"),
+            ("pod/memory.events", "high 1\nmax 5\n"),
+            ("pod/memory.stat", "file 8\nfile_mapped 6\n"),
+            ("pod/pids.max", "7\n"),
             ("pod/cpu.stat", "user_usec 20000\nsystem_usec 10000\nnr_periods 10\nnr_throttled 4\nthrottled_usec 7\n"),
             ("pod/io.stat", "7:1 8:0 rbytes=1 wbytes=2 rios=3 wios=4 dbytes=5 dios=6\n"),
         ];
@@ -166,6 +181,9 @@ mod tests {
                 user_nanoseconds: 20_000_000,
                 system_nanoseconds: 10_000_000,
                 memory_peak: Some(9),
+                memory_limit_hits: 5,
+                mapped_file_bytes: 6,
+                threads_max: Some(7),
             };
             assert_eq!((cgroups.details("/pod"), cgroups.details("/other").quota_microseconds), (details, None));
             let io = BlockIo { reads: 3, writes: 4, read_bytes: 1, written_bytes: 2 };

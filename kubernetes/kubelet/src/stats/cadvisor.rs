@@ -35,7 +35,7 @@ type Series = (&'static str, MetricType, &'static str, fn(&Cgroup) -> Option<f64
 
 const CPU_USAGE: &str = "container_cpu_usage_seconds_total";
 
-const SERIES: [Series; 19] = [
+const SERIES: [Series; 22] = [
     (CPU_USAGE, COUNTER, "CPU time", |cgroup| Some(seconds(cgroup.usage.cpu))),
     ("container_memory_usage_bytes", GAUGE, "Memory in use", |cgroup| Some(number(cgroup.usage.memory))),
     ("container_memory_working_set_bytes", GAUGE, "Working set", |cgroup| Some(number(cgroup.usage.working_set))),
@@ -66,6 +66,15 @@ const SERIES: [Series; 19] = [
     ("container_memory_max_usage_bytes", GAUGE, "Peak memory", |cgroup| cgroup.details.memory_peak.map(number)),
     ("container_fs_inodes_total", GAUGE, "Inodes in the writable layer", |cgroup| Some(number(cgroup.root?.files))),
     ("container_threads", GAUGE, "Threads", |cgroup| Some(number(cgroup.usage.threads))),
+    ("container_threads_max", GAUGE, "Thread limit, 0 for none", |cgroup| {
+        Some(number(cgroup.details.threads_max.unwrap_or(0)))
+    }),
+    ("container_memory_failcnt", COUNTER, "Times that memory reached its limit", |cgroup| {
+        Some(number(cgroup.details.memory_limit_hits))
+    }),
+    ("container_memory_mapped_file", GAUGE, "Mapped page cache", |cgroup| {
+        Some(number(cgroup.details.mapped_file_bytes))
+    }),
     ("container_oom_events_total", COUNTER, "OOM kills", |cgroup| Some(number(cgroup.usage.oom_kills))),
 ];
 
