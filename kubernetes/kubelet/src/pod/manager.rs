@@ -49,6 +49,10 @@ fn name(pod: &Pod) -> Name {
     (pod.metadata.namespace.clone(), pod.metadata.name.clone())
 }
 
+fn is_mirrored_by(pod: &Pod, mirror: &Pod) -> bool {
+    spec::is_static(pod) && name(pod) == name(mirror)
+}
+
 struct PodManager {
     host: Arc<Host>,
     informer: Informer<Pod>,
@@ -156,13 +160,17 @@ impl PodManager {
         }
     }
 
-    /// The worker of a static pod maintains its mirror pod. A mirror pod without a static pod is deleted.
+    /// The worker of a static pod maintains its mirror pod, which is deleted when the static pod is removed and has
+    /// stopped.
     fn on_mirror_pod(&self, pod: &Arc<Pod>) {
         if let Some(static_pod) = self.static_pods.pods.iter().find(|static_pod| name(static_pod) == name(pod)) {
             if let Some(worker) = self.workers.get(static_pod.uid()) {
                 worker.mirror_changed.notify_one();
             }
-        } else if self.static_pods.complete && self.informer.get(pod.namespace(), pod.name()).is_some() {
+        } else if self.static_pods.complete
+            && self.informer.get(pod.namespace(), pod.name()).is_some()
+            && !self.workers.values().any(|worker| is_mirrored_by(&worker.desired.borrow(), pod))
+        {
             let (client, pod) = (self.host.client.clone(), pod.clone());
             host::task::spawn(async move {
                 if let Err(error) = source::force_delete(&client, &pod).await {
@@ -286,6 +294,19 @@ impl PodManager {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stopping_static_pod_keeps_its_mirror_pod() {
+        let pod = |name: &str, source: &str| {
+            let mut pod = Pod::default();
+            pod.metadata.name = name.into();
+            pod.metadata.annotations.insert(spec::CONFIG_SOURCE, source);
+            Arc::new(pod)
+        };
+        let mirror = pod("web", "file");
+        let stopping = [pod("web", "file"), pod("other", "file"), pod("web", "api")].map(mark_deleted);
+        assert_eq!(stopping.map(|pod| is_mirrored_by(&pod, &mirror)), [true, false, false]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_worker_that_panics_is_replaced() {
