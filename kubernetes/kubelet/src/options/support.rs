@@ -61,6 +61,8 @@ pub fn check(settings: &Settings) -> Result<Vec<String>, BadOption> {
         let name = format!("{gate}={state} in featureGates");
         match GATES.iter().find(|(known, _)| known == gate) {
             Some((_, fixed)) if state == fixed => {}
+            // This gate only permits `serverTLSBootstrap`.
+            Some(_) if gate == "RotateKubeletServerCertificate" && settings.document["serverTLSBootstrap"] != true => {}
             Some(_) => refused.push(name),
             None if SWITCHES.contains(&gate.as_str()) => {}
             None => ignored.push(name),

@@ -193,6 +193,14 @@ fn bad_values_are_refused_by_name() {
 }
 
 #[test]
+fn the_gate_of_serving_certificates_may_be_off_while_none_is_requested() {
+    let off = "featureGates: {RotateKubeletServerCertificate: false}";
+    read(off, &[]).unwrap();
+    let error = read(off, &["--rotate-server-certificates=true"]).unwrap_err().to_string();
+    assert!(error.contains("RotateKubeletServerCertificate"), "{error}");
+}
+
+#[test]
 fn files_are_combined_as_upstream_does() {
     let directory = tempfile::tempdir().unwrap();
     let more = "kubeReserved: {memory: 1Ki}\nstaticPodPath: manifests\n";
