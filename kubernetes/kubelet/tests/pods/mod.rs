@@ -372,7 +372,7 @@ async fn what_the_node_lacks_is_refused(api: &Api) {
     let containers = json!([{"name": "c", "volumeMounts": [mount]}]);
     create(api, "recursive", json!({"containers": containers, "volumes": [{"name": "v", "emptyDir": {}}]}));
     let recursive = outcome(api, "recursive").await;
-    assert!(recursive.contains(if old { "requested recursiveReadOnly" } else { "Running" }), "{recursive}");
+    assert!(recursive.contains(if old { "recursive read-only mode" } else { "Running" }), "{recursive}");
 }
 
 async fn a_container_waits_at_the_network_gate(

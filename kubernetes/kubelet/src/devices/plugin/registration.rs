@@ -89,7 +89,7 @@ async fn register(devices: &Arc<Devices>, name: &str, socket: &Path, versions: &
     } else if !is_extended_resource(name) {
         Err(format!("the ResourceName {name:?} is invalid"))
     } else {
-        Plugin::connect(name, socket).await.map_err(|error| error.to_string())
+        Plugin::connect(name, socket).await.map_err(|error| format!("failed to get device plugin options: {error}"))
     };
     let plugin = connected.inspect_err(|error| report(devices, "DevicePluginRegistrationFailed", error))?;
     info!(resource = name, socket = %socket.display(), "a device plugin has registered");

@@ -107,6 +107,7 @@ async fn bad_registrations_are_refused() {
         ("v1beta1", "a.sock", "kubernetes.io/gpu", "is invalid"),
         ("v1beta1", "a.sock", "example.com/a b", "is invalid"),
         ("v1beta1", SOCKET, GPU, "Unimplemented"),
+        ("v1beta1", SOCKET, GPU, "failed to get device plugin options"),
     ] {
         let error = device_plugin::register(node.directory.path(), version, endpoint, name).await.unwrap_err();
         assert!(error.message().contains(cause), "{error}");

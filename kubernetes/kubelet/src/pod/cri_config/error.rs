@@ -42,7 +42,10 @@ pub enum Error {
 
     #[error("cannot find volume \"{volume}\" to mount into container \"{container}\"")]
     MissingVolume { volume: Str, container: Str },
-    #[error("volume \"{0}\" requested recursiveReadOnly, which the container runtime does not support")]
+    #[error(
+        "failed to resolve recursive read-only mode: volume \"{0}\" requested recursive read-only mode, but it is not \
+         supported by the runtime"
+    )]
     RecursiveReadOnly(Str),
     #[error(transparent)]
     Volume(#[from] volume::Error),
