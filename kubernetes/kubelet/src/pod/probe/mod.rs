@@ -7,6 +7,7 @@ mod worker;
 use std::{
     collections::{HashMap, HashSet},
     sync::Arc,
+    time::Duration,
 };
 
 use api_types::{
@@ -91,7 +92,7 @@ impl Probes {
         for container in pod.spec.init_containers.iter().chain(&pod.spec.containers) {
             let running = observed.latest(&container.name).filter(|latest| latest.state == RuntimeState::Running);
             let Some(running) = running else { continue };
-            let started = self.is_started(pod, container, running);
+            let started = self.is_started(host, pod, container, running);
             for type_ in ProbeType::ALL {
                 let due = match type_ {
                     ProbeType::Startup => !started && !pod.is_deleted(),
@@ -121,15 +122,16 @@ impl Probes {
         self.results.lock().retain(|id, _| observed.containers.iter().any(|container| container.id == *id));
     }
 
-    fn is_started(&self, pod: &Pod, container: &Container, running: &RuntimeContainer) -> bool {
-        if container.startup_probe.is_none() {
-            return true;
-        }
+    fn is_started(&self, host: &Host, pod: &Pod, container: &Container, running: &RuntimeContainer) -> bool {
+        let Some(probe) = ProbeType::Startup.spec(container) else { return true };
         let mut results = self.results.lock();
         let results = results.entry(running.id.clone()).or_insert_with(|| {
             // The startup probe may have passed before this kubelet started.
             let passed = spec::container_statuses(pod)
                 .any(|status| status.container_id == running.reference && status.started == Some(true));
+            // The status of a static pod does not survive a restart of the kubelet.
+            let passed =
+                passed || (spec::is_static(pod) && has_outlived(probe, host.start_time.since(running.started)));
             ProbeResults { startup: passed.then_some(true), ..ProbeResults::default() }
         });
         results.startup == Some(true)
@@ -147,5 +149,31 @@ impl Probes {
             };
             worker.run(report).await;
         }))
+    }
+}
+
+/// Whether a container has run for so long that a startup probe which never passed would have stopped it.
+fn has_outlived(probe: &Probe, uptime: Duration) -> bool {
+    let attempts = i64::from(probe.failure_threshold) * i64::from(probe.period_seconds.max(probe.timeout_seconds));
+    uptime.as_secs() > (i64::from(probe.initial_delay_seconds) + attempts).unsigned_abs()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_startup_probe_is_outlived_only_after_its_last_attempt() {
+        for (timeout_seconds, last) in [(1, 35), (20, 65)] {
+            let probe = Probe {
+                initial_delay_seconds: 5,
+                period_seconds: 10,
+                timeout_seconds,
+                failure_threshold: 3,
+                ..Probe::default()
+            };
+            let outlived = [0, last, last + 1].map(|uptime| has_outlived(&probe, Duration::from_secs(uptime)));
+            assert_eq!(outlived, [false, false, true]);
+        }
     }
 }
