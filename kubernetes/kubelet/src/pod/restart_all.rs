@@ -4,17 +4,31 @@
 //! The container whose exit matched the rule stays in the runtime, and the time of that exit names the round. Each
 //! container is annotated with the round that the kubelet knew of when it created it. Those of earlier rounds are
 //! outdated, so a kubelet that restarts halfway continues correctly.
+//!
+//! The runtime does not tell a sidecar that failed from one that was stopped because its pod had finished. So the kubelet
+//! records that stop in the pod's directory before it sends a signal.
 
-use std::collections::HashSet;
+#![allow(clippy::disallowed_methods, reason = "the node's own files, never a volume")]
 
-use api_types::core::{ContainerRestartRuleAction::RestartAllContainers, Pod};
+use std::{collections::HashSet, fs, io};
+
+use api_types::{
+    ApiObject,
+    core::{ContainerRestartRuleAction::RestartAllContainers, Pod},
+};
 
 use super::state::WorkerState;
 use crate::{
+    blocking,
+    options::Options,
+    paths::pod_directory,
     runtime::observed::{Observed, RuntimeContainer, RuntimeState},
     spec::{self, Role},
     time::Time,
 };
+
+/// Has the id of the sandbox in which the pod finished. A static pod that is created again has the same directory.
+const FINISHED_FILE: &str = "finished-sandbox";
 
 pub fn has_rule(pod: &Pod) -> bool {
     let mut rules = pod.spec.all_containers().flat_map(|container| &container.restart_policy_rules);
@@ -50,15 +64,29 @@ pub fn start_group(pod: &Pod, observed: &Observed, first: &str) -> Vec<String> {
 
 /// Updates `state.outdated`, unless the pod has ended: then the kubelet's own signal causes its sidecars' exits.
 pub fn mark_outdated(pod: &Pod, observed: &Observed, state: &mut WorkerState, now: Time) {
-    // A restarted kubelet has lost `has_finished`, and must not repeat work that has succeeded.
-    let has_succeeded = !observed.sandboxes.iter().any(|sandbox| sandbox.ready)
-        && pod.spec.containers.iter().all(|container| {
-            let exited = observed.latest(&container.name).filter(|last| last.state == RuntimeState::Exited);
-            exited.is_some_and(|last| last.exit_code == 0 && !state.should_restart(pod, container, last))
-        });
-    if !(state.has_finished || has_succeeded || state.is_terminating(pod)) {
+    if !(state.has_finished(observed) || state.is_terminating(pod)) {
         state.outdated = outdated(pod, observed, now);
     }
+}
+
+/// Stores `state.finished_sandbox` for the next kubelet.
+pub async fn save_finished(options: &Options, pod: &Pod, state: &WorkerState) -> io::Result<()> {
+    let Some(sandbox) = state.finished_sandbox.clone().filter(|_| has_rule(pod)) else { return Ok(()) };
+    let path = pod_directory(options, pod.uid()).join(FINISHED_FILE);
+    blocking::on_path(&path.clone(), move || host::atomic::replace(&path, sandbox.as_bytes(), 0o644)).await
+}
+
+/// Sets `state.finished_sandbox` to what an earlier kubelet has stored.
+pub async fn load_finished(options: &Options, pod: &Pod, state: &mut WorkerState) -> io::Result<()> {
+    if has_rule(pod) && !state.is_terminating(pod) {
+        let path = pod_directory(options, pod.uid()).join(FINISHED_FILE);
+        state.finished_sandbox = match blocking::on_path(&path.clone(), move || fs::read_to_string(&path)).await {
+            Ok(sandbox) => Some(sandbox),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(error),
+        };
+    }
+    Ok(())
 }
 
 /// Ids of the containers that have to be replaced.
@@ -71,4 +99,28 @@ fn outdated(pod: &Pod, observed: &Observed, now: Time) -> HashSet<String> {
             && spec::role(pod, &container.name).is_some_and(|role| role != Role::Ephemeral)
     });
     outdated.map(|container| container.id.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_next_kubelet_learns_that_a_pod_has_finished() {
+        let root = tempfile::tempdir().unwrap();
+        let options = Options { root_dir: root.path().to_owned(), ..Options::default() };
+        let init = json!([{"name": "s", "restartPolicyRules": [{"action": "RestartAllContainers"}]}]);
+        let pod: Pod = spec::fixture(json!({"metadata": {"uid": "u"}, "spec": {"initContainers": init}}));
+        let mut next = WorkerState::default();
+        load_finished(&options, &pod, &mut next).await.unwrap();
+        assert_eq!(next.finished_sandbox, None);
+
+        fs::create_dir_all(pod_directory(&options, "u")).unwrap();
+        let first = WorkerState { finished_sandbox: Some("s0".to_owned()), ..WorkerState::default() };
+        save_finished(&options, &pod, &first).await.unwrap();
+        load_finished(&options, &pod, &mut next).await.unwrap();
+        assert_eq!(next.finished_sandbox, first.finished_sandbox);
+    }
 }

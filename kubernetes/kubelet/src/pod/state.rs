@@ -1,4 +1,4 @@
-//! What a pod's worker knows beyond the runtime's state. None of it is persisted: a restarted kubelet rebuilds it.
+//! What a pod's worker knows beyond the runtime's state. A restarted kubelet rebuilds all but `finished_sandbox`.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -13,7 +13,10 @@ use api_types::{
 
 use super::allocation::Allocation;
 use crate::{
-    runtime::{labels, observed::RuntimeContainer},
+    runtime::{
+        labels,
+        observed::{Observed, RuntimeContainer},
+    },
     spec,
     termination::Termination,
     time::Time,
@@ -37,8 +40,8 @@ pub struct WorkerState {
     pub replaced: HashSet<String>,
     /// Ids of containers that a `RestartAllContainers` rule replaces.
     pub outdated: HashSet<String>,
-    /// Whether this kubelet has begun to stop the pod for good while its sandbox worked.
-    pub has_finished: bool,
+    /// The id of the sandbox in which the pod's work ended. `restart_all` stores it.
+    pub finished_sandbox: Option<String>,
     /// Ids of sandboxes that this kubelet has stopped. The runtime shows a sandbox that died the same way, but that one
     /// holds its address and host ports until it is stopped.
     pub stopped_sandboxes: HashSet<String>,
@@ -58,6 +61,11 @@ impl WorkerState {
     /// Whether the pod must not start anything any more.
     pub fn is_terminating(&self, pod: &Pod) -> bool {
         pod.is_deleted() || self.termination.is_some() || pod.is_terminal()
+    }
+
+    /// Whether the pod's work has ended in its newest sandbox.
+    pub fn has_finished(&self, observed: &Observed) -> bool {
+        observed.sandboxes.first().is_some_and(|newest| self.finished_sandbox.as_ref() == Some(&newest.id))
     }
 
     /// Takes over the restarts that an earlier kubelet has reported as waiting.

@@ -52,9 +52,10 @@ pub enum Step {
 }
 
 impl Step {
-    /// Whether this step ends the pod for another reason than the loss of its sandbox.
-    pub fn finishes(&self, pod: &Pod, observed: &Observed) -> bool {
-        matches!(self, Self::StopPod { recreate: false }) && observed.usable_sandbox(pod.spec.host_network).is_some()
+    /// The id of the working sandbox that this step stops because the pod's work has ended.
+    pub fn finishes(&self, pod: &Pod, observed: &Observed, state: &WorkerState) -> Option<String> {
+        let sandbox = observed.usable_sandbox(pod.spec.host_network)?;
+        (matches!(self, Self::StopPod { recreate: false }) && !state.is_terminating(pod)).then(|| sandbox.id.clone())
     }
 
     /// The ids of the containers that this step stops in order to run them again. Their exit codes say nothing about
@@ -105,6 +106,9 @@ pub fn next(pod: &Pod, observed: &Observed, state: &WorkerState, now: Time) -> S
     let Some(sandbox) = observed.usable_sandbox(pod.spec.host_network) else {
         return without_sandbox(pod, observed, state, retry_at);
     };
+    if state.has_finished(observed) {
+        return terminate(pod, observed, state);
+    }
     // The newest container is stopped first, so that sidecars outlive the containers that they serve.
     if let Some(outdated) = observed.containers.iter().find(|one| one.may_run() && state.outdated.contains(&one.id)) {
         let message = format!("Stopping container {} to restart all containers", outdated.name);

@@ -126,6 +126,13 @@ impl Worker {
                     continue;
                 }
             };
+            if !self.admission_done
+                && let Err(error) = restart_all::load_finished(&self.host.options, &pod, &mut self.state).await
+            {
+                warn!(%error, pod = pod.name(), "cannot read whether the pod has finished, retrying");
+                tokio::time::sleep(RETRY).await;
+                continue;
+            }
             let (mut desired, is_first) = (self.signals.desired.clone(), !self.admission_done);
             let (mut termination, mut shutdown) = (self.signals.termination.clone(), self.host.shutting_down.clone());
             let was_shutting_down = *shutdown.borrow();
@@ -181,7 +188,7 @@ impl Worker {
                 }
                 step => {
                     self.state.replaced.extend(step.replaces(&pod, &observed));
-                    self.state.has_finished |= step.finishes(&pod, &observed);
+                    self.record_finish(&step, &pod, &observed).await;
                     let (mut desired, mut termination) =
                         (self.signals.desired.clone(), self.signals.termination.clone());
                     let earlier = self.state.termination.clone();
@@ -241,6 +248,15 @@ impl Worker {
         }
         self.admission_done = true;
         Ok(())
+    }
+
+    async fn record_finish(&mut self, step: &Step, pod: &Pod, observed: &Observed) {
+        let Some(sandbox) = step.finishes(pod, observed, &self.state) else { return };
+        self.state.finished_sandbox = Some(sandbox);
+        // A full disk must not keep the sidecars running.
+        if let Err(error) = restart_all::save_finished(&self.host.options, pod, &self.state).await {
+            warn!(%error, pod = pod.name(), "cannot record that the pod has finished");
+        }
     }
 
     async fn collect_garbage(&mut self, pod: &Pod, observed: &Observed) {

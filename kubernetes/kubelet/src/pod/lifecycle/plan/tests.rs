@@ -77,7 +77,9 @@ impl World {
 
     fn take(&mut self, step: Step) {
         self.state.replaced.extend(step.replaces(&self.pod, &self.observed));
-        self.state.has_finished |= step.finishes(&self.pod, &self.observed);
+        if let Some(sandbox) = step.finishes(&self.pod, &self.observed, &self.state) {
+            self.state.finished_sandbox = Some(sandbox);
+        }
         match step {
             Step::Fail(termination) => self.state.termination = Some(termination),
             Step::MountVolumes => self.state.volumes = VolumeState::Mounted,
@@ -487,13 +489,22 @@ fn the_stop_of_a_sidecar_does_not_run_a_finished_pod_again() {
 }
 
 #[test]
-fn a_restarted_kubelet_does_not_repeat_a_success_for_a_stopped_sidecar() {
-    let mut world = with_watching_sidecar();
-    world.exit("c", 0);
-    world.take(Step::StopPod { recreate: false });
-    world.state = WorkerState::default();
-    assert!(!world.run().contains(&"sandbox 1".to_owned()));
-    assert_eq!(world.phase(), "Succeeded");
+fn a_restarted_kubelet_does_not_run_a_finished_pod_again() {
+    for (code, phase) in [(0, "Succeeded"), (1, "Failed")] {
+        for sandbox_runs in [true, false] {
+            let mut world = with_watching_sidecar();
+            let sandboxes = world.observed.sandboxes.clone();
+            world.exit("c", code);
+            world.take(Step::StopPod { recreate: false });
+            if sandbox_runs {
+                world.observed.sandboxes = sandboxes;
+            }
+            let finished_sandbox = world.state.finished_sandbox.take();
+            world.state = WorkerState { finished_sandbox, ..WorkerState::default() };
+            assert_eq!(world.run(), ["stop all", "unmount"]);
+            assert_eq!(world.phase(), phase);
+        }
+    }
 }
 
 #[test]
