@@ -106,7 +106,7 @@ pub fn next(pod: &Pod, observed: &Observed, state: &WorkerState, now: Time) -> S
     let Some(sandbox) = observed.usable_sandbox(pod.spec.host_network) else {
         return without_sandbox(pod, observed, state, retry_at);
     };
-    if state.has_finished(observed) {
+    if state.has_finished(observed) || all_done(pod, observed, state) {
         return terminate(pod, observed, state);
     }
     // The newest container is stopped first, so that sidecars outlive the containers that they serve.
@@ -189,7 +189,6 @@ impl Planner<'_> {
     }
 
     fn regular_containers(&self) -> Step {
-        let mut keep_running = false;
         for container in &self.pod.spec.containers {
             let last = self.observed.latest(&container.name);
             let step = match last.map(|last| (last, last.state)) {
@@ -201,9 +200,8 @@ impl Planner<'_> {
             if let Some(step) = step {
                 return step;
             }
-            keep_running = true;
         }
-        if keep_running { self.wait() } else { terminate(self.pod, self.observed, self.state) }
+        self.wait()
     }
 
     fn wait(&self) -> Step {
@@ -279,19 +277,23 @@ fn active_deadline(pod: &Pod) -> Option<Time> {
     (started != Time(0)).then(|| started + Duration::from_secs(seconds))
 }
 
+/// Returns `None` for a container that has not exited.
+fn restarts(pod: &Pod, container: &Container, observed: &Observed, state: &WorkerState) -> Option<bool> {
+    let last = observed.latest(&container.name).filter(|last| last.state == RuntimeState::Exited)?;
+    Some(state.should_restart(pod, container, last))
+}
+
+/// Whether all regular containers have exited for good.
+fn all_done(pod: &Pod, observed: &Observed, state: &WorkerState) -> bool {
+    pod.spec.containers.iter().all(|container| restarts(pod, container, observed, state) == Some(false))
+}
+
 fn without_sandbox(pod: &Pod, observed: &Observed, state: &WorkerState, retry_at: Option<Time>) -> Step {
     let ran_before = !observed.sandboxes.is_empty() && !observed.containers.is_empty();
-    let containers = &pod.spec.containers;
-    // The result is `None` for a container that has not exited.
-    let restarts = |container: &Container| {
-        let last = observed.latest(&container.name).filter(|last| last.state == RuntimeState::Exited)?;
-        Some(state.should_restart(pod, container, last))
-    };
-    let all_done = containers.iter().all(|container| restarts(container) == Some(false));
     // A container's own policy and rules take precedence over the pod's.
     let never = pod.spec.restart_policy == RestartPolicy::Never
-        && containers.iter().all(|container| restarts(container) != Some(true));
-    if ran_before && (all_done || never) {
+        && pod.spec.containers.iter().all(|container| restarts(pod, container, observed, state) != Some(true));
+    if ran_before && (all_done(pod, observed, state) || never) {
         return terminate(pod, observed, state);
     }
     if needs_stop(observed, state) {

@@ -182,6 +182,18 @@ fn containers_wait_for_the_startup_probe_of_a_sidecar() {
 }
 
 #[test]
+fn a_sidecar_does_not_restart_after_the_last_regular_container() {
+    let init = json!([{"name": "s", "restartPolicy": "Always"}, {"name": "t", "restartPolicy": "Always"}]);
+    let mut world =
+        World::new(json!({"restartPolicy": "Never", "initContainers": init, "containers": [{"name": "c"}]}));
+    world.run();
+    world.exit("c", 0);
+    world.exit("t", 0);
+    assert_eq!(world.run(), ["stop all", "unmount"]);
+    assert_eq!(world.phase(), "Succeeded");
+}
+
+#[test]
 fn the_restart_backoff_doubles_up_to_its_maximum() {
     let mut world = World::new(json!({"containers": [{"name": "c"}]}));
     assert_eq!(world.run(), ["mount", "sandbox 0", "start c"]);
