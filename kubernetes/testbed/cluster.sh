@@ -100,6 +100,7 @@ start_cluster() {
 }
 
 # Boots a further host for a kubelet alone: with containerd, the images, a bridge for pods, and /etc/kubelet.yaml.
+# OCI_RUNTIME names a program to use instead of runc.
 prepare_kubelet_host() {
   local host=$1
   hosts up "$host"
@@ -111,6 +112,9 @@ version = 2
   sandbox_image = "registry.k8s.io/pause:3.10"
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = "/usr/lib/cni"
+  [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
+    runtime_type = "io.containerd.runc.v2"
+    options = { BinaryName = "${OCI_RUNTIME:-runc}" }
 END
   hosts run "$host" tee /etc/cni/net.d/pods.conflist >/dev/null <<END
 {"cniVersion": "0.4.0", "name": "pods", "plugins": [{"type": "bridge", "isDefaultGateway": true,

@@ -148,7 +148,7 @@ class Case:
             "hostNetwork": self.host_network,
             "dnsPolicy": "Default",
             "automountServiceAccountToken": not self.host_network,
-            "volumes": [{"name": "shared", "hostPath": {"path": directory}}],
+            "volumes": [{"name": "shared", "hostPath": {"path": directory}}, {"name": "run", "emptyDir": {}}],
             "initContainers": [container_spec(one, http) for one in self.containers if one.role != "main"],
             "containers": [container_spec(one, http) for one in self.containers if one.role == "main"],
         }
@@ -183,7 +183,8 @@ def container_spec(container: Container, http: Json) -> Json:
         "imagePullPolicy": "Never",
         "command": ["sh", "-c", script],
         "workingDir": "/shared",
-        "volumeMounts": [{"name": "shared", "mountPath": "/shared"}],
+        # The image has no /run, without which crun 1.8.1 cannot mount the token.
+        "volumeMounts": [{"name": "shared", "mountPath": "/shared"}, {"name": "run", "mountPath": "/run"}],
     }
     for probe, kind in container.probes.items():
         timing = {"periodSeconds": 5 if kind == "exec" else 2, "timeoutSeconds": LONG_SECONDS, "failureThreshold": 1}
