@@ -169,3 +169,31 @@ fn of_core_events(fields: &FieldSelector) -> Result<FieldSelector, schema::Selec
     let core = schema::resource("", "v1", "events").expect("events are built in");
     FieldSelector::parse(&terms.collect::<Vec<String>>().join(","), core)
 }
+
+#[cfg(test)]
+mod tests {
+    use client::mvccpb::{self, KeyValue, event::EventType};
+
+    use super::*;
+    use crate::{catalog::Catalog, config::Config};
+
+    #[test]
+    fn the_shortcut_for_a_node_agrees_with_the_selector() {
+        let catalog = Catalog::new(&Config::default());
+        let pods = catalog.preferred("", "pods").unwrap();
+        let values = [r#"{"spec":{"nodeName":"a"}}"#, r#"{"spec":{"nodeName":"b"}}"#, "{}", r#"{"spec":"#, "noise", ""];
+        let kv =
+            |value: &'static str| (!value.is_empty()).then(|| KeyValue { value: value.into(), ..KeyValue::default() });
+        let fields = ["spec.nodeName=a", "spec.nodeName=", "spec.nodeName!=a", "spec.nodeName=a,status.phase=Failed"];
+        for (labels, fields) in fields.into_iter().flat_map(|fields| [("", fields), ("app=web", fields)]) {
+            let selection = SelectionPredicate::read(labels, fields, "", pods).unwrap();
+            let filter = selection.clone().into_filter(pods, String::new());
+            for (new, old) in values.into_iter().flat_map(|new| values.map(|old| (new, old))) {
+                let kind = if new.is_empty() { EventType::Delete } else { EventType::Put };
+                let event = Event::from(mvccpb::Event { r#type: kind.into(), kv: kv(new), prev_kv: kv(old) });
+                let expected = event.kind_for_filter(&selection.projection, |pod| selection.matches(pod));
+                assert_eq!(filter.event_kind(&event), expected, "{labels} {fields}: {old} to {new}");
+            }
+        }
+    }
+}

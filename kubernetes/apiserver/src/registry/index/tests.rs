@@ -7,15 +7,17 @@ use std::{
 
 use bytes::Bytes;
 use client::{Client, Put};
+use futures::{FutureExt, future::join_all};
 use serde_json::json;
 
 use super::{Detail, ENTRIES_BYTES_MAX, Phase, Query, cache::Cached, follow::Index, select, state::Parsed};
 use crate::{
-    api::Status,
+    api::{Status, User},
+    budget::{self, Budget, Pool, Purpose},
     catalog::Resource,
     config::Config,
     registry::{Registry, list, selection::SelectionPredicate, watch::tests::store::Store},
-    storage::{At, Storage, value},
+    storage::{At, Cursor, Storage, value},
 };
 
 const PREFIX: &str = "/registry/pods/";
@@ -155,4 +157,21 @@ async fn items_do_not_keep_the_buffer_of_an_object_that_did_not_match() {
     let items = listing.next_whole().await.unwrap().unwrap();
     assert_eq!(items.len(), 19);
     assert!(items.iter().all(|item| item.key.is_unique() && item.value.is_unique()));
+}
+
+/// A page is charged before its size is known, so only the number of reads bounds what a client's lists fetch at once.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn many_lists_of_one_client_take_turns_at_the_store() {
+    let (cluster, pool) = (Cluster::start().await, Arc::new(Pool::new(2, 128 << 20)));
+    let cursor = Cursor::below(cluster.registry.storage.clone(), PREFIX.to_owned(), At::Newest);
+    let lists = async move {
+        let mut cursors = vec![cursor; 20];
+        let mut pages = join_all(cursors.iter_mut().map(Cursor::next));
+        assert!(futures::poll!(&mut pages).is_pending());
+        assert!(tokio::task::unconstrained(budget::page_read("")).now_or_never().is_none());
+        assert!(pages.await.into_iter().all(|page| page.unwrap().len() == 40));
+    };
+    let budget = Budget::new(&pool, pool.flow_of(&User::default(), "a"), Purpose::Read);
+    // On the only worker, no response arrives between the two polls.
+    tokio::spawn(async move { budget.run(lists.boxed(), || {}).await }).await.unwrap().unwrap();
 }
