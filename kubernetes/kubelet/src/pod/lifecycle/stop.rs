@@ -1,6 +1,6 @@
 //! Stops containers gracefully: the `preStop` hook, then the stop signal, then SIGKILL when the grace period is over.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, pin::pin, time::Duration};
 
 use api_client::Kind;
 use api_types::{
@@ -8,7 +8,10 @@ use api_types::{
     core::{Container, Pod},
 };
 use futures::future::join_all;
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
 use tonic::Status;
 
 use super::{hooks, plan::StopReason};
@@ -52,34 +55,49 @@ pub async fn container(
 ) -> Result<(), Status> {
     let container = spec::container(pod, name).map(|(_, container)| container);
     host.container_event(pod, name, Kind::Normal, "Killing", message);
-    let grace = grace_period(pod, container, reason);
-    let left = pre_stop(host, pod, container, id, address, grace, Instant::now()).await;
-    host.runtime.stop_container(id, if reason == StopReason::RestartAll { Duration::ZERO } else { left }).await
+    let grace = Grace { seconds: grace_period(pod, container, reason), since: Instant::now() };
+    let stop =
+        |left| host.runtime.stop_container(id, if reason == StopReason::RestartAll { Duration::ZERO } else { left });
+    grace.run(pre_stop(host, pod, container, id, address), async {}, stop).await
 }
 
-/// Runs the container's hook if it has one and time is left. Returns the rest of the grace period.
-async fn pre_stop(
-    host: &Host,
-    pod: &Pod,
-    container: Option<&Container>,
-    id: &str,
-    address: Option<&str>,
-    grace: i64,
-    since: Instant,
-) -> Duration {
-    let grace = Duration::from_secs(u64::try_from(grace).unwrap_or(0));
-    let left = || grace.saturating_sub(since.elapsed());
+/// Runs the container's hook if it has one.
+async fn pre_stop(host: &Host, pod: &Pod, container: Option<&Container>, id: &str, address: Option<&str>) {
     if let Some(container) = container
         && let Some(handler) = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.as_ref())
-        && !left().is_zero()
+        && let Err(error) = hooks::run(host, pod, container, id, address, handler).await
     {
-        let hook = hooks::run(host, pod, container, id, address, handler);
-        if let Ok(Err(error)) = tokio::time::timeout(left(), hook).await {
-            tracing::debug!(%error, pod = pod.name(), "the preStop hook failed");
-            host.container_event(pod, &container.name, Kind::Warning, "FailedPreStopHook", "PreStopHook failed");
-        }
+        tracing::debug!(%error, pod = pod.name(), "the preStop hook failed");
+        host.container_event(pod, &container.name, Kind::Warning, "FailedPreStopHook", "PreStopHook failed");
     }
-    left().max(MIN_GRACE_PERIOD)
+}
+
+/// A grace period that has begun.
+struct Grace {
+    seconds: i64,
+    since: Instant,
+}
+
+impl Grace {
+    fn left(&self) -> Duration {
+        Duration::from_secs(u64::try_from(self.seconds).unwrap_or(0)).saturating_sub(self.since.elapsed())
+    }
+
+    /// Waits for the `hook` and then for the container's `turn` while time is left, and calls `stop` with the rest.
+    async fn run<F: Future>(
+        self,
+        hook: impl Future<Output = ()>,
+        turn: impl Future<Output = ()>,
+        stop: impl FnOnce(Duration) -> F,
+    ) -> F::Output {
+        // Dropping the hook kills its process. One that overruns ends only with its container, as upstream's does.
+        let mut hook = pin!(hook);
+        if !self.left().is_zero() {
+            let _ = timeout(self.left(), &mut hook).await;
+            let _ = timeout(self.left(), turn).await;
+        }
+        stop(self.left().max(MIN_GRACE_PERIOD)).await
+    }
 }
 
 /// Stops all containers in parallel. Sidecars get their signal after the other containers have exited, in reverse
@@ -116,12 +134,10 @@ pub async fn pod(
         let (exited, mut exits) = (&exited, exited.subscribe());
         let with_hook = spec::container(pod, &container.name).map(|(_, container)| container).filter(|_| !repeated);
         async move {
-            let left = pre_stop(host, pod, with_hook, &container.id, observed.pod_address(), grace, since).await;
-            let waiting_since = Instant::now();
-            let all_exited = exits.wait_for(|exited| wait_for.iter().all(|id| exited.contains(id)));
-            let _ = tokio::time::timeout(left, all_exited).await;
-            let left = left.saturating_sub(waiting_since.elapsed()).max(MIN_GRACE_PERIOD);
-            let stopped = host.runtime.stop_container(&container.id, left).await;
+            let hook = pre_stop(host, pod, with_hook, &container.id, observed.pod_address());
+            let turn = async { drop(exits.wait_for(|exited| wait_for.iter().all(|id| exited.contains(id))).await) };
+            let stop = |left| host.runtime.stop_container(&container.id, left);
+            let stopped = Grace { seconds: grace, since }.run(hook, turn, stop).await;
             exited.send_modify(|exited| exited.push(container.id.clone()));
             stopped
         }
@@ -139,4 +155,23 @@ pub async fn pod(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hook_that_overruns_lives_on_and_the_stop_is_not_delayed() {
+        let (since, (alive, process)) = (Instant::now(), watch::channel(()));
+        let hook = async move {
+            let _process = process;
+            pending::<()>().await;
+        };
+        let stop = |left| ready((since.elapsed().as_secs(), left, alive.is_closed()));
+        assert_eq!(Grace { seconds: 30, since }.run(hook, pending(), stop).await, (30, MIN_GRACE_PERIOD, false));
+        assert!(alive.is_closed());
+    }
 }
