@@ -178,6 +178,6 @@ mod tests {
         };
         assert!(with("Enabled", true).unwrap() && with("IfPossible", true).unwrap());
         assert!(!with("Disabled", true).unwrap() && !with("IfPossible", false).unwrap());
-        assert!(with("Enabled", false).unwrap_err().to_string().contains("recursiveReadOnly"));
+        assert!(with("Enabled", false).unwrap_err().to_string().contains("recursive read-only mode"));
     }
 }
