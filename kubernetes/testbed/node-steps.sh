@@ -4,18 +4,18 @@
 # port, which Rudder refuses.
 set -euo pipefail
 [[ -d /run/hosts && $(hostname) = "h${I:-}" ]] || { echo "run script/test-node instead" >&2; exit 2; }
-export PATH=/run/bin:/usr/sbin:/usr/bin HOME=/run/work KUBECONFIG=/run/work/kubeconfig
+export PATH=/run/bin:/usr/sbin:/usr/bin HOME=/run/suite KUBECONFIG=/run/suite/kubeconfig
 await() { timeout 180 sh -c 'until "$@" >/dev/null 2>&1; do sleep 1; done' - "$@" || { echo "timed out: $*"; exit 1; }; }
 # start NAME COMMAND…: the specs restart the kubelet through systemd, and find its unit also after it has exited.
 start() { systemd-run --unit "$1" --remain-after-exit --same-dir -p "StandardOutput=append:/run/out/$1.log" "${@:2}"; }
 
-mkdir -p /run/{bin,out,disk,work/{kubelet.conf.d,static-pods}} /etc/cni/net.d
+mkdir -p /run/{bin,out,disk,suite/{kubelet.conf.d,static-pods}} /etc/cni/net.d
 for file in "$1"/*; do touch "/run/bin/${file##*/}"; mount --bind "$file" "/run/bin/${file##*/}"; done
 touch /run/bin/rudder
 mount --bind "$2" /run/bin/rudder
 mount --bind "$3" /run/out
 printf '#!/bin/sh\nexec "$@"\n' | install /dev/stdin /usr/bin/sudo
-cd /run/work
+cd /run/suite
 ip address add "10.88.0.$I/24" dev eth0
 ip route add default dev eth0
 
@@ -69,7 +69,7 @@ current-context: test
 END
 start etcd etcd --data-dir /run/etcd --heartbeat-interval 500 --election-timeout 2500
 await curl -f http://127.0.0.1:2379/health
-start apiserver rudder apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address "10.88.0.$I" --cert-dir /run/work \
+start apiserver rudder apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address "10.88.0.$I" --cert-dir /run/suite \
   --service-cluster-ip-range 10.0.0.0/24 --authorization-mode AlwaysAllow --token-auth-file tokens --allow-privileged \
   --service-account-issuer https://kubernetes.default.svc --service-account-{,signing-}key-file=key \
   --disable-admission-plugins ServiceAccount,TaintNodesByCondition --kubelet-preferred-address-types InternalIP
@@ -86,7 +86,7 @@ authentication: {anonymous: {enabled: true}, webhook: {enabled: false}}
 authorization: {mode: AlwaysAllow}
 failSwapOn: false
 failCgroupV1: false
-staticPodPath: /run/work/static-pods
+staticPodPath: /run/suite/static-pods
 fileCheckFrequency: 10s
 volumeStatsAggPeriod: 10s
 serializeImagePulls: false
