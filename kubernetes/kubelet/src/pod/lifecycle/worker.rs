@@ -130,6 +130,7 @@ impl Worker {
                 && let Err(error) = restart_all::load_finished(&self.host.options, &pod, &mut self.state).await
             {
                 warn!(%error, pod = pod.name(), "cannot read whether the pod has finished, retrying");
+                // A backoff: no event says that the disk works again.
                 tokio::time::sleep(RETRY).await;
                 continue;
             }
