@@ -36,6 +36,13 @@ save_logs() {
   done
 }
 
+# eventually COMMAND…: repeats it until it succeeds, for at most `patience` seconds. Its last output is in $out/attempt.
+eventually() {
+  local end=$((SECONDS + ${patience:-180}))
+  # Poll: the commands ask other programs, which announce nothing.
+  until "$@" >"$out/attempt" 2>&1; do [ $SECONDS -lt $end ] || fail "not in time: $*: $(tail -n 5 "$out/attempt")"; sleep 1; done
+}
+
 await_node() {
   local end=$((SECONDS + 180))
   until admin kubectl wait --for=condition=Ready "node/h$1" >/dev/null 2>&1; do
