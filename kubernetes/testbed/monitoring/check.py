@@ -1,21 +1,25 @@
-"""Asks the Prometheus of a test host.
+"""Asks the Prometheus of a test host, or the one at the address PROMETHEUS. NAMESPACE is that of workload.yaml.
 
 check.py healthy CHART   waits for enough samples, then prints the alerts and a table of the dashboards' panels
 check.py alert NAME…     waits until these alerts are pending or firing
 """
 
 import json
+import os
 import re
 import sys
 import time
 import urllib.parse
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 from configure import Object, read_chart
 
+ADDRESS = os.environ.get("PROMETHEUS", "127.0.0.1:9090")
+NAMESPACE = os.environ.get("NAMESPACE", "default")
+WORKLOAD = f'kube_pod_info{{namespace="{NAMESPACE}",pod=~"web-.*"}}'
 # The start of the cluster must have left the five minutes that most rates cover.
 SAMPLING_SECONDS = 390
 ALERT_SECONDS = 300
@@ -38,7 +42,7 @@ if BLOCK_IO.exists() and ":" not in BLOCK_IO.read_text():
 
 def ask(path: str, **parameters: str) -> Any:
     data = urllib.parse.urlencode(parameters).encode() if parameters else None
-    with urllib.request.urlopen(f"http://127.0.0.1:9090/api/v1/{path}", data, timeout=60) as response:
+    with urllib.request.urlopen(f"http://{ADDRESS}/api/v1/{path}", data, timeout=60) as response:
         return json.load(response)["data"]
 
 
@@ -54,12 +58,12 @@ def panels(parent: Object) -> Iterator[Object]:
 
 def variables(dashboard: str) -> dict[str, str]:
     """What a user would select to see the workload."""
-    pod = query('kube_pod_info{namespace="default",pod=~"web-.*"}')[0]["metric"]
+    pod = query(WORKLOAD)[0]["metric"]
     return {
         "cluster": "kube-etcd" if dashboard == "etcd" else "",
-        "instance": ".*",
+        "instance": f"{pod['host_ip']}:9100" if dashboard.startswith("node") else ".*",
         "job": "coredns",
-        "namespace": "default",
+        "namespace": NAMESPACE,
         "node": pod["node"],
         "pod": pod["pod"],
         "type": "deployment",
@@ -75,7 +79,8 @@ def check_dashboard(name: str, dashboard: Object, problems: list[str]) -> None:
     for panel in panels(dashboard):
         templates = [target["expr"] for target in panel.get("targets", []) if target.get("expr")]
         expressions = [re.sub(r"\$\{?(\w+)\}?", lambda found: values.get(found[1], found[0]), text) for text in templates]
-        empty = [expression for expression in expressions if not query(expression)]
+        # The node dashboards hide a series while it is zero.
+        empty = [expression for expression in expressions if not query(expression.replace(" != 0", ""))]
         for expression in empty:
             if not any(re.search(pattern, expression) for pattern in KNOWN_EMPTY):
                 problems.append(f"{name}, {panel['title']}: no series for {' '.join(expression.split())}")
@@ -86,26 +91,38 @@ def check_dashboard(name: str, dashboard: Object, problems: list[str]) -> None:
     print(f"| {dashboard['title']} | {with_data} of {total} | {', '.join(notes)} |")
 
 
-def healthy(chart: str) -> list[str]:
-    time.sleep(SAMPLING_SECONDS)
+def check_rules(is_false: Callable[[Object], bool]) -> list[str]:
     targets = ask("targets")["activeTargets"]
     problems = [f"{target['scrapeUrl']}: {target['lastError']}" for target in targets if target["health"] != "up"]
     rules = [rule for group in ask("rules")["groups"] for rule in group["rules"]]
     problems += [f"rule {rule['name']}: {rule.get('lastError')}" for rule in rules if rule["health"] != "ok"]
     active = ask("alerts")["alerts"]
-    problems += [f"{alert['state']}: {alert['labels']}" for alert in active if alert["labels"]["alertname"] != "Watchdog"]
+    problems += [f"{alert['state']}: {alert['labels']}" for alert in active if is_false(alert)]
     names = sorted({alert["labels"]["alertname"] for alert in active})
     if "Watchdog" not in names:
         problems.append("Watchdog does not fire")
     alerting = sum(rule["type"] == "alerting" for rule in rules)
-    print(f"{len(targets)} targets, {alerting} alert rules. Pending or firing: {', '.join(names)}\n")
+    print(f"{len(targets)} targets, {alerting} alert rules, {len(rules) - alerting} recording rules.")
+    print(f"Pending or firing: {', '.join(names)}\n")
+    return problems
+
+
+def check_dashboards(chart: str, names: re.Pattern[str]) -> list[str]:
+    if not query(WORKLOAD):
+        return [f"no series for {WORKLOAD}"]
+    problems: list[str] = []
     print("| dashboard | panels with data | empty panels |\n|---|---|---|")
     files = [file for item in read_chart(chart) if item["kind"] == "ConfigMap" for file in item["data"].items()]
     dashboards = [(name.removesuffix(".json"), text) for name, text in files if name.endswith(".json")]
-    dashboards = [(name, text) for name, text in dashboards if DASHBOARDS.fullmatch(name)]
+    dashboards = [(name, text) for name, text in dashboards if names.fullmatch(name)]
     for name, text in dashboards:
         check_dashboard(name, json.loads(text), problems)
     return problems if dashboards else [*problems, "the chart has no dashboards"]
+
+
+def healthy(chart: str) -> list[str]:
+    time.sleep(SAMPLING_SECONDS)
+    return check_rules(lambda alert: alert["labels"]["alertname"] != "Watchdog") + check_dashboards(chart, DASHBOARDS)
 
 
 def alert(*names: str) -> list[str]:

@@ -15,7 +15,11 @@ import yaml
 
 Object = dict[str, Any]
 SECRETS = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-CREDENTIALS = {"bearer_token_file": f"{SECRETS}/token", "tls_config": {"ca_file": f"{SECRETS}/ca.crt"}}
+API_FROM_HOST = {
+    "api_server": "https://10.88.0.1:6443",
+    "bearer_token_file": f"{SECRETS}/token",
+    "tls_config": {"ca_file": f"{SECRETS}/ca.crt"},
+}
 
 
 def kubectl(*arguments: str, given: Object | None = None) -> str:
@@ -40,8 +44,10 @@ def is_for_the_cluster(monitor: Object) -> bool:
     return monitor["spec"].get("namespaceSelector", {}).get("matchNames") in (["default"], ["kube-system"])
 
 
-def scrape_configs(monitor: Object) -> list[Object]:
+def scrape_configs(monitor: Object, api: Object) -> list[Object]:
+    """`api` says how discovery reaches the API server. In a pod it is empty."""
     spec = monitor["spec"]
+    namespaces = spec.get("namespaceSelector", {}).get("matchNames") or [monitor["metadata"]["namespace"]]
     configs = []
     for index, endpoint in enumerate(spec["endpoints"]):
         wanted = {service_label(name): value for name, value in spec["selector"]["matchLabels"].items()}
@@ -52,17 +58,16 @@ def scrape_configs(monitor: Object) -> list[Object]:
             "namespace": "__meta_kubernetes_namespace",
             "service": "__meta_kubernetes_service_name",
             "endpoint": "__meta_kubernetes_endpoint_port_name",
-            "node": "__meta_kubernetes_endpoint_address_target_name",
+            "node" if is_for_the_cluster(monitor) else "pod": "__meta_kubernetes_endpoint_address_target_name",
         }
         relabelings += [{"source_labels": [source], "target_label": label} for label, source in copied.items()]
-        discovery = {"role": "endpoints", "api_server": "https://10.88.0.1:6443", **CREDENTIALS}
         configs.append({
             "job_name": f"{monitor['metadata']['name']}/{index}",
-            "kubernetes_sd_configs": [{**discovery, "namespaces": {"names": spec["namespaceSelector"]["matchNames"]}}],
+            "kubernetes_sd_configs": [{"role": "endpoints", "namespaces": {"names": namespaces}, **api}],
             "scheme": endpoint.get("scheme", "http"),
             "metrics_path": endpoint.get("path", "/metrics"),
             "honor_labels": endpoint.get("honorLabels", False),
-            "bearer_token_file": endpoint["bearerTokenFile"],
+            "bearer_token_file": endpoint.get("bearerTokenFile", ""),
             "tls_config": snake_case(endpoint.get("tlsConfig", {})),
             "relabel_configs": relabelings + [snake_case(rule) for rule in endpoint.get("relabelings", [])],
             "metric_relabel_configs": [snake_case(rule) for rule in endpoint.get("metricRelabelings", [])],
@@ -91,24 +96,32 @@ def create_kubelet_service(addresses: dict[str, str]) -> None:
     kubectl("apply", "-f", "-", given={**common, "kind": "Endpoints", "subsets": [{"addresses": nodes, "ports": ports}]})
 
 
+def node_addresses() -> dict[str, str]:
+    nodes = json.loads(kubectl("get", "nodes", "-o", "json"))["items"]
+    return {node["metadata"]["name"]: node["status"]["addresses"][0]["address"] for node in nodes}
+
+
+def prometheus_files(chart: list[Object], configs: list[Object], interval: str) -> dict[str, str]:
+    groups = [group for item in chart if item["kind"] == "PrometheusRule" for group in item["spec"]["groups"]]
+    for group in groups:
+        group.pop("interval", None)
+    intervals = {"scrape_interval": interval, "evaluation_interval": interval}
+    config = {"global": intervals, "rule_files": ["rules.yaml"], "scrape_configs": configs}
+    return {"rules.yaml": yaml.safe_dump({"groups": groups}), "prometheus.yaml": yaml.safe_dump(config)}
+
+
 def main(chart_path: str, out: str) -> None:
     chart = read_chart(chart_path)
-    nodes = json.loads(kubectl("get", "nodes", "-o", "json"))["items"]
-    addresses = {node["metadata"]["name"]: node["status"]["addresses"][0]["address"] for node in nodes}
+    addresses = node_addresses()
     create_service_account(chart)
     create_kubelet_service(addresses)
     # The chart's own pods do not run. The two exporters are processes of the hosts.
     monitors = [item for item in chart if item["kind"] == "ServiceMonitor" and is_for_the_cluster(item)]
-    configs = [config for monitor in monitors for config in scrape_configs(monitor)]
+    configs = [config for monitor in monitors for config in scrape_configs(monitor, API_FROM_HOST)]
     exporters = {"kube-state-metrics": ["127.0.0.1:8080"], "node-exporter": [f"{ip}:9100" for ip in addresses.values()]}
     configs += [{"job_name": job, "static_configs": [{"targets": targets}]} for job, targets in exporters.items()]
-    groups = [group for item in chart if item["kind"] == "PrometheusRule" for group in item["spec"]["groups"]]
-    for group in groups:
-        group.pop("interval", None)
-    Path(out, "rules.yaml").write_text(yaml.safe_dump({"groups": groups}))
-    intervals = {"scrape_interval": "30s", "evaluation_interval": "30s"}
-    config = {"global": intervals, "rule_files": ["rules.yaml"], "scrape_configs": configs}
-    Path(out, "prometheus.yaml").write_text(yaml.safe_dump(config))
+    for name, text in prometheus_files(chart, configs, "30s").items():
+        Path(out, name).write_text(text)
 
 
 if __name__ == "__main__":

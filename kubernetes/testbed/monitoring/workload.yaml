@@ -36,7 +36,7 @@ spec:
             - |
               while sleep 5; do
                 dd if=/dev/zero of=/data/file bs=64k count=1 conv=fsync
-                nslookup web.default.svc.cluster.local
+                nslookup kubernetes.default.svc.cluster.local
               done
 ---
 apiVersion: batch/v1
