@@ -122,7 +122,9 @@ def check_dashboards(chart: str, names: re.Pattern[str]) -> list[str]:
 
 def healthy(chart: str) -> list[str]:
     time.sleep(SAMPLING_SECONDS)
-    return check_rules(lambda alert: alert["labels"]["alertname"] != "Watchdog") + check_dashboards(chart, DASHBOARDS)
+    # A server first reads its backup back ten minutes after its start. Until then that alert is pending.
+    expected = ("Watchdog", "RudderBackupNotReadBack")
+    return check_rules(lambda alert: alert["labels"]["alertname"] not in expected) + check_dashboards(chart, DASHBOARDS)
 
 
 def alert(*names: str) -> list[str]:
