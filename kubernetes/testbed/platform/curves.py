@@ -1,0 +1,35 @@
+"""Draws the samples of a soak, and fails if a curve still rises: curves.py CHART SAMPLES…
+
+A curve rises if its median in the run's last sixth is more than 5 % above its maximum in the two sixths before.
+"""
+import json
+import statistics
+import sys
+from pathlib import Path
+
+from matplotlib import pyplot
+
+hosts: dict[str, list[dict[str, float]]] = {
+    Path(file).name.split("-")[0]: [json.loads(line) for line in Path(file).read_text().splitlines()] for file in sys.argv[2:]
+}
+first = next(iter(hosts.values()))[0]
+names = [name for name in first if name != "time"]
+pyplot.rcParams["svg.fonttype"] = "none"
+figure, charts = pyplot.subplots(4, 3, figsize=(11, 9), sharex=True, layout="constrained")
+rising: list[str] = []
+for name, chart in zip(names, charts.flat, strict=True):
+    for host, samples in hosts.items():
+        values = [sample.get(name, 0) for sample in samples]
+        chart.plot([(sample["time"] - first["time"]) / 60 for sample in samples], values, label=host, linewidth=1)
+        sixth = max(len(values) // 6, 1)
+        before, last = max(values[-3 * sixth : -sixth]), statistics.median(values[-sixth:])
+        print(f"{host}, {name}: at most {before:.1f}, then {last:.1f}")
+        if last > before * 1.05:
+            rising.append(f"{host}, {name}")
+    chart.set_title(name)
+    chart.set_ylim(bottom=0)
+charts.flat[0].legend()
+figure.supxlabel("minutes")
+figure.savefig(sys.argv[1])
+if rising:
+    sys.exit("still rising: " + "; ".join(rising))
