@@ -118,8 +118,9 @@ pub fn parse_log(log: &str) -> anyhow::Result<EnvFilter> {
 fn log_filter(log: &str) -> String {
     // A filter matches the beginning of a target, so `rudder` includes the crates `rudder-*`.
     let components = ["rudder", "host", "apiserver", "controllers", "scheduler", "kubelet", "network", "ingress"];
-    // openraft warns several times a second while a member is down. The store says so once.
-    let mut filter = "warn,openraft=error,openraft::raft::stream_append=off".to_owned();
+    // openraft warns several times a second while a member is down. The store says so once. It also logs an error for
+    // each call that crosses an orderly stop; after a failure, the process ends with the cause.
+    let mut filter = "warn,openraft=error,openraft::raft::stream_append=off,openraft::raft::raft_inner=off".to_owned();
     for directive in log.split(',').map(str::trim).filter(|directive| !directive.is_empty()) {
         if let Some(level) = directive.strip_prefix("rudder=") {
             filter.push_str(&format!(",{directive},host={level}"));
@@ -175,5 +176,13 @@ mod tests {
         assert_eq!(shown("info"), [true, true, true, false]);
         assert_eq!(shown("rudder=info"), [true, true, false, false]);
         assert_eq!(shown("info,rudder=warn"), [false, false, true, false]);
+    }
+
+    #[test]
+    fn calls_to_a_stopped_raft_are_not_logged_but_its_failure_is() {
+        with_default(tracing_subscriber::fmt().with_env_filter(parse_log("info").unwrap()).finish(), || {
+            assert!(!enabled!(target: "openraft::raft::raft_inner", Level::ERROR));
+            assert!(enabled!(target: "openraft::core::raft_core", Level::ERROR));
+        });
     }
 }
