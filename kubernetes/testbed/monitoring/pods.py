@@ -2,7 +2,7 @@
 
 pods.py install CHART   applies the chart's workloads, and the configuration that the operator would write
 pods.py check CHART     fails if a false alert is firing or a panel for pods or nodes is empty
-pods.py alerts          prints each alert that has fired, with its first and last time
+pods.py alerts          prints each alert that has fired, with its first and last time, and fails if one is false
 """
 
 import re
@@ -53,12 +53,16 @@ def is_false(alert: Object) -> bool:
     return bool(alert["state"] == "firing")
 
 
-def print_alerts() -> None:
+def print_alerts() -> set[str]:
+    """Returns the names of the false ones."""
+    names: set[str] = set()
     for series in query(f'ALERTS{{alertstate="firing",severity!="{HARMLESS}"}}[1y]'):
         first, last = (time.strftime("%FT%TZ", time.gmtime(series["values"][end][0])) for end in (0, -1))
         labels = series["metric"]
         del labels["__name__"], labels["alertstate"]
+        names.add(labels["alertname"])
         print(labels.pop("alertname"), first, last, *(f"{name}={value}" for name, value in labels.items()))
+    return {name for name in names if not EXPECTED.fullmatch(name)}
 
 
 if __name__ == "__main__":
@@ -68,6 +72,6 @@ if __name__ == "__main__":
         case ["check", chart]:
             sys.exit("\n".join(check_rules(is_false) + check_dashboards(chart, DASHBOARDS)) or None)
         case ["alerts"]:
-            print_alerts()
+            sys.exit(", ".join(sorted(print_alerts())) or None)
         case _:
             sys.exit(__doc__)
