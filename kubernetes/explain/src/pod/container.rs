@@ -51,12 +51,11 @@ pub async fn findings(reader: &mut Reader<'_>, pod: &Pod, status: &ContainerStat
         return Vec::new();
     }
     let kind = if status.started == Some(true) { "Readiness" } else { "Startup" };
-    // A startup probe is meant to fail until the program is up. When its time is over, the container is restarted.
-    let is_starting = kind == "Startup" && status.restart_count == 0;
     let failure = probe_failure(events, name, kind).map(|event| {
-        if is_starting {
-            let cause = format!("The container {name} runs, and has not passed its startup probe yet.");
-            let finding = Finding::new(super::STARTING, cause, "Wait, and ask again.");
+        if is_starting(pod, status) {
+            let cause = format!("The container {name} runs, and has not passed its {} probe yet.", kind.to_lowercase());
+            let next = "Wait. If the program is up, check the probe, and that the program listens on all addresses.";
+            let finding = Finding::new(super::STARTING, cause, next);
             return finding.with(describe_probe(container, kind)).with([events::describe(event)]);
         }
         let cause = format!("The container {name} runs, but its {} probe fails.", kind.to_lowercase());
@@ -68,6 +67,13 @@ pub async fn findings(reader: &mut Reader<'_>, pod: &Pod, status: &ContainerStat
         Some(finding) => vec![finding.with(reader.log(pod, name, false).await)],
         None => Vec::new(),
     }
+}
+
+/// Whether this is the container's first run, and its pod has not been ready in it. Startup and readiness probes are
+/// meant to fail until the program is up.
+fn is_starting(pod: &Pod, status: &ContainerStatus) -> bool {
+    let started = status.state.running.as_ref().and_then(|running| running.started_at);
+    status.restart_count == 0 && (status.started != Some(true) || super::ready_changed(pod) <= started)
 }
 
 /// The run whose end is still a problem. A container that runs again counts as crashing until it has clearly outlived
@@ -256,5 +262,18 @@ mod tests {
         };
         assert!(explains(5, 1, 0) && explains(1, 9, 137));
         assert!(!explains(1, 9, 1) && !explains(1, 1, 137));
+    }
+
+    #[test]
+    fn a_readiness_probe_may_fail_until_the_pod_is_first_ready() {
+        let starts = |unready_since: &str, restarts: i32| {
+            let ready = json!({"type": "Ready", "status": "False", "lastTransitionTime": unready_since});
+            let pod = Pod::from_json(&json!({"status": {"conditions": [ready]}})).unwrap();
+            let state = json!({"running": {"startedAt": "2026-01-01T00:05:00Z"}});
+            let status = json!({"state": state, "started": true, "restartCount": restarts});
+            is_starting(&pod, &ContainerStatus::from_json(&status).unwrap())
+        };
+        assert!(starts("2026-01-01T00:04:00Z", 0) && starts("2026-01-01T00:05:00Z", 0));
+        assert!(!starts("2026-01-01T00:06:00Z", 0) && !starts("2026-01-01T00:04:00Z", 1));
     }
 }

@@ -42,7 +42,7 @@ const FAULTS: &[(&str, &[&str])] = &[
     ("deploy/crash", &["CrashLoop: Deployment crash > ReplicaSet", "code 3", "2 pods have", "| cannot open /etc/app"]),
     ("pod/hungry", &["OOMKilled:", "limit of 32Mi"]),
     ("pod/typo", &["ContainerStart:", "no-such-program"]),
-    ("pod/unready", &["ProbeFailed:", "readiness probe fails", "GET /ready on port 81", "refused"]),
+    ("pod/unready", &["has not passed its readiness probe", "GET /ready on port 81", "refused"]),
     ("pod/dead", &["ProbeFailed:", "kills the container main, because its liveness probe fails"]),
     ("job/migrate", &["ContainerFailed: Job migrate > Pod", "code 7", "| no such table", "JobFailed:"]),
     ("cj/nightly", &["Suspended:"]),
@@ -57,7 +57,7 @@ const FAULTS: &[(&str, &[&str])] = &[
     ("pvc/wanted", &["Unschedulable: PersistentVolumeClaim wanted > Pod consumer", "m1: it lacks the label disk=nvme"]),
     ("sts/db", &["StatefulSet db > Pod db-0 > PersistentVolumeClaim data-db-0 > StorageClass fast"]),
     ("svc/misspelt", &["NoEndpoints:", "has the labels app=wep", "Pods there have: [app=web]"]),
-    ("svc/unready", &["ProbeFailed: Service unready > Pod unready", "NoEndpoints:"]),
+    ("svc/unready", &["Service unready > Pod unready", "NoEndpoints:"]),
     ("svc/bad-port-name", &["TargetPort:", "targetPort is https", "http 8080/TCP"]),
     ("--from shop/client --to bad-port", &["TargetPort:", "has refused a connection to port 80"]),
     ("httproute/parked", &["ScaledToZero: HTTPRoute parked > Service parked > Deployment parked"]),
@@ -251,7 +251,7 @@ async fn a_user_gets_what_their_permissions_show(server: &Machine, client: &Clie
     let parts = ["MissingSecret:", "The kubelet reports", "Secret default/database: forbidden"];
     expect(server, &why("pod/no-secret"), 1, &parts).await;
     expect(server, &why("pod/no-config"), 1, &["MissingConfigMap:", "The kubelet reports"]).await;
-    let printed = expect(server, &why("pod/unready"), 1, &["ProbeFailed:", "log of pod unready: forbidden"]).await;
+    let printed = expect(server, &why("pod/unready"), 1, &["readiness probe", "log of pod unready: forbidden"]).await;
     assert!(!printed.contains("Its log"), "{printed}");
     expect(server, &why("--from unready --to web:80"), 2, &["cannot be told", "endpointslices in default"]).await;
     expect(server, &why("deploy/web"), 2, &["forbidden"]).await;
