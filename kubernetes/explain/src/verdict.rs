@@ -7,7 +7,7 @@ use schema::ObjectExt as _;
 use crate::{
     Error, ObjectRef, Report, RootCause, Target,
     explanation::{Diagnosis, through},
-    kinds, object,
+    kinds, object, pod,
     question::is_name,
     reader::Reader,
     survey::{self, Scope},
@@ -47,9 +47,11 @@ pub async fn explain(client: &Client, target: &Target, connects: bool, url: Opti
     if url.is_none() && matches!(&*resource.kind, "Ingress" | "HTTPRoute") {
         reader.not_tried("a request (add --url URL)");
     }
+    let is_starting = findings.iter().all(|finding| matches!(finding.reason, pod::STARTING | "RollingOut"));
     let summary = match (findings.is_empty(), reader.not_checked.is_empty()) {
         (true, true) => format!("{this}: no problem found ({state})."),
         (true, false) => format!("{this}: no problem found in what could be read ({state})."),
+        (false, _) if is_starting => format!("{this} is still starting: {state}."),
         (false, _) => format!("{this} is not healthy: {state}."),
     };
     Ok(Report::new(this, summary, findings, &reader))

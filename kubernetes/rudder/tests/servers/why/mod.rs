@@ -47,7 +47,7 @@ const FAULTS: &[(&str, &[&str])] = &[
     ("job/migrate", &["ContainerFailed: Job migrate > Pod", "code 7", "| no such table", "JobFailed:"]),
     ("cj/nightly", &["Suspended:"]),
     ("deploy/paused", &["RolloutPaused:", "rollout resume"]),
-    ("pod/slow-init", &["Starting:", "init container wait is still running", "| waiting for db"]),
+    ("pod/slow-init", &["is still starting", "Starting:", "init container wait is still running", "| waiting for db"]),
     ("pod/no-path", &["VolumeMount:", "/run/absent"]),
     ("pod/no-config", &["MissingConfigMap: Pod no-config > ConfigMap settings"]),
     ("pod/no-secret", &["MissingSecret: Pod no-secret > Secret database"]),
