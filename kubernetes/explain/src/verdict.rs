@@ -5,7 +5,7 @@ use api_types::core::Node;
 use schema::ObjectExt as _;
 
 use crate::{
-    Error, ObjectRef, Report, RootCause, Target,
+    Error, ObjectRef, Report, RootCause, Target, claim,
     explanation::{Diagnosis, through},
     kinds, object, pod,
     question::is_name,
@@ -13,6 +13,9 @@ use crate::{
     survey::{self, Scope},
     traffic::{probe, request},
 };
+
+/// These say why an object does nothing, but somebody has chosen that, so they are hints.
+const IDLE: [&str; 4] = ["NoNodes", "NodeCordoned", "Suspended", claim::WAITING_FOR_POD];
 
 /// `connects` says whether connections to a Node are tried.
 pub async fn explain(client: &Client, target: &Target, connects: bool, url: Option<&str>) -> Result<Report, Error> {
@@ -34,7 +37,8 @@ pub async fn explain(client: &Client, target: &Target, connects: bool, url: Opti
     if is_core("Namespace") && !object.is_deleted() && url.is_none() {
         return namespace_contents(reader, this).await;
     }
-    let Diagnosis { state, findings } = object::diagnose(&mut reader, &resource, &this, &object).await?;
+    let Diagnosis { state, mut findings } = object::diagnose(&mut reader, &resource, &this, &object).await?;
+    reader.hint(&this, findings.extract_if(.., |finding| IDLE.contains(&finding.reason)));
     let mut findings = through(&this, findings);
     if connects && is_core("Node") {
         // The other nodes are the far ends of its links. It comes first, since the number of nodes is limited.

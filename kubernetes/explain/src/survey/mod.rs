@@ -27,7 +27,8 @@ use crate::{
 const PODS_MAX: usize = 200;
 const CUSTOM_KINDS_MAX: usize = 100;
 /// These answer a question about the object, but a healthy cluster has them too. Here they are hints.
-const ORDINARY: [&str; 5] = ["MissingRole", "RollingOut", "RunsSkipped", SCALED_TO_ZERO, pod::STARTING];
+const ORDINARY: [&str; 7] =
+    ["BudgetBlocks", "MissingRole", "NodeCordoned", "RollingOut", "RunsSkipped", SCALED_TO_ZERO, pod::STARTING];
 
 /// Pods are examined apart. Budgets show at the cordoned nodes that they hold.
 fn built_in_kinds() -> Vec<Resource> {

@@ -70,7 +70,9 @@ pub async fn diagnose(reader: &mut Reader<'_>, service: &Service) -> Diagnosis {
     let parked = findings.pop_if(|finding| finding.reason == SCALED_TO_ZERO);
     reader.hint(&ObjectRef::of(service), parked.filter(|_| reader.surveyed.is_none()));
     // Operators keep Services for pods that may never exist, such as the replicas of a database with one instance.
-    if service.controller().is_some() && matches!(&findings[..], [only] if only.reason == NO_ENDPOINTS) {
+    // A Service without a selector gets its endpoints from somebody else, if at all.
+    let may_be_empty = service.controller().is_some() || service.spec.selector.is_empty();
+    if may_be_empty && matches!(&findings[..], [only] if only.reason == NO_ENDPOINTS) {
         reader.hint(&ObjectRef::of(service), findings.pop());
     }
     if service.spec.type_ == ServiceType::LoadBalancer

@@ -37,6 +37,10 @@ pub async fn guesses_are_hints(server: &Machine, client: &Client) {
         expect(server, &format!("rudder why -n quiet {arguments}"), code, &parts).await;
     }
     expect(server, "rudder why svc/parked", 0, &["Hint, ScaledToZero:"]).await;
+    expect(server, "rudder why svc/manual", 0, &["Hint, NoEndpoints:"]).await;
+    expect(server, "rudder why ds/nowhere", 0, &["Hint, NoNodes:", "gpu=yes"]).await;
+    expect(server, "rudder why cj/nightly", 0, &["Hint, Suspended:"]).await;
+    expect(server, "rudder why pvc/unused", 0, &["Hint, ClaimWaitsForPod:"]).await;
     client.patch(&SECRETS, "default", "opaque", &Patch::Merge(json!({"stringData": {"user": "b"}}))).await.unwrap();
     expect(server, "rudder why pod/once", 0, &["Hint, StaleConfig: Pod once > Secret opaque"]).await;
 }

@@ -32,7 +32,6 @@ const FAULTS: &[(&str, &[&str])] = &[
     ("pods/loner", &["m1: didn't match pod affinity rules"]),
     ("pod/gated", &["SchedulingGated:", "example.test/wait"]),
     ("deploy/crowd", &["Unschedulable:", "30 pods have this problem", "and 25 more"]),
-    ("ds/nowhere", &["NoNodes:", "gpu=yes"]),
     ("-n limited deployments.apps/over", &["QuotaExceeded: Deployment over > ReplicaSet", "> ResourceQuota small"]),
     ("-n strict daemonsets.v1.apps/agent", &["AdmissionRefused:", "level baseline", "hostPID=true"]),
     ("pod/bad-tag", &["ImagePull:", "the registry does not have it"]),
@@ -45,7 +44,6 @@ const FAULTS: &[(&str, &[&str])] = &[
     ("pod/unready", &["has not passed its readiness probe", "GET /ready on port 81", "refused"]),
     ("pod/dead", &["ProbeFailed:", "kills the container main, because its liveness probe fails"]),
     ("job/migrate", &["ContainerFailed: Job migrate > Pod", "code 7", "| no such table", "JobFailed:"]),
-    ("cj/nightly", &["Suspended:"]),
     ("deploy/paused", &["RolloutPaused:", "rollout resume"]),
     ("pod/slow-init", &["is still starting", "Starting:", "init container wait is still running", "| waiting for db"]),
     ("pod/no-path", &["VolumeMount:", "/run/absent"]),
@@ -53,7 +51,6 @@ const FAULTS: &[(&str, &[&str])] = &[
     ("pod/no-secret", &["MissingSecret: Pod no-secret > Secret database"]),
     ("pod/no-key", &["MissingKey:", "The variable TOKEN", "Its keys: password"]),
     ("pod/no-claim", &["MissingClaim: Pod no-claim > PersistentVolumeClaim data"]),
-    ("pvc/unused", &["ClaimWaitsForPod:"]),
     ("pvc/wanted", &["Unschedulable: PersistentVolumeClaim wanted > Pod consumer", "m1: it lacks the label disk=nvme"]),
     ("sts/db", &["StatefulSet db > Pod db-0 > PersistentVolumeClaim data-db-0 > StorageClass fast"]),
     ("svc/misspelt", &["NoEndpoints:", "has the labels app=wep", "Pods there have: [app=web]"]),
@@ -190,6 +187,7 @@ async fn later_changes_are_explained(server: &Machine, client: &Client) {
         &["NodeCordoned:", "BudgetBlocks: Node m1 > PodDisruptionBudget default/keep"],
     )
     .await;
+    expect(server, "rudder why nodes --no-connect", 1, &["Hint, NodeCordoned:", "Hint, BudgetBlocks:"]).await;
     expect(server, "rudder why pod/huge", 1, &["m1: it is cordoned"]).await;
     client.delete(&PODS, "default", "stranded", &DeleteOptions::default()).await.unwrap();
     expect(server, "rudder why pod/stranded", 1, &["being deleted", "> Node lost", "until the kubelet confirms"]).await;

@@ -85,6 +85,7 @@
 - {kind: Namespace, metadata: {name: shop, labels: {team: sales}}}
 - {kind: Pod, metadata: {name: client, namespace: shop}, spec: {containers: [{}]}}
 - {kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80, targetPort: http}]}}
+- {kind: Service, metadata: {name: manual}, spec: {ports: [{port: 80}]}}
 - {kind: Service, metadata: {name: misspelt}, spec: {selector: {app: wep}, ports: [{port: 80}]}}
 - {kind: Service, metadata: {name: unready}, spec: {selector: {app: unready}, ports: [{port: 80}]}}
 - {kind: Service, metadata: {name: bad-port-name}, spec: {selector: {app: web}, ports: [{port: 80, targetPort: https}]}}
