@@ -1,11 +1,11 @@
 //! Jobs and CronJobs.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use api_types::{
     ApiObject, Condition as _,
     batch::{ConcurrencyPolicy, CronJob, Job, JobConditionType},
-    core::{Pod, RestartPolicy},
+    core::{Pod, PodPhase, RestartPolicy},
 };
 use schema::cron::{Schedule, time_zone};
 
@@ -34,6 +34,11 @@ pub async fn diagnose(reader: &mut Reader<'_>, job: &Job) -> Diagnosis {
     }
     let mut pods = reader.owned::<Pod>(job, job.spec.selector.as_deref()).await.unwrap_or_default();
     pods.retain(|pod| !pod.is_deleted());
+    if failure.is_none() {
+        let retried = take_retried(&mut pods);
+        let hints = pod::group::findings(reader, &retried).await;
+        reader.hint(&this, hints);
+    }
     let mut findings = pod::group::findings(reader, &pods).await;
     if let Some(failure) = failure {
         let were_deleted = pods.is_empty() && job.spec.template.spec.restart_policy == RestartPolicy::OnFailure;
@@ -56,6 +61,14 @@ pub async fn diagnose(reader: &mut Reader<'_>, job: &Job) -> Diagnosis {
     }
     let active = text::count(status.active, "pod");
     Diagnosis { state: format!("{active} active, {} succeeded, {} failed", status.succeeded, status.failed), findings }
+}
+
+/// Removes and returns the failed pods that were followed by one that has not failed.
+fn take_retried(pods: &mut Vec<Arc<Pod>>) -> Vec<Arc<Pod>> {
+    let others = pods.iter().filter(|pod| pod.status.phase != PodPhase::Failed);
+    let newest = others.filter_map(|pod| pod.metadata.creation_timestamp).max();
+    pods.extract_if(.., |pod| pod.status.phase == PodPhase::Failed && pod.metadata.creation_timestamp < newest)
+        .collect()
 }
 
 /// A CronJob is as healthy as its latest Job, unless it has failed to start one since.
@@ -142,5 +155,19 @@ mod tests {
         assert!(is_blocked("Forbid", Some("UTC"), 3, false) && !is_blocked("Forbid", Some("UTC"), 1, false));
         assert!(is_blocked("Forbid", None, 3, true) && !is_blocked("Forbid", None, 3, false));
         assert!(is_blocked("Forbid", None, 60, false) && !is_blocked("Allow", None, 60, true));
+    }
+
+    #[test]
+    fn a_failed_pod_counts_until_a_later_one_has_not_failed() {
+        let retried = |phases: &[&str]| {
+            let pods = phases.iter().enumerate().map(|(minute, phase)| {
+                let metadata = json!({"creationTimestamp": format!("2026-01-01T00:0{minute}:00Z")});
+                Arc::new(Pod::from_json(&json!({"metadata": metadata, "status": {"phase": phase}})).unwrap())
+            });
+            take_retried(&mut Vec::from_iter(pods)).len()
+        };
+        assert_eq!(retried(&["Failed", "Failed", "Running"]), 2);
+        assert_eq!(retried(&["Failed", "Succeeded", "Failed"]), 1);
+        assert_eq!(retried(&["Failed", "Failed"]), 0);
     }
 }
