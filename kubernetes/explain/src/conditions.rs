@@ -23,6 +23,9 @@ const BAD: &[&str] = &["Conflicted", "Degraded", "Denied", "Error", "Failed", "F
 /// The Gateway API has conditions for each item of these lists.
 const PARTS: [&str; 3] = ["/status/listeners", "/status/parents", "/status/ancestors"];
 
+/// An autoscaler says this for a while after each rollout, until the new pods have been measured.
+const UNMEASURED: [&str; 2] = ["no metrics returned from resource metrics API", "did not receive metrics for"];
+
 /// The reason for a condition that is `Unknown`, as it is during each reconciliation of many controllers.
 const UNKNOWN: &str = "ConditionUnknown";
 
@@ -57,9 +60,8 @@ fn of_status<'a>(this: &ObjectRef, object: &'a Object) -> (Vec<Finding>, Vec<&'a
             let parts = [reason, condition.text("/message")];
             let details = [parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")];
             let cause = format!("Its condition {type_} is {status}.");
-            findings.push(
-                Finding::new(if status == "Unknown" { UNKNOWN } else { "Condition" }, cause, &next).with(details),
-            );
+            let is_unknown = status == "Unknown" || UNMEASURED.iter().any(|words| details[0].contains(words));
+            findings.push(Finding::new(if is_unknown { UNKNOWN } else { "Condition" }, cause, &next).with(details));
         } else if GOOD.contains(&type_) && !good.contains(&type_) {
             good.push(type_);
         }
@@ -105,5 +107,15 @@ mod tests {
         assert_eq!(reasons("Kustomization", &reconciling), [UNKNOWN]);
         let resting = json!({"type": "ScalingActive", "status": "False", "reason": "ScalingDisabled"});
         assert!(reasons("HorizontalPodAutoscaler", &json!({"status": {"conditions": [resting]}})).is_empty());
+    }
+
+    #[test]
+    fn an_autoscaler_may_wait_for_the_metrics_of_new_pods() {
+        let with = |message: &str| {
+            let condition = json!({"type": "ScalingActive", "status": "False", "message": message});
+            reasons("HorizontalPodAutoscaler", &json!({"status": {"conditions": [condition]}}))
+        };
+        assert_eq!(with("did not receive metrics for targeted pods (pods might be unready)"), [UNKNOWN]);
+        assert_eq!(with("missing request for cpu"), ["Condition"]);
     }
 }
