@@ -59,7 +59,9 @@ fn of_status<'a>(this: &ObjectRef, object: &'a Object) -> (Vec<Finding>, Vec<&'a
         if is_bad {
             let parts = [reason, condition.text("/message")];
             let details = [parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")];
-            let cause = format!("Its condition {type_} is {status}.");
+            // `rudder status` prints the cause without the details.
+            let because = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
+            let cause = format!("Its condition {type_} is {status}{because}.");
             let is_unknown = status == "Unknown" || UNMEASURED.iter().any(|words| details[0].contains(words));
             findings.push(Finding::new(if is_unknown { UNKNOWN } else { "Condition" }, cause, &next).with(details));
         } else if GOOD.contains(&type_) && !good.contains(&type_) {
@@ -117,5 +119,13 @@ mod tests {
         };
         assert_eq!(with("did not receive metrics for targeted pods (pods might be unready)"), [UNKNOWN]);
         assert_eq!(with("missing request for cpu"), ["Condition"]);
+    }
+
+    #[test]
+    fn the_cause_has_the_reason_of_the_condition() {
+        let condition = json!({"type": "ResolvedRefs", "status": "False", "reason": "BackendNotFound"});
+        let route = json!({"status": {"parents": [{"conditions": [condition]}]}});
+        let (findings, _) = of_status(&ObjectRef::new("HTTPRoute", "a", "b"), &route);
+        assert_eq!(findings[0].cause, "Its condition ResolvedRefs is False (BackendNotFound).");
     }
 }
