@@ -25,6 +25,8 @@ const PENDING: &str = "ClaimPending";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const BETA_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
+const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+const MAKE_IT_FIT: &str = "Create a PersistentVolume that fits, or create the claim again so that it fits one.";
 /// The number of free volumes whose differences from a claim are listed.
 const VOLUMES_MAX: usize = 5;
 
@@ -58,7 +60,7 @@ async fn released(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) -> Opt
         let earlier = volume.spec.claim_ref.as_ref();
         let was_ours = earlier.is_some_and(|it| it.namespace == claim.namespace() && it.name == claim.name());
         // The claim does not wait for a volume that was provisioned: it gets a new one.
-        let is_wanted = was_ours && volume.annotation("pv.kubernetes.io/provisioned-by").is_none();
+        let is_wanted = was_ours && volume.annotation(PROVISIONED_BY).is_none();
         volume.status.phase == PersistentVolumePhase::Released && (is_wanted || claim.spec.volume_name == volume.name())
     })?;
     let this = ObjectRef::of(&**volume);
@@ -96,6 +98,12 @@ async fn pending(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) -> Find
     }
     let (waits_for_pod, provisioner) = match lookup {
         Lookup::Missing => {
+            // Volumes that are made by hand need no StorageClass, only its name.
+            let volumes = reader.list::<PersistentVolume>("").await.unwrap_or_default();
+            if volumes.iter().any(|it| class_of(it) == name && it.annotation(PROVISIONED_BY).is_none()) {
+                let cause = format!("No free PersistentVolume of the class {name} fits the claim.");
+                return Finding::new(PENDING, cause, MAKE_IT_FIT);
+            }
             let cause =
                 format!("The storage class {name} does not exist, and no free PersistentVolume fits the claim.");
             let next = "Create the class, or create the claim again with one that `kubectl get storageclass` lists.";
@@ -147,8 +155,7 @@ async fn without_provisioner(
     let volumes = reader.list::<PersistentVolume>("").await?;
     misfits(&volumes, claim)?;
     let cause = format!("The class {} has no provisioner, and no free volume that fits the claim.", class.name());
-    let next = "Create a PersistentVolume that fits, or create the claim again so that it fits one.";
-    Some(Finding::new(PENDING, cause, next))
+    Some(Finding::new(PENDING, cause, MAKE_IT_FIT))
 }
 
 /// Why each free volume does not fit. Returns `None` if one fits, or is reserved for the claim.

@@ -60,6 +60,7 @@ const FAULTS: &[(&str, &[&str])] = &[
     ("httproute/parked", &["ScaledToZero: HTTPRoute parked > Service parked > Deployment parked"]),
     ("cj/stuck", &["Unschedulable: CronJob stuck > Job", "RunsSkipped:"]),
     ("pvc/data-db-0", &["The volume spare has the storageClassName \"slow\", and the claim asks for \"fast\""]),
+    ("pvc/large", &["ClaimPending:", "of the class slow fits", "The volume spare has the capacity"]),
     ("svc/ssh", &["LoadBalancerPending:", "port 22/TCP of the nodes is reserved"]),
     ("ing/site", &["Service gone, does not exist", "has no port 8080", "Secret site-tls", "class nginx does not"]),
     ("ns/old", &["Finalizer: Namespace old > ConfigMap old/held", "example.test/cleanup"]),

@@ -65,6 +65,7 @@
 - {kind: PersistentVolumeClaim, metadata: {name: unused}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}
 - {kind: PersistentVolumeClaim, metadata: {name: wanted}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}
 - {kind: Pod, metadata: {name: consumer}, spec: {nodeSelector: {disk: nvme}, volumes: [{name: data, persistentVolumeClaim: {claimName: wanted}}], containers: [{}]}}
+- {kind: PersistentVolumeClaim, metadata: {name: large}, spec: {storageClassName: slow, accessModes: [ReadWriteOnce], resources: {requests: {storage: 2Mi}}}}
 - {kind: PersistentVolume, metadata: {name: spare}, spec: {storageClassName: slow, accessModes: [ReadWriteOnce], capacity: {storage: 1Mi}, hostPath: {path: /run/spare}}}
 - kind: StatefulSet
   metadata: {name: db}
