@@ -7,7 +7,7 @@ use http::header::LOCATION;
 use reqwest::{Response, Url, redirect::Policy};
 use schema::{Object, ObjectExt as _};
 
-use crate::{Error, Finding, reader::Reader};
+use crate::{Error, Finding, reader::Reader, text::list};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -17,13 +17,14 @@ pub async fn finding(reader: &mut Reader<'_>, object: &Object, text: &str) -> Re
     let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
     let url = url.ok_or_else(|| Error::Invalid(format!("{text:?} is not a URL with http:// or https://")))?;
     let mut address: Option<IpAddr> = None;
-    if let Some(name) = url.domain()
-        && tokio::net::lookup_host((name, 0)).await.is_err()
-    {
-        let fields = ["/status/loadBalancer/ingress/0/ip", "/status/addresses/0/value"];
-        address = fields.iter().find_map(|field| object.text(field).parse().ok());
-        if let Some(address) = address {
-            reader.not_tried(format!("the name {name}, which does not resolve here (the request went to {address})"));
+    let mut detour: Option<String> = None;
+    let own = addresses(object);
+    if let Some((name, first)) = url.domain().zip(own.first()) {
+        if let Ok(found) = tokio::net::lookup_host((name, 0)).await {
+            detour = describe_detour(name, &Vec::from_iter(found.map(|it| it.ip())), &own);
+        } else {
+            address = Some(*first);
+            reader.not_tried(format!("the name {name}, which does not resolve here (the request went to {first})"));
         }
     }
     // The rest of the URL may have a password or a token.
@@ -34,7 +35,9 @@ pub async fn finding(reader: &mut Reader<'_>, object: &Object, text: &str) -> Re
             let error: &(dyn std::error::Error + 'static) = &*error;
             let root = std::iter::successors(Some(error), |error| error.source()).last().map(ToString::to_string);
             return Ok(Some(
-                Finding::new("RequestFailed", format!("{request} fails from this machine."), "").with(root),
+                Finding::new("RequestFailed", format!("{request} fails from this machine."), "")
+                    .with(root)
+                    .with(detour),
             ));
         }
     };
@@ -46,7 +49,20 @@ pub async fn finding(reader: &mut Reader<'_>, object: &Object, text: &str) -> Re
     // A page that wants a login or another method works.
     let has_failed = status.is_server_error() || matches!(status.as_u16(), 400 | 404);
     let next = "The program's log shows whether the request has arrived, and with which path.";
-    Ok(has_failed.then(|| Finding::new("ErrorResponse", format!("{request} is answered with {status}."), next)))
+    Ok(has_failed
+        .then(|| Finding::new("ErrorResponse", format!("{request} is answered with {status}."), next).with(detour)))
+}
+
+fn addresses(object: &Object) -> Vec<IpAddr> {
+    let of_ingress = object.items("/status/loadBalancer/ingress").iter().map(|it| it.text("/ip"));
+    let of_gateway = object.items("/status/addresses").iter().map(|it| it.text("/value"));
+    of_ingress.chain(of_gateway).filter_map(|it| it.parse().ok()).collect()
+}
+
+/// Another address is right behind NAT or a CDN, so it is only a detail of a request that has failed.
+fn describe_detour(name: &str, found: &[IpAddr], own: &[IpAddr]) -> Option<String> {
+    let is_direct = found.iter().all(|address| own.contains(address));
+    (!is_direct).then(|| format!("{name} resolves to {}. The cluster serves it at {}.", list(found), list(own)))
 }
 
 async fn get(url: &Url, address: Option<IpAddr>) -> Result<Response, BoxError> {
@@ -56,4 +72,17 @@ async fn get(url: &Url, address: Option<IpAddr>) -> Result<Response, BoxError> {
         client = client.no_proxy().resolve(name, (address, 0).into());
     }
     Ok(client.timeout(TIMEOUT).build()?.get(url.clone()).send().await.map_err(reqwest::Error::without_url)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_that_leads_elsewhere_is_described() {
+        let own = addresses(&serde_json::json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}}));
+        assert_eq!(describe_detour("a.test", &own, &own), None);
+        let detour = describe_detour("a.test", &[IpAddr::from([192, 0, 2, 9])], &own);
+        assert_eq!(detour.unwrap(), "a.test resolves to 192.0.2.9. The cluster serves it at 192.0.2.1.");
+    }
 }
