@@ -35,7 +35,7 @@ pub async fn diagnose(reader: &mut Reader<'_>, service: &Service) -> Diagnosis {
         return alias::diagnose(reader, service);
     }
     if is_built_in_dns(service) {
-        reader.not_tried("a query, which `rudder status` sends on a node");
+        reader.not_tried("a DNS query, which `rudder status` sends on a node");
         return Diagnosis { state: "each node serves its address".into(), findings: Vec::new() };
     }
     // It outlives the last site, and an Ingress reports an absent proxy itself.

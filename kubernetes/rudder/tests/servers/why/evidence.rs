@@ -12,6 +12,7 @@ use super::{ADMIN_CONF, expect};
 
 pub async fn verdicts_rest_on_connections(server: &Machine) {
     expect(server, "rudder why svc/web", 0, &["Checked:", "whether the programs listen"]).await;
+    expect(server, "rudder why -n kube-system svc/kube-dns", 0, &["a DNS query"]).await;
     expect(server, "rudder why secret/opaque", 0, &["no condition says whether it works"]).await;
     let refused = ["a real connection has failed", "PortClosed:", "listens on 127.0.0.1"];
     expect(server, "rudder why --from shop/client --to shy", 1, &refused).await;
