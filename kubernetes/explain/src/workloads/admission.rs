@@ -40,7 +40,8 @@ pub fn finding(namespace: &str, message: &str) -> Finding {
         let next = format!("Keep the requests and limits within `kubectl describe limitranges -n {namespace}`.");
         Finding::new(REFUSED, "A LimitRange refuses the pods.", next)
     } else {
-        Finding::new(REFUSED, "The API server refuses what the controller creates.", "Correct what the message names.")
+        let next = "Change the workload's template. The controller tries again by itself.";
+        Finding::new(REFUSED, "The API server refuses what the controller creates.", next)
     };
     finding.with([message.trim_start_matches("(combined from similar events): ")])
 }
