@@ -345,7 +345,8 @@ impl Runtime {
         list_all(uids, |uid| self.list_stats(uid)).await
     }
 
-    async fn list_stats(&self, uid: Option<String>) -> Result<Vec<cri::ContainerStats>, Status> {
+    /// Of the containers of the pod with this uid, or of all.
+    pub async fn list_stats(&self, uid: Option<String>) -> Result<Vec<cri::ContainerStats>, Status> {
         let filter =
             uid.map(|uid| cri::ContainerStatsFilter { label_selector: pod_selector(Some(&uid)), ..Default::default() });
         let request = with_default_timeout(cri::ListContainerStatsRequest { filter });

@@ -175,7 +175,7 @@ async fn metrics(Server { host, stats, .. }: &Server, page: &str) -> Result<Stri
         }
         "probes" => host.metrics.probes(),
         "slis" => host.metrics.slis(host.start_time),
-        "resource" => stats::resource::text(&stats.cpu_and_memory()),
+        "resource" => stats::resource::text(&stats.cpu_and_memory().await),
         "cadvisor" => {
             let (snapshot, pause_image, images) =
                 tokio::join!(stats.snapshot(), stats.pause_image(), host.image_directory());

@@ -229,14 +229,17 @@ fn cgroups<'a>(host: &Host, snapshot: &'a Snapshot) -> Vec<Cgroup<'a>> {
     let mut cgroups = vec![parent("/", None, snapshot.node.usage)];
     for pod in &snapshot.pods {
         cgroups.push(parent(&pod.cgroup, Some(&pod.pod), pod.measured.usage));
-        cgroups.extend(pod.containers.iter().map(|container| Cgroup {
-            path: &container.cgroup,
-            labels: labels(&container.cgroup, &container.name, &container.id, &container.image, Some(&pod.pod)),
-            usage: container.measured.usage,
-            details: host.cgroups.details(&container.cgroup),
-            started: container.started,
-            root: Some(container.root),
-        }));
+        for container in &pod.containers {
+            let Some(path) = container.cgroup.as_deref() else { continue };
+            cgroups.push(Cgroup {
+                path,
+                labels: labels(path, &container.name, &container.id, &container.image, Some(&pod.pod)),
+                usage: container.measured.usage,
+                details: host.cgroups.details(path),
+                started: container.started,
+                root: Some(container.root),
+            });
+        }
     }
     cgroups
 }

@@ -10,11 +10,11 @@ use std::{
 
 use api_types::{
     ApiObject,
-    core::{Pod, StorageMedium, Volume},
+    core::{ContainerStatus, Pod, StorageMedium, Volume},
 };
-use futures::{StreamExt, stream};
+use futures::{StreamExt, future::join_all, stream};
 use parking_lot::Mutex;
-use tokio::sync::OnceCell;
+use tokio::{sync::OnceCell, time::timeout};
 
 use super::{
     claims,
@@ -46,6 +46,9 @@ const LOCAL: [&str; 3] = ["kubernetes.io~secret", "kubernetes.io~projected", "ku
 /// How long a snapshot waits for the files of local volumes to be counted. Eviction needs current figures, but a
 /// container may have mounted a share over its emptyDir.
 const LOCAL_WAIT: Duration = Duration::from_secs(10);
+/// How long the CPU and memory usage of all pods waits for the runtime's figures of one. Kata's shim does not answer
+/// while a backup has frozen its pod.
+const RUNTIME_WAIT: Duration = Duration::from_secs(2);
 /// How many measurements a snapshot waits for at a time.
 const PARALLEL: usize = 8;
 /// The names of the system containers, which are also the keys of their CPU samples.
@@ -53,7 +56,7 @@ const SYSTEM_CONTAINERS: [&str; 3] = ["pods", "kubelet", "runtime"];
 
 pub struct StatsProvider {
     host: Arc<Host>,
-    /// The last sample of each cgroup.
+    /// The last sample of each pod by its cgroup, and of each container by its id.
     cpu_samples: Mutex<HashMap<String, CpuSample>>,
     /// The measurements of the volumes that are neither claims nor CSI volumes, by path.
     volumes: Mutex<HashMap<PathBuf, Arc<Mutex<Measurement>>>>,
@@ -72,28 +75,49 @@ impl StatsProvider {
         Arc::new(Self { host, cpu_samples: Mutex::default(), volumes: Mutex::default(), pause_image: OnceCell::new() })
     }
 
-    /// A snapshot without disk usage. It needs neither the runtime nor the disk.
-    pub fn cpu_and_memory(&self) -> Snapshot {
+    /// A snapshot without disk usage. It asks the runtime only about pods with a container that has no cgroup.
+    pub async fn cpu_and_memory(&self) -> Snapshot {
+        let mut calls = Vec::new();
+        for pod in self.host.status_cache.list() {
+            if self.lacks_container_cgroup(&pod) {
+                calls.push(timeout(RUNTIME_WAIT, self.host.runtime.list_stats(Some(pod.uid().to_owned()))));
+            }
+        }
+        let answers = join_all(calls).await;
+        let stats: Vec<cri::ContainerStats> =
+            answers.into_iter().filter_map(|answer| answer.ok()?.ok()).flatten().collect();
+        self.measure(&stats)
+    }
+
+    /// Under runtimes such as Kata, the containers' cgroups are inside a virtual machine.
+    fn lacks_container_cgroup(&self, pod: &Pod) -> bool {
+        let cgroups = &self.host.cgroups;
+        let pod_path = cgroups.pod_path(pod);
+        spec::container_statuses(pod).filter_map(running_id).any(|id| cgroups.container_path(&pod_path, id).is_none())
+    }
+
+    /// Reads the cgroups. A container that has none gets its usage from the runtime's `stats`.
+    fn measure(&self, stats: &[cri::ContainerStats]) -> Snapshot {
         let time = Time::now();
         let node = self.measured("", proc::node_usage(), time);
-        let pods = self.host.status_cache.list().into_iter().filter_map(|pod| self.pod_usage(pod, time));
+        let pods = self.host.status_cache.list().into_iter().filter_map(|pod| self.pod_usage(pod, stats, time));
         let pods: Vec<PodUsage> = pods.collect();
-        let mut cgroups: HashSet<&str> = SYSTEM_CONTAINERS.into_iter().chain([""]).collect();
+        let mut keys: HashSet<&str> = SYSTEM_CONTAINERS.into_iter().chain([""]).collect();
         for pod in &pods {
-            cgroups.insert(&pod.cgroup);
-            cgroups.extend(pod.containers.iter().map(|container| container.cgroup.as_str()));
+            keys.insert(&pod.cgroup);
+            keys.extend(pod.containers.iter().map(|container| container.id.as_str()));
         }
-        self.cpu_samples.lock().retain(|cgroup, _| cgroups.contains(cgroup.as_str()));
+        self.cpu_samples.lock().retain(|key, _| keys.contains(key.as_str()));
         Snapshot { time, node, pods }
     }
 
     pub async fn snapshot(self: &Arc<Self>) -> Snapshot {
-        let mut snapshot = self.cpu_and_memory();
         let stats = self.host.runtime.container_stats(self.host.pod_uids()).await;
         let stats =
             stats.inspect_err(|error| tracing::debug!(error = error.message(), "failed to get container stats"));
-        let layers =
-            stats.into_iter().flatten().filter_map(|stats| Some((stats.attributes?.id, stats.writable_layer?.into())));
+        let stats = stats.unwrap_or_default();
+        let mut snapshot = self.measure(&stats);
+        let layers = stats.into_iter().filter_map(|stats| Some((stats.attributes?.id, stats.writable_layer?.into())));
         let layers: HashMap<String, DiskUsage> = layers.collect();
         let mut on_disk = self.read_directories(&snapshot).await.unwrap_or_default();
         for container in snapshot.pods.iter_mut().flat_map(|pod| &mut pod.containers) {
@@ -138,22 +162,25 @@ impl StatsProvider {
         self.volumes.lock().values().for_each(|measurement| measurement.lock().next = None);
     }
 
-    fn pod_usage(&self, pod: Arc<Pod>, time: Time) -> Option<PodUsage> {
+    fn pod_usage(&self, pod: Arc<Pod>, stats: &[cri::ContainerStats], time: Time) -> Option<PodUsage> {
         let cgroups = &self.host.cgroups;
         let pod_path = cgroups.pod_path(&pod);
         let usage = cgroups.usage(&pod_path).ok()?;
         let containers = spec::container_statuses(&pod).filter_map(|status| {
             let running = status.state.running.as_ref()?;
-            let id = status.container_id.split_once("://")?.1;
-            let path = cgroups.container_path(&pod_path, id)?;
-            let (usage, cgroup) = (cgroups.usage(&path).ok()?, format!("/{path}"));
+            let id = running_id(status)?;
+            let path = cgroups.container_path(&pod_path, id);
+            let (usage, time) = match &path {
+                Some(path) => (cgroups.usage(path).ok()?, time),
+                None => reported_usage(stats, id)?,
+            };
             Some(ContainerUsage {
                 name: status.name.clone(),
                 id: id.to_owned(),
                 image: status.image.clone(),
                 started: Time::from_api(running.started_at),
-                measured: self.measured(&cgroup, usage, time),
-                cgroup,
+                measured: self.measured(id, usage, time),
+                cgroup: path.map(|path| format!("/{path}")),
                 ..ContainerUsage::default()
             })
         });
@@ -174,9 +201,9 @@ impl StatsProvider {
         })
     }
 
-    fn measured(&self, cgroup: &str, usage: Usage, now: Time) -> Measured {
+    fn measured(&self, key: &str, usage: Usage, now: Time) -> Measured {
         let mut samples = self.cpu_samples.lock();
-        let nano_cores = match samples.get(cgroup) {
+        let nano_cores = match samples.get(key) {
             Some(last) if now.since(last.time) < MIN_RATE_WINDOW => {
                 return Measured { usage, nano_cores: last.nano_cores };
             }
@@ -186,7 +213,7 @@ impl StatsProvider {
             }
             None => None,
         };
-        samples.insert(cgroup.to_owned(), CpuSample { time: now, nanoseconds: usage.cpu, nano_cores });
+        samples.insert(key.to_owned(), CpuSample { time: now, nanoseconds: usage.cpu, nano_cores });
         Measured { usage, nano_cores }
     }
 
@@ -248,6 +275,29 @@ impl StatsProvider {
         }
         snapshot.pods.iter_mut().for_each(|pod| pod.volumes.sort_by(|one, other| one.name.cmp(&other.name)));
     }
+}
+
+/// The runtime's id of the container, if it runs.
+fn running_id(status: &ContainerStatus) -> Option<&str> {
+    let (_, id) = status.container_id.split_once("://")?;
+    status.state.running.is_some().then_some(id)
+}
+
+/// What the runtime has measured of the container `id`, and when. It has no figures for one that has exited.
+fn reported_usage(stats: &[cri::ContainerStats], id: &str) -> Option<(Usage, Time)> {
+    let own = stats.iter().find(|one| one.attributes.as_ref().is_some_and(|container| container.id == id))?;
+    let (cpu, memory) = (own.cpu.as_ref()?, own.memory.as_ref()?);
+    let value = |value: Option<cri::UInt64Value>| value.map_or(0, |value| value.value);
+    let usage = Usage {
+        cpu: cpu.usage_core_nano_seconds?.value,
+        memory: value(memory.usage_bytes),
+        working_set: memory.working_set_bytes?.value,
+        rss: value(memory.rss_bytes),
+        page_faults: value(memory.page_faults),
+        major_page_faults: value(memory.major_page_faults),
+        ..Usage::default()
+    };
+    Some((usage, Time(cpu.timestamp)))
 }
 
 /// containerd 2 only pins its pause image. Any pod can add a name to that image, so nothing may be run by this one.
@@ -324,6 +374,25 @@ mod tests {
             let found = PlainVolume::at(&pod, &path);
             assert_eq!(found.is_some_and(|volume| volume.ephemeral), ephemeral, "{source}");
         }
+    }
+
+    #[test]
+    fn the_runtime_supplies_the_usage_of_a_container_unless_it_has_exited() {
+        let value = |value: u64| Some(cri::UInt64Value { value });
+        let listed = |id: &str| cri::ContainerStats {
+            attributes: Some(cri::ContainerAttributes { id: id.into(), ..Default::default() }),
+            ..Default::default()
+        };
+        let running = cri::ContainerStats {
+            cpu: Some(cri::CpuUsage { timestamp: 7, usage_core_nano_seconds: value(5), ..Default::default() }),
+            memory: Some(cri::MemoryUsage { working_set_bytes: value(2), usage_bytes: value(3), ..Default::default() }),
+            ..listed("running")
+        };
+        let stats = [listed("exited"), running];
+        let usage = Usage { cpu: 5, memory: 3, working_set: 2, ..Usage::default() };
+        assert_eq!(reported_usage(&stats, "running"), Some((usage, Time(7))));
+        assert_eq!(reported_usage(&stats, "exited"), None);
+        assert_eq!(reported_usage(&stats, "unknown"), None);
     }
 
     #[test]

@@ -38,7 +38,8 @@ pub struct ContainerUsage {
     pub id: String,
     pub image: Str,
     pub started: Time,
-    pub cgroup: String,
+    /// `None` if the container has no cgroup on the node, as in a virtual machine.
+    pub cgroup: Option<String>,
     pub measured: Measured,
     /// The writable layer.
     pub root: DiskUsage,

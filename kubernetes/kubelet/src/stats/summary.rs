@@ -18,9 +18,9 @@ use crate::{
     time::Time,
 };
 
-/// With `only_cpu_and_memory` it has no disk usage, and so waits for neither the runtime nor a volume.
+/// With `only_cpu_and_memory` it has no disk usage, and so waits for no volume.
 pub async fn summary(host: &Host, provider: &Arc<StatsProvider>, only_cpu_and_memory: bool) -> Value {
-    let snapshot = if only_cpu_and_memory { provider.cpu_and_memory() } else { provider.snapshot().await };
+    let snapshot = if only_cpu_and_memory { provider.cpu_and_memory().await } else { provider.snapshot().await };
     let (time, cgroups) = (snapshot.time.rfc3339(), &host.cgroups);
     let node_fs = (!only_cpu_and_memory).then(|| disk(&host.options.root_dir).unwrap_or_default());
     let mut node = json!({
@@ -130,10 +130,13 @@ fn fs_stats(disk: &Disk, used: Option<DiskUsage>, time: &str) -> Value {
 
 fn pod_stats(usage: &PodUsage, cgroups: &Cgroups, node_fs: Option<&Disk>, time: &str) -> Value {
     let pod = &usage.pod;
-    let containers = usage
-        .containers
-        .iter()
-        .map(|container| with_pressure(container_stats(container, node_fs, time), cgroups, &container.cgroup, time));
+    let containers = usage.containers.iter().map(|container| {
+        let stats = container_stats(container, node_fs, time);
+        match &container.cgroup {
+            Some(cgroup) => with_pressure(stats, cgroups, cgroup, time),
+            None => stats,
+        }
+    });
     let mut stats = json!({
         "podRef": {"name": pod.name(), "namespace": pod.namespace(), "uid": pod.uid()},
         "startTime": pod.status.start_time.map(|time| time.to_string()).unwrap_or_default(),
