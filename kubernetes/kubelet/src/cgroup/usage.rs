@@ -107,21 +107,18 @@ impl Cgroups {
         names.into_iter().map(|name| format!("{pod}/{name}")).find(|path| tree.join(path).exists())
     }
 
-    /// Any process in the namespaces of the pod with this cgroup.
-    pub fn any_process(&self, path: &str) -> Option<u32> {
+    /// The first result that `inspect` has for a process in this cgroup or below it.
+    pub fn find_in_processes<T>(&self, path: &str, inspect: fn(u32) -> Option<T>) -> Option<T> {
         let directory = if self.unified { self.root.join(path) } else { self.root.join("memory").join(path) };
-        container_process(&directory)
+        find_below(&directory, inspect)
     }
 }
 
-/// CRI-O's monitor, conmon, is in the pod's cgroup but in the node's namespaces. With systemd, crun keeps a container's
-/// processes one level below its scope.
-fn container_process(cgroup: &Path) -> Option<u32> {
-    if cgroup.file_name()?.to_string_lossy().starts_with("crio-conmon-") {
-        return None;
-    }
-    let own = read(&cgroup.join("cgroup.procs")).ok().and_then(|text| text.lines().next()?.parse().ok());
-    own.or_else(|| children(cgroup).find_map(|child| container_process(&child)))
+/// With systemd, crun keeps a container's processes one level below its scope.
+fn find_below<T>(cgroup: &Path, inspect: fn(u32) -> Option<T>) -> Option<T> {
+    let pids = read(&cgroup.join("cgroup.procs")).unwrap_or_default();
+    let own = pids.lines().find_map(|pid| inspect(pid.parse().ok()?));
+    own.or_else(|| children(cgroup).find_map(|child| find_below(&child, inspect)))
 }
 
 /// Counts the processes of the cgroup and its descendants.
@@ -159,7 +156,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conmon_is_not_a_process_of_the_pod() {
+    fn the_search_passes_over_processes_without_a_result() {
+        let inspect: fn(u32) -> Option<u32> = |pid| (pid > 8).then_some(pid);
         let pod = tempfile::tempdir().unwrap();
         let add = |cgroup: &str, processes: &str| {
             fs::create_dir_all(pod.path().join(cgroup)).unwrap();
@@ -167,8 +165,8 @@ mod tests {
         };
         add("crio-conmon-a.scope", "7\n");
         add("crio-a.scope", "");
-        assert_eq!(container_process(pod.path()), None);
+        assert_eq!(find_below(pod.path(), inspect), None);
         add("crio-a.scope/container", "8\n9\n");
-        assert_eq!(container_process(pod.path()), Some(8));
+        assert_eq!(find_below(pod.path(), inspect), Some(9));
     }
 }

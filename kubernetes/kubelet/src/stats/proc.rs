@@ -26,6 +26,16 @@ pub fn interfaces(table: &Path) -> Vec<Interface> {
     lines.filter(|interface| interface.name != "lo").collect()
 }
 
+/// The interfaces of a process, if it is in a pod's network. A pod's cgroup also has other processes: CRI-O's conmon
+/// and Kata's shim are in the node's network, and virtiofsd is in an empty one.
+pub fn pod_interfaces(pid: u32) -> Option<Vec<Interface>> {
+    if fs::read_link(format!("/proc/{pid}/ns/net")).ok() == fs::read_link("/proc/self/ns/net").ok() {
+        return None;
+    }
+    let found = interfaces(format!("/proc/{pid}/net/dev").as_ref());
+    (!found.is_empty()).then_some(found)
+}
+
 /// The memory cgroup of a process, unless it is the root or outside this cgroup namespace.
 pub fn cgroup(pid: &str) -> Option<String> {
     let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
@@ -82,6 +92,11 @@ mod tests {
         (memory.buffers, memory.swap_cached) = (0, 0);
         let usage = memory_usage(&memory);
         assert_eq!((usage.memory, usage.working_set), (350, 250));
+    }
+
+    #[test]
+    fn the_interfaces_of_the_node_are_not_those_of_a_pod() {
+        assert!(pod_interfaces(std::process::id()).is_none());
     }
 
     #[test]

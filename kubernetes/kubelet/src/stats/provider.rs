@@ -185,9 +185,11 @@ impl StatsProvider {
             })
         });
         let containers = containers.collect();
-        let process = cgroups.any_process(&pod_path).filter(|_| !pod.spec.host_network);
-        let interfaces =
-            process.map(|pid| proc::interfaces(format!("/proc/{pid}/net/dev").as_ref())).unwrap_or_default();
+        let interfaces = if pod.spec.host_network {
+            Vec::new()
+        } else {
+            cgroups.find_in_processes(&pod_path, proc::pod_interfaces).unwrap_or_default()
+        };
         let cgroup = format!("/{pod_path}");
         let measured = self.measured(&cgroup, usage, time);
         Some(PodUsage {
