@@ -54,7 +54,7 @@ virtual-ip: $virtual_ip
 apiserver-arg: [event-ttl=10m, service-account-extend-token-expiration=false]
 controller-manager-arg: [cluster-signing-duration=15m]
 volume-trash: 10m
-backup-max-size: 64Mi
+backup-max-size: 112Mi
 backup-volumes-interval: 5m
 backup-s3: s3://rudder/cluster
 backup-s3-endpoint: http://10.88.0.5:9000
