@@ -40,6 +40,8 @@ const WRITE_BUFFER_BYTES: usize = 16 << 20;
 const TABLES_TO_MERGE: i32 = 16;
 const TABLES_TO_SLOW: i32 = 32;
 const TABLES_TO_STOP: i32 = 48;
+/// RocksDB's diagnostic log is rotated at this size. By default it grows until the next start, with every flush.
+const INFO_LOG_BYTES: usize = 1 << 20;
 /// The place of what was written last is where the search for the next one begins, for each first byte. `data` is
 /// written in order within a batch, `events` always.
 const INSERT_NEARBY: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.1";
@@ -101,6 +103,7 @@ impl Db {
         options.set_max_background_jobs(2);
         options.set_max_open_files(OPEN_FILES_MAX);
         options.set_bytes_per_sync(1 << 20);
+        options.set_max_log_file_size(INFO_LOG_BYTES);
         options.set_keep_log_file_num(2);
         options.set_max_total_wal_size(1 << 20);
         if host::is_simulated() {
@@ -590,6 +593,24 @@ mod tests {
     fn tables(dir: &Path) -> Vec<PathBuf> {
         let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
         files.filter(|path| path.extension().is_some_and(|kind| kind == "sst")).collect()
+    }
+
+    #[test]
+    fn the_diagnostic_log_is_rotated_while_the_store_is_open() {
+        let dir = TempDir::new().unwrap();
+        let db = Db::open(dir.path(), 1 << 20).unwrap();
+        let is_rotated = |entry: fs::DirEntry| entry.file_name().to_string_lossy().starts_with("LOG.old");
+        while !fs::read_dir(dir.path()).unwrap().flatten().any(is_rotated) {
+            // The file is missing for a moment during a rotation.
+            let size = fs::metadata(dir.path().join("LOG")).map_or(0, |log| log.len());
+            assert!(size < 2 * INFO_LOG_BYTES as u64, "{size} bytes");
+            let mut batch = WriteBatch::default();
+            for family in COLUMN_FAMILIES {
+                batch.put_cf(db.cf(family), b"key", b"value");
+            }
+            db.write(batch).unwrap();
+            db.flush().unwrap();
+        }
     }
 
     #[test]
