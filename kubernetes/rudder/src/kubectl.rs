@@ -1,8 +1,23 @@
 //! How to get kubectl, which is not part of Rudder. `packaging/kubectl-hint` prints the same commands.
 
-use std::{env, fs};
+use std::{env, fs, path::Path};
 
 const RELEASE: &str = "https://dl.k8s.io/release/v1.36.2";
+/// Only Rudder's container image has this program.
+const IMAGE_HELPER: &str = "/usr/local/bin/admin-kubeconfig";
+
+/// Where and how to run the first kubectl command against a server.
+pub fn first_steps(kubeconfig: &Path) -> String {
+    first_steps_for(kubeconfig, Path::new(IMAGE_HELPER).is_file())
+}
+
+fn first_steps_for(kubeconfig: &Path, is_in_image: bool) -> String {
+    if is_in_image {
+        let save = "(umask 077; docker exec CONTAINER admin-kubeconfig >~/rudder.conf)";
+        return format!("Outside the container:\n\n  {save}\n  export KUBECONFIG=~/rudder.conf\n  kubectl get nodes\n");
+    }
+    format!("In another terminal:\n\n  export KUBECONFIG={}\n  kubectl get nodes\n{}", kubeconfig.display(), advice())
+}
 
 /// A paragraph with the command that installs kubectl, or nothing if it is on the `PATH`.
 pub fn advice() -> String {
@@ -41,6 +56,14 @@ fn download_command(directory: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_image_names_no_path_inside_the_container() {
+        let steps = |is_in_image| first_steps_for(Path::new("/data/admin.conf"), is_in_image);
+        assert!(steps(false).contains("export KUBECONFIG=/data/admin.conf\n"));
+        assert!(steps(true).contains("docker exec"));
+        assert!(!steps(true).contains("/data"));
+    }
 
     #[test]
     fn the_command_fits_the_system() {

@@ -262,13 +262,7 @@ async fn announce(
     startup.ready(&client, name).await;
     first_backup.await;
     systemd::notify_started("The cluster is ready");
-    let kubeconfig = kubeconfig.display();
-    let advice = kubectl::advice();
     // A closed standard output must not stop the cluster.
-    let _ = writeln!(
-        io::stdout(),
-        "\nThe cluster is ready. In another terminal:\n\n  export KUBECONFIG={kubeconfig}\n  kubectl get nodes\n\
-         {advice}"
-    );
+    let _ = writeln!(io::stdout(), "\nThe cluster is ready. {}", kubectl::first_steps(kubeconfig));
     std::future::pending().await
 }
