@@ -1,6 +1,7 @@
 """Draws the samples of a soak, and fails if a curve still rises: curves.py CHART SAMPLES…
 
-A curve rises if its median in the run's last sixth is more than 5 % above its maximum in the two sixths before.
+A curve rises if its median in the run's last sixth is above its maximum in the two sixths before, by 5 % and one unit.
+The unit allows for the pods' small logs and claims, which grow throughout.
 """
 import json
 import statistics
@@ -24,7 +25,7 @@ for name, chart in zip(names, charts.flat, strict=True):
         sixth = max(len(values) // 6, 1)
         before, last = max(values[-3 * sixth : -sixth]), statistics.median(values[-sixth:])
         print(f"{host}, {name}: at most {before:.1f}, then {last:.1f}")
-        if last > before * 1.05:
+        if last > before * 1.05 + 1:
             rising.append(f"{host}, {name}")
     chart.set_title(name)
     chart.set_ylim(bottom=0)
