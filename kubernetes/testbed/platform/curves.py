@@ -1,6 +1,6 @@
 """Draws the samples of a soak, and fails if a curve still rises: curves.py CHART SAMPLES…
 
-A curve rises if its median in the run's last sixth is above its maximum in the two sixths before, by 5 % and one unit.
+A curve rises if its median in the last sixth is above its upper quartile in the two sixths before, by 5 % and one unit.
 The unit allows for the pods' small logs and claims, which grow throughout.
 """
 import json
@@ -23,8 +23,8 @@ for name, chart in zip(names, charts.flat, strict=True):
         values = [sample.get(name, 0) for sample in samples]
         chart.plot([(sample["time"] - first["time"]) / 60 for sample in samples], values, label=host, linewidth=1)
         sixth = max(len(values) // 6, 1)
-        before, last = max(values[-3 * sixth : -sixth]), statistics.median(values[-sixth:])
-        print(f"{host}, {name}: at most {before:.1f}, then {last:.1f}")
+        before, last = statistics.quantiles(values[-3 * sixth : -sixth])[2], statistics.median(values[-sixth:])
+        print(f"{host}, {name}: {before:.1f}, then {last:.1f}")
         if last > before * 1.05 + 1:
             rising.append(f"{host}, {name}")
     chart.set_title(name)
