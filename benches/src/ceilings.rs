@@ -144,7 +144,7 @@ pub fn append(dir: &Path, value_size: usize, puts: usize, duration: Duration) ->
     prepare(&mut file, file_bytes)?;
     let mut latency = latencies();
     let (begin, mut at) = (Instant::now(), 0);
-    while begin.elapsed() < duration {
+    while latency.is_empty() || begin.elapsed() < duration {
         if at + batch.len() > file_bytes {
             at = 0;
         }
@@ -175,8 +175,9 @@ mod tests {
     #[test]
     fn appending_counts_puts_not_syncs() {
         let dir = tempfile::tempdir().unwrap();
-        let appended = append(dir.path(), 10, 100, Duration::from_millis(50)).unwrap();
-        assert!(appended.puts_per_second * appended.p50_ms / 1000.0 > 20.0);
+        let began = Instant::now();
+        let appended = append(dir.path(), 10, 100_000, Duration::ZERO).unwrap();
+        assert!(appended.puts_per_second * began.elapsed().as_secs_f64() >= 100_000.0);
         append(dir.path(), 1 << 20, 65, Duration::from_millis(1)).unwrap();
     }
 }

@@ -32,7 +32,7 @@ pub fn write(dir: &Path, value_size: usize, puts: usize, duration: Duration) -> 
 
     let value = workload::value(value_size);
     let (begin, mut revision) = (Instant::now(), 0_u64);
-    while begin.elapsed() < duration {
+    while revision == 0 || begin.elapsed() < duration {
         let mut batch = WriteBatch::default();
         for _ in 0..puts {
             revision += 1;
@@ -54,8 +54,9 @@ mod tests {
     #[test]
     fn puts_are_counted_not_batches() {
         let dir = tempfile::tempdir().unwrap();
-        let per_second = write(dir.path(), 10, 100, Duration::from_millis(1)).unwrap();
-        assert!(per_second > 100.0, "{per_second}");
+        let began = Instant::now();
+        let per_second = write(dir.path(), 10, 10_000, Duration::ZERO).unwrap();
+        assert!(per_second * began.elapsed().as_secs_f64() >= 10_000.0, "{per_second}");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }
