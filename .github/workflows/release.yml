@@ -27,6 +27,10 @@ jobs:
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       # script/package fetches the compilers for glibc 2.28 with it.
       - uses: mamba-org/setup-micromamba@v2
+      # A cache is never saved again under its key, and another compiler cannot use it.
+      - id: rust
+        shell: bash
+        run: script/setup && . script/env && echo "version=$(rustc --version | cut -d' ' -f2)" >>"$GITHUB_OUTPUT"
       - uses: actions/cache@v4
         with:
           path: |
@@ -34,7 +38,7 @@ jobs:
             ~/.cache/pintle/rocksdb
             ~/.cache/pintle/target/portable
             ~/.cargo/registry
-          key: package-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'script/build-rocksdb') }}
+          key: package-${{ steps.rust.outputs.version }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'script/build-rocksdb') }}
       - run: script/package --arch amd64 "$RUNNER_TEMP/built"
       - run: script/package --arch arm64 "$RUNNER_TEMP/built"
       - name: Collect the files that SHA256SUMS lists

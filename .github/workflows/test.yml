@@ -26,13 +26,17 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      # A cache is never saved again under its key, and another compiler cannot use it.
+      - id: rust
+        shell: bash
+        run: script/setup && . script/env && echo "version=$(rustc --version | cut -d' ' -f2)" >>"$GITHUB_OUTPUT"
       - uses: actions/cache@v4
         with:
           path: |
             ~/.cache/pintle/rocksdb
             ~/.cache/pintle/target
             ~/.cargo/registry
-          key: test-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'script/build-rocksdb') }}
+          key: test-${{ runner.arch }}-${{ steps.rust.outputs.version }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'script/build-rocksdb') }}
       # The checkout belongs to another user than the container's.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: script/test
