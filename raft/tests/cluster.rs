@@ -26,7 +26,7 @@ use tokio::time::timeout;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_member_leads_at_once_and_keeps_what_it_acknowledged() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::start_in_memory(1).await;
     put_on(cluster.node(0), "a", "1").await;
     cluster.node(0).read_index().await.unwrap();
     assert_eq!(value(cluster.store(0), "a").unwrap(), "1");
@@ -60,7 +60,7 @@ async fn followers_forward_and_see_what_they_wrote() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_is_possible_again_after_the_leaders_death() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_in_memory(3).await;
     let leader = cluster.leader().await;
     put_on(cluster.node(leader), "before", "1").await;
     cluster.crash(leader).await;
@@ -100,7 +100,7 @@ async fn a_member_that_restarts_without_a_majority_reports_its_committed_index()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_whose_disks_are_slow_elect_a_leader() {
-    let mut cluster = Cluster::start(0).await;
+    let mut cluster = Cluster::start_in_memory(0).await;
     let disk = HoldingDisk::new();
     for _ in 0..3 {
         cluster.new_place().await;
@@ -122,7 +122,7 @@ async fn members_whose_disks_are_slow_elect_a_leader() {
 
 /// Three members, each on a disk of its own. Who leads.
 async fn three_on_own_disks() -> (Cluster, [HoldingDisk; 3], usize) {
-    let mut cluster = Cluster::start(0).await;
+    let mut cluster = Cluster::start_in_memory(0).await;
     let disks = [(); 3].map(|()| HoldingDisk::new());
     for _ in &disks {
         cluster.new_place().await;
@@ -210,7 +210,7 @@ async fn a_leader_whose_disk_hangs_stays_if_the_others_are_no_majority() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_handed_over() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_in_memory(3).await;
     let leader = cluster.leader().await;
     put_on(cluster.node(leader), "a", "1").await;
     cluster.node(leader).transfer_leadership(None).await.unwrap();
@@ -223,9 +223,11 @@ async fn leadership_is_handed_over() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_not_handed_to_the_dead_and_the_leader_leads_on() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_in_memory(3).await;
     let leader = cluster.leader().await;
     let (dead, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    // The put below has no time to wait until the leader first reaches this member.
+    cluster.node(other).read_index().await.unwrap();
     cluster.crash(dead).await;
     let node = cluster.node(leader);
     let term = node.status().term;

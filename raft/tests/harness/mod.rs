@@ -5,9 +5,11 @@
 pub mod holding_disk;
 
 use std::{
+    env,
+    fs::File,
     io,
     net::{Ipv4Addr, SocketAddr},
-    path::Path,
+    path::{Path, PathBuf},
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -91,6 +93,15 @@ pub struct Cluster {
     size: usize,
     /// Bound without listening, these keep each port from other sockets, but not from its member's listener.
     reserved: Vec<TcpSocket>,
+    /// Holds the members' directories.
+    parent: PathBuf,
+}
+
+/// `/dev/shm` if it has room for the logs of several clusters. Docker's has only 64 MiB by default.
+fn memory_directory() -> Option<PathBuf> {
+    let path = PathBuf::from("/dev/shm");
+    let free: u64 = storage::free_bytes(&File::open(&path).ok()?).ok()?;
+    (free >= 64 * raft::SEGMENT_BYTES).then_some(path)
 }
 
 fn reserve_port() -> TcpSocket {
@@ -102,10 +113,20 @@ fn reserve_port() -> TcpSocket {
 
 impl Cluster {
     pub async fn start(size: usize) -> Cluster {
+        Cluster::start_in(env::temp_dir(), size).await
+    }
+
+    /// For tests in which syncs must end within a time limit: a busy disk stalls for longer than [`ELECTION`].
+    pub async fn start_in_memory(size: usize) -> Cluster {
+        Cluster::start_in(memory_directory().unwrap_or_else(env::temp_dir), size).await
+    }
+
+    async fn start_in(parent: PathBuf, size: usize) -> Cluster {
         let reserved: Vec<TcpSocket> = (0..size).map(|_| reserve_port()).collect();
         let addresses = reserved.iter().map(|socket| socket.local_addr().unwrap()).collect();
-        let dirs = (0..size).map(|_| TempDir::new().unwrap()).collect();
-        let mut cluster = Cluster { dirs, addresses, running: Vec::new(), links: Tcp::default(), size, reserved };
+        let dirs = (0..size).map(|_| TempDir::new_in(&parent).unwrap()).collect();
+        let mut cluster =
+            Cluster { dirs, addresses, running: Vec::new(), links: Tcp::default(), size, reserved, parent };
         cluster.running.resize_with(size, || None);
         for i in 0..size {
             cluster.start_node(i).await;
@@ -130,7 +151,7 @@ impl Cluster {
         let socket = reserve_port();
         self.addresses.push(socket.local_addr().unwrap());
         self.reserved.push(socket);
-        self.dirs.push(TempDir::new().unwrap());
+        self.dirs.push(TempDir::new_in(&self.parent).unwrap());
         self.running.push(None);
         self.running.len() - 1
     }
