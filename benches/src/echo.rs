@@ -383,6 +383,8 @@ mod tests {
     /// Its 150th answer stops everything for a while.
     struct Stalling {
         answers: u64,
+        /// Gets the time of each operation's end, counted from the start of the measurement.
+        ended: std::sync::mpsc::Sender<Duration>,
         client: workload::lease::KeepAlive,
     }
 
@@ -397,18 +399,29 @@ mod tests {
                 // A delay: the stall itself is what the test is about.
                 std::thread::sleep(Duration::from_millis(200));
             }
-            self.client.answer(message, now, recorder)
+            let answer = self.client.answer(message, now, recorder)?;
+            if matches!(answer, Answer::Done { .. }) {
+                self.ended.send(now.saturating_duration_since(recorder.start)).unwrap();
+            }
+            Ok(answer)
         }
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_stall_counts_for_every_operation_that_was_due_meanwhile() {
         let url = narrow(1, 1).await;
-        let client = || Box::new(Stalling { answers: 0, client: Default::default() }) as Box<dyn Client>;
+        let (ended, ends) = std::sync::mpsc::channel::<Duration>();
+        let client =
+            || Box::new(Stalling { answers: 0, ended: ended.clone(), client: Default::default() }) as Box<dyn Client>;
         let measured = run(&settings(&url, Some(1000.0)), client, 1).await;
         assert_eq!((measured.missed, measured.latency.len()), (0, 400), "{measured}");
         let late = measured.latency.count_between(100_000, 60_000_000);
-        assert!((80..=220).contains(&late), "about a hundred were due 100 ms before the stall ended: {late}");
+        assert!(late >= 80, "about a hundred were due 100 ms before the stall ended: {late}");
+        // A slow machine makes more of them late. The last 400 were due 1 ms apart, and the histogram rounds.
+        let ends: Vec<Duration> = ends.try_iter().collect();
+        let measured_ends = ends[ends.len() - 400..].iter().zip(0_u128..);
+        let seen_late = measured_ends.filter(|(end, due)| end.as_millis() >= *due + 99).count();
+        assert!(late <= seen_late as u64, "{late} are counted as late, and {seen_late} were");
     }
 
     #[tokio::test(flavor = "multi_thread")]
