@@ -215,6 +215,7 @@ impl Connect for Tcp {
         let (handshake, firewall) = (self.handshake, self.firewall.clone());
         let connect = async move {
             if !handshake.is_zero() {
+                // A delay: it simulates a slow handshake.
                 tokio::time::sleep(handshake).await;
             }
             let stream = TcpStream::connect(url.trim_start_matches("http://")).await?;
