@@ -9,6 +9,8 @@ mod lint;
 mod module_cycles;
 mod notices;
 mod planted;
+#[cfg(test)]
+mod portable;
 mod release;
 mod test;
 mod workspace;
