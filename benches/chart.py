@@ -10,6 +10,7 @@ PANELS: dict[str, dict[str, str]] = {
     "Rate: higher is better": {
         "Rudder: pod starts, 100 simulated nodes": "100 nodes, 3,000 pods: created, bound and running",
         "Rudder: API creates": "API server on etcd: creates",
+        "Rudder: Ingress with TLS, beside nginx": "HTTP/1.1 with TLS",
         "Pintle: gets, 1,000 clients": "linearizable get, 1,000 clients",
         "Pintle: puts, 1,000 clients": "put, 1,000 clients",
         "Pintle: the same on three members": "three members: put, 1,000 clients",
@@ -28,7 +29,7 @@ PANELS: dict[str, dict[str, str]] = {
 def ratio_cell(name: str) -> str:
     """The ratio as the page writes it, which is in bold if the peer is better."""
     rows = [[cell.strip() for cell in line.split("|")] for line in PAGE.read_text(encoding="utf-8").splitlines()]
-    cells = [row[5] for row in rows if len(row) > 5 and row[2] == name]
+    cells = [row[5] for row in rows if len(row) > 5 and name in row[1:3]]
     if len(cells) != 1:
         sys.exit(f"{PAGE} has {len(cells)} rows named {name!r}, and the chart needs one")
     return cells[0]
