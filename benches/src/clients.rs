@@ -85,7 +85,8 @@ async fn measure(server: &Path, program: &Path, options: &Options) -> anyhow::Re
     let mut cluster = Cluster::start(server, 1, options.base_port, &options.dir).await?;
     let mut samples = Vec::new();
     for operation in OPERATIONS {
-        let (start, cpu_before) = (Instant::now(), node::cpu_time(&cluster.pids())?);
+        let start = Instant::now();
+        let cpu_before = node::cpu_time(&cluster.pids())?;
         let output = Command::new(program)
             .args(cluster.endpoints())
             .args([operation, &options.clients.to_string(), &options.connections.to_string()])
@@ -94,7 +95,8 @@ async fn measure(server: &Path, program: &Path, options: &Options) -> anyhow::Re
             .output()
             .await
             .with_context(|| format!("cannot run {}", program.display()))?;
-        let (elapsed, cpu) = (start.elapsed(), node::cpu_time(&cluster.pids())?.saturating_sub(cpu_before));
+        let elapsed = start.elapsed();
+        let cpu = node::cpu_time(&cluster.pids())?.saturating_sub(cpu_before);
         ensure!(output.status.success(), "{}: {}", program.display(), String::from_utf8_lossy(&output.stderr));
         let count: f64 = String::from_utf8_lossy(&output.stdout).trim().parse().context("the output is no count")?;
         samples

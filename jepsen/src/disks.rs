@@ -101,7 +101,8 @@ async fn test(arguments: &Arguments, case: Case, nodes: &[Node], gates: &[Gate])
             async { (case.hangs && health_becomes(&nodes[victim], check, false).await).then(|| begin.elapsed()) };
         tokio::join!(notice, sleep(Duration::from_secs(arguments.hold))).0
     };
-    let (mut writes, mut false_alarms) = (JoinSet::new(), 0);
+    let mut writes = JoinSet::new();
+    let mut false_alarms = 0;
     let noticed = tokio::select! {
         noticed = hold => noticed,
         () = write(&serving, &mut writes) => unreachable!("it has no end"),
@@ -141,7 +142,8 @@ async fn write(nodes: &[&Node], writes: &mut JoinSet<Write>) {
 }
 
 async fn write_ballast(node: &Node, mib: usize) {
-    let (channel, mut written) = (node.channel(), Instant::now());
+    let channel = node.channel();
+    let mut written = Instant::now();
     for _ in 0..mib {
         if put(channel.clone(), "ballast".into(), 1 << 20).await.is_acknowledged {
             written = Instant::now();

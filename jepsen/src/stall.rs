@@ -140,7 +140,8 @@ impl Gate {
 
     /// Runs `spawn` on a thread whose child processes are all behind the gate. Needs root.
     pub fn enclose<T: Send>(&self, spawn: impl FnOnce() -> T + Send) -> Result<T> {
-        let (gate, (sender, listener)) = (self.clone(), mpsc::channel());
+        let gate = self.clone();
+        let (sender, listener) = mpsc::channel();
         // Started from here, so that it does not inherit the filter.
         thread::spawn(move || listener.recv().map(|listener| gate.serve(&listener)));
         let filtered = move || {
@@ -179,7 +180,8 @@ impl Gate {
                     None => release(listener, call.id),
                 }
             }
-            let (is_healed, now) = (self.fault.lock().is_none(), Instant::now());
+            let is_healed = self.fault.lock().is_none();
+            let now = Instant::now();
             for call in held.extract_if(.., |call| is_healed || call.until.is_some_and(|until| until <= now)) {
                 release(listener, call.id);
             }
@@ -209,7 +211,8 @@ fn filter_this_thread() -> io::Result<OwnedFd> {
     }
     filter.push(instruction(libc::BPF_RET, libc::SECCOMP_RET_ALLOW, 0));
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
-    let (mode, flags) = (libc::SECCOMP_SET_MODE_FILTER, libc::SECCOMP_FILTER_FLAG_NEW_LISTENER);
+    let mode = libc::SECCOMP_SET_MODE_FILTER;
+    let flags = libc::SECCOMP_FILTER_FLAG_NEW_LISTENER;
     // SAFETY: the program outlives the call, which returns a new descriptor.
     unsafe {
         let listener = check(libc::syscall(libc::SYS_seccomp, mode, flags, &raw const program) as libc::c_int)?;

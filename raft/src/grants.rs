@@ -101,7 +101,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_decision_waits_for_the_grants_of_its_ids_and_later_grants_wait_for_it() {
-        let (grants, seven) = (Arc::new(Grants::default()), [LeaseId(7)]);
+        let grants = Arc::new(Grants::default());
+        let seven = [LeaseId(7)];
         let first = grants.admit(vec![LeaseId(7), LeaseId(7)]).await;
         let second = grants.admit(vec![LeaseId(7), LeaseId(8)]).await;
         assert!(grants.exclude(&[LeaseId(9)]).now_or_never().is_some());

@@ -60,7 +60,8 @@ impl Monitor {
         let Reachability(shared) = self.peers.reachability();
         let mut ticks = interval(self.election_timeout);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut before, mut failures) = (None, 0);
+        let mut before = None;
+        let mut failures = 0;
         while self.raft.metrics().borrow_watched().running_state.is_ok() {
             ticks.tick().await;
             let reporters = std::mem::take(&mut *shared.reporters.lock());
@@ -90,7 +91,8 @@ impl Monitor {
     /// A leader that has handed over never leads again by itself, so a successor that gets no votes would leave none.
     async fn reaches_majority(&self, leader: Option<u64>) -> bool {
         let stored = self.raft.metrics().borrow_watched().membership_config.clone();
-        let (membership, own) = (stored.membership(), self.leadership.member());
+        let membership = stored.membership();
+        let own = self.leadership.member();
         let probes: Vec<_> = (membership.voter_ids().filter(|id| Some(*id) != leader))
             .filter_map(|id| Some((id, membership.get_node(&id)?)))
             .map(|(id, peer)| async move { id == own || self.probe(id, peer).await })

@@ -79,7 +79,9 @@ impl Monitor {
         let tick = self.election_timeout / TICKS_PER_TIMEOUT;
         let mut ticks = interval(tick);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut watched, mut waited_ticks, mut behind_ticks) = (None, 0, 0);
+        let mut watched = None;
+        let mut waited_ticks = 0;
+        let mut behind_ticks = 0;
         while self.raft.metrics().borrow_watched().running_state.is_ok() {
             ticks.tick().await;
             let applying = Some(self.applying.load(Ordering::Relaxed)).filter(|last| *last > 0);
@@ -116,7 +118,8 @@ impl Monitor {
     /// a leader, since this member may be unable to write down a vote.
     async fn successor(&self, stalled: Write, limit: Duration) -> Option<u64> {
         let stored = self.raft.metrics().borrow_watched().membership_config.clone();
-        let (membership, own) = (stored.membership(), self.leadership.member());
+        let membership = stored.membership();
+        let own = self.leadership.member();
         let questions: Vec<_> = (membership.voter_ids().filter(|id| *id != own))
             .filter_map(|id| Some((id, membership.get_node(&id)?)))
             .map(|(id, peer)| async move { Some((self.peers.applied_by(id, peer, limit).await?, id)) })

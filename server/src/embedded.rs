@@ -87,7 +87,8 @@ impl EmbeddedKv {
     /// `KV.Txn`.
     pub async fn txn(&self, request: TxnRequest) -> Result<Response<TxnResponse>, Status> {
         let service = self.service.upgrade().ok_or(EtcdError::Stopped)?;
-        let (bytes, mut request) = (request.encoded_len(), self.request(request));
+        let bytes = request.encoded_len();
+        let mut request = self.request(request);
         request.extensions_mut().insert(Embedded);
         counted(self.txn.clone(), bytes, service.txn(request)).await
     }

@@ -110,7 +110,8 @@ mod tests {
 
     #[test]
     fn recent_history_is_never_offered_for_compaction() {
-        let (mut window, start) = (Window::default(), Instant::now());
+        let mut window = Window::default();
+        let start = Instant::now();
         for second in 0..100_i64 {
             let allowed = window.advance(start + Duration::from_secs(second as u64), 10 * second);
             assert_eq!(allowed, (second >= 30).then_some(10 * (second - 30)));

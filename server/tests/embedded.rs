@@ -40,7 +40,8 @@ async fn try_put(member: &EmbeddedKv, key: &'static str, value: Vec<u8>) -> Resu
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_has_past_and_new_events_and_ends_with_the_member() {
     let dir = tempfile::tempdir().unwrap();
-    let ((ready, is_ready), stop) = (oneshot::channel(), CancellationToken::new());
+    let (ready, is_ready) = oneshot::channel();
+    let stop = CancellationToken::new();
     let run = start::run_embedded(config(dir.path(), "new"), |member| drop(ready.send(member)), stop.clone());
     let calls = async {
         let member: EmbeddedKv = is_ready.await.unwrap();
@@ -53,7 +54,8 @@ async fn a_watch_has_past_and_new_events_and_ends_with_the_member() {
 
         let revision = put(&member, "new").await;
         let event = responses.next().await.unwrap().unwrap().events.remove(0);
-        let (new, old) = (event.kv.unwrap(), event.prev_kv.unwrap());
+        let new = event.kv.unwrap();
+        let old = event.prev_kv.unwrap();
         assert_eq!((new.mod_revision, &*new.value, &*old.value), (revision, &b"new"[..], &b"old"[..]));
         let read = member.range(RangeRequest { key: "key".into(), ..RangeRequest::default() }).await;
         assert_eq!(read.unwrap().into_inner().kvs, [new]);
@@ -69,7 +71,8 @@ async fn a_watch_has_past_and_new_events_and_ends_with_the_member() {
 async fn a_managed_member_clears_an_old_alarm_and_compacts_by_size() {
     let dir = tempfile::tempdir().unwrap();
     let large = || vec![7; 900_000];
-    let ((ready, is_ready), stop) = (oneshot::channel(), CancellationToken::new());
+    let (ready, is_ready) = oneshot::channel();
+    let stop = CancellationToken::new();
     let run = start::run_embedded(config(dir.path(), "new"), |member| drop(ready.send(member)), stop.clone());
     let fill = async {
         let member: EmbeddedKv = is_ready.await.unwrap();
@@ -83,7 +86,8 @@ async fn a_managed_member_clears_an_old_alarm_and_compacts_by_size() {
     // The first member's tasks may still hold its files.
     let copy = tempfile::tempdir().unwrap();
     assert!(Command::new("cp").arg("-a").arg(dir.path().join("data")).arg(copy.path()).status().unwrap().success());
-    let ((ready, is_ready), stop) = (oneshot::channel(), CancellationToken::new());
+    let (ready, is_ready) = oneshot::channel();
+    let stop = CancellationToken::new();
     let run = start::run_managed(config(copy.path(), "existing"), |member| drop(ready.send(member)), stop.clone());
     let calls = async {
         let member: EmbeddedKv = is_ready.await.unwrap();

@@ -33,7 +33,8 @@ async fn large_values_and_frequent_snapshots_take_twice_their_size_on_the_disk()
     let member = Member::start(dir.path(), &["--snapshot-count=100"]);
     let kv = KvClient::new(Channel::from_shared(member.endpoint()).unwrap().connect().await.unwrap());
     let puts = stream::iter(0..VALUES).map(|i| {
-        let (mut kv, mut value) = (kv.clone(), vec![0; VALUE_BYTES as usize]);
+        let mut kv = kv.clone();
+        let mut value = vec![0; VALUE_BYTES as usize];
         StdRng::seed_from_u64(i).fill_bytes(&mut value);
         let put = PutRequest { key: format!("{i}").into(), value: value.into(), ..PutRequest::default() };
         async move { kv.put(put).await.unwrap() }

@@ -135,7 +135,8 @@ async fn assert_refuses_calls_that_require_a_leader(member: &Member) {
 async fn a_follower_and_a_learner_that_hear_no_leader_say_so_until_they_do() {
     let cluster = Cluster::start(3).await;
     let (leader, followers, learner) = cluster.roles();
-    let (follower, others) = (followers[0], [leader, followers[1]]);
+    let follower = followers[0];
+    let others = [leader, followers[1]];
     let streams_end = open_streams(follower).await;
 
     others.iter().for_each(|member| member.signal(libc::SIGSTOP));

@@ -121,7 +121,8 @@ mod tests {
             moves in vec(prop_oneof![8 => 1..4_u16, 1 => 0..RECORDS], 0..1000),
         ) {
             let (db, _dir) = store(deleted.into_iter().flat_map(|(first, count)| first..first + count));
-            let (mut lookup, mut at) = (Lookup::new(&db, ReadOptions::default), 0_u16);
+            let mut lookup = Lookup::new(&db, ReadOptions::default);
+            let mut at = 0_u16;
             for distance in moves {
                 at = (at + distance) % (RECORDS + 10);
                 let expected = db.get(DATA, &at.to_be_bytes()).unwrap();

@@ -42,7 +42,8 @@ pub(crate) struct Ledger {
 impl Ledger {
     /// Waits until the versions are counted.
     pub fn read(state: &State) -> Result<Ledger, StorageError> {
-        let (db, mut ledger) = (&state.db, Ledger::default());
+        let db = &state.db;
+        let mut ledger = Ledger::default();
         db.count_versions(&|| true)?;
         let all = KeyRange::all();
         ledger.usage.live = state.index.range(&all).map(|(_, entry)| size(&db.sizes, entry.mod_revision)).sum();

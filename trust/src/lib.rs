@@ -227,7 +227,8 @@ impl<'a> Issuer<'a> {
 
     fn has_signed(&self, certificate: &X509Certificate<'_>, algorithms: &WebPkiSupportedAlgorithms) -> bool {
         let Ok(issuer) = webpki::EndEntityCert::try_from(self.der) else { return false };
-        let (signed, signature) = (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);
+        let signed = certificate.tbs_certificate.as_ref();
+        let signature = &certificate.signature_value.data;
         // Those that are not of its key are passed over at once.
         algorithms.all.iter().any(|algorithm| issuer.verify_signature(*algorithm, signed, signature).is_ok())
     }
@@ -278,7 +279,8 @@ mod tests {
     }
 
     fn authority(name: &str) -> (CertificateDer<'static>, Signing) {
-        let (params, key) = (params(name, BasicConstraints::Unconstrained), KeyPair::generate().unwrap());
+        let params = params(name, BasicConstraints::Unconstrained);
+        let key = KeyPair::generate().unwrap();
         (params.self_signed(&key).unwrap().der().clone(), Issuer::new(params, key))
     }
 

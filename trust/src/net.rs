@@ -24,7 +24,8 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
 /// # Errors
 /// The last failure, once all addresses have failed.
 pub async fn connect_to_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
-    let (mut addresses, mut attempts) = (addresses.iter(), FuturesUnordered::new());
+    let mut addresses = addresses.iter();
+    let mut attempts = FuturesUnordered::new();
     let mut failure = io::Error::new(io::ErrorKind::InvalidInput, "the name has no address");
     loop {
         attempts.extend(addresses.next().copied().map(TcpStream::connect));

@@ -47,7 +47,8 @@ mod tests {
 
     #[test]
     fn directories_add_to_the_bundle() {
-        let (dir, bundle) = (tempfile::tempdir().unwrap(), PathBuf::from("tests/cases/any-usage.pem"));
+        let dir = tempfile::tempdir().unwrap();
+        let bundle = PathBuf::from("tests/cases/any-usage.pem");
         // As a mounted Secret looks.
         fs::create_dir(dir.path().join("..data")).unwrap();
         fs::copy("tests/cases/rsa4608.pem", dir.path().join("..data/ca")).unwrap();

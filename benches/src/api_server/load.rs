@@ -261,7 +261,8 @@ pub async fn run(work: Work, target: &Target, clients: u16, watchers: u16, time:
         }
         ready.push(keep_asking(work, connection, own, time));
     }
-    let (begin, seen) = (Instant::now(), events.load(Ordering::Relaxed));
+    let begin = Instant::now();
+    let seen = events.load(Ordering::Relaxed);
     let mut tasks: JoinSet<Outcome> = ready.into_iter().collect();
     let mut outcome = Outcome::new();
     while let Some(ended) = tasks.join_next().await {

@@ -102,7 +102,8 @@ impl ApiServer {
     }
 
     async fn ready(&mut self, credentials: &Credentials) -> anyhow::Result<()> {
-        let (begin, target) = (Instant::now(), self.target(credentials)?);
+        let begin = Instant::now();
+        let target = self.target(credentials)?;
         let binary = self.binary.display();
         while !target.is_ready().await {
             if let Some(status) = self.child.try_wait()? {

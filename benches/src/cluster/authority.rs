@@ -31,7 +31,8 @@ fn subject(user: &str, group: Option<&str>) -> DistinguishedName {
 impl Authority {
     /// Writes `ca.crt` and `ca.key`.
     pub fn create(pki: &Path) -> anyhow::Result<Authority> {
-        let (key, mut params) = (KeyPair::generate()?, CertificateParams::default());
+        let key = KeyPair::generate()?;
+        let mut params = CertificateParams::default();
         params.distinguished_name = subject("kubernetes", None);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         fs::write(pki.join("ca.crt"), params.self_signed(&key)?.pem())?;

@@ -193,7 +193,8 @@ impl Client {
             if head.status.is_success() {
                 return Ok(body);
             }
-            let (code, body) = (head.status.as_u16(), body.whole().await?);
+            let code = head.status.as_u16();
+            let body = body.whole().await?;
             let retry_after = head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
             if let Some(seconds) = retry_after.filter(|_| retries < self.retries.get() && (code == 429 || code >= 500))
             {

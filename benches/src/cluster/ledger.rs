@@ -90,7 +90,8 @@ mod tests {
 
     #[test]
     fn a_deleted_pod_is_replaced_only_by_one_of_its_owner_and_is_no_eviction() {
-        let (mut ledger, recorder) = (Ledger::default(), Recorder::default());
+        let mut ledger = Ledger::default();
+        let recorder = Recorder::default();
         recorder.is_on.set(true);
         let ticket = recorder.begin(Operation(Slo::PodStart, "start"), Instant::now());
         assert_eq!(ledger.doom(ticket), None);

@@ -192,7 +192,8 @@ mod tests {
         };
         let body = [frame("ADDED", "a"), frame("DELETED", "b")].concat();
         for size in 1..=body.len() {
-            let (mut frames, mut seen) = (Frames::default(), Vec::new());
+            let mut frames = Frames::default();
+            let mut seen = Vec::new();
             for chunk in body.chunks(size) {
                 frames.push(chunk);
                 while let Some((kind, object)) = frames.next_event() {

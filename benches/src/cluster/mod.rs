@@ -155,7 +155,8 @@ fn compare(options: &Options, size: Size, work: &Path) -> anyhow::Result<()> {
     if let (Some(binaries), Some(etcd)) = (&options.upstream, &options.etcd) {
         systems.push(("upstream", ControlPlane::upstream(&directory("upstream")?, binaries, etcd)?));
     }
-    let (mut columns, mut result) = (Vec::new(), Ok(()));
+    let mut columns = Vec::new();
+    let mut result = Ok(());
     for (name, servers) in systems {
         eprintln!("{name}:");
         let mut figures = Figures::new();

@@ -167,7 +167,8 @@ impl Reflector {
         let all = self.all.clone();
         let _wanted = Counted::new(&all.wanted);
         let first = if all.uses_watch_list { Step::WatchList } else { Step::List };
-        let (mut step, mut backoff) = (first, Backoff::new(Instant::now()));
+        let mut step = first;
+        let mut backoff = Backoff::new(Instant::now());
         loop {
             let result = if step == Step::List { Box::pin(self.list()).await } else { self.watch(&mut step).await };
             if let Err(error) = &result {
@@ -216,7 +217,8 @@ impl Reflector {
         if open.is_none() {
             (self.handler)(Event::Listing);
         }
-        let (mut frames, mut has_events) = (Frames::default(), false);
+        let mut frames = Frames::default();
+        let mut has_events = false;
         // A broken connection is an ordinary end.
         while let Ok(Some(chunk)) = body.chunk().await {
             frames.push(&chunk);

@@ -145,7 +145,8 @@ mod tests {
 
     #[test]
     fn failures_and_stalls_count_against_the_percentile() {
-        let (recorder, start) = (recording(), Instant::now());
+        let recorder = recording();
+        let start = Instant::now();
         let p99 = || p99_by_operation(&recorder.since(start), start + millis(9000))[&WRITE].1;
         for latency in 1..=100 {
             recorder.end(recorder.begin(WRITE, start), true, start + millis(latency));
@@ -159,7 +160,8 @@ mod tests {
 
     #[test]
     fn each_operation_is_held_to_its_own_limit_in_the_second_of_its_start() {
-        let (recorder, start) = (recording(), Instant::now());
+        let recorder = recording();
+        let start = Instant::now();
         for (operation, began, latency) in
             [(WRITE, 100, 999), (WRITE, 2500, 1001), (START, 7000, 4000), (START, 5000, 6000)]
         {

@@ -34,7 +34,8 @@ pub fn production(number: u32, has_volumes: bool) -> Value {
     let name = format!("app-{number}");
     let (config_maps, secret_keys) = if has_volumes { (CONFIG_MAPS, SECRET_KEYS) } else { (0, 0) };
     let container = |title: &str, port_name: &str, variables: u32| {
-        let (prefix, port) = (title.to_uppercase(), 8000 + variables);
+        let prefix = title.to_uppercase();
+        let port = 8000 + variables;
         let setting = |index| json!({"name": format!("{prefix}_SETTING_{index}"), "value": digest()[..24]});
         let password = |index| {
             let key = json!({"name": name, "key": format!("key-{index}")});

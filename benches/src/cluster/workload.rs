@@ -53,7 +53,8 @@ pub type Creation = (String, Value);
 
 impl SizeOptions {
     pub fn size(&self) -> anyhow::Result<Size> {
-        let (nodes, pods) = (self.nodes, self.pods.unwrap_or(self.nodes * 30));
+        let nodes = self.nodes;
+        let pods = self.pods.unwrap_or(self.nodes * 30);
         let deployments = self.deployments.unwrap_or(pods.div_ceil(15));
         let services = self.services.unwrap_or(deployments);
         ensure!(pods <= nodes * MAX_PODS_PER_NODE, "--pods {pods}: a node takes at most {MAX_PODS_PER_NODE}");
@@ -134,7 +135,8 @@ impl Size {
 
     pub fn volume_objects(&self) -> impl Iterator<Item = Creation> {
         (0..self.deployments).filter(|number| self.has_volumes(*number)).flat_map(|number| {
-            let (namespace, name) = (self.namespace(number), format!("app-{number}"));
+            let namespace = self.namespace(number);
+            let name = format!("app-{number}");
             let maps = match self.has_small_objects {
                 true => vec![config_map(&namespace, &name)],
                 false => {

@@ -45,7 +45,8 @@ pub async fn check(cluster: &Cluster, patience: Duration) -> Result<Verdict> {
 async fn members() -> Result<()> {
     let list = cluster::store(0)?.member_list(true).await?;
     ensure!(list.members.len() == SERVERS && list.members.iter().all(|member| !member.is_learner), "members: {list:?}");
-    let (mut revision, mut hashes) = (0, BTreeSet::new());
+    let mut revision = 0;
+    let mut hashes = BTreeSet::new();
     for server in 0..SERVERS {
         let answer = cluster::store(server)?.hash_kv(&cluster::store_endpoint(server), revision).await?;
         revision = answer.hash_revision;

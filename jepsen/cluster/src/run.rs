@@ -169,7 +169,8 @@ async fn record(
 /// Returns the clients, which end at `load.stop`, and the positions of the watchers, which go on.
 fn start_load(load: &Load, witness: &Witness, random: &mut StdRng) -> (JoinSet<()>, Vec<watch::Receiver<i64>>) {
     let start = witness.revision();
-    let (mut clients, mut watchers) = (JoinSet::new(), Vec::new());
+    let mut clients = JoinSet::new();
+    let mut watchers = Vec::new();
     for server in 0..SERVERS {
         for timeout_ms in objects::TIMEOUTS_MS {
             clients.spawn(objects::run(load.clone(), server, timeout_ms, StdRng::from_rng(random)));
@@ -190,7 +191,8 @@ fn start_load(load: &Load, witness: &Witness, random: &mut StdRng) -> (JoinSet<(
 
 fn start_census(cluster: &Arc<Cluster>) -> Arc<Mutex<Census>> {
     let census = Arc::new(Mutex::new(Census::default()));
-    let (cluster, taken) = (Arc::clone(cluster), Arc::clone(&census));
+    let cluster = Arc::clone(cluster);
+    let taken = Arc::clone(&census);
     tokio::spawn(async move {
         loop {
             tokio::task::block_in_place(|| taken.lock().take(&cluster.hosts));

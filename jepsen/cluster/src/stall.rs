@@ -16,7 +16,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Makes the fault, lets it last and ends it. Returns a description, and the promises that were broken.
 pub async fn run(case: Case, cluster: &Cluster, victim: usize, hold: Duration) -> Result<(String, Vec<&'static str>)> {
     let other = (victim + 1) % SERVERS;
-    let (term_before, logged) = (term(other).await?, cluster.hosts[victim].log().len());
+    let term_before = term(other).await?;
+    let logged = cluster.hosts[victim].log().len();
     let (struck, name) = match case.victim {
         Victim::All => (&cluster.gates[..], "all servers"),
         _ => (&cluster.gates[victim..=victim], cluster.name(victim)),
@@ -50,7 +51,8 @@ pub async fn run(case: Case, cluster: &Cluster, victim: usize, hold: Duration) -
 }
 
 async fn write_ballast(server: usize) -> Result<()> {
-    let (store, mut written) = (cluster::store(server)?, Instant::now());
+    let store = cluster::store(server)?;
+    let mut written = Instant::now();
     for _ in 0..BALLAST_MIB {
         match timeout(REQUEST_LIMIT, store.put(client::Put::new("ballast", vec![0_u8; 1 << 20]))).await {
             Ok(Ok(_)) => written = Instant::now(),

@@ -35,7 +35,8 @@ impl Certificates {
 
     pub fn renew(&mut self) -> Result<()> {
         self.authorities.reverse();
-        let (issuer, key) = (&self.authorities[0], KeyPair::generate()?);
+        let issuer = &self.authorities[0];
+        let key = KeyPair::generate()?;
         let certificate = CertificateParams::new(["127.0.0.1".to_owned()])?.signed_by(&key, issuer)?;
         fs::write(self.dir.join("issuer.pem"), issuer.pem())?;
         fs::write(self.dir.join("key.pem"), key.serialize_pem())?;

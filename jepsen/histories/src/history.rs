@@ -125,7 +125,8 @@ impl History {
             snapshot_count: if random.random_bool(0.3) { 5 } else { 100_000 },
             batch_interval: if random.random_bool(0.3) { "1m" } else { "100ms" },
         };
-        let (members, take_over) = (random.random_range(1..=3), random.random_range(0..=length));
+        let members = random.random_range(1..=3);
+        let take_over = random.random_range(0..=length);
         let mut model = Model { voters: voters(members), tls: setup.tls, ..Model::default() };
         let mut steps = vec![Step::Found { members }];
         for position in 0..=length {
@@ -181,7 +182,8 @@ impl Model {
 
     /// Draws a step and applies it. None if it is impossible now.
     fn draw(&mut self, random: &mut StdRng) -> Option<Step> {
-        let (any, voter) = (self.running().choose(random)?, self.running_voters().choose(random)?);
+        let any = self.running().choose(random)?;
+        let voter = self.running_voters().choose(random)?;
         Some(match random.random_range(0..44) {
             0..5 => {
                 let machine = (1..=MACHINES).find(|machine| !self.voters.contains_key(machine))?;
@@ -222,7 +224,8 @@ impl Model {
                 let bare = random.random_bool(0.3);
                 let members = if bare { 1 } else { random.random_range(1..=3) };
                 (self.voters, self.down, self.auth) = (voters(members), None, self.saved_auth?);
-                let (in_place, bump_revision) = (random.random_bool(0.3), random.random_bool(0.2));
+                let in_place = random.random_bool(0.3);
+                let bump_revision = random.random_bool(0.2);
                 let etcdutl = !in_place && random.random_bool(0.4);
                 Step::Restore(Restore { members, bare, in_place, bump_revision, etcdutl })
             }

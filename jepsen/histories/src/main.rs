@@ -58,7 +58,8 @@ fn main() -> Result<()> {
         seeds.for_each(|seed| println!("seed {seed}\n{}", History::generate(seed, options.steps)));
         return Ok(());
     }
-    let (etcd, pintle) = (Program::Etcd(options.etcd.unwrap_or_else(launch::etcd)), Program::Pintle(options.pintle));
+    let etcd = Program::Etcd(options.etcd.unwrap_or_else(launch::etcd));
+    let pintle = Program::Pintle(options.pintle);
     let seeds = Mutex::new(seeds);
     let next = || seeds.lock().expect("counting does not panic").next();
     let judge = |seed| {
@@ -76,7 +77,9 @@ fn main() -> Result<()> {
         let jobs: Vec<_> = (0..options.jobs).map(|_| scope.spawn(job)).collect();
         jobs.into_iter().map(|job| job.join().expect("a job does not panic")).collect::<Result<Vec<_>>>()
     })?;
-    let (mut same, mut partial, mut differing) = (0, 0, Vec::new());
+    let mut same = 0;
+    let mut partial = 0;
+    let mut differing = Vec::new();
     for (seed, verdict) in verdicts.into_iter().flatten() {
         match verdict {
             Verdict::Same => same += 1,

@@ -54,7 +54,8 @@ pub struct Member {
 
 impl Member {
     pub fn new(dir: &Path, machine: Machine, setup: Setup) -> Member {
-        let (name, peer_port) = (format!("m{machine}"), 3000 + u16::from(machine));
+        let name = format!("m{machine}");
+        let peer_port = 3000 + u16::from(machine);
         Member {
             is_learner: false,
             client_port: 2000 + u16::from(machine),

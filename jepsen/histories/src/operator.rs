@@ -92,7 +92,8 @@ pub async fn perform(cluster: &mut Cluster, number: usize, step: &Step, successo
             cluster.start_each(stopped)
         }
         Step::CompactAndDefragment(machine) => {
-            let (client, url) = (cluster.client(machine)?, cluster.members[&machine].client_url());
+            let client = cluster.client(machine)?;
+            let url = cluster.members[&machine].client_url();
             let header = cluster.until(async || client.get(Get::key("any")).await?.header.context("no header")).await?;
             cluster.once(EtcdError::Compacted, async || client.compact(header.revision, true).await).await?;
             cluster.until(async || Ok(client.defragment(&url).await?)).await.map(drop)
@@ -198,7 +199,8 @@ async fn restore(cluster: &mut Cluster, how: Restore) -> Result<()> {
         true => cluster.member(1).listed_url = "http://localhost:2380".into(),
         false => describe_new_cluster(cluster, how.members),
     }
-    let (initial_cluster, restored) = (cluster.initial_cluster_flag(), cluster.dir.join("restored"));
+    let initial_cluster = cluster.initial_cluster_flag();
+    let restored = cluster.dir.join("restored");
     for member in cluster.members.values_mut() {
         member.is_learner = false;
         let replaced = if how.in_place { member.data_dir.join("member") } else { member.data_dir.clone() };

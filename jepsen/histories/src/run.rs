@@ -72,7 +72,8 @@ impl Run<'_> {
     async fn steps(&self) -> Result<Outcome> {
         let mut dir = tempfile::tempdir()?;
         let mut cluster = Cluster::new(dir.path(), self.history.setup, self.first.clone(), self.etcd.clone())?;
-        let (mut states, mut failure) = (Vec::new(), None);
+        let mut states = Vec::new();
+        let mut failure = None;
         for (number, step) in self.history.steps.iter().enumerate().take(self.expected.map_or(usize::MAX, <[_]>::len)) {
             match self.step(&mut cluster, number, step).await {
                 Ok(state) => states.push(state),

@@ -48,7 +48,8 @@ impl Process {
         command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
         die_with_parent(&mut command);
         let shared = Arc::<Shared>::default();
-        let (of_thread, (tell, told)) = (shared.clone(), mpsc::channel());
+        let of_thread = shared.clone();
+        let (tell, told) = mpsc::channel();
         // The parent that it dies with is a thread: this one, which stays until it has ended.
         thread::spawn(move || {
             let child = command.spawn();

@@ -205,7 +205,8 @@ impl Store for JsonStore {
         let mut gone = std::mem::take(&mut state.objects);
         let mut changes = Vec::new();
         for item in items {
-            let (key, item) = (Key::of(&item), Arc::new(item));
+            let key = Key::of(&item);
+            let item = Arc::new(item);
             let old = match gone.remove(&key) {
                 // Compared by content, because a restored store gives the same revisions to other writes. The old
                 // allocation is kept, since indexes and subscribers share it.

@@ -26,7 +26,8 @@ pub enum EventType {
 }
 
 pub fn page(json: &[u8]) -> Result<Page<'_>, Error> {
-    let (mut metadata, mut items) = (&b"null"[..], Vec::new());
+    let mut metadata = &b"null"[..];
+    let mut items = Vec::new();
     members(json, |name, reader| {
         match name {
             "metadata" => metadata = raw(reader)?,
@@ -46,7 +47,8 @@ pub fn page(json: &[u8]) -> Result<Page<'_>, Error> {
 
 /// An `ERROR` event is returned as the error that it carries.
 pub fn event(line: &[u8]) -> Result<(EventType, &[u8]), Error> {
-    let (mut event_type, mut object) = (String::new(), &b""[..]);
+    let mut event_type = String::new();
+    let mut object = &b""[..];
     members(line, |name, reader| {
         match name {
             "type" => reader.next_str()?.clone_into(&mut event_type),

@@ -175,7 +175,8 @@ impl Writer {
             }
         }
         let name = format!("{}.{:x}", event.about.name, event.at.unix_timestamp_nanos());
-        let (component, host) = (&self.component, &self.host);
+        let component = &self.component;
+        let host = &self.host;
         let object = core::Event {
             metadata: ObjectMeta { annotations: event.annotations, ..ObjectMeta::named(namespace, &name) },
             involved_object: event.about.clone(),
@@ -270,7 +271,8 @@ mod tests {
 
     #[test]
     fn a_cache_of_young_entries_is_bounded_and_keeps_the_newest() {
-        let (mut cache, start) = (HashMap::new(), Instant::now());
+        let mut cache = HashMap::new();
+        let start = Instant::now();
         for number in 0..3 * CACHE_SIZE {
             make_room(&mut cache);
             cache.insert(number.to_string(), ((), start + Duration::from_micros(number as u64)));

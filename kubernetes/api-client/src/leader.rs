@@ -87,9 +87,11 @@ impl Term {
     /// A client that sends nothing after the term, and uses the same informers. Aborted tasks end a moment later and
     /// event recorders drain their queues, so cancelling the work alone would not stop all writes.
     pub fn fence(&self, client: &Client) -> Client {
-        let (ended, inner) = (self.0.clone(), client.clone());
+        let ended = self.0.clone();
+        let inner = client.clone();
         let service = tower::service_fn(move |request| {
-            let (ended, inner) = (ended.clone(), inner.clone());
+            let ended = ended.clone();
+            let inner = inner.clone();
             async move {
                 tokio::select! {
                     biased;

@@ -68,7 +68,8 @@ struct State {
 
 impl Progress {
     pub fn register(component: &'static str) -> Arc<Self> {
-        let (progress, mut all) = (Arc::new(Self { component, state: Mutex::default() }), ALL.lock());
+        let progress = Arc::new(Self { component, state: Mutex::default() });
+        let mut all = ALL.lock();
         all.retain(|other| other.strong_count() > 0);
         all.push(Arc::downgrade(&progress));
         progress
@@ -89,7 +90,8 @@ impl Progress {
     }
 
     fn stall(&self) -> Option<String> {
-        let (mut state, mut cause) = (self.state.lock(), None);
+        let mut state = self.state.lock();
+        let mut cause = None;
         for (informer, resource, failing_since) in &mut state.informers {
             // A cluster may turn an API off. Its controllers then have no work, and a restart would only stop the others.
             if informer.is_not_served() || (informer.has_synced() && !informer.is_interrupted()) {

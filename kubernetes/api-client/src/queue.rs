@@ -273,7 +273,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_endless_delay_is_shortened() {
-        let (queue, start) = (Queue::default(), Instant::now());
+        let queue = Queue::default();
+        let start = Instant::now();
         queue.add_after("a", Duration::MAX);
         assert_eq!((queue.next().await, start.elapsed()), (Some("a"), DELAY_MAX));
     }

@@ -65,7 +65,8 @@ impl Generator {
     /// Generates a struct unless it exists, and returns its path.
     fn structure(&mut self, id: TypeId) -> String {
         let id = if id == EPHEMERAL_CONTAINER { CONTAINER } else { id };
-        let (module, name) = (module_of(id.0), id.1);
+        let module = module_of(id.0);
+        let name = id.1;
         if self.structs.insert(id) {
             let code = self.struct_code(id);
             self.modules.entry(module).or_default().push_str(&code);
@@ -82,7 +83,8 @@ impl Generator {
         let type_meta = if is_kind { format!("Some(({api_version:?}, {name:?}))") } else { "None".to_owned() };
         let mut code = format!("structure! {{ {name} ({type_meta})\n");
         for field in &fields {
-            let (rust_name, rust_type) = (snake_case(field.name), self.field_type(field));
+            let rust_name = snake_case(field.name);
+            let rust_type = self.field_type(field);
             code += &format!("    {rust_name}: {rust_type} = {:?} {};\n", field.name, field.marks.contains(&"shown"));
         }
         code += "}\n";

@@ -39,7 +39,8 @@ fn sample(shape: &Shape) -> Value {
 
 fn check_round_trip<K: ApiObject + Default + PartialEq>() {
     let empty = K::default();
-    let (api_version, kind) = (empty.api_version(), empty.kind());
+    let api_version = empty.api_version();
+    let kind = empty.kind();
     let package = if api_version.contains('/') { api_version.to_owned() } else { format!("core/{api_version}") };
     let type_ = schema::builtin(&format!("{package}.{kind}")).unwrap();
     let mut document = filled(&type_);

@@ -93,14 +93,16 @@ fn templates(shape: &Shape) -> Vec<(String, String)> {
 #[test]
 fn whatever_the_server_accepts_reads_back_from_storage_and_in_an_informer() {
     fn check<K: Json + Default>(name: &str) -> usize {
-        let (type_, mut accepted) = (schema::builtin(name).unwrap(), 0);
+        let type_ = schema::builtin(name).unwrap();
+        let mut accepted = 0;
         let values = ODD_VALUES.split_whitespace().map(str::as_bytes).chain([&b"\"\xff\xc3\""[..]]);
         for (_, template) in templates(&Shape::Struct(type_.clone())) {
             let (before, after) = template.split_once('@').unwrap();
             for value in values.clone() {
                 let body = [before.as_bytes(), value, after.as_bytes()].concat();
                 let Ok(decoded) = schema::decode(&body, &type_, Encoding::Json, Strictness::Ignore) else { continue };
-                let (stored, body) = (schema::encode_json(&decoded.object, &type_), String::from_utf8_lossy(&body));
+                let stored = schema::encode_json(&decoded.object, &type_);
+                let body = String::from_utf8_lossy(&body);
                 let read = schema::codec::parse_json(&stored).unwrap_or_else(|| panic!("{body}"));
                 assert_eq!(read["kind"], type_.short_name());
                 let typed = K::from_slice(&stored).unwrap_or_else(|error| panic!("{body}: {error}"));

@@ -34,8 +34,10 @@ unsafe impl GlobalAlloc for Counting {
 
 /// A running replica of one of 20 Deployments, with all that admission and the kubelet make unique to it.
 fn replica(number: usize) -> Value {
-    let (app, token) = (format!("app-{}", number % 20), format!("kube-api-access-{number:05}"));
-    let (ip, time) = (format!("10.244.{}.{}", number / 250, number % 250), 1_800_000_000 + number as i64);
+    let app = format!("app-{}", number % 20);
+    let token = format!("kube-api-access-{number:05}");
+    let ip = format!("10.244.{}.{}", number / 250, number % 250);
+    let time = 1_800_000_000 + number as i64;
     let time = schema::time::format(schema::time::Time::from_unix_timestamp(time).unwrap());
     let mount = json!({"name": token, "readOnly": true, "mountPath": "/var/run/secrets/kubernetes.io/serviceaccount"});
     let env: Value = (0..8).map(|index| json!({"name": format!("SETTING_{index}"), "value": app})).collect();

@@ -50,7 +50,8 @@ pub fn parse<T: DeserializeOwned>(bytes: &[u8], kind: &str, versions: &[&str]) -
     let decoded =
         decode_untyped(bytes, Encoding::Yaml, Strictness::Strict).map_err(|error| FileError::Syntax(error.into()))?;
     let mut object = decoded.object;
-    let (version, found) = (object.text("/apiVersion").to_owned(), object.text("/kind").to_owned());
+    let version = object.text("/apiVersion").to_owned();
+    let found = object.text("/kind").to_owned();
     if found != kind || !versions.contains(&version.as_str()) {
         return Err(FileError::UnknownKind { kind: found, version });
     }

@@ -151,7 +151,8 @@ fn mismatches(runtime: &Runtime, server: &Server, cases: &[Case]) -> Vec<Value> 
 
 /// Waits until the server's controllers have written the status of a created object.
 fn await_status(runtime: &Runtime, server: &Server, case: &Case) {
-    let (kind, name) = (&case.body["kind"], case.body["metadata"]["name"].as_str().unwrap_or_default());
+    let kind = &case.body["kind"];
+    let name = case.body["metadata"]["name"].as_str().unwrap_or_default();
     if case.method != "POST" || !["APIService", "CustomResourceDefinition", "FlowSchema"].iter().any(|one| kind == one)
     {
         return;

@@ -77,7 +77,8 @@ async fn values_are_encrypted_in_the_store_and_nowhere_else() {
     let store = common::Store::start().await;
     let client = Client::connect([store.url()]).unwrap();
     let plain = Storage::new(client.clone(), "/registry");
-    let (secret, other) = (plain.key("secrets/default/a"), plain.key("configmaps/default/a"));
+    let secret = plain.key("secrets/default/a");
+    let other = plain.key("configmaps/default/a");
     let value = value::encode(&json!({"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "a"}}));
     plain.create(&secret, value.clone(), 0).await.unwrap();
 

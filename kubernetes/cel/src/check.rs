@@ -162,7 +162,8 @@ impl<'a> Checker<'a> {
             Expr::Comprehension(fold) => self.fold(fold),
             Expr::List(list) => self.list(list),
             Expr::Map(map) => {
-                let (mut key, mut value) = (ElementType::default(), ElementType::default());
+                let mut key = ElementType::default();
+                let mut value = ElementType::default();
                 for entry in &map.entries {
                     let EntryExpr::MapEntry(entry) = &entry.expr else { continue };
                     self.join(&mut key, &entry.key, false);
@@ -253,7 +254,8 @@ impl<'a> Checker<'a> {
             self.known.unify(&found, known) && (self.has_assumed_dyn || (found == Type::Dyn) == (*known == Type::Dyn));
         if !is_same {
             if self.is_typed && self.format_depth == 0 && !all.is_mixed {
-                let (known, found) = (self.known.resolve(known), self.known.resolve(&found));
+                let known = self.known.resolve(known);
+                let found = self.known.resolve(&found);
                 self.literal_errors
                     .push((element.id, shortened(format!("expected type '{known}' but found '{found}'"))));
             }
@@ -349,7 +351,8 @@ impl<'a> Checker<'a> {
 
     /// Checks a macro call whose first `count` arguments declare variables.
     fn macro_call(&mut self, call: &'a CallExpr, count: usize) -> Type {
-        let (name, mut body) = (call.func_name.as_str(), &call.args[count..]);
+        let name = call.func_name.as_str();
+        let mut body = &call.args[count..];
         let (key, value) = match (name, &call.target) {
             ("bind", _) => {
                 let given = self.visit(&body[0]);

@@ -236,7 +236,8 @@ impl Validator<'_> {
                     let reason = if self.budget.is_spent() {
                         OUT_OF_BUDGET.to_owned()
                     } else {
-                        let (failure, text) = (Failure::TooCostly, compiled.text());
+                        let failure = Failure::TooCostly;
+                        let text = compiled.text();
                         format!(
                             "'{failure}': no further validation rules will be run due to call cost exceeds limit for rule: {text}"
                         )
@@ -398,7 +399,8 @@ mod tests {
     #[test]
     fn errors_and_warnings_are_limited() {
         let items = json!({"type": "integer", "x-kubernetes-validations": [{"rule": "false"}]});
-        let (schema, list) = (json!({"type": "array", "items": items}), Value::from(vec![0; 20_000]));
+        let schema = json!({"type": "array", "items": items});
+        let list = Value::from(vec![0; 20_000]);
         let errors = validate(&schema, &list, None);
         assert!(errors.len() < 10_000 && errors.last().unwrap().ends_with(TOO_MANY_ERRORS));
         let warnings = validate(&schema, &list, Some(&list));
@@ -416,7 +418,8 @@ mod tests {
 
     #[test]
     fn transition_rules_see_the_old_value_and_unchanged_violations_only_warn() {
-        let (old, new) = (json!({"spec": {"replicas": 1, "max": 2}}), json!({"spec": {"replicas": 2, "max": 2}}));
+        let old = json!({"spec": {"replicas": 1, "max": 2}});
+        let new = json!({"spec": {"replicas": 2, "max": 2}});
         assert_eq!(validate(&schema(), &new, Some(&old)), ["spec.replicas: Invalid value: 2: is fixed"]);
         let violation = json!({"spec": {"replicas": 3, "max": 2}});
         assert_eq!(

@@ -171,11 +171,15 @@ impl<'a> Estimator<'a> {
     }
 
     fn fold(&mut self, fold: &'a ComprehensionExpr) -> Estimate<'a> {
-        let (range, start, depth) = (self.visit(&fold.iter_range), self.visit(&fold.accu_init), self.variables.len());
+        let range = self.visit(&fold.iter_range);
+        let start = self.visit(&fold.accu_init);
+        let depth = self.variables.len();
         self.variables.push((&fold.accu_var, start));
         let names: Vec<&str> = std::iter::once(&fold.iter_var).chain(&fold.iter_var2).map(String::as_str).collect();
         self.enter(range, &names);
-        let (test, step, result) = (self.visit(&fold.loop_cond), self.visit(&fold.loop_step), self.visit(&fold.result));
+        let test = self.visit(&fold.loop_cond);
+        let step = self.visit(&fold.loop_step);
+        let result = self.visit(&fold.result);
         self.variables.truncate(depth);
         let steps = step.and(test.cost).cost.saturating_mul(range.size);
         let size = if start.kind == Kind::Scalar { 1 } else { range.size };
@@ -187,8 +191,9 @@ impl<'a> Estimator<'a> {
 
     /// Estimates a macro that the parser left as a call, at the cost of upstream's expansion.
     fn macro_call(&mut self, call: &'a CallExpr, count: usize, target: Estimate<'a>) -> Estimate<'a> {
-        let (name, (names, mut body), depth) =
-            (call.func_name.as_str(), call.args.split_at(count), self.variables.len());
+        let name = call.func_name.as_str();
+        let (names, mut body) = call.args.split_at(count);
+        let depth = self.variables.len();
         let names: Vec<&str> =
             names.iter().map(|name| if let Expr::Ident(name) = &name.expr { name.as_str() } else { "" }).collect();
         let mut given = target;
@@ -201,7 +206,8 @@ impl<'a> Estimator<'a> {
             _ => self.enter(target, &names),
         }
         let (last, before) = body.split_last().expect("a macro has more arguments than names");
-        let (before, last) = (self.all(before).0, self.visit(last));
+        let before = self.all(before).0;
+        let last = self.visit(last);
         self.variables.truncate(depth);
         let each =
             |around: u64, size: u64| Estimate::new(last.and(before).and(around).cost.saturating_mul(target.size), size);

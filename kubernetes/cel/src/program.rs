@@ -104,7 +104,8 @@ fn check_error(source: &str, mut errors: Vec<(u64, String)>) -> CompileError {
 
 /// The first of `count` errors, and a line that counts the others.
 fn report(count: usize, errors: impl Iterator<Item = String>) -> Vec<String> {
-    let (mut shown, mut bytes) = (Vec::new(), 0);
+    let mut shown = Vec::new();
+    let mut bytes = 0;
     for error in errors.take(ERRORS_MAX) {
         bytes += error.len();
         shown.push(error);

@@ -5,7 +5,8 @@ use std::{env, path::Path, process::Command};
 fn main() {
     println!("cargo::rerun-if-changed=pause/main.rs");
     let directory = env::var("OUT_DIR").expect("cargo sets it");
-    let (rustc, target) = (env::var("RUSTC").expect("cargo sets it"), env::var("TARGET").expect("cargo sets it"));
+    let rustc = env::var("RUSTC").expect("cargo sets it");
+    let target = env::var("TARGET").expect("cargo sets it");
     let mut build = Command::new(rustc);
     build.args(["--edition=2024", "--crate-name=pause", "--crate-type=bin", "--target", &target, "-Cpanic=abort"]);
     build.args(["-Copt-level=s", "-Cstrip=symbols", "-Ctarget-feature=+crt-static", "-Crelocation-model=static"]);

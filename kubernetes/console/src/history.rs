@@ -41,7 +41,8 @@ pub async fn history(console: &Console, query: &Query) -> Result<Value, Error> {
         object["kind"] = resource.kind.as_ref().into();
         object["apiVersion"] = resource.api_version().as_ref().into();
     }
-    let (mut entries, mut bytes) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut bytes = 0;
     for (index, version) in versions.iter().enumerate() {
         if index == VERSIONS_MAX || bytes > YAML_BYTES_MAX {
             end = End::Limit;
@@ -88,7 +89,8 @@ async fn recent(console: &Console, resource: &Resource, query: &Query) -> Result
 /// Adds the archive's older versions, and its times. Versions of an earlier object of the same name are left out.
 fn merge(versions: &mut Vec<Version>, archived: Vec<Version>) {
     let Some(oldest) = versions.last() else { return };
-    let (uid, revision) = (oldest.object.uid().to_owned(), oldest.revision);
+    let uid = oldest.object.uid().to_owned();
+    let revision = oldest.revision;
     for version in archived.into_iter().filter(|version| version.object.uid() == uid) {
         if version.revision < revision {
             versions.push(version);
@@ -105,7 +107,8 @@ fn entry(version: &Version, before: Option<&Object>, reveal: bool) -> Value {
         object["metadata"].as_object_mut().map(|metadata| metadata.remove("resourceVersion"));
         object
     };
-    let (before, after) = (before.map(without_version), without_version(&version.object));
+    let before = before.map(without_version);
+    let after = without_version(&version.object);
     let writer = changes::writer(before.as_ref(), &after);
     json!({
         "revision": version.revision,

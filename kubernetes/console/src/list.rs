@@ -53,7 +53,9 @@ pub async fn page(console: &Console, query: &Query) -> Result<Value, Error> {
     let kinds = query.kinds.split(',').map(|kind| async move {
         rows(console, &console.kinds.resolve(&console.client, kind).await?, &query.namespace).await
     });
-    let (mut found, mut errors, mut is_any_readable) = (Vec::new(), Vec::new(), false);
+    let mut found = Vec::new();
+    let mut errors = Vec::new();
+    let mut is_any_readable = false;
     for result in join_all(kinds).await {
         is_any_readable |= result.is_ok();
         match result {

@@ -33,7 +33,8 @@ pub async fn overview(console: &Console, namespace: &str) -> Result<Value, Error
     let is_ready = failed_checks.is_empty();
     let findings = console.surveyor.follow(&console.client, namespace).await;
     let lists = join_all(GROUPS.each_ref().map(|(_, resource)| read(console, resource, namespace, is_ready))).await;
-    let (mut counts, mut errors) = (json!({}), Vec::new());
+    let mut counts = json!({});
+    let mut errors = Vec::new();
     for ((group, resource), rows) in GROUPS.iter().zip(lists) {
         let rows = match rows {
             Ok(rows) => rows,

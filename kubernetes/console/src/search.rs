@@ -66,7 +66,9 @@ pub async fn search(console: &Console, query: &Query) -> Result<Value, Error> {
     let permits = Semaphore::new(CONCURRENT_LISTS_MAX);
     let lists = join_all(resources.iter().map(|resource| matches(console, query, &text, resource, &permits)));
     let lists = lists.await;
-    let (mut found, mut forbidden, mut errors) = (Vec::<Arc<Row>>::new(), Vec::new(), Vec::new());
+    let mut found = Vec::<Arc<Row>>::new();
+    let mut forbidden = Vec::new();
+    let mut errors = Vec::new();
     for (resource, rows) in resources.iter().zip(lists) {
         match rows {
             Ok(rows) => found.extend(rows),

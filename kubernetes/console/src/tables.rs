@@ -59,7 +59,8 @@ async fn follow(client: Client, resource: Resource, namespace: String, state: wa
 
 /// Unlike `Client::list`, this holds only one page of whole objects at a time.
 async fn list(client: &Client, resource: &Resource, namespace: &str) -> Result<(Rows, String), api_client::Error> {
-    let (mut rows, mut next) = (Rows::new(), String::new());
+    let mut rows = Rows::new();
+    let mut next = String::new();
     loop {
         let query = [("limit", PAGE_SIZE), ("continue", next.as_str())];
         let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish();

@@ -188,7 +188,8 @@ mod tests {
     #[test]
     fn samples_outlast_failed_requests() {
         let nodes = vec![json!({"metadata": {"name": "a"}, "usage": {"cpu": "1", "memory": "1Ki"}})];
-        let (mut state, mut kept) = (None, Samples::default());
+        let mut state = None;
+        let mut kept = Samples::default();
         record(&mut state, &mut kept, 0, Ok(nodes.clone()));
         for at in [10, 20] {
             record(&mut state, &mut kept, at, Err(Error::bad_request("no answer")));

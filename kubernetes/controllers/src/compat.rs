@@ -211,7 +211,8 @@ pub trait View: Send + Sync {
     fn ask(&self, question: Question) -> Result<Arc<Result<Value, Error>>, Stop>;
 
     fn ask_all(&self, questions: Vec<Question>) -> Result<Vec<Answer>, Stop> {
-        let (mut answers, mut open) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut open = Vec::new();
         for question in questions {
             match self.ask(question) {
                 Ok(answer) => answers.push(answer),

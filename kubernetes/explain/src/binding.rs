@@ -13,7 +13,9 @@ use crate::{
 };
 
 pub async fn diagnose(reader: &mut Reader<'_>, binding: &Object) -> Diagnosis {
-    let (namespace, name, mut findings) = (binding.namespace(), binding.text("/roleRef/name"), Vec::new());
+    let namespace = binding.namespace();
+    let name = binding.text("/roleRef/name");
+    let mut findings = Vec::new();
     let (role, is_missing) = if binding.text("/roleRef/kind") == "Role" {
         let found = reader.get::<Role>(namespace, name).await;
         (ObjectRef::named::<Role>(namespace, name), matches!(found, Lookup::Missing))
@@ -31,7 +33,8 @@ pub async fn diagnose(reader: &mut Reader<'_>, binding: &Object) -> Diagnosis {
         if subject.text("/kind") != "ServiceAccount" {
             continue;
         }
-        let (own, name) = (subject.text("/namespace"), subject.text("/name"));
+        let own = subject.text("/namespace");
+        let name = subject.text("/name");
         let namespace = if own.is_empty() { namespace } else { own };
         if matches!(reader.get::<ServiceAccount>(namespace, name).await, Lookup::Missing) {
             let account = ObjectRef::named::<ServiceAccount>(namespace, name);

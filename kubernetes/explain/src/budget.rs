@@ -12,7 +12,8 @@ pub async fn diagnose(reader: &mut Reader<'_>, budget: &PodDisruptionBudget) -> 
     let Some(pods) = reader.list::<Pod>(budget.namespace()).await else {
         return Diagnosis { state, findings: Vec::new() };
     };
-    let (pods, mut findings) = (covered(budget, &pods), Vec::new());
+    let pods = covered(budget, &pods);
+    let mut findings = Vec::new();
     if pods.is_empty() {
         let next = "Correct its selector, unless the workload is scaled to zero.";
         let hint = Finding::new("SelectsNothing", "It selects no pod, so it protects nothing.", next);
@@ -52,7 +53,8 @@ fn covered(budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
 }
 
 fn blocks(budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> Finding {
-    let (this, status) = (ObjectRef::of(budget), &budget.status);
+    let this = ObjectRef::of(budget);
+    let status = &budget.status;
     let cause = format!(
         "The disruption budget {} allows no eviction, which blocks a drain: it needs {}, and has {}.",
         this.name,

@@ -133,8 +133,10 @@ async fn pending(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) -> Find
 
 /// A provisioner's message often says what it supports, but not what the claim wants.
 fn describe(claim: &PersistentVolumeClaim) -> String {
-    let (age, spec) = (text::age(claim.metadata.creation_timestamp), &claim.spec);
-    let (size, modes) = (spec.resources.requests.amount("storage"), text::list(spec.access_modes.iter()));
+    let age = text::age(claim.metadata.creation_timestamp);
+    let spec = &claim.spec;
+    let size = spec.resources.requests.amount("storage");
+    let modes = text::list(spec.access_modes.iter());
     let block = if matches!(spec.volume_mode, Some(PersistentVolumeMode::Block)) { ", as a block device" } else { "" };
     format!("The claim is {age} old, and asks for {size} with {modes}{block}.")
 }
@@ -173,7 +175,8 @@ fn misfits(volumes: &[Arc<PersistentVolume>], claim: &PersistentVolumeClaim) -> 
             if !is_released && holder.namespace == claim.namespace() && holder.name == claim.name() {
                 return None;
             }
-            let (name, holder) = (volume.name(), format!("{}/{}", holder.namespace, holder.name));
+            let name = volume.name();
+            let holder = format!("{}/{}", holder.namespace, holder.name);
             let which = if is_released { "deleted claim" } else { "claim" };
             if volume.status.phase != PersistentVolumePhase::Bound {
                 lines.push(format!("The volume {name} is reserved for the {which} {holder} by its claimRef."));
@@ -198,12 +201,14 @@ fn wanted_class(claim: &PersistentVolumeClaim) -> &str {
 
 /// The first property in which the volume is not what the claim asks for.
 fn difference(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
-    let (offered, wanted) = (&volume.spec, &claim.spec);
+    let offered = &volume.spec;
+    let wanted = &claim.spec;
     let mode = |mode: &Option<PersistentVolumeMode>| match mode {
         Some(PersistentVolumeMode::Block) => "Block",
         _ => "Filesystem",
     };
-    let (size, request) = (offered.capacity.amount("storage"), wanted.resources.requests.amount("storage"));
+    let size = offered.capacity.amount("storage");
+    let request = wanted.resources.requests.amount("storage");
     let (has, asked) = if class_of(volume) != wanted_class(claim) {
         (format!("the storageClassName {:?}", class_of(volume)), format!("{:?}", wanted_class(claim)))
     } else if mode(&offered.volume_mode) != mode(&wanted.volume_mode) {

@@ -44,10 +44,13 @@ pub fn diagnose(reader: &mut Reader<'_>, this: &ObjectRef, object: &Object) -> D
 /// Returns the problems, and what says that the object works.
 fn of_status<'a>(this: &ObjectRef, object: &'a Object) -> (Vec<Finding>, Vec<&'a str>) {
     let next = format!("{} shows the whole status.", this.kubectl("describe"));
-    let (mut findings, mut good) = (Vec::new(), Vec::new());
+    let mut findings = Vec::new();
+    let mut good = Vec::new();
     let of_parts = PARTS.iter().flat_map(|list| object.items(list)).flat_map(|part| part.items("/conditions"));
     for condition in object.items("/status/conditions").iter().chain(of_parts) {
-        let (type_, status, reason) = (condition.text("/type"), condition.text("/status"), condition.text("/reason"));
+        let type_ = condition.text("/type");
+        let status = condition.text("/status");
+        let reason = condition.text("/reason");
         // An autoscaler rests while its target is scaled to zero.
         if reason == "ScalingDisabled" {
             continue;

@@ -109,7 +109,8 @@ async fn from_list(reader: &mut Reader<'_>, namespace: &str, uid: &str) -> Vec<A
 
 /// Whether the event is a warning that came after `settled`, and has not stopped coming.
 pub fn is_current(event: &Event, settled: Option<Time>) -> bool {
-    let (seen, is_repeated) = (last_seen(event), event.count > 1 || event.series.is_some());
+    let seen = last_seen(event);
+    let is_repeated = event.count > 1 || event.series.is_some();
     let limit = if is_repeated { REPEATED_SECONDS } else { SINGLE_SECONDS };
     event.type_ == "Warning" && seen > settled && text::seconds_since(seen) < limit
 }

@@ -58,7 +58,8 @@ async fn full_pod_range(reader: &mut Reader<'_>, node: &Node) -> Option<Finding>
 }
 
 pub fn not_ready(node: &Node) -> Option<Finding> {
-    let (name, ready) = (node.name(), node.status.conditions.find(NodeConditionType::Ready));
+    let name = node.name();
+    let ready = node.status.conditions.find(NodeConditionType::Ready);
     let (cause, next) = match ready.map(|condition| &condition.status) {
         Some(ConditionStatus::True) => return None,
         Some(ConditionStatus::False) => (

@@ -46,7 +46,8 @@ impl Connection {
         let (namespace, service) =
             split(service, &["service", "services", "svc"], namespace).ok_or_else(bad_service)?;
         let mut labels = service.split('.');
-        let (service, service_namespace) = (labels.next().unwrap_or(service), labels.next().unwrap_or(namespace));
+        let service = labels.next().unwrap_or(service);
+        let service_namespace = labels.next().unwrap_or(namespace);
         let (port, protocol) = match port.and_then(|port| port.split_once('/')) {
             Some((port, protocol)) => (Some(port), Some(protocol)),
             None => (port, None),
@@ -85,7 +86,8 @@ mod tests {
     fn a_connection_has_several_spellings() {
         let parse = |from: &str, to: &str| {
             let it = Connection::parse(from, to, "own").ok()?;
-            let (port, protocol) = (it.port.unwrap_or_default(), it.protocol.unwrap_or_default());
+            let port = it.port.unwrap_or_default();
+            let protocol = it.protocol.unwrap_or_default();
             Some(format!("{}/{} {}/{} {port} {protocol}", it.pod_namespace, it.pod, it.service_namespace, it.service))
         };
         assert_eq!(parse("a.1", "b").unwrap(), "own/a.1 own/b  ");

@@ -29,7 +29,8 @@ const ERROR_WORDS: [&str; 14] = [
 /// Makes text from a log, an event or a name safe for a terminal: one line of bounded length, without colors, and with
 /// control characters and those that reorder or hide text written as escapes. Passwords in URLs are masked.
 pub fn printable(text: &str) -> String {
-    let (text, mut line) = (without_passwords(text), String::new());
+    let text = without_passwords(text);
+    let mut line = String::new();
     let mut rest = text.trim_end();
     for _ in 0..LINE_CHARS_MAX {
         while let Some(after) = skip_color(rest) {

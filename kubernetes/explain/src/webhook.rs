@@ -15,7 +15,8 @@ pub const DOWN: &str = "WebhookDown";
 
 /// `configuration` is a ValidatingWebhookConfiguration or a MutatingWebhookConfiguration.
 pub async fn diagnose(reader: &mut Reader<'_>, this: &ObjectRef, configuration: &Object) -> Diagnosis {
-    let (webhooks, mut findings) = (configuration.items("/webhooks"), Vec::new());
+    let webhooks = configuration.items("/webhooks");
+    let mut findings = Vec::new();
     for webhook in webhooks {
         let name = webhook.text("/name");
         reader.not_tried("calls of webhooks (`kubectl apply --dry-run=server` makes them)");
@@ -39,12 +40,15 @@ pub async fn diagnose(reader: &mut Reader<'_>, this: &ObjectRef, configuration: 
 /// The problems of the Service that a webhook calls.
 async fn backend(reader: &mut Reader<'_>, webhook: &Object) -> Vec<Finding> {
     let wanted = &webhook["clientConfig"]["service"];
-    let (namespace, name, number) = (wanted.text("/namespace"), wanted.text("/name"), wanted.int("/port"));
+    let namespace = wanted.text("/namespace");
+    let name = wanted.text("/name");
+    let number = wanted.int("/port");
     if name.is_empty() {
         return Vec::new();
     }
     reader.checked("the Services of webhooks");
-    let (this, number) = (ObjectRef::named::<Service>(namespace, name), number.unwrap_or(443));
+    let this = ObjectRef::named::<Service>(namespace, name);
+    let number = number.unwrap_or(443);
     let service = match reader.get::<Service>(namespace, name).await {
         Lookup::Found(service) if service.spec.external_name.is_empty() => service,
         Lookup::Missing => {

@@ -56,7 +56,8 @@ pub fn format(nanos: i64) -> String {
     let sign = if nanos < 0 { "-" } else { "" };
     let nanos = nanos.unsigned_abs();
     let decimal = |unit: u64, digits: usize| {
-        let (whole, part) = (nanos / unit, nanos % unit);
+        let whole = nanos / unit;
+        let part = nanos % unit;
         let text = format!("{whole}.{part:0digits$}");
         text.trim_end_matches('0').trim_end_matches('.').to_owned()
     };
@@ -67,7 +68,8 @@ pub fn format(nanos: i64) -> String {
         1_000_000..1_000_000_000 => format!("{sign}{}ms", decimal(1_000_000, 6)),
         _ => {
             let seconds = nanos / 1_000_000_000;
-            let (hours, minutes) = (seconds / 3600, seconds / 60 % 60);
+            let hours = seconds / 3600;
+            let minutes = seconds / 60 % 60;
             let rest = Duration::from_nanos(nanos - (hours * 3600 + minutes * 60) * 1_000_000_000);
             let tail = format!("{}.{:09}", rest.as_secs(), rest.subsec_nanos());
             let tail = tail.trim_end_matches('0').trim_end_matches('.');

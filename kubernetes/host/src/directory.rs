@@ -37,7 +37,8 @@ pub fn is_roots_alone(found: &fs::Metadata) -> bool {
 ///
 /// The files' content runs with all privileges. So what another user can write is left out too, with a message each.
 pub fn list(directory: &Path, extensions: &[&str]) -> anyhow::Result<(Listing, Vec<String>)> {
-    let (mut listing, mut refused) = (Listing::new(), Vec::new());
+    let mut listing = Listing::new();
+    let mut refused = Vec::new();
     let mut pending = vec![(directory.to_owned(), 0)];
     while let Some((path, depth)) = pending.pop() {
         let shown = || path.display().to_string();

@@ -80,7 +80,8 @@ impl Log {
     /// The parts of a backup's file name before and after the timestamp.
     fn backup_affixes(&self) -> (String, String) {
         let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
-        let (stem, extension) = (text(self.path.file_stem()), text(self.path.extension()));
+        let stem = text(self.path.file_stem());
+        let extension = text(self.path.extension());
         (format!("{stem}-"), if extension.is_empty() { extension } else { format!(".{extension}") })
     }
 
@@ -141,7 +142,8 @@ mod tests {
     #[tokio::test]
     async fn a_rotated_log_is_compressed() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, line) = (directory.path().join("audit.log"), vec![b'a'; 700 << 10]);
+        let path = directory.path().join("audit.log");
+        let line = vec![b'a'; 700 << 10];
         let rotation = Rotation { megabytes: 1, is_compressed: true, ..Rotation::default() };
         let mut log = Log::open(&path, rotation).await.unwrap();
         log.write(&line).await.unwrap();

@@ -37,7 +37,8 @@ impl Supervisor {
     fn supervise(&mut self, name: &'static str, run: Component) {
         let stop = self.stop.clone();
         self.tasks.spawn_boxed(async move {
-            let (mut backoff, mut last_logged) = (BACKOFF_MIN, String::new());
+            let mut backoff = BACKOFF_MIN;
+            let mut last_logged = String::new();
             loop {
                 let started = tokio::time::Instant::now();
                 // The component gets its own task, so that a panic in it ends only that task.
@@ -79,7 +80,8 @@ pub async fn restarting<T: Clone, R: PartialEq, E, F: Future<Output = Result<(),
     run: impl Fn(T, CancellationToken) -> F,
 ) -> Result<(), E> {
     while !stop.is_cancelled() {
-        let (current, restart) = (settings.borrow().clone(), stop.child_token());
+        let current = settings.borrow().clone();
+        let restart = stop.child_token();
         let used = relevant(&current);
         let mut running = std::pin::pin!(run(current, restart.clone()));
         let changed = async { settings.wait_for(|new| relevant(new) != used).await.is_ok() };

@@ -38,7 +38,9 @@ pub async fn check_migration(client: &Client) -> Result<BTreeMap<Key, Vec<String
         }
         by_class.entry(class::name_in(&ingress).map(str::to_owned)).or_default().push(Arc::new(ingress));
     }
-    let (mut objects, mut settings, gateways) = (Objects::default(), Settings::default(), &gateway::Objects::default());
+    let mut objects = Objects::default();
+    let mut settings = Settings::default();
+    let gateways = &gateway::Objects::default();
     settings.proxy.shares_hosts = true;
     let classes: Vec<&str> = by_class.keys().flatten().map(String::as_str).collect();
     if classes.len() > 1 {

@@ -53,7 +53,8 @@ pub fn other_readings(path: &str, canonical: &[u8]) -> Vec<Vec<u8>> {
     };
     let replaced = |path: &[u8], old, new| Vec::from_iter(path.iter().map(|&it| if it == old { new } else { it }));
     let slashed = |path: &[u8]| replaced(path, b'\\', b'/');
-    let [early, late] = [percent_encoding::percent_decode(&cut(path.as_bytes())).collect(), cut(canonical)];
+    let early: Vec<u8> = percent_encoding::percent_decode(&cut(path.as_bytes())).collect();
+    let late = cut(canonical);
     let mut all = vec![slashed(&early), slashed(&late), slashed(canonical), cut(&slashed(canonical)), early, late];
     for path in all.clone().iter().map(Vec::as_slice).chain([canonical]) {
         if let Some(end) = path.iter().position(|byte| *byte == b'\n') {

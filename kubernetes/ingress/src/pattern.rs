@@ -102,7 +102,8 @@ impl Allowance {
         if self.0 > ALLOWANCE {
             return Err(TooCostly);
         }
-        let (start, verdict) = (thread_cpu_time(), matching());
+        let start = thread_cpu_time();
+        let verdict = matching();
         self.0 += thread_cpu_time().saturating_sub(start);
         verdict
     }
@@ -145,7 +146,8 @@ impl Pattern {
         if let Some(engine) = IN_USE.lock().get(text).and_then(Weak::upgrade) {
             return Ok(Self(engine));
         }
-        let (engine, mut in_use) = (Arc::new(Engine::new(text)?), IN_USE.lock());
+        let engine = Arc::new(Engine::new(text)?);
+        let mut in_use = IN_USE.lock();
         if in_use.len() == in_use.capacity() {
             in_use.retain(|_, engine| engine.strong_count() > 0);
         }
@@ -184,7 +186,8 @@ impl Pattern {
 /// escape.
 pub fn literal_start(text: &str) -> &str {
     // An escape or a class may hide a parenthesis.
-    let (mut depth, has_quoting) = (0, text.contains(['\\', '[']));
+    let mut depth = 0;
+    let has_quoting = text.contains(['\\', '[']);
     let is_alternative = |it: char| {
         depth += i32::from(it == '(') - i32::from(it == ')');
         it == '|' && (depth <= 0 || has_quoting)
@@ -329,9 +332,11 @@ impl<'a> Translation<'a> {
         let is_set = |rest: &[u8]| matches!(rest, [b'\\', b'd' | b'D' | b's' | b'S' | b'w' | b'W', ..]);
         let is_negated = self.skip("^");
         self.text += if is_negated { "[^" } else { "[" };
-        let (start, mut may_begin_range) = (self.text.len(), false);
+        let start = self.text.len();
+        let mut may_begin_range = false;
         loop {
-            let (mut is_single, is_range_end) = (!is_set(self.rest), self.text.ends_with('-'));
+            let mut is_single = !is_set(self.rest);
+            let is_range_end = self.text.ends_with('-');
             match self.next().ok_or("a character class has no end")? {
                 b']' if self.text.len() > start => break,
                 b'-' if may_begin_range && !self.rest.starts_with(b"]") && !is_set(self.rest) => {
@@ -422,7 +427,8 @@ mod tests {
 
     #[test]
     fn any_number_of_verdicts_is_kept_while_plans_ask_for_them() {
-        let (mut verdicts, texts) = (Verdicts::default(), Vec::from_iter((0..21_000).map(|it| it.to_string())));
+        let mut verdicts = Verdicts::default();
+        let texts = Vec::from_iter((0..21_000).map(|it| it.to_string()));
         texts.iter().for_each(|text| verdicts.insert(text, Ok(())));
         verdicts.insert("unused", Ok(()));
         for _ in 0..=VERDICT_PLANS {

@@ -144,7 +144,8 @@ impl PublicKey {
         }
         let id = jwk["kid"].as_str().unwrap_or("").to_owned();
         let point = |size: usize| -> Option<Vec<u8>> {
-            let (x, y) = (bytes("x")?, bytes("y")?);
+            let x = bytes("x")?;
+            let y = bytes("y")?;
             (x.len() == size && y.len() == size).then(|| [&[4], x.as_slice(), y.as_slice()].concat())
         };
         let (kind, key) = match (jwk["kty"].as_str()?, jwk["crv"].as_str().unwrap_or("")) {

@@ -122,7 +122,8 @@ impl Queue {
     }
 
     async fn call(&'static self, path: &Path, work: Call) -> io::Result<Outcome> {
-        let (lock, (mut sender, result)) = (self.turns.of(path), oneshot::channel());
+        let lock = self.turns.of(path);
+        let (mut sender, result) = oneshot::channel();
         if let Some(turn) = lock.clone().try_lock_owned().ok().zip(self.slots.try_acquire().ok()) {
             start(turn, work, sender)?;
         } else {
@@ -176,7 +177,8 @@ mod tests {
     #[tokio::test]
     async fn a_path_that_hangs_takes_one_thread_and_holds_up_no_other() {
         static STARTED: AtomicUsize = AtomicUsize::new(0);
-        let (share, (resume, stalled)) = (Path::new("/share"), mpsc::channel::<()>());
+        let share = Path::new("/share");
+        let (resume, stalled) = mpsc::channel::<()>();
         let count = || io::Result::Ok(STARTED.fetch_add(1, Ordering::SeqCst));
         assert!(on_path(share, move || stalled.recv().map_err(io::Error::other)).now_or_never().is_none());
         for _ in 0..1000 {
@@ -196,7 +198,8 @@ mod tests {
         static QUEUE: Queue = Queue::new(2);
         let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
         let hang = |number: usize| {
-            let (started, (resume, stalled)) = (started.clone(), mpsc::channel::<()>());
+            let started = started.clone();
+            let (resume, stalled) = mpsc::channel::<()>();
             let work = move || started.send((number, resume)).map(|()| stalled.recv()).map_err(io::Error::other);
             Box::pin(async move { QUEUE.run(Path::new(&number.to_string()), work).await })
         };

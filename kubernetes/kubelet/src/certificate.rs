@@ -196,7 +196,9 @@ pub async fn request(
     purpose: Purpose,
     addresses: &[IpAddr],
 ) -> Result<Option<Pending>, Error> {
-    let (mut name, mut addresses, mut withheld) = (Some(options.node_name.as_str()), addresses.to_vec(), None);
+    let mut name = Some(options.node_name.as_str());
+    let mut addresses = addresses.to_vec();
+    let mut withheld = None;
     loop {
         let mut pending = Pending::submit(client, options, purpose, name, &addresses).await?;
         if pending.wait(client).await? {
@@ -251,7 +253,8 @@ impl Pending {
     /// Returns true when the request has its certificate, and false when the list of disputed names changes.
     async fn wait(&mut self, client: &Client) -> Result<bool, Error> {
         let disputed = self.request.annotation(DISPUTED).map(str::to_owned);
-        let (request, resource) = (&mut self.request, Resource::of::<CertificateSigningRequest>());
+        let request = &mut self.request;
+        let resource = Resource::of::<CertificateSigningRequest>();
         let selection = Selection::all().fields(format!("metadata.name={}", request.name()));
         loop {
             let mut changes = client.watch(&resource, &selection, request.resource_version()).await?;
@@ -348,7 +351,8 @@ mod tests {
         convert_client_key(&options);
         assert_eq!((fs::read_to_string(&file).unwrap(), file.is_symlink()), (stored, true));
 
-        let (first, own) = (directory.path().join("bootstrap"), directory.path().join("kubeconfig"));
+        let first = directory.path().join("bootstrap");
+        let own = directory.path().join("kubeconfig");
         let text = "current-context: c\ncontexts: [{name: c, context: {cluster: k, user: t}}]\n\
                     clusters: [{name: k, cluster: {server: 'http://127.0.0.1:1'}}]\n\
                     users: [{name: t, user: {token: x}}]\n";

@@ -17,7 +17,9 @@ pub struct Images {
 impl Images {
     /// Adds credentials that every pod may use. They are sent to `host` only.
     pub fn with_login(mut self, host: &str, username: &str, password: &str, identity_token: &str) -> Self {
-        let (username, password, identity_token) = (username.into(), password.into(), identity_token.into());
+        let username = username.into();
+        let password = password.into();
+        let identity_token = identity_token.into();
         let login = AuthConfig { username, password, identity_token, ..AuthConfig::default() };
         self.logins.insert(host.to_owned(), for_host(login, host));
         self

@@ -172,7 +172,8 @@ impl ObjectCache {
 
     /// Counts the object if it fits within the limits.
     fn count<K: Data>(&self, object: &Arc<K>) -> bool {
-        let (namespace, bytes) = (object.metadata().namespace.clone(), object.bytes().max(OBJECT_MIN));
+        let namespace = object.metadata().namespace.clone();
+        let bytes = object.bytes().max(OBJECT_MIN);
         let mut counted = self.counted.lock();
         counted.retain(|other| other.object.strong_count() > 0);
         let node: usize = counted.iter().map(|other| other.bytes).sum();
@@ -259,7 +260,8 @@ mod tests {
                 ConfigMap { metadata: ObjectMeta::named(namespace, "c"), data: data.clone(), ..Default::default() };
             (0..100).map(|_| Arc::new(object.clone())).filter(|object| cache.count(object)).collect()
         };
-        let (a, b) = (fill("a"), fill("b"));
+        let a = fill("a");
+        let b = fill("b");
         assert_eq!((a.len(), b.len(), fill("c").len()), (67, 67, 0));
         drop(a);
         assert_eq!(fill("c").len(), 67);

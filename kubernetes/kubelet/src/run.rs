@@ -151,7 +151,8 @@ async fn run_parts(
     let (node_sender, cached_node) = watch::channel(None);
     let (lease_owner_sender, lease_owner) = watch::channel(None);
     let waker = devices::PodWaker::default();
-    let (plugin_directory, reference) = (Path::new(devices::PLUGIN_DIRECTORY), node::reference(&options.node_name));
+    let plugin_directory = Path::new(devices::PLUGIN_DIRECTORY);
+    let reference = node::reference(&options.node_name);
     let devices =
         devices::Devices::open(managers, plugin_directory, &options.root_dir, waker.clone(), events.clone(), reference);
     let sources = node::StatusSources {

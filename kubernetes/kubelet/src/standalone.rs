@@ -20,7 +20,9 @@ use crate::{
 /// tasks, which does not affect the pods.
 pub fn run_alone(options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
     let work = async move {
-        let (images, volumes, registered) = (Images::default(), LocalVolumes::default(), AtomicBool::new(false));
+        let images = Images::default();
+        let volumes = LocalVolumes::default();
+        let registered = AtomicBool::new(false);
         loop {
             let client = connect(&options).await?;
             tokio::select! {
@@ -113,7 +115,8 @@ mod tests {
     use super::*;
 
     fn certificate(from: i32, until: i32) -> String {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        let mut params = CertificateParams::default();
+        let key = KeyPair::generate().unwrap();
         (params.not_before, params.not_after) = (date_time_ymd(from, 1, 1), date_time_ymd(until, 1, 1));
         params.self_signed(&key).unwrap().pem() + &key.serialize_pem()
     }
@@ -121,7 +124,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_expired_certificate_falls_back_to_bootstrapping() {
         let directory = tempfile::tempdir().unwrap();
-        let (kubeconfig, bootstrap) = (directory.path().join("node.conf"), directory.path().join("bootstrap.conf"));
+        let kubeconfig = directory.path().join("node.conf");
+        let bootstrap = directory.path().join("bootstrap.conf");
         let options = Options {
             cert_dir: directory.path().into(),
             kubeconfig: Some(kubeconfig.clone()),

@@ -66,7 +66,8 @@ impl Node {
 
     fn run(options: &Options) -> (tokio::task::JoinHandle<Result<(), kubelet::Error>>, CancellationToken) {
         let down = tower::service_fn(|_: Request<Body>| async { Err::<Response<Body>, _>(BoxError::from("away")) });
-        let (client, stop) = (Client::over(BoxCloneSyncService::new(down)), CancellationToken::new());
+        let client = Client::over(BoxCloneSyncService::new(down));
+        let stop = CancellationToken::new();
         (tokio::spawn(kubelet::run(client, options.clone(), stop.clone())), stop)
     }
 

@@ -24,7 +24,8 @@ async fn main() -> Result<(), BoxError> {
         return Err("only kubernetes/testbed/network-scale runs this program, in a network namespace of its own".into());
     }
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
-    let (client, stop) = (ClientConfig::from_kubeconfig(Path::new(kubeconfig))?.connect()?, CancellationToken::new());
+    let client = ClientConfig::from_kubeconfig(Path::new(kubeconfig))?.connect()?;
+    let stop = CancellationToken::new();
     match part.as_str() {
         "packets" => {
             let mut options = network::services::Options::new("node");

@@ -83,7 +83,8 @@ pub async fn remove() -> Result<(), Error> {
 }
 
 async fn reconcile(client: &Client, options: &Options, pools: Option<Informer<ConfigMap>>, reserved: &[IpNet]) {
-    let (mut changes, mut pool_changes) = (Changes::new(client), pools.as_ref().map(Informer::subscribe));
+    let mut changes = Changes::new(client);
+    let mut pool_changes = pools.as_ref().map(Informer::subscribe);
     tokio::join!(changes.synced(), OptionFuture::from(pools.as_ref().map(Informer::synced)));
     let mut warnings = WarningEvents::new(EventRecorder::new(client.clone(), "service-controller", ""));
     loop {
@@ -126,7 +127,8 @@ async fn reconcile(client: &Client, options: &Options, pools: Option<Informer<Co
 async fn write(client: &Client, services: &Informer<Service>, plan: &Plan) -> bool {
     let mut is_done = true;
     for (old, new) in &plan.changes {
-        let (namespace, name) = (old.namespace(), old.name());
+        let namespace = old.namespace();
+        let name = old.name();
         let patch = Patch::merge_diff(&**old, new).with_resource_version(old.resource_version());
         match client.api::<Service>().patch_status(namespace, name, &patch).await {
             Ok(written) => {

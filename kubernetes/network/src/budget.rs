@@ -93,7 +93,9 @@ mod tests {
     #[test]
     fn the_cheapest_objects_that_fit_are_allowed_after_any_changes() {
         let keys: Vec<Key> = (0..12).map(|index| Key::new(["a", "b"][index % 2], format!("{index:02}"))).collect();
-        let (mut random, mut budget, mut costs) = (StdRng::seed_from_u64(1), Budget::<100>::default(), [0_usize; 12]);
+        let mut random = StdRng::seed_from_u64(1);
+        let mut budget = Budget::<100>::default();
+        let mut costs = [0_usize; 12];
         for _ in 0..2000 {
             let before: Vec<bool> = keys.iter().map(|key| budget.refuses(key)).collect();
             let changed = random.random_range(0..12);

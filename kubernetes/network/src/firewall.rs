@@ -138,7 +138,8 @@ impl Firewall {
         }
         self.checked = None;
         let chains = ruleset::base_chains().await?;
-        let (mut opened, mut result) = (Vec::new(), Ok(()));
+        let mut opened = Vec::new();
+        let mut result = Ok(());
         for iptables in backends().filter(|iptables| iptables.has(TABLE, &chains)) {
             match self.open(iptables, openings).await {
                 Ok(()) if !iptables.legacy => opened.push(iptables.family),

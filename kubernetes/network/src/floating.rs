@@ -141,7 +141,8 @@ fn arp_address(interface: u32, [a, b, c, d, e, f]: Mac) -> libc::sockaddr_ll {
 
 fn send_arp(socket: &Socket, interface: u32, to: Mac, packet: &[u8]) -> io::Result<()> {
     let to = arp_address(interface, to);
-    let (data, length) = (packet.as_ptr().cast(), size_of_val(&to) as libc::socklen_t);
+    let data = packet.as_ptr().cast();
+    let length = size_of_val(&to) as libc::socklen_t;
     // SAFETY: the socket is open, and the pointers and lengths describe `packet` and `to`.
     match unsafe { libc::sendto(socket.as_raw_fd(), data, packet.len(), 0, (&raw const to).cast(), length) } {
         0.. => Ok(()),

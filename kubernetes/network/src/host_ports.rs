@@ -21,7 +21,8 @@ pub fn definition(pods: &[Arc<Pod>], own_ranges: &[IpNet], service_ranges: &[IpN
     for family in Family::available() {
         let ip = family.name();
         let loopback = if family == Family::V4 { "127.0.0.0/8" } else { "::1" };
-        let (mut ports, mut masquerade) = (String::new(), String::new());
+        let mut ports = String::new();
+        let mut masquerade = String::new();
         for pod in pods {
             let address = pod_address(pod, family).filter(|it| own_ranges.iter().any(|range| range.contains(it)));
             let Some(address) = address else { continue };
@@ -63,7 +64,8 @@ pub fn definition(pods: &[Arc<Pod>], own_ranges: &[IpNet], service_ranges: &[IpN
 
 fn rule(port: &ContainerPort, pod: IpAddr) -> Option<String> {
     let number = |port: i32| u16::try_from(port).ok().filter(|port| *port != 0);
-    let (host_port, target) = (number(port.host_port)?, std::net::SocketAddr::new(pod, number(port.container_port)?));
+    let host_port = number(port.host_port)?;
+    let target = std::net::SocketAddr::new(pod, number(port.container_port)?);
     let protocol = match port.protocol {
         Protocol::UDP => "udp",
         Protocol::SCTP => "sctp",

@@ -28,7 +28,8 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 
 /// Responds to each request with what `handler` returns for its path.
 pub async fn serve(listener: TcpListener, handler: impl Fn(&str) -> HttpResponse + Send + Sync + 'static) {
-    let (handler, clients) = (Arc::new(handler), Arc::new(Semaphore::new(MAX_CONNECTIONS)));
+    let handler = Arc::new(handler);
+    let clients = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let Ok(permit) = clients.clone().acquire_owned().await else { return };
         let Ok((stream, _)) = listener.accept().await else {

@@ -113,7 +113,8 @@ async fn reconcile(
     options: &NodeNetwork,
     key: Option<&WireGuardKey>,
 ) {
-    let (mut configurator, mut firewall) = (Configurator::default(), Firewall::default());
+    let mut configurator = Configurator::default();
+    let mut firewall = Firewall::default();
     let mut ports = Table::new(host_ports::TABLE);
     // `None` means that the definition must be computed again.
     let mut ports_definition = None;

@@ -135,7 +135,8 @@ mod tests {
     #[test]
     fn a_heartbeat_does_not_affect_the_network() {
         let ready = |status: &str, at: &str| json!({"status": {"conditions": [{"type": "Ready", "status": status, "lastHeartbeatTime": at}]}});
-        let (earlier, later) = ("2026-01-01T00:00:00Z", "2026-01-01T00:05:00Z");
+        let earlier = "2026-01-01T00:00:00Z";
+        let later = "2026-01-01T00:05:00Z";
         let affects =
             |old: Value, new: Value| affects_network(&Delta { old: Some(fixture(old)), new: Some(fixture(new)) });
         assert!(!affects(ready("True", earlier), ready("True", later)));

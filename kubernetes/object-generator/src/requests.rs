@@ -32,7 +32,8 @@ fn with_json(method: &'static str, path: String, content_type: &'static str, bod
 
 /// A request with the whole object, in any encoding.
 fn whole(rng: &mut StdRng, method: &'static str, path: String, resource: &ResourceInfo, object: &Object) -> Request {
-    let (request, encoding) = (with_json(method, path, JSON, object), rng.random_range(0..3));
+    let request = with_json(method, path, JSON, object);
+    let encoding = rng.random_range(0..3);
     // The other encoders take only what the JSON decoder returns.
     let Some(decoded) = (encoding > 0).then(|| crate::decoded(object, resource)).flatten() else { return request };
     let (content_type, body) = if encoding == 1 {

@@ -42,7 +42,8 @@ pub fn of(object: &Object, of: &'static Type) -> Vec<Slot> {
 
 fn add_fields(object: &Value, of: &'static Type, parent: &str, slots: &mut Vec<Slot>) {
     for field in of.fields.iter().filter(|field| !is_fixed(field)) {
-        let (pointer, value) = (child(parent, &field.name), &object[&*field.name]);
+        let pointer = child(parent, &field.name);
+        let value = &object[&*field.name];
         add_below(value, &field.shape, &pointer, slots);
         slots.push(Slot { pointer, field, is_set: !value.is_null() });
     }

@@ -32,7 +32,8 @@ fn sec1(pkcs8: &[u8]) -> ASN1Result<Vec<u8>> {
     }
     let (version, secret, public) = yasna::parse_der(&inner, |reader| {
         reader.read_sequence(|fields| {
-            let (version, secret) = (fields.next().read_u8()?, fields.next().read_bytes()?);
+            let version = fields.next().read_u8()?;
+            let secret = fields.next().read_bytes()?;
             fields.read_optional(|field| field.read_tagged(Tag::context(0), |curve| curve.read_oid()))?;
             Ok((version, secret, fields.next().read_der()?))
         })

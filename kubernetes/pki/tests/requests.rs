@@ -148,7 +148,8 @@ fn no_encoding_hides_a_group() {
 #[test]
 fn a_request_is_exactly_one_block() {
     let der = request_der(&[&[utf8(CN, "u")]]);
-    let (own, other) = (pem(&der), pem(&request_der(&[&[utf8(CN, "other")]])));
+    let own = pem(&der);
+    let other = pem(&request_der(&[&[utf8(CN, "other")]]));
     let error = |text: String| Request::from_pem(text.as_bytes()).err();
     assert_eq!(error(format!("Certificate Request:\r\n  text\r\n{}", own.replace('\n', "\r\n"))), None);
     for text in [format!(" {other}{own}"), format!("{own}{other}"), format!("x{other}\n{own}")] {

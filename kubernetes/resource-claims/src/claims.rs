@@ -33,7 +33,8 @@ impl ClaimReference<'_> {
         if !self.is_generated || claim.controller().is_some_and(|owner| owner.uid == pod.uid()) {
             return Ok(());
         }
-        let (namespace, pod) = (pod.metadata.namespace.clone(), pod.metadata.name.clone());
+        let namespace = pod.metadata.namespace.clone();
+        let pod = pod.metadata.name.clone();
         Err(ClaimError::NotOwner { namespace, claim: self.name.clone(), pod })
     }
 }
@@ -68,6 +69,7 @@ pub fn can_be_reserved(claim: &ResourceClaim) -> bool {
 
 /// The pod's entry in `status.reservedFor`.
 pub fn reservation(pod: &Pod) -> ResourceClaimConsumerReference {
-    let (name, uid) = (pod.metadata.name.clone(), pod.metadata.uid.clone());
+    let name = pod.metadata.name.clone();
+    let uid = pod.metadata.uid.clone();
     ResourceClaimConsumerReference { resource: "pods".into(), name, uid, ..Default::default() }
 }

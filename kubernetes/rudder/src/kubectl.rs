@@ -26,7 +26,8 @@ pub fn advice() -> String {
         return String::new();
     }
     if host::privileges::root().is_err() {
-        let (command, path) = (download_command("~/.local/bin"), "export PATH=~/.local/bin:$PATH");
+        let command = download_command("~/.local/bin");
+        let path = "export PATH=~/.local/bin:$PATH";
         return format!(
             "\nkubectl is not installed. To install it:\n\n  mkdir -p ~/.local/bin && {path}\n  {command}\n"
         );

@@ -135,7 +135,8 @@ fn log_filter(log: &str) -> String {
 
 /// The first SIGINT or SIGTERM starts a graceful shutdown, and the second one exits at once.
 fn handle_signals(stop: CancellationToken) -> io::Result<()> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     host::task::spawn(async move {
         for is_first in [true, false] {
             tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }

@@ -54,7 +54,8 @@ fn decode<K: Json + Default>(decoder: &mut Decoder, object: &Value) -> Arc<K> {
 
 fn run(name: &str, nodes: usize, pods: usize, with_services: bool, spec: fn(usize) -> Value) {
     let groups = pods.div_ceil(REPLICAS);
-    let (mut cluster, mut decoder) = (WhatIf::default(), Decoder::default());
+    let mut cluster = WhatIf::default();
+    let mut decoder = Decoder::default();
     for number in 0..nodes {
         let labels = json!({
             HOST: format!("node-{number}"),

@@ -103,7 +103,8 @@ pub fn find_candidate(
     let is_shared = filters.are_node_local() && filters.nominated_node.is_none();
     let table = if is_shared { dry_runs.table(profile_index, filters.cycle) } else { &mut unshared };
     table.resize(cache.nodes().len(), None);
-    let (mut best, mut found): (Option<(Cost, NodeIndex)>, _) = (None, 0);
+    let mut best: Option<(Cost, NodeIndex)> = None;
+    let mut found = 0;
     for &node in first.iter().chain(last) {
         let generation = cache.nodes()[node].generation;
         table[node].take_if(|(known, _)| *known != generation);

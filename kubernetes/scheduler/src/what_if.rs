@@ -64,7 +64,9 @@ impl WhatIf {
     /// Returns each node's name with the reasons of the first Filter plugin that rejects it for the pod. A feasible
     /// node has none. ResourceClaims are not considered. The error is a reason that applies to all nodes.
     pub fn rejections(&mut self, pod: Arc<Pod>) -> Result<Vec<(Str, Vec<String>)>, FitError> {
-        let (pod, profile, cache) = (&*self.parser.parse(pod), &self.profile, &self.cache);
+        let pod = &*self.parser.parse(pod);
+        let profile = &self.profile;
+        let cache = &self.cache;
         plugins::check_pod(pod, cache)?;
         Ok(EquivalenceCache::default().with_class((0, profile), &pod.signature, cache, |class| {
             let filters = Filters::new(Cycle { profile, pod, cache, class, claims: None });

@@ -4,7 +4,8 @@ use schema::{ResourceInfo, openapi, resources};
 
 fn main() {
     let mut arguments = std::env::args().skip(1);
-    let (group, version) = (arguments.next().unwrap_or_default(), arguments.next().unwrap_or_default());
+    let group = arguments.next().unwrap_or_default();
+    let version = arguments.next().unwrap_or_default();
     let found: Vec<&ResourceInfo> =
         resources().iter().filter(|resource| resource.group == group && resource.version == version).collect();
     println!("{}", openapi::of_version(&group, &version, &found));

@@ -18,7 +18,8 @@ fn type_of(name: &str) -> Option<TypeRef> {
 
 /// Removes the whitespace between JSON tokens.
 fn compacted(json: &[u8]) -> Vec<u8> {
-    let (mut is_text, mut is_escaped) = (false, false);
+    let mut is_text = false;
+    let mut is_escaped = false;
     let is_kept = |byte: &u8| {
         if !is_text && byte.is_ascii_whitespace() {
             return false;
@@ -37,12 +38,14 @@ fn main() {
         .filter_map(|entry| Some(entry.ok()?.file_name().to_str()?.strip_suffix(".json")?.to_owned()))
         .collect();
     names.sort();
-    let (mut equal, mut bytes) = (0, 0);
+    let mut equal = 0;
+    let mut bytes = 0;
     let mut spent = [Duration::ZERO; 4];
     for name in &names {
         let file =
             |ending: &str| std::fs::read(Path::new(&directory).join(format!("{name}.{ending}"))).expect("it is there");
-        let (json, protobuf) = (file("json"), file("pb"));
+        let json = file("json");
+        let protobuf = file("pb");
         let Some(of) = type_of(name) else {
             println!("{name}: no type");
             continue;
@@ -62,7 +65,8 @@ fn main() {
             continue;
         };
         let compact = compacted(&json);
-        let (mut as_json, mut as_protobuf) = (Vec::new(), Vec::new());
+        let mut as_json = Vec::new();
+        let mut as_protobuf = Vec::new();
         timed(2, &mut || as_json = encode_json(&from_protobuf.object, &of));
         timed(3, &mut || as_protobuf = encode_protobuf(&from_json.object, &of));
         bytes += as_json.len();

@@ -212,7 +212,8 @@ impl Versions<'_, '_> {
 /// Merges an apply configuration into `live`, or creates the object if there is none. Fields that the manager applied
 /// earlier, now omits, and shares with no other manager are pruned. The caller must still default the result.
 pub fn apply(write: &Write<'_>, live: Option<&Object>, config: &Object, force: bool) -> Result<Object, ApplyError> {
-    let (version, kind) = (config.text("/apiVersion"), config.text("/kind"));
+    let version = config.text("/apiVersion");
+    let kind = config.text("/kind");
     if version != write.api_version || kind != write.kind {
         let slash = if version.contains('/') { "" } else { "/" };
         return Err(ApplyError::NotUnderstood(format!("invalid object type: {slash}{version}, Kind={kind}")));
@@ -373,7 +374,8 @@ pub fn custom_atomic_paths(of: &TypeRef, config: &Value) -> Vec<String> {
 
 /// Restores the old `managedFields` timestamps if nothing else changed, which makes the write a no-op.
 pub fn keep_times(old: &Object, new: &mut Object) {
-    let (before, after) = (old.items("/metadata/managedFields"), new.items("/metadata/managedFields"));
+    let before = old.items("/metadata/managedFields");
+    let after = new.items("/metadata/managedFields");
     let is_same = |(a, b): (&Value, &Value)| {
         let (Some(a), Some(b)) = (a.as_object(), b.as_object()) else { return false };
         let timeless = |fields: &'_ Map<String, Value>| fields.len() - usize::from(fields.contains_key("time"));

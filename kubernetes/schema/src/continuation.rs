@@ -26,7 +26,8 @@ impl Token {
     pub fn decode(token: &str) -> Option<Token> {
         let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
         let token: Value = serde_json::from_slice(&bytes).ok()?;
-        let (revision, start) = (token["rv"].as_i64()?, token["start"].as_str()?);
+        let revision = token["rv"].as_i64()?;
+        let start = token["start"].as_str()?;
         let is_inside = !start.is_empty() && !start.split('/').any(|part| matches!(part, "" | "." | ".."));
         (token["v"] == "meta.k8s.io/v1" && revision != 0 && is_inside).then(|| Token {
             revision,

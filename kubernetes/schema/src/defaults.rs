@@ -48,7 +48,8 @@ pub fn apply(object: &mut Object, of: &TypeRef, now: Time) {
 }
 
 fn visit(map: &mut Map<String, Value>, position: usize, now: Time) {
-    let (of, plan) = (&types()[position], &PLANS[position]);
+    let of = &types()[position];
+    let plan = &PLANS[position];
     for (field, value) in &plan.values {
         let field = &of.fields[*field];
         if map.get(field.name.as_ref()).is_none_or(|value| is_empty(field, value)) {
@@ -92,7 +93,8 @@ fn plans() -> Vec<Plan> {
     for line in include_str!("../tables/defaults.tsv").lines().skip(1) {
         let mut cells = line.splitn(3, '\t');
         let mut cell = || cells.next().expect("a default has three columns");
-        let (of, field) = (cell(), cell());
+        let of = cell();
+        let field = cell();
         rows.entry(of).or_default().push((field, serde_json::from_str(cell()).expect("a default is JSON")));
     }
     let mut plans: Vec<Plan> = types().iter().map(|of| plan(of, &rows)).collect();

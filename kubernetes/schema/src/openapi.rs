@@ -100,7 +100,8 @@ fn built_in<'a>(resource: &'a ResourceInfo, schemas: &mut Map<String, Value>) ->
 pub fn of_custom(definition: &Value, version: &str) -> Option<Value> {
     let spec = definition.get("spec")?;
     let row = spec.items("/versions").iter().find(|row| row["name"] == version)?;
-    let (group, kind) = (spec.text("/group"), spec.text("/names/kind"));
+    let group = spec.text("/group");
+    let kind = spec.text("/names/kind");
     let mut schemas = shared();
     let package: Vec<&str> = group.split('.').rev().collect();
     let schema = format!("{}.{version}.{kind}", package.join("."));
@@ -133,7 +134,8 @@ pub fn of_custom(definition: &Value, version: &str) -> Option<Value> {
     }
     if row.pointer("/subresources/scale").is_some() {
         let scale = schemas::add("autoscaling/v1.Scale", &mut schemas);
-        let (group, version) = ("autoscaling", "v1");
+        let group = "autoscaling";
+        let version = "v1";
         subresources.push(ServedSubresource {
             name: "scale",
             group,

@@ -288,7 +288,8 @@ mod tests {
             (r"^(?ii:a)(?)(?i-i:b)(?<c>c)$", "Abc", "ABc"),
             (r"^(?P<a>x)+?(?P<a>[\S])\B", "xyz", "x z"),
         ] {
-            let (regex, compiled) = (parse(pattern).unwrap(), Pattern::get(pattern).unwrap());
+            let regex = parse(pattern).unwrap();
+            let compiled = Pattern::get(pattern).unwrap();
             assert!(regex.is_match(fits) && !regex.is_match(other), "{pattern}");
             assert!(compiled.is_match(fits) && !compiled.is_match(other), "{pattern}");
         }

@@ -117,7 +117,9 @@ pub fn aggregate_containers<'a>(
     side: Side,
     options: &PodResourcesOptions<'a>,
 ) -> ResourceList<'a> {
-    let (mut running, mut sidecars, mut init_peak) = (ResourceList::new(), ResourceList::new(), ResourceList::new());
+    let mut running = ResourceList::new();
+    let mut sidecars = ResourceList::new();
+    let mut init_peak = ResourceList::new();
     for ContainerResources { name, container_type, mut resources } in pod.containers(side) {
         // An init container that runs to completion cannot be resized.
         if options.use_status_resources && container_type != ContainerType::Init {

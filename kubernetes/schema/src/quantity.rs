@@ -185,7 +185,8 @@ impl Parts<'_> {
         let places = i32::try_from(self.fraction.len()).map_err(|_| QuantityError::Number)?;
         let mut mantissa = 0i128;
         // Digits that do not fit into the mantissa only raise the exponent.
-        let (mut exponent, mut is_rounded) = (-places, false);
+        let mut exponent = -places;
+        let mut is_rounded = false;
         for digit in self.whole.bytes().chain(self.fraction.bytes()) {
             match mantissa.checked_mul(10).and_then(|shifted| shifted.checked_add(i128::from(digit - b'0'))) {
                 Some(next) if !is_rounded => mantissa = next,
@@ -252,14 +253,16 @@ impl fmt::Display for Quantity {
         }
         let (whole, is_whole) = rescale(self.mantissa, self.exponent, 0);
         if self.format == Format::Binary && is_whole && whole.unsigned_abs() >= 1024 {
-            let (mut amount, mut power) = (whole, 0);
+            let mut amount = whole;
+            let mut power = 0;
             while amount % 1024 == 0 && power < BINARY.len() - 1 {
                 amount /= 1024;
                 power += 1;
             }
             return write!(out, "{amount}{}", BINARY[power]);
         }
-        let (mut amount, mut exponent) = (self.mantissa, self.exponent);
+        let mut amount = self.mantissa;
+        let mut exponent = self.exponent;
         while amount % 10 == 0 && exponent < i32::MAX {
             amount /= 10;
             exponent += 1;

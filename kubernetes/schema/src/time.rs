@@ -25,7 +25,8 @@ pub fn parse(text: &str) -> Option<Time> {
 /// `2026-01-02T03:04:05Z`, as `metav1.Time`.
 pub fn format(time: Time) -> String {
     let time = time.to_offset(UtcOffset::UTC);
-    let (date, clock) = (time.date(), time.time());
+    let date = time.date();
+    let clock = time.time();
     format!(
         "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}Z",
         date.year(),
@@ -46,8 +47,10 @@ pub fn format_micro(time: Time) -> String {
 
 /// Formats an age as `kubectl get` does (upstream's `HumanDuration`): `90s`, `5m30s`, `3d4h`, `2y10d`.
 pub fn human_duration(seconds: i64) -> String {
-    let (minutes, hours) = (seconds / 60, seconds / 3600);
-    let (days, years) = (hours / 24, hours / 24 / 365);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
+    let days = hours / 24;
+    let years = hours / 24 / 365;
     let pair = |whole: i64, unit: char, rest: i64, part: char| {
         if rest == 0 { format!("{whole}{unit}") } else { format!("{whole}{unit}{rest}{part}") }
     };

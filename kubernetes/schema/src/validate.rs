@@ -86,7 +86,8 @@ fn create_then_update<'a>(new: At<'a>, old: Option<At<'a>>, check: fn(At<'a>, Op
 impl Change<'_> {
     /// Returns all validation errors. The write is rejected if there are any.
     pub fn validate(&self) -> Vec<Cause> {
-        let (shape, report) = (self.shape(), Report::default());
+        let shape = self.shape();
+        let report = Report::default();
         let new = report.typed_root(self.new, shape.as_ref());
         let old = self.old.map(|old| report.typed_root(old, shape.as_ref()));
         match old {

@@ -107,7 +107,9 @@ impl Campaign<'_> {
     fn execute(&self, runs: Vec<Run>, is_told: bool) -> Result<Vec<Report>> {
         let cores = self.options.jobs.or(std::thread::available_parallelism().ok()).map_or(1, usize::from);
         let jobs = if is_told { 1 } else { cores };
-        let (mut waiting, mut running, mut reports) = (runs.iter(), VecDeque::new(), Vec::<Report>::new());
+        let mut waiting = runs.iter();
+        let mut running = VecDeque::new();
+        let mut reports = Vec::<Report>::new();
         loop {
             let is_stopped = self.options.fail_fast && reports.iter().any(|report| report.failure.is_some());
             for run in waiting.by_ref().take(if is_stopped { 0 } else { jobs - running.len() }) {
@@ -138,10 +140,12 @@ impl Campaign<'_> {
         for fault in self.options.fault.iter().filter_map(Fault::to_possible_value) {
             arguments += &format!(" --fault {}", fault.get_name());
         }
-        let (Report { digest, writes, seconds, faults, .. }, scene) = (report, &run.scene.name);
+        let Report { digest, writes, seconds, faults, .. } = report;
+        let scene = &run.scene.name;
         println!("{scene} {arguments}: trace {digest:016x}, {writes} writes, {seconds} s, {faults:?}");
         if let Some(failure) = &report.failure {
-            let (program, scenes) = (std::env::args().next().unwrap_or_default(), self.options.scenes.display());
+            let program = std::env::args().next().unwrap_or_default();
+            let scenes = self.options.scenes.display();
             println!("FAILED {failure}\nrepeat with: {program} --scenes {scenes} --scene {scene} {arguments} --tell");
         }
     }

@@ -57,7 +57,8 @@ pub async fn start_api_server(world: &'static World) {
 
 /// Starts a process that runs controllers and scheduler whenever it holds the leader Lease.
 pub fn start_controllers(world: &'static World) {
-    let (host, ended) = (world.control_plane.host(), CancellationToken::new());
+    let host = world.control_plane.host();
+    let ended = CancellationToken::new();
     world.control_plane.controllers.lock().1 = ended.clone();
     // Renewals are rarer than by default, because they would be most of the work in a run.
     let [duration, deadline, retry] = [45, 35, 10].map(Duration::from_secs);
@@ -87,7 +88,8 @@ pub async fn standalone_manager(
 ) -> Result<(), controllers::Error> {
     const NAME: &str = "standalone";
     let client = move |name: &str| link::client(world, name, NAME, &CancellationToken::new());
-    let (identity, lease) = (Some(NAME.to_owned()), Key::new("kube-system", NAME));
+    let identity = Some(NAME.to_owned());
+    let lease = Key::new("kube-system", NAME);
     // The manager's own role allows no other Lease than that of the first process.
     let options =
         controllers::Options { controllers, identity, lease, ..controllers::Options::new(client(USER), client) };
@@ -98,7 +100,8 @@ async fn lead(world: &'static World, host: &str, ended: &CancellationToken, term
     // Background tasks end with the term.
     let stop = CancellationToken::new();
     let _stops = stop.clone().drop_guard();
-    let (host, ended) = (host.to_owned(), ended.clone());
+    let host = host.to_owned();
+    let ended = ended.clone();
     let client = move |name: &str| term.fence(&link::client(world, name, &host, &ended));
     let manager = client(MANAGER);
     let scheduler = client(SCHEDULER).with_informers_of(&manager);

@@ -48,7 +48,8 @@ impl<R: Serialize + DeserializeOwned> Child<R> {
 
     /// Returns the report. If the copy has died without one, `failed` makes it from a message.
     pub fn wait(mut self, failed: impl FnOnce(String) -> R) -> io::Result<R> {
-        let (mut report, mut status) = (Vec::new(), 0);
+        let mut report = Vec::new();
+        let mut status = 0;
         self.report.read_to_end(&mut report)?;
         // SAFETY: the pointer is valid during the call.
         if unsafe { libc::waitpid(self.pid, &raw mut status, 0) } == -1 {

@@ -79,8 +79,10 @@ async fn run(world: &'static World, name: String, powered_off: CancellationToken
     let selected = |resource, field: &str| {
         Cache::start(client.clone(), resource, Selection::all().fields(format!("{field}={name}")))
     };
-    let (nodes, pods) = (selected(NODE_RESOURCE, "metadata.name"), selected(PODS, "spec.nodeName"));
-    let (mut node_changes, mut pod_changes) = (nodes.subscribe(), pods.subscribe());
+    let nodes = selected(NODE_RESOURCE, "metadata.name");
+    let pods = selected(PODS, "spec.nodeName");
+    let mut node_changes = nodes.subscribe();
+    let mut pod_changes = pods.subscribe();
     let mut kubelet = Kubelet {
         world,
         client: client.clone(),
@@ -157,7 +159,8 @@ impl Kubelet {
         self.pods.retain(|uid, _| is_wanted(uid));
         self.machine(|machine| machine.running.retain(|uid, _| is_wanted(uid)));
         let Some(node) = nodes.get("", &self.name) else { return false };
-        let (mut is_busy, mut in_use) = (false, BTreeSet::new());
+        let mut is_busy = false;
+        let mut in_use = BTreeSet::new();
         for pod in &pods {
             let volumes = self.csi_volumes(pod);
             let is_mounted = volumes.iter().all(|volume| {
@@ -198,7 +201,8 @@ impl Kubelet {
         let number = |name, default| {
             pod.annotation(name).or(node.annotation(name)).map_or(default, |text| text.parse().unwrap_or(0))
         };
-        let (now, must_stop) = (host::elapsed(), pod.is_deleted() || is_terminal(pod));
+        let now = host::elapsed();
+        let must_stop = pod.is_deleted() || is_terminal(pod);
         let current = self.pods.get(pod.uid()).copied().unwrap_or_else(|| Containers::Starting { until: soon() });
         let next = match current {
             // A restore has undone the pod's deletion.

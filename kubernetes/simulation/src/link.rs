@@ -127,7 +127,8 @@ impl Link {
     }
 
     async fn send(self: Arc<Self>, mut request: Request<Body>) -> Result<Response<Body>, BoxError> {
-        let (world, target) = (self.world, Target::of(request.uri().path()));
+        let world = self.world;
+        let target = Target::of(request.uri().path());
         let is_write = request.method() != Method::GET;
         if is_write && target.resource != "leases" {
             let mut fence = self.fence.lock();

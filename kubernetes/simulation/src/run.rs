@@ -99,7 +99,8 @@ impl Cluster {
 
     /// This uses the cluster up. `reference` is the report of the scene's run without faults.
     pub async fn run(&self, scene: &Scene, variation: &Variation, reference: Option<&Report>) -> Report {
-        let (world, began) = (self.world, host::elapsed());
+        let world = self.world;
+        let began = host::elapsed();
         *world.requests.lock() = Requests { page_size: scene.page_size, ..Requests::default() };
         if scene.is_case {
             control_plane::run_only(world, scene.controllers.clone());
@@ -155,7 +156,8 @@ impl Cluster {
 
     /// Waits until the faults have healed and the state is that of the reference. Returns its description.
     async fn settle(&self, scene: &Scene, reference: Option<&Report>) -> Result<Vec<String>> {
-        let (world, mut difference) = (self.world, Vec::new());
+        let world = self.world;
+        let mut difference = Vec::new();
         let settled = async {
             let mut compared_at = None;
             loop {

@@ -92,7 +92,8 @@ impl World {
     fn observe(&self, event: &Event) {
         let kv = changed(event);
         self.revision.send_replace(kv.mod_revision);
-        let (mut objects, mut trace) = (self.objects.lock(), self.trace.lock());
+        let mut objects = self.objects.lock();
+        let mut trace = self.trace.lock();
         (host::elapsed(), &kv.key).hash(&mut trace.digest);
         let Some(change) = objects.apply(kv) else { return };
         if let Err(error) = self.kept.lock().iter().try_for_each(|expectation| expectation.check(&objects)) {
@@ -127,7 +128,8 @@ impl World {
 
     /// Restores the store from a backup at a random revision.
     pub fn restore(&self) {
-        let (mut store, mut trace) = (self.store.lock(), self.trace.lock());
+        let mut store = self.store.lock();
+        let mut trace = self.trace.lock();
         let revision = rand::random_range(trace.oldest_backup..=store.revision);
         tell(format_args!("the store goes back from revision {} to {revision}", store.revision));
         store.restore(revision);

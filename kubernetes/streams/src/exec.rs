@@ -153,7 +153,8 @@ where
     let down = async {
         let mut open: Vec<u8> =
             channels.values().copied().filter(|number| [STDOUT, STDERR, ERROR].contains(number)).collect();
-        let (mut has_status, mut since_pong) = (false, 0);
+        let mut has_status = false;
+        let mut since_pong = 0;
         while !open.is_empty() {
             let ended = match from_server.next().await {
                 None | Some(Err(_) | Ok(Frame::GoAway)) if has_status || !open.contains(&ERROR) => break,

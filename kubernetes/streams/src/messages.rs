@@ -165,7 +165,8 @@ mod tests {
         ];
         for (framing, body, expected) in cases {
             for size in 1..=body.len() {
-                let (mut begun, mut messages) = (Vec::new(), Vec::new());
+                let mut begun = Vec::new();
+                let mut messages = Vec::new();
                 for chunk in body.as_bytes().chunks(size) {
                     let mut whole = whole_messages(&mut begun, Bytes::copy_from_slice(chunk), framing);
                     while !whole.is_empty() {

@@ -55,7 +55,9 @@ async fn up(
     mut server: impl AsyncWrite + Unpin,
     mut output: watch::Receiver<Output>,
 ) -> io::Result<()> {
-    let (mut buffer, mut waiting, mut is_server_writable) = (vec![0; BUFFER], Vec::new(), true);
+    let mut buffer = vec![0; BUFFER];
+    let mut waiting = Vec::new();
+    let mut is_server_writable = true;
     loop {
         let state = *output.borrow_and_update();
         let mut held = state == Output::Flowing;

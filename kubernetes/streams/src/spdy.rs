@@ -116,7 +116,8 @@ impl Decoder for Codec {
 
     fn decode(&mut self, read: &mut BytesMut) -> Result<Option<Frame>, BoxError> {
         let Some(mut head) = read.get(..8) else { return Ok(None) };
-        let (first, second) = (head.get_u32(), head.get_u32());
+        let first = head.get_u32();
+        let second = head.get_u32();
         let length = (second & 0x00ff_ffff) as usize;
         if read.len() < 8 + length {
             read.reserve(8 + length - read.len());
@@ -191,7 +192,8 @@ mod tests {
 
     #[test]
     fn frames_round_trip() {
-        let (mut encoder, mut decoder) = (Codec::new().unwrap(), Codec::new().unwrap());
+        let mut encoder = Codec::new().unwrap();
+        let mut decoder = Codec::new().unwrap();
         let long = "x".repeat(5000);
         let headers = |kind: &str| vec![("streamtype".to_owned(), kind.to_owned()), ("long".into(), long.clone())];
         let frames = [

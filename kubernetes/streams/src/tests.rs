@@ -249,7 +249,9 @@ async fn output_is_complete_or_ends_in_an_error() {
         let (mut input, mut output) = socket.await.split();
         // Input that the command never reads must not hold up its output.
         let writer = tokio::spawn(async move { while input.send(Message::binary(&CHUNK[..])).await.is_ok() {} });
-        let (mut length, mut pongs, mut error) = (0, 0, String::new());
+        let mut length = 0;
+        let mut pongs = 0;
+        let mut error = String::new();
         while let Some(Ok(message)) = tokio::time::timeout(Duration::from_secs(60), output.next()).await.unwrap() {
             match message {
                 Message::Binary(data) if data[0] == 1 => length += data.len() - 1,
@@ -279,7 +281,8 @@ async fn a_websocket_stays_open_until_the_client_has_read_the_close_frame() {
 #[tokio::test(start_paused = true)]
 async fn pings_wait_until_the_servers_output_is_read() {
     const PING: [u8; 12] = [0x80, 3, 0, 6, 0, 0, 0, 4, 0, 0, 0, 1];
-    let ((mut client, near), (far, mut server)) = (duplex(64), duplex(4096));
+    let (mut client, near) = duplex(64);
+    let (far, mut server) = duplex(4096);
     tokio::spawn(crate::relay::relay(near, far));
     server.write_all(&CHUNK).await.unwrap();
     client.write_all(&PING).await.unwrap();

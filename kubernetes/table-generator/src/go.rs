@@ -97,7 +97,8 @@ impl Field {
 impl Package {
     /// `path` is the package's import path, and `root` the directory that it is relative to.
     pub fn read(root: &Path, path: &str) -> Result<Self> {
-        let (mut package, directory) = (Self::default(), root.join(path));
+        let mut package = Self::default();
+        let directory = root.join(path);
         for entry in fs::read_dir(&directory).with_context(|| directory.display().to_string())? {
             let file = entry?.path();
             let name = file.file_name().unwrap_or_default().to_string_lossy();
@@ -110,7 +111,8 @@ impl Package {
 
     fn add_file(&mut self, path: &str, source: &str) {
         let mut file = File { path, imports: BTreeMap::new() };
-        let (mut lines, mut markers) = (source.lines(), Markers::default());
+        let mut lines = source.lines();
+        let mut markers = Markers::default();
         while let Some(line) = lines.next() {
             // Markers may stand in a block of their own above the doc comment.
             if take_marker(line, &mut markers) || line.is_empty() {
@@ -173,7 +175,8 @@ impl File<'_> {
     }
 
     fn fields(&self, lines: &[&str]) -> Vec<Field> {
-        let (mut fields, mut markers) = (Vec::new(), Markers::default());
+        let mut fields = Vec::new();
+        let mut markers = Markers::default();
         for line in lines {
             if take_marker(line, &mut markers) {
                 continue;

@@ -30,7 +30,8 @@ pub struct Source {
 
 impl Source {
     pub fn read(tree: &Path) -> Result<Self> {
-        let (root, mut source) = (tree.join("staging/src"), Self::default());
+        let root = tree.join("staging/src");
+        let mut source = Self::default();
         for group in directories(&root.join("k8s.io/api"))? {
             for version in directories(&root.join("k8s.io/api").join(&group))? {
                 let path = format!("k8s.io/api/{group}/{version}");

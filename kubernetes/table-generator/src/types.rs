@@ -38,10 +38,12 @@ const EXTRA_TYPES: [(&str, &str); 3] = [
 const NULLABLE_LISTS: [&str; 1] = ["[]v2.HPAScalingPolicy"];
 
 pub fn generate(source: &Source) -> Result<String> {
-    let (mut table, used) = (HEADER.to_owned(), used_types(source));
+    let mut table = HEADER.to_owned();
+    let used = used_types(source);
     let paths: BTreeMap<&String, &String> = source.names.iter().map(|(path, name)| (name, path)).collect();
     for (package_name, path) in paths {
-        let (package, writer) = (&source.packages[path], Writer { source, path });
+        let package = &source.packages[path];
+        let writer = Writer { source, path };
         table += &format!("{package_name}\tio.k8s{}\n", path.trim_start_matches("k8s.io").replace('/', "."));
         for (name, declaration) in &package.types {
             if used.contains(&(path, name)) {
@@ -309,7 +311,8 @@ func (in Toy) OpenAPIModelName() string {
 
     #[test]
     fn tags_and_markers_become_marks() {
-        let (root, mut source) = (tempfile::tempdir().unwrap(), Source::default());
+        let root = tempfile::tempdir().unwrap();
+        let mut source = Source::default();
         for (path, name, code) in [("k8s.io/meta/v1", "meta/v1", META), ("k8s.io/toys/v1", "toys/v1", TOYS)] {
             fs::create_dir_all(root.path().join(path)).unwrap();
             fs::write(root.path().join(path).join("types.go"), code).unwrap();

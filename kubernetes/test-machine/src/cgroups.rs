@@ -78,7 +78,8 @@ fn parents() -> io::Result<Vec<PathBuf>> {
     let own = fs::read_to_string("/proc/self/cgroup")?;
     let of = |line: &str| {
         let mut fields = line.splitn(3, ':').skip(1);
-        let (controllers, cgroup) = (fields.next()?.trim_start_matches("name="), fields.next()?);
+        let controllers = fields.next()?.trim_start_matches("name=");
+        let cgroup = fields.next()?;
         let hierarchy = root.join(controllers);
         // The mount may expose only a subtree of the hierarchy.
         let own = Some(hierarchy.join(cgroup.trim_start_matches('/'))).filter(|own| own.is_dir());

@@ -112,8 +112,10 @@ pub fn main_with(arguments: impl Iterator<Item = String>, cases: &[Case]) -> Exi
     }
 
     println!("\nrunning {} tests", names.len());
-    let (began, threads) = (Instant::now(), arguments.threads.unwrap_or(AT_A_TIME).min(names.len()));
-    let (queue, failed) = (Mutex::new(names.iter().copied()), Mutex::new(Vec::new()));
+    let began = Instant::now();
+    let threads = arguments.threads.unwrap_or(AT_A_TIME).min(names.len());
+    let queue = Mutex::new(names.iter().copied());
+    let failed = Mutex::new(Vec::new());
     let next = || queue.lock().next();
     thread::scope(|scope| {
         for _ in 0..threads {
@@ -143,7 +145,8 @@ pub fn main_with(arguments: impl Iterator<Item = String>, cases: &[Case]) -> Exi
 
 /// Returns whether the case has passed. Unless it `streams`, its output is printed in one piece at its end.
 fn run(name: &str, streams: bool) -> io::Result<bool> {
-    let (began, mut printed) = (Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut printed = Vec::new();
     let (mut output, writer) = io::pipe()?;
     let mut command = Command::new(env::current_exe()?);
     command.args(env::args_os().skip(1)).env(CASE_VARIABLE, name);
@@ -155,7 +158,8 @@ fn run(name: &str, streams: bool) -> io::Result<bool> {
     let mut case = command.spawn()?;
     drop((command, writer));
     output.read_to_end(&mut printed)?;
-    let (passed, seconds) = (case.wait()?.success(), began.elapsed().as_secs());
+    let passed = case.wait()?.success();
+    let seconds = began.elapsed().as_secs();
     println!("{}test {name} ... {} ({seconds} s)", String::from_utf8_lossy(&printed), verdict(passed));
     Ok(passed)
 }

@@ -55,7 +55,8 @@ mod tests {
         const BYTES: u64 = 2 * STEP_BYTES + 1;
         let dir = TempDir::new().unwrap();
         let (sender, files) = mpsc::unbounded_channel();
-        let (mut observers, mut readers) = (Vec::new(), Vec::new());
+        let mut observers = Vec::new();
+        let mut readers = Vec::new();
         for name in ["removed", "linked", "kept", "read"] {
             let path = dir.path().join(name);
             let observer = File::create(&path).unwrap();

@@ -42,7 +42,9 @@ mod tests {
 
     #[test]
     fn a_swap_is_followed_until_the_membership_changes() {
-        let (mut swaps, b, c) = (Swaps::default(), ["b".to_owned()], ["c".to_owned()]);
+        let mut swaps = Swaps::default();
+        let b = ["b".to_owned()];
+        let c = ["c".to_owned()];
         swaps.note(&c, &Status::failed_precondition("member ID mismatch: this is b, the call is for c"));
         swaps.note(&b, &Status::unavailable("connection refused"));
         assert_eq!(swaps.urls(None, 0xb, &b), b, "another member's wrong URL does not redirect this one");

@@ -59,7 +59,8 @@ impl Journey {
             Some((has, now.last_log_index.map_or(0, |index| index + 1)))
         };
         let Some((mut has, mut goal)) = position(&mut metrics) else { return };
-        let (mut began, mut progressed) = (Instant::now(), Instant::now());
+        let mut began = Instant::now();
+        let mut progressed = Instant::now();
         while let Ok(Ok(())) = timeout_at(progressed + silence_max, metrics.changed()).await {
             let Some((has_now, last)) = position(&mut metrics) else { return };
             if has_now > has {

@@ -26,7 +26,8 @@ impl Tree {
 
     fn add_directory(&mut self, directory: &Path, prefix: &str) {
         for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
-            let (name, kind) = (entry.file_name().to_string_lossy().into_owned(), entry.file_type().unwrap());
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let kind = entry.file_type().unwrap();
             // Cargo marks its build directories with CACHEDIR.TAG, whatever they are called.
             let is_generated =
                 name == "target" || name.ends_with(".pintle") || entry.path().join("CACHEDIR.TAG").exists();
@@ -137,7 +138,8 @@ fn anchors(page: &str) -> BTreeSet<String> {
     for (_, line) in prose(page) {
         if let Some(heading) = line.strip_prefix('#').and_then(|rest| rest.trim_start_matches('#').strip_prefix(' ')) {
             let first = slug(heading);
-            let (mut anchor, mut repeats) = (first.clone(), 0);
+            let mut anchor = first.clone();
+            let mut repeats = 0;
             while !anchors.insert(anchor) {
                 repeats += 1;
                 anchor = format!("{first}-{repeats}");

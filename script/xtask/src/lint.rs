@@ -98,7 +98,8 @@ fn linters(language: Language, file: &str, installed: &Path) -> Vec<Command> {
 }
 
 fn rust(exempt: &HashSet<&str>) -> Result<()> {
-    let (mut messages, mut has_compiled) = (String::new(), true);
+    let mut messages = String::new();
+    let mut has_compiled = true;
     for targets in workspace::all_code(&workspace::packages(Path::new("."))?) {
         let clippy = test_build("clippy")
             .args(["--workspace", "--keep-going", "--no-deps", "--message-format", "json"])

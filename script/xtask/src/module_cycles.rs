@@ -96,7 +96,8 @@ fn imports(src: &Path) -> Imports {
 /// The imports that lie on a cycle.
 fn cyclic(imports: &Imports) -> Vec<String> {
     let reaches = |from: &String, to: &String| {
-        let (mut seen, mut pending) = (BTreeSet::new(), vec![from]);
+        let mut seen = BTreeSet::new();
+        let mut pending = vec![from];
         while let Some(module) = pending.pop() {
             pending.extend(imports.get(module).into_iter().flat_map(BTreeMap::keys).filter(|next| seen.insert(*next)));
         }
@@ -130,7 +131,8 @@ fn no_crate_of_rudder_has_a_cycle() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let crates =
         ["kubernetes", "kubernetes/cluster"].into_iter().flat_map(|path| fs::read_dir(root.join(path)).unwrap());
-    let (mut cycles, mut modules) = (Vec::new(), 0);
+    let mut cycles = Vec::new();
+    let mut modules = 0;
     for src in crates.filter_map(|entry| entry.unwrap().path().join("src").canonicalize().ok()) {
         let imports = imports(&src);
         modules += imports.len();

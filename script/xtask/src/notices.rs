@@ -59,7 +59,8 @@ fn licence_files(directory: &Path, levels: u8) -> Result<BTreeSet<PathBuf>> {
     let mut files = BTreeSet::new();
     for entry in fs::read_dir(directory).with_context(|| format!("cannot list {}", directory.display()))? {
         let entry = entry?;
-        let (name, kind) = (entry.file_name().to_string_lossy().to_lowercase(), entry.file_type()?);
+        let name = entry.file_name().to_string_lossy().to_lowercase();
+        let kind = entry.file_type()?;
         if kind.is_dir() && levels > 0 {
             files.extend(licence_files(&entry.path(), levels - 1)?);
         } else if kind.is_file() && LICENCE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {

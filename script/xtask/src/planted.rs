@@ -36,7 +36,8 @@ struct Edit {
 }
 
 pub fn run(arguments: &[String]) -> Result<()> {
-    let (mut program, mut names) = (None, Vec::new());
+    let mut program = None;
+    let mut names = Vec::new();
     let mut arguments = arguments.iter().map(String::as_str);
     while let Some(argument) = arguments.next() {
         match argument.split_once('=').map_or((argument, None), |(flag, value)| (flag, Some(value))) {
@@ -107,7 +108,8 @@ fn build(bugs: &[Bug]) -> Result<PathBuf> {
     let planted = plant(bugs, Path::new("."))?;
     // Its own build directory keeps the bugs out of every other program.
     let directory = target_directory()?.join("planted");
-    let (copy, target) = (directory.join("source"), directory.join("target"));
+    let copy = directory.join("source");
+    let target = directory.join("target");
     command::remove_directory(&copy)?;
     let files = command::output(Command::new("git").args(["ls-files", "-z", "-co", "--exclude-standard"]))?;
     for file in files.split('\0').map(Path::new).filter(|file| file.is_file()) {

@@ -88,7 +88,8 @@ mod tests {
     fn messages_are_found_however_the_body_is_cut() {
         let body: Vec<u8> = [&[0, 0, 0, 0, 3][..], b"abc", &[0, 0, 0, 0, 0], &[0, 0, 0, 0, 1], b"d"].concat();
         for part in 1..=body.len() {
-            let (mut messages, mut lengths) = (Messages::default(), Vec::new());
+            let mut messages = Messages::default();
+            let mut lengths = Vec::new();
             body.chunks(part).for_each(|data| messages.follow(data, |length| lengths.push(length)));
             assert_eq!((lengths, messages.left()), (vec![3, 0, 1], 0), "in parts of {part}");
         }

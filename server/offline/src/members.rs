@@ -53,7 +53,8 @@ pub fn initial(text: &str, name: &str, advertised: &[Url], is_existing: bool) ->
         return Err(MembersError::NotAMember { name: name.into(), cluster: text.into() });
     };
     if !is_existing && !urls::are_same(own, advertised) {
-        let (cluster, advertised) = (urls::join(own), urls::join(advertised));
+        let cluster = urls::join(own);
+        let advertised = urls::join(advertised);
         return Err(MembersError::OtherUrls { name: name.into(), cluster, advertised });
     }
     if urls::has_duplicate(members.values().flatten()) {

@@ -32,7 +32,8 @@ impl Export<'_> {
         let mut reader = Reader::new(self);
         let mut from = Some(Revision::default());
         while let Some(begin) = from.take() {
-            let (mut window, mut key_bytes) = (Vec::new(), 0);
+            let mut window = Vec::new();
+            let mut key_bytes = 0;
             self.db.each_event_at(Some(&self.point), begin, i64::MAX, |at, event| {
                 if window.len() == WINDOW_EVENTS || key_bytes >= WINDOW_KEY_BYTES {
                     from = Some(at);

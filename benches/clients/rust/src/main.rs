@@ -15,7 +15,8 @@ async fn main() -> Result<()> {
     let [endpoint, operation, clients, connections, seconds] = &arguments[..] else {
         bail!("usage: load ENDPOINT put|get CLIENTS CONNECTIONS SECONDS");
     };
-    let (is_put, clients): (bool, usize) = (operation == "put", clients.parse()?);
+    let is_put: bool = operation == "put";
+    let clients: usize = clients.parse()?;
     let mut pool: Vec<KvClient> = Vec::new();
     for _ in 0..connections.parse::<usize>()? {
         pool.push(Client::connect([endpoint], None).await?.kv_client());

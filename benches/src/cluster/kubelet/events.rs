@@ -45,7 +45,8 @@ impl Events {
 /// The path and the body of an Event. It is written as text, because the load shares the cores.
 fn event(node: &str, (pod, uid): (&str, &str), container: &str, reason: &str, message: &str) -> (String, String) {
     let (parent, name) = pod.rsplit_once("/pods/").unwrap_or_default();
-    let (namespace, now) = (parent.rsplit('/').next().unwrap_or_default(), status::now());
+    let namespace = parent.rsplit('/').next().unwrap_or_default();
+    let now = status::now();
     let metadata = format!(r#"{{"name":"{name}.{:016x}","namespace":"{namespace}"}}"#, rand::random::<u64>());
     let object = format!(
         r#"{{"apiVersion":"v1","kind":"Pod","namespace":"{namespace}","name":"{name}","uid":"{uid}","fieldPath":"spec.containers{{{container}}}"}}"#

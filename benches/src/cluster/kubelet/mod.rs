@@ -86,14 +86,16 @@ impl Kubelet {
     }
 
     async fn run(self: Rc<Self>, lease: Vec<u8>) {
-        let (this, mut was_usable) = (self.clone(), false);
+        let this = self.clone();
+        let mut was_usable = false;
         let own = format!("metadata.name={}", self.name);
         let _node = self.load.reflectors.start(&self.client, ("/api/v1/nodes", &own), 5, move |event| {
             if let Event::Changed(node) = event {
                 was_usable = this.observe_node(node, was_usable);
             }
         });
-        let (this, own) = (self.clone(), format!("spec.nodeName={}", self.name));
+        let this = self.clone();
+        let own = format!("spec.nodeName={}", self.name);
         let _pods =
             self.load.reflectors.start(&self.client, ("/api/v1/pods", &own), 5, move |event| this.observe_pods(event));
         let watch = |target: &str| self.load.reflectors.start_at(&self.client, target.to_owned(), 5, |_| {});

@@ -110,7 +110,8 @@ impl Kubelet {
         let path = pod_path(object);
         let mut tracked = pods.by_path.remove(&path).unwrap_or_else(|| self.admit(pods, path.clone(), object));
         tracked.is_listed = true;
-        let (this, pod) = (self.clone(), tracked.pod.clone());
+        let this = self.clone();
+        let pod = tracked.pod.clone();
         tracked.state = match (tracked.state, object.pod_is_ready()) {
             (State::Terminating, _) => State::Terminating,
             _ if object.is_terminating() => {
@@ -142,7 +143,8 @@ impl Kubelet {
         let address = pods.allocate(self.pod_range.get());
         let containers = object.pod_containers().map(|(name, image)| (name.to_owned(), image.to_owned())).collect();
         let pod = Rc::new(Pod { path, uid: object.uid().to_owned(), address, volumes, containers });
-        let (this, started) = (self.clone(), pod.clone());
+        let this = self.clone();
+        let started = pod.clone();
         spawn_local(async move {
             // If this status is not written, the next one replaces it.
             let pending = this.try_write_status(&started, Phase::Pending);
@@ -187,7 +189,8 @@ impl Kubelet {
     }
 
     async fn set_up_volumes(&self, pod: &Pod, namespace: &str) {
-        let (path, mut backoff) = (format!("{namespace}/serviceaccounts/default/token"), VOLUME_RETRY);
+        let path = format!("{namespace}/serviceaccounts/default/token");
+        let mut backoff = VOLUME_RETRY;
         let name = pod.path.rsplit('/').next().unwrap_or_default();
         let request = || Verb::json(Method::POST, status::token_request(name, &pod.uid));
         while self.state(pod) == Some(State::Starting) && self.client.call(TOKEN, request(), &path).await.is_err() {

@@ -83,7 +83,8 @@ pub enum Phase {
 
 /// The patch that takes a pod's status to `phase`. It is written as text, because the load shares the cores.
 pub fn pod(uid: &str, containers: &[(String, String)], phase: Phase, host: Ipv4Addr, address: Ipv4Addr) -> String {
-    let (now, is_running) = (now(), phase == Phase::Running);
+    let now = now();
+    let is_running = phase == Phase::Running;
     let condition = |kind: &str, is_true: bool| {
         let (status, reason) = if is_true { ("True", "null") } else { ("False", r#""ContainersNotReady""#) };
         format!(r#"{{"type":"{kind}","status":"{status}","reason":{reason},"lastTransitionTime":"{now}"}}"#)

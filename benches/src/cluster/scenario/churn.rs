@@ -70,7 +70,9 @@ impl Cluster {
     /// Kills the servers and starts them again at once. The churn goes on for `duration` from the kill.
     pub async fn restart(&self, rate: f64, duration: Duration) -> anyhow::Result<()> {
         let harm = || (self.load.ledger.borrow().evicted, self.load.ledger.borrow().lost_nodes);
-        let (before, own, killed) = (harm(), crate::node::own_cpu_time(), Instant::now());
+        let before = harm();
+        let own = crate::node::own_cpu_time();
+        let killed = Instant::now();
         self.servers.borrow_mut().kill();
         self.servers.borrow_mut().start(false)?;
         let recover = async {
@@ -101,7 +103,8 @@ impl Cluster {
 
     /// Replaces `rate` pods a second whether or not the cluster keeps up, and lists. Returns all requests of that time.
     async fn run_churn(&self, start: Instant, rate: f64, duration: Duration) -> Vec<Sample> {
-        let (recorder, end) = (&self.load.recorder, start + duration);
+        let recorder = &self.load.recorder;
+        let end = start + duration;
         recorder.is_on.set(true);
         let replace = async {
             let mut schedule = Schedule::new(start, end, rate);

@@ -64,13 +64,15 @@ impl Cluster {
     }
 
     async fn start_pods(&self) -> anyhow::Result<()> {
-        let (load, pods) = (self.load.clone(), self.size.pods as usize);
+        let load = self.load.clone();
+        let pods = self.size.pods as usize;
         let _unbound = self.load.reflectors.start(&self.admin, ("/api/v1/pods", "spec.nodeName="), 30, move |event| {
             if let Event::Changed(pod) = event {
                 load.ledger.borrow_mut().pod_exists(pod_path(pod));
             }
         });
-        let (start, began) = (self.stopwatch()?, Instant::now());
+        let start = self.stopwatch()?;
+        let began = Instant::now();
         let rate = async |stage: &str, count: fn(&Ledger) -> usize| {
             until(|| count(&self.load.ledger.borrow()) >= pods).await;
             self.figure(format!("fill: pods {stage}/s"), pods as f64 / began.elapsed().as_secs_f64());
@@ -100,7 +102,8 @@ impl Cluster {
     /// Waits until `count`, summed over the workload's objects at `path`, reaches `goal`.
     async fn until_sum(&self, path: &str, count: fn(Object<'_>) -> usize, goal: usize) {
         let sum = Rc::new(Cell::new(0));
-        let (total, mut counts) = (sum.clone(), HashMap::<String, usize>::new());
+        let total = sum.clone();
+        let mut counts = HashMap::<String, usize>::new();
         let _objects = self.load.reflectors.start(&self.admin, (path, ""), 30, move |event| {
             let (object, new) = match event {
                 Event::Changed(object) => (object, count(object)),

@@ -113,7 +113,8 @@ impl Cluster {
         loop {
             sleep(PROGRESS_INTERVAL).await;
             self.servers.borrow_mut().check_running()?;
-            let (pids, ledger) = (self.servers.borrow().pids(), self.load.ledger.borrow());
+            let pids = self.servers.borrow().pids();
+            let ledger = self.load.ledger.borrow();
             eprintln!(
                 "  {:4} s: {} nodes; pods {} created, {} bound, {} started; {} watches, {} missing; \
                  servers {:.0} MiB, CPU {:.1} s; load {:.0} MiB, CPU {:.1} s",

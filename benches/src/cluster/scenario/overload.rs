@@ -62,8 +62,10 @@ impl Offer {
 
     /// The path and the body for the pods of a group, which join the Service of an existing Deployment.
     fn request(self, size: Size, group: usize) -> (String, String) {
-        let (app, name) = (group as u32 % size.deployments, format!("extra-{group}"));
-        let (namespace, mut template) = (size.namespace(app), size.template(app));
+        let app = group as u32 % size.deployments;
+        let name = format!("extra-{group}");
+        let namespace = size.namespace(app);
+        let mut template = size.template(app);
         template["metadata"]["labels"]["group"] = json!(name);
         if self == Offer::Deployments {
             let (path, deployment) = workload::deployment(&namespace, &name, REPLICAS as u32, "group", template);
@@ -98,7 +100,9 @@ impl Clients {
         if self.sent.is_multiple_of(REPLICAS) {
             self.request = Rc::new(self.offer.request(self.size, self.sent / REPLICAS));
         }
-        let (request, failed, pods) = (self.request.clone(), self.failed.clone(), self.offer.pods());
+        let request = self.request.clone();
+        let failed = self.failed.clone();
+        let pods = self.offer.pods();
         self.sent += pods;
         spawn_local(async move {
             if client.call(OFFER, Verb::json(Method::POST, &request.1), &request.0).await.is_err() {
@@ -121,7 +125,8 @@ impl Cluster {
             // The authorizer does not report when it has seen the binding.
             sleep(POLL).await;
         }
-        let (before, mut best) = (self.started(), 0.0_f64);
+        let before = self.started();
+        let mut best = 0.0_f64;
         for window in WINDOWS {
             let rate = self.paced_rate(&mut clients, before, window, duration / WINDOWS.len() as u32).await?;
             self.figure(format!("overload: pods started/s with {window} in progress"), rate);
@@ -129,8 +134,11 @@ impl Cluster {
         }
         ensure!(best > 0.0, "no pod has started");
 
-        let (start, started, lost) = (self.stopwatch()?, self.started(), self.load.ledger.borrow().lost_nodes);
-        let (end, sent) = (start.wall + duration, clients.sent);
+        let start = self.stopwatch()?;
+        let started = self.started();
+        let lost = self.load.ledger.borrow().lost_nodes;
+        let end = start.wall + duration;
+        let sent = clients.sent;
         self.load.recorder.is_on.set(true);
         let schedule = Schedule::new(start.wall, end, OVERLOAD * best / offer.pods() as f64);
         let (lag, ()) = tokio::join!(flood(&mut clients, schedule, end), self.administer(&admin, start.wall, end));
@@ -198,7 +206,8 @@ impl Cluster {
         let measure = async {
             let warm = self.started() + window;
             until(|| self.started() >= warm).await;
-            let (began, started) = (Instant::now(), self.started());
+            let began = Instant::now();
+            let started = self.started();
             // What starts meanwhile is what is measured.
             sleep(duration).await;
             (self.started() - started) as f64 / began.elapsed().as_secs_f64()
@@ -215,7 +224,8 @@ impl Cluster {
         for (turn, due) in std::iter::from_fn(|| schedule.take(end)).enumerate() {
             // The requests are due at fixed times.
             sleep_until(due.into()).await;
-            let (kind, node) = (turn % ADMIN.len(), rand::random_range(0..self.size.nodes));
+            let kind = turn % ADMIN.len();
+            let node = rand::random_range(0..self.size.nodes);
             let (verb, path) = match kind {
                 0 => (Verb::GET, format!("/api/v1/nodes/node-{node}")),
                 1 => (

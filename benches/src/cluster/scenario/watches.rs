@@ -35,8 +35,10 @@ impl Cluster {
         self.create(all.map(|name| workload::config_map(NAMESPACE, name))).await?;
         let (without, memory_without) = self.measure_changes(duration).await?;
 
-        let (path, reflectors) = (format!("/api/v1/namespaces/{NAMESPACE}/configmaps"), &self.load.reflectors);
-        let (others, mut watches) = (reflectors.open_watches(), Vec::new());
+        let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
+        let reflectors = &self.load.reflectors;
+        let others = reflectors.open_watches();
+        let mut watches = Vec::new();
         for batch in names.chunks(BATCH) {
             let watch = |name| reflectors.start(&self.admin, (&path, &format!("metadata.name={name}")), 30, |_| {});
             watches.extend(batch.iter().map(watch));
@@ -60,7 +62,8 @@ impl Cluster {
     }
 
     async fn change(&self, duration: Duration) -> anyhow::Result<()> {
-        let (path, now) = (format!("/api/v1/namespaces/{NAMESPACE}/configmaps/busy"), std::time::Instant::now());
+        let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps/busy");
+        let now = std::time::Instant::now();
         let mut schedule = Schedule::new(now, now + duration, CHANGES_PER_SECOND);
         while let Some(due) = schedule.take(now + duration) {
             sleep_until(due.into()).await;

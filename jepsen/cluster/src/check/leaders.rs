@@ -47,7 +47,8 @@ pub fn check(changes: &[Change], logs: &[(&str, String)]) -> Verdict {
     let holders = |key: &str| -> BTreeMap<i64, &str> {
         changes.iter().filter(|change| change.key == key).map(|change| (change.revision, holder(change))).collect()
     };
-    let (controllers, scheduler) = (holders(CONTROLLERS), holders(SCHEDULER));
+    let controllers = holders(CONTROLLERS);
+    let scheduler = holders(SCHEDULER);
     let mut bound: HashMap<&str, i64> = HashMap::new();
     for change in changes {
         if let Some(pod) = change.object.as_ref().filter(|pod| !pod.text("/spec/nodeName").is_empty()) {

@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn what_was_released_may_be_given_again() {
-        let (a, b) = (service("a", Some(("10.96.0.2", 30_000))), service("b", Some(("10.96.0.2", 30_000))));
+        let a = service("a", Some(("10.96.0.2", 30_000)));
+        let b = service("b", Some(("10.96.0.2", 30_000)));
         assert!(check(&[a.clone(), a.clone(), service("a", None), b.clone()]).passes());
         assert_eq!(check(&[a.clone(), b]).names(), ["address given twice", "node port given twice"]);
         assert_eq!(check(&[a, service("b", Some(("10.96.0.3", 30_000)))]).names(), ["node port given twice"]);

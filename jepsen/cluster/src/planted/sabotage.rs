@@ -64,7 +64,8 @@ async fn while_stopped(cluster: &Cluster, script: &str) -> Result<()> {
 }
 
 async fn forget_node_ports(cluster: &Cluster) -> Result<()> {
-    let (client, store) = (cluster.client(0)?, cluster::store(0)?);
+    let client = cluster.client(0)?;
+    let store = cluster::store(0)?;
     for name in ["one", "other"] {
         let service = json!({
             "metadata": {"name": name, "namespace": NAMESPACE},
@@ -81,7 +82,8 @@ async fn forget_node_ports(cluster: &Cluster) -> Result<()> {
 }
 
 async fn resurrect_service(cluster: &Cluster) -> Result<()> {
-    let (client, store) = (cluster.client(0)?, cluster::store(0)?);
+    let client = cluster.client(0)?;
+    let store = cluster::store(0)?;
     let service = |name: &str, address: &str| json!({"metadata": {"name": name, "namespace": NAMESPACE}, "spec": {"clusterIP": address, "ports": [{"port": 80}]}});
     let key = format!("/registry/services/specs/{NAMESPACE}/first");
     // The workload's clients may take the address in between.
@@ -98,7 +100,8 @@ async fn resurrect_service(cluster: &Cluster) -> Result<()> {
 }
 
 async fn delete_early(cluster: &Cluster) -> Result<()> {
-    let (client, name) = (cluster.client(0)?, format!("{STATEFUL_SET}-0"));
+    let client = cluster.client(0)?;
+    let name = format!("{STATEFUL_SET}-0");
     let others_run = |node: &str| {
         let others = cluster.hosts.iter().filter(|host| host.name() != node);
         others.flat_map(|host| host.containers()).any(|container| container.pod == name)

@@ -83,7 +83,8 @@ pub async fn run(load: Load, server: usize, timeout_ms: u64, mut random: StdRng)
 /// Sends one request and records it with its outcome.
 pub async fn record(load: &Load, server: usize, timeout_ms: u64, operation: Operation, name: &str) -> Option<Response> {
     let (node, client) = load.server(server);
-    let (process, value) = (load.recorder.process("objects"), load.recorder.value().to_string());
+    let process = load.recorder.process("objects");
+    let value = load.recorder.value().to_string();
     load.recorder.note(process, Some(node), Event::Invoke(operation.request(name, &value)));
     let outcome = within(timeout_ms, operation.send(client, name, &value)).await;
     let event = match &outcome {

@@ -48,7 +48,8 @@ pub fn is_rolled_out(workload: &Object) -> bool {
 }
 
 pub async fn run(load: Load, resource: &Resource, name: &str) {
-    let (mut turn, mut rolled) = (0, Instant::now());
+    let mut turn = 0;
+    let mut rolled = Instant::now();
     while load.goes_on_after(1000).await {
         turn += 1;
         let client = &load.server(turn).1;

@@ -22,7 +22,8 @@ const STAY_MS: std::ops::Range<u64> = 200..3000;
 /// Runs for ever. `position` is the revision up to which it has seen everything. With `restless` it also changes
 /// servers of its own accord; without, a watch that falls silent is never replaced.
 pub async fn run(load: Load, first: usize, mut restless: Option<StdRng>, position: watch::Sender<i64>) {
-    let (process, watcher) = (load.recorder.process("watches"), load.recorder.watcher());
+    let process = load.recorder.process("watches");
+    let watcher = load.recorder.watcher();
     let mut has_begun = false;
     for turn in first.. {
         let (node, client) = load.server(turn);

@@ -25,7 +25,8 @@ const STEPS_MAX: u32 = 30;
 pub async fn before_log_write(single: &mut Single) -> Result<()> {
     single.set_sync_time(SLOW_SYNC);
     for end in [End::Kill, End::PowerCut] {
-        let (client, crash_at) = (&*single, Instant::now() + PUTS * PUT_INTERVAL);
+        let client = &*single;
+        let crash_at = Instant::now() + PUTS * PUT_INTERVAL;
         let puts = (0..PUTS).map(|number| async move {
             // A delay in simulated time, which spreads the puts over several syncs.
             sleep(number * PUT_INTERVAL).await;

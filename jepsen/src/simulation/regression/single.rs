@@ -88,7 +88,8 @@ impl Single {
 
     /// Runs `work` on the member's host, where a flush also waits for RocksDB's threads: a crash copies their files.
     pub async fn on_store<T: Send + 'static>(&self, work: impl FnOnce(Store) -> T + Send + 'static) -> Result<T> {
-        let (store, on) = (self.store()?, self.member.host.clone() as Arc<dyn Host>);
+        let store = self.store()?;
+        let on = self.member.host.clone() as Arc<dyn Host>;
         Ok(host::spawn_on(&on, async move { work(store) }).await?)
     }
 
@@ -128,7 +129,8 @@ impl Single {
     /// One stream with a watch on the keys that begin with each of these letters; the letter is the watch's id.
     pub async fn watch(&self, letters: &[u8], start_revision: i64) -> Result<Watches> {
         let create = |&letter: &u8| {
-            let (key, range_end) = (vec![letter].into(), vec![letter + 1].into());
+            let key = vec![letter].into();
+            let range_end = vec![letter + 1].into();
             let watch_id = letter.into();
             let create = WatchCreateRequest { key, range_end, start_revision, watch_id, ..Default::default() };
             WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }

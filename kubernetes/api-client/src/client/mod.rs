@@ -531,7 +531,8 @@ pub(crate) mod tests {
             assert_eq!(accept.contains("as=PartialObjectMetadataList"), is_list, "{}", request.uri());
             Ok::<_, crate::BoxError>(Response::new(body(r#"{"metadata": {}, "items": []}"#)))
         });
-        let (client, pods) = (Client::over(crate::Service::new(server)).metadata_only(), &crate::resource::PODS);
+        let client = Client::over(crate::Service::new(server)).metadata_only();
+        let pods = &crate::resource::PODS;
         client.list(pods, &Selection::all()).await.unwrap();
         client.get(pods, "a", "b").await.unwrap();
         client.watch(pods, &Selection::all(), "1").await.unwrap();

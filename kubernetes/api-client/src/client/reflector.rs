@@ -245,7 +245,8 @@ impl<S: Store> Reflector<S> {
 }
 
 fn report(resource: &Resource, json: &[u8], error: &Error) {
-    let (object, error) = (envelope::name_of(json), error.cause());
+    let object = envelope::name_of(json);
+    let error = error.cause();
     warn!(resource = %resource.plural, %object, %error, "an object cannot be decoded; delete it or replace it");
     DECODE_ERRORS.with_label_values(&[&*resource.group, &*resource.plural]).inc();
 }

@@ -33,7 +33,8 @@ impl Client {
 async fn send(service: Service, request: Request<Body>) -> Result<Response<Body>, BoxError> {
     let (parts, content) = request.into_parts();
     let request = Request::from_parts(parts, content.collect().await?.to_bytes());
-    let (began, mut retries) = (Instant::now(), if is_proxied(request.uri().path()) { 0 } else { RETRIES_MAX });
+    let began = Instant::now();
+    let mut retries = if is_proxied(request.uri().path()) { 0 } else { RETRIES_MAX };
     loop {
         let responding: Responding = Box::pin(service.clone().oneshot(request.clone().map(body)));
         let response = responding.await?;

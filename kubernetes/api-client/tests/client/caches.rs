@@ -379,7 +379,8 @@ async fn an_object_that_cannot_be_decoded_is_neither_lost_nor_in_the_way() {
 async fn the_error_of_a_list_names_the_object_that_cannot_be_decoded() {
     let mut odd = pod("odd", "1", 1);
     odd["spec"] = json!({"containers": 5});
-    let ((mut server, client), all) = (Server::start(), Selection::all());
+    let (mut server, client) = Server::start();
+    let all = Selection::all();
     let respond = async { server.list().await.respond(list(20, &[odd])) };
     let error = tokio::join!(client.api::<Pod>().list(&all), respond).0.unwrap_err().to_string();
     assert!(error.starts_with("cannot decode Pod a/odd: spec.containers: "), "{error}");
@@ -388,7 +389,8 @@ async fn the_error_of_a_list_names_the_object_that_cannot_be_decoded() {
 #[tokio::test(start_paused = true)]
 async fn a_resource_that_is_not_served_is_no_stall() {
     let _components = [("not served", 404), ("failing", 500)].map(|(name, code)| {
-        let (progress, client) = (Progress::register(name), client(move |_| async move { Ok(status(code)) }));
+        let progress = Progress::register(name);
+        let client = client(move |_| async move { Ok(status(code)) });
         progress.needs(client.informer::<Pod>().erase(), "pods");
         progress
     });
@@ -404,7 +406,8 @@ async fn a_list_of_names_keeps_only_what_a_deletion_needs() {
     });
     let mut whole = kept.clone();
     (whole["annotations"], whole["labels"]) = (json!({"a": "b"}), json!({"a": "b"}));
-    let ((mut server, client), selection) = (Server::start(), Selection::all());
+    let (mut server, client) = Server::start();
+    let selection = Selection::all();
     let resource = PODS;
     let respond = async { server.list().await.respond(list(100, &[json!({"metadata": whole})])) };
     let (listed, ()) = tokio::join!(client.list_names(&resource, &selection), respond);

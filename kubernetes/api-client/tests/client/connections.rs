@@ -112,7 +112,8 @@ fn insecure(address: SocketAddr) -> Value {
 
 #[tokio::test]
 async fn the_server_is_verified_as_the_file_says() {
-    let (server, other) = (Server::start().await, Server::start().await);
+    let server = Server::start().await;
+    let other = Server::start().await;
     let url = format!("https://{}/prefix/", server.address);
     let cluster =
         |ca: &str, name: &str| json!({"server": url, "certificate-authority-data": ca, "tls-server-name": name});

@@ -25,7 +25,8 @@ struct Faults {
 
 fn server(stored: Stored, faults: Arc<Mutex<Faults>>) -> Client {
     client(move |request| {
-        let (stored, faults) = (stored.clone(), faults.clone());
+        let stored = stored.clone();
+        let faults = faults.clone();
         async move {
             if faults.lock().unreachable {
                 std::future::pending::<()>().await;

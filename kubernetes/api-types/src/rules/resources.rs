@@ -128,7 +128,8 @@ mod tests {
         assert_eq!(pod.limits(&from_status).to_json(), json!({"cpu": "43100m", "memory": "5Gi"}));
         for reason in ["Deferred", "Infeasible"] {
             json["status"]["conditions"] = json!([{"type": "PodResizePending", "status": "True", "reason": reason}]);
-            let (typed, json) = (decode::<Pod>(json.clone()), JsonPod::new(&json));
+            let typed = decode::<Pod>(json.clone());
+            let json = JsonPod::new(&json);
             for options in [&from_spec, &from_status] {
                 assert_eq!(borrowed(&typed.requests(options)), pod_resources::total(&json, Side::Requests, options));
                 assert_eq!(borrowed(&typed.limits(options)), pod_resources::total(&json, Side::Limits, options));

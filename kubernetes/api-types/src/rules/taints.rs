@@ -7,7 +7,8 @@ use crate::core::{Taint, TaintEffect, Toleration};
 impl Toleration {
     /// Upstream's `ToleratesTaint`. `tolerationSeconds` is not considered.
     pub fn tolerates(&self, taint: &Taint) -> bool {
-        let (operator, effect) = (self.operator.as_str(), self.effect.as_str());
+        let operator = self.operator.as_str();
+        let effect = self.effect.as_str();
         tolerates(
             TolerationRef { key: &self.key, operator, value: &self.value, effect },
             TaintRef { key: &taint.key, value: &taint.value, effect: taint.effect.as_str() },

@@ -113,7 +113,8 @@ impl<T: PartialEq + Send + Sync + 'static> List<T> {
 impl<T: Json + Default + PartialEq + Send + Sync + 'static> Json for List<T> {
     fn read(&mut self, reader: &mut Reader<'_, '_>) -> Result<(), DecodeError> {
         // Many lists have one item, and then need no second allocation.
-        let (start, mut items) = (reader.start()?, Vec::with_capacity(1));
+        let start = reader.start()?;
+        let mut items = Vec::with_capacity(1);
         reader.array(&mut |reader| {
             let mut item = T::default();
             reader.value(&mut item).map(|()| items.push(item))

@@ -56,7 +56,8 @@ impl<V> Map<V> {
 impl<V: Clone> Map<V> {
     /// Returns the previous value.
     pub fn insert(&mut self, key: impl Into<Str>, value: impl Into<V>) -> Option<V> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         match self.position(&key) {
             Ok(at) => Some(std::mem::replace(&mut self.0[at].1, value)),
             Err(at) => {
@@ -143,7 +144,8 @@ impl<K: Into<Str>, W: Into<V>, V: Clone, const N: usize> From<[(K, W); N]> for M
 
 impl<V: Json + Default + PartialEq + Send + Sync> Json for Map<V> {
     fn read(&mut self, reader: &mut Reader<'_, '_>) -> Result<(), DecodeError> {
-        let (start, mut entries) = (reader.start()?, Vec::<(Str, V)>::new());
+        let start = reader.start()?;
+        let mut entries = Vec::<(Str, V)>::new();
         reader.object(&mut |reader, key| {
             let mut value = V::default();
             reader.value(&mut value)?;

@@ -43,7 +43,8 @@ impl<T: fmt::Debug> fmt::Debug for Shared<T> {
 
 impl<T: Json + Default + Eq + Send + Sync + 'static> Json for Shared<T> {
     fn read(&mut self, reader: &mut Reader<'_, '_>) -> Result<(), DecodeError> {
-        let (start, mut value) = (reader.start()?, T::default());
+        let start = reader.start()?;
+        let mut value = T::default();
         value.read(reader)?;
         self.0 = reader.share(start, value);
         Ok(())

@@ -45,12 +45,14 @@ const CONCURRENT_CASES: usize = 8;
 fn main() -> ExitCode {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let numbers: Result<Vec<u64>, _> = arguments.iter().skip(2).map(|text| text.parse()).collect();
-    let (command, numbers) = (arguments.first().map_or("", String::as_str), numbers.as_deref());
+    let command = arguments.first().map_or("", String::as_str);
+    let numbers = numbers.as_deref();
     let (2.., ("record", Ok([_] | [_, _])) | ("replay", Ok([] | [_]))) = (arguments.len(), (command, numbers)) else {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
-    let (file, numbers) = (Path::new(&arguments[1]), numbers.unwrap_or_default());
+    let file = Path::new(&arguments[1]);
+    let numbers = numbers.unwrap_or_default();
     let status = test_machine::status_of(|| {
         let runtime = tokio::runtime::Runtime::new().expect("the runtime starts");
         if command == "record" {

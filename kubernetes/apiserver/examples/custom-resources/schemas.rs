@@ -124,7 +124,8 @@ fn object(random: &mut Random, place: Place) -> Value {
     let mut schema = json!({"type": "object", "properties": properties(random, place)});
     let names = schema.map("/properties").into_iter().flatten().map(|(name, _)| name.clone());
     let names: Vec<String> = names.filter(|name| name != "metadata").chain(["a".to_owned()]).collect();
-    let (first, second) = (&names[0], &names[1.min(names.len() - 1)]);
+    let first = &names[0];
+    let second = &names[1.min(names.len() - 1)];
     let extras = json!([
         {PRESERVE: true}, {PRESERVE: true}, {MAP_TYPE: "atomic"}, {MAP_TYPE: "granular"}, {"required": [first]},
         {"additionalProperties": true}, {"maxProperties": 3}, {"minProperties": 1},

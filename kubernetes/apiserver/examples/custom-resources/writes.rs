@@ -24,7 +24,8 @@ pub async fn case(send: &impl AsyncFn(Request<Body>) -> Response<Body>, seed: u6
     let schema = schemas::root(&mut random);
     let versions: &[&str] = if random.percent(15) { &["v1", "v2"] } else { &["v1"] };
     let mut writer = Writer { seed, schema, versions, has_status: random.percent(60), random };
-    let (mut session, mut steps) = (Session::new(send, seed), Vec::new());
+    let mut session = Session::new(send, seed);
+    let mut steps = Vec::new();
     let mut ask = async |step: Step| {
         let answer = session.ask(&step).await;
         steps.push((step, answer.clone()));
@@ -181,7 +182,8 @@ impl Writer {
     fn json_patch(&mut self, current: &Value, other: &Value) -> Value {
         let mut operations = Vec::new();
         for _ in 0..1 + self.random.below(2) {
-            let (old, new) = (self.pointer_in(current), self.pointer_in(other));
+            let old = self.pointer_in(current);
+            let new = self.pointer_in(other);
             let value = other.pointer(&old).or(current.pointer(&old));
             operations.push(match self.random.below(10) {
                 0..=3 => json!({"op": "add", "path": new, "value": other.pointer(&new)}),

@@ -108,8 +108,8 @@ fn pod_violations(pod: &Object, range: &Object) -> Vec<String> {
                 }
             }
             "Pod" => {
-                let (requests, limits) =
-                    (amounts::of_pod(pod, Side::Requests, false), amounts::of_pod(pod, Side::Limits, false));
+                let requests = amounts::of_pod(pod, Side::Requests, false);
+                let limits = amounts::of_pod(pod, Side::Limits, false);
                 check(limit, &requests, &limits, &mut errors);
             }
             _ => {}

@@ -127,7 +127,8 @@ impl Admission {
 
     /// `is_post` means that the name comes from the body and the URL has none.
     pub(crate) async fn mutate_request(&self, attributes: &mut Attributes, is_post: bool) -> Result<(), Status> {
-        let (mut policy_state, mut webhook_state) = (PolicyReinvocation::default(), WebhookReinvocation::default());
+        let mut policy_state = PolicyReinvocation::default();
+        let mut webhook_state = WebhookReinvocation::default();
         self.mutate_builtin(attributes).await?;
         self.mutate_dynamic(attributes, &mut policy_state, &mut webhook_state).await?;
         if policy_state.is_changed || webhook_state.is_changed {
@@ -161,7 +162,8 @@ impl Admission {
 
     /// Runs the built-in mutating plugins.
     async fn mutate_builtin(&self, attributes: &mut Attributes) -> Result<(), Status> {
-        let (enabled, cluster) = (self.enabled, &self.cluster);
+        let enabled = self.enabled;
+        let cluster = &self.cluster;
         let step = Step { enabled, name: "admit", operation: attributes.operation };
         run_plugin!(step, NamespaceAutoProvision, optional::provision(cluster, attributes).await);
         run_plugin!(step, NamespaceLifecycle, namespace_lifecycle::check(cluster, &self.deleted, attributes).await);
@@ -182,7 +184,8 @@ impl Admission {
 
     /// Runs validating admission on the object as it would be stored.
     pub async fn validate(&self, attributes: &mut Attributes) -> Result<(), Status> {
-        let (enabled, cluster) = (self.enabled, &self.cluster);
+        let enabled = self.enabled;
+        let cluster = &self.cluster;
         let step = Step { enabled, name: "validate", operation: attributes.operation };
         run_plugin!(step, LimitRanger, limit_ranger::validate(cluster, attributes).await);
         run_plugin!(step, ServiceAccount, service_account::validate(cluster, attributes).await);

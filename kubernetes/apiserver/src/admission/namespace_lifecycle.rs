@@ -32,7 +32,8 @@ impl Deleted {
 }
 
 pub async fn check(cluster: &Cluster, deleted: &Deleted, attributes: &Attributes) -> Result<(), Status> {
-    let (operation, name) = (attributes.operation, attributes.namespace.as_str());
+    let operation = attributes.operation;
+    let name = attributes.namespace.as_str();
     if attributes.group.is_empty() && attributes.resource == "namespaces" {
         if operation == Operation::Delete {
             if IMMORTAL.contains(&attributes.name.as_str()) {

@@ -184,7 +184,9 @@ impl Request<'_> {
         if !self.attributes.is_update() {
             return self.forbid(format!("unexpected operation {:?}", self.attributes.operation.as_str()));
         }
-        let (node, pod, old) = (self.node, self.object::<Pod>(FIELDS)?, self.old::<Pod>(FIELDS)?);
+        let node = self.node;
+        let pod = self.object::<Pod>(FIELDS)?;
+        let old = self.old::<Pod>(FIELDS)?;
         if old.spec.node_name != node {
             let why = format!("node {node:?} can only update pod status for pods with spec.nodeName set to itself");
             return self.forbid(why);
@@ -249,7 +251,8 @@ impl Request<'_> {
         if !is_create && !self.attributes.is_update() {
             return Ok(());
         }
-        let (object, old) = (self.object::<Node>(FIELDS)?, self.old::<Node>(FIELDS)?);
+        let object = self.object::<Node>(FIELDS)?;
+        let old = self.old::<Node>(FIELDS)?;
         if object.spec.config_source.is_some() && object.spec.config_source != old.spec.config_source {
             let what = if is_create { "create pods with a" } else { "update configSource to a new" };
             return self.forbid(format!("node {node:?} is not allowed to {what} non-nil configSource"));
@@ -268,7 +271,8 @@ impl Request<'_> {
             let verb = if is_create { "set" } else { "modify" };
             return self.forbid(format!("node {node:?} is not allowed to {verb} ownerReferences"));
         }
-        let (labels, old_labels) = (object.labels(), old.labels());
+        let labels = object.labels();
+        let old_labels = old.labels();
         let changed = labels.keys().chain(old_labels.keys()).filter(|key| labels.get(key) != old_labels.get(key));
         let forbidden: BTreeSet<&str> = changed.map(Str::as_str).filter(|key| !is_kubelet_label(key)).collect();
         if forbidden.is_empty() {

@@ -18,7 +18,8 @@ pub async fn validate(authorizer: &Authorizer, cluster: &Cluster, attributes: &A
     let is_written = attributes.is_create() || attributes.is_update();
     let is_pod_status =
         attributes.group.is_empty() && attributes.resource == "pods" && attributes.subresource == "status";
-    let (owners, old) = (attributes.object.items(OWNER_REFERENCES), attributes.old().items(OWNER_REFERENCES));
+    let owners = attributes.object.items(OWNER_REFERENCES);
+    let old = attributes.old().items(OWNER_REFERENCES);
     if !is_written || is_pod_status || owners == old {
         return Ok(());
     }
@@ -50,7 +51,8 @@ pub async fn validate(authorizer: &Authorizer, cluster: &Cluster, attributes: &A
         return Ok(());
     }
     for owner in blocking {
-        let (version, kind) = (owner.text("/apiVersion"), owner.text("/kind"));
+        let version = owner.text("/apiVersion");
+        let kind = owner.text("/kind");
         let (group, number) = version.split_once('/').unwrap_or(("", version));
         let Some((resource, is_namespaced)) = cluster.resource(group, number, kind).await? else {
             return Err(attributes.forbidden(&format!(

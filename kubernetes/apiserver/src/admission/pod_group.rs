@@ -12,7 +12,8 @@ pub async fn validate(cluster: &Cluster, attributes: &Attributes) -> Result<(), 
         return Ok(());
     }
     let Some(reference) = attributes.object.pointer("/spec/podGroupTemplateRef/workload") else { return Ok(()) };
-    let (name, template) = (reference.text("/workloadName"), reference.text("/podGroupTemplateName"));
+    let name = reference.text("/workloadName");
+    let template = reference.text("/podGroupTemplateName");
     let cause = match cluster.get(GROUP, "workloads", &attributes.namespace, name).await? {
         None => format!("Workload {name:?} not found"),
         Some(workload) if workload["metadata"]["deletionTimestamp"].is_string() => {

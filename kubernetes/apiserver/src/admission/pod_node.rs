@@ -58,7 +58,8 @@ async fn node_of_resized_pod(cluster: &Cluster, attributes: &Attributes) -> Resu
 /// Rejects a resize that needs a feature missing from the node's `status.declaredFeatures`.
 pub async fn check_features(cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
     let Some(node) = node_of_resized_pod(cluster, attributes).await? else { return Ok(()) };
-    let (new, old) = (&attributes.object["spec"], &attributes.old()["spec"]);
+    let new = &attributes.object["spec"];
+    let old = &attributes.old()["spec"];
     let mut inits = new.items("/initContainers").iter().zip(old.items("/initContainers"));
     let of_init = inits.any(|(new, old)| old["restartPolicy"] != "Always" && new["resources"] != old["resources"]);
     let features = [
@@ -79,7 +80,8 @@ pub async fn check_features(cluster: &Cluster, attributes: &Attributes) -> Resul
 /// Rejects a resize beyond the node's allocatable resources, or on a node that does not run Linux.
 pub async fn check_resize(cluster: &Cluster, attributes: &Attributes) -> Result<(), Status> {
     let Some(node) = node_of_resized_pod(cluster, attributes).await? else { return Ok(()) };
-    let (pod, name) = (&attributes.object, node.name());
+    let pod = &attributes.object;
+    let name = node.name();
     let system = node.label("kubernetes.io/os").unwrap_or("linux");
     if system != "linux" {
         let why = format!("pod resize is only supported on linux nodes, node {name:?} is {system:?}");

@@ -61,7 +61,8 @@ pub struct Quotas {
 }
 
 fn is_ignored(attributes: &Attributes) -> bool {
-    let (group, resource) = (attributes.group.as_str(), attributes.resource.as_str());
+    let group = attributes.group.as_str();
+    let resource = attributes.resource.as_str();
     resource == "events" && ["", "events.k8s.io"].contains(&group)
         || group.is_empty() && ["bindings", "namespaces"].contains(&resource)
         || attributes.is("authorization.k8s.io", "localsubjectaccessreviews")
@@ -70,8 +71,10 @@ fn is_ignored(attributes: &Attributes) -> bool {
 /// `None` if the request does not affect quota usage.
 fn charge(attributes: &Attributes) -> Option<Charge> {
     let kind = Kind::of(&attributes.group, &attributes.resource);
-    let (object, old) = (&attributes.object, attributes.old());
-    let (is_create, is_update) = (attributes.is_create(), attributes.is_update());
+    let object = &attributes.object;
+    let old = attributes.old();
+    let is_create = attributes.is_create();
+    let is_update = attributes.is_update();
     let is_charged = match (&kind, attributes.subresource.as_str()) {
         (Kind::Pods, "") => is_create || is_update && is_terminating(object) != is_terminating(old),
         (Kind::Pods, "resize") => is_update,
@@ -116,7 +119,8 @@ impl Quotas {
         }
         let queue = self.queues.lock().entry(namespace.clone()).or_default().clone();
         // All flows that write to the namespace share the queue's lock.
-        let (cluster, namespace) = (cluster.clone(), namespace.clone());
+        let cluster = cluster.clone();
+        let namespace = namespace.clone();
         let charging = Fence::inherited(async move { queue.charge(&cluster, &namespace, charge).await });
         let result = budget::in_own_task(charging).await;
         result.map_err(|rejection| match rejection {
@@ -293,7 +297,9 @@ impl<'a> QuotaUsage<'a> {
             let only = amounts.iter().filter(|(name, _)| exceeded.contains(name));
             amounts::print(&only.map(|(name, amount)| (name.clone(), *amount)).collect::<BTreeMap<_, _>>())
         };
-        let (requested, used, hard) = (only(&requested), only(&self.used), only(&self.hard));
+        let requested = only(&requested);
+        let used = only(&self.used);
+        let hard = only(&self.hard);
         Err(ChargeError::Exceeded { quota: name.to_owned(), requested, used, hard })
     }
 }

@@ -42,7 +42,8 @@ pub async fn mutate(cluster: &Cluster, attributes: &mut Attributes) -> Result<()
     for (key, value) in class["scheduling"]["nodeSelector"].as_object().into_iter().flatten() {
         let own = &attributes.object["spec"]["nodeSelector"][key];
         if !own.is_null() && own != value {
-            let (value, own) = (value.as_str().unwrap_or(""), own.as_str().unwrap_or(""));
+            let value = value.as_str().unwrap_or("");
+            let own = own.as_str().unwrap_or("");
             return Err(attributes.forbidden(&format!(
                 "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {value}; pod.spec.nodeSelector[{key}] = {own}"
             )));
@@ -66,7 +67,8 @@ pub async fn validate(cluster: &Cluster, attributes: &Attributes) -> Result<(), 
     if !attributes.is_pod() || !attributes.is_create() {
         return Ok(());
     }
-    let (class, own) = (class(cluster, attributes).await?, &attributes.object["spec"]["overhead"]);
+    let class = class(cluster, attributes).await?;
+    let own = &attributes.object["spec"]["overhead"];
     match class.filter(|class| class["overhead"].is_object()) {
         Some(class) if !is_same(&class["overhead"]["podFixed"], own) => Err(attributes.forbidden(MISMATCH)),
         None if own.is_object() => {

@@ -92,9 +92,11 @@ fn enforce_mountable_secrets(account: &Object, attributes: &Attributes) -> Resul
     if !is_strict.is_some_and(|value| ["1", "t", "T", "TRUE", "true", "True"].contains(&value)) {
         return Ok(());
     }
-    let (pod, owner) = (&attributes.object, account.name());
+    let pod = &attributes.object;
+    let owner = account.name();
     let names = |list: &str| account.items(list).iter().map(|secret| secret.text("/name")).collect::<HashSet<&str>>();
-    let (secrets, known_pull_secrets) = (names("/secrets"), names("/imagePullSecrets"));
+    let secrets = names("/secrets");
+    let known_pull_secrets = names("/imagePullSecrets");
     let forbid = |what: String, object: &str| {
         Err(attributes.forbidden(&format!(
             "{what} is not allowed because service account {owner} does not reference that {object}"

@@ -53,7 +53,8 @@ pub async fn check_resize(cluster: &Cluster, attributes: &Attributes) -> Result<
     if !attributes.is("", "persistentvolumeclaims") || !attributes.is_update() {
         return Ok(());
     }
-    let (claim, old) = (&attributes.object, attributes.old());
+    let claim = &attributes.object;
+    let old = attributes.old();
     let size = |claim: &Object| quantity(&claim["spec"]["resources"]["requests"]["storage"]);
     if size(claim) <= size(old) {
         return Ok(());

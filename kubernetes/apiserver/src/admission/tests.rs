@@ -176,7 +176,8 @@ async fn a_request_that_waits_for_a_thread_does_not_hold_up_the_quota() {
     let fixture = Arc::new(Fixture::new(&[("resourcequotas", quota(json!({"pods": "9"}), json!({"pods": "0"})))]));
     fixture.create("pods", pod(json!({}))).await.unwrap();
     let pool = Arc::new(budget::Pool::new(2, 1 << 30));
-    let (budget, own) = (budget::Budget::new(&pool, pool.id(()), budget::Purpose::Write), fixture.clone());
+    let budget = budget::Budget::new(&pool, pool.id(()), budget::Purpose::Write);
+    let own = fixture.clone();
     let creating = budget.run(Box::pin(async move { own.create("pods", pod(json!({}))).await }), || {});
     let mut waiting = Box::pin(futures::future::maybe_done(creating));
     let _ = futures::poll!(&mut waiting);
@@ -246,7 +247,8 @@ async fn claims_and_ingresses_get_the_default_class() {
         json!({"metadata": {"namespace": "a", "name": "x"}, "spec": spec, "status": {"phase": phase}})
     };
     let grow = |phase: &'static str| {
-        let (old, new) = (sized("1Gi", phase), sized("2Gi", phase));
+        let old = sized("1Gi", phase);
+        let new = sized("2Gi", phase);
         fixture.update("persistentvolumeclaims", old, new)
     };
     assert!(grow("Bound").await.is_ok());

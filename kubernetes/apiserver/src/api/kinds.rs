@@ -4,7 +4,8 @@ use schema::{Object, ObjectExt, TypeRef, types::builtin};
 
 /// Returns the built-in type for the object's `apiVersion` and `kind`.
 pub fn type_of(object: &Object) -> Option<TypeRef> {
-    let (version, kind) = (object.text("/apiVersion"), object.text("/kind"));
+    let version = object.text("/apiVersion");
+    let kind = object.text("/kind");
     match version {
         "v1" => builtin(&format!("core/v1.{kind}")).or_else(|| builtin(&format!("meta/v1.{kind}"))),
         _ => match version.strip_prefix("meta.k8s.io/") {

@@ -78,7 +78,8 @@ pub fn shortened(text: &str, bytes_max: usize) -> Cow<'_, str> {
         return text.into();
     }
     let boundary = |from: usize| (from..text.len()).find(|at| text.is_char_boundary(*at)).unwrap_or(text.len());
-    let (head, tail) = (boundary(bytes_max / 2), boundary(text.len() - bytes_max / 2));
+    let head = boundary(bytes_max / 2);
+    let tail = boundary(text.len() - bytes_max / 2);
     format!("{}...({} bytes omitted)...{}", &text[..head], tail - head, &text[tail..]).into()
 }
 
@@ -167,7 +168,10 @@ impl Status {
     }
 
     pub fn invalid(group: &str, kind: &str, name: &str, causes: &[Cause]) -> Self {
-        let (mut texts, mut seen, mut shown, mut bytes) = (Vec::new(), HashSet::new(), 0, 0);
+        let mut texts = Vec::new();
+        let mut seen = HashSet::new();
+        let mut shown = 0;
+        let mut bytes = 0;
         for cause in causes.iter().take(CAUSES_MAX) {
             if bytes >= MESSAGE_BYTES_MAX / 2 {
                 break;

@@ -71,7 +71,8 @@ fn rule_matches(rule: &Value, user: &User, info: &RequestInfo) -> bool {
     {
         return false;
     }
-    let (resources, paths) = (rule.items("/resources"), rule.get("nonResourceURLs"));
+    let resources = rule.items("/resources");
+    let paths = rule.get("nonResourceURLs");
     if !info.is_resource {
         let is_path = |wanted: &str| match wanted.strip_suffix('*') {
             Some(prefix) => info.path.starts_with(prefix),

@@ -100,7 +100,8 @@ impl Sink {
 impl Queue {
     /// The next batch, or `None` once the server has stopped and the queue is drained.
     pub async fn next(&mut self) -> Option<Batch> {
-        let (mut batch, mut bytes) = (Batch::default(), 0);
+        let mut batch = Batch::default();
+        let mut bytes = 0;
         while batch.events.len() < MAX_BATCH_SIZE {
             let (text, written) = match self.carried_over.take() {
                 Some(carried_over) => carried_over,

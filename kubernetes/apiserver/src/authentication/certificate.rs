@@ -31,7 +31,8 @@ pub struct Authorities(trust::ClientVerifier);
 impl Authorities {
     /// `pem` is the CA bundle.
     pub fn new(pem: &[u8]) -> Result<Self, CertificateError> {
-        let (mut roots, mut all) = (RootCertStore::empty(), Vec::new());
+        let mut roots = RootCertStore::empty();
+        let mut all = Vec::new();
         for block in Pem::iter_from_buffer(pem) {
             let block = block.map_err(CertificateError::AuthorityPem)?;
             if block.label == "CERTIFICATE" {

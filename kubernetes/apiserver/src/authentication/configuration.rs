@@ -111,9 +111,11 @@ impl Configuration {
             let error = format!("jwt: Too many: {}: must have at most {ISSUERS_MAX} items", self.jwt.len());
             return Err(FileError::Invalid(vec![error]));
         }
-        let (mut urls, mut discoveries) = (HashSet::new(), HashSet::new());
+        let mut urls = HashSet::new();
+        let mut discoveries = HashSet::new();
         for (at, entry) in self.jwt.iter().enumerate() {
-            let (path, issuer) = (format!("jwt[{at}]"), &entry.issuer);
+            let path = format!("jwt[{at}]");
+            let issuer = &entry.issuer;
             entry.check(&mut errors, &path, own);
             if !urls.insert(&issuer.url) {
                 errors.duplicate(&format!("{path}.issuer.url"), &issuer.url);
@@ -166,7 +168,8 @@ impl IssuerConfig {
             }
             check_url(errors, &at("discoveryURL"), &self.discovery_url);
         }
-        let (audiences, policy) = (at("audiences"), self.audience_match_policy.as_str());
+        let audiences = at("audiences");
+        let policy = self.audience_match_policy.as_str();
         if self.audiences.is_empty() {
             errors.required(&audiences, format!("at least one {audiences} is required"));
         }
@@ -240,7 +243,8 @@ impl JwtAuthenticator {
 
     fn check_rules(&self, errors: &mut ErrorList, path: &str) {
         for (at, rule) in self.claim_validation_rules.iter().enumerate() {
-            let (path, before) = (format!("{path}[{at}]"), &self.claim_validation_rules[..at]);
+            let path = format!("{path}[{at}]");
+            let before = &self.claim_validation_rules[..at];
             match (rule.claim.as_str(), rule.expression.as_str()) {
                 ("", "") => errors.required(&path, "claim or expression is required"),
                 ("", expression) => {
@@ -279,7 +283,8 @@ impl Mappings {
             errors.required(&format!("{path}.username"), "claim or expression is required");
         }
         for (at, extra) in self.extra.iter().enumerate() {
-            let (path, key) = (format!("{path}.extra[{at}]"), format!("{path}.extra[{at}].key"));
+            let path = format!("{path}.extra[{at}]");
+            let key = format!("{path}.key");
             let domain = extra.key.split_once('/').map_or("", |(domain, _)| domain);
             if extra.key.is_empty() {
                 errors.required(&key, "");

@@ -97,7 +97,9 @@ impl Indexer for Uids {
     const FIELDS: &[&str] = &["/metadata/namespace", "/metadata/name", "/metadata/uid", "/metadata/deletionTimestamp"];
 
     fn insert(&mut self, object: &Arc<Object>) {
-        let (namespace, name, uid) = (object.namespace(), object.name(), object.uid());
+        let namespace = object.namespace();
+        let name = object.name();
+        let uid = object.uid();
         if object.is_deleted() {
             self.remove(namespace, name);
         } else {

@@ -77,7 +77,8 @@ impl Authenticator {
     fn build(config: &Config, view: Arc<dyn View>) -> Result<Self, ConfigError> {
         let service_account_issuers =
             config.service_accounts.as_ref().map(|own| own.issuers.clone()).unwrap_or_default();
-        let (mut configured, mut followed) = (Configuration::default(), None);
+        let mut configured = Configuration::default();
+        let mut followed = None;
         if let Some(path) = &config.authentication_file {
             let text = read(path)?;
             let failed = |error| ConfigError::Load { path: path.clone(), source: Box::new(error) };
@@ -90,7 +91,8 @@ impl Authenticator {
             (None, given) => Anonymous { enabled: given.unwrap_or(true), ..Anonymous::default() },
         };
         let tokens = Tokens::new(config, &configured, view)?;
-        let (name, groups) = (ANONYMOUS.to_owned(), vec![UNAUTHENTICATED.to_owned()]);
+        let name = ANONYMOUS.to_owned();
+        let groups = vec![UNAUTHENTICATED.to_owned()];
         let authenticator = Self {
             front_proxy: RwLock::default(),
             certificates: RwLock::default(),

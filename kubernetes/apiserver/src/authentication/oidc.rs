@@ -59,7 +59,8 @@ pub struct JwtIssuer {
 
 impl JwtIssuer {
     pub fn new(entry: &JwtAuthenticator, algorithms: &[String], view: &Arc<dyn View>) -> Result<Self, ConfigError> {
-        let (url, authority) = (&entry.issuer.url, &entry.issuer.certificate_authority);
+        let url = &entry.issuer.url;
+        let authority = &entry.issuer.certificate_authority;
         let ca = (!authority.is_empty()).then(|| authority.as_bytes().to_vec());
         let network = match entry.issuer.egress_selector_type.as_str() {
             "controlplane" => Network::ControlPlane,

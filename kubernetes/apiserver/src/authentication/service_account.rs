@@ -168,8 +168,9 @@ impl ServiceAccounts {
     async fn check(&self, claims: &Value, now: Time) -> Result<User, Failure> {
         check_times(claims, now)?;
         let own = &claims["kubernetes.io"];
-        let (namespace, name, uid) =
-            (own.text("/namespace"), own.text("/serviceaccount/name"), own.text("/serviceaccount/uid"));
+        let namespace = own.text("/namespace");
+        let name = own.text("/serviceaccount/name");
+        let uid = own.text("/serviceaccount/uid");
         if !self.live_uids.has("serviceaccounts", namespace, name, uid) {
             let account = self.account(namespace, name).await?;
             if account.uid() != uid {
@@ -182,7 +183,8 @@ impl ServiceAccounts {
         for (field, resource) in [("secret", "secrets"), ("pod", "pods"), ("node", "nodes")] {
             let Some(reference) = own.get(field) else { continue };
             let namespace = if field == "node" { "" } else { namespace };
-            let (name, uid) = (reference.text("/name"), reference.text("/uid"));
+            let name = reference.text("/name");
+            let uid = reference.text("/uid");
             // In a pod-bound token the node claim is informational and is not validated.
             if field == "node" && own.get("pod").is_some() || self.live_uids.has(resource, namespace, name, uid) {
                 continue;
@@ -220,8 +222,10 @@ impl ServiceAccounts {
     /// Validates a legacy token, which is valid as long as its Secret contains it.
     async fn check_legacy(&self, text: &str, claims: &Value, now: Time) -> Result<User, Failure> {
         let claim = |name: &str| claims[format!("kubernetes.io/serviceaccount/{name}")].as_str().unwrap_or("");
-        let (namespace, secret_name) = (claim("namespace"), claim("secret.name"));
-        let (name, uid) = (claim("service-account.name"), claim("service-account.uid"));
+        let namespace = claim("namespace");
+        let secret_name = claim("secret.name");
+        let name = claim("service-account.name");
+        let uid = claim("service-account.uid");
         let subject = claims.text("/sub");
         for (value, what) in [
             (subject, "sub"),

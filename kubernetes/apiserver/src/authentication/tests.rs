@@ -67,7 +67,8 @@ async fn code(authenticator: &Authenticator, parts: &Parts) -> u16 {
 
 #[tokio::test]
 async fn a_client_certificate_gives_the_user_and_groups() {
-    let (own, other) = (Authority::new("own"), Authority::new("other"));
+    let own = Authority::new("own");
+    let other = Authority::new("other");
     let config = Config { client_ca: Some(own.pem.clone()), ..Config::default() };
     let authenticator = Authenticator::new(&config, FakeView::new()).unwrap();
 
@@ -88,7 +89,8 @@ async fn a_client_certificate_gives_the_user_and_groups() {
 
 #[tokio::test]
 async fn identity_headers_are_trusted_only_from_the_front_proxy() {
-    let (clients, proxies) = (Authority::new("clients"), Authority::new("proxies"));
+    let clients = Authority::new("clients");
+    let proxies = Authority::new("proxies");
     let config = Config {
         client_ca: Some(clients.pem.clone()),
         front_proxy: Some(FrontProxyConfig {
@@ -218,7 +220,8 @@ fn issuer_discovery_serves_the_configuration_and_keys() {
     let issuer: Value = serde_json::from_slice(&issuer).unwrap();
     assert_eq!((issuer.text("/issuer"), &issuer["id_token_signing_alg_values_supported"]), (ISSUER, &json!(["ES256"])));
     let found = authenticator.document("/openid/v1/jwks").unwrap();
-    let (kind, keys) = (found.media_type, found.text.into_bytes());
+    let kind = found.media_type;
+    let keys = found.text.into_bytes();
     assert_eq!(kind, "application/jwk-set+json");
     assert_eq!(serde_json::from_slice::<Value>(&keys).unwrap().items("/keys").len(), 1);
 }
@@ -226,7 +229,8 @@ fn issuer_discovery_serves_the_configuration_and_keys() {
 #[tokio::test]
 async fn oidc_claims_are_mapped_to_a_user() {
     let signer = Arc::new(Signer::from_pem(KeyPair::generate().unwrap().serialize_pem().as_bytes()).unwrap());
-    let (key, url) = (signer.public.to_jwk(), Arc::new(std::sync::OnceLock::<String>::new()));
+    let key = signer.public.to_jwk();
+    let url = Arc::new(std::sync::OnceLock::<String>::new());
     let own = url.clone();
     let server = MockServer::start(move |path, _| match path {
         "/keys" => json!({"keys": [key]}),

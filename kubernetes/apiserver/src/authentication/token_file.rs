@@ -25,7 +25,8 @@ pub fn parse(text: &str) -> Result<HashMap<String, Arc<User>>, ConfigError> {
 
 /// Splits a CSV line. Inside quotes, a comma is literal and a quote is doubled.
 fn fields(line: &str) -> Vec<String> {
-    let (mut fields, mut is_quoted) = (vec![String::new()], false);
+    let mut fields = vec![String::new()];
+    let mut is_quoted = false;
     let mut chars = line.chars().peekable();
     while let Some(character) = chars.next() {
         let field = fields.last_mut().expect("the list starts with one field");

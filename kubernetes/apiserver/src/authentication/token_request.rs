@@ -86,7 +86,8 @@ impl ServiceAccounts {
         let is_for_api_server =
             audiences.iter().all(|audience| self.audiences.iter().any(|own| audience.as_str() == Some(own)));
         let is_extended = self.extends_expiration && bound.is_pod && seconds == WARN_ONLY_SECONDS && is_for_api_server;
-        let (issued, lifetime) = (now.unix_timestamp(), if is_extended { extended } else { seconds });
+        let issued = now.unix_timestamp();
+        let lifetime = if is_extended { extended } else { seconds };
         let mut own = json!({"namespace": namespace, "serviceaccount": {"name": name, "uid": account.uid()}});
         for (field, reference) in bound.claims {
             own[field] = reference;
@@ -119,8 +120,9 @@ impl ServiceAccounts {
         if !reference.is_object() {
             return Ok(BoundObject::default());
         }
-        let (version, kind, bound_name) =
-            (reference.text("/apiVersion"), reference.text("/kind"), reference.text("/name"));
+        let version = reference.text("/apiVersion");
+        let kind = reference.text("/kind");
+        let bound_name = reference.text("/name");
         let (field, resource, within) = match (version.contains('/'), kind) {
             (false, "Pod") => ("pod", "pods", namespace),
             (false, "Secret") => ("secret", "secrets", namespace),

@@ -194,7 +194,8 @@ pub fn from_headers(headers: &HeaderMap) -> Result<Option<String>, BearerError> 
             return Ok(Some(token.to_owned()));
         }
     }
-    let (mut token, mut others) = (None, 0);
+    let mut token = None;
+    let mut others = 0;
     for protocol in streams::websocket_protocols(headers) {
         let Some(encoded) = protocol.strip_prefix(WEBSOCKET_PROTOCOL_PREFIX) else {
             others += 1;

@@ -69,7 +69,8 @@ impl Verifier {
     }
 
     pub async fn verify(&self, token: &Token<'_>, requirements: &Requirements, now: Time) -> Result<(), VerifyError> {
-        let (algorithm, allowed) = (&token.algorithm, &requirements.algorithms);
+        let algorithm = &token.algorithm;
+        let allowed = &requirements.algorithms;
         if !allowed.is_empty() && !allowed.contains(algorithm) {
             return Err(VerifyError::Algorithm { algorithm: algorithm.clone(), allowed: allowed.clone() });
         }
@@ -113,7 +114,9 @@ fn is_signed(keys: &[PublicKey], token: &Token<'_>) -> bool {
 
 fn check(claims: &Value, audiences: &[String], now: Time) -> Result<(), VerifyError> {
     let now = now.unix_timestamp() as f64;
-    let [expires, not_before, _issued] = [seconds(claims, "exp")?, seconds(claims, "nbf")?, seconds(claims, "iat")?];
+    let expires = seconds(claims, "exp")?;
+    let not_before = seconds(claims, "nbf")?;
+    let _issued = seconds(claims, "iat")?;
     if !expires.is_some_and(|expires| now < expires) {
         return Err(VerifyError::Expired);
     }

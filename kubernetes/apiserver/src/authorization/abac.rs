@@ -48,7 +48,8 @@ impl Policies {
 }
 
 fn subject_matches(policy: &Value, user: &User) -> bool {
-    let (name, group) = (policy.text("/user"), policy.text("/group"));
+    let name = policy.text("/user");
+    let group = policy.text("/group");
     let is_user = name.is_empty() || name == "*" || name == user.name;
     let is_member = group.is_empty() || group == "*" || user.groups.iter().any(|own| own == group);
     // `*` matches all authenticated users, never anonymous ones.

@@ -79,7 +79,10 @@ impl<'a> Action<'a> {
                 "" => "at the cluster scope".to_owned(),
                 namespace => format!("in the namespace {namespace:?}"),
             };
-            let (user, verb, resource, group) = (&user.name, self.verb, self.full_resource(), self.group);
+            let user = &user.name;
+            let verb = self.verb;
+            let resource = self.full_resource();
+            let group = self.group;
             format!("User {user:?} cannot {verb} resource {resource:?} in API group {group:?} {scope}")
         };
         if !reason.is_empty() {

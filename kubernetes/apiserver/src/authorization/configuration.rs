@@ -133,9 +133,11 @@ fn check(read: &Configuration) -> Result<(), ConfigError> {
     if read.authorizers.is_empty() {
         errors.required("authorizers", "at least one authorization mode must be defined");
     }
-    let (mut types, mut names) = (HashSet::new(), HashSet::new());
+    let mut types = HashSet::new();
+    let mut names = HashSet::new();
     for (at, entry) in read.authorizers.iter().enumerate() {
-        let (place, kind) = (format!("authorizers[{at}]"), entry.r#type.as_str());
+        let place = format!("authorizers[{at}]");
+        let kind = entry.r#type.as_str();
         if kind.is_empty() {
             errors.required(&format!("{place}.type"), "");
             continue;
@@ -166,7 +168,8 @@ fn check(read: &Configuration) -> Result<(), ConfigError> {
     // Authorizers other than webhooks have no configuration, so their names are fixed.
     let others = read.authorizers.iter().filter(|entry| entry.r#type != "Webhook");
     let misnamed = others.filter(|entry| entry.name != entry.r#type.to_lowercase()).map(|entry| {
-        let (kind, name) = (&entry.r#type, &entry.name);
+        let kind = &entry.r#type;
+        let name = &entry.name;
         format!("expected name {} for authorizer {kind} instead of {name}", kind.to_lowercase())
     });
     let misnamed: Vec<String> = misnamed.collect();
@@ -207,7 +210,8 @@ impl Webhook {
             errors.invalid_value(&at("matchConditions"), found, format!("must have at most {CONDITIONS_MAX} items"));
         }
         for (index, condition) in self.match_conditions.iter().enumerate() {
-            let (place, text) = (at(&format!("matchConditions[{index}].expression")), &condition.expression);
+            let place = at(&format!("matchConditions[{index}].expression"));
+            let text = &condition.expression;
             if text.trim().is_empty() {
                 errors.required(&place, "");
             } else if self.match_conditions[..index].iter().any(|known| known.expression == *text) {
@@ -221,7 +225,8 @@ impl Webhook {
 
 impl Connection {
     fn check(&self, errors: &mut ErrorList, place: &str) {
-        let (file, at) = (self.kube_config_file.as_deref().unwrap_or(""), format!("{place}.kubeConfigFile"));
+        let file = self.kube_config_file.as_deref().unwrap_or("");
+        let at = format!("{place}.kubeConfigFile");
         match self.r#type.as_str() {
             "" => errors.required(&format!("{place}.type"), ""),
             "InClusterConfig" if self.kube_config_file.is_some() => {

@@ -60,7 +60,8 @@ impl Authorizer {
         }
         let attributes = &spec["resourceAttributes"];
         let text = |name: &str| attributes[name].as_str().unwrap_or("");
-        let (fields, labels) = (selector(&attributes["fieldSelector"]), selector(&attributes["labelSelector"]));
+        let fields = selector(&attributes["fieldSelector"]);
+        let labels = selector(&attributes["labelSelector"]);
         let action = Action {
             verb: text("verb"),
             group: text("group"),
@@ -81,8 +82,10 @@ impl Authorizer {
             return Err(Status::bad_request("no namespace on request"));
         }
         let is_node = user.groups.iter().any(|group| group == "system:nodes") && user.name.starts_with("system:node:");
-        let (mut resources, mut paths): (Vec<Value>, Vec<Value>) = (Vec::new(), Vec::new());
-        let (mut rules, mut errors) = (Vec::new(), Vec::new());
+        let mut resources: Vec<Value> = Vec::new();
+        let mut paths: Vec<Value> = Vec::new();
+        let mut rules = Vec::new();
+        let mut errors = Vec::new();
         let mut is_incomplete = false;
         let modes = self.modes.read().clone();
         for mode in modes.iter() {
@@ -147,7 +150,8 @@ fn selector(selector: &Value) -> String {
         return raw.to_owned();
     }
     let requirements = selector.items("/requirements").iter().filter_map(|requirement| {
-        let (key, values) = (requirement.text("/key"), requirement.items("/values"));
+        let key = requirement.text("/key");
+        let values = requirement.items("/values");
         // Serialized, such a key or value would parse as additional requirements.
         let has_syntax = |text: &str| text.contains([',', '=', '!', '(', ')', '\\', ' ']);
         if has_syntax(key) || values.iter().filter_map(Value::as_str).any(has_syntax) {
@@ -179,7 +183,8 @@ fn validate_review(review: &Object, resource: &str) -> Vec<Cause> {
         });
     };
     let spec = &review["spec"];
-    let (of_resource, of_path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    let of_resource = &spec["resourceAttributes"];
+    let of_path = &spec["nonResourceAttributes"];
     if of_resource.is_object() && of_path.is_object() {
         invalid("spec.nonResourceAttributes", of_path, "cannot be specified in combination with resourceAttributes");
     }

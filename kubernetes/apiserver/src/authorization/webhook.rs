@@ -190,7 +190,8 @@ impl Webhook {
                 return if_failed();
             }
         };
-        let (status, reason) = (&response["status"], response.text("/status/reason"));
+        let status = &response["status"];
+        let reason = response.text("/status/reason");
         let decision = match (status["denied"] == true, status["allowed"] == true) {
             (true, _) => Decision::deny(reason),
             (false, true) => Decision::allow(reason),

@@ -220,11 +220,13 @@ impl Account {
 
     /// Applies `change`, and serves those that can proceed after it.
     fn change(self: &Arc<Self>, change: impl FnOnce(&mut State)) {
-        let (mut state, mut granted) = (self.state.lock(), Vec::new());
+        let mut state = self.state.lock();
+        let mut granted = Vec::new();
         change(&mut state);
         self.note_pressure(&state);
         // All streams of a flow are woken together, so there must be room for more than one.
-        let (relieved, State { paused, flows, .. }) = (state.output_max() / 2, &mut *state);
+        let relieved = state.output_max() / 2;
+        let State { paused, flows, .. } = &mut *state;
         let is_relieved = |flow: &FlowId| flows.get(flow).is_none_or(|held| held.of(Purpose::Output) <= relieved);
         let resumed: Vec<Waker> = paused.extract_if(|flow, _| is_relieved(flow)).flat_map(|(_, all)| all).collect();
         while let Some((waiter, (key, bytes))) = state.next() {
@@ -258,10 +260,12 @@ impl Account {
 
     /// Waits for the bytes, or for the overdraft. `None` if the request is new and its queue is full.
     pub async fn take(self: &Arc<Self>, key: Key, turn: Turn, bytes: usize) -> Option<Reservation> {
-        let ((waiter, granted), mut queued) = (oneshot::channel(), None);
+        let (waiter, granted) = oneshot::channel();
+        let mut queued = None;
         self.change(|state| {
             state.last_number += 1;
-            let (queue, place) = (state.queues.entry(key).or_default(), (turn, state.last_number));
+            let queue = state.queues.entry(key).or_default();
+            let place = (turn, state.last_number);
             if turn == Turn::More || queue.len() < QUEUE_LENGTH_MAX {
                 queue.insert(place, (bytes, waiter));
                 queued = Some(Queued(self, key, place));

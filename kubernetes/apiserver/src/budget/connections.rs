@@ -138,7 +138,8 @@ impl Connection {
         if state.owner.strong_count() > 0 || self.evicted.is_cancelled() {
             return;
         }
-        let (bytes_max, mut unowned) = (self.all.account.limit() / 2, self.all.unowned.lock());
+        let bytes_max = self.all.account.limit() / 2;
+        let mut unowned = self.all.unowned.lock();
         if let Some(number) = state.number {
             unowned.remove(self.address, number);
         }
@@ -199,7 +200,8 @@ mod tests {
 
     #[test]
     fn the_address_with_most_connections_loses_those_that_it_does_not_use() {
-        let (all, flow) = (connections(), (FlowId(1), Purpose::Watch));
+        let all = connections();
+        let flow = (FlowId(1), Purpose::Watch);
         let [other, watching, busy, ended] = [1, 2, 2, 2].map(|last| all.accept(address(last)));
         let _watch = watching.begin(flow, 1, true).unwrap();
         drop(ended.begin(flow, 1, true).unwrap());

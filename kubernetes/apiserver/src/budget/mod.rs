@@ -156,7 +156,8 @@ impl Budget {
         let woken = Arc::new(Woken(Notify::new()));
         loop {
             let thread = self.pool.thread(self.flow).await;
-            let (budget, waker) = (self.clone(), Waker::from(woken.clone()));
+            let budget = self.clone();
+            let waker = Waker::from(woken.clone());
             let polled = tokio::task::spawn_blocking(move || {
                 let _thread = thread;
                 (budget.poll_offloaded(&mut work, &waker), work)

@@ -38,11 +38,15 @@ async fn is_offloaded(pool: &Arc<Pool>, user: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_tenant_with_many_accounts_blocks_neither_the_runtime_nor_other_flows() {
-    let (pool, running) = (pool(), Arc::new(AtomicUsize::new(0)));
+    let pool = pool();
+    let running = Arc::new(AtomicUsize::new(0));
     let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
-    let (mut releases, mut requests) = (Vec::new(), Vec::new());
+    let mut releases = Vec::new();
+    let mut requests = Vec::new();
     for account in 0..20 {
-        let ((release, released), started, running) = (mpsc::channel::<()>(), started.clone(), running.clone());
+        let (release, released) = mpsc::channel::<()>();
+        let started = started.clone();
+        let running = running.clone();
         releases.push(release);
         requests.push(spawn(&pool, &format!("system:serviceaccount:team:{account}"), async move {
             offload().await;
@@ -90,9 +94,11 @@ async fn work_is_interrupted_when_its_request_is_dropped() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn requests_that_fill_the_account_and_need_more_all_end_within_the_limit() {
-    let (pool, huge) = (pool(), Arc::new(AtomicUsize::new(0)));
+    let pool = pool();
+    let huge = Arc::new(AtomicUsize::new(0));
     let requests = (0..600).map(|number| {
-        let (budget, huge) = (budget(&pool, &(number % 70).to_string()), huge.clone());
+        let budget = budget(&pool, &(number % 70).to_string());
+        let huge = huge.clone();
         let work = async move {
             reserve_for_body(number % 7 * 8 * MIB).await;
             tokio::task::yield_now().await;
@@ -127,14 +133,16 @@ fn each_flow_leaves_as_much_as_it_takes_and_heartbeats_always_fit() {
 #[test]
 fn new_requests_wait_in_order_in_a_bounded_queue() {
     let pool = pool();
-    let (account, key) = (&pool.account, (pool.id("alice"), Purpose::Write));
+    let account = &pool.account;
+    let key = (pool.id("alice"), Purpose::Write);
     let _held = account.charge(key, 62 * MIB);
     let queued = |bytes| {
         let mut taking = account.take(key, Turn::New, bytes).boxed();
         assert!((&mut taking).now_or_never().is_none());
         taking
     };
-    let (large, small) = (queued(3 * MIB), (1..QUEUE_LENGTH_MAX).map(|_| queued(1)).collect::<Vec<_>>());
+    let large = queued(3 * MIB);
+    let small = (1..QUEUE_LENGTH_MAX).map(|_| queued(1)).collect::<Vec<_>>();
     assert!(account.try_take(key, Turn::New, 1).is_none());
     assert!(account.take(key, Turn::New, 1).now_or_never().unwrap().is_none());
     drop(large);
@@ -143,7 +151,8 @@ fn new_requests_wait_in_order_in_a_bounded_queue() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_read_waits_without_its_object_while_its_flow_has_too_much_output() {
-    let (pool, (reads, mut objects)) = (pool(), tokio::sync::mpsc::unbounded_channel());
+    let pool = pool();
+    let (reads, mut objects) = tokio::sync::mpsc::unbounded_channel();
     let unread = pool.account.charge((budget(&pool, "alice").flow, Purpose::Output), 65 * MIB);
     let object = move || {
         let (object, is_dropped) = oneshot::channel::<()>();

@@ -128,10 +128,12 @@ impl Unsent {
         overhead: usize,
         cx: &Context<'_>,
     ) -> Charge {
-        let (id, now) = (task::id(), Instant::now());
+        let id = task::id();
+        let now = Instant::now();
         let purpose = if owner.flow == Owner::NONE.flow { Purpose::Unowned } else { Purpose::Output };
         let charge = |bytes| self.account.charge((owner.flow, purpose), bytes);
-        let (bytes, mut streams) = (charge(bytes), self.streams.lock());
+        let bytes = charge(bytes);
+        let mut streams = self.streams.lock();
         let stream = streams.entry(id).or_insert_with(|| Stream {
             owner,
             connection: connection.clone(),
@@ -159,7 +161,8 @@ impl Unsent {
             self.account.pressure().await;
             // A stall is the absence of events.
             sleep(CHECK_INTERVAL).await;
-            let (now, mut streams) = (Instant::now(), 0);
+            let now = Instant::now();
+            let mut streams = 0;
             for (id, stream) in self.streams.lock().iter() {
                 if stream.progressed_at + stream.patience() <= now
                     && self.account.is_congested(stream.owner.flow)
@@ -188,7 +191,8 @@ impl Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        let (now, mut streams) = (Instant::now(), self.unsent.streams.lock());
+        let now = Instant::now();
+        let mut streams = self.unsent.streams.lock();
         let Some(stream) = streams.get_mut(&self.stream) else { return };
         (stream.charges, stream.progressed_at) = (stream.charges - 1, now);
         let ended = if stream.charges == 0 { streams.remove(&self.stream) } else { None };

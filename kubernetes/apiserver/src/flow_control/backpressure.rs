@@ -111,7 +111,8 @@ impl Queue {
     fn pop(&mut self) -> Option<oneshot::Sender<()>> {
         let later = self.by_namespace.range::<str, _>((Bound::Excluded(self.last_served.as_str()), Bound::Unbounded));
         let (namespace, own) = later.chain(&self.by_namespace).next()?;
-        let (namespace, id) = (namespace.clone(), *own.requests.keys().next()?);
+        let namespace = namespace.clone();
+        let id = *own.requests.keys().next()?;
         let newest = *own.requests.keys().next_back()?;
         self.by_namespace.get_mut(&namespace)?.overtaken = newest;
         let sender = self.remove(&namespace, id);
@@ -336,7 +337,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_queues_empty_without_delay_when_the_backlog_is_gone() {
-        let (backpressure, began) = (Arc::new(Backpressure::default()), tokio::time::Instant::now());
+        let backpressure = Arc::new(Backpressure::default());
+        let began = tokio::time::Instant::now();
         let backlog = backlog(&backpressure);
         let cancelled = enqueue(&backpressure, &[(Stage::Binding, "a", 1)]);
         let mut waiting = enqueue(&backpressure, &[(Stage::Create, "a", 100), (Stage::Create, "b", 100)]);

@@ -47,7 +47,8 @@ pub fn busy_time() -> Duration {
 
 impl Borrowing {
     pub fn new(seats: usize) -> Borrowing {
-        let (began, busy_before) = (Instant::now(), busy_time());
+        let began = Instant::now();
+        let busy_before = busy_time();
         Borrowing { seats, limit: seats, began, busy_before, writes: 0, latency_sum: Duration::ZERO }
     }
 
@@ -79,7 +80,9 @@ mod tests {
 
     /// The limits of 60 periods, in which the threads are busy for this share and a write takes `millis(limit)`.
     async fn limits(busy: f64, millis: impl Fn(usize) -> usize) -> Vec<usize> {
-        let (mut borrowing, mut limits, began) = (Borrowing::new(600), Vec::new(), Instant::now());
+        let mut borrowing = Borrowing::new(600);
+        let mut limits = Vec::new();
+        let began = Instant::now();
         for _ in 0..60 {
             tokio::time::advance(PERIOD).await;
             let latency = Duration::from_millis(millis(borrowing.limit) as u64);

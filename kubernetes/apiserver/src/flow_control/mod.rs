@@ -130,10 +130,12 @@ impl FlowController {
     pub async fn enter(self: &Arc<Self>, user: &User, info: &RequestInfo) -> Result<Option<Seat>, Rejection> {
         let state = self.state.read().clone();
         let Some((schema, Level { uid, .. })) = state.classify(user, info) else { return Ok(None) };
-        let (name, level) = (schema.name.as_str(), schema.level.as_str());
-        let (began, _waiting) = (Instant::now(), steps::waiting(name, level));
-        let (node, mut taking) =
-            (node_name(user), pin!(self.seats.take(level, hash((name, schema.distinguisher(user, info))))));
+        let name = schema.name.as_str();
+        let level = schema.level.as_str();
+        let began = Instant::now();
+        let _waiting = steps::waiting(name, level);
+        let node = node_name(user);
+        let mut taking = pin!(self.seats.take(level, hash((name, schema.distinguisher(user, info)))));
         let taken = match futures::poll!(&mut taking) {
             Poll::Ready(taken) => taken,
             Poll::Pending => {
@@ -164,7 +166,8 @@ impl FlowController {
         *seat = None;
         // Boxing keeps this rare case out of the size of every request.
         Box::pin(async {
-            let (began, waiting) = (Instant::now(), steps::waiting(&schema.name, &schema.level));
+            let began = Instant::now();
+            let waiting = steps::waiting(&schema.name, &schema.level);
             let ticket = self.backpressure.wait(stage, &info.namespace).await;
             let ticket =
                 ticket.inspect_err(|why| steps::record_rejection(&schema.name, &schema.level, began, why.reason()))?;
@@ -214,11 +217,13 @@ fn dangling(schema: &Object, levels: &HashMap<String, Arc<Object>>) -> Option<Ob
 /// Starts the controller that watches FlowSchemas and PriorityLevelConfigurations.
 pub fn start(registry: &Arc<Registry>, flow: &Arc<FlowController>, tasks: &TaskTracker) {
     let loopback = LoopbackClient(registry.clone());
-    let (flow, restores) = (flow.clone(), tasks.clone());
+    let flow = flow.clone();
+    let restores = tasks.clone();
     tasks.spawn_boxed(async move {
         let changes = |plural: &'static str| loopback.watch(GROUP, plural).map(move |change| (plural, change));
         let mut changes = futures::stream::select(changes("flowschemas"), changes("prioritylevelconfigurations"));
-        let (mut schemas, mut levels) = (HashMap::new(), HashMap::new());
+        let mut schemas = HashMap::new();
+        let mut levels = HashMap::new();
         let mut synced = HashSet::new();
         while let Some((plural, change)) = changes.next().await {
             let objects = if plural == "flowschemas" { &mut schemas } else { &mut levels };

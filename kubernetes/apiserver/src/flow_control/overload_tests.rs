@@ -83,7 +83,8 @@ impl Model {
     }
 
     async fn create(self: Arc<Self>) {
-        let (user, create) = (user("tenant", "tenants"), request(Verb::Create, "flood", "pods", ""));
+        let user = user("tenant", "tenants");
+        let create = request(Verb::Create, "flood", "pods", "");
         loop {
             self.call(&user, &create).await;
             self.unbound.add_permits(1);
@@ -91,7 +92,8 @@ impl Model {
     }
 
     async fn schedule(self: Arc<Self>) {
-        let (user, bind) = (user("system:kube-scheduler", "none"), request(Verb::Create, "flood", "pods", "binding"));
+        let user = user("system:kube-scheduler", "none");
+        let bind = request(Verb::Create, "flood", "pods", "binding");
         loop {
             self.unbound.acquire().await.unwrap().forget();
             self.call(&user, &bind).await;
@@ -100,7 +102,8 @@ impl Model {
     }
 
     async fn start_pod(self: Arc<Self>) {
-        let (node, patch) = (node(self.bound.fetch_add(1, Relaxed)), request(Verb::Patch, "flood", "pods", "status"));
+        let node = node(self.bound.fetch_add(1, Relaxed));
+        let patch = request(Verb::Patch, "flood", "pods", "status");
         for _ in 0..2 {
             join_all((0..REQUESTS_AT_ONCE).map(|_| self.call(&node, &patch))).await;
         }
@@ -117,7 +120,9 @@ async fn a_flood_of_pods_starts_at_the_best_rate_and_keeps_nobody_waiting() {
     }
     // The model's first burst passes.
     sleep(Duration::from_secs(10)).await;
-    let (began, started, rejected) = (Instant::now(), model.started.load(Relaxed), model.rejected.load(Relaxed));
+    let began = Instant::now();
+    let started = model.started.load(Relaxed);
+    let rejected = model.rejected.load(Relaxed);
     let others = [
         (node(1), request(Verb::Update, "kube-node-lease", "leases", "")),
         (user("admin", "system:masters"), request(Verb::Create, "flood", "pods", "")),
@@ -141,7 +146,8 @@ async fn a_flood_of_pods_starts_at_the_best_rate_and_keeps_nobody_waiting() {
 async fn a_dry_run_is_not_held_back() {
     let flow = Model::new().flow.clone();
     let _backlog: Vec<_> = (0..1000).map(|node| flow.backpressure.node_request_waits(node)).collect();
-    let (user, create) = (user("alice", "team"), request(Verb::Create, "a", "pods", ""));
+    let user = user("alice", "team");
+    let create = request(Verb::Create, "a", "pods", "");
     for is_dry_run in [true, false] {
         let began = Instant::now();
         assert!(flow.hold_back(&mut None, &user, &create, is_dry_run).await.is_ok());

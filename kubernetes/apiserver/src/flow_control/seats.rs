@@ -429,7 +429,8 @@ mod tests {
         }
         let order = Arc::new(Mutex::new(Vec::new()));
         let waiting = [0, 0, 0, 1].map(|flow| {
-            let (seats, order) = (seats.clone(), order.clone());
+            let seats = seats.clone();
+            let order = order.clone();
             async move {
                 let seat = seats.take("a", flow).await.unwrap();
                 order.lock().push(flow);

@@ -79,7 +79,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn most_watches_of_a_large_cluster_are_rejected_only_once() {
-        let (watches, mut due, mut rejections) = (VolumeWatches::new(2), BTreeMap::from([(0, 120_000)]), 0);
+        let watches = VolumeWatches::new(2);
+        let mut due = BTreeMap::from([(0, 120_000)]);
+        let mut rejections = 0;
         let began = Instant::now();
         while let Some((second, count)) = due.pop_first() {
             tokio::time::sleep_until(began + Duration::from_secs(second.into())).await;

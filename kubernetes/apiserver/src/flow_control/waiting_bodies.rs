@@ -43,7 +43,8 @@ fn charge(parts: &Parts, namespace: &str) -> Result<Option<Charge>, Rejection> {
     let Some(bodies) = parts.extensions.get::<WaitingBodies>() else { return Ok(None) };
     let length = parts.headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
     let Some(length @ 1..) = length else { return Ok(None) };
-    let (namespace, bytes) = (hash(namespace), length.min(u64::from(STREAM_WINDOW)) as u32);
+    let namespace = hash(namespace);
+    let bytes = length.min(u64::from(STREAM_WINDOW)) as u32;
     let mut all = bodies.0.lock();
     let limit = if all.contains_key(&namespace) { BYTES_MAX } else { BYTES_MAX_FOR_FIRST };
     if all.values().sum::<u32>() + bytes > limit {

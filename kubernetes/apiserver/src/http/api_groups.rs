@@ -25,7 +25,8 @@ pub struct Version<'a> {
 pub fn groups<'a>(catalog: &'a Catalog, remotes: &'a [Arc<ExtensionServer>]) -> Vec<Group<'a>> {
     let mut all: BTreeMap<&str, BTreeMap<&str, Version<'a>>> = BTreeMap::new();
     for resource in catalog.resources() {
-        let (group, name) = (resource.group.as_ref(), resource.version.as_ref());
+        let group = resource.group.as_ref();
+        let name = resource.version.as_ref();
         let priorities = priorities::of(group, name).unwrap_or((-priorities::rank(group).0, priorities::CUSTOM.1));
         all.entry(group).or_default().insert(name, Version { name, remote: None, priorities });
     }

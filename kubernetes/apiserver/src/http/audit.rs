@@ -51,7 +51,8 @@ impl AuditContext {
         on_offload: impl FnOnce(),
     ) -> Result<Body, Status> {
         let Some(object) = &self.request_object else { return Ok(body) };
-        let (headers, omits_managed_fields) = (headers.clone(), object.omits_managed_fields);
+        let headers = headers.clone();
+        let omits_managed_fields = object.omits_managed_fields;
         let reading = Box::pin(async move {
             let bytes = body::read(body).await?;
             decode::reserve_for_any(&bytes, &headers).await?;
@@ -174,7 +175,8 @@ pub async fn with_audit(
     let Some((audit, decision)) = audit.filter(|(_, decision)| decision.level != Level::None) else {
         return serve(server, known, body, &audit_context).await.unwrap_or_else(|status| refusal(&status, accepted));
     };
-    let (id, uri) = (id.to_str().unwrap_or(""), path_and_query(parts));
+    let id = id.to_str().unwrap_or("");
+    let uri = path_and_query(parts);
     let mut event = event(&decision, id, uri, agent(&parts.headers), user, &target.info);
     event["sourceIPs"] = source_ips(parts).into();
     if !audit.admit(&decision, event.clone(), "RequestReceived").await {
@@ -212,7 +214,8 @@ pub async fn with_audit(
     if code >= 400 || decision.level == Level::RequestResponse {
         let (whole, bytes) = buffer_response(response, accepted).await;
         response = whole;
-        let (headers, omits_managed_fields) = (response.headers().clone(), decision.omits_managed_fields);
+        let headers = response.headers().clone();
+        let omits_managed_fields = decision.omits_managed_fields;
         let decoding = Box::pin(async move {
             budget::offload_for(bytes.len()).await;
             decode_body(&headers, &bytes, omits_managed_fields)
@@ -250,7 +253,8 @@ pub async fn unauthorized(server: &Server, id: &HeaderValue, parts: &Parts, targ
         [] => "Authentication failed, no credentials provided".to_owned(),
         methods => format!("Authentication failed, attempted: {}", methods.join(", ")),
     };
-    let (id, uri) = (id.to_str().unwrap_or(""), path_and_query(parts));
+    let id = id.to_str().unwrap_or("");
+    let uri = path_and_query(parts);
     let mut event = event(&decision, id, uri, agent(&parts.headers), &unauthenticated, &target.info);
     event["sourceIPs"] = source_ips(parts).into();
     event["responseStatus"] = json!({"metadata": {}, "code": rejection.code, "message": message});

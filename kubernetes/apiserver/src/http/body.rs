@@ -53,7 +53,8 @@ pub fn length_max(body: &Body) -> usize {
 
 /// Reads a whole request body.
 pub async fn read(mut body: Body) -> Result<Bytes, Status> {
-    let (mut first, mut all) = (Bytes::new(), BytesMut::new());
+    let mut first = Bytes::new();
+    let mut all = BytesMut::new();
     let announced = body.size_hint().lower().min(BODY_BYTES_MAX as u64) as usize;
     let late = Instant::now() + SEATED_READ_MAX;
     while let Some(frame) = next_frame(&mut body, late).await {

@@ -15,10 +15,12 @@ use crate::{
 };
 
 pub async fn serve(request: &Request<'_>) -> Result<Response<Body>, Status> {
-    let (registry, info) = (&request.server.registry, &request.context.target.info);
+    let registry = &request.server.registry;
+    let info = &request.context.target.info;
     let mut all = Vec::new();
     for name in ["scheduler", "controller-manager"] {
-        let (loopback, lease) = (LoopbackClient(registry.clone()), format!("kube-{name}"));
+        let loopback = LoopbackClient(registry.clone());
+        let lease = format!("kube-{name}");
         if let Ok(lease) = loopback.get("coordination.k8s.io", "leases", "kube-system", &lease).await {
             let age = time::parse(lease.text("/spec/renewTime")).map(|renewed| (time::now() - renewed).whole_seconds());
             let is_held = age.is_some() && age <= lease.int("/spec/leaseDurationSeconds");

@@ -69,7 +69,8 @@ pub async fn object(
         let why = format!("Object 'Kind' is missing in '{}'", String::from_utf8_lossy(body));
         return Err(bad_request(DecodeError::Unreadable(why)));
     }
-    let (given, expected) = (decoded.object.text("/apiVersion"), resource.api_version());
+    let given = decoded.object.text("/apiVersion");
+    let expected = resource.api_version();
     if given != expected {
         let why = format!("the API version in the data ({given}) does not match the expected API version ({expected})");
         return Err(Status::bad_request(why));

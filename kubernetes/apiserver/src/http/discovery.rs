@@ -28,7 +28,8 @@ use crate::{
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 pub fn serve(server: &Arc<Server>, context: &RequestContext, parts: &[&str]) -> Result<Response<Body>, Status> {
-    let (catalog, remotes) = (server.registry.catalog(), server.registry.extension_servers());
+    let catalog = server.registry.catalog();
+    let remotes = server.registry.extension_servers();
     let is_root = parts.len() == 1;
     if is_root && wants_aggregated(context) {
         return Ok(aggregated(context, &catalog, &remotes, parts[0] == "api"));
@@ -188,7 +189,9 @@ fn aggregated(
 
 fn resource_discovery(resource: &Resource) -> Value {
     let subresource = |subresource: &Subresource| {
-        let (group, version, kind) = (&subresource.group, &subresource.version, &subresource.kind);
+        let group = &subresource.group;
+        let version = &subresource.version;
+        let kind = &subresource.kind;
         json!({
             "subresource": subresource.name, "verbs": subresource.verbs,
             "responseKind": {"group": group, "version": version, "kind": kind},

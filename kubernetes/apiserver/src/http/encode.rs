@@ -122,7 +122,8 @@ impl Encoder {
 
     /// Builds a `Table` from `objects`.
     pub fn rows(&self, objects: &[Object], metadata: Value, with_columns: bool) -> Object {
-        let (table, now) = (self.table(), time::now());
+        let table = self.table();
+        let now = time::now();
         let rows: Vec<Value> = objects.iter().map(|object| table.row(object, now, self.include)).collect();
         let columns = if with_columns { table.definitions() } else { Value::Null };
         let version = format!("meta.k8s.io/{}", self.accepted.form_version);
@@ -285,7 +286,8 @@ impl Encoder {
         }
         let copied = if self.resource.custom.is_some() { Copied::Whole } else { Copied::Item };
         let mut out = Vec::with_capacity(items.iter().map(|item| item.value.len() + 32).sum());
-        let (is_protobuf, now) = (self.accepted.media == Media::Protobuf, time::now());
+        let is_protobuf = self.accepted.media == Media::Protobuf;
+        let now = time::now();
         for item in &items {
             if !is_protobuf {
                 out.push(b',');
@@ -390,7 +392,8 @@ impl Encoder {
         if ends_initial {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
-        let (kind, version) = (&self.resource.kind, self.resource.api_version());
+        let kind = &self.resource.kind;
+        let version = self.resource.api_version();
         self.object_frame("BOOKMARK", json!({"kind": kind, "apiVersion": version, "metadata": metadata}))
     }
 }

@@ -67,7 +67,8 @@ impl Check {
 }
 
 fn checks(server: &Server, path: &str) -> Vec<(&'static str, Check)> {
-    let (registry, started) = (&server.registry, Check::Fixed(server.is_bootstrapped()));
+    let registry = &server.registry;
+    let started = Check::Fixed(server.is_bootstrapped());
     let limits = &registry.config.limits;
     let mut checks =
         vec![("ping", Check::Fixed(true)), ("log", Check::Fixed(true)), ("etcd", Check::Store(limits.health_check))];
@@ -111,7 +112,8 @@ pub async fn serve(server: &Arc<Server>, context: &RequestContext, parts: &[&str
     if readiness_stream::is_requested(&context.target, &context.query, &context.user) {
         return follow(server.clone()).await;
     }
-    let (path, text) = (parts[0], "text/plain; charset=utf-8");
+    let path = parts[0];
+    let text = "text/plain; charset=utf-8";
     let checks = checks(server, path);
     if parts.len() > 1 {
         let wanted = parts[1..].join("/");

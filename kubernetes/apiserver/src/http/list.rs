@@ -27,11 +27,15 @@ const BATCH_BYTES: usize = 1 << 20;
 
 pub async fn chunks(encoder: Encoder, mut listing: ListResult) -> Result<Chunks, Status> {
     let (list, field) = encoder.empty_list(&listing.meta);
-    let (accepted, of) = (encoder.accepted.clone(), type_of(&list));
+    let accepted = encoder.accepted.clone();
+    let of = type_of(&list);
     let item_type = of.as_ref().and_then(|of| of.field(field)?.shape.object().cloned());
     if accepted.media == Media::Protobuf {
         let of = of.ok_or_else(|| Status::new(406, "NotAcceptable", "this list has no protobuf form"))?;
-        let (mut buffered, mut compressed, mut bytes, mut goes_on) = (Vec::new(), Vec::<Box<[u8]>>::new(), 0, true);
+        let mut buffered = Vec::new();
+        let mut compressed = Vec::<Box<[u8]>>::new();
+        let mut bytes = 0;
+        let mut goes_on = true;
         while goes_on && let Some(page) = listing.next().await? {
             let chunk = encode(&encoder, page, item_type.as_ref()).await?;
             let length = chunk.len();
@@ -55,7 +59,8 @@ pub async fn chunks(encoder: Encoder, mut listing: ListResult) -> Result<Chunks,
         let first = stream::iter(std::iter::once(before.into()).chain(buffered)).map(Ok);
         return Ok(first.chain(items(encoder, listing, item_type)).chain(stream::iter([Ok(after.into())])).boxed());
     }
-    let (empty, items) = (document(&Negotiated::json(), &list)?, items(encoder, listing, item_type));
+    let empty = document(&Negotiated::json(), &list)?;
+    let items = items(encoder, listing, item_type);
     if accepted.media == Media::Yaml {
         return yaml(accepted, empty, field, items).await;
     }
@@ -79,7 +84,8 @@ fn items(encoder: Encoder, listing: ListResult, of: Option<TypeRef>) -> Chunks {
 fn batches(page: Vec<Listed>) -> impl Iterator<Item = Vec<Listed>> {
     let mut items = page.into_iter();
     std::iter::from_fn(move || {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while bytes < BATCH_BYTES
             && let Some(item) = items.next()
         {

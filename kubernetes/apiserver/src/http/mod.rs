@@ -231,7 +231,8 @@ pub async fn serve(
         return reject(Refusal::Priority, rand::random_range(5..=15));
     };
     let deadline = if long_running { None } else { Some(Instant::now() + request_timeout(server, &query)?) };
-    let (limit, is_lease) = (server.registry.config.limits.request, renews_lease(&target));
+    let limit = server.registry.config.limits.request;
+    let is_lease = renews_lease(&target);
     let is_write = !matches!(parts.method, http::Method::GET | http::Method::HEAD);
     let flow = server.pool.flow_of(&user, &target.info.namespace);
     // A busy controller would lose its leadership if its Lease queued behind its other requests.
@@ -345,7 +346,8 @@ async fn serve_resource(
     budget: &Arc<Budget>,
     on_offload: impl FnOnce(),
 ) -> Result<Response<Body>, Status> {
-    let (server, context) = (server.clone(), context.clone());
+    let server = server.clone();
+    let context = context.clone();
     let work = Fence::inherited(async move { resources::serve(&server, &context, body).await });
     budget.run(work, on_offload).await?
 }
@@ -384,7 +386,8 @@ fn resumes_volume_watch(target: &ParsedPath, query: &Query) -> bool {
 fn labels<'a>(server: &Server, parts: &Parts, target: &'a ParsedPath) -> Labels<'a> {
     let is_apply =
         parts.headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(APPLY.as_bytes()));
-    let (catalog, info) = (server.registry.catalog(), &target.info);
+    let catalog = server.registry.catalog();
+    let info = &target.info;
     let resource = catalog.find(&info.group, &info.version, &info.resource);
     let is_served = resource
         .is_some_and(|resource| info.subresource.is_empty() || resource.subresource(&info.subresource).is_some());

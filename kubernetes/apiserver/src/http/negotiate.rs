@@ -170,7 +170,9 @@ impl<'a> Clause<'a> {
 
     fn accepted(&self, media: Media, offer: EndpointRestrictions) -> Option<Negotiated> {
         let mut accepted = Negotiated { media, ..Negotiated::json() };
-        let (mut kind, mut group, mut version) = ("", "", "");
+        let mut kind = "";
+        let mut group = "";
+        let mut version = "";
         for (name, value) in &self.parameters {
             match *name {
                 "as" => kind = value,

@@ -23,7 +23,8 @@ pub async fn wait(registry: &Arc<Registry>, info: &RequestInfo) -> Result<(), St
         return Ok(());
     }
     let mut changes = registry.catalog_changed();
-    let (loopback, name) = (LoopbackClient(registry.clone()), format!("{}.{}", info.resource, info.group));
+    let loopback = LoopbackClient(registry.clone());
+    let name = format!("{}.{}", info.resource, info.group);
     let caught_up = async {
         while !is_served() {
             let definition = match loopback.get("apiextensions.k8s.io", "customresourcedefinitions", "", &name).await {

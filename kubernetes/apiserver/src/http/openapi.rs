@@ -86,7 +86,8 @@ pub async fn serve(server: &Arc<Server>, context: &RequestContext, parts: &[&str
     if form(headers, None).is_none() {
         return Err(not_acceptable(&[JSON]));
     }
-    let (of, key) = (server.clone(), path(group, version));
+    let of = server.clone();
+    let key = path(group, version);
     let (text, hash) = run_blocking(move || of.documents.v3(key, &resources)).await?;
     let wanted = context.query.text("hash");
     if !wanted.is_empty() && wanted != hash {
@@ -116,8 +117,9 @@ async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 
 async fn serve_v2(server: &Arc<Server>, headers: &HeaderMap) -> Result<Response<Body>, Status> {
     let form = form(headers, Some(V2_PROTOBUF)).ok_or_else(|| not_acceptable(&[JSON, V2_PROTOBUF]))?;
-    let (of, loopback, remotes) =
-        (server.clone(), LoopbackClient(server.registry.clone()), server.registry.extension_servers());
+    let of = server.clone();
+    let loopback = LoopbackClient(server.registry.clone());
+    let remotes = server.registry.extension_servers();
     let others = remotes.iter().map(|remote| async {
         Some((format!("/{}/", path(&remote.group, &remote.version)), remote.openapi_v2(&loopback).await?))
     });
@@ -166,11 +168,13 @@ impl OpenApiCache {
     /// Returns the URL of each group version's document.
     fn paths(&self, catalog: &Catalog) -> Map<String, Value> {
         let mut documents = self.v3.lock();
-        let (mut paths, mut current) = (Map::new(), HashMap::new());
+        let mut paths = Map::new();
+        let mut current = HashMap::new();
         let descriptions = LazyCell::new(Descriptions::unpack);
         for (group, versions) in catalog.groups() {
             for version in versions {
-                let (path, resources) = (path(&group, &version), resources(catalog, &group, &version));
+                let path = path(&group, &version);
+                let resources = resources(catalog, &group, &version);
                 let fingerprint = fingerprint(&resources);
                 let known = documents.remove(&path).filter(|known| known.fingerprint == fingerprint);
                 let document = known.unwrap_or_else(|| Document {
@@ -188,7 +192,8 @@ impl OpenApiCache {
 
     /// Returns the v3 document of a group version's resources, and its hash.
     fn v3(&self, path: String, resources: &[Arc<Resource>]) -> (Bytes, String) {
-        let (mut documents, fingerprint) = (self.v3.lock(), fingerprint(resources));
+        let mut documents = self.v3.lock();
+        let fingerprint = fingerprint(resources);
         if let Some(Document { fingerprint: known, hash, text: Some(text) }) = documents.get(&path)
             && *known == fingerprint
         {
@@ -298,7 +303,8 @@ mod tests {
 
     #[test]
     fn a_v3_document_is_built_again_only_when_a_crd_changes() {
-        let (cache, view): (_, Arc<dyn View>) = (OpenApiCache::default(), FakeView::new());
+        let cache = OpenApiCache::default();
+        let view: Arc<dyn View> = FakeView::new();
         let read = |generation: i64| {
             let schema = json!({"openAPIV3Schema": {"type": "object", "description": generation.to_string()}});
             let definition = Definition::new(&json!({"metadata": {"uid": "a", "generation": generation},
@@ -308,7 +314,9 @@ mod tests {
             assert!(!resources[0].schema.is_compiled());
             document
         };
-        let (first, again, changed) = (read(1), read(1), read(2));
+        let first = read(1);
+        let again = read(1);
+        let changed = read(2);
         assert_eq!(first.0.as_ptr(), again.0.as_ptr());
         assert_ne!(first.1, changed.1);
     }

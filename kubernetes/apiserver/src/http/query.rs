@@ -88,7 +88,8 @@ impl ListOptions {
 
     fn check(&self) -> Vec<Cause> {
         let mut causes = Vec::new();
-        let (matching, version) = (self.version_match.as_str(), self.resource_version.as_str());
+        let matching = self.version_match.as_str();
+        let version = self.resource_version.as_str();
         let mut forbid = |field: &str, why: &str| causes.push(Cause::forbidden(field, why));
         if self.watch {
             if self.initial_events.is_some() && matching != NOT_OLDER_THAN {

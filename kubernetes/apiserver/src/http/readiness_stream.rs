@@ -89,7 +89,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn responses_share_their_checks_and_end_with_the_first_that_fails() {
-        let (shared, checks, began) = (Arc::new(SharedCheck::default()), Arc::new(AtomicU32::new(0)), Instant::now());
+        let shared = Arc::new(SharedCheck::default());
+        let checks = Arc::new(AtomicU32::new(0));
+        let began = Instant::now();
         let counted = checks.clone();
         let is_ready = move || shared.get(|| std::future::ready(counted.fetch_add(1, Relaxed) < 2));
         let bodies = (0..100).map(|_| response(is_ready.clone(), pending()).into_body().collect());

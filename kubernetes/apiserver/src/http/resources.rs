@@ -152,7 +152,8 @@ impl<'a> Request<'a> {
         if context > revision {
             return Err(too_new(context, revision));
         }
-        let (group, plural) = (&self.resource.group, &self.resource.plural);
+        let group = &self.resource.group;
+        let plural = &self.resource.plural;
         let found = found.ok_or_else(|| Status::not_found(group, plural, &self.context.target.info.name))?;
         self.item(200, &encoder, &found.into()).await
     }
@@ -190,7 +191,8 @@ impl<'a> Request<'a> {
         let encoder = self.encoder(false)?;
         let options = ListOptions::read(&self.context.query, false)?;
         let (selection, prefix) = self.selection(&options).await?;
-        let (registry, detail) = (&self.server.registry, encoder.detail());
+        let registry = &self.server.registry;
+        let detail = encoder.detail();
         let listing = || registry::list::list(registry, self.resource, &prefix, &selection, &options, detail);
         self.list_response(encoder, Box::pin(self.read_list(listing)).await?).await
     }
@@ -340,12 +342,16 @@ impl<'a> Request<'a> {
         let (options, write_options) = self.delete_options(body).await?;
         let write_options = WriteOptions { is_for_collection: true, ..write_options };
         let (selection, prefix) = self.selection(&list_options).await?;
-        let (registry, is_selective) = (&self.server.registry, !selection.is_everything());
+        let registry = &self.server.registry;
+        let is_selective = !selection.is_everything();
         let listing =
             || registry::list::list(registry, self.resource, &prefix, &selection, &list_options, Detail::Whole);
         let mut listing = Box::pin(self.read_list(listing)).await?;
-        let (call, mut deleted, mut bytes) = (self.call(&write_options), Vec::new(), 0);
-        let (mut keeps_deleted, mut limit) = (true, list_options.limit);
+        let call = self.call(&write_options);
+        let mut deleted = Vec::new();
+        let mut bytes = 0;
+        let mut keeps_deleted = true;
+        let mut limit = list_options.limit;
         loop {
             let Some(mut items) = listing.next_whole().await? else {
                 if limit == 0 || listing.meta.continue_token.is_empty() {
@@ -364,7 +370,8 @@ impl<'a> Request<'a> {
                 !registry::is_system_priority_class(self.resource, key.rsplit('/').next().unwrap_or(""))
             });
             let sizes = items.iter().map(|item| item.value.len());
-            let (page_bytes, largest) = (sizes.clone().sum::<usize>(), sizes.fold(1, usize::max));
+            let page_bytes = sizes.clone().sum::<usize>();
+            let largest = sizes.fold(1, usize::max);
             bytes += page_bytes;
             keeps_deleted &=
                 bytes <= budget::PAGE_BYTES || bytes <= DELETED_BYTES_MAX && budget::keep_spare(page_bytes);

@@ -74,7 +74,8 @@ async fn enforce(state: Arc<Mutex<State>>, limit: Duration) {
     state.lock().seat = None;
     loop {
         let deadline = {
-            let (mut state, now) = (state.lock(), Instant::now());
+            let mut state = state.lock();
+            let now = Instant::now();
             let deadline = state.unread_since.unwrap_or(now) + limit;
             if deadline <= now {
                 Refusal::Deadline.count();

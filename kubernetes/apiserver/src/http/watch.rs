@@ -98,7 +98,8 @@ impl Initial {
     async fn next(mut self) -> Result<Encoded, Status> {
         let page = self.listing.next_whole().await?.unwrap_or_default();
         budget::offload_for(page.iter().map(|item| self.encoder.cost(&item.value)).sum()).await;
-        let (revision, is_last) = (self.listing.meta.revision, self.listing.is_over());
+        let revision = self.listing.meta.revision;
+        let is_last = self.listing.is_over();
         let frames = page.iter().map(|item| self.encoder.frame(Kind::Added, &item.value, item.revision));
         let bookmark = (is_last && self.ends_with_bookmark).then(|| self.encoder.bookmark(revision, true));
         let frames = frames.chain(bookmark).flatten().map(|frame| (revision, frame)).collect();
@@ -154,7 +155,8 @@ pub fn response(
     resource: &Resource,
     context: &RequestContext,
 ) -> Response<Body> {
-    let (registry, request) = (&server.registry, &context.parts.extensions);
+    let registry = &server.registry;
+    let request = &context.parts.extensions;
     let mut response = body::response(200, &encoder.accepted.content_type(true), Bytes::new());
     response.extensions_mut().insert(CountsItself);
     let revision = match &start {
@@ -261,7 +263,8 @@ impl Stream {
         if self.ready.len() < 2 {
             return self.ready.pop_front();
         }
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         while let Some(next) = self.ready.get(count).filter(|next| bytes + next.len() <= CHUNK_BYTES) {
             (count, bytes) = (count + 1, bytes + next.len());
         }
@@ -344,7 +347,9 @@ mod tests {
 
     #[test]
     fn bookmarks_of_one_connection_coincide() {
-        let (phase, now, second) = (BookmarkPhase::random(), Instant::now(), Duration::from_secs(1));
+        let phase = BookmarkPhase::random();
+        let now = Instant::now();
+        let second = Duration::from_secs(1);
         for began in (0..200).map(|seconds| now + seconds * second) {
             let first = phase.next(began);
             assert!((began + 30 * second..=began + 90 * second).contains(&first));

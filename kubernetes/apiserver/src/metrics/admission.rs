@@ -88,7 +88,8 @@ pub fn validation_failed(policy: &str, binding: &str, action: &str, message: &st
 }
 
 pub fn mutation(policy: &str, binding: &str, error: Option<&str>, took: Duration) {
-    let (labels, (totals, seconds)) = ([policy, binding, error_type(error)], &ADMISSION.mutating_policies);
+    let labels = [policy, binding, error_type(error)];
+    let (totals, seconds) = &ADMISSION.mutating_policies;
     totals.with_label_values(&labels).inc();
     seconds.with_label_values(&labels).observe(took.as_secs_f64());
 }

@@ -18,7 +18,8 @@ pub enum Refusal {
 const GUARDS: [&str; 6] = ["priority", "request-memory", "deadline", "store-quota", "write-rate", "object-memory"];
 
 pub(super) static REFUSALS: LazyLock<(IntCounterVec, IntGaugeVec)> = LazyLock::new(|| {
-    let (new, help) = ("the name is valid and new", "Requests that a guard has refused or ended.");
+    let new = "the name is valid and new";
+    let help = "Requests that a guard has refused or ended.";
     let counts = register_int_counter_vec!("rudder_refused_requests_total", help, &["guard"]).expect(new);
     // `increase` would miss the first refusals of a series that does not start at 0.
     for guard in GUARDS {

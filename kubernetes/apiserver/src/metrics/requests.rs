@@ -149,7 +149,9 @@ impl Requests {
         [took, admission]: [Duration; 2],
         is_dry_run: bool,
     ) {
-        let (values, code, dry_run) = (labels.values(), response.status(), if is_dry_run { "All" } else { "" });
+        let values = labels.values();
+        let code = response.status();
+        let dry_run = if is_dry_run { "All" } else { "" };
         let series = self.series(self.hasher.hash_one((values, is_dry_run)));
         let total = || self.totals.with_label_values(&[&values[..], &[code.as_str(), dry_run]].concat());
         match COMMON_CODES.iter().position(|common| *common == code) {

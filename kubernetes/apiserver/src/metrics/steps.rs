@@ -41,7 +41,8 @@ static STEPS: LazyLock<Steps> = LazyLock::new(|| {
     let seconds = |name: &str, help: &str, labels: &[&str], buckets: &[f64]| {
         register_histogram_vec!(name, help, labels, buckets.to_vec()).expect(new)
     };
-    let (store, flow) = (["operation", "group", "resource"], ["flow_schema", "priority_level"]);
+    let store = ["operation", "group", "resource"];
+    let flow = ["flow_schema", "priority_level"];
     Steps {
         store_seconds: seconds("etcd_request_duration_seconds", "How long the store took.", &store, &DURATION_BUCKETS),
         store_requests: counter("etcd_requests_total", "Requests to the store.", &store),
@@ -153,7 +154,8 @@ pub fn admission(is_mutating: bool, write: &Attributes, began: Instant, is_rejec
 
 /// Records a webhook call. `rejection` is the error type and the status code that the client gets.
 pub fn webhook(name: &str, is_mutating: bool, write: &Attributes, began: Instant, rejection: Option<(&str, u16)>) {
-    let (step, operation) = (if is_mutating { "admit" } else { "validating" }, write.operation.as_str());
+    let step = if is_mutating { "admit" } else { "validating" };
+    let operation = write.operation.as_str();
     let labels = [name, step, operation, bool_label(rejection.is_some())];
     STEPS.webhook_seconds.with_label_values(&labels).observe(began.elapsed().as_secs_f64());
     if let Some((error, code)) = rejection {

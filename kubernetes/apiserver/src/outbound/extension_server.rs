@@ -73,7 +73,8 @@ impl ExtensionServer {
     /// Connects to an endpoint of the APIService's Service.
     pub async fn dial(&self, view: &dyn View) -> Result<(Connection, String), (&'static str, String)> {
         let service = &self.object["spec"]["service"];
-        let (namespace, name) = (service.text("/namespace"), service.text("/name"));
+        let namespace = service.text("/namespace");
+        let name = service.text("/name");
         let port = service.int("/port").and_then(|port| port.try_into().ok()).unwrap_or(443);
         let (address, port) = resolve_service(view, namespace, name, port, Route::Endpoint).await?;
         let failed = |why: String| (CHECK_FAILED, why);

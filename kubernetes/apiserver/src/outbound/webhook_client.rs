@@ -202,7 +202,8 @@ impl WebhookClient {
             request = request.header(header::AUTHORIZATION, value);
         }
         let request = request.body(Full::new(body)).map_err(|error| failed(error.into()))?;
-        let (client, owned_url) = (self.client.clone(), url.to_owned());
+        let client = self.client.clone();
+        let owned_url = url.to_owned();
         let result = async move {
             let response = client.request(request).await.map_err(|source| WebhookError::Connection {
                 verb,
@@ -253,7 +254,8 @@ mod tests {
 
     #[tokio::test]
     async fn transient_failures_are_retried() {
-        let (codes, times) = ([500, 200, 400], AtomicUsize::new(0));
+        let codes = [500, 200, 400];
+        let times = AtomicUsize::new(0);
         let server = MockServer::start(move |_, _| json!({"code": codes[times.fetch_add(1, Relaxed)]}));
         let server = server.await;
         let view: Arc<dyn View> = FakeView::new();
@@ -273,7 +275,8 @@ mod tests {
         let remote = WebhookClient::new(&Peer { url: server.url(), ..Peer::default() }, &view).unwrap();
         let work = Box::pin(async move {
             budget::offload().await;
-            let (review, within) = (json!({}), Duration::from_secs(60));
+            let review = json!({});
+            let within = Duration::from_secs(60);
             let mut call = Box::pin(remote.post(&review, within));
             let _ = futures::poll!(&mut call);
             calls.recv_timeout(within).is_ok()

@@ -115,7 +115,8 @@ async fn set_available(loopback: &LoopbackClient, local: &Object) -> Result<(), 
 }
 
 async fn run_availability_controller(loopback: LoopbackClient, synced: oneshot::Sender<()>) {
-    let (mut synced, mut is_synced) = (Some(synced), false);
+    let mut synced = Some(synced);
+    let mut is_synced = false;
     let mut known: BTreeMap<String, Arc<Object>> = BTreeMap::new();
     let mut changes = loopback.watch(GROUP, PLURAL);
     let mut checks = tokio::time::interval(CHECK_INTERVAL);

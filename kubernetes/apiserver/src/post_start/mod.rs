@@ -56,16 +56,20 @@ pub async fn start(registry: &Arc<Registry>, port: Option<u16>, tasks: &TaskTrac
     }
     spawn_periodic(registry, tasks, endpoints::RECONCILE_INTERVAL, write_service);
     across_elections(|| ensure(&loopback, ("", "configmaps"), token_tracking(), |_, _| {})).await?;
-    let (repairing, repair) = (registry.clone(), Arc::new(tokio::sync::Mutex::new(repair)));
+    let repairing = registry.clone();
+    let repair = Arc::new(tokio::sync::Mutex::new(repair));
     spawn_periodic(registry, tasks, Repair::interval(registry), move || {
-        let (registry, repair) = (repairing.clone(), repair.clone());
+        let registry = repairing.clone();
+        let repair = repair.clone();
         async move { repair.lock().await.run(&registry).await }
     });
     let identity = identity::Identity::new(registry);
     across_elections(|| identity.renew(&loopback)).await?;
-    let (renewing, identity) = (loopback.clone(), Arc::new(identity));
+    let renewing = loopback.clone();
+    let identity = Arc::new(identity);
     spawn_periodic(registry, tasks, identity::RENEW_INTERVAL, move || {
-        let (loopback, identity) = (renewing.clone(), identity.clone());
+        let loopback = renewing.clone();
+        let identity = identity.clone();
         async move { identity.renew(&loopback).await }
     });
     if let Err(status) = identity::delete_expired(&loopback).await {

@@ -25,7 +25,8 @@ pub async fn create(call: &WriteContext<'_>, mut object: Object) -> Result<Writt
         return put(call, object).await;
     }
     // A second attempt is rare, and text is a much cheaper copy than a clone.
-    let (copy, mut attempts) = (serde_json::to_vec(&object).expect("a JSON value can be written to memory"), 0);
+    let copy = serde_json::to_vec(&object).expect("a JSON value can be written to memory");
+    let mut attempts = 0;
     loop {
         attempts += 1;
         match put(call, object).await {

@@ -205,7 +205,8 @@ pub async fn list(
         .map_err(|why| Status::bad_request(format!("invalid resource version: {why}")))?;
     let is_any = options.resource_version == "0";
     let mut limit = options.limit;
-    let (mut start, mut remaining) = (Vec::new(), None);
+    let mut start = Vec::new();
+    let mut remaining = None;
     let mut at = At::Newest;
     if let Some(position) = position {
         start = [prefix.as_bytes(), position.start.as_bytes()].concat();
@@ -270,7 +271,8 @@ async fn read_from(mut source: Source, query: &Query<'_>) -> Result<ListResult, 
         let meta = ListMeta { revision: source.revision(), ..ListMeta::default() };
         return Ok(ListResult { meta, read: Some(first), rest: Some((source, selection.clone())) });
     }
-    let (mut items, mut bytes) = (Vec::new(), 0);
+    let mut items = Vec::new();
+    let mut bytes = 0;
     while !source.is_over() {
         let wanted = if selection.is_everything() { limit - items.len() } else { usize::MAX };
         let mut page = source.next(selection, wanted).await?.into_iter();
@@ -278,7 +280,8 @@ async fn read_from(mut source: Source, query: &Query<'_>) -> Result<ListResult, 
         bytes += page_bytes;
         let is_full = bytes >= LIMITED_BYTES_MAX || bytes >= budget::PAGE_BYTES && !budget::keep_spare(page_bytes);
         while let Some(item) = page.find_map(|item| item) {
-            let (revision, remaining) = (source.revision(), source.remaining() + page.len() as i64);
+            let revision = source.revision();
+            let remaining = source.remaining() + page.len() as i64;
             if remaining > 0 && (items.len() + 1 == limit || is_full && page.as_slice().iter().all(Option::is_none)) {
                 let start = String::from_utf8_lossy(&next_key(&item.key[prefix.len()..])).into_owned();
                 let remaining = selection.is_everything().then_some(remaining);

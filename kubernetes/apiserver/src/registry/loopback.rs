@@ -54,7 +54,8 @@ impl LoopbackClient {
         options: &'a WriteOptions,
         notes: &'a RequestState,
     ) -> WriteContext<'a> {
-        let (registry, user) = (&self.0, &*LOOPBACK_USER);
+        let registry = &self.0;
+        let user = &*LOOPBACK_USER;
         WriteContext { registry, guard: None, user, resource, subresource, namespace, name, options, notes }
     }
 
@@ -65,9 +66,11 @@ impl LoopbackClient {
         is_new: bool,
     ) -> Result<Arc<Object>, Status> {
         let resource = self.resource(group, plural)?;
-        let (namespace, name) = (object.namespace().to_owned(), object.name().to_owned());
+        let namespace = object.namespace().to_owned();
+        let name = object.name().to_owned();
         let options = options(if group == flow_control::GROUP { flow_control::CONFIG_PRODUCER } else { MANAGER });
-        let (target, notes) = ((namespace.as_str(), if is_new { "" } else { name.as_str() }), RequestState::default());
+        let target = (namespace.as_str(), if is_new { "" } else { name.as_str() });
+        let notes = RequestState::default();
         let call = self.call(&resource, subresource, target, &options, &notes);
         let written = if is_new {
             registry::create(&call, object).await?
@@ -87,8 +90,10 @@ impl LoopbackClient {
         manager: &str,
     ) -> Result<(), Status> {
         let resource = self.resource(group, plural)?;
-        let (namespace, name) = (object.namespace().to_owned(), object.name().to_owned());
-        let (options, notes) = (WriteOptions { force: Some(true), ..options(manager) }, RequestState::default());
+        let namespace = object.namespace().to_owned();
+        let name = object.name().to_owned();
+        let options = WriteOptions { force: Some(true), ..options(manager) };
+        let notes = RequestState::default();
         let call = self.call(&resource, subresource, (&namespace, &name), &options, &notes);
         match registry::update(&call, &registry::Change::Patch(registry::Patch::Apply(object)), false).await {
             Err(status) if !status.is_not_found() => Err(status),
@@ -98,7 +103,8 @@ impl LoopbackClient {
 
     /// Deletes an object, unless it is gone or another one has taken its name.
     pub async fn delete(&self, resource: &Arc<Resource>, object: &Object) -> Result<(), Status> {
-        let (options, notes) = (options(MANAGER), RequestState::default());
+        let options = options(MANAGER);
+        let notes = RequestState::default();
         let call = self.call(resource, "", (object.namespace(), object.name()), &options, &notes);
         let uid = Some(object.uid().to_owned()).filter(|uid| !uid.is_empty());
         match registry::delete(&call, &registry::DeleteOptions { uid, ..Default::default() }).await {
@@ -248,7 +254,8 @@ impl View for LoopbackClient {
         api_version: &'a str,
         kind: &'a str,
     ) -> BoxFuture<'a, Result<Option<TypeRef>, Status>> {
-        let (catalog, (group, _)) = (self.0.catalog(), api_version.split_once('/').unwrap_or_default());
+        let catalog = self.0.catalog();
+        let (group, _) = api_version.split_once('/').unwrap_or_default();
         let of = catalog
             .of_kind(group, kind)
             .find_map(|resource| resource.custom.as_ref()?.schemas.get(api_version).cloned());

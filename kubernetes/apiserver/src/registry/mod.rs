@@ -190,7 +190,8 @@ impl Registry {
     pub fn follow(&self, resource: &Resource, topic: Topic, revision: i64) -> WatchReader {
         let all = resource.stored.as_ref().map(|stored| stored.prefix.clone()).unwrap_or_default();
         let start = || {
-            let (storage, is_reliable) = (self.storage_for(resource), self.is_progress_reliable.clone());
+            let storage = self.storage_for(resource);
+            let is_reliable = self.is_progress_reliable.clone();
             let source = Source::new(storage, all.clone(), is_indexed_by_node(resource), is_reliable);
             Arc::new(SharedWatch::start(source, revision))
         };

@@ -165,8 +165,8 @@ impl WriteContext<'_> {
         let read = codec::decode(&text, &self.resource.schema, Encoding::Json, Strictness::Ignore);
         read.map(|read| read.object).map_err(|error| {
             let Resource { group, version, kind, .. } = &**self.resource;
-            let (of, place) =
-                (format!("{group}/{version}, Kind={kind}"), format!("{}/{}", merged.namespace(), merged.name()));
+            let of = format!("{group}/{version}, Kind={kind}");
+            let place = format!("{}/{}", merged.namespace(), merged.name());
             let why = format!("to proper version: unable to convert unstructured object to {of}: {error}");
             Status::new(500, "", format!("failed to convert new object ({place}; {of}) {why}"))
         })

@@ -110,7 +110,8 @@ mod tests {
     use crate::{catalog::Catalog, config::Config};
 
     fn assert_same_row(resource: &Resource, object: &Object) {
-        let (value, now) = (schema::encode_json(object, &resource.schema), time::now());
+        let value = schema::encode_json(object, &resource.schema);
+        let now = time::now();
         let summary = Summarizer::new(resource).summarize(&value, usize::MAX).unwrap_or_else(|| panic!("{object}"));
         let [whole, part] = [&*value, &summary.fields].map(|value| resource.decode(value, 7).unwrap());
         let row = |object| resource.table().row(object, now, Include::None);
@@ -141,7 +142,8 @@ mod tests {
 
     #[test]
     fn pods_and_jobs_in_any_state_have_the_rows_of_their_summaries() {
-        let (catalog, mut rng) = (Catalog::new(&Config::default()), StdRng::seed_from_u64(1));
+        let catalog = Catalog::new(&Config::default());
+        let mut rng = StdRng::seed_from_u64(1);
         let at = "2020-01-01T00:00:00Z";
         let ended = |code: i32| json!({"terminated": {"exitCode": code, "finishedAt": at, "reason": if code == 0 { "Completed" } else { "" }}});
         let states = [json!({"running": {}}), json!({"waiting": {"reason": "Pulling"}}), ended(0), ended(3), json!({})];
@@ -151,16 +153,18 @@ mod tests {
                 json!({"name": name, "ready": rng.random::<bool>(), "started": rng.random::<bool>(),
                     "restartCount": rng.random_range(0..3), "state": states.choose(&mut rng), "lastState": states.choose(&mut rng)})
             };
-            let (init, main) = (["sidecar", "init"].map(&mut status), ["a", "b"].map(&mut status));
+            let init = ["sidecar", "init"].map(&mut status);
+            let main = ["a", "b"].map(&mut status);
             let conditions = types.map(|name| {
-                let (status, reason) = (["True", "False"].choose(&mut rng), ["SchedulingGated", "A"].choose(&mut rng));
+                let status = ["True", "False"].choose(&mut rng);
+                let reason = ["SchedulingGated", "A"].choose(&mut rng);
                 json!({"type": name, "status": status, "reason": reason})
             });
             let metadata =
                 json!({"name": "a", "creationTimestamp": at, "deletionTimestamp": rng.random_bool(0.2).then_some(at)});
             let containers = json!([{"name": "a", "image": "i"}, {"name": "b", "image": "j"}]);
-            let (phase, reason) =
-                (["Pending", "Running", "Failed"].choose(&mut rng), ["", "NodeLost"].choose(&mut rng));
+            let phase = ["Pending", "Running", "Failed"].choose(&mut rng);
+            let reason = ["", "NodeLost"].choose(&mut rng);
             let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": metadata,
                 "spec": {"nodeName": "n", "containers": containers, "readinessGates": [{"conditionType": "gate"}],
                     "initContainers": [{"name": "sidecar", "restartPolicy": "Always"}, {"name": "init"}]},

@@ -141,7 +141,8 @@ async fn replace(
     let changed = || match change {
         Change::Replace(object) => {
             if !object.uid().is_empty() && object.uid() != old.uid() {
-                let (given, found) = (object.uid(), old.uid());
+                let given = object.uid();
+                let found = old.uid();
                 let key = String::from_utf8_lossy(&stored.key);
                 let why = format!(
                     "StorageError: invalid object, Code: 4, Key: {key}, ResourceVersion: 0, AdditionalErrorMsg: \
@@ -248,7 +249,8 @@ fn completed(call: &WriteContext<'_>, mut object: Object) -> Object {
 }
 
 pub fn check_name(call: &WriteContext<'_>, object: &Object) -> Result<(), Status> {
-    let (given, name) = (object.name(), call.name);
+    let given = object.name();
+    let name = call.name;
     if given == name {
         return Ok(());
     }

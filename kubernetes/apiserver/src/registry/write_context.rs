@@ -53,7 +53,8 @@ impl RequestState {
     }
 
     pub fn warn(&self, warning: impl Into<String>) {
-        let (mut warnings, mut warning) = (self.warnings.lock(), warning.into());
+        let mut warnings = self.warnings.lock();
+        let mut warning = warning.into();
         if warning.len() > WARNING_BYTES_MAX {
             warning = shortened(&warning, WARNING_BYTES_MAX).into();
         }

@@ -65,7 +65,8 @@ impl Edge {
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             self.0.upgraded_by.get_or_init(|| (owner, long_running.clone()));
         }
-        let (counts_itself, is_http2) = (extensions.get::<CountsItself>().is_some(), version == Version::HTTP_2);
+        let counts_itself = extensions.get::<CountsItself>().is_some();
+        let is_http2 = version == Version::HTTP_2;
         response.map(|body| Outgoing {
             body,
             edge: self,

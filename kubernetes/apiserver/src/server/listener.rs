@@ -50,7 +50,8 @@ pub async fn listen(address: SocketAddr, server: &Arc<Server>, tasks: &TaskTrack
     let socket = trust::net::bind_exactly(address, server.registry.config.shares_port).map_err(failed)?;
     let listener = socket.listen(BACKLOG).map_err(failed)?;
     let bound = listener.local_addr().map_err(failed)?;
-    let (server, all) = (server.clone(), tasks.clone());
+    let server = server.clone();
+    let all = tasks.clone();
     tasks.spawn_boxed(async move {
         loop {
             let accepted = tokio::select! {
@@ -92,7 +93,8 @@ async fn serve(stream: TcpStream, address: PeerAddress, connection: Arc<Connecti
     let certificates =
         certificates.map(|chain| PeerCertificates(chain.iter().map(|one| one.clone().into_owned()).collect()));
     let closing = server.registry.stopping.child_token();
-    let (limits, close) = (server.registry.config.limits.clone(), closing.clone());
+    let limits = server.registry.config.limits.clone();
+    let close = closing.clone();
     let streams = limits.streams;
     let revoked = revoked(server.clone(), certificates.clone());
     let edge = Edge::new(server.pool.unsent.clone());
@@ -188,8 +190,10 @@ pub(super) async fn serve_http<F: Future<Output = Response<Body>> + Send + 'stat
 ) {
     let activity = Arc::new(Activity(Mutex::new((0, Instant::now() + HEADER_TIMEOUT))));
     let service = service_fn(|request: Request<Incoming>| {
-        let (edge, version) = (edge.clone(), request.version());
-        let (in_progress, response) = (activity.begin(), handle(request));
+        let edge = edge.clone();
+        let version = request.version();
+        let in_progress = activity.begin();
+        let response = handle(request);
         async move {
             let mut response = edge.response(response.await, version, in_progress);
             keep_out_of_header_table(response.headers_mut());

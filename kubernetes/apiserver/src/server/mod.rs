@@ -256,7 +256,8 @@ impl Handle {
 
     /// Reloads the server's certificates and CAs from `config`. If one is invalid, none is replaced.
     pub async fn renew(&self, config: &Config) -> Result<(), Error> {
-        let (serving, kubelet_tls) = (tls::serving(config)?, KubeletTls::new(config).map_err(tls::tls_error)?);
+        let serving = tls::serving(config)?;
+        let kubelet_tls = KubeletTls::new(config).map_err(tls::tls_error)?;
         dial::tls(config.proxy_client.as_ref(), None).map_err(tls::tls_error)?;
         self.server.authenticator.renew(config).map_err(Error::Authentication)?;
         *self.server.serving.write() = serving;

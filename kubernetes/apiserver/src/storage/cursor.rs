@@ -99,7 +99,8 @@ impl Cursor {
             Source::Packed { packer, all, next } => {
                 // Nothing else in this branch awaits, and a selector may scan every object.
                 tokio::task::yield_now().await;
-                let (mut items, mut bytes) = (Vec::new(), 0);
+                let mut items = Vec::new();
+                let mut bytes = 0;
                 while let Some(packed) = all.get(*next).filter(|_| items.len() < keys && bytes < UNPACKED_BYTES) {
                     let item = packer.unpack(packed);
                     (*next, bytes) = (*next + 1, bytes + item.value.len());
@@ -125,7 +126,8 @@ impl Cursor {
 
     /// Reads a page from the store. An empty page is not necessarily the last.
     async fn page(&mut self, prefix: &str, keys: usize) -> Result<Page, Status> {
-        let (storage, start) = (&self.storage, self.start.clone());
+        let storage = &self.storage;
+        let start = self.start.clone();
         // The last pages extend to the end of the prefix, so that the store determines where the list ends.
         let known = self.remaining.filter(|remaining| *remaining > keys as i64);
         let end = known.and_then(|_| storage.landmarks.lock().ahead(prefix, &start));
@@ -154,7 +156,8 @@ impl Cursor {
 
 /// Cuts a page that is far larger than what a request is charged for it. The rest is read again.
 fn trim(page: &mut Page) {
-    let (mut kept, mut bytes) = (0, 0);
+    let mut kept = 0;
+    let mut bytes = 0;
     for item in &page.items {
         kept += usize::from(bytes < PAGE_BYTES);
         bytes += item.value.len();

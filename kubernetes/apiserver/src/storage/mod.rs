@@ -229,7 +229,8 @@ impl Storage {
         let left = |read: usize| if limit == 0 { usize::MAX } else { limit - read };
         let mut all = self.page(end.clone(), prefix, start, left(0), at).await?;
         while let Some(last) = all.items.last().filter(|_| all.remaining > 0 && left(all.items.len()) > 0) {
-            let (start, at) = (next_key(&last.key), At::Exactly(all.revision));
+            let start = next_key(&last.key);
+            let at = At::Exactly(all.revision);
             let page = self.page(end.clone(), prefix, &start, left(all.items.len()), at).await?;
             all.items.extend(page.items);
             all.remaining = page.remaining;
@@ -345,7 +346,8 @@ impl Storage {
         let value = encrypted.map_err(|why| Status::new(500, "", why))?;
         let mut put = Put::new(key.clone(), value);
         if ttl_seconds > 0 {
-            let (leases, client) = (self.leases.clone(), self.client.clone());
+            let leases = self.leases.clone();
+            let client = self.client.clone();
             let lease = budget::in_own_task(Box::pin(async move { leases.of(&client, ttl_seconds).await })).await;
             put = put.lease(lease.map_err(failure)?);
         }

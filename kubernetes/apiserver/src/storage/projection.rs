@@ -108,10 +108,12 @@ mod tests {
 
     #[test]
     fn merging_and_containing_agree_with_what_is_decoded() {
-        let (value, pointers) = (br#"{"a":{"b":1,"c":2,"other":3},"d":4,"other":5}"#, ["/a", "/a/b", "/a/c", "/d"]);
+        let value = br#"{"a":{"b":1,"c":2,"other":3},"d":4,"other":5}"#;
+        let pointers = ["/a", "/a/b", "/a/c", "/d"];
         let of = |set: usize| Projection::of((0..4_usize).filter(|at| set & (1 << *at) != 0).map(|at| pointers[at]));
         for (first, second) in (1..16).flat_map(|first| (1..16).map(move |second| (first, second))) {
-            let (mut merged, both) = (of(first), of(first | second).read(value));
+            let mut merged = of(first);
+            let both = of(first | second).read(value);
             assert_eq!(merged.contains(&of(second)), merged.read(value) == both, "{first:b} {second:b}");
             merged.merge(&of(second));
             assert_eq!(merged.read(value), both, "{first:b} {second:b}");

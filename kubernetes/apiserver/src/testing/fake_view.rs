@@ -73,7 +73,8 @@ impl FakeView {
         if object.uid().is_empty() {
             object["metadata"]["uid"] = format!("uid-{version}").into();
         }
-        let (object, kind) = (Arc::new(object), kind(group, resource));
+        let object = Arc::new(object);
+        let kind = kind(group, resource);
         let mut state = self.state.lock();
         let key = (kind.clone(), object.namespace().to_owned(), object.name().to_owned());
         state.objects.insert(key, object.clone());

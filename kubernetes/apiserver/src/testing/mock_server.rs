@@ -28,13 +28,16 @@ impl MockServer {
     pub async fn start(answer: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("this machine has a free port");
         let address = listener.local_addr().expect("it listens");
-        let (requests, answer): (Arc<Mutex<Vec<Value>>>, _) = (Arc::default(), Arc::new(answer));
+        let requests: Arc<Mutex<Vec<Value>>> = Arc::default();
+        let answer = Arc::new(answer);
         let seen = requests.clone();
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (seen, answer) = (seen.clone(), answer.clone());
+                let seen = seen.clone();
+                let answer = answer.clone();
                 let service = service_fn(move |request: Request<Incoming>| {
-                    let (seen, answer) = (seen.clone(), answer.clone());
+                    let seen = seen.clone();
+                    let answer = answer.clone();
                     async move {
                         let path = request.uri().path().to_owned();
                         let body = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();

@@ -117,8 +117,8 @@ mod tests {
     #[tokio::test]
     async fn a_self_signed_ca_is_accepted_as_leaf_for_its_own_name() {
         let [(own, key), (other, _)] = [(); 2].map(|()| {
-            let (mut params, key) =
-                (CertificateParams::new(["hook".to_owned()]).unwrap(), KeyPair::generate().unwrap());
+            let mut params = CertificateParams::new(["hook".to_owned()]).unwrap();
+            let key = KeyPair::generate().unwrap();
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             (params.self_signed(&key).unwrap(), key)
         });

@@ -27,9 +27,11 @@ impl Peer {
         let url = match client.get("service").filter(|service| service.is_object()) {
             None => client.text("/url").to_owned(),
             Some(service) => {
-                let (name, namespace, path) =
-                    (service.text("/name"), service.text("/namespace"), service.text("/path"));
-                let (port, path) = (service.int("/port").unwrap_or(443), path.trim_start_matches('/'));
+                let name = service.text("/name");
+                let namespace = service.text("/namespace");
+                let path = service.text("/path");
+                let port = service.int("/port").unwrap_or(443);
+                let path = path.trim_start_matches('/');
                 format!("https://{name}.{namespace}.svc:{port}/{path}")
             }
         };

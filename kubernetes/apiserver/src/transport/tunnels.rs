@@ -88,7 +88,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_call_outlasts_a_dead_tunnel_and_only_its_node_answers_it() {
-        let (tunnels, dead) = (Tunnels::default(), CancellationToken::new());
+        let tunnels = Tunnels::default();
+        let dead = CancellationToken::new();
         let _open = [tunnels.open("a", dead.clone()), tunnels.open("b", CancellationToken::new())];
         tunnels.answer("a", Box::new(tokio::io::empty()));
         let mut call = Box::pin(tunnels.call("a"));

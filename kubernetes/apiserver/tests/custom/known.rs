@@ -38,7 +38,8 @@ pub struct Mismatch<'a> {
 
 impl Mismatch<'_> {
     pub fn known_reason(&self) -> Option<&'static str> {
-        let (recorded, found) = (self.recorded, self.found);
+        let recorded = self.recorded;
+        let found = self.found;
         if recorded.code == NO_RESPONSE && [200, 422].contains(&found.code) && self.step.content_type == JSON_PATCH {
             Some("upstream panics on a JSON patch that meets a null")
         } else if found.code < 300

@@ -137,7 +137,8 @@ async fn an_authorization_webhook_receives_only_selectors_that_apply() {
 async fn a_node_cannot_set_its_pod_cidr() {
     let server = Server::start(|config| config.plugins.push(("NodeRestriction".to_owned(), true))).await;
     let as_node = async |method, path: &str, body: Value| server.ask_as(b"system:node:a", method, path, &body).await.0;
-    let (nodes, own) = ("/api/v1/nodes", "/api/v1/nodes/a");
+    let nodes = "/api/v1/nodes";
+    let own = "/api/v1/nodes/a";
     for spec in [json!({"podCIDR": "10.0.0.0/8"}), json!({"podCIDRs": ["10.0.0.0/8"]})] {
         assert_eq!(as_node(Method::POST, nodes, json!({"metadata": {"name": "a"}, "spec": spec})).await, 403);
     }

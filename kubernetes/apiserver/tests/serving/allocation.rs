@@ -70,7 +70,8 @@ impl Webhook {
         });
         let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
         server.create(path, &json!({"metadata": {"name": "a"}, "webhooks": [hook]})).await;
-        let (path, probe) = (format!("{SERVICES}?dryRun=All"), held(service("probe", 0, 0)));
+        let path = format!("{SERVICES}?dryRun=All");
+        let probe = held(service("probe", 0, 0));
         tokio::join!(soon(async || server.post(&path, &probe).await.0 == 500), async { drop(webhook.next().await) });
         webhook
     }
@@ -131,9 +132,12 @@ async fn a_failed_create_leaves_the_address_to_another_create_of_that_service() 
     assert_taken(&server, 77, 30077).await;
 
     // The other create is stored after the failed one has released the address.
-    let (first, second) = (held(service("b", 78, 0)), held(service("b", 78, 30078)));
-    let (mut failing, mut other) = (Box::pin(server.post(SERVICES, &first)), Box::pin(server.post(SERVICES, &second)));
-    let (refused, allowed) = (webhook.reached_by(&mut failing).await, webhook.reached_by(&mut other).await);
+    let first = held(service("b", 78, 0));
+    let second = held(service("b", 78, 30078));
+    let mut failing = Box::pin(server.post(SERVICES, &first));
+    let mut other = Box::pin(server.post(SERVICES, &second));
+    let refused = webhook.reached_by(&mut failing).await;
+    let allowed = webhook.reached_by(&mut other).await;
     drop(refused);
     assert_eq!(failing.await.0, 500);
     webhook.allow(allowed);
@@ -153,7 +157,8 @@ async fn a_cancelled_write_frees_its_address_and_port() {
     soon(async || !has_address(&server, 77).await).await;
     server.create(SERVICES, &service("b", 77, 30080)).await;
 
-    let (path, slow) = (format!("{SERVICES}/b"), held(service("b", 77, 30081)));
+    let path = format!("{SERVICES}/b");
+    let slow = held(service("b", 77, 30081));
     let mut cancelled = Box::pin(server.merge(&path, &slow));
     let _review = webhook.reached_by(&mut cancelled).await;
     drop(cancelled);
@@ -183,8 +188,10 @@ async fn a_write_whose_response_is_lost_keeps_its_address_and_port() {
 async fn a_second_server_does_not_duplicate_the_allocations_of_a_slow_create() {
     let (first, urls) = start().await;
     let webhook = Webhook::register(&first).await;
-    let (kept, overtaken) = (held(service("a", 77, 30080)), held(service("b", 78, 30081)));
-    let (mut kept, mut overtaken) = (Box::pin(first.post(SERVICES, &kept)), Box::pin(first.post(SERVICES, &overtaken)));
+    let kept = held(service("a", 77, 30080));
+    let overtaken = held(service("b", 78, 30081));
+    let mut kept = Box::pin(first.post(SERVICES, &kept));
+    let mut overtaken = Box::pin(first.post(SERVICES, &overtaken));
     let second = Server::start(|config| config.store.clone_from(&urls)).await;
     let reviews = [webhook.reached_by(&mut kept).await, webhook.reached_by(&mut overtaken).await];
     let third = Server::start(|config| config.store = urls).await;
@@ -211,7 +218,8 @@ async fn concurrent_creates_use_each_port_of_the_range_once() {
 #[tokio::test]
 async fn removing_the_last_finalizer_releases_all_allocations() {
     let (server, _) = start().await;
-    let (path, mut finalized) = (format!("{SERVICES}/a"), service("a", 77, 30080));
+    let path = format!("{SERVICES}/a");
+    let mut finalized = service("a", 77, 30080);
     finalized["metadata"]["finalizers"] = json!(["a.example/hold"]);
     server.create(SERVICES, &finalized).await;
     server.ask(Method::DELETE, &path, "", "").await;
@@ -268,7 +276,8 @@ async fn repair_restores_what_is_missing_and_frees_what_has_leaked() {
 async fn an_external_name_service_does_not_own_the_node_port_that_it_names() {
     let (server, _) = start().await;
     server.create(SERVICES, &service("owner", 77, 30080)).await;
-    let (path, mut external) = (format!("{SERVICES}/a"), service("a", 0, 30080));
+    let path = format!("{SERVICES}/a");
+    let mut external = service("a", 0, 30080);
     external["spec"]["type"] = "ExternalName".into();
     external["spec"]["externalName"] = "a.example".into();
     server.create(SERVICES, &external).await;

@@ -29,7 +29,8 @@ pub async fn start_as(own: apiserver::Identity, handler: fn(Request<Bytes>) -> R
     let mut config = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).unwrap();
     // Go's servers offer HTTP/2. A call that accepts the offer fails here, since it would be tied to one replica.
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    let (tls, listener) = (TlsAcceptor::from(Arc::new(config)), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let tls = TlsAcceptor::from(Arc::new(config));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let service = service_fn(move |request: Request<Incoming>| async move {
         let (head, body) = request.into_parts();

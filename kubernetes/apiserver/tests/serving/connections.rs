@@ -132,7 +132,8 @@ async fn half_closed_connections_end_and_change_nothing() {
 
 #[tokio::test]
 async fn certificates_are_chosen_by_name_and_renewed() {
-    let (outside, new) = (identity("*.api.example"), identity("localhost"));
+    let outside = identity("*.api.example");
+    let new = identity("localhost");
     let listening = Listening::start(|config| config.serving_by_name = vec![(outside.clone(), Vec::new())]).await;
     listening.handshake("one.api.example", &outside, &TLS12).await.unwrap();
 
@@ -190,7 +191,8 @@ async fn a_kubelet_is_known_by_its_subject_or_its_address() {
         ("f", "system:node:f", "elsewhere", &ours, ClientAuth, 3000, 503),
         ("g", "system:node:g", "elsewhere", &ours, ServerAuth, 2000, 503),
     ] {
-        let (mut params, key) = (CertificateParams::new([host.to_owned()]).unwrap(), KeyPair::generate().unwrap());
+        let mut params = CertificateParams::new([host.to_owned()]).unwrap();
+        let key = KeyPair::generate().unwrap();
         params.distinguished_name.push(rcgen::DnType::CommonName, subject);
         (params.extended_key_usages, params.not_after) = (vec![usage], rcgen::date_time_ymd(until, 1, 1));
         let certificates = params.signed_by(&key, issuer).unwrap().pem().into();
@@ -210,7 +212,9 @@ async fn a_kubelet_is_known_by_its_subject_or_its_address() {
 #[tokio::test]
 async fn requests_that_wait_do_not_stall_the_writes_of_their_connection() {
     let listening = Listening::start(|_| {}).await;
-    let (server, flow, name) = (&listening.server, "/apis/flowcontrol.apiserver.k8s.io/v1", json!({"name": "none"}));
+    let server = &listening.server;
+    let flow = "/apis/flowcontrol.apiserver.k8s.io/v1";
+    let name = json!({"name": "none"});
     // The level has no seat, so its requests wait until they time out.
     let response = json!({"type": "Queue", "queuing": {"queues": 1, "handSize": 1, "queueLengthLimit": 100}});
     let limited = json!({"nominalConcurrencyShares": 0, "borrowingLimitPercent": 0, "limitResponse": response});
@@ -228,7 +232,8 @@ async fn requests_that_wait_do_not_stall_the_writes_of_their_connection() {
     tokio::spawn(connection);
     let post = |header: (&str, &str), body: String| {
         let request = Request::post(format!("https://localhost{MAPS}")).header("authorization", "Bearer admin");
-        let (request, mut sender) = (request.header(header.0, header.1).body(body).unwrap(), sender.clone());
+        let request = request.header(header.0, header.1).body(body).unwrap();
+        let mut sender = sender.clone();
         async move { sender.send_request(request).await.unwrap().status() }
     };
     let mut slow: FuturesUnordered<_> =
@@ -271,7 +276,8 @@ async fn a_user_who_leaves_many_responses_unread_waits_and_others_are_served() {
             Request::get(format!("https://localhost{path}")).header("authorization", format!("Bearer {user}"));
         sender.send_request(request.body(String::new()).unwrap()).await.unwrap()
     };
-    let (path, mut unread) = (format!("{MAPS}/large"), Vec::new());
+    let path = format!("{MAPS}/large");
+    let mut unread = Vec::new();
     listening.server.handle.limit_connection_memory(8 << 20);
     while let response = get("a", &format!("{path}?timeout=1s")).await
         && response.status() != 429
@@ -369,7 +375,8 @@ async fn uploads_that_stall_give_up_their_seats() {
 async fn a_slow_upload_outlasts_idle_connections_from_its_address() {
     let listening = Listening::start(|_| {}).await;
     listening.server.handle.limit_connection_memory(512 << 10);
-    let (mut upload, body) = (listening.connect().await, named("slow").to_string());
+    let mut upload = listening.connect().await;
+    let body = named("slow").to_string();
     let head = format!(
         "POST {MAPS} HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nAuthorization: Bearer admin\r\n\
          Content-Type: application/json\r\nContent-Length: {}\r\n\r\n",

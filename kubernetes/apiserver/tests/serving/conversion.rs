@@ -99,8 +99,10 @@ async fn a_field_is_owned_under_its_name_in_each_version() {
 
 #[tokio::test]
 async fn a_policy_gets_its_parameters_in_the_version_that_it_names() {
-    let (server, api_version) = (server_with_things(convert).await, "a.example/v1");
-    let (group, metadata) = ("/apis/admissionregistration.k8s.io/v1", json!({"name": "keys"}));
+    let server = server_with_things(convert).await;
+    let api_version = "a.example/v1";
+    let group = "/apis/admissionregistration.k8s.io/v1";
+    let metadata = json!({"name": "keys"});
     let thing = json!({"apiVersion": api_version, "kind": "Thing", "metadata": metadata, "size": 1});
     server.create("/apis/a.example/v1/things", &thing).await;
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]});

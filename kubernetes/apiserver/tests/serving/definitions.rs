@@ -128,7 +128,8 @@ async fn whole_floats_that_an_earlier_release_stored_are_served_as_integers() {
 
 #[tokio::test]
 async fn a_read_has_the_defaults_of_the_stored_version_only() {
-    let (number, with) = (json!({"type": "integer"}), |n: i64| json!({"type": "integer", "default": n}));
+    let number = json!({"type": "integer"});
+    let with = |n: i64| json!({"type": "integer", "default": n});
     let v1 = version("v1", json!({"one": with(1), "two": number}));
     let server = serving(&[v1, version("v2", json!({"one": number, "two": with(2), "own": number}))]).await;
     let created = server.create("/apis/a.example/v2/things", &thing("v2", json!({"own": 3}))).await;
@@ -171,10 +172,8 @@ async fn apply_cannot_create_objects_of_a_terminating_crd() {
     let server = serving(&[version("v1", json!({}))]).await;
     server.create(THINGS, &thing("v1", json!({"metadata": {"finalizers": ["a.example/stays"]}}))).await;
     server.ask(Method::DELETE, DEFINITION, "", "").await;
-    let (path, body) = (
-        format!("{THINGS}/b?fieldManager=m&dryRun=All"),
-        "{apiVersion: a.example/v1, kind: Thing, metadata: {name: b}}",
-    );
+    let path = format!("{THINGS}/b?fieldManager=m&dryRun=All");
+    let body = "{apiVersion: a.example/v1, kind: Thing, metadata: {name: b}}";
     soon(async || server.ask(Method::PATCH, &path, "application/apply-patch+yaml", body).await.0 == 403).await;
 }
 

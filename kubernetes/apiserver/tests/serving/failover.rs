@@ -31,7 +31,8 @@ fn term(holder: &str, second: u8) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_leader_writes_only_during_its_term() {
     let server = Server::start(|_| {}).await;
-    let (lease, map) = (format!("{LEASES}/l"), format!("{MAPS}/a"));
+    let lease = format!("{LEASES}/l");
+    let map = format!("{MAPS}/a");
     let fence = Fence::new(&server.create(LEASES, &term("a", 0)).await);
     assert_eq!(fenced(&server, &fence, Method::POST, MAPS, named("a")).await, 201);
     server.merge(&lease, &json!({"spec": {"renewTime": "2026-01-01T00:01:00.000000Z"}})).await;
@@ -103,7 +104,8 @@ fn address(host: u8) -> IpAddr {
 
 /// Starts a server that advertises an address, on `store` or on a new one. Returns a remote client and the store's URL.
 async fn serving(host: u8, store: Option<&str>) -> (Server, Client, String) {
-    let (certificate, mut url) = (identity("127.0.0.1"), String::new());
+    let certificate = identity("127.0.0.1");
+    let mut url = String::new();
     let trust = Trust { authorities: Some(certificate.certificates.clone()), identity: None };
     let server = Server::start(|config| {
         url = store.unwrap_or(&config.store[0]).to_owned();

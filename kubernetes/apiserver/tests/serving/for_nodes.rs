@@ -18,14 +18,16 @@ fn certificate(issuer: &Issuer<'_, KeyPair>, user: &str, group: &str) -> Option<
 }
 
 fn authority() -> (String, Issuer<'static, KeyPair>) {
-    let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+    let key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     (params.self_signed(&key).unwrap().pem(), Issuer::new(params, key))
 }
 
 #[tokio::test]
 async fn only_a_certificate_makes_a_node_and_its_waiting_request_ends_with_the_server() {
-    let ((pem, ours), (_, foreign)) = (authority(), authority());
+    let (pem, ours) = authority();
+    let (_, foreign) = authority();
     let server = Server::start(|config| {
         config.client_ca = Some(pem.into_bytes());
         config.token_file = Some("secret,system:node:b,,system:nodes".into());
@@ -33,7 +35,8 @@ async fn only_a_certificate_makes_a_node_and_its_waiting_request_ends_with_the_s
     .await;
     let (arrived, mut arrivals) = mpsc::unbounded_channel();
     let service = tower::service_fn(move |request: Request<Body>| {
-        let (user, waits) = (request.extensions().get::<User>().unwrap().name.clone(), request.uri() == "/nodes/wait");
+        let user = request.extensions().get::<User>().unwrap().name.clone();
+        let waits = request.uri() == "/nodes/wait";
         let arrived = arrived.clone();
         async move {
             if waits {

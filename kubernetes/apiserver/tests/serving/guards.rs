@@ -10,7 +10,8 @@ use crate::{PODS, Server, pod, soon};
 async fn get_permission_does_not_allow_exec_attach_or_port_forward() {
     let server = Server::start(|_| {}).await;
     server.create(PODS, &pod("a")).await;
-    let (rbac, metadata) = ("/apis/rbac.authorization.k8s.io/v1", json!({"name": "reader"}));
+    let rbac = "/apis/rbac.authorization.k8s.io/v1";
+    let metadata = json!({"name": "reader"});
     let rules = json!([{"apiGroups": ["*"], "resources": ["*"], "verbs": ["get"]}]);
     server.create(&format!("{rbac}/clusterroles"), &json!({"metadata": metadata, "rules": rules})).await;
     let binding = json!({
@@ -69,7 +70,8 @@ async fn a_policy_applies_to_the_scale_subresource() {
     let all = "/api/v1/namespaces/default/replicationcontrollers";
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": pod("")["spec"]});
     server.create(all, &json!({"metadata": {"name": "a"}, "spec": {"template": template}})).await;
-    let (group, metadata) = ("/apis/admissionregistration.k8s.io/v1", json!({"name": "few"}));
+    let group = "/apis/admissionregistration.k8s.io/v1";
+    let metadata = json!({"name": "few"});
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["UPDATE"], "resources": ["*/scale"]});
     let spec = json!({
         "matchConstraints": {"resourceRules": [rule]},

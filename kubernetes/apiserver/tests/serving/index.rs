@@ -54,7 +54,8 @@ impl Cluster {
 
     /// A write as another API server would make it. Some objects are large, and some have labels that the index omits.
     fn put(&mut self, number: usize) -> Op {
-        let (key, rng) = (self.key(number), &mut self.rng);
+        let key = self.key(number);
+        let rng = &mut self.rng;
         let mut labels =
             json!({"app": *["a", "b", "c"].choose(rng).unwrap(), "rank": rng.random_range(0..10).to_string()});
         match rng.random_range(0..20) {
@@ -97,13 +98,16 @@ impl Cluster {
 
     /// Compares random lists, and their next pages after further writes.
     async fn compare(&mut self, count: usize, fields: &[&str], rounds: usize) {
-        let (before, mut pages) = (indexed_lists(&self.indexed, self.plural).await, 0);
+        let before = indexed_lists(&self.indexed, self.plural).await;
+        let mut pages = 0;
         for _ in 0..rounds {
-            let (written, rng) = (self.write(count).await, &mut self.rng);
+            let written = self.write(count).await;
+            let rng = &mut self.rng;
             let scope = *["", "", "namespaces/default/"].choose(rng).unwrap();
-            let (labels, fields) = (LABELS.choose(rng).unwrap(), fields.choose(rng).unwrap());
-            let (limit, accept) =
-                ([0, 0, 1, 7, 70].choose(rng).unwrap(), *[JSON, TABLE, METADATA].choose(rng).unwrap());
+            let labels = LABELS.choose(rng).unwrap();
+            let fields = fields.choose(rng).unwrap();
+            let limit = [0, 0, 1, 7, 70].choose(rng).unwrap();
+            let accept = *[JSON, TABLE, METADATA].choose(rng).unwrap();
             let path =
                 format!("/api/v1/{scope}{}?labelSelector={labels}&fieldSelector={fields}&limit={limit}", self.plural);
             let mut page = list(&self.indexed, &path, accept).await;
@@ -139,7 +143,8 @@ fn at_revision_of(list: &Value, path: &str) -> String {
 
 /// All servers of the test program share this counter.
 async fn indexed_lists(server: &Server, plural: &str) -> u64 {
-    let (metrics, series) = (server.get("/metrics").await.1, format!(r#",resource="{plural}"}} "#));
+    let metrics = server.get("/metrics").await.1;
+    let series = format!(r#",resource="{plural}"}} "#);
     let mut lines = metrics.text("").lines().filter(|line| line.starts_with("apiserver_cache_list_total"));
     lines.find_map(|line| line.split_once(&series)?.1.parse().ok()).unwrap_or(0)
 }
@@ -151,7 +156,8 @@ async fn lists_of_pods_match_the_store_through_a_random_history() {
     cluster.compare(400, &fields, 50).await;
 
     // The later rounds come from the cache. Whole objects are the judge of what is made from summaries.
-    let (all, of) = ("/api/v1/pods?limit=0", schema::builtin("meta/v1.PartialObjectMetadataList").unwrap());
+    let all = "/api/v1/pods?limit=0";
+    let of = schema::builtin("meta/v1.PartialObjectMetadataList").unwrap();
     for _ in 0..3 {
         cluster.write(400).await;
         let whole = list(&cluster.indexed, all, JSON).await;

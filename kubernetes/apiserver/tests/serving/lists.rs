@@ -25,7 +25,8 @@ async fn filled_by(text: impl Fn() -> String) -> (Server, Client) {
     let store = Client::connect(urls).unwrap();
     for first in (0..COUNT).step_by(25) {
         let puts = (first..first + 25).map(|number| {
-            let (name, labels) = (format!("m{number:03}"), json!({"hundred": (number / 100).to_string()}));
+            let name = format!("m{number:03}");
+            let labels = json!({"hundred": (number / 100).to_string()});
             let object = json!({
                 "kind": "ConfigMap", "apiVersion": "v1", "data": {"items": text()},
                 "metadata": {"name": name, "namespace": "default", "labels": labels},
@@ -73,7 +74,8 @@ async fn selectors_and_limits_span_storage_pages() {
         ("labelSelector=hundred+in+(0,5)&limit=150", vec![150, 50]),
         ("fieldSelector=metadata.name=m599&limit=1", vec![1]),
     ] {
-        let (mut found, mut token) = (Vec::new(), String::new());
+        let mut found = Vec::new();
+        let mut token = String::new();
         while found.is_empty() || !token.is_empty() {
             let list = server.get(&format!("{MAPS}?{query}&continue={token}")).await.1;
             found.push(list["items"].as_array().unwrap().len());
@@ -97,7 +99,8 @@ async fn a_large_deletecollection_deletes_all_and_returns_a_status() {
 #[tokio::test]
 async fn a_slow_reader_gets_a_consistent_snapshot_or_an_aborted_response() {
     let (server, store) = filled().await;
-    let (slow, slower) = (server.open(MAPS, ("accept", "*/*")).await, server.open(MAPS, ("accept", "*/*")).await);
+    let slow = server.open(MAPS, ("accept", "*/*")).await;
+    let slower = server.open(MAPS, ("accept", "*/*")).await;
     let later = server.create(MAPS, &named("z")).await;
     let list: Value = serde_json::from_slice(&slow.collect().await.unwrap().to_bytes()).unwrap();
     assert_eq!(list.items("/items").len(), COUNT);
@@ -111,7 +114,8 @@ async fn a_long_protobuf_list_that_compresses_well_is_read_only_once() {
     let slow = server.open(MAPS, ("accept", PROTOBUF)).await;
     let later = server.create(MAPS, &named("z")).await;
     store.compact(later.resource_version().parse().unwrap(), true).await.unwrap();
-    let (body, of) = (slow.collect().await.unwrap().to_bytes(), schema::builtin("core/v1.ConfigMapList").unwrap());
+    let body = slow.collect().await.unwrap().to_bytes();
+    let of = schema::builtin("core/v1.ConfigMapList").unwrap();
     let list = codec::decode(&body, &of, Encoding::Protobuf, Strictness::Strict).unwrap().object;
     assert_eq!((list.items("/items").len(), list.text("/items/599/data/items").len()), (COUNT, 48_000));
 }
@@ -119,9 +123,11 @@ async fn a_long_protobuf_list_that_compresses_well_is_read_only_once() {
 #[tokio::test]
 async fn a_long_protobuf_list_is_streamed() {
     let (server, store) = filled_by(|| Alphanumeric.sample_string(&mut rand::rng(), 48_000)).await;
-    let (slow, slower) = (server.open(MAPS, ("accept", PROTOBUF)).await, server.open(MAPS, ("accept", PROTOBUF)).await);
+    let slow = server.open(MAPS, ("accept", PROTOBUF)).await;
+    let slower = server.open(MAPS, ("accept", PROTOBUF)).await;
     let later = server.create(MAPS, &named("z")).await;
-    let (body, of) = (slow.collect().await.unwrap().to_bytes(), schema::builtin("core/v1.ConfigMapList").unwrap());
+    let body = slow.collect().await.unwrap().to_bytes();
+    let of = schema::builtin("core/v1.ConfigMapList").unwrap();
     let list = codec::decode(&body, &of, Encoding::Protobuf, Strictness::Strict).unwrap().object;
     assert_eq!((list.items("/items").len(), list.text("/items/599/metadata/name")), (COUNT, "m599"));
     store.compact(later.resource_version().parse().unwrap(), true).await.unwrap();
@@ -130,7 +136,9 @@ async fn a_long_protobuf_list_is_streamed() {
 
 /// Collects all names page by page, and checks `remainingItemCount` wherever it is set.
 async fn names(server: &Server, path: &str) -> Vec<String> {
-    let (mut names, mut totals, mut token) = (Vec::new(), Vec::new(), String::new());
+    let mut names = Vec::new();
+    let mut totals = Vec::new();
+    let mut token = String::new();
     loop {
         let (code, list) = server.get(&format!("{path}&continue={token}")).await;
         assert_eq!(code, 200, "{list}");
@@ -314,7 +322,8 @@ async fn the_pods_of_a_node_are_listed_while_an_idle_store_reports_no_progress()
     let server =
         Server::start(|config| config.store = vec![relay.insert(Relay::start(&config.store[0], true)).url.clone()])
             .await;
-    let (relay, mut watch) = (relay.unwrap(), server.open(&format!("{MAPS}?watch=1"), ("accept", "*/*")).await);
+    let relay = relay.unwrap();
+    let mut watch = server.open(&format!("{MAPS}?watch=1"), ("accept", "*/*")).await;
     let mut large = pod("a");
     (large["metadata"]["annotations"], large["spec"]["nodeName"]) = (json!({"a": "x".repeat(140_000)}), "n".into());
     server.create(PODS, &large).await;

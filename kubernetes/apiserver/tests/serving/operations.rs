@@ -119,7 +119,8 @@ async fn the_audit_log_shows_protobuf_as_objects_one_event_a_line() {
 #[tokio::test]
 async fn the_audit_log_reads_a_body_only_after_authorization_and_within_the_timeout() {
     let directory = tempfile::tempdir().unwrap();
-    let (policy, log) = (json!({"rules": [{"level": "Request"}]}), Some(directory.path().join("audit.log")));
+    let policy = json!({"rules": [{"level": "Request"}]});
+    let log = Some(directory.path().join("audit.log"));
     let server = Server::start(|config| config.audit = Some(Audit { policy, log, ..Audit::default() })).await;
     for (group, code) in [("nobody", 403), ("system:masters", 504)] {
         let request = Request::post(format!("{MAPS}?timeout=10ms"));
@@ -137,7 +138,8 @@ async fn a_no_op_write_migrates_an_object_to_the_new_storage_version() {
         let schema = json!({"openAPIV3Schema": {"type": "object"}});
         ["v1", "v2"].map(|name| json!({"name": name, "served": true, "storage": name == stored, "schema": schema}))
     };
-    let (definitions, all) = ("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", "/apis/a.example/v1/things");
+    let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let all = "/apis/a.example/v1/things";
     let names = json!({"plural": "things", "kind": "Thing"});
     let spec = json!({"group": "a.example", "scope": "Cluster", "names": names, "versions": versions("v1")});
     server.create(definitions, &json!({"metadata": {"name": "things.a.example"}, "spec": spec})).await;

@@ -8,7 +8,8 @@ use crate::Server;
 #[tokio::test]
 async fn a_bad_strategic_patch_does_not_show_the_stored_object() {
     let server = Server::start(|_| {}).await;
-    let (secrets, password) = ("/api/v1/namespaces/default/secrets", "aHVudGVy");
+    let secrets = "/api/v1/namespaces/default/secrets";
+    let password = "aHVudGVy";
     server.create(secrets, &json!({"metadata": {"name": "a"}, "data": {"password": password}})).await;
     let path = format!("{secrets}/a?fieldValidation=Strict");
     for patch in [r#"{"metadata": {"labels": "mistake"}}"#, r#"{"unknown": "mistake"}"#] {

@@ -23,11 +23,12 @@ async fn with(plugin: &str, settings: Value) -> Server {
 
 #[tokio::test]
 async fn a_flood_of_events_is_refused() {
-    let (version, limit) =
-        ("eventratelimit.admission.k8s.io/v1alpha1", json!({"type": "Namespace", "qps": 1, "burst": 1}));
+    let version = "eventratelimit.admission.k8s.io/v1alpha1";
+    let limit = json!({"type": "Namespace", "qps": 1, "burst": 1});
     let server =
         with("EventRateLimit", json!({"apiVersion": version, "kind": "Configuration", "limits": [limit]})).await;
-    let (path, event) = ("/api/v1/namespaces/default/events", json!({"metadata": {"generateName": "e"}}));
+    let path = "/api/v1/namespaces/default/events";
+    let event = json!({"metadata": {"generateName": "e"}});
     server.create(path, &event).await;
     let denial = "Too many requests: limit reached on type Namespace for key default";
     soon(async || server.post(path, &event).await.1["message"] == denial).await;
@@ -53,7 +54,8 @@ async fn limited_resources_need_a_covering_quota() {
     let settings = json!({"apiVersion": VERSION, "kind": "ResourceQuotaConfiguration", "limitedResources": limited});
     let server = with("ResourceQuota", settings).await;
     server.create(PODS, &pod("plain")).await;
-    let (mut hungry, mut critical) = (pod("hungry"), pod("critical"));
+    let mut hungry = pod("hungry");
+    let mut critical = pod("critical");
     hungry["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": 1}});
     critical["spec"]["priorityClassName"] = "system-node-critical".into();
     assert!(server.post(PODS, &hungry).await.1.text("/message").ends_with("quota to consume: requests.cpu"));
@@ -108,7 +110,8 @@ async fn a_webhook_is_reached_by_its_endpoint_or_its_external_name() {
             urls.clone_from(&config.store);
             config.webhook_route = apiserver::Route::Endpoint;
         });
-        let (server, mut service) = (server.await, json!({"namespace": "default", "name": "a"}));
+        let server = server.await;
+        let mut service = json!({"namespace": "default", "name": "a"});
         if is_external {
             let external = json!({"metadata": service, "spec": {"type": "ExternalName", "externalName": "localhost"}});
             server.create("/api/v1/namespaces/default/services", &external).await;

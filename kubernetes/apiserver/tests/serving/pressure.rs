@@ -95,7 +95,8 @@ async fn large_objects_pass_through_every_verb_and_their_errors_stay_small() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_burst_of_writes_waits_its_turn_beside_the_reads_and_leases_of_its_flow() {
     const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
-    let (server, sending) = (Server::start(|_| {}).await, CancellationToken::new());
+    let server = Server::start(|_| {}).await;
+    let sending = CancellationToken::new();
     server.handle.limit_connection_memory(64 << 20);
     let uploads = (0..300).map(|number| {
         let rest = sending.clone().cancelled_owned().map(move |()| named(&format!("m{number}")).to_string());
@@ -126,7 +127,8 @@ async fn a_watch_is_aborted_only_if_its_unread_initial_events_are_large() {
     let put = client::Put::new("/registry/configmaps/default/a", apiserver::storage::value::encode(&large));
     client::Client::connect(urls).unwrap().put(put).await.unwrap();
     let open = async |path: &str| server.open(&format!("{path}?watch=1"), ("accept", "*/*")).await;
-    let (mut large, mut small) = (open(MAPS).await, open("/api/v1/namespaces").await);
+    let mut large = open(MAPS).await;
+    let mut small = open("/api/v1/namespaces").await;
     // Only a read would show the abort, and it would also prevent it.
     tokio::time::sleep(4 * LIMIT).await;
     assert!(large.frame().await.unwrap().is_err());
@@ -138,8 +140,10 @@ async fn requests_that_need_more_than_the_whole_account_all_succeed() {
     let server = Server::start(|_| {}).await;
     server.handle.limit_connection_memory(256 << 10);
     let client = async |number: usize| {
-        let (name, text) = (format!("m{number}"), "x".repeat(200_000));
-        let (path, only) = (format!("{MAPS}/{name}"), format!("{MAPS}?fieldSelector=metadata.name={name}"));
+        let name = format!("m{number}");
+        let text = "x".repeat(200_000);
+        let path = format!("{MAPS}/{name}");
+        let only = format!("{MAPS}?fieldSelector=metadata.name={name}");
         server.create(MAPS, &json!({"metadata": {"name": name}, "data": {"a": text}})).await;
         assert_eq!(server.merge(&path, &json!({"data": {"b": text}})).await.0, 200);
         assert_eq!((server.get(&path).await.0, server.get(&only).await.0), (200, 200));

@@ -24,7 +24,8 @@ use crate::{PODS, Server, connections::identity, pod};
 
 /// Serves TLS as the node `a` on all ports except 80.
 async fn mock(stream: UnixStream, tls: TlsAcceptor) {
-    let (mut stream, mut head) = (BufReader::new(stream), String::new());
+    let mut stream = BufReader::new(stream);
+    let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
     }
@@ -64,7 +65,8 @@ async fn start_with(change: impl FnOnce(&mut Config, Identity)) -> (Server, Temp
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(&client.certificates).unwrap()).unwrap();
     let verifier = WebPkiClientVerifier::builder(Arc::new(roots)).allow_unauthenticated().build().unwrap();
-    let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+    let key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, "system:node:a");
     let certificate = params.self_signed(&key).unwrap();
     let shown = Identity { certificates: certificate.pem().into_bytes(), key: key.serialize_pem().into_bytes() };
@@ -74,7 +76,8 @@ async fn start_with(change: impl FnOnce(&mut Config, Identity)) -> (Server, Temp
     let tls = TlsAcceptor::from(Arc::new(tls));
 
     let directory = tempfile::tempdir().unwrap();
-    let (socket, file) = (directory.path().join("socket"), directory.path().join("egress.json"));
+    let socket = directory.path().join("socket");
+    let file = directory.path().join("egress.json");
     let listener = UnixListener::bind(&socket).unwrap();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {

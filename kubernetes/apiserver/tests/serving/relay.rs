@@ -20,14 +20,18 @@ pub struct Relay {
 impl Relay {
     pub fn start(store_url: &str, is_open: bool) -> Relay {
         let directory = tempfile::tempdir().unwrap();
-        let (path, store) = (directory.path().join("relay:1"), store_url.trim_start_matches("unix://").to_owned());
-        let (listener, is_open) = (UnixListener::bind(&path).unwrap(), watch::Sender::new(is_open));
+        let path = directory.path().join("relay:1");
+        let store = store_url.trim_start_matches("unix://").to_owned();
+        let listener = UnixListener::bind(&path).unwrap();
+        let is_open = watch::Sender::new(is_open);
         let is_cut = watch::Sender::new(false);
-        let (gate, cut) = (is_open.clone(), is_cut.subscribe());
+        let gate = is_open.clone();
+        let cut = is_cut.subscribe();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let Ok(store) = UnixStream::connect(&store).await else { return };
-                let (relayed, mut cut) = (relay(client, store, gate.clone()), cut.clone());
+                let relayed = relay(client, store, gate.clone());
+                let mut cut = cut.clone();
                 tokio::spawn(async move {
                     tokio::select! {
                         biased;
@@ -50,7 +54,8 @@ impl Relay {
 }
 
 async fn relay(mut client: UnixStream, mut store: UnixStream, is_open: watch::Sender<bool>) {
-    let ((mut from_client, mut to_client), (mut from_store, mut to_store)) = (client.split(), store.split());
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_store, mut to_store) = store.split();
     let requests = async {
         let mut buffer = vec![0; 1 << 16];
         while let Ok(length @ 1..) = from_client.read(&mut buffer).await {

@@ -41,8 +41,9 @@ async fn existing_resources_never_return_404_during_startup() {
     let reserved = tokio::net::TcpSocket::new_v4().unwrap();
     reserved.set_reuseaddr(true).unwrap();
     reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let (address, serving, relay) =
-        (reserved.local_addr().unwrap(), identity("127.0.0.1"), Relay::start(&urls[0], false));
+    let address = reserved.local_addr().unwrap();
+    let serving = identity("127.0.0.1");
+    let relay = Relay::start(&urls[0], false);
     let trust = Trust { authorities: Some(serving.certificates.clone()), identity: None };
     let client = Client::connect(&format!("https://{address}"), &trust, Some(Token::Fixed("admin".into()))).unwrap();
     let starting = Server::start(|config| {

@@ -10,7 +10,8 @@ const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims
 impl Server {
     /// Grants the tenant a verb on a resource in any API group.
     async fn grant(&self, verb: &str, resource: &str) {
-        let (rbac, name) = ("/apis/rbac.authorization.k8s.io/v1", resource.replace('/', "-"));
+        let rbac = "/apis/rbac.authorization.k8s.io/v1";
+        let name = resource.replace('/', "-");
         let rules = json!([{"apiGroups": ["*"], "resources": [resource], "verbs": [verb]}]);
         self.create(&format!("{rbac}/clusterroles"), &json!({"metadata": {"name": name}, "rules": rules})).await;
         let binding = json!({

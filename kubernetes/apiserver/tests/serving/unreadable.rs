@@ -118,7 +118,8 @@ async fn a_selector_deletes_no_malformed_object() {
 #[tokio::test]
 async fn a_terminating_object_becomes_readable_and_waits_for_its_finalizers() {
     let (store, server) = Store::with_server().await;
-    let (path, mut odd) = (format!("{PODS}/odd"), pod("odd"));
+    let path = format!("{PODS}/odd");
+    let mut odd = pod("odd");
     (odd["metadata"]["finalizers"], odd["spec"]["nodeName"]) = (json!(["example.com/a"]), "n".into());
     server.create(PODS, &odd).await;
     // The second and third delete find it terminating, as an earlier release may have left it.
@@ -142,7 +143,8 @@ async fn a_terminating_object_becomes_readable_and_waits_for_its_finalizers() {
 #[tokio::test]
 async fn an_object_that_is_already_terminating_becomes_readable_with_its_next_update() {
     let (store, server) = Store::with_server().await;
-    let (path, mut odd) = (format!("{PODS}/odd"), pod("odd"));
+    let path = format!("{PODS}/odd");
+    let mut odd = pod("odd");
     odd["metadata"]["finalizers"] = json!(["example.com/a"]);
     server.create(PODS, &odd).await;
     assert_eq!(server.ask(Method::DELETE, &path, "", "").await.0, 200);
@@ -158,7 +160,8 @@ async fn a_value_that_may_be_encrypted_is_never_absent_and_never_deleted() {
     let mut bound = pod("odd");
     bound["spec"]["nodeName"] = "n".into();
     let version = server.create(PODS, &bound).await.resource_version().to_owned();
-    let (one, of_node) = (format!("{PODS}/odd"), format!("{PODS}?fieldSelector=spec.nodeName%3Dn"));
+    let one = format!("{PODS}/odd");
+    let of_node = format!("{PODS}?fieldSelector=spec.nodeName%3Dn");
     store.put("pods/default/odd", "noise".to_owned()).await;
     let watch = format!("{of_node}&watch=1&resourceVersion={version}");
     assert_eq!(first_event(server.open(&watch, ("accept", "application/json")).await).await["type"], "ERROR");
@@ -260,7 +263,8 @@ async fn an_unreadable_restriction_refuses_requests_until_it_is_deleted() {
 
 #[tokio::test]
 async fn an_object_with_the_largest_generation_can_be_deleted() {
-    let (server, path) = (Server::start(|_| {}).await, format!("{MAPS}/a"));
+    let server = Server::start(|_| {}).await;
+    let path = format!("{MAPS}/a");
     let metadata = json!({"name": "a", "generation": i64::MAX, "finalizers": ["a.example/stays"]});
     server.create(MAPS, &json!({"metadata": metadata})).await;
     let (code, deleted) = server.ask(Method::DELETE, &path, "", "").await;

@@ -129,7 +129,9 @@ async fn large_objects_are_converted_on_the_pool_and_keep_their_order() {
         store.put(client::Put::new(format!("/registry/configmaps/default/{number}"), value.clone())).await.unwrap();
         value
     };
-    let (large, _, _) = (put(0).await, put(1).await, put(2).await);
+    let large = put(0).await;
+    let _ = put(1).await;
+    let _ = put(2).await;
     let form = ("accept", "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io");
     let mut watch = server.open(&format!("{MAPS}?watch=1"), form).await;
     for number in 3..8 {
@@ -139,7 +141,8 @@ async fn large_objects_are_converted_on_the_pool_and_keep_their_order() {
     let seen = events(&mut watch, 8).await;
     let watched = thread_cpu_time();
     value::decode(&large, 1).unwrap();
-    let (watching, decoding) = (watched - began, thread_cpu_time() - watched);
+    let watching = watched - began;
+    let decoding = thread_cpu_time() - watched;
     assert_eq!(seen.iter().map(|event| event["object"].name()).collect::<String>(), "01234567");
     assert!(watching < decoding, "the watch took {watching:?} on this thread, and one object takes {decoding:?}");
 }
@@ -147,7 +150,8 @@ async fn large_objects_are_converted_on_the_pool_and_keep_their_order() {
 #[tokio::test]
 async fn lists_and_initial_events_hold_a_seat_until_they_are_sent() {
     let (server, _) = crate::lists::filled().await;
-    let (flow, name) = ("/apis/flowcontrol.apiserver.k8s.io/v1", json!({"name": "one"}));
+    let flow = "/apis/flowcontrol.apiserver.k8s.io/v1";
+    let name = json!({"name": "one"});
     // The level lends nothing and borrows nothing, so it has only its own few seats.
     let limited =
         json!({"nominalConcurrencyShares": 1, "borrowingLimitPercent": 0, "limitResponse": {"type": "Reject"}});

@@ -6,8 +6,11 @@ use crate::types::Kind;
 /// The cost of a call without that of its arguments, and the size of its result.
 pub fn call_cost(name: &str, arguments: &[Estimate<'_>]) -> (u64, u64) {
     let at = |at: usize| arguments.get(at).copied().unwrap_or(Estimate::new(0, 0));
-    let (first, second, item) = (at(0).size, at(1).size, at(0).element_size().unwrap_or(0));
-    let (both, pairs) = (first.saturating_add(second), first.saturating_mul(second));
+    let first = at(0).size;
+    let second = at(1).size;
+    let item = at(0).element_size().unwrap_or(0);
+    let both = first.saturating_add(second);
+    let pairs = first.saturating_mul(second);
     // A `dyn` argument may be a string.
     let are_strings = arguments.iter().all(|argument| matches!(argument.kind, Kind::Text | Kind::Bytes | Kind::Other));
     let cost = match name {

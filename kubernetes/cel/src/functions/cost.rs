@@ -10,7 +10,8 @@ const NEW_LIST: u64 = 11;
 const QUERY_BYTES_PER_BYTE: usize = 64;
 
 pub fn charge(name: &str, args: &[Val<'_>], budget: &Budget) -> Result<(), Failure> {
-    let (first, second) = (args.first().unwrap_or(&Val::Null), args.get(1).unwrap_or(&Val::Null));
+    let first = args.first().unwrap_or(&Val::Null);
+    let second = args.get(1).unwrap_or(&Val::Null);
     if let "_==_" | "_!=_" | "_<_" | "_<=_" | "_>_" | "_>=_" = name {
         // Counting the characters of the longer string would be the only work that depends on its length.
         let cost = match (first, second) {
@@ -19,7 +20,8 @@ pub fn charge(name: &str, args: &[Val<'_>], budget: &Budget) -> Result<(), Failu
         };
         return budget.spend(cost);
     }
-    let (a, b) = (size(first, budget)?, size(second, budget)?);
+    let a = size(first, budget)?;
+    let b = size(second, budget)?;
     let count = |at: usize| args.get(at).and_then(Val::as_int).map(|count| u64::try_from(count).unwrap_or(0));
     budget.spend(match name {
         "@in" if second.is_list() => b,

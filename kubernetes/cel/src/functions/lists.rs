@@ -9,7 +9,8 @@ use crate::value::{Index, Result, Val, equal};
 
 /// Concatenates two lists. List type `map` merges by key, with `b` taking precedence, and list type `set` is a union.
 fn concatenate<'a>(a: &Val<'a>, b: &Val<'a>, budget: &Budget) -> Result<'a> {
-    let (mut items, others) = (a.copy_items(budget)?, b.copy_items(budget)?);
+    let mut items = a.copy_items(budget)?;
+    let others = b.copy_items(budget)?;
     let keys = match (a, a.list_type()) {
         (Val::Array(_, Some(rules)), "map") => Some(&rules.list_keys),
         (_, "set") => None,
@@ -136,7 +137,8 @@ fn flatten<'a>(
 }
 
 fn distinct<'a>(list: &Val<'a>, budget: &Budget) -> Result<'a> {
-    let (mut index, mut kept) = (Index::default(), Vec::new());
+    let mut index = Index::default();
+    let mut kept = Vec::new();
     for item in list.copy_items(budget)? {
         if index.insert(item.clone(), kept.len(), budget)?.is_none() {
             kept.push(item);

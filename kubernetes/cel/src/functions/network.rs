@@ -21,7 +21,8 @@ fn address(text: &str) -> std::result::Result<IpAddr, Failure> {
 fn network(text: &str) -> std::result::Result<(IpAddr, u8), Failure> {
     let invalid = || Failure::new(format!("network address parse error during conversion from string: {text:?}"));
     let (start, digits) = text.split_once('/').ok_or_else(invalid)?;
-    let (start, length): (_, u8) = (address(start)?, digits.parse().map_err(|_| invalid())?);
+    let start = address(start)?;
+    let length: u8 = digits.parse().map_err(|_| invalid())?;
     if length > width(start) || length.to_string() != digits { Err(invalid()) } else { Ok((start, length)) }
 }
 

@@ -109,7 +109,8 @@ pub fn call<'a>(name: &str, args: &[Val<'a>], budget: &Budget) -> Option<Result<
             })
         }
         ("replace", [_, _, new, rest @ ..]) => {
-            let (old, new) = (other?, new.as_text()?);
+            let old = other?;
+            let new = new.as_text()?;
             let count = text.matches(old).take(limit(rest.first())).count();
             budget.allocate(count.saturating_mul(new.len())).map(|()| Val::text(text.replacen(old, new, count)))
         }
@@ -212,7 +213,8 @@ fn invalid(kind: char, value: &Val<'_>) -> Failure {
 
 /// Adds thousands separators as in the en-US locale: `1234.5` becomes `1,234.5`.
 fn group_thousands(number: &str) -> String {
-    let (mut text, sign) = (number.to_owned(), usize::from(number.starts_with('-')));
+    let mut text = number.to_owned();
+    let sign = usize::from(number.starts_with('-'));
     let point = number.find('.').unwrap_or(number.len());
     (sign + 1..point).rev().skip(2).step_by(3).for_each(|at| text.insert(at, ','));
     text

@@ -67,7 +67,8 @@ fn mutations_yield_patches_and_apply_configurations() {
         {"patchType": "JSONPatch", "jsonPatch": {"expression": "[JSONPatch{op: 'add', path: '/metadata/labels/' + jsonpatch.escapeKey('a/b'), value: 'x'}]"}},
         {"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": "Object{spec: Object.spec{replicas: object.spec.replicas + 1}}"}},
     ]}}));
-    let (object, none) = (json!({"spec": {"replicas": 1}}), Value::Null);
+    let object = json!({"spec": {"replicas": 1}});
+    let none = Value::Null;
     let input =
         Input { object: &object, old_object: &none, request: &none, params: &none, namespace: &none, authorizer: None };
     assert_eq!(

@@ -35,8 +35,11 @@ pub fn check_source(source: &str) -> Result<(), CompileError> {
         return Err(CompileError::TooLong { size });
     }
     // The dots of the current operand and of the longest earlier one; `outer` has them for the enclosing brackets.
-    let (mut outer, mut chain, mut longest) = (Vec::new(), 0, 0);
-    let (mut rest, mut before) = (source, ' ');
+    let mut outer = Vec::new();
+    let mut chain = 0;
+    let mut longest = 0;
+    let mut rest = source;
+    let mut before = ' ';
     while let Some(character) = rest.chars().next() {
         let mut length = character.len_utf8();
         match character {

@@ -137,7 +137,8 @@ impl Collection {
     async fn add_bucket(&mut self, location: &Location, options: &SourceOptions) -> anyhow::Result<()> {
         self.places.push(location.to_string());
         // The URL may be that of one series, as `rudder backup list` prints it.
-        let (mut location, mut wanted) = (location.clone(), options.from_server.clone());
+        let mut location = location.clone();
+        let mut wanted = options.from_server.clone();
         let last = location.prefix.trim_end_matches('/').rsplit('/').next().unwrap_or_default().to_owned();
         if series::is_name(&last) {
             location.prefix.truncate(location.prefix.len() - last.len() - 1);
@@ -236,7 +237,8 @@ impl Collection {
         }
         let mut periods = BTreeMap::<u64, Period>::new();
         for Coverage { member, span, .. } in self.coverage() {
-            let (revision, written) = (span.last.revision, made[&(member.cluster, span.last.revision)]);
+            let revision = span.last.revision;
+            let written = made[&(member.cluster, span.last.revision)];
             let new = Period { first: span.first.time, written, last: span.last.time, revision };
             let all = periods.entry(member.cluster).or_insert(new);
             (all.first, all.last) = (new.first.min(all.first), new.last.max(all.last));
@@ -297,7 +299,8 @@ impl Collection {
                 && !damaged.contains(&series::name(&covered.series.dir))
         });
         usable.max_by_key(|covered| covered.span.last.revision).map_or_else(String::new, |covered| {
-            let (server, name) = (covered.series.server(), series::name(&covered.series.dir));
+            let server = covered.series.server();
+            let name = series::name(&covered.series.dir);
             format!("\n{server} has {} with no known damage. To use them, add --from-server {name}", covered.span)
         })
     }

@@ -43,7 +43,8 @@ impl Destination {
     /// Begins a series in the backup directory, unless that has the current one. It blocks while the disk hangs.
     pub fn follow(&self) -> anyhow::Result<()> {
         let _alone = FOLLOWING.lock();
-        let (record, mounted) = (self.data_dir.backup_mount(), self.mount_point());
+        let record = self.data_dir.backup_mount();
+        let mounted = self.mount_point();
         let recorded = files::read_if_exists(&record)?.map(PathBuf::from);
         if !self.is_in(&self.dir)? {
             if let Some(disk) = recorded.as_ref().filter(|disk| self.dir.starts_with(disk)) {
@@ -139,7 +140,8 @@ mod tests {
     #[test]
     fn a_start_before_the_mount_writes_nothing_there_and_continues_its_series() {
         let root = tempfile::tempdir().unwrap();
-        let ((to, series), disk) = (started(root.path()), root.path().join("disk"));
+        let (to, series) = started(root.path());
+        let disk = root.path().join("disk");
         fs::write(to.data_dir.backup_mount(), to.dir.to_str().unwrap()).unwrap();
         fs::rename(&to.dir, &disk).unwrap();
         to.link().unwrap();

@@ -148,7 +148,8 @@ pub async fn each_object(
         let store = history::state(&choice, goal, &scratch.join("state"), &progress);
         progress.end();
         let store = store.map_err(|error| anyhow!(series.explain(&error)))?;
-        let (mut skipped, mut has_cluster) = (0, false);
+        let mut skipped = 0;
+        let mut has_cluster = false;
         each_key(&store, "/registry/", |key, value| {
             ensure!(!stop.is_cancelled(), "interrupted");
             let name = std::str::from_utf8(key)?;

@@ -99,7 +99,8 @@ async fn check_claims(options: &SourceOptions, copies: &Copies, failed: &[String
     };
     let mut missing = 0;
     for volume in stored.iter().filter_map(|stored| Volume::read(stored).ok()).filter(|volume| volume.is_bound) {
-        let (namespace, claim) = (&volume.namespace, &volume.claim);
+        let namespace = &volume.namespace;
+        let claim = &volume.claim;
         if failed.contains(&volume.name) {
             timeout(API_TIMEOUT, read_back::request(&client, &volume.name)).await??;
             print(&format!(
@@ -131,7 +132,8 @@ fn describe(series: &Series, problems: &mut Vec<String>) -> anyhow::Result<Strin
     }
     for (index, covered) in series.coverage().enumerate() {
         if index > 0 && covered.chain.bases[0].dir == covered.span.bases[0].dir {
-            let (chain, mut chains) = (covered.chain, covered.member.chains.iter());
+            let chain = covered.chain;
+            let mut chains = covered.member.chains.iter();
             if chains.any(|other| other.number < chain.number && other.manifest.chain == chain.manifest.chain) {
                 text += "  a new timeline: the server did not continue one of those above, as after a rollback\n";
             } else {

@@ -200,7 +200,8 @@ impl Keeper {
             return Self::default();
         };
         let stop = CancellationToken::new();
-        let (stopped, first_save) = (stop.clone(), CancellationToken::new());
+        let stopped = stop.clone();
+        let first_save = CancellationToken::new();
         let saved = first_save.clone();
         let task = host::task::spawn(async move {
             let data_dir = settings.data_dir.clone();
@@ -329,9 +330,11 @@ impl Work {
     /// Saves once more after `stop`: the end of the store's log may have Secrets that only the newest keys decrypt.
     async fn keep_directory(self: Arc<Self>, first_save: CancellationToken, stop: &CancellationToken) {
         let mut report = Report::new("directory");
-        let (mut state, mut seen) = (Directory::default(), Instant::now());
+        let mut state = Directory::default();
+        let mut seen = Instant::now();
         loop {
-            let (work, is_last) = (self.clone(), stop.is_cancelled());
+            let work = self.clone();
+            let is_last = stop.is_cancelled();
             let mut saving = spawn_blocking(move || (work.follow_and_save(&mut state, &mut seen), state, seen));
             let saved = loop {
                 // A disk that hangs gives no event.
@@ -366,7 +369,8 @@ impl Work {
 
     /// Returns up to when the series is complete.
     fn save(&self, state: &mut Directory) -> anyhow::Result<Option<SystemTime>> {
-        let (backup, series) = (&self.settings.backup, &self.destination.series()?);
+        let backup = &self.settings.backup;
+        let series = &self.destination.series()?;
         if state.series != *series {
             *state = Directory { series: series.clone(), began: Some(SystemTime::now()), ..Directory::default() };
         }
@@ -411,7 +415,8 @@ impl Work {
     async fn keep_bucket(self: &Arc<Self>, stop: &CancellationToken) {
         let backup = &self.settings.backup;
         let Some(location) = &backup.storage.backup_s3 else { return };
-        let (mut report, mut mirror) = (Report::new("s3"), Mirror::new(PathBuf::new()));
+        let mut report = Report::new("s3");
+        let mut mirror = Mirror::new(PathBuf::new());
         loop {
             stop.run_until_cancelled(timeout(backup.backup_s3_interval, self.changed.notified())).await;
             let is_last = stop.is_cancelled();
@@ -419,7 +424,8 @@ impl Work {
                 return;
             }
             let upload = async {
-                let (work, series) = (self.clone(), self.destination.series()?);
+                let work = self.clone();
+                let series = self.destination.series()?;
                 if mirror.dir != series {
                     mirror = Mirror::new(series.clone());
                 }
@@ -455,13 +461,16 @@ impl Work {
     }
 
     async fn read_back(&self, stop: &CancellationToken) -> anyhow::Result<()> {
-        let (series, storage) = (self.destination.series()?, &self.settings.backup.storage);
-        let (dir, stop) = (series.clone(), stop.clone());
+        let series = self.destination.series()?;
+        let storage = &self.settings.backup.storage;
+        let dir = series.clone();
+        let stop = stop.clone();
         let damage = spawn_blocking(move || read_back::in_directory(&dir, stop)).await??;
         self.note_read_back("directory", &series, damage).await?;
 
         let Some(location) = &storage.backup_s3 else { return Ok(()) };
-        let (pieces, day) = (self.pieces.lock().clone(), SystemTime::UNIX_EPOCH.elapsed()?.as_secs() / DAY.as_secs());
+        let pieces = self.pieces.lock().clone();
+        let day = SystemTime::UNIX_EPOCH.elapsed()?.as_secs() / DAY.as_secs();
         ensure!(!pieces.is_empty(), "the upload to {location} is not complete yet");
         let damage = read_back::in_bucket(&Bucket::new(location, storage)?, &pieces, day).await?;
         self.note_read_back("s3", &series, damage).await
@@ -470,7 +479,8 @@ impl Work {
     /// Full backups share files, so the next one would rest on the damage. A new series shares nothing.
     async fn note_read_back(&self, target: &str, series: &Path, damage: Option<String>) -> anyhow::Result<()> {
         if let Some(damage) = damage {
-            let (destination, series) = (self.destination.clone(), series.to_owned());
+            let destination = self.destination.clone();
+            let series = series.to_owned();
             spawn_blocking(move || destination.replace(&series)).await?.context(damage.clone())?;
             bail!("{damage}; a new series of backups begins");
         }
@@ -555,7 +565,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let passphrase = dir.path().join("passphrase");
         let work = work(settings(dir.path(), "--backup-passphrase-file", &passphrase));
-        let (pki, series) = (work.settings.data_dir.pki(), work.destination.series().unwrap());
+        let pki = work.settings.data_dir.pki();
+        let series = work.destination.series().unwrap();
         for name in ["ca.crt", "ca.key", "sa.key"] {
             files::write(&pki.join(name), name, 0o600).unwrap();
         }
@@ -571,11 +582,13 @@ mod tests {
     async fn keys_that_change_just_before_the_stop_are_saved() {
         let dir = tempfile::tempdir().unwrap();
         let work = Arc::new(work(settings(dir.path(), "--backup-dir", dir.path())));
-        let (pki, series) = (work.settings.data_dir.pki(), work.destination.series().unwrap());
+        let pki = work.settings.data_dir.pki();
+        let series = work.destination.series().unwrap();
         for name in ["ca.crt", "ca.key", "sa.key"] {
             files::write(&pki.join(name), name, 0o600).unwrap();
         }
-        let (first_save, stop) = (CancellationToken::new(), CancellationToken::new());
+        let first_save = CancellationToken::new();
+        let stop = CancellationToken::new();
         let rotate_and_stop = async {
             first_save.cancelled().await;
             files::write(&pki.join("encryption.json"), "rotated", 0o600).unwrap();
@@ -588,7 +601,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_damaged_series_stays_and_another_begins() {
-        let (dir, stop) = (tempfile::tempdir().unwrap(), CancellationToken::new());
+        let dir = tempfile::tempdir().unwrap();
+        let stop = CancellationToken::new();
         let work = work(settings(dir.path(), "--backup-dir", dir.path()));
         let series = work.destination.series().unwrap();
         let (name, reason, began) = Default::default();

@@ -192,7 +192,8 @@ mod tests {
     #[test]
     fn a_passphrase_replaces_the_plain_versions_and_is_needed_from_then_on() {
         let dir = tempfile::tempdir().unwrap();
-        let (pki, series) = (dir.path().join("pki"), dir.path().join("series"));
+        let pki = dir.path().join("pki");
+        let series = dir.path().join("series");
         files::write(&pki.join("ca.crt"), "certificate", 0o600).unwrap();
         assert!(format!("{:#}", Keys::read_pki(&pki).err().unwrap()).ends_with("ca.key is missing"));
         for name in ["ca.key", "sa.key", "unknown.json"] {

@@ -27,7 +27,8 @@ fn parse_at(text: &str, now: Time) -> Option<Goal> {
 
 /// Reads one or more amounts with units, such as `1 hour 30 minutes` or `2d`.
 fn age(text: &str) -> Option<Duration> {
-    let (mut rest, mut seconds) = (text.trim(), 0.0);
+    let mut rest = text.trim();
+    let mut seconds = 0.0;
     loop {
         let (amount, after) = match rest.split_once(' ') {
             Some(("a" | "an", after)) => ("1", after),

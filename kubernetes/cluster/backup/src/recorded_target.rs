@@ -50,7 +50,8 @@ pub fn write(data_dir: &DataDir, flags: &StorageOptions) -> anyhow::Result<()> {
 
 /// The server's directory and bucket, with its other settings as far as `given` has none. `None` without a record.
 pub fn read(data_dir: &DataDir, given: &StorageOptions) -> anyhow::Result<Option<StorageOptions>> {
-    let (path, given) = (data_dir.backup_target(), given.clone());
+    let path = data_dir.backup_target();
+    let given = given.clone();
     let Some(text) = files::read_if_exists(&path)? else { return Ok(None) };
     let record: Record = serde_json::from_str(&text).with_context(|| path.display().to_string())?;
     let bucket = record.s3.map(|url| url.parse()).transpose();
@@ -84,7 +85,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data_dir = DataDir::at(dir.path());
         let used = |given: &str, from: &[&str]| {
-            let (data, from) = (DataOptions { data_dir: dir.path().into() }, from.iter().map(|place| (*place).into()));
+            let data = DataOptions { data_dir: dir.path().into() };
+            let from = from.iter().map(|place| (*place).into());
             let source = SourceOptions { data, from: from.collect(), from_server: None, storage: flags(given) };
             source.or_recorded().map(|source| format!("{:?}", source.storage))
         };

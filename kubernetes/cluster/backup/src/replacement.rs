@@ -82,7 +82,8 @@ pub struct Lookout {
 
 impl Lookout {
     pub fn new(options: &ClusterOptions, store: &Client, lineage: &Lineage) -> Self {
-        let (flags, branch) = (&options.backup.storage, lineage.branch());
+        let flags = &options.backup.storage;
+        let branch = lineage.branch();
         let directory = Target::in_directory(&flags.dir(&DataDir::at(&options.node.data.data_dir)), branch);
         let bucket = flags.backup_s3.as_ref().map(|location| Target::in_bucket(location, flags, branch));
         let targets = bucket.into_iter().chain([directory]).filter(|_| options.store.is_embedded()).collect();

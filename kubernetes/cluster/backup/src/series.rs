@@ -186,7 +186,8 @@ mod tests {
         let foreign = make(1, "other", "a", 30 * DAY);
         let dead = make(2, "ours", "dead", 8 * DAY);
         make(3, "ours", "a", 2 * DAY);
-        let (earlier, peer) = (make(4, "ours", "a", DAY), make(5, "ours", "b", DAY));
+        let earlier = make(4, "ours", "a", DAY);
+        let peer = make(5, "ours", "b", DAY);
         let own = make(6, "ours", "a", Duration::ZERO);
         expire(&own, &Info::read(&own).unwrap(), None, 2500).unwrap();
         assert!(dead.exists());

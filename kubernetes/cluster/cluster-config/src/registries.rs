@@ -138,7 +138,8 @@ fn tls_lines(tls: &Node) -> anyhow::Result<String> {
     // A JSON string is a TOML string too.
     let file = |node: &Node| {
         let path = Path::new(node.text("tls")?);
-        let (place, shown) = (&node.place, path.display());
+        let place = &node.place;
+        let shown = path.display();
         // Other text is not repeated, since it may be a key that was pasted in.
         ensure!(path.is_absolute(), "{place}: tls: expected the absolute path of a file");
         let metadata = path.metadata().map_err(|error| anyhow!("{place}: tls: cannot open {shown}: {error}"))?;

@@ -67,7 +67,8 @@ pub fn parse(file: &str, text: &str) -> anyhow::Result<Node> {
     let at = |line| Place { file: file.clone(), line };
     // Each open collection, with its anchor and the key that waits for its value.
     let mut open: Vec<(Node, usize, Option<Node>)> = Vec::new();
-    let (mut anchors, mut aliased) = (HashMap::<usize, Node>::new(), 0);
+    let mut anchors = HashMap::<usize, Node>::new();
+    let mut aliased = 0;
     let mut root = None;
     for event in Parser::new_from_str(text) {
         let (event, span) = event.map_err(|error| anyhow!("{}: {}", at(error.marker().line()), error.info()))?;

@@ -71,7 +71,8 @@ pub fn declarations() -> Vec<Declaration> {
 
 pub async fn run(flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
     reject(&flags)?;
-    let (kubeconfig, master) = (flags.get(KUBECONFIG)?, flags.get(connection::MASTER)?);
+    let kubeconfig = flags.get(KUBECONFIG)?;
+    let master = flags.get(connection::MASTER)?;
     let client = connection::connect(kubeconfig.as_deref(), master.as_deref(), "kube-controller-manager")?;
     let options = options(&flags, client.clone())?;
     options.check().map_err(name_the_flag)?;
@@ -133,7 +134,9 @@ pub fn enable_pod_groups(options: &mut Options) {
 fn node_options(flags: &Flags) -> anyhow::Result<NodeOptions> {
     // As upstream, 0 means the default.
     let mask = |flag: TypedFlag<Option<u8>>| flags.get(flag).map(|size| size.filter(|size| *size != 0));
-    let (any, v4, v6) = (mask(MASK_SIZE)?, mask(MASK_SIZE_IPV4)?, mask(MASK_SIZE_IPV6)?);
+    let any = mask(MASK_SIZE)?;
+    let v4 = mask(MASK_SIZE_IPV4)?;
+    let v6 = mask(MASK_SIZE_IPV6)?;
     ensure!(
         any.is_none() || v4.or(v6).is_none() && flags.get(CLUSTER_CIDR)?.len() < 2,
         "{MASK_SIZE} cannot be used with two {CLUSTER_CIDR} ranges, or with {MASK_SIZE_IPV4} or -ipv6"

@@ -87,7 +87,8 @@ async fn accept(listener: TcpListener, acceptor: TlsAcceptor, client: Client, st
         };
         match accepted {
             Ok((stream, _)) => {
-                let (acceptor, client) = (acceptor.clone(), client.clone());
+                let acceptor = acceptor.clone();
+                let client = client.clone();
                 host::task::spawn(async move {
                     let _permit = permit;
                     serve_client(stream, acceptor, client).await;
@@ -236,7 +237,8 @@ mod tests {
         assert_eq!(metrics, (403, 401, 200));
 
         let silent = tower::service_fn(|_| std::future::pending::<Result<Response<Body>, BoxError>>());
-        let (silent, stop) = (Client::over(Service::new(silent)), CancellationToken::new());
+        let silent = Client::over(Service::new(silent));
+        let stop = CancellationToken::new();
         let account = silent.clone();
         let options = controllers::Options::new(silent.clone(), move |_: &str| account.clone());
         let options = controllers::Options { controllers: vec!["job-controller".into()], ..options };

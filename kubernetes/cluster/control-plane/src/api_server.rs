@@ -35,7 +35,9 @@ pub(crate) fn advertised(options: &ClusterOptions) -> anyhow::Result<Option<IpAd
 
 pub fn config(options: &ClusterOptions, node: &Node, keys: &Keys) -> anyhow::Result<apiserver::Config> {
     let Keys { authority, front_proxy, service_accounts } = keys;
-    let (address, domain, hosts) = (node.address, &node.ranges.cluster_domain, hosts(options, node)?);
+    let address = node.address;
+    let domain = &node.ranges.cluster_domain;
+    let hosts = hosts(options, node)?;
     let (store, store_tls) = store::endpoints(&options.store, &DataDir::at(&options.node.data.data_dir));
     // Joining nodes know only the authority's fingerprint, and get its certificate from this chain.
     let mut serving = authority.issue(&Subject { user: "kube-apiserver", groups: &[], hosts: &hosts })?;

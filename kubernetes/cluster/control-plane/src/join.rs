@@ -54,7 +54,8 @@ pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool
         }
         parsed => parsed?,
     };
-    let (disk, state) = (identity::observe(data_dir).await?, State::read(data_dir)?);
+    let disk = identity::observe(data_dir).await?;
+    let state = State::read(data_dir)?;
     let given = token.as_ref().map(|token| plan::Token { id: token.id().to_owned(), is_typed: as_service });
     let is_new = plan::has_new_token(&disk, given.as_ref());
     let reply = match (&state, &token) {
@@ -66,7 +67,8 @@ pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool
     match (join, &state) {
         (Join::Fetch, _) => {}
         (Join::Resume, Some(state)) => {
-            let (_lock, token) = (lock(data_dir, as_service).await?, token_id.or(state.token.clone()));
+            let _lock = lock(data_dir, as_service).await?;
+            let token = token_id.or(state.token.clone());
             return State { stage: joining(options), token, ..state.clone() }.write(data_dir);
         }
         (Join::Start | Join::Resume, _) => {

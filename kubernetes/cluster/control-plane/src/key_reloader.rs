@@ -83,9 +83,11 @@ impl Reloader<'_> {
 pub fn acknowledge_for_node(supervisor: &mut Supervisor, credentials: Credentials, client: Client, node: &Node) {
     let kubelet = node.kubelet.clone();
     supervisor.spawn("keys of the node", move |stop| {
-        let (client, kubelet) = (client.clone(), kubelet.clone());
+        let client = client.clone();
+        let kubelet = kubelet.clone();
         let acknowledge = move |current: Arc<KeyGeneration>, stop: tokio_util::sync::CancellationToken| {
-            let (client, kubelet) = (client.clone(), kubelet.clone());
+            let client = client.clone();
+            let kubelet = kubelet.clone();
             let work = async move {
                 if let Some(announcement) = Announcement::of(&current)? {
                     announcement.acknowledge(&client, &kubelet).await?;

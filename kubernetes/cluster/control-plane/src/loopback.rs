@@ -51,7 +51,8 @@ impl Loopback {
 fn on_this_runtime(service: Service) -> Service {
     let home = Handle::current();
     Service::new(tower::service_fn(move |request: http::Request<api_client::Body>| {
-        let (home, response) = (home.clone(), service.clone().oneshot(request).boxed());
+        let home = home.clone();
+        let response = service.clone().oneshot(request).boxed();
         async move {
             if Handle::current().id() == home.id() {
                 response.await
@@ -68,7 +69,8 @@ fn authenticated(
     user: &str,
     groups: &[&str],
 ) -> Result<Client, certificates::Error> {
-    let (credentials, user) = (credentials.clone(), user.to_owned());
+    let credentials = credentials.clone();
+    let user = user.to_owned();
     let groups: Vec<String> = groups.iter().map(|group| (*group).to_owned()).collect();
     let current = credentials.borrow().clone();
     let issue = move |current: &KeyGeneration| {
@@ -77,7 +79,8 @@ fn authenticated(
     };
     let issued = Arc::new(Mutex::new(issue(&current)?));
     let service = service.clone().map_request(move |mut request: http::Request<api_client::Body>| {
-        let (current, mut issued) = (credentials.borrow().clone(), issued.lock());
+        let current = credentials.borrow().clone();
+        let mut issued = issued.lock();
         // The authority may have been rotated.
         if issued.0 != current.state.generation {
             match issue(&current) {

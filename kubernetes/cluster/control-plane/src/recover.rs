@@ -55,7 +55,9 @@ pub async fn run(
     }
     let lock = data_dir.lock()?;
     let work = data_dir.store().join("recovery");
-    let (member, old, new) = (data_dir.store().join("member"), work.join("old"), work.join("new"));
+    let member = data_dir.store().join("member");
+    let old = work.join("old");
+    let new = work.join("new");
     if state.stage != Stage::Recovering {
         identity::clear_recovery(data_dir)?;
         // A start refuses this stage: it would find no store, or one without the raised revision.

@@ -82,7 +82,8 @@ pub async fn read(
 
 /// An object that is missing is empty.
 fn combine(info: &ConfigMap, services: &ServiceCIDR, node: &Node, remembered: Remembered) -> StoredCluster {
-    let (announced, last) = (cluster_info::ranges(info).ok(), remembered.ranges.as_ref());
+    let announced = cluster_info::ranges(info).ok();
+    let last = remembered.ranges.as_ref();
     let node_cidr = node.spec.pod_cidr.net();
     // The first release wrote the flags of each start into `cluster-info`, wrong ones too.
     let is_in_use =
@@ -239,7 +240,8 @@ mod tests {
 
     #[test]
     fn a_cluster_keeps_its_families() {
-        let (cluster_cidr, service_cidr) = ("10.1.0.0/16".parse().ok(), "10.2.0.0/16".parse().ok());
+        let cluster_cidr = "10.1.0.0/16".parse().ok();
+        let service_cidr = "10.2.0.0/16".parse().ok();
         let stored = StoredCluster { cluster_cidr, service_cidr, ..StoredCluster::default() };
         assert_eq!(resolved("--node-ip 10.0.0.1,fd00::1", &stored), "10.1.0.0/16 10.2.0.0/16");
         assert_eq!(

@@ -177,7 +177,8 @@ pub async fn rewrite(store: &Client, pki: &Path) -> anyhow::Result<usize> {
     let mut rewritten = 0;
     // A write that began under the old key may land behind a pass, so the last pass must find nothing.
     loop {
-        let (mut secrets, mut is_done) = (Secrets::new(store), true);
+        let mut secrets = Secrets::new(store);
+        let mut is_done = true;
         while let Some(page) = secrets.next_page().await? {
             for secret in page.into_iter().filter(|secret| key_name(&secret.value) != current) {
                 is_done = false;
@@ -195,7 +196,8 @@ pub async fn rewrite(store: &Client, pki: &Path) -> anyhow::Result<usize> {
 
 /// Counts the stored Secrets by a description of their encryption.
 pub async fn count_by_key(store: &Client) -> anyhow::Result<BTreeMap<String, usize>> {
-    let (mut counts, mut secrets) = (BTreeMap::new(), Secrets::new(store));
+    let mut counts = BTreeMap::new();
+    let mut secrets = Secrets::new(store);
     while let Some(page) = secrets.next_page().await? {
         for key in page.iter().map(|secret| key_name(&secret.value)) {
             *counts.entry(if key.is_empty() { "in plain text".into() } else { format!("with {key}") }).or_default() +=

@@ -61,7 +61,8 @@ fn ensure_admin_at(path: &Path, server: &str, authority: &Authority, now: Offset
 fn convert_key(path: &Path, text: &str) -> anyhow::Result<()> {
     let config = parse(text).unwrap_or_default();
     let Some(key) = decoded(&config, KEY).and_then(|key| pki::with_sec1_key(&key)) else { return Ok(()) };
-    let (path, before) = (path.canonicalize()?, path.metadata()?);
+    let path = path.canonicalize()?;
+    let before = path.metadata()?;
     let text = text.replace(config.text(KEY), &BASE64_STANDARD.encode(key));
     atomic::replace_owned(&path, text, 0o600, before.uid(), before.gid())?;
     Ok(std::fs::set_permissions(&path, before.permissions())?)
@@ -145,7 +146,8 @@ mod tests {
         use std::os::unix::fs::PermissionsExt as _;
         let directory = tempfile::tempdir().unwrap();
         let authority = Authority::open(directory.path(), "ca", "kubernetes").unwrap();
-        let (path, server) = (directory.path().join("admin.conf"), "https://10.0.0.1:6443");
+        let path = directory.path().join("admin.conf");
+        let server = "https://10.0.0.1:6443";
         let admin = authority.issue(&Subject { user: ADMIN_USER, groups: &[ADMIN_GROUP], hosts: &[] }).unwrap();
         let new = with_certificate(server, authority.certificate(), "rudder", "admin", &admin);
         let config = parse(&new).unwrap();
@@ -184,7 +186,8 @@ mod tests {
     fn a_file_for_system_masters_is_replaced_and_a_current_one_is_kept() {
         let directory = tempfile::tempdir().unwrap();
         let authority = Authority::open(directory.path(), "ca", "kubernetes").unwrap();
-        let (path, server) = (directory.path().join("admin.conf"), "https://10.0.0.1:6443");
+        let path = directory.path().join("admin.conf");
+        let server = "https://10.0.0.1:6443";
         let master = Subject { user: "kubernetes-admin", groups: &["system:masters"], hosts: &[] };
         let old =
             with_certificate(server, authority.certificate(), "rudder", "admin", &authority.issue(&master).unwrap());

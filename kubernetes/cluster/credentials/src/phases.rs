@@ -100,7 +100,8 @@ fn token_key(set: &mut KeyFiles, phase: Option<Phase>) -> anyhow::Result<()> {
     match phase {
         Some(Phase::Trust) => drop(set.files.insert(OTHER_TOKEN_KEY.into(), certificates::new_token_key()?)),
         Some(Phase::Use) => {
-            let (old, new) = (set.get(TOKEN_KEY)?.to_owned(), set.get(OTHER_TOKEN_KEY)?.to_owned());
+            let old = set.get(TOKEN_KEY)?.to_owned();
+            let new = set.get(OTHER_TOKEN_KEY)?.to_owned();
             set.files.extend([(TOKEN_KEY.into(), new), (OTHER_TOKEN_KEY.into(), old)]);
         }
         Some(Phase::Reissue) => {}

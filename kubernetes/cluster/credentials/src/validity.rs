@@ -59,11 +59,13 @@ mod tests {
             let mut authority =
                 if seed % 2 == 0 { of_new_authority(clock()) } else { (truth - year, truth - year + LIFETIME) };
             for _ in 0..6 {
-                let (now, before) = (clock(), authority);
+                let now = clock();
+                let before = authority;
                 authority = of_renewed_authority(authority, now).unwrap_or(authority);
                 assert!(authority.0 <= before.0 && before.1 <= authority.1, "seed {seed}");
                 assert_eq!(of_renewed_authority(authority, now), None, "seed {seed}");
-                let (lasting, brief) = (of_issued(authority, None, now), of_issued(authority, Some(year), now));
+                let lasting = of_issued(authority, None, now);
+                let brief = of_issued(authority, Some(year), now);
                 assert!(contains(lasting, now) && contains(lasting, truth), "seed {seed}");
                 assert!(contains(brief, now) && brief.0 <= truth && brief.0 >= EPOCH, "seed {seed}");
                 assert!(is_current(brief, brief, now), "seed {seed}");

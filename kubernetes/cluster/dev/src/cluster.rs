@@ -43,7 +43,8 @@ pub fn store_endpoint(directory: &Directory) -> String {
 }
 
 pub async fn start_store(directory: &Directory) -> anyhow::Result<Store> {
-    let (client, peer) = (store_endpoint(directory), format!("unix://{}", directory.socket("store-peer.sock")));
+    let client = store_endpoint(directory);
+    let peer = format!("unix://{}", directory.socket("store-peer.sock"));
     let arguments = vec![
         "--name=dev".to_owned(),
         format!("--data-dir={}", directory.path().join("store").display()),
@@ -153,7 +154,8 @@ fn api_server_config(directory: &Directory, keys: &Keys, copied: Option<&Copied>
 fn controller_options(loopback: &Loopback, keys: &Keys) -> anyhow::Result<controllers::Options> {
     const USER_AGENT: &str = "kube-controller-manager";
     let manager = loopback.client("system:kube-controller-manager", &[])?.with_user_agent(USER_AGENT);
-    let (loopback, fallback) = (loopback.clone(), manager.clone());
+    let loopback = loopback.clone();
+    let fallback = manager.clone();
     let accounts = Mutex::new(HashMap::<String, Client>::new());
     let client_for = move |account: &str| {
         let connect = || match loopback.service_account(account) {

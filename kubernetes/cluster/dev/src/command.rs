@@ -47,7 +47,8 @@ impl Signals {
                 continue;
             }
             let mut stream = signal(SignalKind::from_raw(number))?;
-            let (sender, interrupted) = (sender.clone(), interrupted.clone());
+            let sender = sender.clone();
+            let interrupted = interrupted.clone();
             host::task::spawn(async move {
                 while stream.recv().await.is_some() && sender.send(number).await.is_ok() {
                     interrupted.cancel();

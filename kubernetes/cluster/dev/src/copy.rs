@@ -73,7 +73,9 @@ impl Copied {
     }
 
     fn print(&self, read: &export::Summary) {
-        let (revision, objects, nodes) = (read.revision, self.objects, self.nodes.len());
+        let revision = read.revision;
+        let objects = self.objects;
+        let nodes = self.nodes.len();
         eprintln!("This is a copy of revision {revision}, with {objects} objects and {nodes} nodes, now simulated.");
         if read.skipped > 0 {
             eprintln!("Encrypted objects that are left out: {}", read.skipped);

@@ -79,7 +79,8 @@ impl Disk {
     /// Whether the store's files are another member's or another cluster's than the recorded one. The member alone
     /// does not tell: the first members of all clusters have the same id.
     pub(crate) fn has_other_store(&self) -> bool {
-        let (recorded, found) = (self.record().and_then(|record| record.member), self.store.and_then(|it| it.member));
+        let recorded = self.record().and_then(|record| record.member);
+        let found = self.store.and_then(|it| it.member);
         let clusters = self.record().and_then(|record| record.cluster.as_ref()).zip(self.store_cluster.as_ref());
         recorded.zip(found).is_some_and(|(recorded, found)| recorded != found)
             || clusters.is_some_and(|(recorded, found)| recorded != found)

@@ -24,7 +24,8 @@ unsafe extern "C" {
 
 #[unsafe(no_mangle)]
 pub extern "C" fn main() -> c_int {
-    let (mut signals, mut number): (Signals, c_int) = ([0; 16], 0);
+    let mut signals: Signals = [0; 16];
+    let mut number: c_int = 0;
     // SAFETY: all pointers are to values of this frame, as large as the functions need.
     unsafe {
         // With SIGCHLD ignored, the kernel reaps exited children at once.

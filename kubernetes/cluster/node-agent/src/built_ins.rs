@@ -45,13 +45,15 @@ impl BuiltIns {
         let known = stored.as_ref().ok().cloned().flatten().or_else(|| self.disabled());
         // The start has warned of a setting that differs from the cluster's.
         let disabled = resolve(known.as_ref()).or_else(|error| known.clone().ok_or(error))?;
-        let (api, text) = (client.api::<ConfigMap>(), disabled.to_string());
+        let api = client.api::<ConfigMap>();
+        let text = disabled.to_string();
         let written = match stored {
             Err(error) => Err(error),
             Ok(stored) if stored.clone().unwrap_or_default() == disabled => Ok(()),
             Ok(Some(_)) => api.patch(NAMESPACE, NAME, &Patch::Merge(json!({"data": {KEY: text}}))).await.map(drop),
             Ok(None) => {
-                let (metadata, data) = (ObjectMeta::named(NAMESPACE, NAME), [(KEY, text)].into());
+                let metadata = ObjectMeta::named(NAMESPACE, NAME);
+                let data = [(KEY, text)].into();
                 api.create(&ConfigMap { metadata, data, ..ConfigMap::default() }).await.map(drop)
             }
         };
@@ -67,7 +69,8 @@ impl BuiltIns {
 
     /// Follows the cluster's list, and keeps it in `file`. It also updates `wireguard`.
     pub fn follow(&self, supervisor: &mut Supervisor, client: &Client, file: PathBuf, wireguard: Switch) {
-        let (this, client) = (self.clone(), client.clone());
+        let this = self.clone();
+        let client = client.clone();
         supervisor.spawn("disabled parts", move |stop| {
             let follow = this.clone().track(client.clone(), file.clone(), wireguard.clone());
             async move { stop.run_until_cancelled(follow).await.unwrap_or(Ok(())) }

@@ -85,7 +85,8 @@ impl Importer {
         }
         let mut failures = HashMap::new();
         loop {
-            let (listing, before) = (list()?, state.clone());
+            let listing = list()?;
+            let before = state.clone();
             state.retain(|path, _| listing.keys().any(|listed| listed.to_string_lossy() == *path));
             // A file that is still being copied changes between two polls.
             let settled = listing.iter().filter(|(path, version)| previous.get(*path) == Some(version));
@@ -117,7 +118,8 @@ impl Importer {
             }
             self.check_runtime().await?;
             self.names.send_replace(None);
-            let (socket, archive) = (self.socket.clone(), path.clone());
+            let socket = self.socket.clone();
+            let archive = path.clone();
             match tokio::task::spawn_blocking(move || import_file(&socket, &archive)).await? {
                 Ok(names) => {
                     tracing::info!(file, images = names.join(" "), "imported");
@@ -193,7 +195,8 @@ pub fn import(socket: &str, mut archive: File, on_read: impl FnMut()) -> anyhow:
     let feeder = std::thread::spawn(move || input.write_all(&start).and_then(|()| io::copy(&mut archive, &mut input)));
     let importer =
         ctr(socket).args(["import", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
-    let (from, importer) = (reader.stdout.take(), importer.context("ctr"));
+    let from = reader.stdout.take();
+    let importer = importer.context("ctr");
     let result = importer.and_then(|mut importer| {
         let (from, to) = from.zip(importer.stdin.take()).context("no pipe")?;
         let names = image_names(Tee { from, to, on_read });
@@ -229,7 +232,8 @@ impl<R: Read, W: Write, F: FnMut()> Read for Tee<R, W, F> {
 /// The names under which containerd imports the images: from an OCI layout's index, or else from Docker's manifest.
 fn image_names(archive: impl Read) -> anyhow::Result<Vec<String>> {
     let mut archive = tar::Archive::new(io::BufReader::with_capacity(1 << 16, archive));
-    let (mut index, mut manifest) = (Value::Null, Value::Null);
+    let mut index = Value::Null;
+    let mut manifest = Value::Null;
     for entry in archive.entries()? {
         let entry = entry?;
         let target = match entry.path_bytes().strip_prefix(b"./").unwrap_or(&entry.path_bytes()) {
@@ -269,8 +273,9 @@ mod tests {
     use super::*;
 
     fn names(path: &str, content: &Value) -> Vec<String> {
-        let (mut archive, mut header, content) =
-            (tar::Builder::new(Vec::new()), tar::Header::new_gnu(), content.to_string());
+        let mut archive = tar::Builder::new(Vec::new());
+        let mut header = tar::Header::new_gnu();
+        let content = content.to_string();
         header.set_size(content.len() as u64);
         archive.append_data(&mut header, path, content.as_bytes()).unwrap();
         image_names(&archive.into_inner().unwrap()[..]).unwrap()

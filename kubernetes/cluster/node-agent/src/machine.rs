@@ -131,7 +131,8 @@ fn this_machine() -> Machine {
 
 /// `/sys/class/net` would not do: it shows the network namespace that it was mounted in.
 fn cards() -> Vec<String> {
-    let (mut list, mut cards) = (ptr::null_mut(), Vec::new());
+    let mut list = ptr::null_mut();
+    let mut cards = Vec::new();
     // SAFETY: on success `list` is a linked list that stays valid until `freeifaddrs`. Each entry has a name, and an
     // address that is null or, in the family AF_PACKET, a `sockaddr_ll`.
     unsafe {

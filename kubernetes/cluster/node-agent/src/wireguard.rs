@@ -47,7 +47,8 @@ async fn record(flag: Option<bool>, client: &Client, has_key: bool) -> Result<()
     let written = match info {
         Some(_) => api().patch(NAMESPACE, NAME, &Patch::Merge(json!({"data": {KEY: text}}))).await,
         None => {
-            let (metadata, data) = (ObjectMeta::named(NAMESPACE, NAME), [(KEY, text)].into());
+            let metadata = ObjectMeta::named(NAMESPACE, NAME);
+            let data = [(KEY, text)].into();
             api().create(&ConfigMap { metadata, data, ..ConfigMap::default() }).await
         }
     };
@@ -83,7 +84,8 @@ impl Switch {
     /// Follows `cluster-info`. Only an explicit `false` turns encryption off.
     pub fn observe(&self, info: &ConfigMap) {
         self.is_on.send_if_modified(|is_on| {
-            let (before, now) = (*is_on, setting(info).or(*is_on).unwrap_or(false));
+            let before = *is_on;
+            let now = setting(info).or(*is_on).unwrap_or(false);
             if before.unwrap_or(false) != now {
                 tracing::info!("WireGuard between nodes is turned {}", if now { "on" } else { "off" });
             }
@@ -100,7 +102,9 @@ impl Switch {
     pub async fn run(&self, client: Client, network: NodeNetwork, stop: CancellationToken) -> anyhow::Result<()> {
         let mut changes = self.is_on.subscribe();
         loop {
-            let (is_on, client, network) = (*changes.borrow_and_update(), client.clone(), network.clone());
+            let is_on = *changes.borrow_and_update();
+            let client = client.clone();
+            let network = network.clone();
             let running = async {
                 match is_on {
                     None => stop.cancelled().await,

@@ -174,7 +174,8 @@ fn measure(command: &mut Command) -> Result<Usage> {
     let start = Instant::now();
     let pid = command.stdout(Stdio::null()).spawn()?.id() as i32;
     // SAFETY: zeros are a valid `rusage`.
-    let (mut status, mut usage) = (0, unsafe { std::mem::zeroed::<libc::rusage>() });
+    let mut status = 0;
+    let mut usage = unsafe { std::mem::zeroed::<libc::rusage>() };
     // SAFETY: both pointers are valid for the call.
     ensure!(unsafe { libc::wait4(pid, &mut status, 0, &mut usage) } == pid && status == 0, "{command:?} failed");
     let cpu_seconds =

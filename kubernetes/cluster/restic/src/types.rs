@@ -19,7 +19,8 @@ impl fmt::Debug for MasterKey {
 
 impl PartialEq for MasterKey {
     fn eq(&self, other: &Self) -> bool {
-        let (a, b) = (&self.0, &other.0);
+        let a = &self.0;
+        let b = &other.0;
         (&a.encrypt, &a.mac.k, &a.mac.r) == (&b.encrypt, &b.mac.k, &b.mac.r)
     }
 }

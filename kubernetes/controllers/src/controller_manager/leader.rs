@@ -9,11 +9,13 @@ use super::{Error, Options, Settings, run_controllers};
 use crate::runner;
 
 pub async fn run(options: &Settings, identity: &str, stop: CancellationToken) -> Result<(), Error> {
-    let (namespace, name) = (&options.lease.namespace, &options.lease.name);
+    let namespace = &options.lease.namespace;
+    let name = &options.lease.name;
     let lease = LeaderLease::new(options.client.clone(), namespace, name, identity).with_timings(options.lease_timings);
     let leads = runner::leads(name);
     let work = async |term: Term| {
-        let (client, client_for) = (term.fence(&options.client), options.client_for.clone());
+        let client = term.fence(&options.client);
+        let client_for = options.client_for.clone();
         let client_for = Arc::new(move |account: &str| term.fence(&client_for(account)));
         leads.set(1);
         let fenced = Options { client, client_for, ..options.options.clone() };

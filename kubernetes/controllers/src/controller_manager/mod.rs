@@ -77,7 +77,8 @@ async fn run_controllers(options: &Settings, stop: CancellationToken) {
         } else {
             (options.client_for)(descriptor.account)
         };
-        let (name, queue_name) = (descriptor.name, names::queue(descriptor.name));
+        let name = descriptor.name;
+        let queue_name = names::queue(descriptor.name);
         instances.push(runner::Instance {
             controller,
             name,

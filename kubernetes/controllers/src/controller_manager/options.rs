@@ -120,7 +120,9 @@ mod tests {
         let nothing = tower::service_fn(|_| async { Err::<http::Response<api_client::Body>, _>("".into()) });
         let client = Client::over(api_client::Service::new(nothing));
         let mut options = Options::new(client.clone(), move |_| client.clone());
-        let (job, cron, tokens) = ("job-controller", "cronjob-controller", "token-cleaner-controller");
+        let job = "job-controller";
+        let cron = "cronjob-controller";
+        let tokens = "token-cleaner-controller";
         assert!(options.is_enabled(job, true) && !options.is_enabled(tokens, false));
         options.controllers = vec!["*".into(), "-job".into(), "token-cleaner-controller".into()];
         assert!(!options.is_enabled(job, true) && options.is_enabled(tokens, false) && options.is_enabled(cron, true));

@@ -91,7 +91,8 @@ impl Controller for NodeIpam {
         let nodes = view.list::<Node>("");
         let mut used = self.reserved.clone();
         used.extend(nodes.iter().flat_map(|node| &node.spec.pod_cidrs).filter_map(Cidr::net).map(|net| net.trunc()));
-        let (mut plan, mut patches) = (Plan::none(), Vec::new());
+        let mut plan = Plan::none();
+        let mut patches = Vec::new();
         for node in nodes.iter().filter(|node| node.spec.pod_cidrs.is_empty() && !node.is_deleted()) {
             let free = self.ranges.iter().map(|(range, size)| next_free(*range, *size, &used));
             let Some(cidrs) = free.collect::<Option<Vec<_>>>() else {

@@ -43,7 +43,8 @@ impl Controller for PodGc {
 
     fn plan(&self, _key: &Key, view: &View, now: OffsetDateTime) -> Planned {
         let mut pods = view.list::<Pod>("");
-        let (mut deletes, mut missing) = (Vec::new(), MissingNodes::new());
+        let mut deletes = Vec::new();
+        let mut missing = MissingNodes::new();
         for pod in &pods {
             let node_name = &pod.spec.node_name;
             if node_name.is_empty() {
@@ -105,8 +106,9 @@ mod tests {
     fn all_missing_nodes_are_confirmed_in_one_round_of_reads() {
         let pod = |node: usize| Pod::from_json(&json!({"spec": {"nodeName": node.to_string()}})).unwrap();
         let view = (0..3).map(pod).fold(View::fixed(), View::with);
-        let (collector, key, now) =
-            (PodGc { terminated_pod_threshold: None }, Key::default(), OffsetDateTime::UNIX_EPOCH);
+        let collector = PodGc { terminated_pod_threshold: None };
+        let key = Key::default();
+        let now = OffsetDateTime::UNIX_EPOCH;
         let first = collector.plan(&key, &view, now).unwrap();
         let second = collector.plan(&key, &view.after(first), now + time::Duration::seconds(QUARANTINE_SECONDS));
         assert!(matches!(second, Err(Stop::Read(reads)) if reads.len() == 3));

@@ -68,7 +68,8 @@ mod tests {
     #[test]
     fn all_nodes_are_queued_when_the_count_jumps_over_a_boundary() {
         let node = |index: usize| Node::from_json(&json!({"metadata": {"name": format!("n{index}")}})).unwrap();
-        let (watches, changed) = (NodeTtl.watches(), node(0));
+        let watches = NodeTtl.watches();
+        let changed = node(0);
         let queued = |old: Option<&Node>, new: Option<&Node>, size: usize| {
             let view = (0..size).map(node).fold(View::fixed(), View::with);
             Watch::keys_for(&watches, old, new, &view).len()

@@ -157,10 +157,12 @@ impl<'a, O: Owner> ControllerRefManager<'a, O> {
 
     /// The informer may not show yet that the owner is being deleted, so this reads it live.
     fn check_can_adopt(&self, view: &View) -> Result<(), Stop> {
-        let (kind, key) = (O::KIND, Key::from_object(self.owner));
+        let kind = O::KIND;
+        let key = Key::from_object(self.owner);
         let live = view.read(Read::<O>::object(&key.namespace, &key.name))??;
         if live.uid() != self.owner.uid() {
-            let (got, wanted) = (live.uid().into(), self.owner.uid().into());
+            let got = live.uid().into();
+            let wanted = self.owner.uid().into();
             return Err(Stop::retry(AdoptionError::Replaced { kind, key, got, wanted }));
         }
         if live.is_deleted() { Err(Stop::retry(AdoptionError::Deleted { kind, key })) } else { Ok(()) }

@@ -132,7 +132,8 @@ mod tests {
     fn pods_that_were_created_within_seconds_have_a_total_order() {
         let now = schema::time::parse("2026-01-01T12:00:00Z").unwrap();
         let pod = |number: usize| {
-            let (uid, created) = (format!("{:03}", number * 37 % 200), format!("2026-01-01T10:00:0{}Z", number % 3));
+            let uid = format!("{:03}", number * 37 % 200);
+            let created = format!("2026-01-01T10:00:0{}Z", number % 3);
             Arc::new(Pod::from_json(&json!({"metadata": {"uid": uid, "creationTimestamp": created}})).unwrap())
         };
         let mut pods: Vec<_> = (0..200).map(pod).collect();

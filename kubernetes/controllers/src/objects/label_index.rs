@@ -106,7 +106,8 @@ pub fn index_values(namespace: &str, selector: &LabelSelector) -> Vec<Str> {
     // An object has each key once, so a path must not repeat one.
     required.dedup_by_key(|one| one.key().to_owned());
     required.truncate(PATH_LABELS_MAX);
-    let (mut path, mut values) = (root(namespace), Vec::new());
+    let mut path = root(namespace);
+    let mut values = Vec::new();
     for requirement in &required {
         values.push(Str::from(&path));
         path = extended(&path, requirement.key(), &requirement.values()[0]);

@@ -144,7 +144,8 @@ fn expected_count(
     view: &View,
     plan: &mut Plan,
 ) -> Result<Result<ExpectedCount, ExpectedCountError>, Stop> {
-    let (max_unavailable, min_available) = (budget.spec.max_unavailable.as_ref(), budget.spec.min_available.as_ref());
+    let max_unavailable = budget.spec.max_unavailable.as_ref();
+    let min_available = budget.spec.min_available.as_ref();
     match (max_unavailable, min_available) {
         (None, None) => return Ok(Ok(ExpectedCount { pods: 0, desired_healthy: 0 })),
         (None, Some(IntOrString::Int(min))) => {
@@ -152,7 +153,8 @@ fn expected_count(
         }
         _ => {}
     }
-    let (mut scales, mut seen) = (BTreeMap::new(), HashSet::new());
+    let mut scales = BTreeMap::new();
+    let mut seen = HashSet::new();
     for pod in pods {
         let Some(owner) = pod.controller().filter(|owner| seen.insert(&owner.uid)) else { continue };
         match controller_scale(owner, pod.namespace(), view)? {
@@ -223,7 +225,8 @@ fn compute_status(
     plan: &mut Plan,
     now: OffsetDateTime,
 ) -> PodDisruptionBudgetStatus {
-    let (mut disrupted_pods, mut current_healthy) = (Map::new(), 0);
+    let mut disrupted_pods = Map::new();
+    let mut current_healthy = 0;
     for pod in pods.iter().filter(|pod| !pod.is_deleted()) {
         if let Some(evicted_at) = budget.status.disrupted_pods.get(pod.name()) {
             if let Some(left) = until(evicted_at.datetime() + DELETION_TIMEOUT, now) {
@@ -272,7 +275,9 @@ fn set_condition(status: &mut PodDisruptionBudgetStatus, reason: &str, message: 
 fn go_string(selector: &LabelSelector) -> String {
     let labels: String = selector.match_labels.iter().map(|(key, value)| format!("{key}: {value},")).collect();
     let expressions = selector.match_expressions.iter().map(|expression| {
-        let (key, operator, values) = (&expression.key, &expression.operator, expression.values.join(" "));
+        let key = &expression.key;
+        let operator = &expression.operator;
+        let values = expression.values.join(" ");
         format!("LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{values}],}},")
     });
     let expressions: String = expressions.collect();
@@ -300,7 +305,8 @@ mod tests {
     #[test]
     fn a_custom_controller_with_the_kind_of_a_built_in_one_is_looked_up_by_discovery() {
         let set = StatefulSet::from_json(&json!({"metadata": {"name": "a", "uid": "1"}})).unwrap();
-        let (owner, view) = (set.controller_reference(), View::fixed().with(set));
+        let owner = set.controller_reference();
+        let view = View::fixed().with(set);
         assert!(matches!(controller_scale(&owner, "", &view), Ok(Ok(Some(_)))));
         let custom = OwnerReference { api_version: "apps.example.com/v1".into(), uid: "2".into(), ..owner };
         assert!(matches!(controller_scale(&custom, "", &view), Err(Stop::Read(_))));

@@ -32,7 +32,8 @@ impl Executor<'_> {
         for event in &plan.events {
             self.record(event, "");
         }
-        let (mut outcome, mut failure) = (Outcome::default(), None);
+        let mut outcome = Outcome::default();
+        let mut failure = None;
         self.steps(plan.steps, &mut outcome, &mut failure).await;
         for write in plan.then.map(|then| then(&outcome)).unwrap_or_default() {
             if let Err(error) = self.write(&write, &mut Outcome::default()).await {

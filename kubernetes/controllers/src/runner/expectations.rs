@@ -114,8 +114,10 @@ mod tests {
     async fn of_consecutive_revisions_of_one_informer_the_highest_is_kept() {
         let silent = tower::service_fn(|_| std::future::pending::<Result<http::Response<Body>, BoxError>>());
         let client = Client::over(Service::new(silent));
-        let (pods, nodes) = (client.informer::<Pod>().erase(), client.informer::<Node>().erase());
-        let (expectations, key) = (Expectations::default(), Key::new("default", "a"));
+        let pods = client.informer::<Pod>().erase();
+        let nodes = client.informer::<Node>().erase();
+        let expectations = Expectations::default();
+        let key = Key::new("default", "a");
         for (informer, revision) in [(&pods, 5), (&pods, 10), (&pods, 9), (&nodes, 7), (&pods, 11)] {
             expectations.expect(&key, informer, Expectation::Revision(revision));
         }

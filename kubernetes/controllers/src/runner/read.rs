@@ -94,7 +94,8 @@ impl Read<Value> {
 
 impl Read<Vec<Value>> {
     pub fn json_list(resource: &Resource, namespace: &str) -> Self {
-        let (resource, selection) = (resource.clone(), Selection::all().namespace(namespace));
+        let resource = resource.clone();
+        let selection = Selection::all().namespace(namespace);
         Self::new(
             resource.path(namespace, ""),
             |client| async move { Ok(client.list(&resource, &selection).await?.items) },
@@ -114,7 +115,8 @@ impl Read<PartialObjectMetadata> {
 impl Read<Vec<PartialObjectMetadata>> {
     /// The objects have only what [`Client::list_names`] keeps.
     pub fn metadata_list(resource: &Resource, namespace: &str) -> Self {
-        let (resource, selection) = (resource.clone(), Selection::all().namespace(namespace));
+        let resource = resource.clone();
+        let selection = Selection::all().namespace(namespace);
         Self::new(resource.path(namespace, ""), |client| async move { client.list_names(&resource, &selection).await })
     }
 }

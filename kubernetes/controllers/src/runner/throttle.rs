@@ -58,7 +58,8 @@ impl<K: Clone + Eq + Hash> Throttle<K> {
         if period < PERIOD_MIN {
             return;
         }
-        let (mut buckets, now) = (self.buckets.lock(), Instant::now());
+        let mut buckets = self.buckets.lock();
+        let now = Instant::now();
         // Dropping the full buckets before the map would grow keeps it as small as the set of busy keys.
         if buckets.len() == buckets.capacity() {
             buckets.retain(|_, bucket| bucket.full_at > now);
@@ -73,7 +74,8 @@ impl<K: Clone + Eq + Hash> Throttle<K> {
     /// Like [`Throttle::take`], for a sync that updated a summary of many pods.
     pub fn take_for_update(&self, key: &K, period: Duration) {
         self.take(key, period.max(UPDATE_PERIOD));
-        let (mut shared, now) = (self.shared_full_at.lock(), Instant::now());
+        let mut shared = self.shared_full_at.lock();
+        let now = Instant::now();
         let empty_from = now + SHARED_PERIOD * SHARED_BURST;
         let full_at = (shared.map_or(now, |at| at.max(now)) + SHARED_PERIOD).min(empty_from + PAUSE_MAX);
         *shared = Some(full_at);
@@ -97,7 +99,8 @@ mod tests {
 
     /// How many objects the syncs of one key read while each of its objects changes, one in each millisecond.
     async fn objects_read(objects: usize) -> usize {
-        let (throttle, end) = (Throttle::default(), Instant::now() + Duration::from_millis(objects as u64));
+        let throttle = Throttle::default();
+        let end = Instant::now() + Duration::from_millis(objects as u64);
         let mut read = 0;
         while Instant::now() < end {
             throttle.take(&(), period_for(objects));
@@ -109,7 +112,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn ten_times_the_objects_cost_at_most_eleven_times_the_work() {
-        let (small, large) = (objects_read(15_000).await, objects_read(150_000).await);
+        let small = objects_read(15_000).await;
+        let large = objects_read(150_000).await;
         assert!(large <= 11 * small, "{small} {large}");
     }
 

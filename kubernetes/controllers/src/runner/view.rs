@@ -177,7 +177,8 @@ impl View {
 
     /// Like [`View::read`] for many reads, which the runner sends concurrently.
     pub fn read_all<T: Send + Sync + 'static>(&self, reads: Vec<Read<T>>) -> Result<Vec<Response<T>>, Stop> {
-        let (mut responses, mut pending) = (Vec::new(), Vec::new());
+        let mut responses = Vec::new();
+        let mut pending = Vec::new();
         for read in reads {
             match self.responses.get(&read.request.id) {
                 Some(response) => responses.push(downcast(response.clone())),

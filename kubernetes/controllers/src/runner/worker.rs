@@ -277,11 +277,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_wait_for_expectations_is_not_a_stall() {
         let silent = tower::service_fn(|_| std::future::pending::<Result<http::Response<Body>, BoxError>>());
-        let (client, name) = (Client::over(Service::new(silent)), "idle");
+        let client = Client::over(Service::new(silent));
+        let name = "idle";
         let instance =
             Instance { controller: Box::new(Idle), name, queue_name: name, event_source: name, client: client.clone() };
         let worker = Worker::new(instance, &[], &client, OffsetDateTime::now_utc);
-        let (key, stop) = (Key::new("default", "a"), CancellationToken::new());
+        let key = Key::new("default", "a");
+        let stop = CancellationToken::new();
         worker.expectations.expect(&key, &client.informer::<Pod>().erase(), Expectation::Revision(1));
         let mut sync = std::pin::pin!(worker.sync(&key, &stop));
         assert!(tokio::time::timeout(STALL_TIMEOUT * 2, &mut sync).await.is_err());

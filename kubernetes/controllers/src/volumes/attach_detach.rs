@@ -94,7 +94,9 @@ impl Controller for AttachDetach {
             return scsi_disks::plan(view, now.unix_timestamp());
         }
         let node = view.by_key::<Node>(key);
-        let (node, now, previous) = (node.as_deref(), now.unix_timestamp(), view.state::<NodeState>());
+        let node = node.as_deref();
+        let now = now.unix_timestamp();
+        let previous = view.state::<NodeState>();
         let volumes_in_use = match node {
             Some(node) => Some(node.status.volumes_in_use.clone()),
             None => previous.and_then(|previous| previous.volumes_in_use.clone()),
@@ -102,7 +104,9 @@ impl Controller for AttachDetach {
         let mut state = NodeState { volumes_in_use, ..NodeState::default() };
         let is_ready = node.is_some_and(nodes::is_ready);
         let mut desired = desired_volumes(&key.name, view);
-        let (mut plan, mut attached, mut detaches) = (Plan::none(), Vec::new(), Vec::new());
+        let mut plan = Plan::none();
+        let mut attached = Vec::new();
+        let mut detaches = Vec::new();
         let attachments = view.by_index(attachments_by_node, &key.name);
         for attachment in &attachments {
             if let Some(volume) = desired.remove(attachment.name()) {
@@ -184,7 +188,8 @@ fn desired_volumes(node: &str, view: &View) -> BTreeMap<String, DesiredVolume> {
     for pod in view.by_index(pods::by_node, node).iter().filter(|pod| !is_terminated(pod)) {
         for volume in claim_names(pod).filter_map(|claim| bound_volume(pod, &claim, view)) {
             let Some(csi) = volume.spec.csi.as_ref().filter(|csi| !csi.driver.is_empty()) else { continue };
-            let (driver, handle) = (&csi.driver, &csi.volume_handle);
+            let driver = &csi.driver;
+            let handle = &csi.volume_handle;
             if view.get::<CSIDriver>("", driver).is_some_and(|driver| driver.spec.attach_required == Some(false)) {
                 continue;
             }

@@ -88,7 +88,8 @@ fn node_changed(delta: &Delta<Node>, view: &View) -> Vec<Key> {
         return Vec::new();
     }
     let name = delta.object().name();
-    let (volumes, claims) = (view.by_index(volumes_by_node, name), view.by_index(claims_by_selected_node, name));
+    let volumes = view.by_index(volumes_by_node, name);
+    let claims = view.by_index(claims_by_selected_node, name);
     let volumes = volumes.iter().map(|volume| Key::from_object(&**volume));
     volumes.chain(claims.iter().map(|claim| Key::from_object(&**claim))).collect()
 }
@@ -147,7 +148,8 @@ mod tests {
 
     #[test]
     fn a_claim_is_synced_when_its_volume_stops_referring_to_it() {
-        let (old, mut new) = (reserved_volume(), reserved_volume());
+        let old = reserved_volume();
+        let mut new = reserved_volume();
         new.spec.claim_ref = None;
         let keys = Watch::keys_for(&[Watch::new(volume_changed)], Some(&old), Some(&new), &View::fixed());
         assert!(keys.contains(&Key::new("n", "data")));

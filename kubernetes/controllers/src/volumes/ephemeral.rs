@@ -69,7 +69,8 @@ mod tests {
         let spec = json!({"volumes": [{"name": "tmp", "ephemeral": {}}]});
         let pod = Pod::from_json(&json!({"metadata": {"namespace": "n", "name": "job"}, "spec": spec})).unwrap();
         let claim = PersistentVolumeClaim { metadata: ObjectMeta::named("n", "job-tmp"), ..Default::default() };
-        let (key, view) = (Key::new("n", "job"), View::fixed().with(pod));
+        let key = Key::new("n", "job");
+        let view = View::fixed().with(pod);
         assert!(Watch::keys_for(&EphemeralVolumes.watches(), Some(&claim), None, &view).contains(&key));
         let plan = EphemeralVolumes.plan(&key, &view.with(claim), OffsetDateTime::UNIX_EPOCH).unwrap();
         assert!(plan.steps.is_empty() && plan.events[0].reason == "FailedBinding");

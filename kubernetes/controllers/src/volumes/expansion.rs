@@ -27,7 +27,8 @@ impl Controller for VolumeExpansion {
     fn plan(&self, key: &Key, view: &View, _now: OffsetDateTime) -> Planned {
         let mut plan = Plan::none();
         let Some(claim) = view.by_key::<PersistentVolumeClaim>(key) else { return Ok(plan) };
-        let (claim, request) = (&*claim, requested(&claim));
+        let request = requested(&claim);
+        let claim = &*claim;
         if claim.status.phase != PersistentVolumeClaimPhase::Bound || *request <= claim.status.capacity.amount(STORAGE)
         {
             return Ok(plan);

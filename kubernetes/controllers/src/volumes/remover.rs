@@ -210,7 +210,8 @@ pub fn script_pod(
         se_linux_options: Some(SELinuxOptions { type_: "spc_t".into(), ..SELinuxOptions::default() }.into()),
         ..SecurityContext::default()
     };
-    let (name, directory) = (prefix.trim_end_matches('-'), format!("/volumes/{}", volume.name()));
+    let name = prefix.trim_end_matches('-');
+    let directory = format!("/volumes/{}", volume.name());
     let command = ["/bin/sh", "-c", script, name, &directory];
     let container = Container {
         name: name.into(),

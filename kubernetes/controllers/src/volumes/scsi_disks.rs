@@ -83,7 +83,8 @@ struct Desired {
 }
 
 pub fn plan(view: &View, now: i64) -> Planned {
-    let (desired, mut plan) = (desired_disks(view), Plan::none());
+    let desired = desired_disks(view);
+    let mut plan = Plan::none();
     let mut holders = view.state::<BTreeMap<Str, Holder>>().cloned().unwrap_or_default();
     let nodes = view.list::<Node>("");
     for node in &nodes {

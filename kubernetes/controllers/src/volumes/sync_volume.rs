@@ -38,7 +38,8 @@ pub fn plan(volume: &PersistentVolume, options: VolumeOptions, view: &View, now:
         return Ok(write.into());
     }
 
-    let (namespace, name) = (&reference.namespace, &reference.name);
+    let namespace = &reference.namespace;
+    let name = &reference.name;
     let mut claim = view.get::<PersistentVolumeClaim>(namespace, name).filter(|claim| claim.uid() == reference.uid);
     if claim.is_none() {
         // Before data is deleted, the API server itself must confirm that the claim is gone.

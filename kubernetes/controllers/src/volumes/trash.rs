@@ -143,7 +143,8 @@ mod tests {
     #[test]
     fn a_directory_goes_to_the_trash_and_back_however_often_the_scripts_run() {
         let root = tempfile::tempdir().unwrap();
-        let (directory, trash) = (root.path().join("pvc-1"), root.path().join(".trash"));
+        let directory = root.path().join("pvc-1");
+        let trash = root.path().join(".trash");
         assert_eq!(run(SCRIPT, &directory, &[]), 1);
         fs::create_dir(&directory).unwrap();
         fs::write(directory.join("file"), "data").unwrap();
@@ -167,7 +168,8 @@ mod tests {
 
     #[test]
     fn a_link_is_no_trash() {
-        let (root, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let root = tempfile::tempdir().unwrap();
+        let elsewhere = tempfile::tempdir().unwrap();
         let directory = root.path().join("pvc-1");
         symlink(elsewhere.path(), root.path().join(".trash")).unwrap();
         fs::create_dir(&directory).unwrap();

@@ -113,7 +113,8 @@ impl History {
         let Some(at) = self.revisions.iter().rposition(|revision| has_template(revision)) else {
             return new_revision(owner, next, view);
         };
-        let (mut revision, mut write) = (self.revisions[at].clone(), None);
+        let mut revision = self.revisions[at].clone();
+        let mut write = None;
         if at + 1 < self.revisions.len() {
             Arc::make_mut(&mut revision).revision = next;
             write = Some(Write::update((*revision).clone()));
@@ -156,7 +157,8 @@ fn new_revision<O: Revisioned>(owner: &O, number: i64, view: &View) -> UpdateRev
     let data = json!({"spec": {"template": template.to_json()}});
     let prefix = &owner.name()[..owner.name().len().min(NAME_PREFIX_MAX)];
     let mut collision_count = owner.collision_count().unwrap_or(0);
-    let (has_template, last_count) = (matcher(owner.template()), collision_count.wrapping_add(COLLISIONS_MAX));
+    let has_template = matcher(owner.template());
+    let last_count = collision_count.wrapping_add(COLLISIONS_MAX);
     let (name, hash) = loop {
         let hash = owner.hash(&data, collision_count);
         let name = format!("{prefix}-{hash}");

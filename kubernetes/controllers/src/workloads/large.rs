@@ -26,7 +26,8 @@ fn plan<K: BuiltIn>(controller: impl Controller, argument_bytes: usize, claims: 
 
 /// The number of created pods, and the bytes of all created objects.
 fn created(steps: &[Step]) -> (usize, usize) {
-    let (mut pods, mut bytes) = (0, 0);
+    let mut pods = 0;
+    let mut bytes = 0;
     for step in steps {
         let writes: Vec<_> = match step {
             Step::One(write) => vec![write],

@@ -102,7 +102,8 @@ pub fn has_completed(pod: &Pod, status: &ContainerStatus) -> bool {
 }
 
 fn cannot_start(container: &Container, message: &str) -> Finding {
-    let (name, hint) = (&container.name, mistakes::hidden_program(container, message));
+    let name = &container.name;
+    let hint = mistakes::hidden_program(container, message);
     let next = "Check the container's command, mounts and securityContext.";
     Finding::new("ContainerStart", format!("The container {name} cannot be started."), next).with([message]).with(hint)
 }
@@ -115,7 +116,8 @@ async fn crash(
     run: &ContainerStateTerminated,
     events: &Events,
 ) -> Finding {
-    let (name, code) = (&container.name, run.exit_code);
+    let name = &container.name;
+    let code = run.exit_code;
     if matches!(run.reason.as_str(), "StartError" | "ContainerCannotRun") {
         return cannot_start(container, &run.message);
     }

@@ -117,7 +117,8 @@ fn classify(message: &str) -> Failure {
 }
 
 async fn denied(reader: &mut Reader<'_>, pod: &Pod, image: &str) -> Finding {
-    let (namespace, refusal) = (pod.namespace(), format!("The registry denies access to the image {image}"));
+    let namespace = pod.namespace();
+    let refusal = format!("The registry denies access to the image {image}");
     let names: Vec<&str> = pod.spec.image_pull_secrets.iter().filter_map(|secret| secret.name.non_empty()).collect();
     let create = |name: &str| {
         format!(

@@ -49,7 +49,8 @@ pub fn with_volume(pod: &Pod, finding: Finding) -> Finding {
     let mounts = pod.spec.all_containers().flat_map(|container| &container.volume_mounts);
     let named = mounts.filter(|it| words.iter().any(|word| Path::new(word).starts_with(it.mount_path.as_str())));
     let hint = named.max_by_key(|it| it.mount_path.len()).map(|it| {
-        let (name, path) = (&it.name, &it.mount_path);
+        let name = &it.name;
+        let path = &it.mount_path;
         format!("The volume {name} is mounted at {path}. Its own files and permissions replace the image's there.")
     });
     finding.with(hint)
@@ -119,7 +120,8 @@ mod tests {
             let message = format!("unable to start container process: exec: \"{program}\": {error}");
             hidden_program(&Container::from_json(&container).unwrap(), &message).is_some()
         };
-        let (missing, unlisted) = ("no such file or directory", "executable file not found in $PATH");
+        let missing = "no such file or directory";
+        let unlisted = "executable file not found in $PATH";
         assert!(is_named("/usr/sbin", "/usr/sbin/nginx", missing) && is_named("/app", "./run", missing));
         assert!(is_named("/usr/sbin", "nginx", unlisted) && !is_named("/app", "nginx", unlisted));
         assert!(!is_named("/app", "/apps/run", missing) && !is_named("/app", "/app/run", "permission denied"));

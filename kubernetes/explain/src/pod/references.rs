@@ -63,7 +63,9 @@ pub async fn claims(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
 
 /// Finds missing ConfigMaps and Secrets, and missing keys.
 pub async fn configuration(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
-    let (namespace, mut findings, mut reported) = (pod.namespace(), Vec::new(), BTreeSet::new());
+    let namespace = pod.namespace();
+    let mut findings = Vec::new();
+    let mut reported = BTreeSet::new();
     for Reference { source, name, keys, user } in required(pod) {
         let (reason, kind, present): (_, _, Option<Vec<Str>>) = match source {
             Source::ConfigMap => match reader.get::<ConfigMap>(namespace, name).await {
@@ -98,7 +100,8 @@ pub async fn configuration(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
 
 /// For a user who may not read the ConfigMap or Secret, the kubelet's message tells that it is missing.
 pub async fn from_message(reader: &mut Reader<'_>, pod: &Pod, message: &str) -> Option<Finding> {
-    let (namespace, start) = (pod.namespace(), message.strip_suffix("\" not found")?);
+    let namespace = pod.namespace();
+    let start = message.strip_suffix("\" not found")?;
     let (resource, name) = start.rsplit_once(" \"")?;
     let (reason, kind, is_unknown) = match resource.rsplit(' ').next()? {
         "configmap" => {

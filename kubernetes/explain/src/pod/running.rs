@@ -80,7 +80,8 @@ fn unmounted_claim(pod: &Pod, is_survey: bool) -> Option<Finding> {
 /// A pod has a DNS name of its own only if the Service that its subdomain names selects it. Many StatefulSets need
 /// none, so that is a hint only if a Service shows the intent.
 async fn dns_name(reader: &mut Reader<'_>, pod: &Pod) -> Option<Finding> {
-    let (namespace, subdomain) = (pod.namespace(), pod.spec.subdomain.non_empty()?);
+    let namespace = pod.namespace();
+    let subdomain = pod.spec.subdomain.non_empty()?;
     let has_no_name = format!("The pods have no DNS names such as {}.{subdomain}", pod.spec.hostname.non_empty()?);
     match reader.get::<Service>(namespace, subdomain).await {
         Lookup::Found(service) if !service.spec.selector.is_empty() && !selects(&service, pod) => {

@@ -76,8 +76,10 @@ pub async fn finding(reader: &mut Reader<'_>, pod: &Pod) -> Finding {
 
 /// A volume that is leaving its node fits no node, whatever is changed in the pod or the nodes.
 fn held(volume: &PersistentVolume, pod: &Pod) -> Option<Finding> {
-    let (why, holder) = (volume.annotation(HOLD)?, volume.spec.claim_ref.as_ref()?);
-    let (namespace, name) = (holder.namespace.as_str(), holder.name.to_string());
+    let why = volume.annotation(HOLD)?;
+    let holder = volume.spec.claim_ref.as_ref()?;
+    let namespace = holder.namespace.as_str();
+    let name = holder.name.to_string();
     if namespace != pod.namespace() || !claim::names(pod).contains(&name) {
         return None;
     }
@@ -96,7 +98,9 @@ async fn obstacles(reader: &mut Reader<'_>, pod: &Pod) -> Option<Vec<(Str, Optio
     if pods.iter().any(|pod| pod.spec.affinity.is_some()) {
         namespaces = reader.list("").await?;
     }
-    let (mut claims, mut volumes, mut classes) = (Vec::new(), Vec::new(), Vec::new());
+    let mut claims = Vec::new();
+    let mut volumes = Vec::new();
+    let mut classes = Vec::new();
     if !claim::names(pod).is_empty() {
         claims = reader.list(pod.namespace()).await?;
         volumes = reader.list("").await?;

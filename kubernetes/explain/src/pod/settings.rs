@@ -28,7 +28,8 @@ enum Suspect {
 
 /// Details for a container that fails: likely causes that the program's own error does not name.
 pub async fn hints(reader: &mut Reader<'_>, pod: &Pod) -> Vec<String> {
-    let (namespace, mut hints) = (pod.namespace(), Vec::<String>::new());
+    let namespace = pod.namespace();
+    let mut hints = Vec::<String>::new();
     for suspect in suspects(pod) {
         match suspect {
             Suspect::MapFile(name, path) => {
@@ -96,7 +97,8 @@ fn stray_newlines(secret: &Secret, wanted: Option<&str>) -> Option<String> {
     if keys.is_empty() {
         return None;
     }
-    let (name, keys) = (secret.name(), text::list(keys));
+    let name = secret.name();
+    let keys = text::list(keys);
     Some(format!(
         "In the Secret {name}, {keys} ends with a newline, as from `echo` without -n. The variable has it too."
     ))
@@ -105,7 +107,8 @@ fn stray_newlines(secret: &Secret, wanted: Option<&str>) -> Option<String> {
 /// Variables, and files that are mounted with a subPath, are copies from the container's start. The chains start below
 /// the pod.
 pub async fn stale(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
-    let (client, mut findings) = (reader.client.clone().metadata_only(), Vec::new());
+    let client = reader.client.clone().metadata_only();
+    let mut findings = Vec::new();
     for (kind, name, started) in copied(pod) {
         let resource = if kind == "Secret" { Resource::of::<Secret>() } else { Resource::of::<ConfigMap>() };
         // The typed objects lack managedFields.
@@ -122,7 +125,8 @@ pub async fn stale(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
             "The {kind} {name} has changed since a container started, whose variables and subPath files keep their \
              old values."
         );
-        let (changed, started) = (text::age(Some(changed)), text::age(Some(started)));
+        let changed = text::age(Some(changed));
+        let started = text::age(Some(started));
         let times = format!("It was written {changed} ago, and the container started {started} ago.");
         let next = "If the change concerns these values, replace the pods, as `kubectl rollout restart` does.";
         let this = ObjectRef::new(kind, pod.namespace(), &name);

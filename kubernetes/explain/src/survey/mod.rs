@@ -84,7 +84,8 @@ pub async fn survey(client: &Client, scope: &Scope) -> Result<Survey, Error> {
     reader.not_tried("the logs of ready pods (ask about their workload)");
     let mut causes = Causes::default();
     let covers = |plural: &str| only.as_ref().is_none_or(|kind| kind.group.is_empty() && kind.plural == plural);
-    let (covers_nodes, covers_pods) = (covers("nodes"), covers("pods"));
+    let covers_nodes = covers("nodes");
+    let covers_pods = covers("pods");
     if (scope.connects || scope.is_overview) && namespace.is_empty() && covers_nodes {
         let nodes = reader.list::<Node>("").await.unwrap_or_default();
         causes.add(probe::nodes(&mut reader, &nodes).await);
@@ -144,7 +145,8 @@ async fn pods(reader: &mut Reader<'_>, namespace: &str, causes: &mut Causes) -> 
     let mut by_symptoms: HashMap<String, Vec<Finding>> = HashMap::new();
     let mut skipped = 0;
     for pod in &pods {
-        let (this, owner) = (ObjectRef::of(&**pod), pod.controller());
+        let this = ObjectRef::of(&**pod);
+        let owner = pod.controller();
         causes.owners.extend(owner.map(|owner| (this.to_string(), owner.uid.to_string())));
         // Its controller knows whether a pod that has ended still matters.
         let is_leaving = pod.is_deleted() && text::seconds_since(pod.metadata.deletion_timestamp) < 30;

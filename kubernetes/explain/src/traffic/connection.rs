@@ -43,7 +43,8 @@ pub async fn explain(client: &Client, connection: &Connection, connects: bool) -
         }
         other => other?,
     };
-    let (from, to) = (ObjectRef::of(&source), ObjectRef::of(&service));
+    let from = ObjectRef::of(&source);
+    let to = ObjectRef::of(&service);
     if service.spec.type_ == ServiceType::ExternalName {
         let name = &service.spec.external_name;
         return Err(Error::Invalid(format!("{to} is only a DNS alias of {name}, whose address is not known here")));
@@ -135,7 +136,8 @@ async fn follow(reader: &mut Reader<'_>, source: &Pod, service: &Service, port: 
         Err(findings) => return Tally { unknown: findings.is_empty().into(), findings, ..tally },
     };
     for destination in &destinations {
-        let (mut is_dropped, mut is_unknown) = (false, false);
+        let mut is_dropped = false;
+        let mut is_unknown = false;
         for direction in [Direction::Egress, Direction::Ingress] {
             match policies::judge(reader, source, destination, direction).await {
                 Outcome::Passes(Some(policy)) if !tally.allowed_by.contains(&policy) => tally.allowed_by.push(policy),
@@ -211,7 +213,8 @@ async fn destinations(
 
 /// Finds that the source's node is cut off from the pod network or from an endpoint, if one is on another node.
 async fn cut_off(reader: &mut Reader<'_>, source: &Pod, service: &Service) -> Option<Finding> {
-    let (own, endpoints) = (&source.spec.node_name, service::endpoints(reader, service, None).await?);
+    let own = &source.spec.node_name;
+    let endpoints = service::endpoints(reader, service, None).await?;
     if endpoints.iter().all(|endpoint| endpoint.node.as_ref().is_none_or(|node| node == own)) {
         return None;
     }
@@ -291,7 +294,8 @@ mod tests {
 
     #[test]
     fn only_a_real_connection_shows_that_a_pod_reaches_a_service() {
-        let (tally, from) = (Tally { passed: 1, ..Tally::default() }, ObjectRef::new("Pod", "a", "b"));
+        let tally = Tally { passed: 1, ..Tally::default() };
+        let from = ObjectRef::new("Pod", "a", "b");
         assert!(tally.summary(&from, "db", true).starts_with("Pod a/b reaches db"));
         let untried = tally.summary(&from, "db", false);
         assert!(untried.starts_with("Pod a/b may connect to db"), "{untried}");

@@ -33,7 +33,8 @@ pub async fn service(client: &Client, from: &ObjectRef, missing: &ObjectRef) -> 
 }
 
 fn describe_namesakes(missing: &ObjectRef, namesakes: &[Service]) -> Option<Finding> {
-    let (name, first) = (&missing.name, namesakes.first()?.namespace());
+    let name = &missing.name;
+    let first = namesakes.first()?.namespace();
     let others = text::list(namesakes.iter().map(|it| it.namespace()));
     let cause = format!("The namespace {} has no Service {name}, but there is one in {others}.", missing.namespace);
     let next = format!("Connect to it with its namespace in the name, as in {name}.{first}.");

@@ -41,7 +41,8 @@ pub async fn findings(reader: &mut Reader<'_>, service: &Service, port: &Service
 
 /// The program may listen on both ports. The pod's declared ports decide only if no connection does.
 fn unmapped(port: &ServicePort, target: i32, pod: &Pod, answer: Option<&Answer>) -> Option<Finding> {
-    let (number, name) = (port.port, pod.name());
+    let number = port.port;
+    let name = pod.name();
     let mut declared = pod.spec.all_containers().flat_map(|container| &container.ports);
     let is_declared = declared.any(|it| it.container_port == number);
     let detail = match answer {

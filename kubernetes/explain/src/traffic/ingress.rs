@@ -31,7 +31,9 @@ const CONTROLLER: &str = "rudder.io/ingress";
 const TAKE_NGINX_CLASS: &str = r#"echo '{"apiVersion":"networking.k8s.io/v1","kind":"IngressClass","metadata":{"name":"nginx"},"spec":{"controller":"rudder.io/ingress"}}' | kubectl replace --force -f -"#;
 
 pub async fn diagnose(reader: &mut Reader<'_>, ingress: &Ingress) -> Diagnosis {
-    let (namespace, spec, mut findings) = (ingress.namespace(), &ingress.spec, Vec::new());
+    let namespace = ingress.namespace();
+    let spec = &ingress.spec;
+    let mut findings = Vec::new();
     let backends = backends(ingress);
     reader.checked("its class, backends, endpoints and Secrets");
     for backend in &backends {
@@ -55,7 +57,8 @@ pub async fn diagnose(reader: &mut Reader<'_>, ingress: &Ingress) -> Diagnosis {
     }
     let has_address = !ingress.status.load_balancer.ingress.is_empty();
     let events = Events::of(reader, &ingress.metadata).await;
-    let (this, mut warnings) = (ObjectRef::of(ingress), events.standing());
+    let this = ObjectRef::of(ingress);
+    let mut warnings = events.standing();
     reader.hint(&this, events.current(None).into_iter().map(events::finding).chain(fixed_rewrite(ingress)));
     let is_ours =
         warnings.iter().any(|event| event.reason == "UnsupportedAnnotation") || is_ours(reader, ingress).await;
@@ -167,7 +170,9 @@ fn backends(ingress: &Ingress) -> Vec<&IngressServiceBackend> {
 }
 
 async fn backend_findings(reader: &mut Reader<'_>, ingress: &Ingress, backend: &IngressServiceBackend) -> Vec<Finding> {
-    let (namespace, name, wanted) = (ingress.namespace(), &backend.name, &backend.port);
+    let namespace = ingress.namespace();
+    let name = &backend.name;
+    let wanted = &backend.port;
     let service = match reader.get::<Service>(namespace, name).await {
         Lookup::Found(service) if service.spec.external_name.is_empty() => service,
         Lookup::Missing => {
@@ -224,7 +229,8 @@ async fn denied(
     for endpoint in &endpoints {
         let pod =
             pods.iter().find(|pod| endpoint.pod.as_deref() == Some(pod.name()) && !pod.spec.host_network).cloned();
-        let (address, protocol) = (endpoint.address, Protocol::TCP);
+        let address = endpoint.address;
+        let protocol = Protocol::TCP;
         let to = Destination { address, protocol, port: endpoint.port, pod, is_built_in_dns: false };
         for node in &proxies {
             // Which address the node uses depends on its route, so only a policy that allows none is a finding.

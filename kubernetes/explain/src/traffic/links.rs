@@ -54,7 +54,8 @@ pub async fn findings(reader: &mut Reader<'_>, sources: &[String], targets: &Tar
             attempts.push(try_peers(reader.client, source, peers.concat()));
         }
     }
-    let (mut findings, mut tried) = (Vec::new(), 0);
+    let mut findings = Vec::new();
+    let mut tried = 0;
     for outcome in join_all(attempts).await {
         match outcome {
             Ok(finding) => {
@@ -90,7 +91,8 @@ fn finding(source: &str, pods: &[Arc<Pod>], answers: &[Answer]) -> Option<Findin
     for (pod, answer) in pods.iter().zip(answers) {
         let node = pod.spec.node_name.as_str();
         if let Answer::Lost(why) = answer {
-            let (this, address) = (ObjectRef::of(&**pod), pod.status.pod_ip.as_str());
+            let this = ObjectRef::of(&**pod);
+            let address = pod.status.pod_ip.as_str();
             lost.insert(node, format!("A connection to {this} at {address}: {why}"));
         } else {
             reached.push(node);
@@ -125,7 +127,8 @@ mod tests {
 
     #[test]
     fn one_pod_that_answers_proves_the_link() {
-        let (pods, lost) = (["b", "b", "c"].map(pod_on), || Answer::Lost("no route".into()));
+        let pods = ["b", "b", "c"].map(pod_on);
+        let lost = || Answer::Lost("no route".into());
         assert!(finding("a", &pods, &[lost(), Answer::Refused, Answer::Accepted]).is_none());
         let found = finding("a", &pods, &[Answer::Refused, lost(), lost()]).unwrap();
         assert!(found.cause.starts_with("The node a does not reach pods on c:"), "{}", found.cause);

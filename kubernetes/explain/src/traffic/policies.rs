@@ -125,7 +125,8 @@ async fn namespace_for(reader: &mut Reader<'_>, name: &str, policies: &[Arc<Netw
 }
 
 fn needs_namespace_labels(policy: &NetworkPolicy) -> bool {
-    let (ingress, egress) = (policy.spec.ingress.iter(), policy.spec.egress.iter());
+    let ingress = policy.spec.ingress.iter();
+    let egress = policy.spec.egress.iter();
     let peers = ingress.flat_map(|rule| &rule.from).chain(egress.flat_map(|rule| &rule.to));
     peers.filter_map(|peer| peer.namespace_selector.as_deref()).any(|selector: &LabelSelector| {
         let mut keys = selector.match_labels.keys().chain(selector.match_expressions.iter().map(|it| &it.key));
@@ -149,7 +150,8 @@ fn denied(packet: &Packet<'_>, direction: Direction, isolating: &[&NetworkPolicy
         }
         None => format!("the address {}", other.address),
     };
-    let (name, port) = (direction.name(), format!("{}/{}", packet.port, packet.protocol));
+    let name = direction.name();
+    let port = format!("{}/{}", packet.port, packet.protocol);
     let names = text::list(isolating.iter().map(|policy| policy.name()));
     let subject = if isolating.len() == 1 {
         format!("The policy {names} isolates")
@@ -188,7 +190,8 @@ mod tests {
         let pod = Arc::new(Pod::from_json(&pod).unwrap());
         let policy = json!({"metadata": metadata, "spec": {"podSelector": {}, "policyTypes": ["Ingress"]}});
         let policies = Some(vec![Arc::new(NetworkPolicy::from_json(&policy).unwrap())]);
-        let (address, protocol) = (IpAddr::from([10, 0, 0, 2]), Protocol::TCP);
+        let address = IpAddr::from([10, 0, 0, 2]);
+        let protocol = Protocol::TCP;
         let to = Destination { address, protocol, port: 80, pod: Some(pod.clone()), is_built_in_dns: false };
         for (disabled, is_enforced) in [("dns", true), ("dns,policies", false)] {
             let info = Arc::new(ConfigMap::from_json(&json!({"data": {"disabled": disabled}})).unwrap());

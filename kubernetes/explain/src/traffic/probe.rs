@@ -56,7 +56,8 @@ async fn get(client: &Client, path: &str) -> Result<(), Error> {
     if code.is_success() {
         return Ok(());
     }
-    let (mut body, mut bytes) = (response.into_body(), Vec::<u8>::new());
+    let mut body = response.into_body();
+    let mut bytes = Vec::<u8>::new();
     while bytes.len() < ANSWER_BYTES_MAX {
         let Some(frame) = body.frame().await else { break };
         if let Ok(data) = frame.map_err(Error::Transport)?.into_data() {
@@ -153,7 +154,8 @@ pub async fn path(reader: &mut Reader<'_>, pod: &Pod) -> Option<Finding> {
 
 /// Finds whether a node reaches some of these pods. The chain of the finding is that node.
 pub async fn from_node(reader: &mut Reader<'_>, node: &str, pods: &[Arc<Pod>]) -> Vec<Finding> {
-    let (mut targets, mut tried) = (Targets::new(), 0);
+    let mut targets = Targets::new();
+    let mut tried = 0;
     for pod in pods {
         let fits = pod.spec.node_name != node && pod.is_ready() && !pod.is_deleted() && !pod.spec.host_network;
         if !fits || tried == PODS_PER_NODE {
@@ -199,8 +201,10 @@ pub async fn nodes(reader: &mut Reader<'_>, nodes: &[Arc<Node>]) -> Vec<Finding>
         }
         attempts.push(try_node(reader.client, node, chosen));
     }
-    let (mut findings, mut without_pod) = (Vec::<Finding>::new(), Vec::new());
-    let (mut sources, mut targets) = (Vec::<String>::new(), Targets::new());
+    let mut findings = Vec::<Finding>::new();
+    let mut without_pod = Vec::new();
+    let mut sources = Vec::<String>::new();
+    let mut targets = Targets::new();
     for (node, kubelet, answers) in join_all(attempts).await {
         match kubelet {
             Answer::NotTried(why) => reader.not_tried(format!("connections to kubelets ({why})")),
@@ -208,7 +212,8 @@ pub async fn nodes(reader: &mut Reader<'_>, nodes: &[Arc<Node>]) -> Vec<Finding>
             Answer::Refused => findings.push(no_kubelet(node, "connection refused")),
             Answer::Lost(why) => findings.push(no_kubelet(node, &why)),
         }
-        let (mut lost, mut untried) = (None, None);
+        let mut lost = None;
+        let mut untried = None;
         for (pod, answer) in answers {
             match answer {
                 Answer::Accepted | Answer::Refused => targets.entry(node.name().to_owned()).or_default().push(pod),

@@ -46,7 +46,8 @@ pub async fn diagnose(reader: &mut Reader<'_>, service: &Service) -> Diagnosis {
     // A headless Service may have no ports.
     let mut ports: Vec<Option<&ServicePort>> = service.spec.ports.iter().map(Some).collect();
     ports.extend(ports.is_empty().then_some(None));
-    let (mut findings, mut state) = (Vec::new(), "its endpoints are not known".to_owned());
+    let mut findings = Vec::new();
+    let mut state = "its endpoints are not known".to_owned();
     let mut addresses = BTreeSet::new();
     for port in ports {
         let Some(ready) = endpoints(reader, service, port).await else { break };
@@ -153,7 +154,8 @@ pub async fn pods(reader: &mut Reader<'_>, service: &Service) -> Option<Vec<Arc<
 
 /// Says why a port has no ready endpoint. The result is not empty.
 pub async fn without_endpoints(reader: &mut Reader<'_>, service: &Service, port: Option<&ServicePort>) -> Vec<Finding> {
-    let (this, selector) = (ObjectRef::of(service), text::labels(&service.spec.selector));
+    let this = ObjectRef::of(service);
+    let selector = text::labels(&service.spec.selector);
     if selector.is_empty() {
         let cause = "It has no selector, and no EndpointSlice lists a ready address under its port's name.";
         let next =
@@ -206,7 +208,8 @@ async fn workload_without_pods(reader: &mut Reader<'_>, service: &Service) -> Op
     all.extend(sets.iter().map(|it| (&**it as _, &it.spec.template.metadata.labels, it.spec.replicas)));
     all.retain(|(_, labels, _)| labels.contains_all(&service.spec.selector));
     let (workload, _, replicas) = all.into_iter().max_by_key(|(.., replicas)| *replicas)?;
-    let (this, name) = (ObjectRef::of(workload), service.name());
+    let this = ObjectRef::of(workload);
+    let name = service.name();
     let finding = if replicas == Some(0) {
         let cause = format!("The Service {name} has no endpoints, because the {this} is scaled to 0 replicas.");
         Finding::new(SCALED_TO_ZERO, cause, format!("To start it, run {}.", this.kubectl("scale --replicas=1")))

@@ -19,7 +19,8 @@ use crate::{
 const REVISION: &str = "deployment.kubernetes.io/revision";
 
 pub async fn diagnose(reader: &mut Reader<'_>, deployment: &Deployment) -> Diagnosis {
-    let (wanted, status) = (deployment.spec.replicas.unwrap_or(1), &deployment.status);
+    let wanted = deployment.spec.replicas.unwrap_or(1);
+    let status = &deployment.status;
     let mut sets =
         reader.owned::<ReplicaSet>(deployment, deployment.spec.selector.as_deref()).await.unwrap_or_default();
     // The strategy Recreate waits for terminating pods, which `replicas` does not count.
@@ -27,7 +28,8 @@ pub async fn diagnose(reader: &mut Reader<'_>, deployment: &Deployment) -> Diagn
         set.spec.replicas != Some(0) || set.status.replicas > 0 || set.status.terminating_replicas.unwrap_or(0) > 0
     });
     sets.sort_by_key(|set| Reverse(set.annotation(REVISION).and_then(|revision| revision.parse::<i64>().ok())));
-    let (mut findings, mut is_new_set_faulty) = (Vec::new(), false);
+    let mut findings = Vec::new();
+    let mut is_new_set_faulty = false;
     for set in &sets {
         let of_set = sets::replica_set(reader, set).await.findings;
         // A fault of the old pods may be what the rollout repairs.
@@ -39,7 +41,9 @@ pub async fn diagnose(reader: &mut Reader<'_>, deployment: &Deployment) -> Diagn
 }
 
 fn rollout(deployment: &Deployment, is_new_set_faulty: bool) -> Option<Finding> {
-    let (this, wanted, status) = (ObjectRef::of(deployment), deployment.spec.replicas.unwrap_or(1), &deployment.status);
+    let this = ObjectRef::of(deployment);
+    let wanted = deployment.spec.replicas.unwrap_or(1);
+    let status = &deployment.status;
     let stalled = status.conditions.find(DeploymentConditionType::Progressing);
     let stalled = stalled.filter(|condition| condition.status == ConditionStatus::False);
     if let Some(condition) = stalled.filter(|condition| condition.reason == "ReplicaSetCreateError") {

@@ -23,7 +23,8 @@ use crate::{
 const ZONES_APART: Duration = Duration::from_secs(26 * 3600);
 
 pub async fn diagnose(reader: &mut Reader<'_>, job: &Job) -> Diagnosis {
-    let (this, status) = (ObjectRef::of(job), &job.status);
+    let this = ObjectRef::of(job);
+    let status = &job.status;
     let holds = |type_: JobConditionType| status.conditions.find(type_).filter(|condition| condition.is_true());
     if holds(JobConditionType::Complete).or(holds(JobConditionType::SuccessCriteriaMet)).is_some() {
         return Diagnosis { state: "it has completed".into(), findings: Vec::new() };
@@ -107,7 +108,8 @@ pub async fn cron_job(reader: &mut Reader<'_>, cron_job: &CronJob) -> Diagnosis 
 
 /// `has_event` says that the controller has reported a skipped run. Events expire, so the schedule counts too.
 fn blocked(cron_job: &CronJob, has_event: bool) -> Option<Finding> {
-    let (spec, job) = (&cron_job.spec, cron_job.status.active.first()?);
+    let spec = &cron_job.spec;
+    let job = cron_job.status.active.first()?;
     let margin = if spec.time_zone.is_some() { Duration::ZERO } else { ZONES_APART };
     let has_skipped = has_event || seconds_overdue(cron_job, margin) > Some(0);
     let cause = format!("It skips runs: its concurrencyPolicy is Forbid, and the Job {} is still active.", job.name);

@@ -23,14 +23,17 @@ pub async fn replica_set(reader: &mut Reader<'_>, set: &ReplicaSet) -> Diagnosis
 }
 
 pub async fn replication_controller(reader: &mut Reader<'_>, controller: &ReplicationController) -> Diagnosis {
-    let (wanted, status) = (controller.spec.replicas.unwrap_or(1), &controller.status);
+    let wanted = controller.spec.replicas.unwrap_or(1);
+    let status = &controller.status;
     let replicas = Replicas { wanted, existing: status.replicas, ready: status.ready_replicas };
     let selector = LabelSelector { match_labels: controller.spec.selector.clone(), ..LabelSelector::default() };
     replicas.diagnosis(replicated(reader, controller, Some(&selector), replicas).await)
 }
 
 pub async fn stateful_set(reader: &mut Reader<'_>, set: &StatefulSet) -> Diagnosis {
-    let (wanted, status, selector) = (set.spec.replicas.unwrap_or(1), &set.status, set.spec.selector.as_deref());
+    let wanted = set.spec.replicas.unwrap_or(1);
+    let status = &set.status;
+    let selector = set.spec.selector.as_deref();
     let replicas = Replicas { wanted, existing: status.replicas, ready: status.ready_replicas };
     let mut findings = replicated(reader, set, selector, replicas).await;
     if has_fault(&findings) {
@@ -51,7 +54,8 @@ pub async fn stateful_set(reader: &mut Reader<'_>, set: &StatefulSet) -> Diagnos
 }
 
 pub async fn daemon_set(reader: &mut Reader<'_>, set: &DaemonSet) -> Diagnosis {
-    let (wanted, status) = (set.status.desired_number_scheduled, &set.status);
+    let wanted = set.status.desired_number_scheduled;
+    let status = &set.status;
     let replicas = Replicas { wanted, existing: status.current_number_scheduled, ready: status.number_ready };
     let mut findings = replicated(reader, set, set.spec.selector.as_deref(), replicas).await;
     if status.observed_generation < set.metadata.generation {

@@ -96,7 +96,8 @@ fn without_old_routes(old: &Site, new: &Site) -> (Site, Vec<Kept>) {
     // A run starts at the first route of a source, so one lookup is enough.
     let starts: HashMap<&Source, usize> =
         old.routes.iter().enumerate().rev().map(|(index, it)| (&it.source, index)).collect();
-    let (mut routes, mut runs) = (Vec::new(), Vec::<Kept>::new());
+    let mut routes = Vec::new();
+    let mut runs = Vec::<Kept>::new();
     for (at, route) in new.routes.iter().enumerate() {
         let continues = |run: &&mut Kept| run.at + run.old.len() == at && old.routes.get(run.old.end) == Some(route);
         if let Some(run) = runs.last_mut().filter(continues) {
@@ -107,7 +108,9 @@ fn without_old_routes(old: &Site, new: &Site) -> (Site, Vec<Kept>) {
             routes.push(route.clone());
         }
     }
-    let (fallback, tls, stream) = (new.fallback.clone(), new.tls.clone(), new.stream.clone());
+    let fallback = new.fallback.clone();
+    let tls = new.tls.clone();
+    let stream = new.stream.clone();
     (Site { routes, fallback, is_deep_wildcard: new.is_deep_wildcard, tls, stream }, runs)
 }
 

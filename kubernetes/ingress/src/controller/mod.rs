@@ -79,7 +79,8 @@ pub fn run_with(client: Client, started: Time, has_cloud: bool) -> BoxFuture<'st
 /// Removes what the controller has written, except the record of owners and a class that another has taken over.
 pub fn remove(client: Client) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
-        let (client, all) = (client.with_user_agent(NAME), Selection::all());
+        let client = client.with_user_agent(NAME);
+        let all = Selection::all();
         let classes: Vec<_> = client.api::<IngressClass>().list(&all).await?.into_iter().map(Into::into).collect();
         let has_address = |ingress: &Ingress| !ingress.status.load_balancer.ingress.is_empty();
         let ingresses = client.api().list_matching(&all, has_address).await?.into_iter().map(Into::into).collect();
@@ -231,7 +232,8 @@ impl Controller {
         let addresses = status::or_published(addresses, &plan.published);
         let ours = self.objects.ingresses.ours().iter().map(|ingress| ingress.metadata.uid.clone()).collect();
         let before = std::mem::replace(&mut self.with_status, ours);
-        let (mut results, mut versions) = (Vec::new(), Vec::new());
+        let mut results = Vec::new();
+        let mut versions = Vec::new();
         for ingress in self.objects.ingresses.all.cache.list("") {
             let uid = &ingress.metadata.uid;
             let is_ours = self.with_status.contains(uid);

@@ -37,7 +37,8 @@ pub struct Warnings {
 
 impl Warnings {
     pub fn start(client: Client, of_orders: watch::Receiver<Vec<Warning>>) -> Self {
-        let (planned, mut task) = (watch::Sender::default(), JoinSet::new());
+        let planned = watch::Sender::default();
+        let mut task = JoinSet::new();
         task.spawn(run(client, planned.subscribe(), of_orders));
         Self { planned, _task: task }
     }
@@ -55,7 +56,8 @@ async fn run(client: Client, mut planned: watch::Receiver<Vec<Warning>>, mut of_
     // The events of the previous leader stay until there is a plan.
     let _ = planned.changed().await;
     loop {
-        let (mut stored, renewal) = (Stored::default(), Instant::now() + WARN_EVERY);
+        let mut stored = Stored::default();
+        let renewal = Instant::now() + WARN_EVERY;
         while Instant::now() < renewal {
             let warnings = [&of_orders.borrow_and_update()[..], &planned.borrow_and_update()[..]].concat();
             if let Err(error) = stored.sync(&client, &warnings).await {
@@ -90,7 +92,8 @@ impl Stored {
             self.all.extend(events.iter().map(Key::from_object));
             self.is_listed = true;
         }
-        let (wanted, mut result) = (by_event(warnings), Ok(()));
+        let wanted = by_event(warnings);
+        let mut result = Ok(());
         let cured: Vec<Key> = self.all.iter().filter(|key| !wanted.contains_key(key)).cloned().collect();
         for key in cured {
             self.written.remove(&key);
@@ -118,7 +121,8 @@ impl Stored {
 
 /// An event is named after its content, so the next leader finds it again.
 fn by_event(warnings: &[Warning]) -> HashMap<Key, &Warning> {
-    let (mut events, mut counts) = (HashMap::new(), HashMap::<&str, usize>::new());
+    let mut events = HashMap::new();
+    let mut counts = HashMap::<&str, usize>::new();
     for warning @ Warning { about, reason, message } in warnings {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((about.uid.as_str(), reason, message));
         let key = Key::new(about.namespace.non_empty().unwrap_or("default"), format!("{NAME}.{hash:x}"));

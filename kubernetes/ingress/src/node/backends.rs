@@ -53,7 +53,8 @@ impl Backends {
 
     /// Reads these Services again.
     pub fn refresh(&mut self, services: BTreeSet<Key>, read: Read<'_>) -> Changes<String, Backend> {
-        let (mut changes, mut relieved) = (Changes::new(), BTreeSet::new());
+        let mut changes = Changes::new();
+        let mut relieved = BTreeSet::new();
         for key in &services {
             if self.resolve(key, read, &mut changes) {
                 relieved.insert(&key.namespace);
@@ -67,7 +68,8 @@ impl Backends {
 
     /// Returns whether the Service costs less than before.
     fn resolve(&mut self, key: &Key, read: Read<'_>, changes: &mut Changes<String, Backend>) -> bool {
-        let (wanted, (service, slices)) = (self.wanted.get(key).map_or(&[][..], Vec::as_slice), read(key));
+        let wanted = self.wanted.get(key).map_or(&[][..], Vec::as_slice);
+        let (service, slices) = read(key);
         let cost = wanted.len() * slices.iter().map(|it| 1 + it.endpoints.len() + it.ports.len()).sum::<usize>();
         let before = self.costs.remove(key).unwrap_or(0);
         let others = self.totals.remove(&key.namespace).unwrap_or(0) - before;
@@ -119,7 +121,8 @@ mod tests {
 
     #[test]
     fn a_change_reads_and_sends_only_its_own_service() {
-        let (address, reads) = (Cell::new("10.0.0.1"), RefCell::new(Vec::new()));
+        let address = Cell::new("10.0.0.1");
+        let reads = RefCell::new(Vec::new());
         let read = |key: &Key| {
             reads.borrow_mut().push(key.name.clone());
             let slice = json!({"endpoints": [{"addresses": [address.get()]}], "ports": [{"name": "", "port": 8080}]});

@@ -211,7 +211,8 @@ mod tests {
     async fn short_lived() -> io::Result<Feed> {
         let (near, far) = UnixStream::pair()?;
         tokio::spawn(async move {
-            let (mut far, mut line) = (BufReader::new(far), String::new());
+            let mut far = BufReader::new(far);
+            let mut line = String::new();
             far.read_line(&mut line).await.unwrap();
             assert!(line.contains(r#""is_complete":true"#));
             far.write_all(b"[30001]\n").await.unwrap();

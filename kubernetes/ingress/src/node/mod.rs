@@ -148,7 +148,8 @@ impl OwnNode {
     /// Returns whether the Node has this state now.
     async fn report(&self, state: &State) -> bool {
         let ports = Vec::from_iter(state.ports.iter().map(u16::to_string)).join(",");
-        let (state, ports) = (state.summary.as_deref(), Some(&*ports).filter(|ports| !ports.is_empty()));
+        let state = state.summary.as_deref();
+        let ports = Some(&*ports).filter(|ports| !ports.is_empty());
         let Some(node) = self.get() else { return true };
         let is_new = node.annotation(NODE_STATE) != state;
         let virtual_ip = ports.and(self.virtual_ip.as_deref());
@@ -187,7 +188,8 @@ impl OwnNode {
 }
 
 async fn serve_when_needed(own: &mut OwnNode, reader: Option<&Client>, extras: &Extras) -> io::Result<Infallible> {
-    let (has_copies, reader) = (reader.is_none(), reader.unwrap_or(&own.client).clone());
+    let has_copies = reader.is_none();
+    let reader = reader.unwrap_or(&own.client).clone();
     let mut objects = Objects::new(&own.client, &reader).await;
     loop {
         if objects.is_used() {
@@ -213,12 +215,15 @@ async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, e
         Watched::<Node>::new(own.client.informer()),
         Watched::<Pod>::selected(&own.client, Selection::all().fields(format!("spec.nodeName={}", own.name))),
     );
-    let (service_cache, slice_cache) = (services.cache.clone(), slices.cache.clone());
+    let service_cache = services.cache.clone();
+    let slice_cache = slices.cache.clone();
     let read = |key: &Key| (service_cache.by_key(key), slice_cache.by_index(by_service, &key.to_string()));
     let (_page, mut scrapes) = register(&extras.pages);
     let mut link = Link::new(own.get().as_ref().and_then(|node| node.annotation(NODE_STATE)));
     let mut backends = Backends::default();
-    let (mut needs_plan, mut has_plan, mut changed) = (true, false, BTreeSet::new());
+    let mut needs_plan = true;
+    let mut has_plan = false;
+    let mut changed = BTreeSet::new();
     loop {
         let mut update = Update::default();
         if std::mem::take(&mut needs_plan) {
@@ -275,7 +280,8 @@ type Scrape = oneshot::Sender<io::Result<String>>;
 fn register(pages: &Pages) -> (Registration, mpsc::Receiver<Scrape>) {
     let (scrapes, receiver) = mpsc::channel(1);
     let page = pages.register("ingress", move || {
-        let (scrapes, (scrape, text)) = (scrapes.clone(), oneshot::channel());
+        let scrapes = scrapes.clone();
+        let (scrape, text) = oneshot::channel();
         async move {
             scrapes.send(scrape).await.map_err(|_| "no proxy process is running")?;
             Ok(text.await??)

@@ -50,7 +50,9 @@ impl Gateways {
     pub(super) async fn with_timeout(client: &Client, load_timeout: Duration) -> Self {
         let (sender, served) = watch::channel(Served::new());
         let _definitions = Task::spawn(follow_definitions(client.clone(), sender));
-        let (objects, client, kinds) = (Objects::default(), client.clone(), BTreeMap::new());
+        let objects = Objects::default();
+        let client = client.clone();
+        let kinds = BTreeMap::new();
         let mut gateways = Self { objects, client, served, kinds, load_timeout, _definitions };
         // The first change is the first list of the CRDs.
         gateways.changed().await;

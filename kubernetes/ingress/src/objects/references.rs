@@ -24,7 +24,8 @@ pub struct Notifying<K: ?Sized> {
 
 impl<K: Cached + ?Sized> Notifying<K> {
     pub fn new(cache: Informer<K>, notify: &Arc<Notify>) -> Self {
-        let (own, notify) = (cache.clone(), notify.clone());
+        let own = cache.clone();
+        let notify = notify.clone();
         let _task = Task::spawn(async move {
             let mut watched = super::Watched::new(own).await;
             loop {

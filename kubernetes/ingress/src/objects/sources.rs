@@ -90,7 +90,9 @@ impl Sources {
             Watched::selected(client, secrets),
             Watched::new(services),
         );
-        let (client, asked, notify) = (client.clone(), Asked::default(), Arc::default());
+        let client = client.clone();
+        let asked = Asked::default();
+        let notify = Arc::default();
         Self {
             client,
             has_copies,
@@ -222,7 +224,8 @@ impl Reader<'_> {
         let place = if is_copy { Key::new(COPIES, data_copy_name(key)) } else { key.clone() };
         let watch = references.watch(key, &place, &self.sources.client, &self.sources.notify)?;
         // In this order, an object that arrives in between is not taken for missing.
-        let (is_loaded, found) = (watch.cache.has_synced(), watch.cache.by_key(&place));
+        let is_loaded = watch.cache.has_synced();
+        let found = watch.cache.by_key(&place);
         let is_late = self.sources.loading_since.is_some_and(|since| watch.started > since + LOAD_TIMEOUT);
         self.is_loading.set(self.is_loading.get() || !(is_loaded || (is_late && !is_own(key))));
         self.lacks_copy

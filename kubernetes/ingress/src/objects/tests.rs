@@ -65,7 +65,8 @@ async fn has_secret(sources: &mut Sources, key: &Key) -> bool {
 async fn a_secret_that_is_not_loaded_is_not_taken_for_missing() {
     let server = Server::default();
     server.list("/api/v1/namespaces/a/secrets", &[json!({"metadata": {"namespace": "a", "name": "users"}})]);
-    let (mut sources, key) = (server.sources(false).await, Key::new("a", "users"));
+    let mut sources = server.sources(false).await;
+    let key = Key::new("a", "users");
     assert!(sources.with_lookup(|lookup| lookup.secret(&key)).is_none());
     assert!(has_secret(&mut sources, &key).await);
     assert_eq!(sources.used().secrets.len(), 1);
@@ -77,7 +78,8 @@ async fn a_secret_that_is_not_loaded_is_not_taken_for_missing() {
 async fn an_opaque_secret_is_a_key_pair_that_workers_get_as_a_certificate() {
     let server = Server::default();
     server.list("/api/v1/namespaces/a/secrets", &[json!({"metadata": {"namespace": "a", "name": "client"}})]);
-    let (mut sources, key) = (server.sources(false).await, Key::new("a", "client"));
+    let mut sources = server.sources(false).await;
+    let key = Key::new("a", "client");
     assert!(has_secret(&mut sources, &key).await);
     let found = sources.with_lookup(|lookup| [lookup.certificate(&key).is_some(), lookup.key_pair(&key).is_some()]);
     assert_eq!(found, Some([false, true]));
@@ -111,7 +113,8 @@ async fn a_namespace_with_too_many_references_leaves_the_others_theirs() {
 
 #[tokio::test]
 async fn a_worker_reads_only_copies_and_does_not_wait_for_ever() {
-    let (server, key) = (Server::default(), Key::new("a", "users"));
+    let server = Server::default();
+    let key = Key::new("a", "users");
     let copy = json!({"metadata": {"namespace": COPIES, "name": data_copy_name(&key)}});
     server.list(&format!("/api/v1/namespaces/{COPIES}/secrets"), &[copy]);
     let mut sources = server.sources(true).await;
@@ -177,7 +180,8 @@ async fn references_that_keep_changing_hold_up_plans_only_for_a_while() {
 #[tokio::test]
 async fn namespaces_are_isolated_by_the_setting_or_else_in_an_upgraded_cluster() {
     let map = |name, data| json!({"metadata": {"namespace": "kube-system", "name": name}, "data": data});
-    let (new, upgraded) = (json!({SHARED_KEY: "true"}), json!({RECORD_KEY: ""}));
+    let new = json!({SHARED_KEY: "true"});
+    let upgraded = json!({RECORD_KEY: ""});
     for (record, value, is_isolated) in [
         (&new, None, false),
         (&new, Some("true"), true),
@@ -185,7 +189,8 @@ async fn namespaces_are_isolated_by_the_setting_or_else_in_an_upgraded_cluster()
         (&upgraded, None, true),
         (&upgraded, Some("false"), false),
     ] {
-        let (server, data) = (Server::default(), Value::from_iter(value.map(|it| (settings::ISOLATE, it))));
+        let server = Server::default();
+        let data = Value::from_iter(value.map(|it| (settings::ISOLATE, it)));
         server.list(
             "/api/v1/namespaces/kube-system/configmaps",
             &[map(RECORD, record.clone()), map(settings::NAME, data)],

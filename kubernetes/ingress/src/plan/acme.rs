@@ -212,7 +212,8 @@ pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
 }
 
 fn needs(input: &Input<'_>, owners: &Owners, plan: &Plan) -> Vec<Need> {
-    let (mut ingresses, mut declined) = (HashMap::<&str, &Ingress>::new(), HashSet::new());
+    let mut ingresses = HashMap::<&str, &Ingress>::new();
+    let mut declined = HashSet::new();
     let further: Vec<_> = input.ingresses.iter().map(|ingress| further_hosts(ingress)).collect();
     for (ingress, further) in input.ingresses.iter().zip(&further) {
         let in_tls = ingress.spec.tls.iter().flat_map(|tls| &tls.hosts);
@@ -224,7 +225,8 @@ fn needs(input: &Input<'_>, owners: &Owners, plan: &Plan) -> Vec<Need> {
         }
     }
     let need = |(key, site): (&SiteKey, &Site)| {
-        let (host, tls) = (key.host.as_str(), site.tls.as_ref()?);
+        let host = key.host.as_str();
+        let tls = site.tls.as_ref()?;
         if !needs_certificate(input, host, &tls.certificates) {
             return None;
         }

@@ -145,7 +145,8 @@ fn of_service(
     uses_target_port: bool,
     slices: &[Arc<EndpointSlice>],
 ) -> Result<Backend, String> {
-    let (port, no_port) = (wanted.find(service), || format!("has no TCP port {wanted}"));
+    let port = wanted.find(service);
+    let no_port = || format!("has no TCP port {wanted}");
     let protocol = port.and_then(|port| port.app_protocol.as_deref());
     let mut backend = Backend {
         is_http2: matches!(protocol, Some("kubernetes.io/h2c" | "h2c" | "grpc" | "grpcs")),

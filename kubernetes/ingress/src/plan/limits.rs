@@ -40,9 +40,11 @@ const MAX_START_LENGTH: usize = 32;
 pub(super) fn admit(ingresses: &[Arc<Ingress>], plan: &mut Plan) -> (Vec<Arc<Ingress>>, Vec<Arc<Ingress>>) {
     let mut used: HashMap<&str, [usize; 3]> = HashMap::new();
     let mut compiled: HashMap<&str, (HashSet<&str>, usize)> = HashMap::new();
-    let (mut admitted, mut refused) = (Vec::new(), Vec::new());
+    let mut admitted = Vec::new();
+    let mut refused = Vec::new();
     for ingress in ingresses {
-        let (used, own) = (used.entry(ingress.namespace()).or_default(), usage(ingress));
+        let used = used.entry(ingress.namespace()).or_default();
+        let own = usage(ingress);
         let total: [usize; 3] = std::array::from_fn(|index| used[index] + own[index]);
         let mut paths = ingress.spec.rules.iter().filter_map(|rule| rule.http.as_ref()).flat_map(|http| &http.paths);
         let (known, known_bytes) = compiled.entry(ingress.namespace()).or_default();

@@ -109,7 +109,8 @@ pub struct Subject {
 
 impl<K: ApiObject> From<&K> for Subject {
     fn from(object: &K) -> Self {
-        let (api_version, kind) = (object.api_version().into(), object.kind().into());
+        let api_version = object.api_version().into();
+        let kind = object.kind().into();
         Self { api_version, kind, key: Key::from_object(object), uid: object.uid().into() }
     }
 }

@@ -125,7 +125,8 @@ impl Owners {
         let mut owners = Self { are_shared, ..Self::default() };
         kept.into_iter().for_each(|claim| owners.grant(claim));
         for claim in new {
-            let (namespace, host) = (&claim.object.namespace, &claim.host);
+            let namespace = &claim.object.namespace;
+            let host = &claim.host;
             let is_free = || !claim.only_keeps && owners.check(namespace, host).is_ok();
             if owners.of(host).map_or_else(is_free, |owner| owner == namespace) {
                 owners.grant(claim);
@@ -154,7 +155,8 @@ impl Owners {
         for (host, owner) in &self.hosts {
             *sizes.entry(&owner.namespace).or_default() += size(host, owner);
         }
-        let (mut shares, mut left) = (Vec::from_iter(sizes.values_mut()), MAX_RECORD);
+        let mut shares = Vec::from_iter(sizes.values_mut());
+        let mut left = MAX_RECORD;
         shares.sort();
         for (count, share) in (1..=shares.len()).rev().zip(shares) {
             *share = (*share).min(left / count);

@@ -72,7 +72,8 @@ impl Settings {
     }
 
     fn read(&mut self, map: &ConfigMap) {
-        let (mut acme, mut is_acme_valid) = (Acme { directory: LETS_ENCRYPT.into(), ..Acme::default() }, true);
+        let mut acme = Acme { directory: LETS_ENCRYPT.into(), ..Acme::default() };
+        let mut is_acme_valid = true;
         for (key, value) in &map.data {
             if let Err(cause) = self.set(key, value.trim(), &mut acme) {
                 // A misspelt key may have been meant to narrow the domains, or to name another authority.

@@ -36,7 +36,8 @@ fn with_message<const N: usize>(
     let (mut header, mut message): (libc::cmsghdr, libc::msghdr) = unsafe { std::mem::zeroed() };
     (header.cmsg_len, header.cmsg_level, header.cmsg_type) =
         ((size_of::<libc::cmsghdr>() + size_of::<[RawFd; N]>()) as _, libc::SOL_SOCKET, libc::SCM_RIGHTS);
-    let (mut rights, mut byte) = (Rights { header, descriptors }, 0_u8);
+    let mut rights = Rights { header, descriptors };
+    let mut byte = 0_u8;
     let mut data = libc::iovec { iov_base: (&raw mut byte).cast(), iov_len: 1 };
     (message.msg_iov, message.msg_iovlen) = (&raw mut data, 1);
     (message.msg_control, message.msg_controllen) = ((&raw mut rights).cast(), size_of::<Rights<N>>() as _);
@@ -69,7 +70,8 @@ pub async fn take(socket: &Path) -> Vec<TcpListener> {
         stream.write_all(command.as_bytes()).await.map(|()| stream)
     };
     let request = async {
-        let (stream, mut listeners) = (ask(COMMAND_FOR_ALL).await?, Vec::new());
+        let stream = ask(COMMAND_FOR_ALL).await?;
+        let mut listeners = Vec::new();
         while let Ok(received) = receive::<1>(&stream).await {
             listeners.extend(received);
         }

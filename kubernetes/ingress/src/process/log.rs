@@ -56,7 +56,8 @@ mod tests {
     #[test]
     fn a_removal_spares_other_files_and_can_be_repeated() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, other) = (directory.path(), directory.path().join("access.log.2.gz"));
+        let path = directory.path();
+        let other = directory.path().join("access.log.2.gz");
         FILES.map(|file| path.join(file)).iter().chain([&other]).for_each(|file| fs::write(file, "").unwrap());
         remove(path).unwrap();
         fs::remove_file(other).unwrap();

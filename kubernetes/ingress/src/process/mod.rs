@@ -84,7 +84,8 @@ pub unsafe fn main(background: BoxFuture<'static, ()>) -> std::process::ExitCode
 }
 
 async fn serve() -> io::Result<()> {
-    let (path, feed_command) = (socket_path()?, feed_command()?);
+    let path = socket_path()?;
+    let feed_command = feed_command()?;
     let proxy = Proxy::new(log::path())?;
     let mut listeners = Listeners::new(proxy.clone());
     listeners.update(serde_json::from_reader(io::stdin().lock())?).await;
@@ -146,7 +147,8 @@ async fn accept(control: &UnixListener) -> UnixStream {
 
 /// Returns whether the listeners were handed over.
 async fn take_command(stream: UnixStream, feed_command: &str, listeners: &mut Listeners) -> io::Result<bool> {
-    let (mut stream, mut command) = (BufReader::new(stream), String::new());
+    let mut stream = BufReader::new(stream);
+    let mut command = String::new();
     stream.read_line(&mut command).await?;
     if command == handover::COMMAND_FOR_ALL {
         for descriptor in listeners.ports().into_iter().filter_map(|port| listeners.descriptor(port)) {

@@ -39,7 +39,8 @@ async fn assert_answers(mut stream: TcpStream) {
 #[tokio::test]
 async fn the_feed_opens_and_closes_ports_and_names_those_that_are_taken() {
     let (other, address) = listener().await;
-    let ((near, far), mut listeners) = (UnixStream::pair().unwrap(), serving(&[], Vec::new()).await);
+    let (near, far) = UnixStream::pair().unwrap();
+    let mut listeners = serving(&[], Vec::new()).await;
     let feeding = async {
         let mut feed = Feed::new(near, |port| {
             let listener = std::net::TcpListener::bind(("127.0.0.1", port))?;
@@ -63,7 +64,8 @@ async fn a_successor_gets_all_ports_with_their_waiting_connections() {
     let (sockets, addresses): (Vec<_>, Vec<_>) =
         futures::future::join_all((0..3).map(|_| listener())).await.into_iter().unzip();
     let ports: Vec<_> = addresses.iter().map(SocketAddr::port).collect();
-    let (mut old, directory) = (serving(&ports, sockets).await, tempfile::tempdir().unwrap());
+    let mut old = serving(&ports, sockets).await;
+    let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("control.sock");
     let control = listen_for_commands(&path).unwrap();
     let giving = async { take_command(control.accept().await.unwrap().0, "", &mut old).await.unwrap() };
@@ -77,12 +79,14 @@ async fn a_successor_gets_all_ports_with_their_waiting_connections() {
 
 #[tokio::test]
 async fn a_release_with_only_two_ports_is_taken_over() {
-    let (old, directory) = ([listener().await, listener().await], tempfile::tempdir().unwrap());
+    let old = [listener().await, listener().await];
+    let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("control.sock");
     let control = listen_for_commands(&path).unwrap();
     let giving = async {
         loop {
-            let (mut stream, mut command) = (BufReader::new(control.accept().await.unwrap().0), String::new());
+            let mut stream = BufReader::new(control.accept().await.unwrap().0);
+            let mut command = String::new();
             stream.read_line(&mut command).await.unwrap();
             if command == "take-over\n" {
                 break handover::send(stream.get_ref(), old.each_ref().map(|it| it.0.as_raw_fd())).await.unwrap();

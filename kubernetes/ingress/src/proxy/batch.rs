@@ -77,7 +77,8 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Batching<T> {
         context: &mut Context<'_>,
         data: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let (mut state, size) = (self.0.lock(), data.iter().map(|part| part.len()).sum::<usize>());
+        let mut state = self.0.lock();
+        let size = data.iter().map(|part| part.len()).sum::<usize>();
         if state.is_collecting && state.batch.len() + size <= MAX_BATCH {
             let room = MAX_BATCH - state.batch.len();
             state.batch.reserve_exact(room);
@@ -129,8 +130,11 @@ mod tests {
     #[test]
     fn a_slow_reader_gets_all_bytes_in_order_and_the_batch_stays_small() {
         for seed in 0..20 {
-            let (mut random, (near, mut far)) = (StdRng::seed_from_u64(seed), tokio::io::duplex(5000));
-            let ([mut writer, sender], mut written, mut read) = (Batching::new(near), Vec::<u8>::new(), Vec::new());
+            let mut random = StdRng::seed_from_u64(seed);
+            let (near, mut far) = tokio::io::duplex(5000);
+            let [mut writer, sender] = Batching::new(near);
+            let mut written = Vec::<u8>::new();
+            let mut read = Vec::new();
             for turn in 0..=u8::MAX {
                 match random.random_range(0..6) {
                     0 => sender.collect(),

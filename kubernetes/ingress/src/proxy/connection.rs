@@ -81,7 +81,8 @@ pub async fn serve(
     frontend: Frontend,
     account: Arc<Account>,
 ) -> io::Result<()> {
-    let (mut client, local) = (client.ip().to_canonical(), stream.local_addr()?);
+    let mut client = client.ip().to_canonical();
+    let local = stream.local_addr()?;
     if proxy.table().settings.proxy_protocol.iter().any(|network| network.contains(&client)) {
         // A peer that stops within the header causes no event.
         let reading = timeout(HANDSHAKE_TIMEOUT, proxy_protocol::read_client(&mut stream));
@@ -136,7 +137,8 @@ async fn serve_http(
     let service = service_fn(move |request: Request<Incoming>| {
         own.is_http2.store(request.version() == Version::HTTP_2, Relaxed);
         own.heads.begin(&request);
-        let (connection, mut record) = (own.clone(), Record::of_request(&request, own.clone()));
+        let connection = own.clone();
+        let mut record = Record::of_request(&request, own.clone());
         async move {
             let mut response = forward::respond(request, &connection, &mut record).await;
             if connection.proxy.is_draining.load(Relaxed) && !connection.is_http2.load(Relaxed) {
@@ -150,7 +152,9 @@ async fn serve_http(
     let mut serving = pin!(builder.serve_connection_with_upgrades(socket, service));
     // Silence causes no event.
     let mut tick = pin!(sleep(TICK));
-    let (account, mut written, mut has_yielded) = (&connection.account, (0, Instant::now()), false);
+    let account = &connection.account;
+    let mut written = (0, Instant::now());
+    let mut has_yielded = false;
     loop {
         let served = poll_fn(|context| {
             if !connection.is_http2.load(Relaxed) {

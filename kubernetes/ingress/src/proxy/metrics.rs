@@ -41,7 +41,8 @@ impl Counters {
         if let Some(known) = routes.get(source).and_then(Weak::upgrade) {
             return known;
         }
-        let (mut counters, mut hasher) = (Self::default(), DefaultHasher::new());
+        let mut counters = Self::default();
+        let mut hasher = DefaultHasher::new();
         source.namespace.hash(&mut hasher);
         (counters.source, counters.group) = (source.clone(), hasher.finish());
         let counters = Arc::new(counters);

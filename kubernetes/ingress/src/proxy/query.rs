@@ -70,7 +70,8 @@ impl<T> Escaping<T> {
 
 /// Moves `place` through the data. Returns the escaped data if it differs.
 fn escape(place: &mut Place, data: &[u8]) -> Option<Vec<u8>> {
-    let (mut escaped, mut copied) = (Vec::new(), 0);
+    let mut escaped = Vec::new();
+    let mut copied = 0;
     for (index, byte) in data.iter().enumerate() {
         match (*place, byte) {
             (Place::Rest, _) => break,
@@ -91,7 +92,8 @@ fn escape(place: &mut Place, data: &[u8]) -> Option<Vec<u8>> {
 
 impl<T: AsyncRead + Unpin> AsyncRead for Escaping<T> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (this, start) = (self.get_mut(), buffer.filled().len());
+        let this = self.get_mut();
+        let start = buffer.filled().len();
         if this.escaped.is_empty() {
             ready!(Pin::new(&mut this.inner).poll_read(context, buffer))?;
             let begun = this.heads.current();

@@ -51,7 +51,9 @@ struct Head {
 impl Record {
     pub fn of_request<B>(request: &Request<B>, connection: Arc<Connection>) -> Self {
         let header = |name| request.headers().get(name).cloned();
-        let (method, uri, version) = (request.method().clone(), request.uri().clone(), request.version());
+        let method = request.method().clone();
+        let uri = request.uri().clone();
+        let version = request.version();
         // HTTP/2 compresses heads, so the socket's reads do not show their size.
         let size = request.headers().values().map(HeaderValue::len).sum();
         Self::new(
@@ -91,7 +93,8 @@ impl Record {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        let (duration, route) = (self.began.elapsed(), self.route.as_deref().unwrap_or_else(|| Counters::unrouted()));
+        let duration = self.began.elapsed();
+        let route = self.route.as_deref().unwrap_or_else(|| Counters::unrouted());
         route.count(self.status, self.sent, duration);
         if !self.is_logged {
             return;

@@ -279,7 +279,8 @@ mod tests {
         drop(backend);
         stream.ready(tokio::io::Interest::ERROR).await.unwrap();
 
-        let (mut socket, mut response) = (BackendSocket::new(stream), Vec::new());
+        let mut socket = BackendSocket::new(stream);
+        let mut response = Vec::new();
         assert!(futures::poll!(std::pin::pin!(socket.write(b"upload"))).is_pending());
         assert_eq!(socket.read_to_end(&mut response).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
         assert_eq!(response, b"413");

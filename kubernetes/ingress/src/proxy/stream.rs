@@ -88,8 +88,10 @@ async fn join(
     account: &Arc<Account>,
     sent: &mut u64,
 ) -> io::Result<()> {
-    let ((from_client, to_client), (from_server, to_server)) = (tokio::io::split(client), tokio::io::split(server));
-    let (received, active_at) = (&mut 0, &Mutex::new(Instant::now()));
+    let (from_client, to_client) = tokio::io::split(client);
+    let (from_server, to_server) = tokio::io::split(server);
+    let received = &mut 0;
+    let active_at = &Mutex::new(Instant::now());
     let up = copy(from_client, to_server, None, active_at, account, received);
     tokio::try_join!(biased; up, copy(from_server, to_client, read_timeout, active_at, account, sent)).map(drop)
 }
@@ -140,8 +142,10 @@ mod tests {
     #[tokio::test]
     async fn the_clients_data_restarts_the_read_timeout() {
         const LIMIT: Duration = Duration::from_millis(200);
-        let ((mut client, near), (far, _server)) = (tokio::io::duplex(64), tokio::io::duplex(64));
-        let (account, sent) = (Budget::new().open(), &mut 0);
+        let (mut client, near) = tokio::io::duplex(64);
+        let (far, _server) = tokio::io::duplex(64);
+        let account = Budget::new().open();
+        let sent = &mut 0;
         let mut joined = std::pin::pin!(join(near, far, Some(LIMIT), &account, sent));
         assert!(futures::poll!(&mut joined).is_pending());
         // The passing of time is what is tested.

@@ -99,7 +99,8 @@ impl Cgroups {
         };
         if self.unified {
             // `8:0 rbytes=1 wbytes=2 rios=3 wios=4`. The line of a device without I/O may run into the next one.
-            let (stat, mut device) = (self.read("", path, "io.stat"), "");
+            let stat = self.read("", path, "io.stat");
+            let mut device = "";
             for word in stat.split_whitespace() {
                 match word.split_once('=') {
                     Some((key, value)) => add(device, key, value),

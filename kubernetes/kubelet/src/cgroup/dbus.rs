@@ -158,9 +158,11 @@ impl Reader<'_> {
             }
             b'(' => Value::Struct(self.all(signature.get(1..signature.len() - 1)?)?),
             b'a' => {
-                let (element, length) = (&signature[1..], self.number()? as usize);
+                let element = &signature[1..];
+                let length = self.number()? as usize;
                 self.at = self.at.next_multiple_of(alignment(element));
-                let (end, mut items) = (self.at + length, Vec::new());
+                let end = self.at + length;
+                let mut items = Vec::new();
                 while self.at < end {
                     items.push(self.value(element)?);
                 }
@@ -218,7 +220,8 @@ impl Message {
         let mut data = vec![0; 16];
         from.read_exact(&mut data)?;
         let number = |at| Reader { data: &data, at }.number().unwrap_or_default();
-        let (serial, body_at) = (number(8), (16 + number(12) as usize).next_multiple_of(8));
+        let serial = number(8);
+        let body_at = (16 + number(12) as usize).next_multiple_of(8);
         let length = body_at + number(4) as usize;
         if data[0] != BYTE_ORDER || length > MAX_MESSAGE_SIZE {
             return Err(invalid());

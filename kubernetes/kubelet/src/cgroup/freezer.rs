@@ -100,9 +100,12 @@ impl Cgroups {
     /// Freezes the pods with these uids for little more than `limit` at most. It does not return while a process cannot
     /// be frozen, as in a call to a disk that hangs.
     pub async fn freeze(&self, uids: &[&str], limit: Duration) -> io::Result<Frozen> {
-        let (interface, all, mut cgroups) = (self.freezer(), self.freezable_pods(), Vec::new());
+        let interface = self.freezer();
+        let all = self.freezable_pods();
+        let mut cgroups = Vec::new();
         for uid in uids {
-            let (plain, slice) = (format!("/pod{uid}"), format!("-pod{}.slice", uid.replace('-', "_")));
+            let plain = format!("/pod{uid}");
+            let slice = format!("-pod{}.slice", uid.replace('-', "_"));
             let is_own = |path: &&PathBuf| [&plain, &slice].iter().any(|end| path.to_string_lossy().ends_with(*end));
             if !all.iter().any(|path| is_own(&path)) {
                 return Err(io::Error::new(io::ErrorKind::NotFound, format!("the pod {uid} has no freezer cgroup")));

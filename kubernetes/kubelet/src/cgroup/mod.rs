@@ -70,7 +70,8 @@ pub struct Cgroups {
 impl Cgroups {
     pub fn new(systemd: bool) -> Self {
         let root = PathBuf::from(ROOT);
-        let (unified, systemd) = (root.join("cgroup.controllers").exists(), systemd.then(Systemd::default));
+        let unified = root.join("cgroup.controllers").exists();
+        let systemd = systemd.then(Systemd::default);
         Self { root, unified, systemd, cpu_quota: true, exclusive_cpus: false, applied: Arc::default() }
     }
 
@@ -150,7 +151,8 @@ impl Cgroups {
 
     /// Sets the limits of a pod whose cgroup an earlier kubelet created. It does so only once.
     fn adopt(&self, pod: &Pod, processes: Option<i64>) -> io::Result<()> {
-        let (path, mut applied) = (self.pod_path(pod), self.applied.lock());
+        let path = self.pod_path(pod);
+        let mut applied = self.applied.lock();
         if applied.contains_key(&path) || !self.exists(&path) {
             return Ok(());
         }
@@ -184,7 +186,8 @@ impl Cgroups {
         if applied.get(path) == Some(wanted) && self.exists(path) {
             return Ok(());
         }
-        let (began, operation) = (Instant::now(), if applied.remove(path).is_some() { "update" } else { "create" });
+        let began = Instant::now();
+        let operation = if applied.remove(path).is_some() { "update" } else { "create" };
         let mut limits = Limits { quota: wanted.quota.map(|quota| if self.cpu_quota { quota } else { 0 }), ..*wanted };
         if let Some(systemd) = &self.systemd {
             limits.quota = limits.quota.map(systemd::round_quota);

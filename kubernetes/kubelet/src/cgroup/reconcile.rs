@@ -34,7 +34,9 @@ pub async fn reconcile(cgroups: &Cgroups, options: &Options, machine: &Machine, 
     let mut logged = String::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let (cgroups, limits, pods) = (cgroups.clone(), kubepods_limits(options, machine), pods.list());
+        let cgroups = cgroups.clone();
+        let limits = kubepods_limits(options, machine);
+        let pods = pods.list();
         let pod_pids = options.max_pod_processes;
         let done = tokio::task::spawn_blocking(move || restore(&cgroups, &limits, &pods, pod_pids));
         let done = done.await.map_err(io::Error::other);

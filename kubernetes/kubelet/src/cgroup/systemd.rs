@@ -45,7 +45,8 @@ impl Systemd {
     /// Starts the slice with this cgroup path, unless it is active, and sets its limits.
     pub fn set(&self, path: &str, limits: &Limits, unified: bool) -> io::Result<()> {
         let mut units = path.rsplit('/');
-        let (unit, parent) = (units.next().unwrap_or(path), units.next().unwrap_or("-.slice"));
+        let unit = units.next().unwrap_or(path);
+        let parent = units.next().unwrap_or("-.slice");
         self.with_connection(unit, |bus| {
             let mut properties = accounting(unified);
             properties.extend(resources(limits, unified));
@@ -99,7 +100,8 @@ fn start(
 }
 
 fn wait(bus: &mut Connection, unit: &str, active: bool) -> Result<(), Error> {
-    let (begun, mut backoff) = (Instant::now(), Duration::from_millis(1));
+    let begun = Instant::now();
+    let mut backoff = Duration::from_millis(1);
     while is_active(bus, unit)? != active {
         if begun.elapsed() > JOB_TIMEOUT {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the job did not finish").into());
@@ -181,8 +183,10 @@ mod tests {
 
     /// Cgroups in a directory, with a mock of systemd that checks the signatures of calls.
     fn mock(root: &Path) -> (Cgroups, Units) {
-        let (socket, units) = (root.join("private"), Units::default());
-        let (listener, state) = (UnixListener::bind(&socket).unwrap(), units.clone());
+        let socket = root.join("private");
+        let units = Units::default();
+        let listener = UnixListener::bind(&socket).unwrap();
+        let state = units.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming() {
                 let _ = dbus::serve(stream.unwrap(), |path, member, arguments| handle(&state, path, member, arguments));

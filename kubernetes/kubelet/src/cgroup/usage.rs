@@ -36,13 +36,16 @@ impl Cgroups {
         let directory = |controller: &str| {
             if self.unified { self.root.join(path) } else { self.root.join(controller).join(path) }
         };
-        let (cpu, memory, pids) = (directory("cpuacct"), directory("memory"), directory("pids"));
+        let cpu = directory("cpuacct");
+        let memory = directory("memory");
+        let pids = directory("pids");
         if !memory.exists() {
             return Err(io::ErrorKind::NotFound.into());
         }
         let stat = read(&memory.join("memory.stat")).unwrap_or_default();
         let counted = |name: &str| field(&stat, name);
-        let (processes, threads) = (processes(&memory), number(&pids.join("pids.current")));
+        let processes = processes(&memory);
+        let threads = number(&pids.join("pids.current"));
         let oom_kills = if self.unified { "memory.events" } else { "memory.oom_control" };
         let oom_kills = field(&read(&memory.join(oom_kills)).unwrap_or_default(), "oom_kill");
         if self.unified {

@@ -62,7 +62,9 @@ pub async fn run(
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
-    let (input, output, errors) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let input = child.stdin.take();
+    let output = child.stdout.take();
+    let errors = child.stderr.take();
     let write = async move {
         if let Some(mut input) = input {
             // A plugin may respond without reading its request.
@@ -87,7 +89,8 @@ pub async fn run(
 
 /// Reads to the end, and returns the first `limit` bytes.
 async fn read(pipe: Option<impl AsyncRead + Unpin>, limit: u64) -> io::Result<Vec<u8>> {
-    let (mut pipe, mut bytes) = (pipe.ok_or(io::ErrorKind::BrokenPipe)?, Vec::new());
+    let mut pipe = pipe.ok_or(io::ErrorKind::BrokenPipe)?;
+    let mut bytes = Vec::new();
     (&mut pipe).take(limit).read_to_end(&mut bytes).await?;
     tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await?;
     Ok(bytes)

@@ -136,7 +136,8 @@ impl Plugin {
 
     async fn run(&self, identity: Identity, repository: &str, token: Option<&str>) -> Result<Logins, Error> {
         let response = exec::run(&self.program, &self.config, repository, token, &identity.annotations).await?;
-        let (logins, is_bound) = (response.auth.unwrap_or_default(), !identity.pod_uid.is_empty());
+        let logins = response.auth.unwrap_or_default();
+        let is_bound = !identity.pod_uid.is_empty();
         // Other pods of the account would get this pod's token from the cache.
         if !is_bound && logins.values().any(|login| Some(login.password.as_str()) == token) {
             return Err(Error::Response("the service account token as a password needs cacheType Token"));
@@ -150,7 +151,8 @@ impl Plugin {
     }
 
     fn cached(&self, identity: &Identity, repository: &str) -> Option<Logins> {
-        let (mut cache, now) = (self.cache.lock(), Instant::now());
+        let mut cache = self.cache.lock();
+        let now = Instant::now();
         cache.retain(|_, (expires, _)| *expires > now);
         let keys = [CacheKeyType::Image, CacheKeyType::Registry, CacheKeyType::Global];
         keys.into_iter().find_map(|type_| Some(cache.get(&(identity.clone(), cache_key(type_, repository)))?.1.clone()))

@@ -23,7 +23,9 @@ impl Devices {
     ///
     /// After an error or a cancellation the pod may hold something until [`Self::release`].
     pub async fn admit(self: &Arc<Self>, pod: &Pod) -> Result<(), Error> {
-        let (deadline, mut changed, mut reported) = (Instant::now() + GRACE_PERIOD, self.changed.subscribe(), false);
+        let deadline = Instant::now() + GRACE_PERIOD;
+        let mut changed = self.changed.subscribe();
+        let mut reported = false;
         loop {
             let expects_release = {
                 let state = self.state.lock();

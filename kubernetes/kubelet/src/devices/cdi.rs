@@ -59,7 +59,8 @@ pub fn resolve(edits: &mut ContainerEdits, directories: &[impl AsRef<Path>]) -> 
 
 /// Returns the specs in the order of their priority, and a remark about each file that cannot be read.
 fn read_specs(directories: &[impl AsRef<Path>]) -> (Vec<Object>, Vec<String>) {
-    let (mut specs, mut unreadable) = (Vec::new(), Vec::new());
+    let mut specs = Vec::new();
+    let mut unreadable = Vec::new();
     for directory in directories {
         let files = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
         for path in files.filter(|path| path.is_file()).collect::<BTreeSet<PathBuf>>() {
@@ -99,9 +100,11 @@ fn add(edits: &mut ContainerEdits, from_spec: &Object) -> Result<(), String> {
 /// CRI can only copy a device node that the host has, with its numbers, owner and mode.
 fn device(node: &Object) -> Result<cri::Device, String> {
     let or = |pointer, default| Some(node.text(pointer)).filter(|text| !text.is_empty()).unwrap_or(default);
-    let (path, host_path) = (node.text("/path"), or("/hostPath", node.text("/path")));
+    let path = node.text("/path");
+    let host_path = or("/hostPath", node.text("/path"));
     let is_like_host = fs::metadata(host_path).is_ok_and(|found| {
-        let (major, minor) = (rustix::fs::major(found.rdev()), rustix::fs::minor(found.rdev()));
+        let major = rustix::fs::major(found.rdev());
+        let minor = rustix::fs::minor(found.rdev());
         let actual = [("/major", major), ("/minor", minor), ("/uid", found.uid()), ("/gid", found.gid())];
         actual.into_iter().all(|(field, actual)| node.int(field).is_none_or(|wanted| wanted == i64::from(actual)))
             && node.int("/fileMode").is_none_or(|mode| mode & 0o777 == i64::from(found.mode() & 0o777))
@@ -114,7 +117,8 @@ fn device(node: &Object) -> Result<cri::Device, String> {
 }
 
 fn mount(entry: &Object) -> Result<cri::Mount, String> {
-    let (container_path, host_path) = (entry.text("/containerPath").into(), entry.text("/hostPath").into());
+    let container_path = entry.text("/containerPath").into();
+    let host_path = entry.text("/hostPath").into();
     let mut mount = cri::Mount { container_path, host_path, ..Default::default() };
     if !matches!(entry.text("/type"), "" | "bind" | "none") {
         return Err(format!("a mount of the type {}", entry.text("/type")));
@@ -146,7 +150,8 @@ mod tests {
 
     #[test]
     fn specs_become_cri_fields_or_errors() {
-        let (dynamic, fixed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dynamic = tempfile::tempdir().unwrap();
+        let fixed = tempfile::tempdir().unwrap();
         let device = |name: &str, edits: Object| json!({"name": name, "containerEdits": edits});
         let spec = json!({"kind": "a.example/gpu", "containerEdits": {"env": ["ALL=1", "GPU=none"]}, "devices": [
             device("0", json!({

@@ -168,7 +168,8 @@ impl Devices {
     }
 
     async fn save_changes(self: &Arc<Self>) {
-        let (mut changed, mut failing) = (self.changed.subscribe(), false);
+        let mut changed = self.changed.subscribe();
+        let mut failing = false;
         loop {
             let saved = self.save().await;
             if let Some(error) = saved.as_ref().err().filter(|_| !failing) {
@@ -196,7 +197,8 @@ impl Devices {
 
 /// Removes the sockets and the checkpoints, and their directories if no other program has files there.
 pub fn remove_files(root_directory: &Path) {
-    let (plugins, pod_resources) = (Path::new(PLUGIN_DIRECTORY), root_directory.join(POD_RESOURCES_DIRECTORY));
+    let plugins = Path::new(PLUGIN_DIRECTORY);
+    let pod_resources = root_directory.join(POD_RESOURCES_DIRECTORY);
     let _ = fs::remove_file(plugins.join(checkpoint::DEVICES_FILE));
     for file in [checkpoint::CPU_FILE, checkpoint::MEMORY_FILE] {
         let _ = fs::remove_file(root_directory.join(file));

@@ -76,7 +76,8 @@ pub fn plan(
 
 /// The most that the containers need at one time.
 fn peak(containers: &[(Role, &str, Needs)]) -> Needs {
-    let (mut running, mut peak) = (Needs::new(), Needs::new());
+    let mut running = Needs::new();
+    let mut peak = Needs::new();
     for (role, _, needs) in containers {
         for (resource, amount) in needs {
             let total = running.get(resource).unwrap_or(&0).saturating_add(*amount);
@@ -275,7 +276,8 @@ impl Planner<'_> {
         let (free, reused) = self.usable_devices(name, reusable)?;
         let mut chosen: DeviceSet = reused.into_iter().take(size).collect();
         if size - chosen.len() > free.len() {
-            let (resource, requested) = (name.to_owned(), size - chosen.len());
+            let resource = name.to_owned();
+            let requested = size - chosen.len();
             return Err(Error::Devices { resource, requested, available: free.len() }.into());
         }
         let (mut candidates, others): (DeviceSet, DeviceSet) =

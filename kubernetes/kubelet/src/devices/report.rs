@@ -56,7 +56,8 @@ impl Devices {
 
     /// The node without the resources that device plugins or the pod's claims provide. Its status may lag behind them.
     pub fn without_devices(&self, node: &Node, pod: &Pod) -> Node {
-        let (state, mut node) = (self.state.lock(), node.clone());
+        let state = self.state.lock();
+        let mut node = node.clone();
         for name in state.resources.keys().map(String::as_str).chain(exclusive::claimed_resources(pod)) {
             node.status.allocatable.remove(name);
         }

@@ -49,7 +49,8 @@ pub struct TopologyManager {
 
 impl TopologyManager {
     pub fn new(options: TopologyOptions, hardware: &Hardware) -> Result<Self, String> {
-        let (count, limit) = (hardware.nodes.len(), options.max_nodes);
+        let count = hardware.nodes.len();
+        let limit = options.max_nodes;
         if options.policy != TopologyPolicy::None && count > limit {
             return Err(format!(
                 "topologyManagerPolicy: the machine has {count} NUMA nodes, and max-allowable-numa-nodes is {limit}"

@@ -115,7 +115,8 @@ impl Drivers {
 
     async fn remove_slices(self, name: String, delay: Duration) {
         tokio::time::sleep(delay).await;
-        let (slices, selection) = (Resource::of::<ResourceSlice>(), self.selection(Some(&name)));
+        let slices = Resource::of::<ResourceSlice>();
+        let selection = self.selection(Some(&name));
         while let Err(error) = self.0.client.delete_collection(&slices, &selection, &DeleteOptions::default()).await {
             warn!(%error, driver = name, "cannot delete the ResourceSlices of an absent DRA driver");
             tokio::time::sleep(REMOVAL_DELAY).await;

@@ -56,7 +56,9 @@ impl Health {
 
     /// Returns whether any device's health has changed.
     fn update(&self, reports: Vec<api::DeviceHealth>) -> bool {
-        let (mut known, now, mut has_changed) = (self.0.lock(), Instant::now(), false);
+        let mut known = self.0.lock();
+        let now = Instant::now();
+        let mut has_changed = false;
         for report in reports {
             let timeout = u64::try_from(report.health_check_timeout_seconds).ok().filter(|seconds| *seconds > 0);
             let expiry = now + timeout.map_or(DEFAULT_TIMEOUT, Duration::from_secs).min(TIMEOUT_MAX);

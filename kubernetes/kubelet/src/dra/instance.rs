@@ -51,7 +51,8 @@ impl Instance {
         let Some(version) = VERSIONS.into_iter().find(is_offered) else {
             return Err(format!("none of the services {:?} is v1.DRAPlugin or v1beta1.DRAPlugin", plugin.versions));
         };
-        let (driver, endpoint) = (plugin.name.clone(), plugin.endpoint.clone());
+        let driver = plugin.name.clone();
+        let endpoint = plugin.endpoint.clone();
         Ok(Self { channel: plugins::connect(&endpoint), driver, endpoint, health: Health::default(), version })
     }
 

@@ -82,7 +82,8 @@ pub struct ClaimManager {
 
 impl ClaimManager {
     pub fn new(client: Client, root_dir: &Path, node_name: &str, waker: PodWaker) -> io::Result<Arc<Self>> {
-        let (claims, stop) = (Arc::new(Claims::load(root_dir)?), CancellationToken::new());
+        let claims = Arc::new(Claims::load(root_dir)?);
+        let stop = CancellationToken::new();
         let in_use = claims.clone();
         let wake_pods = move |driver: &str| {
             in_use.pods(|claim| claim.drivers.contains_key(driver)).iter().for_each(|uid| waker.wake(uid));
@@ -195,7 +196,9 @@ impl ClaimManager {
         let mut by_driver: BTreeMap<&str, Vec<api::Claim>> = BTreeMap::new();
         for record in records {
             for driver in record.drivers.keys() {
-                let (namespace, uid, name) = (record.namespace.clone(), record.uid.clone(), record.name.clone());
+                let namespace = record.namespace.clone();
+                let uid = record.uid.clone();
+                let name = record.name.clone();
                 by_driver.entry(driver).or_default().push(api::Claim { namespace, uid, name });
             }
         }

@@ -126,7 +126,8 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
-        let (directory, driver) = (TempDir::new().unwrap(), Arc::new(Driver::default()));
+        let directory = TempDir::new().unwrap();
+        let driver = Arc::new(Driver::default());
         let listener = tokio::net::UnixListener::bind(directory.path().join("dra.sock")).unwrap();
         let server = tonic::transport::Server::builder()
             .add_service(DraPluginServer::from_arc(driver.clone()))
@@ -161,7 +162,9 @@ async fn devices(manager: &ClaimManager, pod: &Pod, container: usize) -> String 
 
 #[tokio::test]
 async fn a_shared_claim_is_prepared_once_and_outlives_a_restart() {
-    let (node, first, second) = (Node::new(), pod("1", "c"), pod("2", "c"));
+    let node = Node::new();
+    let first = pod("1", "c");
+    let second = pod("2", "c");
     let manager = node.start().await;
     tokio::try_join!(manager.prepare(&first), manager.prepare(&second)).unwrap();
     assert!(matches!(manager.prepare(&pod("3", "c")).await, Err(Error::NotReserved { .. })));
@@ -214,7 +217,8 @@ async fn a_faulty_driver_is_named_and_holds_up_only_its_claim() {
 
 #[tokio::test]
 async fn upstreams_checkpoint_is_read_and_a_damaged_one_is_set_aside() {
-    let (node, pod) = (Node::new(), pod("1", "c"));
+    let node = Node::new();
+    let pod = pod("1", "c");
     let path = node.directory.path().join(checkpoint::FILE_NAME);
     let data = r#"{"kind":"DRACheckpoint","apiVersion":"checkpoint.dra.kubelet.k8s.io/v1","ClaimInfoStateList":[{"ClaimUID":"uid-c","ClaimName":"c","Namespace":"n","PodUIDs":{"1":{}},"DriverState":{"x.io":{"Devices":[{"PoolName":"p","DeviceName":"d","ShareID":null,"RequestNames":null,"CDIDeviceIDs":["x.io/gpu=old"]}]}}}]}"#;
     fs::write(&path, json!({"Data": data, "Checksum": 1_802_821_717_u32}).to_string()).unwrap();
@@ -227,7 +231,8 @@ async fn upstreams_checkpoint_is_read_and_a_damaged_one_is_set_aside() {
 
 #[tokio::test]
 async fn health_reaches_the_pods_of_the_driver_and_expires() {
-    let (node, pod) = (Node::new(), pod("1", "c"));
+    let node = Node::new();
+    let pod = pod("1", "c");
     let manager = node.start().await;
     manager.prepare(&pod).await.unwrap();
     let health = || manager.resource_statuses(&pod, &pod.spec.containers[1])[0].resources[0].clone();
@@ -248,7 +253,8 @@ async fn health_reaches_the_pods_of_the_driver_and_expires() {
 
 #[tokio::test(start_paused = true)]
 async fn the_slices_of_drivers_that_stay_away_are_deleted() {
-    let (directory, (client, mut deletions)) = (TempDir::new().unwrap(), api_server());
+    let directory = TempDir::new().unwrap();
+    let (client, mut deletions) = api_server();
     let manager = ClaimManager::new(client, directory.path(), "node", PodWaker::default()).unwrap();
     let handler = manager.plugin_handler();
     assert!(handler.register(&plugin("a,spec.driver!=b", directory.path())).await.is_err());
@@ -269,7 +275,8 @@ async fn the_slices_of_drivers_that_stay_away_are_deleted() {
 
 #[tokio::test]
 async fn a_driver_that_speaks_only_v1beta1_is_used() {
-    let (directory, driver) = (TempDir::new().unwrap(), Arc::new(Driver::default()));
+    let directory = TempDir::new().unwrap();
+    let driver = Arc::new(Driver::default());
     // The mock serves the paths of v1beta1 in place of those of v1.
     let only_beta = |mut request: http::Request<tonic::body::Body>| {
         let path = request.uri().path().replace(".v1.", ".absent.").replace(".v1beta1.", ".v1.");

@@ -34,7 +34,8 @@ impl Directories {
         let first = |list: Vec<cri::FilesystemUsage>| {
             list.into_iter().filter_map(|usage| Some(PathBuf::from(usage.fs_id?.mountpoint))).find(|path| path.exists())
         };
-        let (root, logs) = (host.options.root_dir.clone(), host.options.pod_logs_dir.clone());
+        let root = host.options.root_dir.clone();
+        let logs = host.options.pod_logs_dir.clone();
         let images = first(reported.image_filesystems).unwrap_or_else(|| root.clone());
         let layers = first(reported.container_filesystems).unwrap_or_else(|| images.clone());
         Self { root, logs, images, layers }
@@ -81,8 +82,10 @@ pub fn shares_space_with(full: &Path) -> impl Fn(&Path) -> bool + Clone + use<> 
 fn pool<'a>(mountinfo: &'a str, path: &Path) -> Option<&'a str> {
     let mounts = mountinfo.lines().filter_map(|line| {
         let (mount, file_system) = line.split_once(" - ")?;
-        let (mut mount, mut file_system) = (mount.split(' '), file_system.split(' '));
-        let (device, mount_point) = (mount.nth(2)?, mount.nth(1)?.replace("\\040", " "));
+        let mut mount = mount.split(' ');
+        let mut file_system = file_system.split(' ');
+        let device = mount.nth(2)?;
+        let mount_point = mount.nth(1)?.replace("\\040", " ");
         let pool = if file_system.next()? == "zfs" { file_system.next()?.split('/').next()? } else { device };
         path.starts_with(&mount_point).then_some((mount_point.len(), pool))
     });
@@ -111,7 +114,8 @@ mod tests {
 
     #[test]
     fn a_signal_covers_the_directories_on_its_file_system() {
-        let (one, other) = (PathBuf::from("/proc/sys"), PathBuf::from("/sys/kernel"));
+        let one = PathBuf::from("/proc/sys");
+        let other = PathBuf::from("/sys/kernel");
         let nothing = Contents::default();
         let apart = Directories { root: one.clone(), logs: one.clone(), images: other.clone(), layers: other };
         assert_eq!(apart.contents(Signal::NodeFsInodesFree), Contents { volumes: true, logs: true, ..nothing });

@@ -60,7 +60,8 @@ impl ImageGc {
     pub async fn garbage_collect(&mut self, host: &Arc<Host>) {
         let disk = host.image_disk().await;
         let (high, low) = host.options.image_removal;
-        let (capacity, available) = (disk.capacity, disk.available);
+        let capacity = disk.capacity;
+        let available = disk.available;
         let full = capacity > 0 && i128::from(capacity - available) * 100 / i128::from(capacity) >= i128::from(high);
         // Uses are recorded, and expired images removed, even if nothing has to be freed.
         let wanted = if full { capacity / 100 * (100 - i64::from(low)) - available } else { 0 };

@@ -48,9 +48,11 @@ const TRASH_WAIT_MAX: Duration = Duration::from_secs(300);
 /// Publishes the pressure conditions and evicts pods, until the caller drops the future.
 pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::Sender<Vec<NodeConditionType>>) {
     let split_thresholds = host.options.pressure.for_split_image_fs();
-    let (mut state, mut images) = (State::default(), ImageGc::default());
+    let mut state = State::default();
+    let mut images = ImageGc::default();
     let mut next_image_gc = Instant::now() + IMAGE_GC_PERIOD;
-    let (mut disk_pressure_since, mut over_limit) = (None, HashSet::new());
+    let mut disk_pressure_since = None;
+    let mut over_limit = HashSet::new();
     loop {
         tokio::join!(images.detect(&host.runtime), wait_for_next_round(&host));
         if Instant::now() >= next_image_gc {
@@ -125,7 +127,8 @@ pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::
 
 /// Empties the trash on the file system of `full` until the threshold and its minimum reclaim are cleared.
 async fn reclaim_trash(full: &Path, threshold: Threshold) {
-    let (is_on_it, full) = (file_systems::shares_space_with(full), full.to_owned());
+    let is_on_it = file_systems::shares_space_with(full);
+    let full = full.to_owned();
     let is_short = move |disk: Disk| {
         let (free, all) = match threshold.signal {
             Signal::NodeFsInodesFree | Signal::ImageFsInodesFree | Signal::ContainerFsInodesFree => {

@@ -17,7 +17,8 @@ use crate::{
 };
 
 pub fn observe(host: &Host, directories: &Directories, snapshot: &Snapshot) -> Observations {
-    let (usage, memory) = (&snapshot.node.usage, host.machine.memory);
+    let usage = &snapshot.node.usage;
+    let memory = host.machine.memory;
     let mut observations = Observations::new();
     let mut add = |signal, available, capacity| observations.insert(signal, Observation { available, capacity });
     add(Signal::MemoryAvailable, memory - saturate(usage.working_set), memory);

@@ -47,7 +47,8 @@ impl State {
         observed: &Observations,
         now: Time,
     ) -> (Vec<NodeConditionType>, Option<Threshold>) {
-        let (known, was_due) = (std::mem::take(&mut self.first_observed), std::mem::take(&mut self.due));
+        let known = std::mem::take(&mut self.first_observed);
+        let was_due = std::mem::take(&mut self.due);
         for (index, threshold) in thresholds.list.iter().enumerate() {
             let Some(observed) = observed.get(&threshold.signal) else { continue };
             // A threshold that is past its grace period stays met until the minimum reclaim is reached.
@@ -128,21 +129,24 @@ pub fn pressure_eviction(
 ) -> (Termination, Map<Str>) {
     let resource = threshold.signal.resource();
     let amount = |value: i64| if matches!(resource, "inodes" | "pids") { value.to_string() } else { bytes(value) };
-    let (least, available) = (amount(threshold.least.of(observed.capacity)), amount(observed.available));
+    let least = amount(threshold.least.of(observed.capacity));
+    let available = amount(observed.available);
     let mut message =
         format!("The node was low on resource: {resource}. Threshold quantity: {least}, available: {available}. ");
     let mut annotations: Map<Str> = [("starved_resource", resource)].into();
     if resource == "memory"
         && let Some(request) = usage.pod.spec.resources.as_ref().and_then(|own| own.requests.get(resource))
     {
-        let (name, used) = (usage.pod.name(), bytes(saturate(usage.measured.usage.working_set)));
+        let name = usage.pod.name();
+        let used = bytes(saturate(usage.measured.usage.working_set));
         message.push_str(&format!(
             "Pod {name} was using {used}, request is {request}, has larger consumption of {resource}. "
         ));
         annotations.insert("offending_pod", name);
         annotations.insert("offending_pod_usage", used);
     }
-    let (mut offenders, mut amounts) = (Vec::new(), Vec::new());
+    let mut offenders = Vec::new();
+    let mut amounts = Vec::new();
     for container in &usage.containers {
         let Some((_, spec)) = spec::container(&usage.pod, &container.name) else { continue };
         let used = match resource {
@@ -153,7 +157,8 @@ pub fn pressure_eviction(
         let used = saturate(used);
         if used > spec.resources.requests.amount(resource).value() {
             let request = spec.resources.requests.get(resource).map_or_else(|| "0".to_owned(), ToString::to_string);
-            let (name, used) = (&container.name, bytes(used));
+            let name = &container.name;
+            let used = bytes(used);
             message.push_str(&format!(
                 "Container {name} was using {used}, request is {request}, has larger consumption of {resource}. "
             ));
@@ -251,7 +256,8 @@ mod tests {
         settings.document["evictionSoft"] = json!({"memory.available": "1Gi"});
         settings.document["evictionSoftGracePeriod"] = json!({"memory.available": "1m"});
         settings.document["evictionMinimumReclaim"] = json!({"memory.available": "500Mi"});
-        let (thresholds, mut state) = (Thresholds::of(&settings).unwrap(), State::default());
+        let thresholds = Thresholds::of(&settings).unwrap();
+        let mut state = State::default();
         let mut evicts = |seconds: u64, mebibytes: i64| {
             let observation = Observation { available: mebibytes << 20, capacity: 8 << 30 };
             let observed = BTreeMap::from([(Signal::MemoryAvailable, observation)]);
@@ -268,8 +274,10 @@ mod tests {
             select_victim(Signal::MemoryAvailable, pods, &FullDisk::default()).map(|usage| usage.pod.name().to_owned())
         };
         let modest = pod("modest", 0, "1Gi", 1 << 29);
-        let (small, large) = (pod("small", 0, "0", 1 << 20), pod("large", 0, "0", 1 << 25));
-        let (important, system) = (pod("important", 100, "0", 1 << 29), pod("system", 2_000_000_001, "0", 1 << 30));
+        let small = pod("small", 0, "0", 1 << 20);
+        let large = pod("large", 0, "0", 1 << 25);
+        let important = pod("important", 100, "0", 1 << 29);
+        let system = pod("system", 2_000_000_001, "0", 1 << 30);
         assert_eq!(first(&[modest, important, small, large, system]), Some("large".into()));
         assert_eq!(first(&[pod("system", 2_000_000_001, "0", 1 << 30)]), None);
     }
@@ -320,7 +328,8 @@ mod tests {
     fn an_init_container_is_held_only_to_the_storage_limit_of_the_pod() {
         let limited =
             |name: &str, limit: &str| json!({"name": name, "resources": {"limits": {"ephemeral-storage": limit}}});
-        let (small, large) = (limited("c", "1Mi"), limited("other", "1Gi"));
+        let small = limited("c", "1Mi");
+        let large = limited("other", "1Gi");
         let signal = |spec: &serde_json::Value, bytes: u64| {
             let mut usage = PodUsage::of_memory(Arc::new(Pod::from_json(&json!({"spec": spec})).unwrap()), 0);
             usage.containers[0].root.bytes = bytes;

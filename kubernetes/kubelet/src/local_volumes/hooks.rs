@@ -72,14 +72,16 @@ fn note(host: &Host, uid: &str) -> PathBuf {
 
 /// Notes the post hook for [`finish`].
 pub async fn defer(host: &Host, uid: &str, hook: &Hook) -> io::Result<()> {
-    let (file, text) = (note(host, uid), serde_json::to_vec(hook)?);
+    let file = note(host, uid);
+    let text = serde_json::to_vec(hook)?;
     // It is not synced, because no container outlives a crash of the machine.
     blocking::on_path(&note(host, uid), move || fs::write(&file, &text).map_err(at(&file))).await
 }
 
 /// Runs the pod's noted post hook, if it has one.
 pub async fn finish(host: &Host, uid: &str) -> Result<(), VolumeError> {
-    let (key, file) = (note(host, uid), note(host, uid));
+    let key = note(host, uid);
+    let file = note(host, uid);
     let text = match blocking::on_path(&key, move || fs::read(&file).map_err(at(&file))).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         read => read?,

@@ -165,21 +165,24 @@ impl LocalVolume {
 
     pub async fn scratch(&self) -> Result<Scratch, VolumeError> {
         let scratch = self.place.reserve();
-        let (place, path) = (self.place.clone(), scratch.path());
+        let place = self.place.clone();
+        let path = scratch.path();
         self.on_disk(move || place.create(&path)).await?;
         Ok(scratch)
     }
 
     /// The uids of the pods for which the volume is set up.
     async fn users(&self) -> Result<Vec<String>, VolumeError> {
-        let (options, volume) = (self.options.clone(), self.place.volume.clone());
+        let options = self.options.clone();
+        let volume = self.place.volume.clone();
         Ok(blocking::on_path(&self.options.root_dir, move || in_use::registered(&options, &volume)).await?)
     }
 
     /// The directory in the volume that one of its pods wants copied in its place (`rudder.io/backup-from`). Invalid
     /// annotations are left for [`Self::paused`] to report.
     pub async fn dump_name(&self) -> Result<Option<String>, VolumeError> {
-        let (host, users) = (self.kubelet.host().await, self.users().await?);
+        let host = self.kubelet.host().await;
+        let users = self.users().await?;
         host.pods.synced().await;
         let pods = host.pods.list("");
         let mut own = pods.iter().filter(|pod| users.iter().any(|uid| uid == pod.uid()));
@@ -223,7 +226,8 @@ impl LocalVolume {
 
     /// Whether [`Self::install`] has put the directory in place for this request.
     pub async fn is_restored(&self, request: &str) -> Result<bool, VolumeError> {
-        let (place, request) = (self.place.clone(), request.to_owned());
+        let place = self.place.clone();
+        let request = request.to_owned();
         self.on_disk(move || place.is_restored(&request)).await
     }
 
@@ -241,7 +245,8 @@ impl LocalVolume {
         request: &str,
         replace: Option<(Unused, Duration)>,
     ) -> Result<bool, VolumeError> {
-        let (place, request) = (self.place.clone(), request.to_owned());
+        let place = self.place.clone();
+        let request = request.to_owned();
         // The call continues if this future is dropped, so it owns the scratch directory and the hold.
         let install = move || {
             let replace = &replace;
@@ -252,7 +257,8 @@ impl LocalVolume {
 
     /// Moves the directory to the trash, if it exists, once no pod has it.
     pub async fn discard(&self, retention: Duration) -> Result<(), VolumeError> {
-        let (place, _unused) = (self.place.clone(), self.unused().await?);
+        let place = self.place.clone();
+        let _unused = self.unused().await?;
         if !self.on_disk(move || place.discard(retention)).await? {
             warn!(directory = %self.directory().display(), "the directory stays, because another node shares its disk");
         }
@@ -267,11 +273,13 @@ impl LocalVolume {
 
     /// The available bytes below which a backup or a restore must not take the disk.
     async fn least_space(&self) -> Result<i64, VolumeError> {
-        let (root, options) = (self.place.root.clone(), self.options.clone());
+        let root = self.place.root.clone();
+        let options = self.options.clone();
         #[allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
         let measure = move || {
             let device = |path: &Path| path.metadata().map(|found| found.dev()).map_err(at(path));
-            let (found, is_nodes_disk) = (disk(&root)?, device(&root)? == device(&options.root_dir)?);
+            let found = disk(&root)?;
+            let is_nodes_disk = device(&root)? == device(&options.root_dir)?;
             let thresholds = options.pressure.list.iter().filter(|threshold| {
                 let signal = threshold.signal;
                 is_nodes_disk && signal.condition() == NodeConditionType::DiskPressure && signal.resource() != "inodes"

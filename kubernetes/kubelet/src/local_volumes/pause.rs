@@ -72,7 +72,8 @@ impl LocalVolume {
         freezes: bool,
         capture: impl FnOnce(Duration, Option<Duration>) -> F,
     ) -> Result<(Protection, Option<F::Output>), VolumeError> {
-        let (host, volumes) = (self.kubelet.host().await, [&[self], others].concat());
+        let host = self.kubelet.host().await;
+        let volumes = [&[self], others].concat();
         let mut space_checks = Vec::new();
         for volume in &volumes {
             space_checks.push(volume.while_space_lasts(volume.least_space().await?, pending::<Infallible>()));
@@ -107,7 +108,8 @@ impl LocalVolume {
     ) -> Result<(Vec<gate::Guard>, Vec<String>, Vec<RunningPod>), VolumeError> {
         // The pods' annotations are not known before that.
         host.pods.synced().await;
-        let (mut guards, mut uids) = (Vec::new(), Vec::new());
+        let mut guards = Vec::new();
+        let mut uids = Vec::new();
         for volume in volumes {
             guards.push(gate::hold(&volume.place.volume).await);
             uids.extend(volume.users().await?);
@@ -145,7 +147,8 @@ async fn protect<F: Future>(
         |uid: &str| known.iter().find(|pod| pod.uid() == uid).map_or(Ok(Policy::default()), |pod| Policy::of(pod));
     let policies = pods.iter().map(|pod| policy(&pod.uid)).collect::<Result<Vec<_>, _>>()?;
 
-    let (mut protections, mut to_freeze) = (Vec::new(), Vec::new());
+    let mut protections = Vec::new();
+    let mut to_freeze = Vec::new();
     for (pod, policy) in pods.iter().zip(&policies) {
         let is_prepared = prepare(host, pod, policy).await?;
         protections.push(match policy.freeze_limit().filter(|_| freezes) {

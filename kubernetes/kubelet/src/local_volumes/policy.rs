@@ -43,7 +43,8 @@ impl Policy {
             let limit = duration(text).filter(|limit| *limit <= FREEZE_MAX);
             limit.ok_or_else(|| invalid(pod, FREEZE, "a time from 0 to 5m, such as 30s"))
         });
-        let (pre, dump) = (hook(pod, "pre")?, pod.annotation(FROM).map(str::to_owned));
+        let pre = hook(pod, "pre")?;
+        let dump = pod.annotation(FROM).map(str::to_owned);
         if dump.as_deref().is_some_and(|name| pre.is_none() || ["", ".", ".."].contains(&name) || name.contains('/')) {
             return Err(invalid(pod, FROM, "the name, without a slash, of a directory that its pre hook writes"));
         }
@@ -112,8 +113,8 @@ mod tests {
             let command = command.iter().map(ToString::to_string).collect();
             Some(Hook { container: container.into(), command, timeout: Duration::from_secs(seconds), may_fail })
         };
-        let (pre, post) =
-            (hook("db", &["/bin/lock now"], 30, false), hook("helper", &["sh", "-c", "unlock"], 120, true));
+        let pre = hook("db", &["/bin/lock now"], 30, false);
+        let post = hook("helper", &["sh", "-c", "unlock"], 120, true);
         assert_eq!(found.unwrap(), Policy { pre, post, dump: None, freeze: None });
     }
 

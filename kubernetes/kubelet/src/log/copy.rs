@@ -74,7 +74,9 @@ async fn follow(
     out: &mpsc::Sender<Bytes>,
 ) -> io::Result<()> {
     tokio::pin!(ended);
-    let (mut read, mut over, mut quiet) = (Vec::new(), false, false);
+    let mut read = Vec::new();
+    let mut over = false;
+    let mut quiet = false;
     loop {
         // The runtime opens the new file before it has written its last lines to the old one. So the old one is
         // left only when it was closed before it was read to its end.
@@ -147,7 +149,8 @@ struct Writer<'a> {
 impl Writer<'_> {
     /// Consumes the complete lines in `read` and returns their output, and whether more is wanted.
     fn render(&mut self, read: &mut Vec<u8>) -> (Vec<u8>, bool) {
-        let (mut text, mut done) = (Vec::new(), 0);
+        let mut text = Vec::new();
+        let mut done = 0;
         let mut more = self.lines != Some(0) && self.left != Some(0);
         while more && let Some(end) = read[done..].iter().position(|byte| *byte == b'\n') {
             if let Some(line) = Line::parse(&read[done..=done + end]) {
@@ -189,7 +192,8 @@ async fn tail(file: &mut File, lines: u64) -> io::Result<u64> {
     if lines == 0 {
         return Ok(end);
     }
-    let (mut found, mut block) = (0, vec![0; BLOCK]);
+    let mut found = 0;
+    let mut block = vec![0; BLOCK];
     while end > 0 {
         let start = end.saturating_sub(BLOCK as u64);
         let block = &mut block[..usize::try_from(end - start).expect("a block fits")];
@@ -282,7 +286,8 @@ mod tests {
         old.write_all(line("old").as_bytes()).unwrap();
         let (sender, mut receiver) = mpsc::channel(16);
         let (end, ended) = tokio::sync::oneshot::channel::<()>();
-        let (from, options) = (path.clone(), LogOptions::default());
+        let from = path.clone();
+        let options = LogOptions::default();
         let copying = tokio::spawn(async move {
             let ended = async { drop(ended.await) };
             copy(&from, &options, Some(ended), &sender).await.unwrap();

@@ -35,7 +35,8 @@ pub struct Metrics {
 
 impl Metrics {
     pub fn new() -> Result<Self, prometheus::Error> {
-        let (own, probing) = (Registry::new(), Registry::new());
+        let own = Registry::new();
+        let probing = Registry::new();
         let labels = ["container", "namespace", "pod", "pod_uid", "probe_type", "result"];
         let probes = CounterVec::new(Opts::new("prober_probe_total", "Probes by their result"), &labels)?;
         let options = HistogramOpts::new("prober_probe_duration_seconds", "How long probes take");
@@ -88,14 +89,16 @@ impl Metrics {
             Some(false) => FAILED,
             None => UNKNOWN,
         };
-        let (name, namespace) = (pod.name(), pod.namespace());
+        let name = pod.name();
+        let namespace = pod.namespace();
         self.probes.with_label_values(&[container, namespace, name, pod.uid(), kind, result]).inc();
         self.probe_seconds.with_label_values(&[container, namespace, name, kind]).observe(took.as_secs_f64());
     }
 
     /// Removes the series of a pod that is gone.
     pub fn remove_pod(&self, pod: &Pod) {
-        let (name, namespace) = (pod.name(), pod.namespace());
+        let name = pod.name();
+        let namespace = pod.namespace();
         for (_, container) in spec::containers(pod) {
             let container = container.name.as_str();
             for kind in ["Startup", "Liveness", "Readiness"] {
@@ -146,7 +149,9 @@ impl Metrics {
     }
 
     pub fn text(&self, node_name: &str, version: &str, pods: &[Arc<Pod>]) -> String {
-        let (mut sandboxes, mut running, mut exited) = (0, 0, 0);
+        let mut sandboxes = 0;
+        let mut running = 0;
+        let mut exited = 0;
         for pod in pods {
             sandboxes += u64::from(pod.status.conditions.is_true(PodConditionType::PodReadyToStartContainers));
             for status in pod.status.container_statuses.iter().chain(&pod.status.init_container_statuses) {

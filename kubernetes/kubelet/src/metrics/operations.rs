@@ -32,7 +32,8 @@ pub struct Operations {
 }
 
 pub static OPERATIONS: LazyLock<Operations> = LazyLock::new(|| {
-    let (registry, by_type) = (Registry::new(), ["operation_type"]);
+    let registry = Registry::new();
+    let by_type = ["operation_type"];
     let counter = |name: &str, help: &str| register(&registry, IntCounter::new(name, help));
     let counters = |name: &str, help: &str| register(&registry, IntCounterVec::new(Opts::new(name, help), &by_type));
     let options = |name: &str, help: &str, buckets: &[f64]| HistogramOpts::new(name, help).buckets(buckets.to_vec());

@@ -92,7 +92,8 @@ mod tests {
 
     #[test]
     fn foreign_conditions_and_unknown_fields_are_kept() {
-        let (earlier, now) = ("2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z");
+        let earlier = "2026-01-01T00:00:00Z";
+        let now = "2026-01-02T00:00:00Z";
         let foreign = json!({"type": "KernelDeadlock", "status": "False", "future": 1,
             "lastHeartbeatTime": earlier, "lastTransitionTime": earlier});
         let mut conditions = List::<NodeCondition>::from_json(&json!([

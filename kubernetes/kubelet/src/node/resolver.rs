@@ -60,7 +60,8 @@ mod tests {
     #[test]
     fn a_stub_on_loopback_is_replaced_by_its_upstream_servers() {
         let directory = tempfile::tempdir().unwrap();
-        let (own, upstream) = (directory.path().join("own"), directory.path().join("upstream"));
+        let own = directory.path().join("own");
+        let upstream = directory.path().join("upstream");
         let chosen = || read(&own, &[upstream.to_str().unwrap()]).unwrap();
         let stub = "nameserver 127.0.0.53\nnameserver ::1\n#nameserver 10.0.0.1\n";
         fs::write(&own, stub).unwrap();

@@ -39,7 +39,8 @@ impl RuntimeState {
         let error = |kind: &str| match status.conditions.iter().find(|condition| condition.r#type == kind) {
             Some(condition) if condition.status => None,
             Some(condition) => {
-                let (reason, message) = (&condition.reason, &condition.message);
+                let reason = &condition.reason;
+                let message = &condition.message;
                 Some(format!("{kind}=false reason:{reason} message:{message}"))
             }
             None => Some(format!("{kind} is not reported")),
@@ -84,7 +85,8 @@ mod tests {
     async fn a_runtime_that_refuses_connections_gets_time_to_restart() {
         let directory = tempfile::tempdir().unwrap();
         let runtime = Runtime::new(directory.path().join("absent").to_str().unwrap()).unwrap();
-        let ((sender, mut state), began) = (watch::channel(RuntimeState::default()), Instant::now());
+        let (sender, mut state) = watch::channel(RuntimeState::default());
+        let began = Instant::now();
         tokio::select! {
             () = monitor_runtime(runtime, sender) => unreachable!(),
             changed = state.changed() => changed.unwrap(),

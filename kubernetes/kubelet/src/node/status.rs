@@ -81,7 +81,8 @@ pub struct StatusSources {
 /// The capacity less the reservations, the hard eviction thresholds and the huge pages.
 pub fn allocatable(options: &Options, machine: &Machine) -> Amounts {
     let storage = disk(&options.root_dir).map_or(0, |disk| disk.capacity);
-    let (reserved, thresholds) = (options.reserved, &options.pressure);
+    let reserved = options.reserved;
+    let thresholds = &options.pressure;
     let memory = machine.memory - huge_pages::of_machine().values().sum::<i64>();
     Amounts {
         cpu: (machine.cpus * 1000 - reserved.cpu).max(0),
@@ -123,7 +124,8 @@ impl StatusSources {
         node.spec.provider_id = options.provider_id.as_str().into();
         node.spec.taints = options.node_taints.iter().map(Taint::from_json).collect::<Result<_, _>>()?;
         if options.external_cloud {
-            let (key, value) = (UNINITIALIZED.into(), "true".into());
+            let key = UNINITIALIZED.into();
+            let value = "true".into();
             node.spec.taints.push(Taint { key, value, effect: TaintEffect::NoSchedule, ..Taint::default() });
         }
         self.set_provided_ip(&mut node);
@@ -290,7 +292,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("cri");
         let _never_accepts = tokio::net::UnixListener::bind(&socket).unwrap();
-        let (runtime, began) = (Runtime::new(socket.to_str().unwrap()).unwrap(), tokio::time::Instant::now());
+        let runtime = Runtime::new(socket.to_str().unwrap()).unwrap();
+        let began = tokio::time::Instant::now();
         assert_eq!(RuntimeState::of(&runtime).await.runtime.as_deref(), Some("container runtime is down"));
         assert!(RuntimeInfo::of(&runtime).await.images.is_none());
         assert_eq!(began.elapsed().as_secs(), 35);

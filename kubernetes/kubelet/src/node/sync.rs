@@ -45,9 +45,12 @@ pub async fn sync_status(
     seen: &AtomicBool,
 ) {
     let options = &sources.options;
-    let (mut runtime_state, mut pressure, mut shutting_down) =
-        (sources.runtime_state.clone(), sources.pressure.clone(), sources.shutting_down.clone());
-    let (mut logged_missing, mut failures, mut last_report) = (false, 0_u32, None);
+    let mut runtime_state = sources.runtime_state.clone();
+    let mut pressure = sources.pressure.clone();
+    let mut shutting_down = sources.shutting_down.clone();
+    let mut logged_missing = false;
+    let mut failures = 0_u32;
+    let mut last_report = None;
     let mut pod_cidr = PodCidr::default();
     loop {
         runtime_state.mark_unchanged();
@@ -116,7 +119,8 @@ async fn sync_once(
 ) -> Result<Option<(Node, Time)>, Error> {
     // Before the Node is read, so that it cannot change during a wait for the runtime.
     let runtime = RuntimeInfo::of(&sources.runtime).await;
-    let (now, name) = (Time::now(), &sources.options.node_name);
+    let now = Time::now();
+    let name = &sources.options.node_name;
     let node = match client.api::<Node>().get("", name).await {
         Ok(node) => node,
         Err(error) if error.is_not_found() && !may_create => return Ok(None),

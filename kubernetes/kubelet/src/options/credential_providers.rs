@@ -79,7 +79,8 @@ pub fn add_to(mut document: Object, settings: &Settings) -> Result<Object, BadOp
             return Err(BadOption::Value(why.into()));
         }
     };
-    let (mut providers, mut names) = (Vec::new(), HashSet::new());
+    let mut providers = Vec::new();
+    let mut names = HashSet::new();
     for file in files(config).map_err(|error| BadOption::File { path: config.into(), why: error.to_string() })? {
         let bad = |why: String| BadOption::File { path: file.clone(), why };
         for (index, entry) in entries(&file).map_err(bad)?.iter().enumerate() {

@@ -132,7 +132,8 @@ impl Thresholds {
             let entries = document[list].as_object().into_iter().flatten();
             entries.map(|(name, text)| Ok((Signal::named(name)?, text.as_str().unwrap_or_default()))).collect()
         };
-        let (graces, reclaims) = (entries("evictionSoftGracePeriod")?, entries("evictionMinimumReclaim")?);
+        let graces = entries("evictionSoftGracePeriod")?;
+        let reclaims = entries("evictionMinimumReclaim")?;
         let mut list = Vec::new();
         for (name, soft) in [("evictionHard", false), ("evictionSoft", true)] {
             for (signal, text) in entries(name)? {

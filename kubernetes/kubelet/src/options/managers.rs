@@ -58,7 +58,8 @@ pub enum TopologyPolicy {
 impl ManagerOptions {
     /// `document` is a `KubeletConfiguration` with its defaults.
     pub fn of(document: &Object) -> Result<Self, BadOption> {
-        let (cpu, reserved_memory) = (cpu(document)?, reserved_memory(&document["reservedMemory"])?);
+        let cpu = cpu(document)?;
+        let reserved_memory = reserved_memory(&document["reservedMemory"])?;
         let is_static = choice(document, "cpuManagerPolicy", &[("none", false), ("static", true)])?;
         if !is_static && policy_options(document, "cpuManagerPolicyOptions").next().is_some() {
             return Err(BadOption::Value("cpuManagerPolicyOptions need cpuManagerPolicy: static".into()));

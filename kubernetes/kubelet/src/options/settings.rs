@@ -228,7 +228,8 @@ mod tests {
     #[test]
     fn flags_win_over_the_file() {
         let directory = tempfile::tempdir().unwrap();
-        let (base, more) = (directory.path().join("base.yaml"), directory.path().join("10-more.conf"));
+        let base = directory.path().join("base.yaml");
+        let more = directory.path().join("10-more.conf");
         let head = format!("kind: {KIND}\napiVersion: {API_VERSION}\n");
         let text = "maxPods: 7\nauthentication: {x509: {clientCAFile: /ca}}\nevictionHard: {memory.available: 1Gi}\n";
         fs::write(&base, format!("{head}{text}port: 1\n")).unwrap();

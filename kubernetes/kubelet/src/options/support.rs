@@ -51,7 +51,8 @@ const SWITCHES: [&str; 3] = ["ComponentFlagz", "ComponentStatusz", "ContainerChe
 
 /// Refuses unsupported settings, and returns warnings about those without effect.
 pub fn check(settings: &Settings) -> Result<Vec<String>, BadOption> {
-    let (mut refused, mut ignored) = (Vec::new(), Vec::new());
+    let mut refused = Vec::new();
+    let mut ignored = Vec::new();
     for row in rows().filter(|row| row.support != Support::Used) {
         if settings.value(row).is_some_and(|value| !is_harmless(row, value)) {
             if row.support == Support::Ignored { &mut ignored } else { &mut refused }.push(name(row));

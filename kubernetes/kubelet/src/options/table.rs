@@ -61,7 +61,10 @@ pub(super) fn rows() -> impl Iterator<Item = Row> {
     TABLE.lines().skip(1).map(|line| {
         let mut cells = line.split('\t');
         let mut cell = || cells.next().unwrap_or("-");
-        let (field, kind, flag, default) = (cell(), Kind::from_cell(cell()), cell(), cell());
+        let field = cell();
+        let kind = Kind::from_cell(cell());
+        let flag = cell();
+        let default = cell();
         let support = match cell() {
             "used" => Support::Used,
             "refused" => Support::Refused,

@@ -37,7 +37,8 @@ impl Options {
 }
 
 pub fn validate(document: &Object) -> Result<(), BadOption> {
-    let (policy, patterns) = (document.text(POLICY), texts(document, ALLOWLIST));
+    let policy = document.text(POLICY);
+    let patterns = texts(document, ALLOWLIST);
     let why = if !POLICIES.contains(&policy) {
         format!("imagePullCredentialsVerificationPolicy is {policy:?}, not one of {POLICIES:?}")
     } else if !patterns.is_empty() && policy != ALLOWLISTED {

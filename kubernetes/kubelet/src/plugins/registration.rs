@@ -25,7 +25,8 @@ pub type Handlers = Vec<(&'static str, Arc<dyn Handler>)>;
 
 /// Returns after `removed` is cancelled. A handler's call is never interrupted.
 pub async fn follow(socket: &Path, handlers: &Handlers, removed: CancellationToken) {
-    let (mut backoff, mut failures) = (INITIAL_BACKOFF, 0_u32);
+    let mut backoff = INITIAL_BACKOFF;
+    let mut failures = 0_u32;
     while !removed.is_cancelled() {
         match register(socket, handlers, &removed).await {
             Ok((handler, plugin)) => {

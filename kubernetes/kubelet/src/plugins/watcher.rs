@@ -29,11 +29,13 @@ type Events = EventStream<[u8; 1024]>;
 
 /// Registers and deregisters plugins until the caller drops the future.
 pub async fn run(root_dir: &Path, handlers: Handlers) {
-    let (directory, handlers) = (root_dir.join("plugins_registry"), &handlers);
+    let directory = root_dir.join("plugins_registry");
+    let handlers = &handlers;
     let events = Inotify::init().and_then(|inotify| inotify.into_event_stream([0; 1024]));
     let mut events = events.inspect_err(|error| warn!(%error, "no inotify: polling for plugins instead")).ok();
     let mut followed: HashMap<PathBuf, (Identity, CancellationToken)> = HashMap::new();
-    let (mut tasks, mut is_first) = (FuturesUnordered::new(), true);
+    let mut tasks = FuturesUnordered::new();
+    let mut is_first = true;
     loop {
         // Plugins mount both directories as hostPaths that must exist.
         for directory in [&directory, &root_dir.join("plugins")] {
@@ -83,7 +85,9 @@ async fn task(socket: PathBuf, handlers: &Handlers, removed: CancellationToken) 
 /// The sockets below `root`, and whether every directory has a watch. As upstream, names that begin with a dot are
 /// skipped.
 fn scan(root: &Path, events: Option<&Events>) -> (HashMap<PathBuf, Identity>, bool) {
-    let (mut sockets, mut all_watched, mut pending) = (HashMap::new(), true, vec![root.to_owned()]);
+    let mut sockets = HashMap::new();
+    let mut all_watched = true;
+    let mut pending = vec![root.to_owned()];
     while let Some(directory) = pending.pop() {
         // The watch starts before the read, so that no change is missed.
         let mask = WatchMask::CREATE | WatchMask::DELETE | WatchMask::MOVE | WatchMask::DELETE_SELF;

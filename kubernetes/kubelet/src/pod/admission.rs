@@ -109,7 +109,8 @@ async fn admit_to_node(host: &Host, pod: &Pod) -> Result<Option<Rejection>, Unde
         return Ok(Some(Rejection::new("AppArmor", "Cannot enforce AppArmor: AppArmor is not enabled on the host")));
     }
     let admit_to = |node: &Node| {
-        let (pressure, shutting_down) = (host.pressure.borrow().clone(), *host.shutting_down.borrow());
+        let pressure = host.pressure.borrow().clone();
+        let shutting_down = *host.shutting_down.borrow();
         let allowed_unsafe_sysctls = &host.options.unsafe_sysctls;
         let node = &host.devices.without_devices(node, pod);
         let state = NodeState { node, pressure: &pressure, allowed_unsafe_sysctls, shutting_down };
@@ -228,7 +229,8 @@ pub fn check_resources(pod: &Pod, node: &Node, others: &[Arc<Pod>]) -> Result<()
         check("pods", spec::pod_slots(pod), others.iter().map(|other| spec::pod_slots(other)).sum(), capacity)?;
     }
     let requests = |pod: &Pod| pod.requests(&PodResourcesOptions::default());
-    let (requested, used) = (requests(pod), others.iter().map(|other| requests(other)).collect::<Vec<_>>());
+    let requested = requests(pod);
+    let used = others.iter().map(|other| requests(other)).collect::<Vec<_>>();
     let requirements = pod.spec.all_containers().map(|container| &container.resources);
     let requirements = requirements.chain(pod.spec.resources.as_deref());
     for resource in requirements.flat_map(|requirements| requirements.requests.keys()).collect::<BTreeSet<_>>() {

@@ -162,7 +162,8 @@ mod tests {
             let containers = json!([{"name": "a"}, {"name": "b", "resources": {"limits": {"memory": "1Mi"}}}]);
             fixture(json!({"spec": {"containers": containers, "resources": {"limits": {"memory": memory}}}}))
         };
-        let (old, new) = (pod("2Mi"), pod("3Mi"));
+        let old = pod("2Mi");
+        let new = pod("3Mi");
         assert!(Allocation::of_spec(&old).differs_from(&new));
         assert_eq!(changed_containers(&old, &new), [(&new.spec.containers[0], vec!["memory"])]);
     }

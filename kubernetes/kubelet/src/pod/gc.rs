@@ -192,9 +192,11 @@ mod tests {
     #[test]
     fn only_logs_of_unknown_pods_are_removed() {
         let root = tempfile::tempdir().unwrap();
-        let (pods, links) = (root.path().join("pods"), root.path().join("containers"));
+        let pods = root.path().join("pods");
+        let links = root.path().join("containers");
         let options = Options { pod_logs_dir: pods.clone(), container_logs_dir: links.clone(), ..Options::default() };
-        let (kept, gone) = ("a".repeat(32), "b".repeat(32));
+        let kept = "a".repeat(32);
+        let gone = "b".repeat(32);
         let names = [format!("n_p_{kept}"), format!("n_p_{gone}"), "my_own_notes".to_owned()];
         fs::create_dir(&links).unwrap();
         for name in &names {

@@ -20,7 +20,8 @@ pub async fn create(options: &Options, pod: &Pod, container: &str, id: &str, log
 
 /// Removes a container's link, and the log that it leads to.
 pub async fn remove_with_log(options: &Options, id: &str, log: PathBuf) {
-    let (directory, suffix) = (options.container_logs_dir.clone(), format!("-{id}.log"));
+    let directory = options.container_logs_dir.clone();
+    let suffix = format!("-{id}.log");
     let remove = move || {
         crate::log::remove(&log);
         for link in fs::read_dir(&directory)?.flatten() {

@@ -84,7 +84,8 @@ pub async fn run(host: Arc<Host>, informer: Informer<Pod>, mut terminations: mps
         static_pods: StaticPods::default(),
     };
     let sync_loop = async {
-        let (mut synced, mut sources_ready) = (false, false);
+        let mut synced = false;
+        let mut sources_ready = false;
         let mut next_search = Instant::now();
         let mut housekeeping = tokio::time::interval(HOUSEKEEPING_PERIOD);
         housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -171,7 +172,8 @@ impl PodManager {
             && self.informer.get(pod.namespace(), pod.name()).is_some()
             && !self.workers.values().any(|worker| is_mirrored_by(&worker.desired.borrow(), pod))
         {
-            let (client, pod) = (self.host.client.clone(), pod.clone());
+            let client = self.host.client.clone();
+            let pod = pod.clone();
             host::task::spawn(async move {
                 if let Err(error) = source::force_delete(&client, &pod).await {
                     // The next change or relist causes another attempt.

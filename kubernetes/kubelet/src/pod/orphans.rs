@@ -65,7 +65,8 @@ async fn on_disk(host: &Host) -> HashSet<String> {
 
 /// The next housekeeping retries what fails.
 async fn clean_up(host: Arc<Host>, uid: String, _owner: Owner) {
-    let (host, uid) = (&*host, uid.as_str());
+    let host = &*host;
+    let uid = uid.as_str();
     if let Err(error) = PodVolumes::default().tear_down(host, uid).await {
         return warn!(%error, uid, "cannot tear down the volumes of an orphaned pod");
     }

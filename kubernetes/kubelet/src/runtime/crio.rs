@@ -56,7 +56,8 @@ mod tests {
         let socket = directory.path().join("crio.sock");
         let listener = UnixListener::bind(&socket).unwrap();
         tokio::spawn(async move {
-            let (mut client, mut request) = (listener.accept().await.unwrap().0, [0; 24]);
+            let mut client = listener.accept().await.unwrap().0;
+            let mut request = [0; 24];
             client.read_exact(&mut request).await.unwrap();
             assert_eq!(&request, b"GET /config HTTP/1.0\r\n\r\n");
             client.write_all(response.as_bytes()).await.unwrap();

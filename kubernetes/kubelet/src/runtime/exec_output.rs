@@ -86,7 +86,8 @@ impl Cutter {
 
     /// Takes some bytes of a field, and returns how many. `data` must not be empty.
     fn take(&mut self, data: &mut Bytes) -> Option<usize> {
-        let (kept, skipped) = (self.keep.min(data.len()), self.skip.min(data.len()));
+        let kept = self.keep.min(data.len());
+        let skipped = self.skip.min(data.len());
         if kept > 0 {
             self.kept.extend_from_slice(&data.split_to(kept));
             self.keep -= kept;
@@ -103,7 +104,8 @@ impl Cutter {
             return (self.head.len() < 20).then_some(1);
         }
         let mut head = self.head.as_slice();
-        let (key, mut value) = (decode_varint(&mut head).ok()?, decode_varint(&mut head).ok()?);
+        let key = decode_varint(&mut head).ok()?;
+        let mut value = decode_varint(&mut head).ok()?;
         match key & 7 {
             0 => {}
             2 => {

@@ -252,7 +252,8 @@ impl Runtime {
         resources: cri::LinuxContainerResources,
         overhead: cri::LinuxContainerResources,
     ) -> Result<(), Status> {
-        let (resources, overhead) = (Some(resources), Some(overhead));
+        let resources = Some(resources);
+        let overhead = Some(overhead);
         let request = cri::UpdatePodSandboxResourcesRequest { pod_sandbox_id: id.to_owned(), resources, overhead };
         match runtime_call(
             "update_podsandbox_resources",

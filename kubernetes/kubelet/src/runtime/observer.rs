@@ -141,7 +141,8 @@ fn sort_newest_first(observed: &mut Observed) {
     // Counts of different names are not comparable, so containers only trade places with those of the same name.
     for first in 0..containers.len() {
         for second in first + 1..containers.len() {
-            let (one, other) = (&containers[first], &containers[second]);
+            let one = &containers[first];
+            let other = &containers[second];
             if one.name == other.name && (one.restarts, one.created) < (other.restarts, other.created) {
                 containers.swap(first, second);
             }

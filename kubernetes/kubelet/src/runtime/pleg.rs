@@ -51,7 +51,8 @@ impl Runtime {
     }
 
     async fn follow(&self, sender: &mpsc::Sender<PlegEvent>) {
-        let (mut logged, mut relister) = (false, Relister::default());
+        let mut logged = false;
+        let mut relister = Relister::default();
         loop {
             match self.follow_once(sender, &mut relister).await {
                 Ok(()) => {}
@@ -108,7 +109,8 @@ impl Runtime {
                 exit.ok()
             });
             let Some(exit) = exit.filter(|exit| exit.id == exit.container_id) else { continue };
-            let (runtime, out) = (self.clone(), out.clone());
+            let runtime = self.clone();
+            let out = out.clone();
             host::task::spawn(async move {
                 if let Some(uid) = runtime.wait_for_exit(&exit.container_id).await {
                     let _ = out.send(PlegEvent::Pod(uid)).await;
@@ -121,7 +123,8 @@ impl Runtime {
     /// Waits until CRI shows the exit of a container or sandbox, and returns its pod's uid. That takes some
     /// milliseconds after the event, and longer on a busy machine.
     async fn wait_for_exit(&self, id: &str) -> Option<String> {
-        let (begun, mut pause) = (Instant::now(), Duration::from_millis(2));
+        let begun = Instant::now();
+        let mut pause = Duration::from_millis(2);
         loop {
             let (running, mut labels) = match self.container(id).await.ok()? {
                 Some(container) => (precedes_exit(container.state()), container.labels),

@@ -111,8 +111,10 @@ mod tests {
     #[tokio::test]
     async fn only_pods_that_have_changed_are_synced() {
         use ContainerState::{ContainerExited as Exited, ContainerRunning as Running};
-        let (directory, listed) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(Ok(Vec::new()))));
-        let (runtime, mut relister) = (runtime(directory.path(), listed.clone()), Relister::default());
+        let directory = tempfile::tempdir().unwrap();
+        let listed = Arc::new(Mutex::new(Ok(Vec::new())));
+        let runtime = runtime(directory.path(), listed.clone());
+        let mut relister = Relister::default();
         let (sender, mut receiver) = mpsc::channel(8);
         let mut events = async |now| {
             *listed.lock() = now;

@@ -30,7 +30,8 @@ impl Runtime {
     /// Returns the mounts of the view with this key. The view is created from `image` unless it exists, and stays until
     /// it is removed.
     pub async fn view_image(&self, key: &str, image: &str) -> Result<Vec<Mount>, Status> {
-        let (snapshotter, key) = (self.snapshotter().await?, key.to_owned());
+        let snapshotter = self.snapshotter().await?;
+        let key = key.to_owned();
         let view = ViewRequest {
             snapshotter: snapshotter.clone(),
             key: key.clone(),

@@ -50,7 +50,8 @@ pub async fn termination_message(status: &cri::ContainerStatus) -> String {
 
 /// The file may be on a volume that hangs. The message is then empty, so that the container's exit is still reported.
 async fn read(path: &Path, read: fn(&Path) -> Option<String>) -> String {
-    let (own, limit) = (path.to_owned(), if blocking::is_busy(path) { TIMEOUT.1 } else { TIMEOUT.0 });
+    let own = path.to_owned();
+    let limit = if blocking::is_busy(path) { TIMEOUT.1 } else { TIMEOUT.0 };
     match tokio::time::timeout(limit, blocking::on_path(path, move || io::Result::Ok(read(&own)))).await {
         Ok(Ok(Some(text))) => text,
         _ => String::new(),
@@ -99,7 +100,8 @@ mod tests {
     #[tokio::test]
     async fn the_message_comes_from_the_file_or_the_log() {
         let directory = tempfile::tempdir().unwrap();
-        let (file, log) = (directory.path().join("message"), directory.path().join("0.log"));
+        let file = directory.path().join("message");
+        let log = directory.path().join("0.log");
         std::fs::write(&file, "bye").unwrap();
         std::fs::write(&log, "2026-01-01T00:00:00Z stdout P no \n2026-01-01T00:00:00Z stderr F config\n").unwrap();
         let mut status = cri::ContainerStatus {

@@ -98,7 +98,8 @@ impl<K: std::hash::Hash + Eq + Clone, V: Clone> ExpiringCache<K, V> {
     }
 
     fn put(&self, key: K, value: V, ttl: Duration) {
-        let (now, mut entries) = (Instant::now(), self.0.lock());
+        let now = Instant::now();
+        let mut entries = self.0.lock();
         if entries.len() >= CACHE_SIZE {
             entries.retain(|_, (until, _)| *until > now);
         }
@@ -158,13 +159,15 @@ impl Auth {
         if !self.access_review {
             return Ok(());
         }
-        let (verb, subresources) = (verb(method, first), subresources(first));
+        let verb = verb(method, first);
+        let subresources = subresources(first);
         for subresource in subresources {
             if self.allows(&user, verb, subresource).await? {
                 return Ok(());
             }
         }
-        let (name, subresources) = (user.name, subresources.join(" "));
+        let name = user.name;
+        let subresources = subresources.join(" ");
         let text = format!("Forbidden (user={name}, verb={verb}, resource=nodes, subresource(s)=[{subresources}])\n");
         Err(HttpError(StatusCode::FORBIDDEN, text))
     }

@@ -9,7 +9,8 @@ use super::{HttpError, streaming::Target};
 use crate::{host::Host, runtime::rpc_text, spec, time::Time, volume::directories};
 
 pub async fn handle(host: &Host, target: Target<'_>, query: &str) -> Result<Value, HttpError> {
-    let (pod, name) = (target.pod(host)?, target.container);
+    let pod = target.pod(host)?;
+    let name = target.container;
     if spec::container(&pod, name).is_none() {
         return Err(HttpError::not_found(format!("container {name} does not exist")));
     }

@@ -37,7 +37,8 @@ pub fn one(host: &Host, name: &str) -> Result<String, HttpError> {
 /// `/healthz?verbose&exclude={name}`
 pub fn all(host: &Host, query: &str) -> Result<String, HttpError> {
     let parameters = || form_urlencoded::parse(query.as_bytes());
-    let (mut lines, mut has_failed) = (String::new(), false);
+    let mut lines = String::new();
+    let mut has_failed = false;
     for (name, error) in checks(host) {
         if parameters().any(|(key, value)| key == "exclude" && value == name) {
             lines += &format!("[+]{name} excluded: ok\n");

@@ -118,7 +118,8 @@ async fn serve_tls(server: Arc<Server>, mut configs: watch::Receiver<Option<TlsA
     }
     let listener = listen(SocketAddr::new(server.host.options.address, server.host.options.port)).await;
     accept(listener, |stream, activity| {
-        let (server, tls) = (server.clone(), configs.borrow().clone());
+        let server = server.clone();
+        let tls = configs.borrow().clone();
         async move {
             let tls = tls.ok_or("no serving certificate")?;
             let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??;

@@ -56,7 +56,8 @@ fn runtime_error(status: &Status) -> HttpError {
 
 /// Reads the query: one `command` for each argument, and `input`, `output`, `error` and `tty` as `1` or `true`.
 fn query(request: &Request<Body>) -> (Vec<String>, Streams) {
-    let (mut command, mut streams) = (Vec::new(), Streams::default());
+    let mut command = Vec::new();
+    let mut streams = Streams::default();
     for (key, value) in form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes()) {
         let set = matches!(value.as_ref(), "1" | "true");
         match key.as_ref() {
@@ -148,7 +149,8 @@ async fn forward(
     streams: Option<Streams>,
 ) -> Result<Response<Body>, BoxError> {
     let url: Uri = url.parse()?;
-    let (name, port) = (url.host().ok_or("the runtime named no host")?, url.port_u16().unwrap_or(80));
+    let name = url.host().ok_or("the runtime named no host")?;
+    let port = url.port_u16().unwrap_or(80);
     let connection = session.connect(name.trim_matches(['[', ']']), port).await?;
     *request.uri_mut() = url.path_and_query().map_or("/", |path| path.as_str()).parse()?;
     request.headers_mut().insert(header::HOST, format!("{name}:{port}").parse()?);

@@ -80,7 +80,9 @@ pub async fn reload(host: &Host, current: watch::Sender<Option<TlsAcceptor>>) {
     let addresses: Vec<IpAddr> = host.node_addresses.iter().filter_map(|address| address.parse().ok()).collect();
     let from_cluster = options.server_identity.is_none() && options.server_bootstrap;
     let self_signed = if from_cluster { None } else { generate_self_signed(&options.node_name, &addresses).ok() };
-    let (file, mut loaded, mut logged) = (Purpose::Server.file(options), None, String::new());
+    let file = Purpose::Server.file(options);
+    let mut loaded = None;
+    let mut logged = String::new();
     let (issued, mut issuances) = watch::channel(());
     let request = async {
         if !certificate::is_valid(&file) || !certificate::names_exactly(&file, &options.node_name, &addresses) {

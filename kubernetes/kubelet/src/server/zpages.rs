@@ -35,7 +35,8 @@ const PATHS: [(&str, Option<&str>); 15] = [
 pub fn statusz(options: &Options, started: Time, headers: &HeaderMap) -> Response<Body> {
     let paths = PATHS.iter().filter(|(_, gate)| gate.is_none_or(|gate| options.is_enabled(gate)));
     let paths: Vec<&str> = paths.map(|(path, _)| *path).collect();
-    let (up, started) = (Time::now().since(started).as_secs(), started.rfc3339());
+    let up = Time::now().since(started).as_secs();
+    let started = started.rfc3339();
     let binary = VERSION.trim_start_matches('v');
     let emulated = binary.rsplit_once('.').map_or(binary, |(minor, _)| minor);
     let text = format!(
@@ -60,7 +61,8 @@ pub fn flagz(options: &Options, headers: &HeaderMap) -> Response<Body> {
 }
 
 fn respond(kind: &str, text: &str, mut object: Value, headers: &HeaderMap) -> Response<Body> {
-    let (page, accept) = (kind.to_lowercase(), headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()));
+    let page = kind.to_lowercase();
+    let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     match negotiate(accept.unwrap_or_default(), kind) {
         Some((_, "")) => {
             let head = format!("\nkubelet {page}\nWarning: the format of this page may change; do not parse it.\n");

@@ -105,7 +105,8 @@ const BLOCK_IO: [(&str, &str, fn(&BlockIo) -> u64); 4] = [
 
 /// As upstream, a pod's network counters have the label of `pause_image`, because many queries select `image!=""`.
 pub fn text(host: &Host, snapshot: &Snapshot, pause_image: &str, image_directory: &Path) -> String {
-    let (machine, mut page) = (&host.machine, Page::default());
+    let machine = &host.machine;
+    let mut page = Page::default();
     let cgroups = cgroups(host, snapshot);
     let time = Some(snapshot.time);
     for (name, kind, help, value) in SERIES {
@@ -189,7 +190,8 @@ fn add_activity(page: &mut Page, host: &Host, cgroups: &[Cgroup], time: Option<T
             family.sample(&cgroup.labels, value(throttling), time);
         }
     }
-    let (mut paths, mut used) = (HashMap::new(), Vec::new());
+    let mut paths = HashMap::new();
+    let mut used = Vec::new();
     for cgroup in cgroups {
         for (device, io) in host.cgroups.block_io(cgroup.path) {
             let path = paths.entry(device).or_insert_with_key(|device| device_path(device));

@@ -43,7 +43,8 @@ pub async fn usage(volume: &MeteredVolume, interval: Duration, deadline: Instant
         }
         last.running = true;
     }
-    let (measurement, is_throttled) = (volume.measurement.clone(), count_files && volume.claim.is_some());
+    let measurement = volume.measurement.clone();
+    let is_throttled = count_files && volume.claim.is_some();
     let task = host::task::spawn(async move {
         let own = path.clone();
         let timed = move || {
@@ -67,13 +68,17 @@ fn measure(path: &Path, count_files: bool) -> io::Result<Usage> {
     } else {
         ((disk.capacity - disk.free).max(0), (disk.inodes - disk.inodes_free).max(0))
     };
-    let (capacity, available, inodes, inodes_free) = (disk.capacity, disk.available, disk.inodes, disk.inodes_free);
+    let capacity = disk.capacity;
+    let available = disk.available;
+    let inodes = disk.inodes;
+    let inodes_free = disk.inodes_free;
     Ok(Usage { capacity, available, used, inodes, inodes_free, inodes_used })
 }
 
 /// One series for each claim, however many pods use it.
 pub async fn text(host: &Host) -> String {
-    let (pods, volumes) = (&host.status_cache.list(), host.metered_volumes.list());
+    let pods = &host.status_cache.list();
+    let volumes = host.metered_volumes.list();
     let deadline = Instant::now() + WAIT;
     let claims = volumes.iter().map(|volume| async move {
         let namespace = pods.iter().find(|pod| pod.metadata.uid == volume.pod)?.namespace();

@@ -19,7 +19,8 @@ pub fn interfaces(table: &Path) -> Vec<Interface> {
     let lines = text.lines().filter_map(|line| {
         let (name, counters) = line.split_once(':')?;
         let counters: Vec<u64> = counters.split_whitespace().filter_map(|counter| counter.parse().ok()).collect();
-        let (received, sent) = (counters.get(..4)?, counters.get(8..12)?);
+        let received = counters.get(..4)?;
+        let sent = counters.get(8..12)?;
         let counters = [received, sent].concat().try_into().ok()?;
         Some(Interface { name: name.trim().to_owned(), counters })
     });

@@ -145,7 +145,8 @@ impl StatsProvider {
 
     /// The name, cgroup and usage of each. Eviction does not need them, so they are not part of a snapshot.
     pub async fn system_containers(&self) -> Vec<(&'static str, String, Measured)> {
-        let (cgroups, own) = (&self.host.cgroups, proc::cgroup("self"));
+        let cgroups = &self.host.cgroups;
+        let own = proc::cgroup("self");
         // A runtime in the kubelet's cgroup is already counted.
         let runtime = proc::cgroup_of_server(&self.host.options.runtime_endpoint).await;
         let runtime = runtime.filter(|path| Some(path) != own.as_ref());
@@ -221,7 +222,8 @@ impl StatsProvider {
 
     async fn read_directories(&self, snapshot: &Snapshot) -> io::Result<OnDisk> {
         let options = &self.host.options;
-        let (mut logs, mut volumes) = (Vec::new(), Vec::new());
+        let mut logs = Vec::new();
+        let mut volumes = Vec::new();
         for PodUsage { pod, containers, .. } in &snapshot.pods {
             let directory = log_directory(options, pod);
             logs.extend(containers.iter().map(|one| (one.id.clone(), directory.join(one.name.as_str()))));
@@ -243,7 +245,8 @@ impl StatsProvider {
     }
 
     async fn add_volumes(&self, snapshot: &mut Snapshot, plain: Vec<PlainVolume>) {
-        let (start, interval) = (Instant::now(), self.host.options.volume_stats_interval);
+        let start = Instant::now();
+        let interval = self.host.options.volume_stats_interval;
         let mut wanted = Vec::new();
         {
             let mut measurements = self.volumes.lock();
@@ -288,7 +291,8 @@ fn running_id(status: &ContainerStatus) -> Option<&str> {
 /// What the runtime has measured of the container `id`, and when. It has no figures for one that has exited.
 fn reported_usage(stats: &[cri::ContainerStats], id: &str) -> Option<(Usage, Time)> {
     let own = stats.iter().find(|one| one.attributes.as_ref().is_some_and(|container| container.id == id))?;
-    let (cpu, memory) = (own.cpu.as_ref()?, own.memory.as_ref()?);
+    let cpu = own.cpu.as_ref()?;
+    let memory = own.memory.as_ref()?;
     let value = |value: Option<cri::UInt64Value>| value.map_or(0, |value| value.value);
     let usage = Usage {
         cpu: cpu.usage_core_nano_seconds?.value,
@@ -342,7 +346,8 @@ impl PlainVolume {
         let in_memory = volume.empty_dir.as_ref().is_some_and(|source| source.medium != StorageMedium::Unset);
         // A volume that is a file system of its own needs no walk.
         let meter = if !is_local || in_memory { Meter::FileSystem(path.into()) } else { Meter::Directory(path.into()) };
-        let (pod, name) = (pod.metadata.uid.clone(), volume.name.clone());
+        let pod = pod.metadata.uid.clone();
+        let name = volume.name.clone();
         Some(Self {
             path: path.into(),
             metered: MeteredVolume { pod, name, claim: None, meter, measurement: Arc::default() },

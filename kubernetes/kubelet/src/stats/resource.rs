@@ -23,7 +23,8 @@ pub fn text(snapshot: &Snapshot) -> String {
     let mut page = Page::default();
     let time = Some(snapshot.time);
     let containers = snapshot.pods.iter().flat_map(|usage| {
-        let (namespace, pod) = (usage.pod.namespace(), usage.pod.name());
+        let namespace = usage.pod.namespace();
+        let pod = usage.pod.name();
         usage.containers.iter().map(move |container| {
             ([("container", container.name.as_str()), ("namespace", namespace), ("pod", pod)], container)
         })

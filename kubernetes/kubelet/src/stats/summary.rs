@@ -21,7 +21,8 @@ use crate::{
 /// With `only_cpu_and_memory` it has no disk usage, and so waits for no volume.
 pub async fn summary(host: &Host, provider: &Arc<StatsProvider>, only_cpu_and_memory: bool) -> Value {
     let snapshot = if only_cpu_and_memory { provider.cpu_and_memory().await } else { provider.snapshot().await };
-    let (time, cgroups) = (snapshot.time.rfc3339(), &host.cgroups);
+    let time = snapshot.time.rfc3339();
+    let cgroups = &host.cgroups;
     let node_fs = (!only_cpu_and_memory).then(|| disk(&host.options.root_dir).unwrap_or_default());
     let mut node = json!({
         "nodeName": host.options.node_name,

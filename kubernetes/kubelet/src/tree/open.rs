@@ -46,8 +46,10 @@ pub fn open_beneath(directory: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
 /// link, and `..` returns to a descriptor that is still open.
 fn open_step_by_step(directory: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
     let reversed = |path: &Path| path.iter().rev().map(OsStr::to_owned).collect::<Vec<OsString>>();
-    let (mut names, mut links) = (reversed(path), 0);
-    let (mut current, mut parents) = (directory.as_fd().try_clone_to_owned()?, Vec::new());
+    let mut names = reversed(path);
+    let mut links = 0;
+    let mut current = directory.as_fd().try_clone_to_owned()?;
+    let mut parents = Vec::new();
     while let Some(name) = names.pop() {
         match name.as_bytes() {
             b"/" => return Err(leads_out()),
@@ -86,7 +88,8 @@ pub fn proc_path(file: impl AsFd) -> PathBuf {
 /// be shown to the pod's owner.
 pub fn read_file(directory: &Path, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     let directory = open_directory(directory)?;
-    let (file, mut bytes) = (open_beneath(directory, path).and_then(open_regular), Vec::new());
+    let file = open_beneath(directory, path).and_then(open_regular);
+    let mut bytes = Vec::new();
     file.and_then(|file| file.take(limit).read_to_end(&mut bytes)).map_err(at(path))?;
     Ok(bytes)
 }
@@ -137,7 +140,8 @@ mod tests {
     #[test]
     fn only_regular_files_below_the_directory_are_read() {
         let temporary = tempfile::tempdir().unwrap();
-        let (volume, outside) = (temporary.path().join("volume"), temporary.path().join("outside"));
+        let volume = temporary.path().join("volume");
+        let outside = temporary.path().join("outside");
         fs::create_dir_all(volume.join("d")).unwrap();
         fs::write(&outside, "host").unwrap();
         fs::write(volume.join("d/file"), "content").unwrap();

@@ -45,7 +45,8 @@ impl Level {
     /// Passes the entries that are no directories to `visit`.
     fn read(directory: &OwnedFd, name: &OsStr, mut visit: impl FnMut(&OsStr)) -> io::Result<Self> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let (mut pending, mut files) = (Vec::new(), Vec::new());
+        let mut pending = Vec::new();
+        let mut files = Vec::new();
         for entry in Dir::new(rustix::fs::openat(directory, ".", flags, Mode::empty())?)? {
             let entry = entry?;
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
@@ -185,7 +186,8 @@ mod tests {
         fs::create_dir(root.path().join("directory")).unwrap();
         fs::write(&file, "").unwrap();
         (0..FILES_MAX + 100).for_each(|name| fs::hard_link(&file, root.path().join(name.to_string())).unwrap());
-        let (directory, mut removed) = (open_directory(root.path()).unwrap(), 0);
+        let directory = open_directory(root.path()).unwrap();
+        let mut removed = 0;
         let remove = |name: &OsStr| {
             fs::remove_file(root.path().join(name)).unwrap();
             removed += 1;

@@ -185,7 +185,8 @@ mod tests {
     #[test]
     fn a_planted_link_is_not_followed() {
         let temporary = tempfile::tempdir().unwrap();
-        let (volume, outside) = (temporary.path().join("volume"), temporary.path().join("outside"));
+        let volume = temporary.path().join("volume");
+        let outside = temporary.path().join("outside");
         fs::create_dir(&volume).unwrap();
         fs::create_dir(&outside).unwrap();
         fs::write(outside.join("a"), "1").unwrap();

@@ -57,7 +57,8 @@ pub fn resolve(
     persistent: &PersistentVolume,
     kubelet_start: Time,
 ) -> Result<Persistent, Error> {
-    let (namespace, claim_name) = (claim.metadata.namespace.clone(), claim.metadata.name.clone());
+    let namespace = claim.metadata.namespace.clone();
+    let claim_name = claim.metadata.name.clone();
     let spec = &persistent.spec;
     if spec.claim_ref.as_ref().map_or("", |reference| reference.uid.as_str()) != claim.uid() {
         return Err(Error::ClaimMismatch { namespace, claim: claim_name, volume: persistent.name().into() });

@@ -23,7 +23,8 @@ pub(super) fn payload(
     default_mode: Option<i32>,
     content: &Content,
 ) -> Result<Payload, Error> {
-    let (mut payload, mut budget) = (Payload::new(), files::budget());
+    let mut payload = Payload::new();
+    let mut budget = files::budget();
     for item in items {
         let text = match (&item.field_ref, &item.resource_field_ref) {
             (Some(selector), _) => field(pod, &selector.field_path, content.context)?,

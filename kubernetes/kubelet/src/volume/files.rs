@@ -130,7 +130,8 @@ impl KeySelection<'_> {
         if self.items.is_empty() {
             return Ok(data.iter().map(|(key, value)| ((*key).to_owned(), file(value, self.default_mode))).collect());
         }
-        let (mut payload, mut budget) = (Payload::new(), budget());
+        let mut payload = Payload::new();
+        let mut budget = budget();
         for item in self.items {
             match data.get(item.key.as_str()) {
                 Some(value) => {

@@ -79,7 +79,8 @@ async fn until(is_any_placed: bool, marks: &[Mark]) {
 
 /// Waits until a container of the pod, which has these PersistentVolumes, may start.
 pub async fn start(uid: &str, volumes: &[String]) -> Guard {
-    let (mut own, mut conflicts) = (marks(Mark::Starting, volumes), marks(Mark::Held, volumes));
+    let mut own = marks(Mark::Starting, volumes);
+    let mut conflicts = marks(Mark::Held, volumes);
     own.push(Mark::Busy(uid.to_owned()));
     conflicts.push(Mark::Paused(uid.to_owned()));
     place(own, &conflicts).await

@@ -32,7 +32,8 @@ pub struct Image {
 /// Whether the runtime is to mount the image. CRI has no feature flag for that, and a runtime ignores a field that it
 /// does not know: containerd 2.1 mounts the whole image in place of a `subPath`.
 fn runtime_mounts_images(runtime: &cri::VersionResponse, with_sub_path: bool) -> Result<bool, Error> {
-    let (name, text) = (&runtime.runtime_name, &runtime.runtime_version);
+    let name = &runtime.runtime_name;
+    let text = &runtime.runtime_version;
     let mut numbers = text.trim_start_matches('v').split(|letter: char| !letter.is_ascii_digit());
     let mut number = || numbers.next().and_then(|number| number.parse::<u32>().ok()).unwrap_or(0);
     let version = (number(), number());

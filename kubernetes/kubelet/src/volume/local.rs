@@ -35,7 +35,8 @@ impl VolumePlugin for LocalVolumeSource {
                 }
                 None => true,
             };
-            let (on_device, mut options) = (is_block_device(source)?, request.mount_options());
+            let on_device = is_block_device(source)?;
+            let mut options = request.mount_options();
             if on_device {
                 // `mount` applies the options of the file system.
                 options.retain(|option| mounter::flag_of(option).is_some());

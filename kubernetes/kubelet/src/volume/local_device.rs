@@ -161,7 +161,8 @@ mod tests {
     #[test]
     fn only_a_readable_device_without_a_signature_is_blank() {
         let directory = tempfile::tempdir().unwrap();
-        let (device, mut bytes) = (directory.path().join("device"), vec![0; 4 << 20]);
+        let device = directory.path().join("device");
+        let mut bytes = vec![0; 4 << 20];
         assert!(is_blank(&device).is_err());
         fs::write(&device, []).unwrap();
         assert!(!is_blank(&device).unwrap());

@@ -120,7 +120,8 @@ pub async fn report_if_slow<T>(
     what: &str,
     operation: impl Future<Output = T>,
 ) -> T {
-    let (mut operation, mut limit) = (Box::pin(operation), PATIENCE);
+    let mut operation = Box::pin(operation);
+    let mut limit = PATIENCE;
     loop {
         match tokio::time::timeout(limit, &mut operation).await {
             Ok(result) => return result,

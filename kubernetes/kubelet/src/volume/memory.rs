@@ -97,7 +97,8 @@ fn excess(ledger: &Ledger, volumes: &BTreeMap<PathBuf, Usage>, own: &Usage) -> O
     if pods.get(&(&own.namespace, &own.pod)).is_none_or(|bytes| *bytes <= POD_FREE) {
         return None;
     }
-    let (mut namespace, mut node) = (0, 0);
+    let mut namespace = 0;
+    let mut node = 0;
     for ((name, _), bytes) in pods {
         let counted = bytes.saturating_sub(POD_FREE);
         node += counted;
@@ -125,8 +126,8 @@ mod tests {
 
     #[test]
     fn volumes_are_bounded_together_and_small_or_existing_ones_pass() {
-        let (root, ledger) =
-            (tempfile::tempdir().unwrap(), Ledger::new("volumes", LEDGER.namespace_max, LEDGER.node_max));
+        let root = tempfile::tempdir().unwrap();
+        let ledger = Ledger::new("volumes", LEDGER.namespace_max, LEDGER.node_max);
         let charge = |namespace: &str, pod: &str, volume: usize, mebibytes: u64, held: u64| {
             let path = root.path().join(format!("{namespace}/{pod}/{volume}"));
             fs::create_dir_all(&path).unwrap();

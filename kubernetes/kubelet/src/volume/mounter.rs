@@ -73,7 +73,8 @@ pub fn bind(source: &Path, target: &Path, to_host: bool) -> io::Result<()> {
 /// Puts a directory on a shared mount, unless it is on one (upstream's `MakeRShared`). The mounts below it stay.
 pub fn make_shared(directory: &Path) -> io::Result<()> {
     let directory = &fs::canonicalize(directory).map_err(at(directory))?;
-    let (covered, table) = (open_directory(directory)?, mount_table()?);
+    let covered = open_directory(directory)?;
+    let table = mount_table()?;
     let id = format!("{} ", mount_id(&covered)?);
     let own = table.split(|byte| *byte == b'\n').find(|line| line.starts_with(id.as_bytes())).unwrap_or_default();
     let mut tags = own.split(|byte| *byte == b' ').skip(6).take_while(|field| *field != b"-");
@@ -227,7 +228,8 @@ pub fn has_selinux_labels(path: &Path) -> io::Result<bool> {
 
 /// Whether `path` is a mount point with this option. The path itself is not accessed.
 pub fn has_option(path: &Path, wanted: &str) -> io::Result<bool> {
-    let (path, table) = (resolved(path)?, mount_table()?);
+    let path = resolved(path)?;
+    let table = mount_table()?;
     let line = table.split(|byte| *byte == b'\n').rfind(|line| mount_point(line) == path);
     let fields = line.unwrap_or_default().split(|byte| *byte == b' ');
     // These are the options of the mount and those of its file system.
@@ -265,7 +267,8 @@ mod tests {
     #[test]
     fn a_local_mount_is_what_the_mount_table_lists() {
         let directory = tempfile::tempdir().unwrap();
-        let (link, missing) = (directory.path().join("link"), directory.path().join("missing"));
+        let link = directory.path().join("link");
+        let missing = directory.path().join("missing");
         std::os::unix::fs::symlink("/proc", &link).unwrap();
         for (path, expected) in
             [(Path::new("/proc"), true), (directory.path(), false), (&link, false), (&missing, false)]

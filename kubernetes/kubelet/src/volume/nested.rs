@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn mount_points_are_made_only_inside_the_volume() {
-        let (volume, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let volume = tempfile::tempdir().unwrap();
+        let outside = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(outside.path(), volume.path().join("link")).unwrap();
         let inner = ["/etc/app/a/b", "/etc/app/link/c", "/etc/app/../d", "/etc/app/..data", "/etc/apple", "/srv/e"];
         let mut mounts = inner.map(|path| json!({"name": "other", "mountPath": path})).to_vec();

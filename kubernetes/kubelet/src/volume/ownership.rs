@@ -52,7 +52,8 @@ pub fn apply(path: &Path, group: u32, on_root_mismatch: bool) -> io::Result<()> 
         return Ok(());
     }
     let mount = mount_id(&root).map_err(at(path))?;
-    let (mut refusals, mut last_refusal) = (0_u64, None);
+    let mut refusals = 0_u64;
+    let mut last_refusal = None;
     let mut change = |file: &OwnedFd| -> io::Result<()> {
         if let Err(error) = change_ownership(file, &rustix::fs::fstat(file)?, group) {
             (refusals, last_refusal) = (refusals + 1, Some(error));

@@ -18,7 +18,8 @@ impl VolumePlugin for ProjectedVolumeSource {
 }
 
 pub fn payload(pod: &Pod, volume: &ProjectedVolumeSource, content: &Content) -> Result<Payload, Error> {
-    let (mut payload, default_mode) = (Payload::new(), volume.default_mode);
+    let mut payload = Payload::new();
+    let default_mode = volume.default_mode;
     let select = |name, items, optional| KeySelection { name, items, optional: optional == Some(true), default_mode };
     let mut budget = files::budget();
     // Empty files count too, or a ConfigMap with many keys could be repeated without end.
@@ -66,11 +67,13 @@ mod tests {
 
     #[test]
     fn a_value_that_is_repeated_counts_each_time() {
-        let (value, mut sources) = ("x".repeat(1 << 20), Sources::default());
+        let value = "x".repeat(1 << 20);
+        let mut sources = Sources::default();
         sources
             .config_maps
             .insert("c".into(), Some(Arc::new(ConfigMap::from_json(&json!({"data": {"k": value}})).unwrap())));
-        let (tokens, context) = (HashMap::new(), Context::default());
+        let tokens = HashMap::new();
+        let context = Context::default();
         let content = Content { sources: &sources, tokens: &tokens, context: &context, user: None, has_group: false };
         let pod = Pod::from_json(&json!({"metadata": {"annotations": {"k": value}}})).unwrap();
         for (count, fits) in [(32, true), (33, false)] {
@@ -97,7 +100,8 @@ mod tests {
         let data: HashMap<String, &str> = (0..1024).map(|key| (key.to_string(), "")).collect();
         let mut sources = Sources::default();
         sources.config_maps.insert("c".into(), Some(Arc::new(ConfigMap::from_json(&json!({"data": data})).unwrap())));
-        let (tokens, context) = (HashMap::new(), Context::default());
+        let tokens = HashMap::new();
+        let context = Context::default();
         let content = Content { sources: &sources, tokens: &tokens, context: &context, user: None, has_group: false };
         for (count, fits) in [(32, true), (33, false)] {
             let each = vec![json!({"configMap": {"name": "c"}}); count];

@@ -77,7 +77,8 @@ pub async fn mount(
     };
     // The directories of the path may have to be created in a tmpfs.
     let bytes = memory::BIND_MOUNT + Path::new(path).iter().count() as u64 * memory::DIRECTORY;
-    let (usage, own_target) = (memory::Usage::of(pod, bytes), target.clone());
+    let usage = memory::Usage::of(pod, bytes);
+    let own_target = target.clone();
     let charge = move || -> Result<(), Error> {
         directories::create(&parent, directories::PRIVATE)?;
         // The mount of the container's last run is only replaced. It may hang, so it is not accessed.
@@ -85,13 +86,15 @@ pub async fn mount(
         memory::LEDGER.charge(&own_target, usage.clone(), held)
     };
     manager::for_pod(pod.uid(), "volume-subpaths", charge).await?;
-    let (root, relative) = (volume.path.clone(), PathBuf::from(path));
+    let root = volume.path.clone();
+    let relative = PathBuf::from(path);
     let open = move || open_or_create(&root, &relative);
     // If the volume hangs, it does so in this first call, for which the pod's teardown does not wait.
     let first = open.clone();
     let created = blocking::on_path(&volume.path.join(path), move || first().map(drop)).await;
     created.map_err(failed("create subPath directory"))?;
-    let (point, to_host) = (target.clone(), propagates_to_host(pod));
+    let point = target.clone();
+    let to_host = propagates_to_host(pod);
     #[allow(clippy::disallowed_methods, reason = "runs on a thread of the volume manager")]
     let bind = move || {
         let source = open()?;
@@ -113,7 +116,8 @@ pub async fn mount(
 fn open_or_create(volume: &Path, path: &Path) -> io::Result<OwnedFd> {
     let root = open_directory(volume)?;
     let mode = Mode::from_raw_mode(rustix::fs::fstat(&root)?.st_mode);
-    let (mut current, mut reached) = (root.try_clone()?, PathBuf::new());
+    let mut current = root.try_clone()?;
+    let mut reached = PathBuf::new();
     for part in path {
         reached.push(part);
         current = match open_beneath(&root, &reached) {
@@ -171,7 +175,8 @@ mod tests {
     #[test]
     fn directories_are_created_only_inside_the_volume() {
         let temporary = tempfile::tempdir().unwrap();
-        let (volume, outside) = (temporary.path().join("volume"), temporary.path().join("outside"));
+        let volume = temporary.path().join("volume");
+        let outside = temporary.path().join("outside");
         directories::create(&volume, 0o2777).unwrap();
         fs::create_dir(&outside).unwrap();
         symlink(&outside, volume.join("absolute")).unwrap();
@@ -190,14 +195,16 @@ mod tests {
     #[test]
     fn a_new_directory_exchanged_for_a_link_changes_no_mode_outside() {
         let temporary = tempfile::tempdir().unwrap();
-        let (volume, outside) = (temporary.path().join("volume"), temporary.path().join("outside"));
+        let volume = temporary.path().join("volume");
+        let outside = temporary.path().join("outside");
         directories::create(&volume, 0o777).unwrap();
         fs::create_dir(&outside).unwrap();
         fs::set_permissions(&outside, Permissions::from_mode(0o700)).unwrap();
         let done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                let (link, new) = (volume.join("link"), volume.join("new"));
+                let link = volume.join("link");
+                let new = volume.join("new");
                 while !done.load(Ordering::Relaxed) {
                     let _ = symlink(&outside, &link);
                     if rustix::fs::renameat_with(CWD, &link, CWD, &new, RenameFlags::EXCHANGE).is_ok() {

@@ -20,7 +20,9 @@ const PERSISTENT: [&str; 4] =
 /// Unmounts the pod's volumes and removes those that share its lifetime. Drivers have unmounted theirs before this.
 pub async fn tear_down(options: &Options, runtime: &Runtime, uid: &str) -> Result<(), Error> {
     let pod = pod_directory(options, uid);
-    let (unmounted, own_options, own_uid) = (pod.clone(), options.clone(), uid.to_owned());
+    let unmounted = pod.clone();
+    let own_options = options.clone();
+    let own_uid = uid.to_owned();
     let unmount = move || {
         mounter::unmount_below(&unmounted)?;
         local_device::release(&own_options, &own_uid)?;
@@ -37,7 +39,9 @@ pub async fn tear_down(options: &Options, runtime: &Runtime, uid: &str) -> Resul
 
 /// Tears down what need not wait for a CSI or FlexVolume driver that fails, such as the pod's Secrets.
 pub async fn tear_down_without_csi(options: &Options, uid: &str) -> io::Result<()> {
-    let (pod, options, own_uid) = (pod_directory(options, uid), options.clone(), uid.to_owned());
+    let pod = pod_directory(options, uid);
+    let options = options.clone();
+    let own_uid = uid.to_owned();
     for_pod(uid, TEARDOWN, move || {
         let mut plugins = names(&pod.join("volumes"))?;
         plugins.retain(|plugin| plugin != "kubernetes.io~csi" && plugin != "kubernetes.io~image");
@@ -86,7 +90,8 @@ mod tests {
     #[tokio::test]
     async fn files_in_an_unmounted_mount_point_stay_until_they_are_moved() {
         let root = tempfile::tempdir().unwrap();
-        let (options, uid) = (Options { root_dir: root.path().into(), ..Options::default() }, "unmounted");
+        let options = Options { root_dir: root.path().into(), ..Options::default() };
+        let uid = "unmounted";
         let file = |plugin: &str| pod_directory(&options, uid).join(format!("volumes/kubernetes.io~{plugin}/v/file"));
         for plugin in ["nfs", "local-volume", "iscsi", "fc"] {
             for path in [file(plugin), file("secret")] {

@@ -58,7 +58,9 @@ fn every_field_of_a_persistent_volume_is_handled_or_rejected_by_name() {
     let handled = set(&format!("{by_kubelet} {by_controllers}"));
     let resolve = |spec: Value| {
         let persistent = PersistentVolume::from_json(&json!({"spec": spec})).unwrap();
-        let (pod, volume, claim) = (Pod::default(), Volume::default(), PersistentVolumeClaim::default());
+        let pod = Pod::default();
+        let volume = Volume::default();
+        let claim = PersistentVolumeClaim::default();
         let resolved = claim::resolve(&pod, &volume, &claim, &persistent, Default::default());
         resolved.err().map(|error| error.to_string())
     };
@@ -75,7 +77,9 @@ fn every_field_of_a_persistent_volume_is_handled_or_rejected_by_name() {
 #[test]
 fn every_projected_source_is_handled_or_rejected_by_name() {
     let handled = set("configMap downwardAPI secret serviceAccountToken");
-    let (sources, tokens, context) = (Sources::default(), HashMap::new(), Context::default());
+    let sources = Sources::default();
+    let tokens = HashMap::new();
+    let context = Context::default();
     let content = Content { sources: &sources, tokens: &tokens, context: &context, user: None, has_group: false };
     for field in fields("VolumeProjection") {
         let source = ProjectedVolumeSource::from_json(&json!({"sources": [{&field: {"optional": true}}]})).unwrap();

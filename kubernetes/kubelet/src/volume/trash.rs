@@ -70,7 +70,9 @@ impl Entry {
         let name = file_name.strip_prefix(REMOVING).unwrap_or(file_name);
         let mut numbers = name.strip_prefix("pvc-")?.split('.').skip(1);
         let mut seconds = || numbers.next()?.parse().ok().map(Duration::from_secs);
-        let (time, retention, is_removing) = (seconds()?, seconds()?, name != file_name);
+        let time = seconds()?;
+        let retention = seconds()?;
+        let is_removing = name != file_name;
         Some(Self { trash: trash.to_owned(), name: name.to_owned(), is_removing, time, retention })
     }
 
@@ -151,8 +153,10 @@ pub async fn run(options: &Options) {
         if let Ok(Err(error)) = timeout(LIST_TIMEOUT, blocking::on_path(&file, move || sync_roots(&own))).await {
             warn!(%error, "cannot record where the node has local-path volumes");
         }
-        let (entries, known) = (list_all(|_| true).await, std::mem::take(&mut first_seen));
-        let (now, mut expired) = (SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(), BTreeSet::new());
+        let entries = list_all(|_| true).await;
+        let known = std::mem::take(&mut first_seen);
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let mut expired = BTreeSet::new();
         for entry in &entries {
             let (seen, left) = known.get(&entry.path()).copied().unwrap_or((Instant::now(), entry.time_left(now)));
             first_seen.insert(entry.path(), (seen, left));
@@ -243,7 +247,9 @@ async fn sweep(mut entries: Vec<Entry>, is_due: impl Fn(&Entry) -> bool + Send +
     entries.sort_by_key(|entry| (!entry.is_removing, entry.time));
     let is_due = std::sync::Arc::new(is_due);
     for entry in entries {
-        let (path, was_begun, is_due) = (entry.path(), entry.is_removing, is_due.clone());
+        let path = entry.path();
+        let was_begun = entry.is_removing;
+        let is_due = is_due.clone();
         let remove = move || {
             let removing = entry.trash.join(format!("{REMOVING}{}", entry.name));
             let is_taken = was_begun || (is_due(&entry) && rename(&entry.path(), &removing)?);
@@ -352,7 +358,8 @@ mod tests {
 
     #[test]
     fn a_link_is_no_trash() {
-        let (root, elsewhere) = (root_with(&[]), root_with(&["pvc-1.1.60"]));
+        let root = root_with(&[]);
+        let elsewhere = root_with(&["pvc-1.1.60"]);
         symlink(elsewhere.path().join(NAME), root.path().join(NAME)).unwrap();
         assert_eq!([root.path(), elsewhere.path()].map(|root| list(root).unwrap().len()), [0, 1]);
     }

@@ -53,7 +53,8 @@ pub struct MeteredVolumes(Mutex<Vec<Weak<MeteredVolume>>>);
 impl MeteredVolumes {
     /// The volume is listed until the result is dropped.
     pub fn add(&self, volume: MeteredVolume) -> Arc<MeteredVolume> {
-        let (volume, mut volumes) = (Arc::new(volume), self.0.lock());
+        let volume = Arc::new(volume);
+        let mut volumes = self.0.lock();
         volumes.retain(|volume| volume.strong_count() > 0);
         volumes.push(Arc::downgrade(&volume));
         volume

@@ -124,7 +124,8 @@ impl Place {
     /// Makes `scratch` the volume's directory, durably. One that is in the way goes to the trash for the time in
     /// `replace`. Without that it stays, and the result is false.
     pub fn install(&self, scratch: &Scratch, request: &str, replace: Option<Duration>) -> io::Result<bool> {
-        let (directory, record) = (self.directory(), self.record(request));
+        let directory = self.directory();
+        let record = self.record(request);
         rustix::fs::syncfs(File::open(&scratch.0).map_err(at(&scratch.0))?).map_err(at(&scratch.0))?;
         match replace {
             _ if !self.exists()? => {}
@@ -170,7 +171,8 @@ impl Place {
 pub async fn run(node: &str) {
     loop {
         let sweeps = trash::roots().into_iter().map(|root| async move {
-            let (workspace, node) = (root.join(NAME), node.to_owned());
+            let workspace = root.join(NAME);
+            let node = node.to_owned();
             let swept = timeout(SWEEP_PERIOD, blocking::on_path(&workspace, move || sweep(&root, &node))).await;
             if let Ok(Err(error)) = swept {
                 debug!(%error, "cannot remove the temporary files of a volume's restore");
@@ -186,7 +188,9 @@ fn sweep(root: &Path, node: &str) -> io::Result<()> {
     if !trash::is_private(root, NAME)? {
         return Ok(());
     }
-    let (workspace, prefix, mut result) = (root.join(NAME), format!("tmp.{}.", hash(node)), Ok(()));
+    let workspace = root.join(NAME);
+    let prefix = format!("tmp.{}.", hash(node));
+    let mut result = Ok(());
     for name in directories::names(&workspace)?.iter().filter(|name| name.starts_with(&prefix)) {
         let path = workspace.join(name);
         let is_owned = OWNED.lock().contains(&path);
@@ -292,7 +296,8 @@ mod tests {
     #[test]
     fn a_sweep_spares_what_is_owned_recorded_or_another_nodes() {
         let root = tempfile::tempdir().unwrap();
-        let (own, other) = (place(&root, "a"), place(&root, "b"));
+        let own = place(&root, "a");
+        let other = place(&root, "b");
         let owned = scratch_with(&own, "");
         let paths = [owned.path(), scratch_with(&own, "").path(), scratch_with(&other, "").path()];
         own.install(&scratch_with(&own, ""), "request", None).unwrap();
@@ -304,7 +309,8 @@ mod tests {
     #[test]
     fn the_source_of_a_move_keeps_a_directory_that_it_shares_with_the_target() {
         let root = tempfile::tempdir().unwrap();
-        let (source, target) = (place(&root, "a"), place(&root, "b"));
+        let source = place(&root, "a");
+        let target = place(&root, "b");
         target.install(&scratch_with(&target, "moved"), "request", Some(DAY)).unwrap();
         assert!(!source.discard(DAY).unwrap());
         assert_eq!(read(&target), "moved");
@@ -313,7 +319,8 @@ mod tests {
     #[test]
     fn the_target_of_an_abandoned_move_keeps_a_directory_that_it_shares_with_the_source() {
         let root = tempfile::tempdir().unwrap();
-        let (source, target) = (place(&root, "a"), place(&root, "b"));
+        let source = place(&root, "a");
+        let target = place(&root, "b");
         fs::create_dir_all(source.directory()).unwrap();
         source.mark_as_source().unwrap();
         assert!(!target.discard(DAY).unwrap() && source.directory().exists());
@@ -322,7 +329,8 @@ mod tests {
 
     #[test]
     fn a_link_is_no_workspace() {
-        let (root, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let root = tempfile::tempdir().unwrap();
+        let elsewhere = tempfile::tempdir().unwrap();
         let place = place(&root, "a");
         fs::create_dir(&place.root).unwrap();
         symlink(elsewhere.path(), place.root.join(NAME)).unwrap();

@@ -37,10 +37,13 @@ pub struct Proxy {
 
 impl Proxy {
     pub fn start() -> Self {
-        let (proxy, listener) = (Self::default(), UnixListener::bind(PROXY).unwrap());
-        let (serving, containerd) = (proxy.clone(), Endpoint::from_static(ENDPOINT).connect_lazy());
+        let proxy = Self::default();
+        let listener = UnixListener::bind(PROXY).unwrap();
+        let serving = proxy.clone();
+        let containerd = Endpoint::from_static(ENDPOINT).connect_lazy();
         let service = service_fn(move |request: Request<Incoming>| {
-            let (requests, containerd) = (serving.requests.clone(), containerd.clone());
+            let requests = serving.requests.clone();
+            let containerd = containerd.clone();
             let holds_sandboxes = serving.holds_sandboxes.clone();
             async move {
                 if request.uri().path().ends_with("/RunPodSandbox") {

@@ -98,7 +98,8 @@ impl Kubelet {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        let (api, stop) = (Api::start(), CancellationToken::new());
+        let api = Api::start();
+        let stop = CancellationToken::new();
         Self {
             authority: authority.pem(),
             _signer: AbortOnDropHandle::new(tokio::spawn(sign(api.clone(), authority))),

@@ -105,7 +105,8 @@ impl FakePlugin {
 pub async fn register(directory: &Path, version: &str, endpoint: &str, resource: &str) -> Result<(), Status> {
     let request =
         api::RegisterRequest { version: version.into(), endpoint: endpoint.into(), resource_name: resource.into() };
-    let (socket, end) = (format!("unix://{}/kubelet.sock", directory.display()), tokio::time::Instant::now() + TIMEOUT);
+    let socket = format!("unix://{}/kubelet.sock", directory.display());
+    let end = tokio::time::Instant::now() + TIMEOUT;
     loop {
         let channel = tonic::transport::Endpoint::from_shared(socket.clone()).unwrap().connect_lazy();
         match RegistrationClient::new(channel).register(request.clone()).await {

@@ -28,7 +28,9 @@ pub fn configure_network() {
 }
 
 pub async fn run() {
-    let (api, root, stop) = (Api::start(), Path::new(ROOT), CancellationToken::new());
+    let api = Api::start();
+    let root = Path::new(ROOT);
+    let stop = CancellationToken::new();
     let (arrive, arrivals) = tokio::sync::mpsc::unbounded_channel();
     let gate = kubelet::NetworkGate::new(move |pod, addresses| {
         let (open, opened) = tokio::sync::oneshot::channel();

@@ -35,7 +35,8 @@ pub async fn start() -> String {
         while let Ok((stream, _)) = listener.accept().await {
             let layer = layer.clone();
             let service = service_fn(move |request| {
-                let (response, is_slow) = (serve(&request, &layer), request.uri().path().starts_with("/v2/slow/"));
+                let response = serve(&request, &layer);
+                let is_slow = request.uri().path().starts_with("/v2/slow/");
                 async move {
                     if is_slow {
                         STALLS.subscribe().wait_for(|stalls| !stalls).await.unwrap();

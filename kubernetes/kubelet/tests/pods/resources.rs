@@ -88,7 +88,8 @@ pub async fn a_critical_pod_evicts_another(api: &Api) {
 
 /// All pods together may use 400 MiB, and the default threshold is 100 MiB. The machine itself has enough memory.
 pub async fn a_pod_is_evicted_for_allocatable_memory(mut options: Options) {
-    let (api, stop) = (&Api::start(), CancellationToken::new());
+    let api = &Api::start();
+    let stop = CancellationToken::new();
     options.reserved.memory = machine_memory() - (400 << 20);
     let running = tokio::spawn(kubelet::run(api.client(), options, stop.clone()));
     // One volume cannot be larger than the allocatable 300 MiB. Unlike a process's memory, files outlast an OOM kill.

@@ -30,7 +30,8 @@ pub fn mock_logind() {
 
 /// The kubelet's checkpoint has the resource from the cases with devices, and its plugin is gone.
 pub async fn running_and_waiting_pods_are_ended(options: Options) {
-    let (api, stop) = (&Api::start(), CancellationToken::new());
+    let api = &Api::start();
+    let stop = CancellationToken::new();
     let options = Options { shutdown_grace: (Duration::from_secs(60), Duration::ZERO), ..options };
     let running = tokio::spawn(kubelet::run(api.client(), options, stop.clone()));
     until("the short delay is reported", || api.has_event("test", "ShutdownDelayTooShort")).await;

@@ -9,7 +9,9 @@ use super::{Api, create, outcome, registry};
 
 /// Uses the registry, the secret `login`, the node's credentials and the images of `a_private_image_needs_credentials`.
 pub async fn only_allowlisted_images_are_open(login: Object, mut options: Options) {
-    let (api, stop, server) = (&Api::start(), CancellationToken::new(), registry::ADDRESS);
+    let api = &Api::start();
+    let stop = CancellationToken::new();
+    let server = registry::ADDRESS;
     api.change("secrets", "login", |secret| *secret = login);
     options.document["imagePullCredentialsVerificationPolicy"] = "NeverVerifyAllowlistedImages".into();
     options.document["preloadedImagesVerificationAllowlist"] = json!(["busybox"]);

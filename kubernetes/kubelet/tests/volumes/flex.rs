@@ -131,7 +131,8 @@ pub async fn a_faulty_driver_affects_only_its_own_pods(api: &Api) {
 pub async fn what_a_driver_leaves_behind_is_not_deleted(api: &Api) {
     install("careless");
     let cases = ["lying", "files"].map(async |name| {
-        let (pod_name, script) = (format!("flex-{name}"), format!("echo kept >/{name}/file"));
+        let pod_name = format!("flex-{name}");
+        let script = format!("echo kept >/{name}/file");
         let pod = Pod::new(api, &pod_name, &script, vec![inline("test/careless", name)]).create();
         pod.output().await;
         let file = format!("{}/volumes/test~careless/{name}/file", pod.directory());

@@ -78,7 +78,9 @@ pub async fn disks_are_connected_shared_and_released(api: &Api, kubelet: &mut Ku
     sh(&format!("mkdir -p {BIN} /run/iscsi/ifaces; mount -t tmpfs tmpfs /sys/class; mount -t tmpfs tmpfs /sys/block"));
     fs::write("/run/iscsi/script", include_str!("iscsiadm.sh")).unwrap();
     sh(&format!("install /run/iscsi/script {BIN}/iscsiadm"));
-    let (files, raw, swap) = (Lun::new(SHARED, 1), Lun::new(SHARED, 2), Lun::new(FOREIGN, 1));
+    let files = Lun::new(SHARED, 1);
+    let raw = Lun::new(SHARED, 2);
+    let swap = Lun::new(FOREIGN, 1);
 
     // The password is "wrong", and the stand-in repeats it in its error.
     let refused = Pod::new(api, "iscsi-refused", "true", inline(with_chap(api, source(SHARED, 1), "bad", "d3Jvbmc=")));

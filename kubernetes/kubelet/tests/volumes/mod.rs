@@ -150,7 +150,8 @@ impl Kubelet {
     }
 
     fn with_options(api: &Api, options: Options) -> Self {
-        let (volumes, stop) = (LocalVolumes::default(), CancellationToken::new());
+        let volumes = LocalVolumes::default();
+        let stop = CancellationToken::new();
         let kubelet =
             kubelet::run_with_volumes(api.client(), options, None, Images::default(), volumes.clone(), stop.clone());
         Self { volumes, running: tokio::spawn(kubelet), stop }

@@ -200,7 +200,8 @@ pub async fn fs_group_spares_a_volume_in_use(api: &Api) {
     assert_eq!(backup.output().await, "600 3000\n600 3000");
     tokio::join!(owner.delete(), backup.delete());
 
-    let (one, other) = (start("heir-1", 5000, show), start("heir-2", 5000, show));
+    let one = start("heir-1", 5000, show);
+    let other = start("heir-2", 5000, show);
     assert_eq!([one.output().await, other.output().await], ["660 5000\n660 5000"; 2]);
     tokio::join!(one.delete(), other.delete());
 }
@@ -358,7 +359,8 @@ pub async fn a_pod_outlasts_a_config_map_and_the_api_server(api: &Api) {
 
     api.set_down(true);
     let token_requests = || api.requests(http::Method::POST, "/token").len();
-    let (since, requests) = (Instant::now(), token_requests());
+    let since = Instant::now();
+    let requests = token_requests();
     fs::remove_file("/run/out/lasting").unwrap();
     assert_eq!(pod.output().await, "2\n1");
     // The worker tries to renew the token, but not in a tight loop.
@@ -412,7 +414,8 @@ pub async fn a_pod_waits_for_an_orphan_on_its_volume(api: &Api, kubelet: &mut Ku
     kubelet.stop().await;
     pod.object["metadata"]["deletionTimestamp"] = "2100-01-01T00:00:00Z".into();
     pod.object["metadata"]["deletionGracePeriodSeconds"] = 600.into();
-    let (pod, sharer) = (pod.create(), Pod::new(api, "sharer", "cat /contested/file", volumes).create());
+    let pod = pod.create();
+    let sharer = Pod::new(api, "sharer", "cat /contested/file", volumes).create();
     *kubelet = Kubelet::start(api);
     assert_eq!(sharer.output().await, "data");
     assert!(api.events("sharer").iter().all(|message| !message.contains("still in use")));

@@ -55,7 +55,8 @@ pub async fn a_private_directory_is_made_shared() {
     let root = Path::new("/run/private/kubelet");
     // The second start must change nothing.
     for _ in 0..2 {
-        let (api, stop) = (Api::start(), CancellationToken::new());
+        let api = Api::start();
+        let stop = CancellationToken::new();
         let options = Options { root_dir: root.into(), cert_dir: root.join("pki"), ..options() };
         let running = tokio::spawn(kubelet::run(api.client(), options, stop.clone()));
         let is_done = || api.get("nodes", "machine").is_some() && !root.join("pods").join(OLD_POD).exists();

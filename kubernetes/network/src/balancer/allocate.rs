@@ -129,7 +129,8 @@ pub fn allocate(plan: &mut Plan, users: &[&Arc<Service>], all: &[Arc<Service>], 
 
 /// The slots with the addresses that their Services may keep. Of two Services with one address, the older keeps it.
 fn current_slots<'a>(users: &[&'a Arc<Service>], pool: &Pool, is_reserved: impl Fn(IpAddr) -> bool) -> Vec<Slot<'a>> {
-    let (mut slots, mut kept) = (Vec::new(), HashSet::new());
+    let mut slots = Vec::new();
+    let mut kept = HashSet::new();
     for service in users {
         let requested = requested(service);
         for family in families(service) {
@@ -175,7 +176,8 @@ mod tests {
             "addresses": [{"type": "InternalIP", "address": "10.0.0.1"}],
             "conditions": [{"type": "Ready", "status": "True"}],
         }}));
-        let (pool, reserved) = (Pool::of(pool), ["10.0.0.2/32".parse().unwrap()]);
+        let pool = Pool::of(pool);
+        let reserved = ["10.0.0.2/32".parse().unwrap()];
         let plan = crate::balancer::plan(services, &[node], |_| Vec::new(), &Default::default(), (&pool, &reserved));
         let changes = plan.changes.iter().map(|(_, new)| {
             let source = if pool::is_marked(new) { "pool" } else { "plain" };

@@ -38,7 +38,8 @@ pub async fn announce(client: Client, node: String) {
     let services = client.informer::<Service>();
     let mut service_changes = services.subscribe();
     services.synced().await;
-    let (mut guard, mut guarding) = (Table::new(TABLE), Retry::default());
+    let mut guard = Table::new(TABLE);
+    let mut guarding = Retry::default();
     if !services.list("").iter().any(|service| has_pool_addresses(service)) {
         guarding.run(UNGUARDED, guard.ensure("")).await;
     }
@@ -50,7 +51,8 @@ pub async fn announce(client: Client, node: String) {
     let events = EventRecorder::new(client.clone(), "service-controller", &node);
     let mut warnings = WarningEvents::new(events.clone());
     let mut announcer = Announcer { node, events, seats: HashMap::new(), links: HashMap::new() };
-    let (mut wanted, mut unready) = (BTreeMap::new(), Vec::new());
+    let mut wanted = BTreeMap::new();
+    let mut unready = Vec::new();
     let mut is_stale = true;
     loop {
         if changes.any() | std::mem::take(&mut is_stale) {

@@ -25,7 +25,9 @@ pub struct Changes {
 
 impl Changes {
     pub fn new(client: &Client) -> Self {
-        let (services, nodes, slices) = (client.informer(), client.informer(), client.informer());
+        let services = client.informer();
+        let nodes = client.informer();
+        let slices = client.informer();
         Self {
             service_changes: services.subscribe(),
             node_changes: nodes.subscribe(),

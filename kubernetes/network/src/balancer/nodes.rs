@@ -63,8 +63,8 @@ pub fn share(
             owners.extend(ports().map(|port| (port, &**service)));
         }
         if ingress(service).collect::<BTreeSet<_>>() != desired || pool::is_marked(service) {
-            let (mut desired, primary) =
-                (Vec::from_iter(desired), objects::cluster_ips(service).next().map(Family::of));
+            let mut desired = Vec::from_iter(desired);
+            let primary = objects::cluster_ips(service).next().map(Family::of);
             desired.sort_by_key(|address| Some(Family::of(*address)) != primary);
             plan.assign(service, &desired, false);
         }

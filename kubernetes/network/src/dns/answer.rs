@@ -123,8 +123,10 @@ fn srv_records(name: &Name, zone: &Zone, labels: &[&str], backends: &[Backend]) 
         return Answer::found(Vec::new());
     };
     let weight = u16::try_from(100 / backends.len().max(1)).unwrap_or(0);
-    let (mut answers, mut additionals): (Vec<Record>, Vec<Record>) = (Vec::new(), Vec::new());
-    let (mut servers, mut addresses) = (HashSet::new(), HashSet::new());
+    let mut answers: Vec<Record> = Vec::new();
+    let mut additionals: Vec<Record> = Vec::new();
+    let mut servers = HashSet::new();
+    let mut addresses = HashSet::new();
     for Backend { address, port, hostname } in backends {
         let label = hostname.as_ref().map(|hostname| endpoint_label(hostname, *address));
         let target =

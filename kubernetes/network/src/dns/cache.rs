@@ -147,7 +147,8 @@ mod tests {
     #[test]
     fn ttls_decrease_and_entries_expire() {
         let (query, mut message) = response(20);
-        let (mut cache, now) = (ResponseCache::default(), Instant::now());
+        let mut cache = ResponseCache::default();
+        let now = Instant::now();
         cache.insert(&query, Dnssec::default(), &mut message, now);
         let later = cache.get(&query, Dnssec::default(), now + Duration::from_secs(5)).unwrap();
         assert_eq!(later.answers[0].ttl, 15);
@@ -160,7 +161,8 @@ mod tests {
     #[test]
     fn ttls_are_capped_and_failures_are_not_cached() {
         let (query, mut message) = response(86400);
-        let (mut cache, now) = (ResponseCache::default(), Instant::now());
+        let mut cache = ResponseCache::default();
+        let now = Instant::now();
         cache.insert(&query, Dnssec::default(), &mut message, now);
         assert_eq!(message.answers[0].ttl, MAX_TTL);
         assert!(cache.get(&query, Dnssec::default(), now + Duration::from_secs(31)).is_none());
@@ -171,7 +173,8 @@ mod tests {
 
     #[test]
     fn responses_of_any_size_stay_within_the_budget_and_an_entry_in_use_stays() {
-        let (mut cache, now) = (ResponseCache::default(), Instant::now());
+        let mut cache = ResponseCache::default();
+        let now = Instant::now();
         let (used, mut message) = response(20);
         cache.insert(&used, Dnssec::default(), &mut message, now);
         for number in 0..3000 {

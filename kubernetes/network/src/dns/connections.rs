@@ -37,7 +37,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_with_many_connections_loses_its_own_to_a_new_one() {
-        let (mut connections, mut peers) = (Connections::<4>::default(), Vec::new());
+        let mut connections = Connections::<4>::default();
+        let mut peers = Vec::new();
         for client in [1, 2, 2, 2, 2, 2, 3] {
             let (peer, closed) = oneshot::channel::<()>();
             connections.spawn([10, 0, 0, client].into(), async { _ = closed.await }).await;

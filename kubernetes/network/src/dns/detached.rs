@@ -51,7 +51,8 @@ pub async fn serve(
     path: &Path,
     stop: CancellationToken,
 ) -> Result<(), Error> {
-    let (mut host, (sender, redirected)) = (Host::new(&options.addresses).await?, oneshot::channel());
+    let mut host = Host::new(&options.addresses).await?;
+    let (sender, redirected) = oneshot::channel();
     let report = |addresses| {
         let _ = sender.send(addresses);
         Ok(())
@@ -85,7 +86,8 @@ pub async fn serve_confined(
         return Err(Error::Option("a detached DNS server cannot verify the names of pods".into()));
     }
     let failed = |source| Error::File { path: path.to_owned(), source };
-    let (lock, mirror) = (Lock::open(path).map_err(failed)?, Mirror::default());
+    let lock = Lock::open(path).map_err(failed)?;
+    let mirror = Mirror::default();
     let server = new_server(&options, mirror.clone())?;
     let configured = server.clone();
     let following = host::task::spawn(mirror.clone().follow(pipe, move |settings| configured.configure(settings)));

@@ -45,7 +45,9 @@ impl Host {
     /// need a redirect, it writes and restores that too. Never returns.
     pub async fn maintain(&mut self, redirected: impl Future<Output = Vec<SocketAddr>>) {
         let addresses = async {
-            let (mut checks, mut retry, mut is_stale) = (kernel::checks(), Retry::default(), false);
+            let mut checks = kernel::checks();
+            let mut retry = Retry::default();
+            let mut is_stale = false;
             loop {
                 is_stale |= self.events.any(&[]);
                 if is_stale {
@@ -57,7 +59,9 @@ impl Host {
         let redirect = async {
             let definition = redirects(&redirected.await);
             self.has_redirects = !definition.is_empty();
-            let (mut checks, mut retry, mut table) = (kernel::checks(), Retry::default(), Table::new(TABLE));
+            let mut checks = kernel::checks();
+            let mut retry = Retry::default();
+            let mut table = Table::new(TABLE);
             loop {
                 retry.run("the DNS redirect is not as it should be", table.ensure(&definition)).await;
                 checks.tick().await;
@@ -78,7 +82,8 @@ impl Host {
 fn redirects(redirected: &[SocketAddr]) -> String {
     let mut definition = String::new();
     for (address, port) in redirected.iter().map(|at| (at.ip(), at.port())) {
-        let (ip, target) = (Family::of(address).name(), SocketAddr::new(address, FALLBACK_PORT));
+        let ip = Family::of(address).name();
+        let target = SocketAddr::new(address, FALLBACK_PORT);
         for hook in ["prerouting", "output"] {
             // The chain runs after the service proxy's, so that a Service with this address takes precedence.
             let _ = writeln!(

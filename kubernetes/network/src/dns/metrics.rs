@@ -125,7 +125,8 @@ impl Received {
     }
 
     pub fn answered(self, response: &[u8]) {
-        let (Self { at, size, protocol, family, kind, is_dnssec_ok }, metrics) = (self, &*METRICS);
+        let Self { at, size, protocol, family, kind, is_dnssec_ok } = self;
+        let metrics = &*METRICS;
         let Some(rcode) = response.get(3).map(|flags| usize::from(flags & 0x0f)) else { return };
         let requests = || metrics.requests.with_label_values(&[PROTOCOLS[protocol], FAMILIES[family], TYPES[kind].1]);
         metrics.requests_at_hand[protocol][family][kind].get_or_init(requests).inc();

@@ -43,12 +43,16 @@ const SETTINGS_WAIT: Duration = Duration::from_secs(5);
 /// Writes the cluster's objects and then their changes, until the reader is gone. Nothing is written before the
 /// informers have synced.
 pub async fn feed(client: &Client, pipe: impl AsyncWrite + Unpin) -> io::Result<Infallible> {
-    let (namespaces, services) = (client.informer::<Namespace>(), client.informer::<Service>());
-    let (slices, settings) = (client.informer::<EndpointSlice>(), settings::watch(client, CONFIG_MAP));
+    let namespaces = client.informer::<Namespace>();
+    let services = client.informer::<Service>();
+    let slices = client.informer::<EndpointSlice>();
+    let settings = settings::watch(client, CONFIG_MAP);
     tokio::join!(namespaces.synced(), services.synced(), slices.synced());
     let _ = timeout(SETTINGS_WAIT, settings.synced()).await;
     let mut settings = settings.subscribe();
-    let (mut namespaces, mut services, mut slices) = (namespaces.subscribe(), services.subscribe(), slices.subscribe());
+    let mut namespaces = namespaces.subscribe();
+    let mut services = services.subscribe();
+    let mut slices = slices.subscribe();
     let mut pipe = BufWriter::new(pipe);
     let mut end_of_batch = format!("{SYNCED}\n");
     loop {
@@ -222,7 +226,8 @@ impl Mirror {
             // Queries are answered on the same thread, and must not wait for a burst of changes.
             tokio::task::consume_budget().await;
             let (head, json) = line.split_once(' ').unwrap_or((&line, ""));
-            let (exists, mut tables) = (head.starts_with('+'), self.tables.write());
+            let exists = head.starts_with('+');
+            let mut tables = self.tables.write();
             match head.trim_start_matches(['+', '-']) {
                 Namespace::KIND => tables.namespaces.apply(exists, json),
                 Service::KIND => tables.services.apply(exists, json),

@@ -116,7 +116,8 @@ pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFutu
 /// Records an event for each invalid entry of [`CONFIG_MAP`]. One process in the cluster is enough. It returns only
 /// if the options are invalid.
 pub async fn report_errors(client: Client, options: Options) -> Result<(), Error> {
-    let (zone, maps) = (options.zone()?, settings::watch(&client, CONFIG_MAP));
+    let zone = options.zone()?;
+    let maps = settings::watch(&client, CONFIG_MAP);
     let mut changes = maps.subscribe();
     let mut warnings = WarningEvents::new(EventRecorder::new(client, "rudder-dns", ""));
     loop {

@@ -85,7 +85,8 @@ impl<C: Cluster + Send + Sync + 'static> Server<C> {
     }
 
     pub async fn serve_udp(self: Arc<Self>, socket: Arc<UdpSocket>) {
-        let (mut buffer, mut response) = (vec![0; MAX_QUERY_SIZE + 1], Vec::new());
+        let mut buffer = vec![0; MAX_QUERY_SIZE + 1];
+        let mut response = Vec::new();
         loop {
             let (length, client) = match socket.recv_from(&mut buffer).await {
                 Ok(received) => received,
@@ -106,7 +107,8 @@ impl<C: Cluster + Send + Sync + 'static> Server<C> {
                 }
                 Progress::Ignored => {}
                 progress => {
-                    let (server, socket) = (self.clone(), socket.clone());
+                    let server = self.clone();
+                    let socket = socket.clone();
                     // The forwarder and `large_waiting` bound the number of these tasks.
                     host::task::spawn(async move {
                         if let Some(response) = server.complete(progress, false).await {

@@ -34,7 +34,8 @@ impl Sockets {
     /// Binds the server's addresses, which the node must have. With `is_shared`, another server may have them too. Also
     /// returns those that need a redirect, because another program has their port.
     pub fn bind(options: &Options, is_shared: bool) -> Result<(Self, Vec<SocketAddr>), Error> {
-        let (mut sockets, mut redirected) = (Vec::new(), Vec::new());
+        let mut sockets = Vec::new();
+        let mut redirected = Vec::new();
         for address in &options.addresses {
             let at = SocketAddr::new(*address, options.port);
             sockets.push(match listen(at, is_shared) {
@@ -91,7 +92,8 @@ fn listen(at: SocketAddr, is_shared: bool) -> Result<(UdpSocket, TcpListener), E
         io::Result::Ok(socket)
     };
     let both = || {
-        let (udp, tcp) = (bind(Type::DGRAM)?, bind(Type::STREAM)?);
+        let udp = bind(Type::DGRAM)?;
+        let tcp = bind(Type::STREAM)?;
         tcp.set_send_buffer_size(TCP_BUFFER_BYTES)?;
         tcp.set_recv_buffer_size(TCP_BUFFER_BYTES)?;
         tcp.listen(BACKLOG)?;

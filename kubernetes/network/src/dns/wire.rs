@@ -55,7 +55,8 @@ pub fn respond(cluster: &impl Cluster, zone: &Zone, query: &[u8], response: &mut
         return None;
     }
 
-    let (mut lowercase, mut labels) = ([0; MAX_NAME], [""; MAX_LABELS]);
+    let mut lowercase = [0; MAX_NAME];
+    let mut labels = [""; MAX_LABELS];
     let lowercase = &mut lowercase[..name.len()];
     lowercase.copy_from_slice(name);
     lowercase.make_ascii_lowercase();
@@ -110,7 +111,8 @@ pub fn respond(cluster: &impl Cluster, zone: &Zone, query: &[u8], response: &mut
 /// Returns the labels to the left of the zone's domain, if the name is in the zone and has only usual characters.
 fn relative_labels<'a, 'b>(name: &'a [u8], zone: &Zone, labels: &'b mut [&'a str]) -> Option<&'b [&'a str]> {
     // The lengths of labels are ASCII too, but the first byte of a compression pointer is not.
-    let (mut rest, mut count) = (std::str::from_utf8(name).ok()?, 0);
+    let mut rest = std::str::from_utf8(name).ok()?;
+    let mut count = 0;
     while let Some(length) = rest.bytes().next().map(usize::from) {
         let label = rest.get(1..=length).filter(|_| length <= MAX_LABEL)?;
         if !label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_')) {
@@ -159,7 +161,8 @@ mod tests {
 
     #[test]
     fn a_response_equals_that_of_the_general_path_also_for_damaged_queries() {
-        let (cluster, zone) = (fake_cluster(), zone());
+        let cluster = fake_cluster();
+        let zone = zone();
         let server =
             Server::new(zone.clone(), fake_cluster(), Forwarder::new(Resolvers::These(Vec::new()), Vec::new()));
         let is_answered = |query: &[u8]| {
@@ -179,7 +182,8 @@ mod tests {
         };
         let common = ["web.a.svc", "WEB.a.Svc", "db.a.svc", "db-0.db.a.svc", "empty.a.svc", "a.svc", "10-1-0-9.a.pod"];
         let misses = ["web.b.svc", "example.org.a.svc", "example.org", "_http._tcp.web.a.svc", "dns-version"];
-        let (others, mut random) = (["out.a.svc", "in.a.svc", "ns.dns"], StdRng::seed_from_u64(0));
+        let others = ["out.a.svc", "in.a.svc", "ns.dns"];
+        let mut random = StdRng::seed_from_u64(0);
         for name in common.iter().chain(&misses).chain(&others) {
             for (kind, size) in [(RecordType::A, None), (RecordType::AAAA, None), (RecordType::A, Some(1232))] {
                 let mut query = Message::query();

@@ -98,7 +98,8 @@ fn discovery_socket(interface: u32) -> io::Result<Socket> {
 }
 
 fn set_option<T>(socket: &Socket, level: libc::c_int, name: libc::c_int, value: &T) -> io::Result<()> {
-    let (pointer, length) = (std::ptr::from_ref(value).cast(), size_of::<T>() as libc::socklen_t);
+    let pointer = std::ptr::from_ref(value).cast();
+    let length = size_of::<T>() as libc::socklen_t;
     // SAFETY: the socket is open, and the pointer and length describe `value`.
     match unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, pointer, length) } {
         0 => Ok(()),

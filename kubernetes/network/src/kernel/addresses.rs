@@ -64,7 +64,8 @@ pub fn all() -> io::Result<Vec<Address>> {
 /// The interface's MAC address, if it is an Ethernet interface.
 pub fn ethernet_address(interface: u32) -> io::Result<Option<[u8; 6]>> {
     let parse = |link: &[u8]| {
-        let (kind, index) = (u16::from_ne_bytes(bytes(link, 2)?), u32::from_ne_bytes(bytes(link, 4)?));
+        let kind = u16::from_ne_bytes(bytes(link, 2)?);
+        let index = u32::from_ne_bytes(bytes(link, 4)?);
         let mac = bytes(attribute(link.get(LINK_HEADER..)?, libc::IFLA_ADDRESS)?, 0)?;
         (index == interface && kind == libc::ARPHRD_ETHER).then_some(mac)
     };

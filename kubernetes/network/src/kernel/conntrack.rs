@@ -44,7 +44,8 @@ pub async fn delete_flows(
 }
 
 fn delete(family: Family, protocol: Option<Protocol>, is_stale: impl Fn(&Flow) -> bool) -> io::Result<()> {
-    let (socket, header) = (netlink::open(libc::NETLINK_NETFILTER)?, [family.number(), 0, 0, 0]);
+    let socket = netlink::open(libc::NETLINK_NETFILTER)?;
+    let header = [family.number(), 0, 0, 0];
     let mut request = header.to_vec();
     if let Some(protocol) = protocol {
         let number = |transport: &mut Vec<u8>| netlink::push(transport, PROTOCOL, &[protocol as u8]);
@@ -85,7 +86,8 @@ fn delete(family: Family, protocol: Option<Protocol>, is_stale: impl Fn(&Flow) -
 
 /// Returns the protocol number, the source and the destination.
 fn parse_tuple(tuple: &[u8], family: Family) -> Option<(u8, SocketAddr, SocketAddr)> {
-    let (addresses, transport) = (value(tuple, ADDRESSES)?, value(tuple, TRANSPORT)?);
+    let addresses = value(tuple, ADDRESSES)?;
+    let transport = value(tuple, TRANSPORT)?;
     let end = |address, port| {
         let port = value(transport, port).and_then(|port| netlink::bytes(port, 0)).map_or(0, u16::from_be_bytes);
         Some(SocketAddr::new(netlink::address(value(addresses, address)?)?, port))

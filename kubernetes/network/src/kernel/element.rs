@@ -115,7 +115,8 @@ impl Transaction {
         let mut text = self.commands.clone();
         for (verb, elements) in [("delete", &self.removed), ("add", &self.added)] {
             for elements in elements.chunk_by(Element::is_in_set_of) {
-                let (ip, set) = (elements[0].key.family().name(), &elements[0].set);
+                let ip = elements[0].key.family().name();
+                let set = &elements[0].set;
                 let _ = write!(text, "{verb} element {ip} {table} {set} {{");
                 for (index, Element { key, value, .. }) in elements.iter().enumerate() {
                     let _ = write!(text, "{} {key}", if index == 0 { "" } else { "," });

@@ -36,7 +36,8 @@ impl Generation {
     /// Returns a number that every other transaction changes, or `None` if it cannot be read.
     pub async fn read(&mut self) -> Option<u32> {
         let (socket, own) = self.take().ok()?;
-        let (count, mut generation) = (own.read().await, None);
+        let count = own.read().await;
+        let mut generation = None;
         let take = |message: &[u8]| {
             let id = netlink::value(message.get(4..).unwrap_or_default(), GENERATION_ID);
             generation = id.and_then(|id| netlink::bytes(id, 0)).map(|id| u32::from_be_bytes(id).wrapping_sub(*count));

@@ -51,7 +51,9 @@ impl Iptables {
 
 /// The commands that delete the selected chains of a listing, and the jumps to them.
 pub fn delete_chains(listing: &str, selected: impl Fn(&str) -> bool) -> String {
-    let (mut flush, mut jumps, mut delete) = (String::new(), String::new(), String::new());
+    let mut flush = String::new();
+    let mut jumps = String::new();
+    let mut delete = String::new();
     for line in listing.lines() {
         let words: Vec<&str> = line.split(' ').collect();
         match words[..] {

@@ -101,7 +101,8 @@ struct Message<'a> {
 fn messages(mut rest: &[u8]) -> impl Iterator<Item = Message<'_>> {
     std::iter::from_fn(move || {
         let length = u32::from_ne_bytes(bytes(rest, 0)?) as usize;
-        let (kind, flags) = (u16::from_ne_bytes(bytes(rest, 4)?), u16::from_ne_bytes(bytes(rest, 6)?));
+        let kind = u16::from_ne_bytes(bytes(rest, 4)?);
+        let flags = u16::from_ne_bytes(bytes(rest, 6)?);
         let payload = rest.get(HEADER..length)?;
         rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
         Some(Message { kind, flags, payload })

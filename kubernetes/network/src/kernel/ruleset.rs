@@ -125,7 +125,8 @@ fn data(element: &[u8], part: u16) -> &[u8] {
 
 pub async fn fingerprint(table: &'static str) -> Result<Fingerprint, Error> {
     read(move |reader| {
-        let (mut hasher, mut fingerprint) = (DefaultHasher::new(), Fingerprint::default());
+        let mut hasher = DefaultHasher::new();
+        let mut fingerprint = Fingerprint::default();
         for family in Family::ALL {
             let mut rules = 0;
             reader.dump(GET_RULE, family.number(), &[(TABLE, table)], |rule| {

@@ -68,7 +68,8 @@ impl Table {
         sets: &[(Family, &str)],
         elements: impl Iterator<Item = Element> + Send,
     ) -> Result<(), Error> {
-        let (mut written, mut batch) = (self.written.take(), Batch::new(self.name));
+        let mut written = self.written.take();
+        let mut batch = Batch::new(self.name);
         let mut unknown = Fingerprint::default();
         let expected = written.as_mut().map_or(&mut unknown, |written| &mut written.fingerprint);
         for (family, set) in sets {

@@ -178,7 +178,8 @@ mod tests {
     #[test]
     fn endpoints_and_ranges_have_the_kernels_layout() {
         for (endpoint, range) in [("10.0.0.1:8473", "10.1.2.0/24"), ("[fd00::1]:8473", "fd00:1::/64")] {
-            let (endpoint, range): (SocketAddr, IpNet) = (endpoint.parse().unwrap(), range.parse().unwrap());
+            let endpoint: SocketAddr = endpoint.parse().unwrap();
+            let range: IpNet = range.parse().unwrap();
             let encoded = encode_endpoint(endpoint);
             assert_eq!(encoded.len(), socket2::SockAddr::from(endpoint).len() as usize);
             assert_eq!(decode_endpoint(&encoded), Some(endpoint));

@@ -144,7 +144,8 @@ impl Ingress<'_> {
 /// Returns the rules that give each target an equal share of the connections to these addresses.
 fn translate(family: Family, addresses: &[IpAddr], port: u16, targets: &[SocketAddr]) -> String {
     let addresses = nft::list(BTreeSet::from_iter(addresses.iter().filter(|it| Family::of(**it) == family)));
-    let (ip, mut rules) = (family.name(), String::new());
+    let ip = family.name();
+    let mut rules = String::new();
     for (index, target) in targets.iter().enumerate().filter(|_| !addresses.is_empty()) {
         let left = targets.len() - index;
         rules += &format!(

@@ -84,7 +84,8 @@ impl AppliedRules {
             debug!(%error, "no packet filter for bridges; the pod network then uses no bridge");
         }
         let mut transaction = Transaction { commands: nft::delete_table(TABLE), ..Transaction::default() };
-        let (mut planners, everything) = (BTreeMap::new(), cluster.everything());
+        let mut planners = BTreeMap::new();
+        let everything = cluster.everything();
         for family in Family::available() {
             let mut planner = Planner::new(family, self.options.clone());
             transaction.commands += &empty_table(family);
@@ -113,7 +114,8 @@ impl AppliedRules {
 }
 
 fn empty_table(family: Family) -> String {
-    let (ip, address) = (family.name(), family.address_type());
+    let ip = family.name();
+    let address = family.address_type();
     let map =
         |direction: Direction| format!("add map {ip} {TABLE} {} {{ type {address} : verdict; }}\n", direction.name());
     format!("add table {ip} {TABLE}\nadd set {ip} {TABLE} {LOCAL_PODS} {{ type {address}; }}\n")

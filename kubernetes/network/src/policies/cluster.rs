@@ -64,7 +64,8 @@ fn addresses(pod: &Pod) -> impl Iterator<Item = IpAddr> {
 
 impl Cluster {
     pub fn update_pod(&mut self, delta: Delta<Pod>) {
-        let (namespace, name) = (delta.object().metadata.namespace.clone(), delta.object().metadata.name.clone());
+        let namespace = delta.object().metadata.namespace.clone();
+        let name = delta.object().metadata.name.clone();
         let pods = self.pods.entry(namespace.clone()).or_default();
         // The last state of a deleted pod may have other addresses than the state that is stored here.
         let old = match &delta.new {

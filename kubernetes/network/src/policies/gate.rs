@@ -83,7 +83,8 @@ impl Gate {
         }
         drop(state);
         self.0.requested.notify_one();
-        let (shared, is_static) = (self.0.clone(), is_static(pod));
+        let shared = self.0.clone();
+        let is_static = is_static(pod);
         async move {
             let mut served = shared.served.subscribe();
             let deadline = shared.created + STATIC_PODS_WAIT;

@@ -112,10 +112,13 @@ async fn enforce(client: &Client, options: &Options, gate: &Gate, pod_source: Po
     let mut policies = informer.subscribe();
     informer.synced().await;
     // Most clusters have no policy, so pods and namespaces are watched only from the first one on.
-    let (mut pods, mut namespaces) = (None, None);
-    let (mut cluster, mut applied) = (Cluster::default(), AppliedRules::new(options.clone()));
+    let mut pods = None;
+    let mut namespaces = None;
+    let mut cluster = Cluster::default();
+    let mut applied = AppliedRules::new(options.clone());
     let events = EventRecorder::new(client.clone(), "network-policies", &options.node);
-    let (mut checks, mut retry) = (kernel::checks(), Retry::default());
+    let mut checks = kernel::checks();
+    let mut retry = Retry::default();
     loop {
         if pods.is_none() && cluster.has_policies() {
             info!("enforcing network policies");

@@ -101,7 +101,8 @@ impl Planner {
             self.policies.remove(key);
         }
         let has_stale_rules = self.policies.len() < known || self.chains.is_empty();
-        let (mut removed, mut added) = (Vec::new(), Vec::new());
+        let mut removed = Vec::new();
+        let mut added = Vec::new();
         if self.update_local_pods(cluster, changes, &addresses) || has_stale_rules {
             self.translate_policies(cluster);
             addresses.extend(self.update_sets(cluster, &mut transaction.commands));
@@ -182,7 +183,8 @@ impl Planner {
 
     /// Creates the sets that are newly used and empties the unused ones. Returns the addresses of their members.
     fn update_sets(&mut self, cluster: &Cluster, commands: &mut String) -> Vec<IpAddr> {
-        let (ip, address_type) = (self.family.name(), self.family.address_type());
+        let ip = self.family.name();
+        let address_type = self.family.address_type();
         let used: BTreeMap<&Arc<str>, &PodSet> = self.policies.values().flat_map(|policy| &policy.sets).collect();
         let mut changed: Vec<PodSet> = Vec::new();
         self.sets.retain(|name, set| {

@@ -69,7 +69,8 @@ pub fn named(ports: &[NetworkPolicyPort]) -> NamedPorts {
 /// Returns the numbers that these names have in a pod.
 pub fn resolve(names: &NamedPorts, pod: &Pod) -> BTreeSet<(kernel::Protocol, u16)> {
     let resolved = container_ports(pod).filter_map(|port| {
-        let (protocol, number) = (transport_protocol(&port.protocol)?, u16::try_from(port.container_port).ok()?);
+        let protocol = transport_protocol(&port.protocol)?;
+        let number = u16::try_from(port.container_port).ok()?;
         names.contains(&(protocol, port.name.clone())).then_some((protocol, number))
     });
     resolved.collect()

@@ -165,7 +165,8 @@ impl PolicyRules {
     ) -> Vec<String> {
         let ip = family.name();
         let side = if direction == Direction::Ingress { "saddr" } else { "daddr" };
-        let (numbered, named) = (ports::numbered(rule.ports), ports::named(rule.ports));
+        let numbered = ports::numbered(rule.ports);
+        let named = ports::named(rule.ports);
         let mut ports: Vec<String> = numbered
             .iter()
             .map(|(protocol, ranges)| format!("{} dport {{ {} }} ", protocol.name(), ranges.join(", ")))
@@ -221,7 +222,8 @@ pub fn dns_server_pod() -> Pod {
 /// Returns what an egress rule allows of the built-in DNS server, which stands in for CoreDNS's pods. Only the DNS port
 /// is allowed, because the address also leads to every other program on the node.
 fn dns_rules(rule: &Rule<'_>, selectors: &[PodSelector], ranges: &Blocks, context: &Context<'_>) -> Vec<String> {
-    let (pod, ip) = (dns_server_pod(), context.family.name());
+    let pod = dns_server_pod();
+    let ip = context.family.name();
     let is_selected = rule.peers.is_empty() || selectors.iter().any(|it| it.matches(&pod, context.dns_namespace));
     let mut rules = Vec::new();
     for address in context.dns_servers.iter().filter(|address| Family::of(**address) == context.family) {

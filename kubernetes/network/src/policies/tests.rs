@@ -80,7 +80,8 @@ impl Kernel {
 
     /// Everything but the empty chains and sets, which an incremental plan leaves behind.
     fn contents(&self) -> Self {
-        let (mut chains, mut sets) = (self.chains.clone(), self.sets.clone());
+        let mut chains = self.chains.clone();
+        let mut sets = self.sets.clone();
         chains.retain(|_, rules| !rules.is_empty());
         sets.retain(|_, elements| !elements.is_empty());
         Self { chains, sets }
@@ -275,7 +276,8 @@ impl Node {
     }
 
     fn sync(&mut self) -> Transaction {
-        let (changes, mut transaction) = (self.cluster.take_changes(), Transaction::default());
+        let changes = self.cluster.take_changes();
+        let mut transaction = Transaction::default();
         self.planner.plan(&self.cluster, &changes, &mut transaction);
         self.kernel.apply(&transaction);
         transaction
@@ -283,7 +285,8 @@ impl Node {
 
     /// The table of a process that starts now.
     fn planned_from_nothing(&self) -> Kernel {
-        let (mut fresh, mut transaction) = (Self::new(), Transaction::default());
+        let mut fresh = Self::new();
+        let mut transaction = Transaction::default();
         let Self { cluster, planner, kernel, .. } = &mut fresh;
         self.objects.policies.values().for_each(|it| cluster.update_policy(Delta { old: None, new: Some(it.clone()) }));
         self.objects.pods.values().for_each(|it| cluster.update_pod(Delta { old: None, new: Some(it.clone()) }));
@@ -342,7 +345,8 @@ impl Random {
     }
 
     fn peer(&mut self) -> Json {
-        let (pods, namespaces) = (self.selector(), self.selector());
+        let pods = self.selector();
+        let namespaces = self.selector();
         let block =
             json!({"cidr": self.of(&["10.1.0.0/29", "10.1.0.0/30"]), "except": self.of(&[&[][..], &["10.1.0.2/31"]])});
         self.of(&[
@@ -391,7 +395,8 @@ impl Random {
 fn any_changes_lead_to_the_table_that_is_planned_from_nothing_and_to_the_defined_verdicts() {
     let mut verdicts = BTreeMap::new();
     for seed in 0..std::env::var("POLICY_SEEDS").map_or(30, |seeds| seeds.parse().unwrap()) {
-        let (mut random, mut node) = (Random(StdRng::seed_from_u64(seed)), Node::new());
+        let mut random = Random(StdRng::seed_from_u64(seed));
+        let mut node = Node::new();
         for step in 0..80 {
             (0..random.of(&[1, 1, 1, 2, 6])).for_each(|_| random.change(&mut node));
             node.sync();
@@ -403,7 +408,8 @@ fn any_changes_lead_to_the_table_that_is_planned_from_nothing_and_to_the_defined
                 node.kernel.sets["pods"].keys().copied().collect()
             );
             for _ in 0..40 {
-                let (protocol, port) = (random.of(&[Protocol::Tcp, Protocol::Udp]), random.of(&[80, 81, 82, 83]));
+                let protocol = random.of(&[Protocol::Tcp, Protocol::Udp]);
+                let port = random.of(&[80, 81, 82, 83]);
                 let packet = Packet { from: random.address(), to: random.address(), protocol, port };
                 let direction = random.of(&Direction::ALL);
                 let expected = node.objects.allows(direction, packet);
@@ -425,7 +431,8 @@ fn any_changes_lead_to_the_table_that_is_planned_from_nothing_and_to_the_defined
 #[test]
 fn a_pod_change_costs_work_only_for_the_policies_that_it_concerns() {
     let pod = |number: u16, node: &str, app: u16| {
-        let ([high, low], labels) = (number.to_be_bytes(), json!({"a-tier": "web", "app": app.to_string()}));
+        let [high, low] = number.to_be_bytes();
+        let labels = json!({"a-tier": "web", "app": app.to_string()});
         let metadata = json!({"namespace": "a", "name": format!("pod-{number}"), "labels": labels});
         json!({"metadata": metadata, "spec": {"nodeName": node}, "status": {"podIP": format!("10.1.{high}.{low}")}})
     };

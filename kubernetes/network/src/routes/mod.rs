@@ -58,7 +58,8 @@ pub fn run_routes(client: Client, node: String, stop: CancellationToken) -> BoxF
     Box::pin(async move {
         let mut router = Router::new(client, node, Settings::default())?;
         let reconcile = async {
-            let (mut checks, mut retry) = (kernel::checks(), Retry::default());
+            let mut checks = kernel::checks();
+            let mut retry = Retry::default();
             loop {
                 let sync = async {
                     router.observe().await?;

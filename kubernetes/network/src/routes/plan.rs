@@ -232,7 +232,8 @@ mod tests {
             node
         };
         let others = [with_key(1, &key), with_key(2, &key), with_key(3, &own_key), with_key(4, "x\nlink")];
-        let (cluster_ranges, private) = (vec!["10.1.0.0/16".parse().unwrap()], wireguard::WireGuardKey::generate());
+        let cluster_ranges = vec!["10.1.0.0/16".parse().unwrap()];
+        let private = wireguard::WireGuardKey::generate();
         let settings = Settings { cluster_ranges, key: Some(private), ..Settings::default() };
         let plan = plan(&with_key(0, &own_key), &others, &[], &settings);
         let peer = Peer { endpoint: "10.0.0.11:8473".parse().ok(), ranges: ["10.1.1.0/24".parse().unwrap()].into() };

@@ -139,9 +139,11 @@ pub async fn remove(links: &[Link]) -> Result<(), Error> {
 pub fn definition(cluster_ranges: &[IpNet]) -> String {
     let mut text = String::new();
     for family in Family::available().filter(|family| !family.ranges(cluster_ranges).is_empty()) {
-        let (ip, pods) = (family.name(), nft::list(family.ranges(cluster_ranges)));
+        let ip = family.name();
+        let pods = nft::list(family.ranges(cluster_ranges));
         let elsewhere = |side: &str| format!("{side} != {{ \"{NAME}\", \"{BRIDGE}\", \"lo\" }} {side} != \"veth*\"");
-        let (from_elsewhere, to_elsewhere) = (elsewhere("iifname"), elsewhere("oifname"));
+        let from_elsewhere = elsewhere("iifname");
+        let to_elsewhere = elsewhere("oifname");
         text += &format!(
             "table {ip} {TABLE} {{
     chain plain-in {{

@@ -63,18 +63,22 @@ impl AppliedServices {
             // It gives the frontend up in the same transaction.
             changes.entry(key).or_insert_with_key(|key| self.services.get(key).cloned().unwrap_or_default());
         }
-        let (mut removed, mut new) = (Elements::new(), Elements::new());
-        let (mut rewritten, mut unused) = (sticky::Chains::new(), std::mem::take(&mut self.retired));
+        let mut removed = Elements::new();
+        let mut new = Elements::new();
+        let mut rewritten = sticky::Chains::new();
+        let mut unused = std::mem::take(&mut self.retired);
         for (key, ports) in changes {
             let old = self.services.remove(&key).unwrap_or_default();
             let ports = self.keep_owned(&key, &old, ports, &mut update);
-            let (before, after) = (elements(&old), elements(&ports));
+            let before = elements(&old);
+            let after = elements(&ports);
             removed.extend(before.iter().filter(|(element, value)| after.get(element) != Some(value)));
             new.extend(after.iter().filter(|(element, value)| before.get(element) != Some(value)));
             // Acquiring comes first, so that an element that stays in use is not touched.
             new.extend(shared_elements(&ports).filter(|element| self.acquire(*element)).map(member));
             removed.extend(shared_elements(&old).filter(|element| self.release(*element)).map(member));
-            let (before, after) = (sticky::chains(&old), sticky::chains(&ports));
+            let before = sticky::chains(&old);
+            let after = sticky::chains(&ports);
             self.retired.extend(before.keys().filter(|chain| !after.contains_key(chain)));
             rewritten.extend(after.into_iter().filter(|(chain, rules)| before.get(chain) != Some(rules)));
             self.count_no_local(&old, &ports);
@@ -185,13 +189,13 @@ impl AppliedServices {
             (usize::from(lacks && port.internal_policy_local), usize::from(lacks && port.external_policy_local))
         };
         for port in new {
-            let (count, lacks) =
-                (self.no_local_endpoints.entry(Family::of(port.cluster.address)).or_default(), lacks(port));
+            let count = self.no_local_endpoints.entry(Family::of(port.cluster.address)).or_default();
+            let lacks = lacks(port);
             *count = (count.0 + lacks.0, count.1 + lacks.1);
         }
         for port in old {
-            let (count, lacks) =
-                (self.no_local_endpoints.entry(Family::of(port.cluster.address)).or_default(), lacks(port));
+            let count = self.no_local_endpoints.entry(Family::of(port.cluster.address)).or_default();
+            let lacks = lacks(port);
             *count = (count.0 - lacks.0, count.1 - lacks.1);
         }
     }
@@ -411,14 +415,16 @@ add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 
             (Key::new("x", name), service(spec, &[endpoint]))
         };
         for name in ["a", "z"] {
-            let (owner, other) = (plan("m", "10.96.0.1", &[], 11), plan(name, "10.96.0.2", &["10.96.0.1"], 12));
+            let owner = plan("m", "10.96.0.1", &[], 11);
+            let other = plan(name, "10.96.0.2", &["10.96.0.1"], 12);
             let expected: BTreeSet<Element> =
                 full_sync([owner.clone(), plan(name, "10.96.0.2", &[], 12)].into()).elements().collect();
             assert_eq!(full_sync([owner.clone(), other.clone()].into()).elements().collect::<BTreeSet<_>>(), expected);
             for steps in
                 [vec![vec![&other], vec![&owner]], vec![vec![&owner], vec![&other]], vec![vec![&owner, &other]]]
             {
-                let (mut applied, mut kernel) = (AppliedServices::default(), BTreeSet::<Element>::new());
+                let mut applied = AppliedServices::default();
+                let mut kernel = BTreeSet::<Element>::new();
                 for step in steps {
                     let transaction = applied.change(step.into_iter().cloned().collect()).transaction;
                     assert!(transaction.removed.iter().all(|element| kernel.remove(element)));
@@ -434,7 +440,8 @@ add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 
     fn a_frontend_is_with_the_strongest_claim_after_any_changes() {
         let contested = Frontend { address: node().node_port_addresses[0], protocol: Protocol::Tcp, port: 30080 };
         // The Service's fields for each way to claim that frontend, and its strength.
-        let (named, balanced) = (json!([contested.address]), json!([{"ip": contested.address}]));
+        let named = json!([contested.address]);
+        let balanced = json!([{"ip": contested.address}]);
         let ways = [
             (json!([]), json!([]), 0, None),
             (named.clone(), json!([]), 0, Some(Claim::ExternalIp)),
@@ -459,10 +466,13 @@ add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 
             assert_eq!(owners.next(), None);
             first
         };
-        let (mut random, mut chosen) = (StdRng::seed_from_u64(1), [ways.len(); 3]);
-        let (mut applied, mut kernel) = (AppliedServices::default(), BTreeSet::<Element>::new());
+        let mut random = StdRng::seed_from_u64(1);
+        let mut chosen = [ways.len(); 3];
+        let mut applied = AppliedServices::default();
+        let mut kernel = BTreeSet::<Element>::new();
         for _ in 0..500 {
-            let (before, mut changed) = (owner(&applied), Vec::new());
+            let before = owner(&applied);
+            let mut changed = Vec::new();
             for _ in 0..random.random_range(1..=3) {
                 let index = random.random_range(0..keys.len());
                 chosen[index] = random.random_range(0..=ways.len());
@@ -525,9 +535,11 @@ add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 
 
     #[test]
     fn no_flow_or_session_stays_stale_after_any_changes() {
-        let (mut random, mut applied) = (StdRng::seed_from_u64(1), AppliedServices::default());
+        let mut random = StdRng::seed_from_u64(1);
+        let mut applied = AppliedServices::default();
         // The kernel's entries: a frontend and the responder. An untranslated flow has the frontend as its responder.
-        let (mut flows, mut sessions) = (BTreeSet::<(Frontend, SocketAddr)>::new(), BTreeSet::new());
+        let mut flows = BTreeSet::<(Frontend, SocketAddr)>::new();
+        let mut sessions = BTreeSet::new();
         let frontends = [("10.96.0.1", 80), ("192.168.0.1", 30080), ("192.0.2.1", 80), ("192.0.2.2", 80)]
             .map(|(address, port)| Frontend { address: address.parse().unwrap(), protocol: Protocol::Udp, port });
         let mut has = [false; 6];
@@ -546,7 +558,8 @@ add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 
             let slice = json!({"ports": [{"name": "", "port": 8080, "protocol": "UDP"}], "endpoints": endpoints});
             let service = json!({"spec": spec, "status": {"loadBalancer": {"ingress": ingress}}});
             let planned = ports(&fixture(service), &[fixture(slice)], &node());
-            let (port, update) = (planned[0].clone(), change(&mut applied, "web", planned.clone()));
+            let port = planned[0].clone();
+            let update = change(&mut applied, "web", planned.clone());
             assert_eq!(port.serving_endpoints.len(), endpoints.len());
             assert_eq!(change(&mut applied, "web", planned), Update::default(), "a repetition cleans nothing");
 

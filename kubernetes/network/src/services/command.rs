@@ -93,7 +93,8 @@ impl Command {
                 (flag::HEALTHZ_BIND_ADDRESS, flag::HEALTHZ_PORT, &mut options.healthz),
                 (flag::METRICS_BIND_ADDRESS, flag::METRICS_PORT, &mut options.metrics),
             ] {
-                let (address, port) = (flags.get(address_flag)?, flags.get(port_flag)?);
+                let address = flags.get(address_flag)?;
+                let port = flags.get(port_flag)?;
                 // As a flag, an empty address turns the server off. In a file it means the default.
                 if flags.has(address_flag) && address.is_none() || port == Some(0) {
                     *listen = None;

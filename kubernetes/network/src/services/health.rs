@@ -284,7 +284,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_health_check_is_served_once_its_port_is_free() {
         let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let (health, at) = (Arc::new(Health::default()), taken.local_addr().unwrap());
+        let health = Arc::new(Health::default());
+        let at = taken.local_addr().unwrap();
         let checks = BTreeMap::from([(Key::new("a", "web"), HealthCheck { port: at.port(), local_endpoints: 1 })]);
         health.set_checks(&checks, &[at.ip()]);
         tokio::time::sleep(Duration::from_secs(30)).await;

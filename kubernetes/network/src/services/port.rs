@@ -123,8 +123,10 @@ pub fn cost(service: &Service, slices: &[Arc<EndpointSlice>]) -> usize {
     if !is_proxied(service) {
         return 0;
     }
-    let (spec, targets) = (&service.spec, Targets::new(slices));
-    let (balancers, families) = (service.status.load_balancer.ingress.len(), objects::cluster_ips(service).count());
+    let spec = &service.spec;
+    let targets = Targets::new(slices);
+    let balancers = service.status.load_balancer.ingress.len();
+    let families = objects::cluster_ips(service).count();
     let has_rules =
         spec.session_affinity == ServiceAffinity::ClientIP && objects::cluster_ips(service).any(|ip| ip.is_ipv6());
     let ranges = source_ranges(service).map_or(0, |ranges| ranges.len()).saturating_mul(balancers.max(1));
@@ -142,7 +144,8 @@ pub fn ports(service: &Service, slices: &[Arc<EndpointSlice>], node: &NodeInfo) 
     if !is_proxied(service) {
         return Vec::new();
     }
-    let (mut ports, targets) = (Vec::new(), Targets::new(slices));
+    let mut ports = Vec::new();
+    let targets = Targets::new(slices);
     let ranges = source_ranges(service);
     for address in objects::cluster_ips(service) {
         let plan = |port| service_port(service, port, address, targets.of(port), ranges.as_deref(), node);
@@ -281,8 +284,8 @@ mod tests {
             let service: Arc<Service> =
                 objects::fixture(json!({"spec": spec, "status": {"loadBalancer": {"ingress": ingress}}}));
             let slices = [objects::fixture(json!({"ports": ports, "endpoints": endpoints}))];
-            let (count, cost) =
-                (elements(&super::ports(&service, &slices, &NodeInfo::default())).len(), cost(&service, &slices));
+            let count = elements(&super::ports(&service, &slices, &NodeInfo::default())).len();
+            let cost = cost(&service, &slices);
             assert!((cost / NFT_COST..=2 * cost).contains(&count), "{long:05b}: {count} elements for the cost {cost}");
         }
     }

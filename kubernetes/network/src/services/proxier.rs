@@ -366,7 +366,8 @@ impl Proxier {
             let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
             let uplink = interfaces.iter().find(|interface| family == Family::V6 && interface.ip() == source);
             let device = uplink.map_or("lo", |interface| &interface.name);
-            let (range, source) = (range.trunc().to_string(), source.to_string());
+            let range = range.trunc().to_string();
+            let source = source.to_string();
             let route = [
                 family.ip_option(),
                 "route",

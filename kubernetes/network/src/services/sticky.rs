@@ -32,7 +32,8 @@ pub fn chains(ports: &[ServicePort]) -> Chains {
 }
 
 fn rules(port: &ServicePort, endpoints: &[SocketAddr]) -> Vec<String> {
-    let (protocol, seconds) = (port.cluster.protocol.name(), port.affinity.unwrap_or_default());
+    let protocol = port.cluster.protocol.name();
+    let seconds = port.affinity.unwrap_or_default();
     // A key cannot have a constant, but a counter modulo 1 is one.
     let session = |endpoint: &SocketAddr| format!("ip6 saddr . numgen inc mod 1 offset {}", number(port, endpoint));
     let translate = |endpoint: &SocketAddr| format!("meta l4proto {protocol} dnat to {endpoint}");

@@ -136,7 +136,9 @@ fn allowed_type(family: Family) -> String {
 
 /// Returns the commands that create the set of source ranges, without the rules that read it.
 pub fn allowed_set(family: Family) -> String {
-    let (ip, name, kind) = (family.name(), Set::Allowed.name(), allowed_type(family));
+    let ip = family.name();
+    let name = Set::Allowed.name();
+    let kind = allowed_type(family);
     format!("add table {ip} {TABLE}\nadd set {ip} {TABLE} {name} {{ {kind}; }}\n")
 }
 
@@ -249,7 +251,8 @@ flush set {ip} {TABLE} service-ranges
 /// It looks up the client's network for each prefix length. A set of intervals would need one lookup, but the kernel
 /// takes quadratic time to change it, and blocks all other changes of nftables meanwhile.
 fn source_check(family: Family) -> String {
-    let (ip, allowed) = (family.name(), Set::Allowed.name());
+    let ip = family.name();
+    let allowed = Set::Allowed.name();
     let host = match family {
         Family::V4 => IpNet::from(IpAddr::from(Ipv4Addr::UNSPECIFIED)),
         Family::V6 => IpNet::from(IpAddr::from(Ipv6Addr::UNSPECIFIED)),
@@ -272,7 +275,9 @@ mod tests {
         for count in 1..=1100 {
             let Chain::Pick { capacity, .. } = Chain::pick(Protocol::Tcp, count, false, false) else { panic!() };
             // The probabilities of the first and the last index, and that all draws so far have missed.
-            let (mut first, mut last, mut missed) = (0.0, 0.0, 1.0);
+            let mut first = 0.0;
+            let mut last = 0.0;
+            let mut missed = 1.0;
             for modulus in moduli(capacity) {
                 first += missed / modulus as f64;
                 last += if count <= modulus { missed / modulus as f64 } else { 0.0 };

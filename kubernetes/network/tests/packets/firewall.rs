@@ -31,7 +31,8 @@ fn cluster_traffic_passes(backend: &str) {
     expect(&world.outside, "192.168.7.1:81", "first 192.168.7.9");
 
     // The firewall starts after the node, and then starts again.
-    let (iptables, ip6tables) = (format!("iptables-{backend} -w"), format!("ip6tables-{backend} -w"));
+    let iptables = format!("iptables-{backend} -w");
+    let ip6tables = format!("ip6tables-{backend} -w");
     for _ in 0..2 {
         world.node.sh(&format!(
             "{iptables} -F; {iptables} -P FORWARD DROP; {iptables} -P INPUT DROP; {ip6tables} -P FORWARD DROP"

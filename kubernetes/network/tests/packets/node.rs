@@ -175,7 +175,8 @@ fn remove_all_removes_what_is_ours_and_nothing_else() {
 
     // The components are dropped without cleaning up, as in a crash.
     let (ended, end) = std::sync::mpsc::channel();
-    let (options, crash) = (crate::world::node_options("node", world.files.path()), world.stop.clone());
+    let options = crate::world::node_options("node", world.files.path());
+    let crash = world.stop.clone();
     world.pods();
     world.policy("closed", json!({"podSelector": {}}));
     for (name, address, range) in [("near", "192.168.7.2", "10.1.1.0/24"), ("far", "192.168.8.1", "10.1.2.0/24")] {

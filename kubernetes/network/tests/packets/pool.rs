@@ -21,7 +21,8 @@ struct Lan {
 impl Lan {
     fn new() -> Self {
         let _ = tracing_subscriber::fmt().with_test_writer().try_init();
-        let (switch, nodes) = (Host::new(), NAMES.map(|_| Host::node()));
+        let switch = Host::new();
+        let nodes = NAMES.map(|_| Host::node());
         switch.sh("ip link add br0 type bridge mcast_snooping 0; ip link set br0 up
              ip addr add 192.168.7.9/24 dev br0; ip addr add fd00:7::9/64 dev br0 nodad");
         for (number, node) in (1..).zip(&nodes) {
@@ -91,7 +92,8 @@ fn only_endpoint_on(api: &Api, node: usize) {
 
 #[test]
 fn an_address_follows_its_endpoint_leaves_a_lost_node_and_has_one_holder_after_a_partition() {
-    let (lan, api) = (Lan::new(), cluster());
+    let lan = Lan::new();
+    let api = cluster();
     only_endpoint_on(&api, 2);
     let _running = [0, 1, 2].map(|node| lan.announce(node, &api));
     lan.settled(&[2], &[]);
@@ -123,7 +125,9 @@ fn an_address_follows_its_endpoint_leaves_a_lost_node_and_has_one_holder_after_a
 
 #[test]
 fn a_node_that_has_lost_the_api_server_loses_its_addresses_when_it_is_not_ready() {
-    let (lan, stale, current) = (Lan::new(), cluster(), cluster());
+    let lan = Lan::new();
+    let stale = cluster();
+    let current = cluster();
     let _cut_off = lan.announce(0, &stale);
     lan.settled(&[0], &[]);
     current.merge("nodes", "n1", json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}));
@@ -133,7 +137,8 @@ fn a_node_that_has_lost_the_api_server_loses_its_addresses_when_it_is_not_ready(
 
 #[test]
 fn an_address_that_another_machine_has_is_taken_only_when_it_is_gone() {
-    let (lan, api) = (Lan::new(), cluster());
+    let lan = Lan::new();
+    let api = cluster();
     lan.nodes[2].sh("ip addr add 192.168.7.200/24 dev eth0");
     // The switch's ports start forwarding asynchronously. Until then the address would look free.
     expect(&lan.nodes[0], "192.168.7.200:8080", "refused");

@@ -10,7 +10,8 @@ use crate::{
 /// Two nodes on one link, and a third one behind a router. Each has a pod's address on its loopback interface.
 #[test]
 fn pods_of_other_nodes_are_reached_on_the_link_and_through_a_router() {
-    let (api, stop) = (Api::start(), CancellationToken::new());
+    let api = Api::start();
+    let stop = CancellationToken::new();
     let router = Host::new();
     router.sh("echo 1 >/proc/sys/net/ipv4/ip_forward; ip link add link1 type bridge; ip link set link1 up
          ip addr add 10.0.1.254/24 dev link1");
@@ -52,7 +53,8 @@ fn pods_of_other_nodes_are_reached_on_the_link_and_through_a_router() {
 /// Two nodes on a switch that passes only the nodes' own addresses, as clouds do. Only one of them forces VXLAN.
 #[test]
 fn a_forced_tunnel_is_used_by_both_ends_and_is_restored() {
-    let (api, stop) = (Api::start(), CancellationToken::new());
+    let api = Api::start();
+    let stop = CancellationToken::new();
     let switch = Host::new();
     switch.sh("ip link add switch type bridge; ip link set switch up
          nft 'add table bridge cloud; add chain bridge cloud check { type filter hook forward priority 0; }
@@ -63,7 +65,8 @@ fn a_forced_tunnel_is_used_by_both_ends_and_is_restored() {
         json!({"addresses": addresses.map(|address| json!({"type": "InternalIP", "address": address}))})
     };
     let [(first, _files), (second, _more_files)] = [("first", 1), ("second", 2)].map(|(name, number)| {
-        let (node, files) = (Host::node(), tempfile::tempdir().unwrap());
+        let node = Host::node();
+        let files = tempfile::tempdir().unwrap();
         switch.connect(name, &node, "eth0");
         switch.sh(&format!("ip link set {name} master switch"));
         node.sh(&format!(

@@ -174,7 +174,9 @@ fn ipv6_clients_keep_their_endpoint_until_it_is_removed_or_the_session_expires()
             "sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": seconds}},
         })
     };
-    let (both, cluster_ip, node_port) = (["fd00:1::2", "fd00:1::3"], "[fd00:96::1]:80", "[fd00:7::1]:30080");
+    let both = ["fd00:1::2", "fd00:1::3"];
+    let cluster_ip = "[fd00:96::1]:80";
+    let node_port = "[fd00:7::1]:30080";
     world.service(spec(3600), &both[..1]);
     expect(&world.outside, node_port, "first fd00:7::9");
     expect(&world.node, cluster_ip, "first fd00:1::1");

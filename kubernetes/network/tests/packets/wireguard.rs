@@ -32,7 +32,9 @@ struct Node {
 impl Node {
     /// The default routes lead to the other node, so a packet without a better route would arrive in plain text.
     fn new(api: &Api, switch: &Host, name: &'static str, number: u8) -> Self {
-        let (host, pod, other) = (Host::node(), Host::new(), 3 - number);
+        let host = Host::node();
+        let pod = Host::new();
+        let other = 3 - number;
         host.sh("echo 0 >/proc/sys/net/ipv6/conf/default/accept_dad");
         switch.connect(name, &host, "eth0");
         switch.sh(&format!("ip link set {name} master switch"));
@@ -74,7 +76,8 @@ impl Node {
 
     fn run(&mut self, key: Option<WireGuardKey>) {
         self.stop();
-        let (options, stop) = (node_options(self.name, self.files.path()), CancellationToken::new());
+        let options = node_options(self.name, self.files.path());
+        let stop = CancellationToken::new();
         let options = network::NodeNetwork { force_vxlan: self.force_vxlan, ..options };
         let (guard, ended) = std::sync::mpsc::channel();
         start(&self.host, &self.api, stop.clone(), move |client, stop| async move {
@@ -165,7 +168,8 @@ fn publish_proxy(api: &Api) {
 #[test]
 fn another_nodes_ingress_proxy_sees_a_pods_address_with_every_kind_of_route() {
     for route in ["direct", "vxlan", "wireguard"] {
-        let (api, switch) = (Api::start(), Host::new());
+        let api = Api::start();
+        let switch = Host::new();
         if route == "wireguard"
             && let Err(error) = switch.run(network::check_wireguard)
         {
@@ -173,7 +177,8 @@ fn another_nodes_ingress_proxy_sees_a_pods_address_with_every_kind_of_route() {
             continue;
         }
         switch.sh("ip link add switch type bridge; ip link set switch up");
-        let (mut first, mut second) = (Node::new(&api, &switch, "first", 1), Node::new(&api, &switch, "second", 2));
+        let mut first = Node::new(&api, &switch, "first", 1);
+        let mut second = Node::new(&api, &switch, "second", 2);
         for node in [&mut first, &mut second] {
             node.host.sh("echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter");
             node.force_vxlan = route == "vxlan";
@@ -213,10 +218,12 @@ fn another_nodes_ingress_proxy_sees_a_pods_address_with_every_kind_of_route() {
 #[test]
 fn with_wireguard_no_pod_traffic_is_sent_or_accepted_in_plain_text() {
     let _ = tracing_subscriber::fmt().with_test_writer().try_init();
-    let (api, switch) = (Api::start(), Host::new());
+    let api = Api::start();
+    let switch = Host::new();
     switch.sh("ip link add switch type bridge; ip link set switch up");
     let wire = Capture::start(&switch);
-    let (mut first, mut second) = (Node::new(&api, &switch, "first", 1), Node::new(&api, &switch, "second", 2));
+    let mut first = Node::new(&api, &switch, "first", 1);
+    let mut second = Node::new(&api, &switch, "second", 2);
     first.run(None);
     second.run(None);
     connected(&first, &second);

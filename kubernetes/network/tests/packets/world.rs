@@ -44,7 +44,10 @@ impl World {
     pub fn new() -> Self {
         // A failed test shows the node's log.
         let _ = tracing_subscriber::fmt().with_test_writer().try_init();
-        let (node, first, second, outside) = (Host::node(), Host::new(), Host::new(), Host::new());
+        let node = Host::node();
+        let first = Host::new();
+        let second = Host::new();
+        let outside = Host::new();
         node.sh("echo 1 >/proc/sys/net/ipv4/ip_forward; echo 1 >/proc/sys/net/ipv6/conf/all/forwarding
              echo 0 >/proc/sys/net/ipv6/conf/default/accept_dad
              echo 1 >/proc/sys/net/bridge/bridge-nf-call-iptables; echo 1 >/proc/sys/net/bridge/bridge-nf-call-ip6tables
@@ -67,7 +70,9 @@ impl World {
         let addresses = ["192.168.7.1", "fd00:7::1"].map(|address| json!({"type": "InternalIP", "address": address}));
         let spec = json!({"podCIDRs": ["10.1.0.0/24", "fd00:1::/64"]});
         api.put("nodes", json!({"metadata": {"name": "node"}, "spec": spec, "status": {"addresses": addresses}}));
-        let (gate, files, stop) = (Gate::default(), tempfile::tempdir().unwrap(), CancellationToken::new());
+        let gate = Gate::default();
+        let files = tempfile::tempdir().unwrap();
+        let stop = CancellationToken::new();
         Self { api, node, first, second, outside, gate, files, stop }
     }
 

@@ -93,7 +93,8 @@ async fn serve(options: Options, stop: &CancellationToken) -> anyhow::Result<()>
     let server = Server::bind(client.with_user_agent("rudder-console"), settings).await?;
 
     // Only the link goes to stdout, for scripts.
-    let (user, port) = (server.user().escape_debug(), server.port());
+    let user = server.user().escape_debug();
+    let port = server.port();
     let ttl = schema::time::human_duration(ttl.as_secs() as i64);
     eprintln!("This link reads the cluster as {user}. It works for {ttl}, or until Ctrl-C:");
     println!("{}", server.link());

@@ -90,8 +90,10 @@ fn find_program(name: &str, directory: &Path) -> Option<PathBuf> {
 fn log_in(config: &ClientConfig, plugin: &ExecPlugin) -> anyhow::Result<Login> {
     let command = plugin.settings.text("/command");
     let credential = run(config, plugin).with_context(|| format!("the credential plugin {command:?}"))?;
-    let (status, mut config) = (&credential["status"], config.clone());
-    let (chain, key) = (status.text("/clientCertificateData"), status.text("/clientKeyData"));
+    let status = &credential["status"];
+    let mut config = config.clone();
+    let chain = status.text("/clientCertificateData");
+    let key = status.text("/clientKeyData");
     config.token = Some(status.text("/token")).filter(|token| !token.is_empty()).map(|it| Token::Fixed(it.to_owned()));
     if !chain.is_empty() && !key.is_empty() {
         config.trust.identity = Some((chain.as_bytes().to_vec(), key.as_bytes().to_vec()));
@@ -106,7 +108,8 @@ fn log_in(config: &ClientConfig, plugin: &ExecPlugin) -> anyhow::Result<Login> {
 /// Returns the plugin's ExecCredential. No error quotes its output, which may hold a credential.
 fn run(config: &ClientConfig, plugin: &ExecPlugin) -> anyhow::Result<Object> {
     let settings = &plugin.settings;
-    let (version, name) = (settings.text("/apiVersion"), settings.text("/command"));
+    let version = settings.text("/apiVersion");
+    let name = settings.text("/command");
     ensure!(VERSIONS.contains(&version), "its apiVersion must be {}", VERSIONS.join(" or "));
     let is_interactive = settings.text("/interactiveMode") != "Never" && io::stdin().is_terminal();
     ensure!(is_interactive || settings.text("/interactiveMode") != "Always", "it needs a terminal");

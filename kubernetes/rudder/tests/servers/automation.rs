@@ -162,7 +162,8 @@ fn distribute_token(servers: &[&Machine]) {
 }
 
 async fn has_logs_and_exec(server: &Machine, pod: &str) {
-    let (client, path) = (server.client(), PODS.path("default", pod));
+    let client = server.client();
+    let path = PODS.path("default", pod);
     until(&format!("exec works in {pod}"), async || {
         let output = timeout(Duration::from_secs(20), exec(server, &path, "hostname")).await;
         // The first byte of a message is its stream.
@@ -178,7 +179,8 @@ async fn has_logs_and_exec(server: &Machine, pod: &str) {
 /// Returns the raw response with its WebSocket frames, up to the status that ends it.
 async fn exec(server: &Machine, pod_path: &str, command: &str) -> String {
     let trust = ClientConfig::from_kubeconfig(&server.path(ADMIN_CONF)).unwrap().trust;
-    let ((certificate, key), mut roots) = (trust.identity.unwrap(), rustls::RootCertStore::empty());
+    let (certificate, key) = trust.identity.unwrap();
+    let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(&trust.authorities.unwrap()).unwrap()).unwrap();
     let chain = vec![CertificateDer::from_pem_slice(&certificate).unwrap()];
     let config = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));

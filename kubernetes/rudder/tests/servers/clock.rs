@@ -9,7 +9,8 @@ use crate::doctor::SHIFTED;
 /// Installs `program` as the machine's `rudder`, on this clock.
 pub fn install(machine: &Machine, program: impl AsRef<Path>) {
     add_hours(0);
-    let (path, program) = (format!("{SHARED}/rudder-{}", machine.name()), program.as_ref().display());
+    let path = format!("{SHARED}/rudder-{}", machine.name());
+    let program = program.as_ref().display();
     // libfaketime names its files in /dev/shm by process ID, which is not unique among the machines.
     let script = format!(
         "#!/bin/sh\n\
@@ -28,7 +29,8 @@ pub async fn an_hour_passes() {
 }
 
 fn add_hours(hours: u32) {
-    let (path, next) = (format!("{SHARED}/clock"), format!("{SHARED}/clock.next"));
+    let path = format!("{SHARED}/clock");
+    let next = format!("{SHARED}/clock.next");
     let passed: u32 = fs::read_to_string(&path).map_or(0, |text| text.trim_matches(['+', 'h', '\n']).parse().unwrap());
     fs::write(&next, format!("+{}h\n", passed + hours)).unwrap();
     fs::rename(next, path).unwrap();

@@ -127,7 +127,8 @@ fn assert_why_tries_no_connection(kubeconfig: &Path) {
 /// Whether the cluster of the kubeconfig `cluster` accepts the user of the kubeconfig `user`.
 async fn accepts(cluster: &Path, user: &Path) -> bool {
     let read = |path: &Path| serde_json::from_str::<Object>(&fs::read_to_string(path).unwrap()).unwrap();
-    let (mut mixed, path) = (read(cluster), Path::new("/run/dev/mixed.conf"));
+    let mut mixed = read(cluster);
+    let path = Path::new("/run/dev/mixed.conf");
     mixed["users"][0]["user"] = read(user)["users"][0]["user"].clone();
     fs::write(path, mixed.to_string()).unwrap();
     Client::from_kubeconfig(path).unwrap().get(&NAMESPACES, "", "default").await.is_ok()
@@ -327,7 +328,9 @@ pub async fn a_copy_from_a_backup_is_cut_off_from_the_original() {
     }
 
     let original = start_rudder();
-    let (client, admin, copy_token) = (original.client(), Path::new(ADMIN_CONF), token(copy).await);
+    let client = original.client();
+    let admin = Path::new(ADMIN_CONF);
+    let copy_token = token(copy).await;
     assert!(accepts_token(copy, &copy_token).await && accepts_token(&client, &original_token).await);
     assert!(!accepts_token(copy, &original_token).await && !accepts_token(&client, &copy_token).await);
     assert!(!accepts(&dev.kubeconfig, admin).await && !accepts(admin, &dev.kubeconfig).await);

@@ -97,7 +97,8 @@ async fn settled(servers: &[&Machine]) {
 
 /// Waits until controllers and scheduler have handled a new Deployment. Its pod fits no node, so no container starts.
 async fn resumes(name: &str, servers: &[&Machine]) {
-    let (client, began) = (servers[0].client(), Instant::now());
+    let client = servers[0].client();
+    let began = Instant::now();
     let mut deployment = workloads::deployment(name, "");
     deployment["spec"]["template"]["spec"]["nodeSelector"] = json!({"no": "node"});
     until("a write succeeds", async || match client.create(&DEPLOYMENTS, &deployment).await {

@@ -64,8 +64,8 @@ pub async fn pods_and_services_have_both_families(lab: Lab) {
     let [web, visitor] = [web, visitor].map(|pod| texts(&pod, "/status/podIPs", "/ip"));
     assert!(web[0].starts_with("fd00:1:0:1::") && web[1].starts_with("10.244.1."), "{web:?}");
     let service = create_service(&client, json!({"type": "LoadBalancer", "ipFamilyPolicy": "RequireDualStack"})).await;
-    let (cluster_ips, node_port) =
-        (texts(&service, "/spec/clusterIPs", ""), service.int("/spec/ports/0/nodePort").unwrap());
+    let cluster_ips = texts(&service, "/spec/clusterIPs", "");
+    let node_port = service.int("/spec/ports/0/nodePort").unwrap();
     let families =
         [("fd00:88::1", "fd00:88::2", "fd00:1::", "fd00:2::a"), ("10.88.0.1", "10.88.0.2", "10.244.0.0", "10.96.0.10")];
     for (index, (own, other, tunnel, dns)) in families.into_iter().enumerate() {

@@ -34,7 +34,8 @@ impl Guide {
         let text = fs::read_to_string(format!("{DIRECTORY}/{page}")).unwrap().replace("10.0.0.", "10.88.0.");
         assert!(text.split_whitespace().count() < WORDS_MAX, "{page} is too long");
         let text = examples.iter().fold(text, |text, (example, value)| text.replace(example, value));
-        let (mut steps, mut block) = (Vec::<Step>::new(), "");
+        let mut steps = Vec::<Step>::new();
+        let mut block = "";
         for line in text.lines().map(str::trim) {
             match (line.strip_prefix("```"), block) {
                 (Some(language), _) => block = language,

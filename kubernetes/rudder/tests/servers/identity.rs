@@ -29,7 +29,8 @@ async fn has_the_object(server: &Machine) {
 
 async fn gets_its_role_back(server: &Machine) {
     const ROLE: &str = "node-role.kubernetes.io/control-plane";
-    let (client, removal) = (server.client(), Patch::Merge(json!({"metadata": {"labels": {ROLE: null}}})));
+    let client = server.client();
+    let removal = Patch::Merge(json!({"metadata": {"labels": {ROLE: null}}}));
     client.patch(&NODES, "", server.name(), &removal).await.unwrap();
     until("the Node has its role", async || {
         client.get(&NODES, "", server.name()).await.is_ok_and(|node| node["metadata"]["labels"][ROLE] == "")

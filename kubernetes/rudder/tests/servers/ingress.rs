@@ -317,7 +317,8 @@ async fn may_list_secrets(client: &Client, node: &Machine, namespace: &str) -> b
 
 /// Returns the response, unless its status is not 200.
 async fn get(address: Ipv4Addr) -> io::Result<String> {
-    let (mut stream, mut response) = (TcpStream::connect((address, 80)).await?, String::new());
+    let mut stream = TcpStream::connect((address, 80)).await?;
+    let mut response = String::new();
     stream.write_all(format!("GET / HTTP/1.1\r\nHost: {HOST}\r\nConnection: close\r\n\r\n").as_bytes()).await?;
     stream.read_to_string(&mut response).await?;
     if response.starts_with("HTTP/1.1 200") { Ok(response) } else { Err(io::Error::other(response)) }

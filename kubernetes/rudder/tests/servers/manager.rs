@@ -63,7 +63,8 @@ async fn bad_flags_are_refused_by_name() {
         let mut manager = manager(flag);
         tokio::time::timeout(Duration::from_secs(60), manager.ended()).await.expect(flag);
         assert!(!manager.wait().expect("it has ended").success(), "{flag}");
-        let (name, log) = (flag.split('=').next().expect("a name"), manager.log_tail());
+        let name = flag.split('=').next().expect("a name");
+        let log = manager.log_tail();
         assert!(log.lines().last().is_some_and(|line| line.contains(name)), "{flag}: {log}");
     }
 }

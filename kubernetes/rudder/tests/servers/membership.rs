@@ -48,14 +48,16 @@ pub async fn servers_join_leave_and_are_replaced(lab: Lab) {
     [&a, &b, &c, &d].into_iter().for_each(|machine| clock::install(machine, PROGRAM));
     // A member of the machine's former etcd still calls its peer port.
     d.install("etcd", &launch::etcd());
-    let (own, former) = (format!("https://{}:2381", d.address()), format!("https://{}:2380", a.address()));
+    let own = format!("https://{}:2381", d.address());
+    let former = format!("https://{}:2380", a.address());
     let peers = format!("--listen-peer-urls {own} --initial-advertise-peer-urls {own} --peer-auto-tls");
     let flags = format!("--data-dir /run/etcd --initial-cluster default={own},a={former} {peers}");
     let etcd = d.background("etcd", &format!("exec etcd {flags}"));
     until("etcd calls its peer", async || etcd.log().contains("starting a new election")).await;
     a.start("--service-cidr 10.90.0.0/16").await;
     a.run_pod(&a.client(), "steady", "sleep 1000").await;
-    let (containers, process) = (a.containers(), a.pid());
+    let containers = a.containers();
+    let process = a.pid();
     until("a single server has no peer port", async || !a.run(PEER_PORT_IS_OPEN).0).await;
     a.refused("rudder leave", "only server");
     d.power_off();

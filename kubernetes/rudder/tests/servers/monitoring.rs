@@ -139,7 +139,8 @@ async fn grant_as_the_chart_does(admin: &Client, values: &Object) {
     let mut rules = values.items("/prometheus/additionalRulesForClusterRole").to_vec();
     rules.push(json!({"nonResourceURLs": ["/metrics"], "verbs": ["get"]}));
     rules.push(json!({"apiGroups": [""], "resources": ["nodes/metrics"], "verbs": ["get"]}));
-    let (rbac, metadata) = ("/apis/rbac.authorization.k8s.io/v1", json!({"name": "prometheus"}));
+    let rbac = "/apis/rbac.authorization.k8s.io/v1";
+    let metadata = json!({"name": "prometheus"});
     post(admin, &format!("{rbac}/clusterroles"), json!({"metadata": metadata, "rules": rules})).await;
     let binding = json!({
         "metadata": metadata, "roleRef": {"kind": "ClusterRole", "name": "prometheus"},
@@ -150,7 +151,8 @@ async fn grant_as_the_chart_does(admin: &Client, values: &Object) {
 
 /// A policy that warns about every Secret, and on each node a pod of one Service that has a CPU limit and uses DNS.
 async fn create_workload(admin: &Client, nodes: [&Machine; 2]) {
-    let (policies, metadata) = ("/apis/admissionregistration.k8s.io/v1", json!({"name": "never"}));
+    let policies = "/apis/admissionregistration.k8s.io/v1";
+    let metadata = json!({"name": "never"});
     let secrets = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["secrets"]});
     let spec = json!({"matchConstraints": {"resourceRules": [secrets]}, "validations": [{"expression": "false"}]});
     post(admin, &format!("{policies}/validatingadmissionpolicies"), json!({"metadata": metadata, "spec": spec})).await;

@@ -14,7 +14,8 @@ use crate::doctor::{ERROR, SHIFTED, WARNING, add_name_server, finds, is_healthy,
 pub async fn status_until(machine: &Machine, code: i32, texts: &[&str]) -> String {
     eventually(&format!("the status of {} has {texts:?} and exit code {code}", machine.name()), async || {
         let process = machine.background("status", "exec rudder status");
-        let (exited, screen) = (process.wait().code(), process.log());
+        let exited = process.wait().code();
+        let screen = process.log();
         (exited == Some(code) && texts.iter().all(|text| screen.contains(text))).then_some(screen)
     })
     .await

@@ -27,7 +27,8 @@ const NEXT_VARIABLE: &str = "RUDDER_TEST_NEXT";
 pub async fn a_cluster_is_upgraded_and_grows_with_its_pods_running(lab: Lab) {
     let [first, worker, second, third] = lab.machines();
     let program = |variable: &str| env::var_os(variable).map_or_else(|| PathBuf::from(PROGRAM), PathBuf::from);
-    let (previous, next) = (program(PREVIOUS_VARIABLE), program(NEXT_VARIABLE));
+    let previous = program(PREVIOUS_VARIABLE);
+    let next = program(NEXT_VARIABLE);
     clock::install(&second, &next);
     clock::install(&third, &next);
     // A new cluster of this build shows what an upgraded one must have.
@@ -100,7 +101,8 @@ async fn built_in_objects(client: &Client) -> Vec<String> {
     }
     for role in list(Resource::of::<ClusterRole>()).await {
         for rule in role.items("/rules") {
-            let (groups, urls) = (rule.items("/apiGroups"), rule.items("/nonResourceURLs"));
+            let groups = rule.items("/apiGroups");
+            let urls = rule.items("/nonResourceURLs");
             let resources = |group: &Object| -> Vec<String> {
                 rule.items("/resources").iter().map(|resource| format!("{group} {resource}")).collect()
             };

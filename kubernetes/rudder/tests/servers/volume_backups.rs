@@ -155,7 +155,8 @@ pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
     let client = server.client();
     let volume = start_writer(&client).await;
     grown(&server, &format!("{VOLUMES}/{volume}/log"), "").await;
-    let (repository, dry_run) = (format!("{SHARED}/backups/volumes/{volume}"), "rudder restore --dry-run");
+    let repository = format!("{SHARED}/backups/volumes/{volume}");
+    let dry_run = "rudder restore --dry-run";
     server.must("timeout 300 rudder volume backup data");
     backed_up(&server, &client, &flags, 1).await;
     // The commands have none of the server's flags.
@@ -204,13 +205,15 @@ async fn an_overrun_leaves_a_marked_copy(server: &Machine, directory: &str) {
         })
         .await
     };
-    let (freeze, hook) = ("rudder.io/backup-freeze", "pre.hook.backup.velero.io/command");
+    let freeze = "rudder.io/backup-freeze";
+    let hook = "pre.hook.backup.velero.io/command";
     server.must(&format!("head -c 16M /dev/zero >>{directory}/log"));
     assert!(copy_with(json!({freeze: "1ms"}), "none").await);
     assert!(server.run("rudder status").1.contains("may be inconsistent: default/data"));
 
     // The cure that the warning names. The copy has the dump in the volume's place, and never an old one.
-    let (from, dump) = ("rudder.io/backup-from", r#"["sh", "-c", "cd /data; rm -rf new; mkdir new; echo >new/row"]"#);
+    let from = "rudder.io/backup-from";
+    let dump = r#"["sh", "-c", "cd /data; rm -rf new; mkdir new; echo >new/row"]"#;
     assert!(!copy_with(json!({from: "new", hook: dump}), "hooks").await);
     let listed = server
         .must(&format!("cd {SHARED}/backups/volumes; restic --no-cache --no-lock -r pvc-* -p password ls latest"));

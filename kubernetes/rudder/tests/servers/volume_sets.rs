@@ -17,7 +17,8 @@ pub async fn the_claims_of_one_pod_are_copied_and_restored_together(lab: Lab) {
     let flags = format!("--backup-dir {SHARED}/backups");
     server.must(&format!("mkdir {SHARED}/backups"));
     server.start(&format!("{flags} --backup-volumes-interval 0")).await;
-    let (client, names) = (server.client(), ["data", "log"]);
+    let client = server.client();
+    let names = ["data", "log"];
     let mut spec = workloads::pod("db", WRITER)["spec"].take();
     spec["volumes"] = json!(names.map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})));
     spec["containers"][0]["volumeMounts"] =

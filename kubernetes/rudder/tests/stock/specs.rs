@@ -41,7 +41,8 @@ pub fn run_on_rudder(flags: &[String]) {
 
 /// Runs the specs and prints those that fail.
 pub fn run(kubeconfig: &str, flags: &[String], e2e_flags: &[&str]) {
-    let (directory, report) = (results(), "specs.json");
+    let directory = results();
+    let report = "specs.json";
     let log = fs::File::create(directory.join("specs.log")).expect("a log");
     let mut ginkgo = Command::new(upstream("ginkgo"));
     ginkgo.args(["--procs=4", "--no-color", "--silence-skips", "--json-report", report]);
@@ -59,7 +60,8 @@ pub fn run(kubeconfig: &str, flags: &[String], e2e_flags: &[&str]) {
 fn summary(report: &Path) -> usize {
     let report: Value = serde_json::from_slice(&fs::read(report).expect("it was written")).expect("JSON");
     let specs = report.as_array().into_iter().flatten().flat_map(|suite| suite.items("/SpecReports"));
-    let (mut passed, mut failed) = (0, 0);
+    let mut passed = 0;
+    let mut failed = 0;
     for spec in specs {
         let mut name: Vec<&str> = spec.items("/ContainerHierarchyTexts").iter().filter_map(Value::as_str).collect();
         name.push(spec.text("/LeafNodeText"));

@@ -16,7 +16,8 @@ const FILE: &str = "/run/authentication.json";
 pub async fn run() {
     programs::prepare();
     let key = Key::generate();
-    let (address, document) = (ISSUER.trim_start_matches("https://"), key.document(ISSUER).to_string());
+    let address = ISSUER.trim_start_matches("https://");
+    let document = key.document(ISSUER).to_string();
     let authority = https::start(address, &["127.0.0.1"], move |_| Response::new(document.clone())).await;
     let tokens = tokens(&key);
     for mappings in mappings() {
@@ -28,8 +29,8 @@ pub async fn run() {
         let file =
             json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "jwt": [issuer]});
         fs::write(FILE, file.to_string()).expect("the test machine's tmpfs is writable");
-        let (theirs, ours) =
-            (users(&upstream("kube-apiserver"), &tokens).await, users(Path::new(RUDDER), &tokens).await);
+        let theirs = users(&upstream("kube-apiserver"), &tokens).await;
+        let ours = users(Path::new(RUDDER), &tokens).await;
         let differing = tokens.iter().zip(theirs.iter().zip(&ours)).filter(|(_, (theirs, ours))| theirs != ours);
         let failures: Vec<String> =
             differing.map(|((name, _), (theirs, ours))| format!("{name}: {ours} instead of {theirs}")).collect();

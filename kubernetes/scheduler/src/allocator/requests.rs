@@ -133,7 +133,8 @@ fn prepare<'a>(
                 .map_err(|error| failed(format!("claim {}: {error}", ObjectKey::of(claim))))?)
     };
     let wants_all = wanted.allocation_mode == DeviceAllocationMode::All;
-    let (mut candidates, mut matching) = (Vec::new(), 0);
+    let mut candidates = Vec::new();
+    let mut matching = 0;
     for found in devices {
         let is_available = has_admin_access || !found.is_taken;
         // A request for all devices fails if one of them is not available, so it has to look at those too.

@@ -89,7 +89,8 @@ pub fn run<'a>(
 /// Recognizes the common failure for which the search would try every permutation: the requests that need devices to
 /// themselves need more than they can choose from together.
 fn has_too_few_devices(requests: &[Request<'_>]) -> bool {
-    let (mut needed, mut devices) = (0usize, HashSet::new());
+    let mut needed = 0usize;
+    let mut devices = HashSet::new();
     for request in requests {
         let candidates = request.alternatives.iter().flat_map(|alternative| &alternative.candidates);
         let Ok(candidates) = candidates.map(Result::as_ref).collect::<Result<Vec<_>, _>>() else { return false };

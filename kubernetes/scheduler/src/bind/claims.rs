@@ -69,7 +69,8 @@ impl ClaimBinder {
         mut claim: ResourceClaim,
         binding: &ClaimBinding,
     ) -> Result<ResourceClaim, Error> {
-        let (name, uid) = (claim.metadata.name.clone(), claim.metadata.uid.clone());
+        let name = claim.metadata.name.clone();
+        let uid = claim.metadata.uid.clone();
         let mut conflicts = 0;
         loop {
             match self.write_reservation(claim, binding).await {

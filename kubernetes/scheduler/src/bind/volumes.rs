@@ -72,7 +72,8 @@ impl VolumeBinder {
     /// Never replaces a node that is already selected: the volume may exist there.
     async fn select_node(&self, claim: &PersistentVolumeClaim) -> Result<(), Error> {
         let claims = || self.client.api::<PersistentVolumeClaim>();
-        let (namespace, name) = (claim.namespace(), claim.name());
+        let namespace = claim.namespace();
+        let name = claim.name();
         let mut conflicts = 0;
         let current = loop {
             let live = claims().get(namespace, name).await?;

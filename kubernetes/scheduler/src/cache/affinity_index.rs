@@ -37,7 +37,8 @@ impl AffinityIndex {
         let anti_affinity = terms.required_anti_affinity.iter().map(|term| (TermKind::RequiredAntiAffinity, term));
         let preferred = terms.preferred.iter().map(|(weight, term)| (TermKind::Preferred(*weight), term));
         for (kind, term) in affinity.chain(anti_affinity).chain(preferred) {
-            let (namespace, labels) = (term.selector.only_namespace(), &term.selector.labels);
+            let namespace = term.selector.only_namespace();
+            let labels = &term.selector.labels;
             let term = Arc::new((kind, term.clone()));
             let counts = self.counts.entry(term.clone()).or_insert_with(|| {
                 self.by_selector.insert(namespace, labels, term.clone());

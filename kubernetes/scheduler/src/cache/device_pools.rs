@@ -160,7 +160,9 @@ impl Pool {
             self.state = PoolState::Incomplete;
             return;
         }
-        let (mut sets, mut names, mut counters) = (HashSet::new(), HashSet::new(), HashMap::new());
+        let mut sets = HashSet::new();
+        let mut names = HashSet::new();
+        let mut counters = HashMap::new();
         let mut is_valid = true;
         for set in self.current().flat_map(|slice| &slice.object.spec.shared_counters) {
             is_valid &= sets.insert(&set.name);

@@ -97,12 +97,14 @@ impl MatchCounts {
             entry.last_used = self.clock;
             return entry.counts.by_index(nodes.len());
         }
-        let (first, mut entry) = (&query.selectors[0], Entry { last_used: self.clock, counts: NodeCounts::default() });
+        let first = &query.selectors[0];
+        let mut entry = Entry { last_used: self.clock, counts: NodeCounts::default() };
         for node in self.nodes_to_search(first, nodes) {
             let matching = nodes[node].pods.iter().filter(|pod| query.matches(pod, namespaces));
             matching.for_each(|_| entry.counts.update(node, 1));
         }
-        let (query, counts) = (Arc::new(query.clone()), entry.counts.by_index(nodes.len()));
+        let query = Arc::new(query.clone());
+        let counts = entry.counts.by_index(nodes.len());
         self.by_selector.insert(first.only_namespace(), &first.labels, query.clone());
         self.size += entry.size();
         self.entries.insert(query, entry);

@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn the_candidates_do_not_grow_with_the_number_of_selectors() {
-        let (mut index, namespace) = (SelectorIndex::default(), Str::from("a"));
+        let mut index = SelectorIndex::default();
+        let namespace = Str::from("a");
         let selector = |number: usize| LabelSelector::parse(&format!("app=shop,part={number}")).unwrap();
         (0..1000).for_each(|number| index.insert(Some(&namespace), &selector(number), number));
         index.insert(Some(&"b".into()), &selector(7), 1000);

@@ -31,7 +31,8 @@ fn pods_may_be_added_before_their_node_and_removed_after_it() {
 fn updates_without_effect_still_release_the_outdated_objects() {
     let mut cache = Cache::default();
     let node = || decode::<Node>(&json!({"metadata": {"name": "n"}}));
-    let (old_node, old_pod) = (node(), pod("x"));
+    let old_node = node();
+    let old_pod = pod("x");
     cache.set_node(old_node.clone());
     cache.set_pod(old_pod.clone(), &"n".into());
     assert!(cache.set_node(node()).is_none() && !cache.set_pod(pod("x"), &"n".into()));

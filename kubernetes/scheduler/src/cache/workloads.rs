@@ -32,7 +32,8 @@ impl Workloads {
     }
 
     pub fn update_controller<K: BuiltIn>(&mut self, delta: &Delta<K>, selector: fn(&K) -> LabelSelector) {
-        let (controllers, key) = (self.controllers.entry(K::KIND).or_default(), ObjectKey::of(&**delta.object()));
+        let controllers = self.controllers.entry(K::KIND).or_default();
+        let key = ObjectKey::of(&**delta.object());
         match &delta.new {
             Some(controller) => controllers.insert(key, selector(controller)),
             None => controllers.remove(&key),

@@ -54,7 +54,8 @@ impl Default for Options {
 impl Options {
     /// Applies a `KubeSchedulerConfiguration`.
     pub fn apply_config(&mut self, config: &Value) -> Result<(), InvalidConfig> {
-        let (api_version, kind) = (config.text("/apiVersion"), config.text("/kind"));
+        let api_version = config.text("/apiVersion");
+        let kind = config.text("/kind");
         if (api_version, kind) != ("kubescheduler.config.k8s.io/v1", "KubeSchedulerConfiguration") {
             return Err(InvalidConfig::UnknownKind { kind: kind.into(), api_version: api_version.into() });
         }

@@ -149,7 +149,9 @@ impl Scheduler {
     pub(super) fn handle(&mut self, handler: &Handler, delta: AnyDelta) {
         let object = delta.object().clone();
         if catch_unwind(AssertUnwindSafe(|| handler(self, delta))).is_err() {
-            let (kind, namespace, name) = (object.kind(), object.namespace(), object.name());
+            let kind = object.kind();
+            let namespace = object.namespace();
+            let name = object.name();
             error!(kind, namespace, name, "the event handler panicked");
         }
     }
@@ -252,7 +254,8 @@ impl Scheduler {
     fn on_assigned_pod(&mut self, key: &ObjectKey, object: &Arc<Pod>) {
         let was_assumed = self.assumed_pods.contains_key(key);
         self.remove_pending_pod(key);
-        let (old, pod) = (self.cache.pod(key), self.parser.parse(object.clone()));
+        let old = self.cache.pod(key);
+        let pod = self.parser.parse(object.clone());
         let has_changed = self.cache.set_pod(pod.clone(), &object.spec.node_name);
         if has_changed && let Some((node, old)) = old {
             self.requeue_for(&ClusterEvent::AssignedPodRemoved(node, &old));
@@ -319,11 +322,14 @@ impl Scheduler {
     }
 
     pub(super) fn requeue_for(&mut self, event: &ClusterEvent<'_>) {
-        let (cache, profiles, now) = (&self.cache, &self.options.profiles, Instant::now());
+        let cache = &self.cache;
+        let profiles = &self.options.profiles;
+        let now = Instant::now();
         let profile = |pod: &PodInfo| profiles.iter().find(|profile| profile.name == pod.scheduler_name());
         let may_help = |plugins| event.may_help(plugins);
         self.queue.requeue_if(now, may_help, is_node_local, |queued| {
-            let (pod, plugins) = (&queued.pod, queued.unschedulable_plugins);
+            let pod = &queued.pod;
+            let plugins = queued.unschedulable_plugins;
             profile(pod).is_some_and(|profile| should_requeue(event, pod, plugins, profile, cache))
         });
         let Some(node) = event.node() else { return };

@@ -56,7 +56,8 @@ impl Scheduler {
     }
 
     pub(super) fn release_claims(&mut self, pod: &Arc<PodInfo>, claims: Vec<Arc<ResourceClaim>>) {
-        let (client, pod) = (self.client.clone(), pod.clone());
+        let client = self.client.clone();
+        let pod = pod.clone();
         self.spawn_write(async move {
             if let Err(error) = release_left_over(&client, &pod.object, &claims).await {
                 info!(pod = %pod.key(), %error, "failed to release the pod's claims");
@@ -84,7 +85,8 @@ impl Scheduler {
         METRICS.record_attempt(outcome, pod.scheduler_name(), queued.arrival.elapsed());
         let reason = if outcome == Outcome::Unschedulable { "Unschedulable" } else { "SchedulerError" };
         let Some(patch) = status::not_scheduled(&pod.object, reason, message, nominated, now()) else { return };
-        let (client, permit) = (self.client.clone(), self.reserve_write());
+        let client = self.client.clone();
+        let permit = self.reserve_write();
         self.writes.spawn_boxed(async move {
             let _permit = permit.await;
             let error = patch_status(&client, &pod.object, &patch).await.err().filter(|error| !error.is_not_found())?;
@@ -113,14 +115,16 @@ impl Scheduler {
     pub(super) fn preempt(&mut self, preemptor: &PodInfo, profile: usize, victims: Vec<Arc<PodInfo>>, node_name: &str) {
         METRICS.preemption_victims.observe(victims.len() as f64);
         for victim in victims.into_iter().filter(|victim| !victim.is_terminating()) {
-            let (client, recorder) = (self.client.clone(), self.recorders[profile].clone());
+            let client = self.client.clone();
+            let recorder = self.recorders[profile].clone();
             let message = format!("Preempted by pod {} on node {node_name}", preemptor.uid());
             if self.cancel_pre_bind(&victim.key(), "the pod was preempted") {
                 recorder.record(&*victim.object, Kind::Normal, "Preempted", message);
                 continue;
             }
             let patch = status::preempted(&victim.object, &self.options.profiles[profile].name, now());
-            let (permit, preemptor) = (self.reserve_write(), preemptor.key());
+            let permit = self.reserve_write();
+            let preemptor = preemptor.key();
             self.writes.spawn_boxed(async move {
                 let _permit = permit.await;
                 let pod = &*victim.object;

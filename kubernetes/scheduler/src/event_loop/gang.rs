@@ -99,7 +99,9 @@ impl Scheduler {
         // The members must not be counted twice, as nominated and as assumed.
         let nominations: Vec<_> =
             members.iter().filter_map(|member| self.cache.remove_nomination(&member.pod.key())).collect();
-        let (mut trials, mut placed, began) = (Vec::new(), 0, Instant::now());
+        let mut trials = Vec::new();
+        let mut placed = 0;
+        let began = Instant::now();
         for (index, member) in members.iter().enumerate() {
             let trial = if placed + members.len() - index < needed || began.elapsed() > CYCLE_MAX {
                 Trial::Skipped
@@ -184,8 +186,10 @@ impl Scheduler {
 
     /// An event that helps any member retries the whole gang, so all get the plugins that rejected one of them.
     fn reject_gang(&mut self, group: &PodGroup, members: Vec<QueuedPod>, trials: &[Trial]) {
-        let (mut plugins, mut cause) = (PluginSet::of(&[Plugin::GangScheduling]), None);
-        let (mut awaits_victims, mut retries) = (false, false);
+        let mut plugins = PluginSet::of(&[Plugin::GangScheduling]);
+        let mut cause = None;
+        let mut awaits_victims = false;
+        let mut retries = false;
         for (member, trial) in members.iter().zip(trials) {
             let mut held = held_claims(&member.pod, &self.cache);
             if let Trial::Failed(error) = trial {
@@ -243,7 +247,8 @@ impl Scheduler {
             // A late failure must not replace the success of the next attempt.
             patch = patch.with_resource_version(group.resource_version());
         }
-        let (client, key) = (self.client.clone(), ObjectKey::of(group));
+        let client = self.client.clone();
+        let key = ObjectKey::of(group);
         self.spawn_write(async move {
             if let Err(error) = client.api::<PodGroup>().patch_status(&key.namespace, &key.name, &patch).await
                 && !error.is_conflict()

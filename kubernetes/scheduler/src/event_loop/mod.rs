@@ -105,7 +105,8 @@ async fn take_turns(client: Client, options: Options, stop: CancellationToken) {
         options,
     };
 
-    let (mut cycles, mut turn_began) = (0, Instant::now());
+    let mut cycles = 0;
+    let mut turn_began = Instant::now();
     while !stop.is_cancelled() {
         let work = progress.begin("applying the informers' changes");
         while let Some(result) = scheduler.writes.try_join_next() {
@@ -116,7 +117,8 @@ async fn take_turns(client: Client, options: Options, stop: CancellationToken) {
         drop(work);
         let can_write = scheduler.write_permits.available_permits() > 0;
         if can_write && let Some(queued) = scheduler.queue.pop(Instant::now()) {
-            let (pod, began) = (queued.pod.key(), Instant::now());
+            let pod = queued.pod.key();
+            let began = Instant::now();
             let work = progress.begin(format!("the cycle of pod {pod}"));
             scheduler.schedule_one(queued).await;
             drop(work);

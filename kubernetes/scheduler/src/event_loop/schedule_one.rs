@@ -95,7 +95,8 @@ impl Scheduler {
 
     /// No other pod is scheduled while the extenders are called.
     async fn schedule_with_extenders(&mut self, pod: &PodInfo, profile: usize) -> Result<NodeIndex, ScheduleError> {
-        let (cache, profile) = (&self.cache, (profile, &self.options.profiles[profile]));
+        let cache = &self.cache;
+        let profile = (profile, &self.options.profiles[profile]);
         let ScoredNodes { nodes, scores } =
             self.algorithm.find_and_score_nodes(pod, profile, cache).map_err(ScheduleError::Unschedulable)?;
         let mut feasible: Vec<_> = nodes.iter().filter_map(|node| cache.nodes()[*node].object.clone()).collect();
@@ -129,7 +130,8 @@ impl Scheduler {
         profile: usize,
         node: NodeIndex,
     ) -> Result<Reservation, ScheduleError> {
-        let (profile, info) = (&self.options.profiles[profile], &self.cache.nodes()[node]);
+        let profile = &self.options.profiles[profile];
+        let info = &self.cache.nodes()[node];
         let claims = match PodClaims::new(pod, profile, &self.cache) {
             Ok(Some(claims)) => claims.bindings(info)?,
             Ok(None) => Vec::new(),
@@ -137,7 +139,8 @@ impl Scheduler {
                 return Err(ScheduleError::Unschedulable(Unschedulable::for_claims(rejected, &self.cache)));
             }
         };
-        let (object, node_name) = (info.object.clone().expect("a feasible node exists"), info.name.clone());
+        let object = info.object.clone().expect("a feasible node exists");
+        let node_name = info.name.clone();
         let mut volumes = VolumeBindings::default();
         if profile.is_enabled(Plugin::VolumeBinding) {
             volumes = find_volume_bindings(pod, &object, &self.cache);
@@ -163,17 +166,21 @@ impl Scheduler {
         reservation: Reservation,
         quorum: Option<Arc<Quorum>>,
     ) {
-        let (attempts, arrival, start) = (queued.attempts, queued.arrival, Instant::now());
+        let attempts = queued.attempts;
+        let arrival = queued.arrival;
+        let start = Instant::now();
         // The pod is assumed now, and must not count a second time.
         self.clear_nomination(&queued.pod.key());
         self.assumed_pods.insert(queued.pod.key(), queued);
 
-        let (client, recorder) = (self.client.clone(), self.recorders[profile].clone());
+        let client = self.client.clone();
+        let recorder = self.recorders[profile].clone();
         let object = &reservation.pod.object;
         let extender = self.options.extenders.iter().find(|own| own.binds() && own.is_interested_in(object));
         let extender = extender.cloned().map(Box::new);
         let pre_bind = self.pre_bind(&reservation, profile, quorum);
-        let (permits, reserved) = (self.write_permits.clone(), self.reserve_write());
+        let permits = self.write_permits.clone();
+        let reserved = self.reserve_write();
         self.writes.spawn_boxed(async move {
             let Reservation { pod, node_name, volumes, claims, .. } = &reservation;
             let bind = async {

@@ -127,7 +127,8 @@ mod tests {
     #[test]
     fn the_terms_of_a_pod_that_evaded_the_limits_do_not_count_for_others() {
         for (terms, is_scheduled) in [(256, false), (257, true)] {
-            let (mut cluster, spec) = (cluster(), json!({"nodeName": "n", "affinity": anti_affinity(terms)}));
+            let mut cluster = cluster();
+            let spec = json!({"nodeName": "n", "affinity": anti_affinity(terms)});
             cluster.insert_pod(decode(&json!({"metadata": {"name": "bound"}, "spec": spec})));
             assert_eq!(cluster.schedule(decode(&json!({}))).is_ok(), is_scheduled);
         }

@@ -26,7 +26,8 @@ pub struct Resource {
 
 impl Resource {
     pub fn new(list: &ResourceList) -> Self {
-        let (cpu, memory) = (list.amount("cpu").milli_value(), list.amount("memory").value());
+        let cpu = list.amount("cpu").milli_value();
+        let memory = list.amount("memory").value();
         let scalars = list.iter().filter(|(name, quantity)| is_scalar(name) && !quantity.is_zero());
         Self {
             cpu,

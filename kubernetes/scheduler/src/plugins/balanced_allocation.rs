@@ -4,7 +4,9 @@ use super::{NodeContext, node_resources::is_native};
 use crate::framework::MAX_NODE_SCORE;
 
 pub(super) fn score(context: &NodeContext<'_>) -> i64 {
-    let (requests, used, allocatable) = (&context.pod.requests, &context.usage.requested, &context.info.allocatable);
+    let requests = &context.pod.requests;
+    let used = &context.usage.requested;
+    let allocatable = &context.info.allocatable;
     let resources = &context.profile.balanced;
     if resources.iter().all(|name| requests.get(name) == 0) {
         return 0;
@@ -12,7 +14,9 @@ pub(super) fn score(context: &NodeContext<'_>) -> i64 {
     // The utilization of each resource without and with the pod.
     let mut fractions = Vec::with_capacity(resources.len());
     for name in resources {
-        let (request, used, allocatable) = (requests.get(name), used.get(name), allocatable.get(name));
+        let request = requests.get(name);
+        let used = used.get(name);
+        let allocatable = allocatable.get(name);
         if allocatable > 0 && (request > 0 || is_native(name)) {
             fractions
                 .push([used, used.saturating_add(request)].map(|used| (used as f64 / allocatable as f64).min(1.0)));

@@ -131,7 +131,8 @@ impl EquivalenceClass {
     }
 
     fn update(&mut self, profile: &Profile, signature: &Signature, cache: &Cache) {
-        let (nodes, generations) = (cache.nodes(), cache.generations());
+        let nodes = cache.nodes();
+        let generations = cache.generations();
         grow(&mut self.filter_results, nodes.len(), ABSENT);
         grow(&mut self.inclusion, nodes.len(), NodeInclusion::default());
         grow(&mut self.weighted_scores, nodes.len(), 0);
@@ -209,7 +210,9 @@ mod tests {
 
     #[test]
     fn the_least_recently_used_classes_are_evicted_to_stay_within_the_budget() {
-        let (mut cache, mut classes, profile) = (Cache::default(), EquivalenceCache::default(), Profile::default());
+        let mut cache = Cache::default();
+        let mut classes = EquivalenceCache::default();
+        let profile = Profile::default();
         cache.set_node(decode(&json!({"metadata": {"name": "n"}})));
         let signature = |priority| Arc::new(Signature { priority, ..Signature::default() });
         for count in (1..1000).flat_map(|count| [0, count]) {

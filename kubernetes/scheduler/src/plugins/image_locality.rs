@@ -24,7 +24,8 @@ pub(super) fn score(Cycle { pod, cache, .. }: Cycle<'_>, feasible: &[NodeIndex])
         let size = (image.size_bytes as f64 * spread) as i64;
         image.nodes.iter().for_each(|node| bytes[*node] = bytes[*node].saturating_add(size));
     }
-    let (bytes, container_count) = (bytes?, spec.init_containers.len() + spec.containers.len());
+    let bytes = bytes?;
+    let container_count = spec.init_containers.len() + spec.containers.len();
     Some(feasible.iter().map(|node| score_bytes(bytes[*node], container_count)).collect())
 }
 

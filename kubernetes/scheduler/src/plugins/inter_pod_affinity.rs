@@ -102,7 +102,8 @@ struct PreFilterState<'a> {
 
 pub(super) fn pre_filter<'a>(cycle: Cycle<'a>) -> Option<Box<dyn Filter + 'a>> {
     let Cycle { pod, cache, .. } = cycle;
-    let (affinity, anti_affinity) = (required_affinity(pod), required_anti_affinity(pod));
+    let affinity = required_affinity(pod);
+    let anti_affinity = required_anti_affinity(pod);
     let existing_anti_affinity_counts =
         DomainCounts::of_existing_terms(cycle, |kind| (kind == TermKind::RequiredAntiAffinity).into());
     if existing_anti_affinity_counts.is_empty() && affinity.is_empty() && anti_affinity.is_empty() {
@@ -197,7 +198,8 @@ pub(super) fn score(cycle: Cycle<'_>, feasible: &[NodeIndex]) -> Option<Vec<i64>
         return None;
     }
     let raw: Vec<i64> = feasible.iter().map(|node| by_key.iter().filter_map(|sums| sums.get(*node)).sum()).collect();
-    let (min, max) = (*raw.iter().min()?, *raw.iter().max()?);
+    let min = *raw.iter().min()?;
+    let max = *raw.iter().max()?;
     let normalize = |raw: i64| (MAX_NODE_SCORE as f64 * ((raw - min) as f64 / (max - min) as f64)) as i64;
     (max > min).then(|| raw.into_iter().map(normalize).collect())
 }

@@ -7,7 +7,8 @@ const REASON: &str = "node(s) didn't have free ports for the requested pod ports
 const INGRESS_REASON: &str = "node(s) had ports 80 and 443 in use by the built-in Ingress proxy";
 
 pub(super) fn filter(context: &NodeContext<'_>) -> Option<Rejection> {
-    let (pod, used) = (context.pod, &context.usage.host_ports);
+    let pod = context.pod;
+    let used = &context.usage.host_ports;
     if let Some(namespace) = pod.ingress_port_namespace.as_deref()
         && NodeInfo::ingress_yields_to(context.node).is_some_and(|allowed| allowed != namespace)
     {

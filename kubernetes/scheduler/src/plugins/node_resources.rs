@@ -10,7 +10,9 @@ pub(super) fn filter(context: &NodeContext<'_>) -> Option<Rejection> {
     if context.usage.pod_count >= context.info.allowed_pods {
         rejection.reasons.push("Too many pods".into());
     }
-    let (requests, used, allocatable) = (&context.pod.requests, &context.usage.requested, &context.info.allocatable);
+    let requests = &context.pod.requests;
+    let used = &context.usage.requested;
+    let allocatable = &context.info.allocatable;
     let mut check = |name: &str, reason: &dyn Fn() -> Cow<'static, str>| {
         let request = requests.get(name);
         if request > 0 && request > allocatable.get(name) - used.get(name) {
@@ -42,9 +44,11 @@ pub(super) fn score(context: &NodeContext<'_>) -> i64 {
     let strategy = &context.profile.strategy;
     let is_ratio = matches!(strategy.shape, Shape::RequestedToCapacityRatio(_));
     let requests = context.pod.container_requests.as_ref().unwrap_or(&context.pod.requests);
-    let (mut sum, mut weights) = (0, 0);
+    let mut sum = 0;
+    let mut weights = 0;
     for (name, weight) in &strategy.resources {
-        let (request, allocatable) = (requests.get_non_zero(name), context.info.allocatable.get(name));
+        let request = requests.get_non_zero(name);
+        let allocatable = context.info.allocatable.get(name);
         // An extended resource that the pod does not request must not affect the score.
         if allocatable == 0 || (request == 0 && !is_native(name)) {
             continue;
@@ -84,7 +88,8 @@ fn interpolate(points: &[(i64, i64)], utilization: i64) -> i64 {
     match points.iter().position(|(at, _)| utilization <= *at) {
         Some(0) => points[0].1,
         Some(next) => {
-            let ((from, low), (to, high)) = (points[next - 1], points[next]);
+            let (from, low) = points[next - 1];
+            let (to, high) = points[next];
             low + (high - low) * (utilization - from) / (to - from).max(1)
         }
         None => points.last().map_or(0, |(_, score)| *score),
@@ -113,7 +118,8 @@ mod tests {
             score(&NodeContext { profile, pod: &pod, node: &Node::default(), info: &info, usage })
         };
         let with_strategy = |strategy| Profile { strategy, ..Profile::default() };
-        let (default, empty) = (Profile::default(), NodeUsage::default());
+        let default = Profile::default();
+        let empty = NodeUsage::default();
         assert_eq!(run(score, &default, &empty), 37);
         assert_eq!(run(balanced_allocation::score, &default, &empty), 50 + (50 + 87 - 100) / 2);
         let used = NodeUsage { requested: resource(1000, 5000), ..NodeUsage::default() };

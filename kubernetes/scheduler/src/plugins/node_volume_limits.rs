@@ -38,7 +38,8 @@ impl Filter for VolumeLimits<'_> {
 
 impl VolumeLimits<'_> {
     fn exceeds_limit(&self, node: NodeIndex, delta: PodDelta<'_>) -> bool {
-        let (node, storage) = (&self.cache.nodes()[node], &self.cache.storage);
+        let node = &self.cache.nodes()[node];
+        let storage = &self.cache.storage;
         let is_removed = |pod: &PodInfo| delta.removed.iter().any(|removed| std::ptr::eq(*removed, pod));
         let remaining = node.pods.iter().map(|pod| &**pod).filter(|pod| !is_removed(pod));
         let mut existing: HashSet<_> =

@@ -70,7 +70,8 @@ pub fn should_requeue(
     if !NODE_FILTERS.iter().any(|(plugin, _)| plugin.is_some_and(|plugin| rejected_by.contains(plugin))) {
         return false;
     }
-    let (node, is_lower) = (&cache.nodes()[node], |other: &PodInfo| other.priority() < pod.priority());
+    let node = &cache.nodes()[node];
+    let is_lower = |other: &PodInfo| other.priority() < pod.priority();
     // Preemption has failed with all pods of lower priority removed, so the removal of one does not help it.
     let may_preempt = rejected_by.contains(Plugin::DefaultPreemption)
         && !matches!(event, ClusterEvent::AssignedPodRemoved(_, other) if is_lower(other));

@@ -88,7 +88,9 @@ pub(super) fn pre_filter(cycle: Cycle<'_>) -> Option<Box<dyn Filter + '_>> {
                 *sum = (*sum).max(0) + i64::from(*count);
             }
         }
-        let (mut min_domain, mut min_count, mut second_min_count) = (NO_DOMAIN, i64::MAX, i64::MAX);
+        let mut min_domain = NO_DOMAIN;
+        let mut min_count = i64::MAX;
+        let mut second_min_count = i64::MAX;
         let mut eligible_domains = 0;
         for (domain, count) in counts.iter().enumerate().filter(|(_, count)| **count != INELIGIBLE) {
             eligible_domains += 1;
@@ -128,7 +130,8 @@ impl Filter for HardConstraints<'_> {
         let is_counted = self.states.iter().all(|state| state.topology.domain(node) != NO_DOMAIN);
         let delta = if is_counted { delta } else { PodDelta::default() };
         for state in &self.states {
-            let (constraint, domain) = (&*state.constraint, state.topology.domain(node));
+            let constraint = &*state.constraint;
+            let domain = state.topology.domain(node);
             if domain == NO_DOMAIN {
                 let reason = "node(s) didn't match pod topology spread constraints (missing required label)";
                 return Some(Rejection::unresolvable(Plugin::PodTopologySpread, reason));
@@ -170,7 +173,8 @@ pub(super) fn score(cycle: Cycle<'_>, feasible: &[NodeIndex]) -> Option<Vec<i64>
         let by_node = count_by_node(cycle, constraint);
         // The weight is upstream's `topologyNormalizingWeight`.
         let score = |domains: usize| {
-            let (weight, offset) = (((domains + 2) as f64).ln(), (constraint.skew_max - 1) as f64);
+            let weight = ((domains + 2) as f64).ln();
+            let offset = (constraint.skew_max - 1) as f64;
             move |count: u32| f64::from(count) * weight + offset
         };
         if constraint.topology == HOSTNAME_LABEL {

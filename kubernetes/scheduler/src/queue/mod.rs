@@ -200,7 +200,8 @@ impl SchedulingQueue {
         is_shared: impl Fn(PluginSet) -> bool,
         mut hint: impl FnMut(&QueuedPod) -> bool,
     ) {
-        let (mut hint, mut keys) = (|key: &&ObjectKey| hint(&self.pods[*key].0), Vec::new());
+        let mut hint = |key: &&ObjectKey| hint(&self.pods[*key].0);
+        let mut keys = Vec::new();
         let concerned = self.rejected.iter().filter(|(plugins, _)| may_help(**plugins));
         for (plugins, pods) in concerned.flat_map(|(plugins, groups)| groups.values().map(move |pods| (plugins, pods)))
         {
@@ -237,7 +238,9 @@ impl SchedulingQueue {
     }
 
     pub fn lengths(&self) -> Lengths {
-        let (active, backoff, unschedulable) = (self.active.len(), self.in_backoff.len(), self.unschedulable.len());
+        let active = self.active.len();
+        let backoff = self.in_backoff.len();
+        let unschedulable = self.unschedulable.len();
         Lengths { active, backoff, unschedulable, gated: self.pods.len() - active - backoff - unschedulable }
     }
 
@@ -295,7 +298,8 @@ impl SchedulingQueue {
     }
 
     fn insert(&mut self, queued: QueuedPod, state: State) {
-        let (key, sequence) = (queued.pod.key(), queued.sequence);
+        let key = queued.pod.key();
+        let sequence = queued.sequence;
         match state {
             State::Active => {
                 self.active.insert((Reverse(queued.pod.priority()), queued.last_failure, sequence), key.clone())
@@ -380,7 +384,9 @@ mod tests {
 
     #[test]
     fn one_hint_decides_for_all_replicas() {
-        let (mut queue, mut parser, now) = (SchedulingQueue::new(BACKOFF), PodParser::default(), Instant::now());
+        let mut queue = SchedulingQueue::new(BACKOFF);
+        let mut parser = PodParser::default();
+        let now = Instant::now();
         for number in 0..100 {
             let pod = json!({"metadata": {"name": number.to_string()}, "spec": {"priority": number % 2}});
             queue.add(parser.parse(decode(&pod)), now);
@@ -401,7 +407,8 @@ mod tests {
 
     #[test]
     fn pods_that_an_event_cannot_help_are_not_visited() {
-        let (mut queue, now) = (SchedulingQueue::new(BACKOFF), Instant::now());
+        let mut queue = SchedulingQueue::new(BACKOFF);
+        let now = Instant::now();
         for plugin in [Plugin::NodeResourcesFit, Plugin::VolumeBinding, Plugin::InterPodAffinity] {
             add(&mut queue, &plugin.to_string(), json!({}), now);
             let queued = queue.pop(now).unwrap();
@@ -430,7 +437,8 @@ mod tests {
 
     #[test]
     fn a_retried_pod_goes_behind_those_that_arrived_before_its_failure() {
-        let (mut queue, start) = (SchedulingQueue::new(BACKOFF), Instant::now());
+        let mut queue = SchedulingQueue::new(BACKOFF);
+        let start = Instant::now();
         add(&mut queue, "old", json!({}), start);
         add(&mut queue, "new", json!({}), start + Duration::from_secs(1));
         let old = queue.pop(start).unwrap();
@@ -440,7 +448,8 @@ mod tests {
 
     #[test]
     fn a_namespace_with_slow_cycles_yields_to_others_of_its_priority() {
-        let (mut queue, now) = (SchedulingQueue::new(BACKOFF), Instant::now());
+        let mut queue = SchedulingQueue::new(BACKOFF);
+        let now = Instant::now();
         for (namespace, name, priority) in [("slow", "a", 1), ("slow", "b", 0), ("slow", "c", 0), ("other", "d", 0)] {
             let metadata = json!({"namespace": namespace, "name": name});
             queue.add(pod_info(&json!({"metadata": metadata, "spec": {"priority": priority}})), now);

@@ -150,10 +150,12 @@ fn find_feasible_nodes(filters: &Filters<'_>, start: NodeIndex, to_find: usize) 
 fn diagnose(filters: &Filters<'_>) -> (FitError, Vec<NodeIndex>) {
     let Cycle { cache, class, .. } = filters.cycle;
     let mut error = FitError::new(cache.node_count());
-    let (mut resolvable, mut by_class) = (Vec::new(), vec![0; class.rejections().len()]);
+    let mut resolvable = Vec::new();
+    let mut by_class = vec![0; class.rejections().len()];
     // The nodes that the pod's node affinity does not name. Upstream's message for them also has the plugin that
     // rejected the nominated node.
-    let (mut unnamed, mut of_unnamed) = (cache.node_count(), BTreeSet::from([Plugin::NodeAffinity.name()]));
+    let mut unnamed = cache.node_count();
+    let mut of_unnamed = BTreeSet::from([Plugin::NodeAffinity.name()]);
     for node in 0..cache.nodes().len() {
         let is_unresolvable = if Some(node) == filters.nominated_node {
             let Some(rejection) = filters.filter_without(node, &[]) else { continue };

@@ -71,7 +71,8 @@ impl Replay {
     fn new(objects: &[Value], profile: &Profile) -> Self {
         let is_pending = |object: &&Value| object["kind"] == "Pod" && object["spec"]["nodeName"].is_null();
         let (pending, others): (Vec<_>, Vec<_>) = objects.iter().partition(is_pending);
-        let (mut replay, history) = (Self::default(), history(&others));
+        let mut replay = Self::default();
+        let history = history(&others);
         for (earlier, _) in history.iter().filter(|(earlier, _)| earlier.is_some()) {
             replay.apply(&Change(None, earlier.as_ref()));
         }
@@ -88,7 +89,8 @@ impl Replay {
     }
 
     fn apply(&mut self, change: &Change<'_>) {
-        let (cache, object) = (&mut self.cache, change.1.or(change.0).unwrap());
+        let cache = &mut self.cache;
+        let object = change.1.or(change.0).unwrap();
         match object.text("/kind") {
             "Node" if change.1.is_none() => cache.remove_node(object.name()),
             "Node" => _ = cache.set_node(decode(object)),
@@ -146,8 +148,8 @@ impl Replay {
         }
         if let Some(node) = self.cache.node_index(attempt.text("/node")) {
             let info = &self.cache.nodes()[node];
-            let (name, bindings) =
-                (info.name.clone(), find_volume_bindings(&pod, info.object.as_ref().unwrap(), &self.cache));
+            let name = info.name.clone();
+            let bindings = find_volume_bindings(&pod, info.object.as_ref().unwrap(), &self.cache);
             self.cache.storage.assume(&bindings, &name);
             self.cache.set_pod(pod, &name);
         } else if let Some(node) = attempt["nominated"].as_str() {
@@ -169,7 +171,8 @@ fn with_sorted_victims(mut attempt: Value) -> Value {
 fn the_results_are_those_of_kube_scheduler() {
     let default = concat!(env!("CARGO_MANIFEST_DIR"), "/src/schedule/recorded.jsonl");
     let file = std::fs::File::open(std::env::var("SCHEDULER_BATCHES").unwrap_or(default.into())).unwrap();
-    let (mut pods, mut differences) = (0, 0);
+    let mut pods = 0;
+    let mut differences = 0;
     for line in std::io::BufReader::new(file).lines() {
         let batch: Value = serde_json::from_str(&line.unwrap()).unwrap();
         let mut options = Options::default();

@@ -56,7 +56,8 @@ fn pod(name: &str, cpu: &str, spec: Value) -> Arc<PodInfo> {
 #[test]
 fn a_burst_of_small_pods_spreads_over_the_nodes_with_equal_scores() {
     let nodes: Vec<Value> = (0..400).map(|number| node(&format!("n{number}"), "64", json!([]))).collect();
-    let (mut cluster, profile) = (cluster(&nodes), Profile::default());
+    let mut cluster = cluster(&nodes);
+    let profile = Profile::default();
     let pod = |name: String, cpu: &str| {
         let containers = json!([{"resources": {"requests": {"cpu": cpu, "memory": "1Mi"}}}]);
         let metadata = json!({"name": name, "namespace": "a", "uid": name});
@@ -320,7 +321,8 @@ fn a_later_preemptor_sees_the_changes_of_victims_and_budgets() {
 
 #[test]
 fn pods_whose_requests_saturate_the_sum_leave_the_usage_correct() {
-    let (mut cluster, profile) = (cluster(&[node("a", "2", json!([]))]), Profile::default());
+    let mut cluster = cluster(&[node("a", "2", json!([]))]);
+    let profile = Profile::default();
     // The API server accepts any amount, and a pod with `nodeName` is not checked against its node.
     for (name, cpu) in [("small", "1"), ("huge", "8E"), ("huger", "9E")] {
         cluster.cache.set_pod(pod(name, cpu, json!({})), &"a".into());

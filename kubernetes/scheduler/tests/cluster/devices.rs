@@ -171,7 +171,8 @@ async fn a_gang_is_bound_when_all_its_devices_are_ready() {
 #[tokio::test(start_paused = true)]
 async fn of_two_gangs_that_do_not_fit_together_one_runs_whole() {
     let api = running(&["a", "b"], "d").await;
-    let (first, second) = (["x0", "x1", "x2"], ["y0", "y1", "y2"]);
+    let first = ["x0", "x1", "x2"];
+    let second = ["y0", "y1", "y2"];
     api.merge("pods", "x0", member("x", "1"));
     settle().await;
     assert_pending(&api, "x0", "waiting for pod group \"x\"");

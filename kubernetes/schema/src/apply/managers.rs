@@ -73,7 +73,8 @@ impl Managers {
             if entry_error(entry).is_some() {
                 return None;
             }
-            let (is_applied, api_version) = (entry["operation"] == "Apply", entry.text("/apiVersion"));
+            let is_applied = entry["operation"] == "Apply";
+            let api_version = entry.text("/apiVersion");
             Some(Entry {
                 id: ManagerId {
                     manager: entry.text("/manager").to_owned(),

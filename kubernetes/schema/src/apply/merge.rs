@@ -53,7 +53,8 @@ fn merge_items(list: Items<'_>, live: Vec<Value>, config: &[Value]) -> Result<Ve
         let element = |(at, item)| list.element(item).map_err(|source| MergeError::InvalidItem { index: at, source });
         items.iter().enumerate().map(element).collect()
     };
-    let (old, new) = (elements(&live)?, elements(config)?);
+    let old = elements(&live)?;
+    let new = elements(config)?;
     let mut in_config: HashSet<&str> = HashSet::new();
     for element in &new {
         if !in_config.insert(element) {
@@ -77,7 +78,8 @@ fn merge_items(list: Items<'_>, live: Vec<Value>, config: &[Value]) -> Result<Ve
             .map_err(|error| MergeError::Nested { element: display_element(element), source: error.into() })?;
         Ok(item)
     };
-    let (mut at_old, mut at_new) = (0, 0);
+    let mut at_old = 0;
+    let mut at_new = 0;
     while at_old < old.len() || at_new < new.len() {
         if at_old < old.len() && at_new < new.len() {
             let element = old[at_old].as_str();

@@ -78,7 +78,8 @@ fn prune_in(
 /// An item has no owner if a default or a webhook has changed its key. A list of only such items looks empty to the
 /// steps before, and an empty list is in no field set. Upstream 1.36 therefore removes it; earlier versions keep it.
 fn dangling_items(everything: &Set, owned: &Set, last: &Set) -> Set {
-    let (mut found, none) = (Set::new(), Set::new());
+    let mut found = Set::new();
+    let none = Set::new();
     for (element, node) in everything.iter().filter(|(element, _)| *element != ".") {
         if let Some(owned) = owned.get(element).filter(|owned| set::is_member(owned)) {
             let [node, owned, last] =

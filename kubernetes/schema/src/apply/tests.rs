@@ -214,7 +214,8 @@ fn the_oldest_update_managers_are_merged() {
     for at in 1..12 {
         let mut new = live.clone();
         new["metadata"]["labels"][format!("l{at}")] = "x".into();
-        let (manager, now) = (format!("m{at}"), format!("2026-02-{at:02}T00:00:00Z"));
+        let manager = format!("m{at}");
+        let now = format!("2026-02-{at:02}T00:00:00Z");
         record(&cluster.write(&manager, &now), Some(&live), &mut new);
         live = new;
     }

@@ -202,7 +202,8 @@ impl Verifier {
         let Some(items) = value.as_array() else {
             return self.error(&format!("expected list, got {}", found(value)));
         };
-        let (mut seen, length) = (HashSet::new(), self.path.len());
+        let mut seen = HashSet::new();
+        let length = self.path.len();
         for (at, item) in items.iter().enumerate() {
             match keyed.map(|list| list.element(item)) {
                 Some(Err(why)) => return self.error(&format!("element {at}: {why}")),

@@ -26,7 +26,8 @@ pub fn json_depth(json: &[u8]) -> usize {
 
 /// Replaces the arrays and objects that are deeper than [`MAX_DEPTH`] with `null`.
 pub fn cut_json(json: &[u8]) -> Vec<u8> {
-    let (mut kept, mut from) = (Vec::new(), 0);
+    let mut kept = Vec::new();
+    let mut from = 0;
     for (at, _) in brackets(json).filter(|(_, depth)| *depth == MAX_DEPTH + 1) {
         if matches!(json[at], b'[' | b'{') {
             kept.extend_from_slice(&json[from..at]);
@@ -40,7 +41,8 @@ pub fn cut_json(json: &[u8]) -> Vec<u8> {
 
 /// The offset of each bracket outside strings, with the depth of the array or object that it opens or closes.
 fn brackets(json: &[u8]) -> impl Iterator<Item = (usize, usize)> {
-    let (mut at, mut depth) = (0, 0_usize);
+    let mut at = 0;
+    let mut depth = 0_usize;
     std::iter::from_fn(move || {
         loop {
             let byte = *json.get(at)?;

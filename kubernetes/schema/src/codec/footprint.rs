@@ -22,7 +22,8 @@ pub(super) const ENTRY: usize = 80;
 
 /// Estimates the memory of a JSON document.
 pub fn of_json(json: &[u8]) -> usize {
-    let (mut total, mut at) = (json.len(), 0);
+    let mut total = json.len();
+    let mut at = 0;
     while let Some(&byte) = json.get(at) {
         at += 1;
         match byte {
@@ -99,7 +100,8 @@ mod tests {
 
     #[test]
     fn punctuation_in_strings_is_only_text() {
-        let (plain, odd) = (json!({"a": "x".repeat(9)}).to_string(), json!({"a": "{[\",:\\{"}).to_string());
+        let plain = json!({"a": "x".repeat(9)}).to_string();
+        let odd = json!({"a": "{[\",:\\{"}).to_string();
         assert_eq!(of_json(odd.as_bytes()), of_json(plain.as_bytes()));
         assert_eq!(of_json(b"\"a\\"), 3);
     }

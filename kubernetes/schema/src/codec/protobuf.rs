@@ -49,7 +49,8 @@ pub fn encode_protobuf_item(object: &Value, of: &Type) -> Vec<u8> {
 
 /// Returns the parts of a list body that precede and follow `bytes` bytes of encoded items. `list` has no items.
 pub fn around_protobuf_items(list: &Value, of: &Type, bytes: usize) -> (Vec<u8>, Vec<u8>) {
-    let (mut before, mut after) = (ReverseBuffer::with_capacity(256), ReverseBuffer::with_capacity(4));
+    let mut before = ReverseBuffer::with_capacity(256);
+    let mut after = ReverseBuffer::with_capacity(4);
     message_to(&mut before, list.as_object().unwrap_or(&Map::new()), of);
     before.varint((before.bytes.len() - before.start + bytes) as u64);
     before.tag(2, BYTES);

@@ -62,7 +62,8 @@ fn metric_to_v1(metric: &Value, is_current: bool) -> String {
                 ("apiVersion", at(object, "/apiVersion")),
             ])
         });
-        let (metric_name, selector) = (at(source, "/metric/name"), at(source, "/metric/selector"));
+        let metric_name = at(source, "/metric/name");
+        let selector = at(source, "/metric/selector");
         Some(match name {
             "object" => ordered(&[
                 ("target", reference),
@@ -102,7 +103,8 @@ fn metric_from_v1(metric: &Value, is_current: bool) -> Value {
         let Some(source) = metric.get(name).filter(|source| !source.is_null()) else { continue };
         let prefix = if is_current { "current" } else { "target" };
         let read = |field: &str| source.get(format!("{prefix}{field}")).cloned().unwrap_or_default();
-        let (mut value, utilization) = (read("Value"), read("AverageUtilization"));
+        let mut value = read("Value");
+        let utilization = read("AverageUtilization");
         let average = if name == "object" { source["averageValue"].clone() } else { read("AverageValue") };
         let is_by_value = match name {
             "object" => average.is_null(),
@@ -235,8 +237,10 @@ pub(super) fn to_v1(hpa: &mut Fields) {
 pub(super) fn from_v1(hpa: &mut Fields) {
     let annotations = part(part(hpa, "metadata"), "annotations");
     let mut read = |name: &str| -> Option<Value> { serde_json::from_str(annotations.remove(name)?.as_str()?).ok() };
-    let (others, current, behavior, conditions) =
-        (read(METRICS), read(CURRENT_METRICS), read(BEHAVIOR), read(CONDITIONS));
+    let others = read(METRICS);
+    let current = read(CURRENT_METRICS);
+    let behavior = read(BEHAVIOR);
+    let conditions = read(CONDITIONS);
     let converted = |metrics: Option<&Value>, is_current: bool| -> Vec<Value> {
         let metrics = metrics.and_then(Value::as_array).into_iter().flatten();
         metrics.map(|metric| metric_from_v1(metric, is_current)).collect()

@@ -85,7 +85,8 @@ pub(super) fn schedule(mut text: &str, mut zone: TimeZone) -> Result<Kind, Sched
         return Err(ScheduleError::FieldCount(fields.into_iter().map(str::to_owned).collect()));
     };
     let is_interval = minutes.starts_with(['*', '?']);
-    let (minutes, hours) = (MINUTES.field(minutes)?, HOURS.field(hours)?);
+    let minutes = MINUTES.field(minutes)?;
+    let hours = HOURS.field(hours)?;
     Ok(Kind::Fields(Box::new(Fields {
         has_fixed_times: !is_interval && hours.bits.count_ones() < 24,
         minutes,

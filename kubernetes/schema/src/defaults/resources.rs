@@ -42,11 +42,13 @@ fn entry<'m>(map: &'m mut Map<String, Value>, name: &str) -> &'m mut Map<String,
 pub(super) fn of_pod(spec: &mut Map<String, Value>) {
     let Some(resources) = spec.get("resources").and_then(Value::as_object) else { return };
     let amounts = |part: &str| resources.get(part).and_then(Value::as_object).cloned().unwrap_or_default();
-    let (mut limits, mut requests) = (amounts("limits"), amounts("requests"));
+    let mut limits = amounts("limits");
+    let mut requests = amounts("requests");
     if limits.is_empty() && requests.is_empty() {
         return;
     }
-    let (pod, options) = (JsonPod::from_spec(spec), PodResourcesOptions::default());
+    let pod = JsonPod::from_spec(spec);
+    let options = PodResourcesOptions::default();
     for (name, amount) in aggregate_containers(&pod, Side::Limits, &options) {
         if name.starts_with("hugepages-") && !requests.contains_key(name) {
             limits.entry(name).or_insert_with(|| amount.to_string().into());

@@ -54,7 +54,8 @@ impl Assembly {
     }
 
     fn take_entries(&mut self, part: &mut Value) {
-        let (format, schemas) = (self.format, self.schemas_pointer());
+        let format = self.format;
+        let schemas = self.schemas_pointer();
         for (pointer, entries) in [("/paths", &mut self.paths), (schemas, &mut self.schemas)] {
             let Some(Value::Object(found)) = part.pointer_mut(pointer).map(Value::take) else { continue };
             for (name, value) in found {

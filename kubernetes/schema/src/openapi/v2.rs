@@ -10,7 +10,8 @@ const KIND: &str = "x-kubernetes-group-version-kind";
 
 /// Merges the documents of all group versions.
 pub fn v2<'d>(documents: impl IntoIterator<Item = &'d Value>) -> Value {
-    let (mut paths, mut definitions) = (Map::new(), Map::new());
+    let mut paths = Map::new();
+    let mut definitions = Map::new();
     for document in documents {
         for (path, item) in document["paths"].as_object().into_iter().flatten() {
             let item = item.as_object().into_iter().flatten().map(|(name, part)| {
@@ -149,7 +150,8 @@ fn custom(given: &Value) -> Value {
     if map.contains_key("$ref") || given["allOf"][0].get("$ref").is_some() {
         return schema(given);
     }
-    let (is_nullable, preserves_unknown) = (given["nullable"] == true, given[PRESERVE_UNKNOWN] == true);
+    let is_nullable = given["nullable"] == true;
+    let preserves_unknown = given[PRESERVE_UNKNOWN] == true;
     let mut old = Map::new();
     for (name, value) in map {
         match name.as_str() {

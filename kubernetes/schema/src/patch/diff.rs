@@ -80,7 +80,8 @@ fn index<'a>(items: &'a [Value], key: &str) -> Option<HashMap<&'a Value, &'a Val
 
 /// Adds the changes of a list that has the `merge` strategy to the patch of the object that contains it.
 fn diff_list(patch: &mut Fields, old: &[Value], new: &[Value], field: &Field) {
-    let (name, key): (&str, &str) = (&field.name, &field.merge_key);
+    let name: &str = &field.name;
+    let key: &str = &field.merge_key;
     let mut insert = |name: String, items: Vec<Value>| {
         if !items.is_empty() {
             patch.insert(name, items.into());

@@ -95,7 +95,8 @@ pub fn try_json_patch(object: &mut Object, patch: &Value) -> Result<JsonPatchOut
             operations.len()
         )));
     }
-    let (mut copied, mut depth_bound) = (Copied::default(), depth(object));
+    let mut copied = Copied::default();
+    let mut depth_bound = depth(object);
     for operation in operations {
         // An operation on a long list moves all its items.
         check_interrupt()?;

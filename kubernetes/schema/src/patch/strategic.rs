@@ -203,7 +203,8 @@ fn check_order(items: &[Value], order: &[Value], key: &str) -> Result<(), PatchE
     for item in items.iter().filter(|item| item.get(DIRECTIVE).is_none()) {
         let wanted = identity(item, key).ok_or_else(|| no_merge_key(item, key))?;
         if !rest.any(|place| identity(place, key) == Some(wanted)) {
-            let (items, order) = (Value::from(items.to_vec()), Value::from(order.to_vec()));
+            let items = Value::from(items.to_vec());
+            let order = Value::from(order.to_vec());
             return Err(PatchError::Failed(format!(
                 "The order in patch list:\n{}\n doesn't match {ORDER} list:\n{}\n",
                 go_text(&items),
@@ -303,7 +304,8 @@ fn normalize_order(
         // Among duplicates, the first position wins.
         identities.rev().collect()
     };
-    let (wanted, served) = (positions(order), positions(server_order));
+    let wanted = positions(order);
+    let served = positions(server_order);
     let mut ordered: Vec<(usize, Option<usize>, Value)> = Vec::new();
     let mut others: Vec<(usize, Option<usize>, Value)> = Vec::new();
     for item in items {
@@ -317,7 +319,8 @@ fn normalize_order(
     ordered.sort_by_key(|(at, _, _)| *at);
     others.sort_by_key(|(at, _, _)| *at);
     let mut arranged = Vec::with_capacity(ordered.len() + others.len());
-    let (mut ordered, mut others) = (ordered.into_iter().peekable(), others.into_iter().peekable());
+    let mut ordered = ordered.into_iter().peekable();
+    let mut others = others.into_iter().peekable();
     loop {
         let takes_other = match (others.peek(), ordered.peek()) {
             (Some((_, Some(other), _)), Some((_, Some(wanted), _))) => other < wanted,

@@ -37,7 +37,8 @@ impl Alphabet {
                 }
             }
         }
-        let (mut memberships, mut replacements) = (0, HashMap::new());
+        let mut memberships = 0;
+        let mut replacements = HashMap::new();
         let runs = flips.into_iter().map(|(start, flipped)| {
             memberships ^= flipped;
             (start, *replacements.entry((memberships, start.len_utf8())).or_insert(start))

@@ -170,7 +170,8 @@ mod tests {
 
     #[test]
     fn the_cache_is_bounded() {
-        let (mut cache, pattern) = (Cache::default(), Pattern::get("a").unwrap());
+        let mut cache = Cache::default();
+        let pattern = Pattern::get("a").unwrap();
         (0..10_000).for_each(|number| cache.insert(&number.to_string(), &pattern));
         assert!(cache.patterns.len() <= 1 + CACHE_BYTES_MAX / SEARCH_BYTES_MIN);
     }

@@ -44,7 +44,8 @@ fn sum(pod: &impl PodResources, side: Side) -> (ResourceList<'_>, bool) {
         Some(list) => vec![list],
         None => pod.containers(side).map(|container| container.resources).collect(),
     };
-    let (mut sum, mut is_complete) = (ResourceList::new(), true);
+    let mut sum = ResourceList::new();
+    let mut is_complete = true;
     for mut list in lists {
         list.retain(|name, quantity| QOS_RESOURCES.contains(name) && *quantity > Quantity::ZERO);
         is_complete &= list.len() == QOS_RESOURCES.len();

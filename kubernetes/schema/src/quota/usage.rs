@@ -299,7 +299,8 @@ impl Usage {
         let mut selectors = quota.items("/spec/scopeSelector/matchExpressions").iter();
         scopes.into_iter().all(|scope| self.scopes.matches(scope, "Exists", &[]))
             && selectors.all(|selector| {
-                let (scope, operator) = (selector.text("/scopeName"), selector.text("/operator"));
+                let scope = selector.text("/scopeName");
+                let operator = selector.text("/operator");
                 self.scopes.matches(scope, operator, selector.items("/values"))
             })
     }

@@ -162,7 +162,8 @@ impl fmt::Display for FieldSelector {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, term) in self.terms.iter().enumerate() {
             let value = term.value.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=");
-            let (comma, equal) = (if at == 0 { "" } else { "," }, if term.is_equal { "=" } else { "!=" });
+            let comma = if at == 0 { "" } else { "," };
+            let equal = if term.is_equal { "=" } else { "!=" };
             write!(out, "{comma}{}{equal}{value}", term.field)?;
         }
         Ok(())

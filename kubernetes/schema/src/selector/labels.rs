@@ -156,7 +156,8 @@ impl fmt::Display for Requirement {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut values: Vec<&str> = self.values.iter().map(String::as_str).collect();
         values.sort_unstable();
-        let (key, values) = (&self.key, values.join(","));
+        let key = &self.key;
+        let values = values.join(",");
         match self.operator {
             Operator::In => write!(out, "{key} in ({values})"),
             Operator::NotIn => write!(out, "{key} notin ({values})"),

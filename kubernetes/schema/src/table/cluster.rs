@@ -188,7 +188,8 @@ fn access_modes(modes: &[Value]) -> Value {
 }
 
 fn claim_state(context: &CellContext<'_>) -> Value {
-    let (claim, mut states) = (context.object, Vec::new());
+    let claim = context.object;
+    let mut states = Vec::new();
     if claim.is_deleted() {
         states.push("deleted");
     }
@@ -237,7 +238,8 @@ fn param_ref(context: &CellContext<'_>) -> Value {
     let labels: String = labels.map(|(name, value)| format!("{name}: {},", plain(value))).collect();
     let expressions = selector.items("/matchExpressions").iter().map(|expression| {
         let values: Vec<String> = expression.items("/values").iter().map(plain).collect();
-        let (key, operator) = (expression.text("/key"), expression.text("/operator"));
+        let key = expression.text("/key");
+        let operator = expression.text("/operator");
         format!("LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{}],}},", values.join(" "))
     });
     let expressions: String = expressions.collect();

@@ -185,7 +185,8 @@ fn filter(text: &str) -> Result<Step, ParseError> {
         return Ok(Step::Filter(steps(text)?, String::new(), Operand::Value(Value::Null)));
     };
     let length = text[from..].find(|letter| !is_operator(letter)).ok_or(ParseError::InvalidFilter)?;
-    let (operator, right) = (&text[from..from + length], text[from + length..].trim());
+    let operator = &text[from..from + length];
+    let right = text[from + length..].trim();
     if !matches!(operator, "==" | "!=" | "<" | ">" | "<=" | ">=") {
         return Err(ParseError::UnrecognizedOperator(operator.to_owned()));
     }
@@ -236,7 +237,8 @@ fn take<'v>(step: &Step, value: &'v Value) -> Vec<&'v Value> {
             usize::try_from(at).ok().and_then(|at| items.get(at)).into_iter().collect()
         }
         Step::Range(from, to, step) => {
-            let (from, to) = (place(from.unwrap_or(0)), place(to.unwrap_or(count)));
+            let from = place(from.unwrap_or(0));
+            let to = place(to.unwrap_or(count));
             items.get(from..to).into_iter().flatten().step_by(*step).collect()
         }
         Step::Filter(left, operator, right) => items

@@ -24,7 +24,8 @@ pub(super) fn function(name: &str) -> Option<Function> {
         "service_address" => |context| service_address(context.object),
         "service_ports" => |context| {
             let ports = context.object.items("/spec/ports").iter().map(|port| {
-                let (number, protocol) = (port.int("/port").unwrap_or(0), port.text("/protocol"));
+                let number = port.int("/port").unwrap_or(0);
+                let protocol = port.text("/protocol");
                 match port.int("/nodePort").unwrap_or(0) {
                     0 => format!("{number}/{protocol}"),
                     node => format!("{number}:{node}/{protocol}"),
@@ -49,7 +50,8 @@ pub(super) fn function(name: &str) -> Option<Function> {
             let Some(parameters) = context.object.pointer("/spec/parameters").filter(|value| value.is_object()) else {
                 return "<none>".into();
             };
-            let (kind, name) = (parameters.text("/kind"), parameters.text("/name"));
+            let kind = parameters.text("/kind");
+            let name = parameters.text("/name");
             match parameters.get("apiGroup").and_then(Value::as_str) {
                 Some(group) => format!("{kind}.{group}/{name}").into(),
                 None => format!("{kind}/{name}").into(),

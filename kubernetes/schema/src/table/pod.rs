@@ -100,7 +100,8 @@ impl State {
             restarts: 0,
             last_restart: None,
         };
-        let (mut of_init, mut of_sidecars) = (Restarts::default(), Restarts::default());
+        let mut of_init = Restarts::default();
+        let mut of_sidecars = Restarts::default();
         let mut is_starting = false;
         for (at, status) in pod.items("/status/initContainerStatuses").iter().enumerate() {
             of_init.add(status);
@@ -141,7 +142,8 @@ impl State {
     }
 
     fn add_containers(&mut self, pod: &Value, reason: &mut String, restarts: &mut Restarts) {
-        let (mut is_any_running, mut failure) = (false, String::new());
+        let mut is_any_running = false;
+        let mut failure = String::new();
         for status in pod.items("/status/containerStatuses").iter().rev() {
             restarts.add(status);
             let waiting = status.text("/state/waiting/reason");

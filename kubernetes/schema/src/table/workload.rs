@@ -88,7 +88,8 @@ fn metrics(context: &CellContext<'_>) -> Value {
                 .filter(|value| !value.is_null())
         };
         let unknown = || "<unknown>".to_owned();
-        let (target, average) = (&source["target"], &source["target"]["averageValue"]);
+        let target = &source["target"];
+        let average = &source["target"]["averageValue"];
         let pair = match field {
             "resource" | "containerResource" if average.is_null() => {
                 let percent = |value: &Value| format!("{value}%");

@@ -38,7 +38,8 @@ impl Draft {
 
 fn read(text: &'static str) -> Table {
     let mut drafts: Vec<Draft> = Vec::with_capacity(1200);
-    let (mut package, mut prefix) = ("", "");
+    let mut package = "";
+    let mut prefix = "";
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         if let Some(field) = line.strip_prefix("  ") {
             drafts.last_mut().expect("a field stands below its type").fields.push(field);
@@ -93,7 +94,10 @@ impl Reader<'_> {
         for line in &draft.fields {
             let mut columns = line.splitn(4, '\t');
             let mut column = || columns.next().unwrap_or("");
-            let (json, number, form, marks) = (column(), column(), column(), column());
+            let json = column();
+            let number = column();
+            let form = column();
+            let marks = column();
             let number: u32 = number.parse().expect("a field has a number");
             if json != "." {
                 let mut field = self.read_field(draft.package, json, form, marks);

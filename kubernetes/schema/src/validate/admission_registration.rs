@@ -88,7 +88,8 @@ pub fn review_versions(at: At<'_>, needs_known: bool, missing: &str) {
 
 /// Validates a webhook's `clientConfig`, which has either a URL or a service reference.
 pub fn client_config(at: At<'_>) {
-    let (url, service) = (at.at("url"), at.at("service"));
+    let url = at.at("url");
+    let service = at.at("service");
     if url.is_set() == service.is_set() {
         at.required("exactly one of url or service is required");
     } else if url.is_set() {
@@ -220,7 +221,8 @@ fn match_conditions(list: At<'_>) {
     }
     let mut names: HashSet<&str> = HashSet::new();
     for condition in list.items() {
-        let (expression, name) = (condition.at("expression"), condition.at("name"));
+        let expression = condition.at("expression");
+        let name = condition.at("name");
         if expression.text().trim().is_empty() {
             expression.required("");
         }
@@ -278,7 +280,8 @@ fn match_resources(at: At<'_>) {
 }
 
 fn param_kind(at: At<'_>) {
-    let (version, kind) = (at.at("apiVersion"), at.at("kind"));
+    let version = at.at("apiVersion");
+    let kind = at.at("kind");
     if version.require() {
         let (group, name) = version.text().split_once('/').unwrap_or(("", version.text()));
         if name.contains('/') {
@@ -325,7 +328,8 @@ pub fn admission_policy(policy: At<'_>, is_mutating: bool) {
     }
     match_conditions(spec.at("matchConditions"));
     for variable in spec.at("variables").items() {
-        let (name, expression) = (variable.at("name"), variable.at("expression"));
+        let name = variable.at("name");
+        let expression = variable.at("expression");
         if name.text().trim().is_empty() {
             name.required("name is not specified");
         } else if !formats::c_identifier(name.text()).is_empty() {
@@ -353,7 +357,8 @@ fn only_mutating(at: At<'_>, is_mutating: bool) {
 }
 
 fn validations(spec: At<'_>, policy: At<'_>) {
-    let (validations, annotations) = (spec.at("validations"), spec.at("auditAnnotations"));
+    let validations = spec.at("validations");
+    let annotations = spec.at("auditAnnotations");
     if validations.is_empty() && annotations.is_empty() {
         const DETAIL: &str = "validations or auditAnnotations must contain at least one item";
         validations.required(DETAIL);
@@ -379,7 +384,8 @@ fn validations(spec: At<'_>, policy: At<'_>) {
     }
     let mut keys: HashSet<&str> = HashSet::new();
     for annotation in annotations.items() {
-        let (key, value) = (annotation.at("key"), annotation.at("valueExpression"));
+        let key = annotation.at("key");
+        let value = annotation.at("valueExpression");
         if policy.is_empty() {
             key.invalid("requires metadata.name be non-empty");
         } else {
@@ -463,7 +469,9 @@ fn param_ref(at: At<'_>) {
     if !at.is_set() {
         return;
     }
-    let (name, selector, action) = (at.at("name"), at.at("selector"), at.at("parameterNotFoundAction"));
+    let name = at.at("name");
+    let selector = at.at("selector");
+    let action = at.at("parameterNotFoundAction");
     const BOTH: &str = "name and selector are mutually exclusive";
     name.check_format_if_set(formats::path_segment);
     if !name.is_empty() && selector.is_set() {

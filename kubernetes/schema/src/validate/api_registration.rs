@@ -8,9 +8,11 @@ use super::{formats, meta};
 
 pub fn api_service(service: At<'_>) {
     let spec = service.at("spec");
-    let (group, version) = (spec.at("group"), spec.at("version"));
+    let group = spec.at("group");
+    let version = spec.at("version");
     meta::generic_create(service.at("metadata"), false, formats::path_segment);
-    let (name, wanted) = (service.at("metadata").at("name"), format!("{}.{}", version.text(), group.text()));
+    let name = service.at("metadata").at("name");
+    let wanted = format!("{}.{}", version.text(), group.text());
     if !name.is_empty() && formats::path_segment(name.text()).is_empty() && name.text() != wanted {
         name.invalid(&format!("must be `spec.version+\".\"+spec.group`: {wanted:?}"));
     }
@@ -25,7 +27,9 @@ pub fn api_service(service: At<'_>) {
             priority.invalid_as(priority.int(), &format!("must be positive and less than {max}"));
         }
     }
-    let (target, bundle, insecure) = (spec.at("service"), spec.at("caBundle"), spec.at("insecureSkipTLSVerify"));
+    let target = spec.at("service");
+    let bundle = spec.at("caBundle");
+    let insecure = spec.at("insecureSkipTLSVerify");
     if !target.is_set() {
         if !bundle.is_empty() {
             let length = STANDARD.decode(bundle.text()).map_or(0, |bytes| bytes.len());

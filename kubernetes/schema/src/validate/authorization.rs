@@ -59,7 +59,8 @@ pub fn binding(binding: At<'_>, old: Option<At<'_>>, is_namespaced: bool) {
         role.at("name").check_format(formats::path_segment);
     }
     for subject in binding.at("subjects").items() {
-        let (name, group) = (subject.at("name"), subject.at("apiGroup"));
+        let name = subject.at("name");
+        let group = subject.at("apiGroup");
         name.require();
         match subject.at("kind").text() {
             "ServiceAccount" => {
@@ -89,7 +90,8 @@ pub fn binding(binding: At<'_>, old: Option<At<'_>>, is_namespaced: bool) {
 /// Validates a SubjectAccessReview. `is_self` selects SelfSubjectAccessReview, `is_local` LocalSubjectAccessReview.
 pub fn review(review: At<'_>, is_self: bool, is_local: bool) {
     let spec = review.at("spec");
-    let (resource, other) = (spec.at("resourceAttributes"), spec.at("nonResourceAttributes"));
+    let resource = spec.at("resourceAttributes");
+    let other = spec.at("nonResourceAttributes");
     let rendered = |at: At<'_>| internal::rendered(at.value, "authorization.k8s.io/v1.NonResourceAttributes");
     if resource.is_set() && other.is_set() {
         other.invalid_text(&rendered(other), "cannot be specified in combination with resourceAttributes");
@@ -126,7 +128,8 @@ fn selector(at: At<'_>) {
     if !at.is_set() {
         return;
     }
-    let (raw, requirements) = (at.at("rawSelector"), at.at("requirements"));
+    let raw = at.at("rawSelector");
+    let requirements = at.at("requirements");
     if !raw.is_empty() && !requirements.is_empty() {
         raw.invalid("may not specified at the same time as requirements");
     }
@@ -135,7 +138,8 @@ fn selector(at: At<'_>) {
         requirements.required(&format!("when {field_path} is specified, requirements or rawSelector is required"));
     }
     for requirement in requirements.items() {
-        let (key, values) = (requirement.at("key"), requirement.at("values"));
+        let key = requirement.at("key");
+        let values = requirement.at("values");
         if key.is_empty() {
             key.required("must be specified");
         }

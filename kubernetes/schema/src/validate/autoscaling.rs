@@ -14,7 +14,8 @@ pub fn autoscaler(scaler: At<'_>, old: Option<At<'_>>) {
         None => meta::create(scaler.at("metadata"), true, formats::dns_subdomain),
     }
     let spec = scaler.at("spec");
-    let (min, max) = (spec.at("minReplicas"), spec.at("maxReplicas"));
+    let min = spec.at("minReplicas");
+    let max = spec.at("maxReplicas");
     if min.is_set() && min.int() < 1 {
         min.invalid("must be greater than or equal to 1");
     }
@@ -138,7 +139,8 @@ fn source(at: At<'_>, kind: &str) {
         reference(at.at("describedObject"));
     }
     if kind.ends_with("esource") {
-        let (name, container) = (at.at("name"), at.at_unchecked("container"));
+        let name = at.at("name");
+        let container = at.at_unchecked("container");
         if name.is_empty() {
             name.required("must specify a resource name");
         } else if kind == "containerResource" {
@@ -160,8 +162,9 @@ fn source(at: At<'_>, kind: &str) {
         }
     }
     let target = at.at("target");
-    let (value, average, utilization) =
-        (target.at("value"), target.at("averageValue"), target.at("averageUtilization"));
+    let value = target.at("value");
+    let average = target.at("averageValue");
+    let utilization = target.at("averageUtilization");
     if target.at("type").is_empty() {
         target.at("type").required("must specify a metric target type");
     }

@@ -18,7 +18,8 @@ pub fn job(job: At<'_>) {
     generated_selector(job);
     spec(job.at("spec"), None);
     selector(job.at("spec"));
-    let (spec, name) = (job.at("spec"), job.at("metadata").at("name"));
+    let spec = job.at("spec");
+    let name = job.at("metadata").at("name");
     let completions = spec.at("completions").int();
     if spec.at("completionMode").text() == "Indexed" && completions > 0 {
         let host = format!("{}-{}", name.text(), completions - 1);
@@ -30,11 +31,13 @@ pub fn job(job: At<'_>) {
 
 /// Validates the selector and the pod labels that the API server generates for a Job.
 fn generated_selector(job: At<'_>) {
-    let (spec, metadata) = (job.at("spec"), job.at("metadata"));
+    let spec = job.at("spec");
+    let metadata = job.at("metadata");
     if spec.at("manualSelector").flag() || !spec.at("selector").is_set() {
         return;
     }
-    let (uid, name) = (metadata.at("uid"), metadata.at("name").text());
+    let uid = metadata.at("uid");
+    let name = metadata.at("name").text();
     uid.require();
     let labels = spec.at("template").at("metadata").at("labels");
     let expected = [
@@ -84,7 +87,8 @@ fn spec(at: At<'_>, old_template: Option<&Value>) {
         "maxFailedIndexes",
     ];
     COUNTS.iter().for_each(|name| at.at(name).not_negative());
-    let (per_index, failed) = (at.at("backoffLimitPerIndex"), at.at("maxFailedIndexes"));
+    let per_index = at.at("backoffLimitPerIndex");
+    let failed = at.at("maxFailedIndexes");
     if failed.is_set() && !per_index.is_set() {
         per_index.required("when maxFailedIndexes is specified");
     }
@@ -106,7 +110,8 @@ fn spec(at: At<'_>, old_template: Option<&Value>) {
             limit.invalid("requires indexed completion mode");
         }
     }
-    let (failure, success) = (at.at("podFailurePolicy"), at.at("successPolicy"));
+    let failure = at.at("podFailurePolicy");
+    let success = at.at("successPolicy");
     if failure.is_set() {
         failure_policy(failure, at);
     }
@@ -139,7 +144,9 @@ fn spec(at: At<'_>, old_template: Option<&Value>) {
 fn indexed(at: At<'_>) {
     const MANY: i64 = 100_000;
     const FEW: i64 = 10_000;
-    let (completions, parallelism, failed) = (at.at("completions"), at.at("parallelism"), at.at("maxFailedIndexes"));
+    let completions = at.at("completions");
+    let parallelism = at.at("parallelism");
+    let failed = at.at("maxFailedIndexes");
     if !completions.is_set() {
         completions.required("when completion mode is Indexed");
     }
@@ -177,7 +184,8 @@ fn required_enum(at: At<'_>, values: &[&str]) {
 }
 
 fn failure_policy(policy: At<'_>, spec: At<'_>) {
-    let (rules, pod) = (policy.at("rules"), spec.at("template").at("spec"));
+    let rules = policy.at("rules");
+    let pod = spec.at("template").at("spec");
     if rules.len() > 20 {
         rules.too_many(20);
     }
@@ -185,7 +193,9 @@ fn failure_policy(policy: At<'_>, spec: At<'_>) {
     let names: HashSet<&str> = containers.map(|container| container.at("name").text()).collect();
     let is_container = |name: &str| names.contains(name);
     for rule in rules.items() {
-        let (action, codes, conditions) = (rule.at("action"), rule.at("onExitCodes"), rule.at("onPodConditions"));
+        let action = rule.at("action");
+        let codes = rule.at("onExitCodes");
+        let conditions = rule.at("onPodConditions");
         if action.text() == "FailIndex" {
             if !spec.at("backoffLimitPerIndex").is_set() {
                 action.invalid("requires the backoffLimitPerIndex to be set");
@@ -226,7 +236,8 @@ fn exit_codes(at: At<'_>, operator: &str) {
     } else if at.len() > 255 {
         at.too_many(255);
     }
-    let (mut seen, mut last) = (HashSet::new(), i64::MIN);
+    let mut seen = HashSet::new();
+    let mut last = i64::MIN;
     let mut is_ordered = true;
     for code in at.items() {
         if operator == "In" && code.int() == 0 {
@@ -252,7 +263,8 @@ fn success_policy(policy: At<'_>, completions: i64) {
         rules.too_many(20);
     }
     for rule in rules.items() {
-        let (count, indexes) = (rule.at("succeededCount"), rule.at("succeededIndexes"));
+        let count = rule.at("succeededCount");
+        let indexes = rule.at("succeededIndexes");
         if !count.is_set() && !indexes.is_set() {
             rule.required("at least one of succeededCount or succeededIndexes must be specified");
         }
@@ -302,7 +314,8 @@ fn index_count(text: &str, completions: i64) -> Result<i64, IndexesError> {
         let number: i64 = text.parse().map_err(|_| IndexesError::NotAnInteger(text.to_owned()))?;
         if number >= completions { Err(IndexesError::TooLarge(text.to_owned())) } else { Ok(number) }
     };
-    let (mut total, mut last) = (0, None);
+    let mut total = 0;
+    let mut last = None;
     for interval in text.split(',').filter(|_| !text.is_empty()) {
         let parts: Vec<&str> = interval.split('-').collect();
         if parts.len() > 2 {
@@ -323,10 +336,12 @@ fn index_count(text: &str, completions: i64) -> Result<i64, IndexesError> {
 
 pub fn job_update(job: At<'_>, old: At<'_>) {
     meta::update(job.at("metadata"), old.at("metadata"));
-    let (new, before) = (job.at("spec"), old.at("spec"));
+    let new = job.at("spec");
+    let before = old.at("spec");
     spec(new, Some(before.at("template").value));
     selector(new);
-    let (completions, was) = (new.at("completions"), before.at("completions"));
+    let completions = new.at("completions");
+    let was = before.at("completions");
     if new.at("completionMode").text() != "Indexed" {
         completions.immutable(was);
     } else if completions.is_set() && completions.value != was.value && completions.int() != new.at("parallelism").int()
@@ -349,7 +364,8 @@ pub fn job_update(job: At<'_>, old: At<'_>) {
 /// Rejects changes to the pod template. A suspended Job may still change scheduling directives and resources.
 fn template_update(new: At<'_>, old: At<'_>) {
     let before = old.at("spec");
-    let (template, was) = (new.at("template"), before.at("template"));
+    let template = new.at("template");
+    let was = before.at("template");
     let mut allowed = was.value.clone();
     let status = old.at("status");
     let is_idle = !status.at("startTime").is_set() || old.value.is_condition_true("Suspended");
@@ -380,8 +396,8 @@ fn template_update(new: At<'_>, old: At<'_>) {
                 }
             }
         }
-        let (field_path, allowed) =
-            (template.at("spec").renamed("template.spec"), allowed.get("spec").unwrap_or(&Value::Null));
+        let field_path = template.at("spec").renamed("template.spec");
+        let allowed = allowed.get("spec").unwrap_or(&Value::Null);
         if field_path.value != allowed {
             let rendered = internal::rendered(field_path.value, "core/v1.PodSpec");
             template.renamed("template.spec").invalid_text(&rendered, "field is immutable");
@@ -399,8 +415,10 @@ pub fn cron_job(job: At<'_>, old: Option<At<'_>>) {
         Some(old) => meta::update(job.at("metadata"), old.at("metadata")),
         None => meta::create(job.at("metadata"), true, formats::dns_subdomain),
     }
-    let (at, before) = (job.at("spec"), old.map(|old| old.at("spec")));
-    let (when, zone) = (at.at("schedule"), at.at("timeZone"));
+    let at = job.at("spec");
+    let before = old.map(|old| old.at("spec"));
+    let when = at.at("schedule");
+    let zone = at.at("timeZone");
     if when.require() {
         if let Err(detail) = schedule::parse(when.text()) {
             when.invalid(&detail.to_string());

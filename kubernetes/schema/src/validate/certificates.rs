@@ -37,7 +37,8 @@ const USAGES: [&str; 23] = [
 /// Validates a CertificateSigningRequest that is written through `subresource`.
 pub fn signing_request(request: At<'_>, old: Option<At<'_>>, subresource: &str) {
     meta::create(request.at("metadata"), false, |_| Vec::new());
-    let (spec, conditions) = (request.at("spec"), request.at("status").at("conditions"));
+    let spec = request.at("spec");
+    let conditions = request.at("status").at("conditions");
     let pem = STANDARD.decode(spec.at("request").text()).unwrap_or_default();
     if !String::from_utf8_lossy(&pem).contains("-----BEGIN CERTIFICATE REQUEST-----") {
         let request = spec.at("request");
@@ -62,7 +63,8 @@ pub fn signing_request(request: At<'_>, old: Option<At<'_>>, subresource: &str) 
     }
     let mut kinds: HashSet<&str> = HashSet::new();
     for condition in conditions.items() {
-        let (kind, status) = (condition.at("type"), condition.at("status"));
+        let kind = condition.at("type");
+        let status = condition.at("status");
         kind.require();
         let is_final = ["Approved", "Denied", "Failed"].contains(&kind.text());
         if status.require() {
@@ -87,7 +89,8 @@ pub fn signing_request(request: At<'_>, old: Option<At<'_>>, subresource: &str) 
 }
 
 fn signing_request_update(request: At<'_>, old: At<'_>, subresource: &str) {
-    let (status, before) = (request.at("status"), old.at("status"));
+    let status = request.at("status");
+    let before = old.at("status");
     let conditions = status.at("conditions");
     let of = |status: At<'_>, kind: &str| -> Vec<serde_json::Value> {
         let conditions = status.at("conditions");
@@ -100,14 +103,16 @@ fn signing_request_update(request: At<'_>, old: At<'_>, subresource: &str) {
         }
     }
     for kind in ["Approved", "Denied"].into_iter().filter(|_| subresource != "approval") {
-        let (new, was) = (of(status, kind), of(before, kind));
+        let new = of(status, kind);
+        let was = of(before, kind);
         if new.len() > was.len() {
             conditions.forbidden(&format!("updates may not add a condition of type {kind:?}"));
         } else if new.len() == was.len() && new != was {
             conditions.forbidden(&format!("updates may not modify a condition of type {kind:?}"));
         }
     }
-    let (certificate, was) = (status.at("certificate"), before.at("certificate"));
+    let certificate = status.at("certificate");
+    let was = before.at("certificate");
     if certificate.text() != was.text() {
         if subresource != "status" {
             certificate.forbidden("updates may not set certificate content");
@@ -118,7 +123,8 @@ fn signing_request_update(request: At<'_>, old: At<'_>, subresource: &str) {
 }
 
 pub fn trust_bundle(bundle: At<'_>, old: Option<At<'_>>) {
-    let (spec, name) = (bundle.at("spec"), bundle.at("metadata").at("name"));
+    let spec = bundle.at("spec");
+    let name = bundle.at("metadata").at("name");
     meta::create(bundle.at("metadata"), false, |_| Vec::new());
     name.each(signer::bundle_name(spec.at("signerName").text(), name.text()));
     if !spec.at("signerName").is_empty() {

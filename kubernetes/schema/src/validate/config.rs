@@ -27,7 +27,8 @@ fn keys(data: At<'_>) -> usize {
 
 pub fn config_map(map: At<'_>) {
     meta::create(map.at("metadata"), true, formats::dns_subdomain);
-    let (data, binary) = (map.at("data"), map.at("binaryData"));
+    let data = map.at("data");
+    let binary = map.at("binaryData");
     let mut size = 0;
     for (key, value) in data.entries() {
         for error in formats::config_key(key) {
@@ -79,7 +80,8 @@ pub fn secret(secret: At<'_>) {
         "kubernetes.io/dockercfg" => docker_config(data.key(".dockercfg")),
         "kubernetes.io/dockerconfigjson" => docker_config(data.key(".dockerconfigjson")),
         "kubernetes.io/basic-auth" => {
-            let (user, password) = (data.key("username"), data.key("password"));
+            let user = data.key("username");
+            let password = data.key("password");
             if !user.is_set() && !password.is_set() {
                 user.required("");
                 password.required("");

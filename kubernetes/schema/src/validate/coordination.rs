@@ -9,8 +9,9 @@ pub fn lease(lease: At<'_>, old: Option<At<'_>>) {
         None => meta::create(lease.at("metadata"), true, formats::dns_subdomain),
     }
     let spec = lease.at("spec");
-    let (seconds, strategy, holder) =
-        (spec.at("leaseDurationSeconds"), spec.at("strategy"), spec.at("preferredHolder"));
+    let seconds = spec.at("leaseDurationSeconds");
+    let strategy = spec.at("strategy");
+    let holder = spec.at("preferredHolder");
     if seconds.is_set() && seconds.int() <= 0 {
         seconds.invalid("must be greater than 0");
     }
@@ -40,7 +41,9 @@ pub fn lease_candidate(candidate: At<'_>, old: Option<At<'_>>) {
         let parts: Vec<u64> = plain.split('.').map(|part| part.parse().ok()).collect::<Option<Vec<u64>>>()?;
         (parts.len() == 3).then_some(parts)
     };
-    let (emulated, binary, strategy) = (spec.at("emulationVersion"), spec.at("binaryVersion"), spec.at("strategy"));
+    let emulated = spec.at("emulationVersion");
+    let binary = spec.at("binaryVersion");
+    let strategy = spec.at("strategy");
     if !emulated.is_empty() && number(emulated).is_none() {
         emulated.invalid("must be a valid semantic version");
     }

@@ -22,7 +22,8 @@ fn joined(at: At<'_>, errors: &Messages) {
 }
 
 pub fn definition(definition: At<'_>, old: Option<At<'_>>) {
-    let (metadata, spec) = (definition.at("metadata"), definition.at("spec"));
+    let metadata = definition.at("metadata");
+    let spec = definition.at("spec");
     let names = spec.at("names");
     match old {
         Some(old) => meta::generic_update(metadata, old.at("metadata")),
@@ -61,7 +62,10 @@ pub fn status(definition: At<'_>, old: At<'_>) {
 }
 
 fn spec<'a>(spec: At<'a>) {
-    let (group, scope, versions, names) = (spec.at("group"), spec.at("scope"), spec.at("versions"), spec.at("names"));
+    let group = spec.at("group");
+    let scope = spec.at("scope");
+    let versions = spec.at("versions");
+    let names = spec.at("names");
     if group.require() {
         let errors = formats::dns_subdomain(group.text());
         joined(group, &errors);
@@ -262,7 +266,8 @@ fn scale(scale: At<'_>) {
 }
 
 fn column(column: At<'_>) {
-    let (kind, format) = (column.at("type"), column.at("format"));
+    let kind = column.at("type");
+    let format = column.at("format");
     column.at("name").require();
     let types = format!("must be one of {}", COLUMN_TYPES.join(","));
     if kind.is_empty() {
@@ -308,7 +313,8 @@ fn selectable(list: At<'_>, schema: At<'_>) {
 
 fn resource_names(names: At<'_>) {
     const MIXED: &str = "may have mixed case, but should otherwise match: ";
-    let (kind, list) = (names.at("kind"), names.at("listKind"));
+    let kind = names.at("kind");
+    let list = names.at("listKind");
     for name in [names.at("plural"), names.at("singular")].into_iter().filter(|name| !name.is_empty()) {
         joined(name, &formats::dns1035_label(name.text()));
     }
@@ -329,7 +335,8 @@ fn conversion(conversion: At<'_>) {
     if !conversion.is_set() {
         return;
     }
-    let (strategy, hook) = (conversion.at("strategy"), conversion.at("webhook"));
+    let strategy = conversion.at("strategy");
+    let hook = conversion.at("webhook");
     // Errors use the field paths of upstream's internal type.
     let client = hook.at("clientConfig").under(conversion, "webhookClientConfig");
     let versions = hook.at("conversionReviewVersions").under(conversion, "conversionReviewVersions");

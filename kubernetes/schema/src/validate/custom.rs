@@ -77,7 +77,8 @@ impl CustomType {
     /// Returns all validation errors of an object that is about to be stored, except those of CEL rules.
     pub fn validate(&self, new: &Object, old: Option<&Object>, subresource: &str) -> Vec<Cause> {
         let report = Report::default();
-        let (at, before) = (report.root(new), old.map(|old| report.root(old)));
+        let at = report.root(new);
+        let before = old.map(|old| report.root(old));
         let common = || meta::generic_create(at.at("metadata"), self.is_namespaced, formats::path_segment);
         if let Some(before) = before {
             common();

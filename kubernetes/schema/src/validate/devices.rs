@@ -92,7 +92,8 @@ fn devices(devices: At<'_>) {
     distinct(requests, REQUESTS_MAX, |request| request.at("name"), request);
     each(devices.at("constraints"), 32, |constraint| {
         distinct(constraint.at("requests"), REQUESTS_MAX, |name| name, |name| request_reference(name, requests));
-        let (same, distinct) = (constraint.at("matchAttribute"), constraint.at("distinctAttribute"));
+        let same = constraint.at("matchAttribute");
+        let distinct = constraint.at("distinctAttribute");
         if same.is_set() {
             full_name(same);
         } else if distinct.is_set() {
@@ -111,7 +112,8 @@ fn devices(devices: At<'_>) {
 
 fn request(request: At<'_>) {
     const ONE: &str = "exactly one of `exactly` or `firstAvailable` is required";
-    let (exactly, alternatives) = (request.at("exactly"), request.at("firstAvailable"));
+    let exactly = request.at("exactly");
+    let alternatives = request.at("firstAvailable");
     request.at("name").check_format(formats::dns_label);
     match (exactly.is_set(), !alternatives.is_empty()) {
         (false, false) => request.required(ONE),
@@ -131,7 +133,9 @@ fn request(request: At<'_>) {
 
 /// Validates the device class, selectors, count and tolerations of a request or subrequest.
 fn device_request(at: At<'_>) {
-    let (class, mode, count) = (at.at("deviceClassName"), at.at("allocationMode"), at.at("count"));
+    let class = at.at("deviceClassName");
+    let mode = at.at("allocationMode");
+    let count = at.at("count");
     if class.require() {
         class.check_format(formats::dns_subdomain);
     }
@@ -157,7 +161,9 @@ fn selector(selector: At<'_>) {
 }
 
 fn toleration(toleration: At<'_>) {
-    let (key, value, operator) = (toleration.at("key"), toleration.at("value"), toleration.at("operator"));
+    let key = toleration.at("key");
+    let value = toleration.at("value");
+    let operator = toleration.at("operator");
     if !key.is_empty() {
         meta::label_name(key);
     }
@@ -266,7 +272,8 @@ fn full_name(at: At<'_>) {
 
 /// Validates a device's `bindingConditions` and `bindingFailureConditions`.
 fn binding_conditions(device: At<'_>) {
-    let (ready, failed) = (device.at("bindingConditions"), device.at("bindingFailureConditions"));
+    let ready = device.at("bindingConditions");
+    let failed = device.at("bindingFailureConditions");
     for list in [ready, failed] {
         each(list, 4, meta::label_name);
     }

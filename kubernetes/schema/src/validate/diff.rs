@@ -31,7 +31,8 @@ struct Run {
 
 impl<'a> Texts<'a> {
     fn new(old: &'a str, new: &'a str) -> Self {
-        let (old, new): (Vec<&str>, Vec<&str>) = (old.lines().collect(), new.lines().collect());
+        let old: Vec<&str> = old.lines().collect();
+        let new: Vec<&str> = new.lines().collect();
         let mut indexes: HashMap<&str, Vec<usize>> = HashMap::new();
         for (at, line) in new.iter().enumerate() {
             indexes.entry(line).or_default().push(at);
@@ -66,7 +67,8 @@ impl<'a> Texts<'a> {
         while best.old > old.start && best.new > new.start && self.old[best.old - 1] == self.new[best.new - 1] {
             best = Run { old: best.old - 1, new: best.new - 1, len: best.len + 1 };
         }
-        let (old_rest, new_rest) = (&self.old[best.old + best.len..old.end], &self.new[best.new + best.len..new.end]);
+        let old_rest = &self.old[best.old + best.len..old.end];
+        let new_rest = &self.new[best.new + best.len..new.end];
         best.len += old_rest.iter().zip(new_rest).take_while(|(old, new)| old == new).count();
         best
     }
@@ -90,9 +92,12 @@ impl<'a> Texts<'a> {
         let mut runs = Vec::new();
         self.runs(0..self.old.len(), 0..self.new.len(), &mut runs);
         runs.push(Run { old: self.old.len(), new: self.new.len(), len: 0 });
-        let (mut steps, mut old_index, mut new_index) = (Vec::new(), 0, 0);
+        let mut steps = Vec::new();
+        let mut old_index = 0;
+        let mut new_index = 0;
         for run in runs {
-            let (old_len, new_len) = (run.old - old_index, run.new - new_index);
+            let old_len = run.old - old_index;
+            let new_len = run.new - new_index;
             match (old_len, new_len) {
                 (0, 0) => {}
                 (_, 0) => steps.push(DiffOp::Delete { old_index, old_len, new_index }),

@@ -6,7 +6,8 @@ use super::{internal, meta};
 
 pub fn disruption_budget(budget: At<'_>, old: Option<At<'_>>) {
     let spec = budget.at("spec");
-    let (min, max) = (spec.at("minAvailable"), spec.at("maxUnavailable"));
+    let min = spec.at("minAvailable");
+    let max = spec.at("maxUnavailable");
     if min.is_set() && max.is_set() {
         let rendered = internal::rendered(spec.value, "policy/v1.PodDisruptionBudgetSpec");
         spec.invalid_text(&rendered, "minAvailable and maxUnavailable cannot be both set");

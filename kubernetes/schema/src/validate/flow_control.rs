@@ -41,7 +41,9 @@ pub fn flow_schema(schema: At<'_>) {
 }
 
 fn rule(rule: At<'_>) {
-    let (subjects, resources, urls) = (rule.at("subjects"), rule.at("resourceRules"), rule.at("nonResourceRules"));
+    let subjects = rule.at("subjects");
+    let resources = rule.at("resourceRules");
+    let urls = rule.at("nonResourceRules");
     if subjects.is_empty() {
         subjects.required("subjects must contain at least one value");
     }
@@ -149,7 +151,9 @@ pub fn conditions(object: At<'_>) {
 pub fn priority_level(level: At<'_>) {
     meta::create(level.at("metadata"), false, formats::dns_subdomain);
     let spec = level.at("spec");
-    let (kind, limited, exempt) = (spec.at("type"), spec.at("limited"), spec.at("exempt"));
+    let kind = spec.at("type");
+    let limited = spec.at("limited");
+    let exempt = spec.at("exempt");
     if (level.at("metadata").at("name").text() == "exempt") != (kind.text() == "Exempt") {
         kind.invalid("must be 'Exempt' if and only if `name` is 'exempt'");
     }
@@ -208,7 +212,9 @@ fn limits(at: At<'_>) {
 }
 
 fn queues(at: At<'_>) {
-    let (length, queues, hand) = (at.at("queueLengthLimit"), at.at("queues"), at.at("handSize"));
+    let length = at.at("queueLengthLimit");
+    let queues = at.at("queues");
+    let hand = at.at("handSize");
     for amount in [length, queues] {
         if amount.int() <= 0 {
             amount.invalid_as(amount.int(), "must be positive");
@@ -225,7 +231,8 @@ fn queues(at: At<'_>) {
     }
     let bits: f64 = (0..hand.int()).map(|dealt| ((queues.int() - dealt) as f64).log2()).sum();
     if bits.ceil() > 60.0 {
-        let (deck, hand_size) = (queues.int(), hand.int());
+        let deck = queues.int();
+        let hand_size = hand.int();
         hand.invalid(&format!(
             "required entropy bits of deckSize {deck} and handSize {hand_size} should not be greater than 60"
         ));

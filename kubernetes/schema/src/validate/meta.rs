@@ -157,7 +157,9 @@ fn owner_references(at: At<'_>) {
     for owner in at.items() {
         // Upstream's field paths omit the index of the owner reference.
         let owner = at.with(owner.value);
-        let (api_version, kind, name) = (owner.at("apiVersion"), owner.at("kind"), owner.at("name"));
+        let api_version = owner.at("apiVersion");
+        let kind = owner.at("kind");
+        let name = owner.at("name");
         if api_version.text().rsplit('/').next().is_none_or(str::is_empty) {
             api_version.invalid("version must not be empty");
         }

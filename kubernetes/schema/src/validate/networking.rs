@@ -56,7 +56,9 @@ fn ip_blocks(spec: &Value) -> HashSet<&str> {
 }
 
 fn port(at: At<'_>) {
-    let (protocol, port, end) = (at.at("protocol"), at.at("port"), at.at("endPort"));
+    let protocol = at.at("protocol");
+    let port = at.at("port");
+    let end = at.at("endPort");
     if protocol.is_set() {
         protocol.one_of(&["TCP", "UDP", "SCTP"]);
     }
@@ -124,7 +126,9 @@ pub fn ingress(ingress: At<'_>, old: Option<At<'_>>) {
     }
     meta::create(ingress.at("metadata"), true, formats::dns_subdomain);
     let spec = ingress.at("spec");
-    let (rules, default, class) = (spec.at("rules"), spec.at("defaultBackend"), spec.at("ingressClassName"));
+    let rules = spec.at("rules");
+    let default = spec.at("defaultBackend");
+    let class = spec.at("ingressClassName");
     if rules.is_empty() && !default.is_set() {
         spec.invalid_as(rules.value.clone(), "either `defaultBackend` or `rules` must be specified");
     }
@@ -171,7 +175,8 @@ fn host(at: At<'_>) {
 }
 
 fn path(at: At<'_>) {
-    let (kind, path) = (at.at("pathType"), at.at("path"));
+    let kind = at.at("pathType");
+    let path = at.at("path");
     let text = path.text();
     match kind.text() {
         _ if !kind.is_set() => return kind.required("pathType must be specified"),
@@ -197,7 +202,8 @@ fn path(at: At<'_>) {
 }
 
 fn backend(at: At<'_>) {
-    let (resource, service) = (at.at("resource"), at.at("service"));
+    let resource = at.at("resource");
+    let service = at.at("service");
     match (resource.is_set(), service.is_set()) {
         (true, true) => return at.invalid_as("", "cannot set both resource and service backends"),
         (false, false) => return at.invalid_as("", "resource or service backend is required"),
@@ -207,7 +213,8 @@ fn backend(at: At<'_>) {
     if service.at("name").require() {
         service.at("name").check_format(formats::dns_label);
     }
-    let (name, number) = (service.at("port").at("name"), service.at("port").at("number"));
+    let name = service.at("port").at("name");
+    let number = service.at("port").at("number");
     match (!name.is_empty(), !number.is_empty()) {
         (true, true) => at.invalid_as("", "cannot set both port name & port number"),
         (true, false) => name.check_format(formats::port_name),
@@ -246,7 +253,8 @@ pub fn ingress_status(ingress: At<'_>, old: At<'_>) {
 }
 
 pub fn ingress_class(class: At<'_>, old: Option<At<'_>>) {
-    let (spec, controller) = (class.at("spec"), class.at("spec").at("controller"));
+    let spec = class.at("spec");
+    let controller = class.at("spec").at("controller");
     if let Some(old) = old {
         meta::update(class.at("metadata"), old.at("metadata"));
         controller.immutable_string(old.at("spec").at("controller"));
@@ -261,7 +269,8 @@ pub fn ingress_class(class: At<'_>, old: Option<At<'_>>) {
         return;
     }
     reference(parameters);
-    let (scope, namespace) = (parameters.at("scope"), parameters.at("namespace"));
+    let scope = parameters.at("scope");
+    let namespace = parameters.at("namespace");
     match scope.text() {
         _ if !scope.is_set() => scope.required(""),
         "Namespace" if !namespace.is_set() => namespace.required("`parameters.scope` is set to 'Namespace'"),

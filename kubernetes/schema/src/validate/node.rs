@@ -13,7 +13,9 @@ const TAINTS: &str = "scheduler.alpha.kubernetes.io/taints";
 fn taints(at: At<'_>) {
     let mut seen: HashSet<(&str, &str)> = HashSet::new();
     for taint in at.items() {
-        let (key, value, effect) = (taint.at("key"), taint.at("value"), taint.at("effect"));
+        let key = taint.at("key");
+        let value = taint.at("value");
+        let effect = taint.at("effect");
         meta::label_name(key);
         let errors = formats::label_value(value.text());
         if !errors.is_empty() {
@@ -50,7 +52,8 @@ fn status(node: At<'_>) {
 fn features(at: At<'_>) {
     let list: Vec<At<'_>> = at.items().collect();
     for (index, feature) in list.iter().enumerate() {
-        let (text, rendered) = (feature.text(), super::quote(feature.text()));
+        let text = feature.text();
+        let rendered = super::quote(feature.text());
         let is_name = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric());
         let is_ok = text.starts_with(|c: char| c.is_ascii_uppercase())
             && text.split('/').all(is_name)
@@ -71,7 +74,8 @@ fn features(at: At<'_>) {
 }
 
 pub fn create(node: At<'_>) {
-    let (metadata, spec) = (node.at("metadata"), node.at("spec"));
+    let metadata = node.at("metadata");
+    let spec = node.at("spec");
     meta::create(metadata, false, formats::dns_subdomain);
     annotations(metadata);
     taints(spec.at("taints").under(metadata, "taints"));
@@ -92,7 +96,9 @@ pub fn create(node: At<'_>) {
 }
 
 pub fn update(node: At<'_>, old: At<'_>) {
-    let (metadata, spec, before) = (node.at("metadata"), node.at("spec"), old.at("spec"));
+    let metadata = node.at("metadata");
+    let spec = node.at("spec");
+    let before = old.at("spec");
     meta::update(metadata, old.at("metadata"));
     annotations(metadata);
     status(node);

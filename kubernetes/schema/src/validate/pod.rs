@@ -47,7 +47,8 @@ pub fn create(pod: At<'_>) {
 
 /// Validates a pod's metadata and spec, on create and on update.
 fn metadata_and_spec(pod: At<'_>, options: &Options<'_>) {
-    let (metadata, spec_at) = (pod.at("metadata"), pod.at("spec"));
+    let metadata = pod.at("metadata");
+    let spec_at = pod.at("spec");
     meta::create(metadata, true, formats::dns_subdomain);
     annotations(metadata.at("annotations"), spec_at, options);
     spec(spec_at, Some(metadata), options);
@@ -202,7 +203,8 @@ fn resource_claims(at: At<'_>, metadata: Option<At<'_>>) {
             name.check_format(formats::dns_label);
             seen.insert(name.text());
         }
-        let (direct, template) = (claim.at("resourceClaimName"), claim.at("resourceClaimTemplateName"));
+        let direct = claim.at("resourceClaimName");
+        let template = claim.at("resourceClaimTemplateName");
         let rendered = || serde_json::json!({"Name": name.text(), "ResourceClaimName": direct.value, "ResourceClaimTemplateName": template.value});
         if direct.is_set() && template.is_set() {
             claim.invalid_as(
@@ -263,7 +265,8 @@ fn host_ports(spec: At<'_>, options: &Options<'_>) {
     }
     for container in spec.at("containers").items() {
         for port in container.at("ports").items() {
-            let (host, inside) = (port.at("hostPort"), port.at("containerPort"));
+            let host = port.at("hostPort");
+            let inside = port.at("containerPort");
             if (options.is_pod || host.int() != 0) && host.int() != inside.int() {
                 host.invalid_as(host.int(), "must match `containerPort` when `hostNetwork` is true");
             }
@@ -282,7 +285,8 @@ fn dns_config(spec: At<'_>) {
             return at.at("nameservers").required(detail);
         }
     }
-    let (servers, searches) = (at.at("nameservers"), at.at("searches"));
+    let servers = at.at("nameservers");
+    let searches = at.at("searches");
     if servers.len() > 3 {
         servers.invalid("must not have more than 3 nameservers");
     }

@@ -4,7 +4,8 @@ use super::at::At;
 use super::{formats, meta};
 
 pub fn priority_class(class: At<'_>, old: Option<At<'_>>) {
-    let (value, policy) = (class.at("value"), class.at("preemptionPolicy"));
+    let value = class.at("value");
+    let policy = class.at("preemptionPolicy");
     if let Some(old) = old {
         meta::update(class.at("metadata"), old.at("metadata"));
         if value.int() != old.at("value").int() {

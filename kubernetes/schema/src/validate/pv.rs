@@ -68,7 +68,8 @@ fn metadata_and_spec(volume: At<'_>, old: Option<&Value>) {
 /// Validates a PersistentVolume's spec, or one that is embedded in another object (`is_inline`).
 pub fn spec(at: At<'_>, name: &str, is_inline: bool, old: Option<&Value>) {
     const INLINE: &str = "may not be specified in the context of inline volumes";
-    let (capacity, affinity) = (at.at("capacity"), at.at("nodeAffinity"));
+    let capacity = at.at("capacity");
+    let affinity = at.at("nodeAffinity");
     if is_inline {
         for field in [at.at("claimRef"), capacity].into_iter().filter(|field| !field.is_empty()) {
             field.forbidden(INLINE);
@@ -120,8 +121,9 @@ pub fn spec(at: At<'_>, name: &str, is_inline: bool, old: Option<&Value>) {
     {
         reclaim.forbidden("may not be 'recycle' for a hostPath mount of '/'");
     }
-    let (class, mode, attributes) =
-        (at.at("storageClassName"), at.at("volumeMode"), at.at("volumeAttributesClassName"));
+    let class = at.at("storageClassName");
+    let mode = at.at("volumeMode");
+    let attributes = at.at("volumeAttributesClassName");
     if !class.is_empty() {
         if is_inline {
             class.forbidden(INLINE);
@@ -203,12 +205,14 @@ pub fn update(volume: At<'_>, old: At<'_>) {
     mount_options(volume);
     // Upstream reports these errors twice on update.
     metadata_and_spec(volume, Some(old.value));
-    let (new, before) = (volume.at("spec"), old.at("spec"));
+    let new = volume.at("spec");
+    let before = old.at("spec");
     let only_sources = |spec: &Value| {
         let sources = KINDS.iter().filter_map(|kind| Some(((*kind).to_owned(), spec.get(kind)?.clone())));
         Value::Object(sources.collect())
     };
-    let (mut source, old_source) = (only_sources(new.value), only_sources(before.value));
+    let mut source = only_sources(new.value);
+    let old_source = only_sources(before.value);
     // `controllerExpandSecretRef` may be added after creation.
     if before.at("csi").is_set()
         && !before.at("csi").at("controllerExpandSecretRef").is_set()

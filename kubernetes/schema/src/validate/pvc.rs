@@ -75,7 +75,8 @@ fn spec(at: At<'_>, options: Options) {
     if at.at("volumeMode").is_set() {
         at.at("volumeMode").one_of(&["Block", "Filesystem"]);
     }
-    let (source, reference) = (at.at("dataSource"), at.at("dataSourceRef"));
+    let source = at.at("dataSource");
+    let reference = at.at("dataSourceRef");
     for source in [source, reference].into_iter().filter(|source| source.is_set()) {
         data_source(source, options);
     }
@@ -111,15 +112,19 @@ fn data_source(at: At<'_>, options: Options) {
 pub fn update(claim: At<'_>, old: At<'_>) {
     meta::update(claim.at("metadata"), old.at("metadata"));
     metadata_and_spec(claim, Options::of(Some(old.value)));
-    let (new, before) = (claim.at("spec"), old.at("spec"));
-    let (mut rest, mut kept) = (new.value.clone(), before.value.clone());
+    let new = claim.at("spec");
+    let before = old.at("spec");
+    let mut rest = new.value.clone();
+    let mut kept = before.value.clone();
     let reset_field = super::pod::reset_field;
     if before.at("volumeName").is_empty() {
         reset_field(&mut kept, new.value, "volumeName");
     }
     let class = |object: At<'_>| object.value.annotation(CLASS).map(str::to_owned);
-    let (old_class, new_class) = (class(old), class(claim));
-    let (was, is) = (before.at("storageClassName"), new.at("storageClassName"));
+    let old_class = class(old);
+    let new_class = class(claim);
+    let was = before.at("storageClassName");
+    let is = new.at("storageClassName");
     let is_moved = old_class.is_some()
         && !was.is_set()
         && is.value.as_str() == old_class.as_deref()
@@ -146,7 +151,8 @@ pub fn update(claim: At<'_>, old: At<'_>) {
         let difference = internal::difference(&kept, &rest, "core/v1.PersistentVolumeClaimSpec");
         new.forbidden(&format!("spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims\n{difference}"));
     }
-    let (new_size, old_size) = (quantity(&size(new.value)), quantity(&size(before.value)));
+    let new_size = quantity(&size(new.value));
+    let old_size = quantity(&size(before.value));
     let capacity = old.at("status").at("capacity").at("storage").quantity();
     if new_size < old_size && new_size <= capacity {
         let field_path = new.at("resources").at("requests").at("storage");

@@ -90,7 +90,9 @@ fn spec(at: At<'_>) {
     for requirement in list.items() {
         // Upstream's field paths omit the index of the requirement.
         let part = |name: &'static str| requirement.at(name).under(list, name);
-        let (scope, operator, values) = (part("scopeName"), part("operator"), part("values"));
+        let scope = part("scopeName");
+        let operator = part("operator");
+        let values = part("values");
         if !SCOPES.contains(&scope.text()) {
             scope.invalid("unsupported scope");
         }
@@ -149,8 +151,11 @@ fn limits(limit: At<'_>, kind: &str) {
             }
         }
     };
-    let (min, max, ratio) = (limit.at("min"), limit.at("max"), limit.at("maxLimitRequestRatio"));
-    let (default, request) = (limit.at("default"), limit.at("defaultRequest"));
+    let min = limit.at("min");
+    let max = limit.at("max");
+    let ratio = limit.at("maxLimitRequestRatio");
+    let default = limit.at("default");
+    let request = limit.at("defaultRequest");
     check(max);
     check(min);
     if kind == "Pod" {
@@ -182,7 +187,9 @@ fn compare(name: &str, limit: At<'_>, is_pod: bool) {
         let at = limit.at(kind).entry(name)?.1;
         Some((at, super::at::quantity(value), value.as_str().unwrap_or("")))
     };
-    let (min, max, ratio) = (of("min"), of("max"), of("maxLimitRequestRatio"));
+    let min = of("min");
+    let max = of("max");
+    let ratio = of("maxLimitRequestRatio");
     let (default, request) = if is_pod { (None, None) } else { (of("default"), of("defaultRequest")) };
     // If `more` exceeds `less`, this reports an error at `field_path` with the value `rendered`.
     let check = |more: Amount<'_>, less: Amount<'_>, field_path: Amount<'_>, rendered: Amount<'_>, texts: [&str; 2]| {
@@ -214,7 +221,8 @@ fn compare(name: &str, limit: At<'_>, is_pod: bool) {
         && !resources::is_overcommit_allowed(name)
         && default.1 != request.1
     {
-        let (limit, wanted) = (default.2, request.2);
+        let limit = default.2;
+        let wanted = request.2;
         request.0.invalid(&format!("default value {limit} must equal to defaultRequest value {wanted} in {name}"));
     }
 }

@@ -134,8 +134,10 @@ pub struct Options {
 
 pub fn requirements(at: At<'_>, is_pod_level: bool, claims: &BTreeSet<&str>, options: Options) {
     let name = if is_pod_level { pod_resource_name } else { container_resource_name };
-    let (limits, requests) = (at.at("limits"), at.at("requests"));
-    let (mut has_compute, mut has_huge_pages) = (false, false);
+    let limits = at.at("limits");
+    let requests = at.at("requests");
+    let mut has_compute = false;
+    let mut has_huge_pages = false;
     let mut note = |resource: &str, amount: At<'_>| {
         if is_huge_page(resource) {
             has_huge_pages = true;
@@ -156,7 +158,8 @@ pub fn requirements(at: At<'_>, is_pod_level: bool, claims: &BTreeSet<&str>, opt
         quantity_value(request, resource);
         match limits.value.get(resource) {
             Some(limit) => {
-                let (requested, max) = (request.quantity(), quantity(limit));
+                let requested = request.quantity();
+                let max = quantity(limit);
                 let max_text = limit.as_str().unwrap_or("");
                 if requested != max && !is_overcommit_allowed(resource) {
                     requests.invalid_as(request.text(), &format!("must be equal to {resource} limit of {max_text}"));
@@ -189,7 +192,8 @@ fn resource_claims(at: At<'_>, pod_claims: &BTreeSet<&str>) {
     // How many entries name one request of each claim.
     let mut partial: HashMap<&str, usize> = HashMap::new();
     for claim in at.items() {
-        let (name, request) = (claim.at("name").text(), claim.at("request"));
+        let name = claim.at("name").text();
+        let request = claim.at("request");
         if name.is_empty() {
             claim.required("");
             continue;
@@ -227,7 +231,8 @@ pub fn container_total(spec: &Value, kind: &str, resource: &str) -> Quantity {
     };
     let zero = Quantity::new(0, crate::Format::Decimal);
     let containers = |name: &str| spec.get(name).and_then(Value::as_array).into_iter().flatten();
-    let (mut sidecars, mut peak) = (zero, zero);
+    let mut sidecars = zero;
+    let mut peak = zero;
     for container in containers("initContainers") {
         let amount = of(container).unwrap_or(zero);
         if container["restartPolicy"] == "Always" {

@@ -23,12 +23,16 @@ fn is_headless(service: &Value) -> bool {
 }
 
 fn annotations_and_spec(service: At<'_>, old: Option<&Value>) {
-    let (annotations, spec) = (service.at("metadata").at("annotations"), service.at("spec"));
-    let (hints, mode) = (annotations.key(HINTS), annotations.key(TOPOLOGY));
+    let annotations = service.at("metadata").at("annotations");
+    let spec = service.at("spec");
+    let hints = annotations.key(HINTS);
+    let mode = annotations.key(TOPOLOGY);
     if hints.is_set() && mode.is_set() && hints.text() != mode.text() {
         mode.invalid(&format!("must match annotations[{HINTS}] when both are specified"));
     }
-    let (kind, addresses, ports) = (spec.at("type").text(), spec.at("clusterIPs"), spec.at("ports"));
+    let kind = spec.at("type").text();
+    let addresses = spec.at("clusterIPs");
+    let ports = spec.at("ports");
     let is_headless = is_headless(service.value);
     if ports.is_empty() && !is_headless && kind != "ExternalName" {
         ports.required("");
@@ -118,7 +122,8 @@ fn service_ports(ports: At<'_>) {
 fn unique_ports(ports: At<'_>) {
     let mut seen: HashSet<(&str, i64)> = HashSet::new();
     for port in ports.items() {
-        let (protocol, number) = (port.at("protocol").text(), port.at("nodePort"));
+        let protocol = port.at("protocol").text();
+        let number = port.at("nodePort");
         if number.is_empty() {
             continue;
         }
@@ -141,7 +146,8 @@ fn unique_ports(ports: At<'_>) {
 }
 
 fn affinity(spec: At<'_>) {
-    let (affinity, config) = (spec.at("sessionAffinity"), spec.at("sessionAffinityConfig"));
+    let affinity = spec.at("sessionAffinity");
+    let config = spec.at("sessionAffinityConfig");
     if affinity.require() {
         affinity.one_of(&["ClientIP", "None"]);
     }
@@ -167,7 +173,8 @@ pub fn cluster_ips(service: At<'_>, old: Option<&Value>) {
     if spec.at("type").text() == "ExternalName" {
         return;
     }
-    let (single, addresses) = (spec.at("clusterIP"), spec.at("clusterIPs"));
+    let single = spec.at("clusterIP");
+    let addresses = spec.at("clusterIPs");
     if single.is_empty() {
         if !addresses.is_empty() {
             addresses.invalid("must be empty when `clusterIP` is not specified");
@@ -255,7 +262,8 @@ fn needs_health_check(spec: &Value) -> bool {
 
 fn traffic(spec: At<'_>) {
     let kind = spec.at("type").text();
-    let (external, check) = (spec.at("externalTrafficPolicy"), spec.at("healthCheckNodePort"));
+    let external = spec.at("externalTrafficPolicy");
+    let check = spec.at("healthCheckNodePort");
     let is_reachable =
         matches!(kind, "LoadBalancer" | "NodePort") || (kind == "ClusterIP" && !spec.at("externalIPs").is_empty());
     if !is_reachable {
@@ -285,7 +293,8 @@ fn traffic(spec: At<'_>) {
 
 pub fn update(service: At<'_>, old: At<'_>) {
     meta::update(service.at("metadata"), old.at("metadata"));
-    let (spec, before) = (service.at("spec"), old.at("spec"));
+    let spec = service.at("spec");
+    let before = old.at("spec");
     let kinds = [spec.at("type").text(), before.at("type").text()];
     let headless = [is_headless(service.value), is_headless(old.value)];
     if !kinds.contains(&"ExternalName") {
@@ -320,7 +329,8 @@ pub fn update(service: At<'_>, old: At<'_>) {
 const SET_ONCE: &str = "may not change once set";
 
 fn cluster_ips_update(spec: At<'_>, before: At<'_>) {
-    let (new, old) = (spec.at("clusterIPs"), before.at("clusterIPs"));
+    let new = spec.at("clusterIPs");
+    let old = before.at("clusterIPs");
     let all = if new.is_set() { new.value.clone() } else { Value::Null };
     if new.len() == old.len() {
         for (new, old) in new.items().zip(old.items()).filter(|(new, old)| new.text() != old.text()) {
@@ -341,8 +351,10 @@ fn cluster_ips_update(spec: At<'_>, before: At<'_>) {
 }
 
 fn ip_families_update(spec: At<'_>, before: At<'_>) {
-    let (new, old) = (spec.at("ipFamilies"), before.at("ipFamilies"));
-    let (first, addresses) = (new.item(0), spec.at("clusterIPs"));
+    let new = spec.at("ipFamilies");
+    let old = before.at("ipFamilies");
+    let first = new.item(0);
+    let addresses = spec.at("clusterIPs");
     if new.len() == old.len() {
         for _ in new.texts().zip(old.texts()).filter(|(new, old)| new != old) {
             first.invalid_as(new.value.clone(), SET_ONCE);
@@ -374,7 +386,9 @@ fn load_balancer(at: At<'_>, before: At<'_>, kind: &str) {
     }
     let old = before.at("ingress").texts_of("ip");
     for item in list.items() {
-        let (address, mode, name) = (item.at("ip"), item.at("ipMode"), item.at("hostname"));
+        let address = item.at("ip");
+        let mode = item.at("ipMode");
+        let name = item.at("hostname");
         if !address.is_empty() {
             ip::legacy_address(address, &old);
         }

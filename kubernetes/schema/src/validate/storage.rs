@@ -53,7 +53,8 @@ pub fn class(class: At<'_>, old: Option<At<'_>>) {
     }
     provisioner(class.at("provisioner"));
     parameters(class.at("parameters"), true);
-    let (reclaim, binding) = (class.at("reclaimPolicy"), class.at("volumeBindingMode"));
+    let reclaim = class.at("reclaimPolicy");
+    let binding = class.at("volumeBindingMode");
     if !reclaim.is_empty() {
         reclaim.one_of(&["Delete", "Retain"]);
     }
@@ -69,7 +70,8 @@ pub fn class(class: At<'_>, old: Option<At<'_>>) {
     for term in topologies.items() {
         let mut keys = Term::new();
         for requirement in term.at("matchLabelExpressions").items() {
-            let (key, values) = (requirement.at("key"), requirement.at("values"));
+            let key = requirement.at("key");
+            let values = requirement.at("values");
             values.require();
             let mut seen: HashSet<&str> = HashSet::new();
             for value in values.items() {
@@ -106,10 +108,12 @@ pub fn attributes_class(class: At<'_>, old: Option<At<'_>>) {
 
 pub fn attachment(attachment: At<'_>, old: Option<At<'_>>) {
     meta::create(attachment.at("metadata"), false, formats::dns_subdomain);
-    let (spec, status) = (attachment.at("spec"), attachment.at("status"));
+    let spec = attachment.at("spec");
+    let status = attachment.at("status");
     pod::driver_name(spec.at("attacher"));
     let source = spec.at("source");
-    let (inline, name) = (source.at("inlineVolumeSpec"), source.at("persistentVolumeName"));
+    let inline = source.at("inlineVolumeSpec");
+    let name = source.at("persistentVolumeName");
     const ONE: &str = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
     match (inline.is_set(), name.is_set()) {
         (false, false) => source.required(ONE),
@@ -147,7 +151,8 @@ pub fn csi_node(node: At<'_>, old: Option<At<'_>>) {
     let mut names: HashSet<&str> = HashSet::new();
     let drivers = node.at("spec").at("drivers");
     for driver in drivers.items() {
-        let (name, id) = (driver.at("name"), driver.at("nodeID"));
+        let name = driver.at("name");
+        let id = driver.at("nodeID");
         pod::driver_name(name);
         id.require();
         if id.len() > 256 {
@@ -200,7 +205,8 @@ pub fn csi_driver(driver: At<'_>, old: Option<At<'_>>) {
     let requests = spec.at("tokenRequests");
     let mut audiences: HashSet<&str> = HashSet::new();
     for request in requests.items() {
-        let (audience, seconds) = (request.at("audience"), request.at("expirationSeconds"));
+        let audience = request.at("audience");
+        let seconds = request.at("expirationSeconds");
         if !audiences.insert(audience.text()) {
             audience.duplicate();
             continue;

@@ -6,7 +6,8 @@ use super::{formats, internal, meta};
 pub fn storage_migration(migration: At<'_>, old: Option<At<'_>>) {
     meta::create(migration.at("metadata"), false, formats::dns_subdomain);
     let resource = migration.at("spec").at("resource");
-    let (name, group) = (resource.at("resource"), resource.at("group"));
+    let name = resource.at("resource");
+    let group = resource.at("group");
     let errors = formats::dns1035_label(name.text());
     if name.is_empty() {
         name.required("resource is required to be set");

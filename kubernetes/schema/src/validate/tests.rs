@@ -21,7 +21,8 @@ fn cpu_time(work: impl FnOnce()) -> Duration {
 
 /// Sixteen times the items may take three times as long for each. Quadratic work takes up to sixteen times.
 fn assert_linear(name: &str, cost: impl Fn(usize) -> Duration) {
-    let (small, large) = (cost(400).min(cost(400)), cost(16 * 400));
+    let small = cost(400).min(cost(400));
+    let large = cost(16 * 400);
     assert!(large < 3 * 16 * small, "{name}: {small:?} and {large:?}");
 }
 
@@ -153,6 +154,7 @@ fn interrupted_work_fails() {
 #[cfg(debug_assertions)]
 #[should_panic(expected = "core/v1.Container has no field \"imag\"")]
 fn a_misspelt_field_is_rejected_even_in_an_absent_object() {
-    let (shape, report) = (crate::Shape::Struct(builtin("core/v1.Pod").unwrap()), super::Report::default());
+    let shape = crate::Shape::Struct(builtin("core/v1.Pod").unwrap());
+    let report = super::Report::default();
     report.typed_root(&Value::Null, Some(&shape)).at("spec").at("containers").item(0).at("imag");
 }

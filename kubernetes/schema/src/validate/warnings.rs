@@ -129,7 +129,8 @@ impl Warnings {
 impl Change<'_> {
     /// Returns the warnings for the response. The object must have passed validation.
     pub fn warnings(&self) -> Vec<String> {
-        let (shape, report) = (self.shape(), Report::default());
+        let shape = self.shape();
+        let report = Report::default();
         let new = report.typed_root(self.new, shape.as_ref());
         let old = self.old.map(|old| report.typed_root(old, shape.as_ref()));
         let mut warnings = Warnings::default();
@@ -256,7 +257,8 @@ impl Change<'_> {
                 }
             }
             ("csidrivers", _) => {
-                let (tokens, hidden) = (spec.at("tokenRequests"), spec.at("serviceAccountTokenInSecrets"));
+                let tokens = spec.at("tokenRequests");
+                let hidden = spec.at("serviceAccountTokenInSecrets");
                 let is_kept = old.is_some_and(|old| old.at("spec").at("tokenRequests").value == tokens.value);
                 if !tokens.is_empty() && !hidden.is_set() && !is_kept {
                     warnings.push("spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true to prevent possible logging of tokens in volume attributes");
@@ -305,7 +307,8 @@ fn service(warnings: &mut Warnings, service: At<'_>) {
     if !is_headless {
         spec.at("clusterIPs").items().for_each(|address| warnings.address(address));
     }
-    let (balancer, external) = (spec.at("loadBalancerIP"), spec.at("externalIPs"));
+    let balancer = spec.at("loadBalancerIP");
+    let external = spec.at("externalIPs");
     if is_headless {
         if !balancer.is_empty() {
             warnings.push("spec.loadBalancerIP is ignored for headless services");
@@ -355,7 +358,8 @@ fn lost_ports(warnings: &mut Warnings, service: At<'_>) {
 }
 
 fn volume(warnings: &mut Warnings, volume: At<'_>) {
-    let (spec, annotations) = (volume.at("spec"), volume.at("metadata").at("annotations"));
+    let spec = volume.at("spec");
+    let annotations = volume.at("metadata").at("annotations");
     const OLD: [(&str, &str); 2] = [
         (STORAGE_CLASS, "deprecated since v1.8; use \"storageClassName\" attribute instead"),
         ("volume.beta.kubernetes.io/mount-options", "deprecated since v1.31; use \"mountOptions\" attribute instead"),
@@ -376,7 +380,8 @@ fn volume(warnings: &mut Warnings, volume: At<'_>) {
 
 fn quota(warnings: &mut Warnings, hard: At<'_>) {
     for name in ["cpu", "memory", "ephemeral-storage"] {
-        let (request_name, limit_name) = (format!("requests.{name}"), format!("limits.{name}"));
+        let request_name = format!("requests.{name}");
+        let limit_name = format!("limits.{name}");
         let has = |name: &str| hard.value.get(name).is_some();
         let request_name =
             if has(&request_name) || name == "ephemeral-storage" { request_name } else { name.to_owned() };
@@ -384,7 +389,8 @@ fn quota(warnings: &mut Warnings, hard: At<'_>) {
             continue;
         }
         let amount = |name: &str| super::at::quantity(&hard.value[name]);
-        let (request, limit) = (amount(&request_name), amount(&limit_name));
+        let request = amount(&request_name);
+        let limit = amount(&limit_name);
         if request > limit {
             warnings
                 .push(format!("ResourceQuota {request_name} ({request}) should be less than {limit_name} ({limit})"));
@@ -468,7 +474,8 @@ mod tests {
 
     #[test]
     fn a_port_that_an_apply_has_lost_gets_a_warning() {
-        let (tcp, udp) = (json!({"port": 53, "protocol": "TCP"}), json!({"port": 53, "protocol": "UDP"}));
+        let tcp = json!({"port": 53, "protocol": "TCP"});
+        let udp = json!({"port": 53, "protocol": "UDP"});
         let after = |applied: Value, ports: Value| {
             let applied = json!({"spec": {"ports": applied}}).to_string();
             let metadata = json!({"annotations": {"kubectl.kubernetes.io/last-applied-configuration": applied}});

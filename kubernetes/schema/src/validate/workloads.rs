@@ -37,8 +37,8 @@ fn is_empty_selector(selector: At<'_>) -> bool {
 
 /// Requires `restartPolicy: Always` and forbids `activeDeadlineSeconds`.
 fn long_running_template(template: At<'_>, kind: &str) {
-    let (restart, deadline) =
-        (template.at("spec").at("restartPolicy"), template.at("spec").at("activeDeadlineSeconds"));
+    let restart = template.at("spec").at("restartPolicy");
+    let deadline = template.at("spec").at("activeDeadlineSeconds");
     if restart.text() != "Always" {
         restart.unsupported(&["Always"]);
     }
@@ -48,7 +48,8 @@ fn long_running_template(template: At<'_>, kind: &str) {
 }
 
 fn not_decremented(new: At<'_>, old: At<'_>) {
-    let (new, old) = (new.at("status").at("collisionCount"), old.at("status").at("collisionCount"));
+    let new = new.at("status").at("collisionCount");
+    let old = old.at("status").at("collisionCount");
     if old.is_set() && new.int() < old.int() {
         new.invalid_as(new.int(), "cannot be decremented");
     }
@@ -70,7 +71,8 @@ pub fn deployment(deployment: At<'_>, old: Option<At<'_>>) {
     let spec = deployment.at("spec");
     metadata(deployment, old, formats::dns_subdomain);
     replicated_spec(spec, old, "deployment");
-    let (strategy, rolling) = (spec.at("strategy"), spec.at("strategy").at("rollingUpdate"));
+    let strategy = spec.at("strategy");
+    let rolling = spec.at("strategy").at("rollingUpdate");
     match strategy.at("type").text() {
         "Recreate" => {
             if rolling.is_set() {
@@ -79,7 +81,8 @@ pub fn deployment(deployment: At<'_>, old: Option<At<'_>>) {
         }
         "RollingUpdate" if !rolling.is_set() => rolling.required("this should be defaulted and never be nil"),
         "RollingUpdate" => {
-            let (unavailable, surge) = (rolling.at("maxUnavailable"), rolling.at("maxSurge"));
+            let unavailable = rolling.at("maxUnavailable");
+            let surge = rolling.at("maxSurge");
             int_or_percent(unavailable);
             int_or_percent(surge);
             if is_zero(unavailable) && is_zero(surge) {
@@ -122,7 +125,8 @@ fn replicated_spec(spec: At<'_>, old: Option<At<'_>>, kind: &str) {
     if kind == "replicaset" {
         spec.at("minReadySeconds").not_negative();
     }
-    let (selector, template) = (spec.at("selector"), spec.at("template"));
+    let selector = spec.at("selector");
+    let template = spec.at("template");
     if selector.is_set() {
         meta::label_selector(selector, meta::Options::default());
         if is_empty_selector(selector) {
@@ -354,7 +358,8 @@ pub fn stateful_set_status(set: At<'_>, old: At<'_>) {
 pub fn daemon_set(set: At<'_>, old: Option<At<'_>>) {
     metadata(set, old, formats::dns_subdomain);
     immutable_selector(set.at("spec"), old);
-    let (spec, selector) = (set.at("spec"), set.at("spec").at("selector"));
+    let spec = set.at("spec");
+    let selector = set.at("spec").at("selector");
     meta::label_selector(selector, meta::Options::default());
     let template = spec.at("template");
     if let Ok(found) = LabelSelector::from_object(selector.value) {
@@ -369,12 +374,14 @@ pub fn daemon_set(set: At<'_>, old: Option<At<'_>>) {
     pod::template(template, old.map(|old| old.at("spec").at("template").value));
     long_running_template(template, "DaemonSet");
     spec.at("minReadySeconds").not_negative();
-    let (strategy, rolling) = (spec.at("updateStrategy"), spec.at("updateStrategy").at("rollingUpdate"));
+    let strategy = spec.at("updateStrategy");
+    let rolling = spec.at("updateStrategy").at("rollingUpdate");
     match strategy.at("type").text() {
         "OnDelete" => {}
         "RollingUpdate" if !rolling.is_set() => rolling.required(""),
         "RollingUpdate" => {
-            let (unavailable, surge) = (rolling.at("maxUnavailable"), rolling.at("maxSurge"));
+            let unavailable = rolling.at("maxUnavailable");
+            let surge = rolling.at("maxSurge");
             for at in [unavailable, surge] {
                 int_or_percent(at);
             }

@@ -121,7 +121,9 @@ fn cpu_seconds() -> f64 {
 }
 
 pub async fn run(world: &'static World, case: &Case) -> Report {
-    let (began, mut codes, mut failures) = (cpu_seconds(), Vec::new(), world.failure.subscribe());
+    let began = cpu_seconds();
+    let mut codes = Vec::new();
+    let mut failures = world.failure.subscribe();
     let writes_max = world.trace.lock().writes + WRITES_MAX;
     tokio::select! {
         biased;
@@ -214,7 +216,8 @@ async fn read_back(user: &User, case: &Case, written: &Object, before: i64) -> R
     // A write that changes nothing has no event.
     if version.parse::<i64>()? > before {
         let path = format!("{selected}&watch=true&resourceVersion={}", version.parse::<i64>()? - 1);
-        let (mut events, mut line) = (user.open("GET", &path, JSON, Vec::new()).await?.into_body(), Vec::new());
+        let mut events = user.open("GET", &path, JSON, Vec::new()).await?.into_body();
+        let mut line = Vec::new();
         while !line.contains(&b'\n') {
             let frame = timeout(TIMEOUT, events.frame()).await.ok().flatten().context("a watch lacks the object")?;
             line.extend_from_slice(&frame.map_err(anyhow::Error::from_boxed)?.into_data().unwrap_or_default());

@@ -90,14 +90,17 @@ pub fn run(options: &Options) -> Result<bool> {
         });
         child?.wait(|failure| Report { failure: Some(failure), ..Report::default() })
     };
-    let (mut codes, mut failed) = (BTreeMap::<u16, usize>::new(), 0);
+    let mut codes = BTreeMap::<u16, usize>::new();
+    let mut failed = 0;
     for seed in options.seeds() {
         let size = options.size_for(seed);
         let mut report = run(seed, size.div_ceil(10))?;
         if let Some(field) = report.stretched.take().filter(|_| report.failure.is_none()) {
-            let (small, mut large) = (report, run(seed, size)?);
+            let small = report;
+            let mut large = run(seed, size)?;
             if large.cpu_seconds > small.cpu_seconds * GROWTH_MAX {
-                let (small, large_seconds) = (small.cpu_seconds, large.cpu_seconds);
+                let small = small.cpu_seconds;
+                let large_seconds = large.cpu_seconds;
                 large
                     .failure
                     .get_or_insert(format!("ten times the size costs {large_seconds:.2} s, from {small:.2} s"));
@@ -122,7 +125,8 @@ pub fn run(options: &Options) -> Result<bool> {
 }
 
 fn print(options: &Options, settings: &Settings) -> Result<()> {
-    let (mut out, mut existing) = (std::io::stdout().lock(), std::collections::VecDeque::new());
+    let mut out = std::io::stdout().lock();
+    let mut existing = std::collections::VecDeque::new();
     for seed in options.seeds() {
         let case = Case::new(settings, seed, options.size_for(seed));
         let mut created = vec![case.path];

@@ -74,7 +74,8 @@ fn check_reclaim(volume: &Object, objects: &Objects) -> Result<()> {
 }
 
 fn check_pod_write(change: &Change, author: &Author, objects: &Objects, history: &History) -> Result<()> {
-    let (pod, node) = (change.object(), change.object().text("/spec/nodeName"));
+    let pod = change.object();
+    let node = change.object().text("/spec/nodeName");
     match (&*author.name, &change.old) {
         // This pod removes the data of a local-path volume.
         ("persistent-volume-binder", None) => {
@@ -95,7 +96,8 @@ fn check_taint_eviction(pod: &Object, history: &History) -> Result<()> {
     let taints = history.tainted_at.iter().filter(|((node, _), _)| node == pod.text("/spec/nodeName"));
     let mut ends = taints.filter_map(|((_, key), since)| {
         let covers = |toleration: &&Object| {
-            let (own, effect) = (toleration.text("/key"), toleration.text("/effect"));
+            let own = toleration.text("/key");
+            let effect = toleration.text("/effect");
             // The time of a node that is not ready runs on when it becomes unreachable.
             let is_key = own.is_empty()
                 || own == key

@@ -57,7 +57,8 @@ fn merged(object: Object) -> Result<Object> {
 
 /// The path of an object's collection, or with `name` of the object. The plural of a custom kind adds an `s`.
 fn path(object: &Object, name: &str) -> String {
-    let (api_version, kind) = (object.text("/apiVersion"), object.text("/kind"));
+    let api_version = object.text("/apiVersion");
+    let kind = object.text("/kind");
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let built_in = schema::resource_of_kind(group, version, kind);
     let resource = Resource {
@@ -122,7 +123,8 @@ impl Player {
     }
 
     async fn run(&mut self, mut step: Object) -> Result<()> {
-        let (world, client) = (self.world, &self.client);
+        let world = self.world;
+        let client = &self.client;
         // The variables in repeated steps get their values when each of them runs.
         if step.get("repeat").is_none() {
             pattern::substitute(&mut step, &self.remembered, &world.objects.lock())?;
@@ -133,8 +135,8 @@ impl Player {
                 create(&link::client(world, &node, USER, &CancellationToken::new()), &object).await?;
             }
             Step::Patch { of, subresource, with } => {
-                let (patch, suffix) =
-                    (Patch::Merge(with), subresource.map(|name| format!("/{name}")).unwrap_or_default());
+                let patch = Patch::Merge(with);
+                let suffix = subresource.map(|name| format!("/{name}")).unwrap_or_default();
                 for object in self.select(&of)? {
                     let path = path(&object, object.name()) + &suffix;
                     insist(|| client.patch_bytes(path.clone(), &patch), Error::is_not_found).await?;
@@ -155,7 +157,8 @@ impl Player {
             }
             Step::Delete { of, options } => {
                 for object in self.select(&of)? {
-                    let (path, mut options) = (path(&object, object.name()), options.clone().unwrap_or_default());
+                    let path = path(&object, object.name());
+                    let mut options = options.clone().unwrap_or_default();
                     options["preconditions"] = json!({"uid": object.uid()});
                     let is_gone = |error: &Error| error.is_not_found() || error.is_conflict();
                     insist(|| client.ask(Method::DELETE, &path, Some(&options)), is_gone).await?;
@@ -187,9 +190,11 @@ impl Player {
             Step::Refuse(refusal) => world.requests.lock().refusals.push(refusal),
             Step::Allow => world.requests.lock().refusals.clear(),
             Step::Requests { matching, count, at_least, at_most } => {
-                let (requests, bounds) = (world.requests.lock(), Bounds::new(count, at_least, at_most));
+                let requests = world.requests.lock();
+                let bounds = Bounds::new(count, at_least, at_most);
                 let found = requests.matching(&matching);
-                let (number, shown) = (found.len(), found[..found.len().min(5)].join("\n  "));
+                let number = found.len();
+                let shown = found[..found.len().min(5)].join("\n  ");
                 ensure!(
                     self.has_faults || bounds.contains(number),
                     "{number} requests are {matching}, not {bounds}\n  {shown}"

@@ -88,7 +88,9 @@ impl Host {
         *self.running.lock() = Some(Running { unshare, init, cgroups: std::mem::ManuallyDrop::new(cgroups) });
 
         // The MAC address is fixed, so that the neighbours' ARP entries stay valid across reboots.
-        let (name, number, address) = (&self.name, self.number, self.address());
+        let name = &self.name;
+        let number = self.number;
+        let address = self.address();
         shell(&format!(
             "ip link add name {name} type veth peer name eth0 address 02:00:00:00:00:{number:02x} netns {init}
              ip link set {name} master br0 up"
@@ -171,7 +173,8 @@ impl Host {
 
     /// Makes `program` the command `name` on this machine.
     pub fn install(&self, name: &str, program: &Path) {
-        let (link, new) = (self.disk().join("bin").join(name), self.disk().join("bin/.new"));
+        let link = self.disk().join("bin").join(name);
+        let new = self.disk().join("bin/.new");
         let program = program.canonicalize().unwrap_or_else(|error| panic!("{}: {error}", program.display()));
         std::os::unix::fs::symlink(program, &new).and_then(|()| fs::rename(new, link)).expect("the disk is writable");
     }

@@ -37,7 +37,8 @@ impl Api {
         let service = tower::service_fn(move |request: Request<Body>| {
             let api = api.clone();
             async move {
-                let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+                let method = request.method().clone();
+                let path = request.uri().path().to_owned();
                 let response = api.forward(request).await;
                 api.record(|link| link.requests.push((method, path, response.as_ref().ok().map(Response::status))));
                 response

@@ -38,7 +38,8 @@ pub struct Api {
 impl Api {
     /// Starts a server on a thread of its own, which ends with the last clone and client.
     pub fn start() -> Self {
-        let (stop, (sender, started)) = (CancellationToken::new(), mpsc::channel());
+        let stop = CancellationToken::new();
+        let (sender, started) = mpsc::channel();
         let guard = Arc::new(stop.clone().drop_guard());
         thread::spawn(move || {
             let runtime = runtime::Builder::new_current_thread().enable_all().build().expect("the runtime starts");

@@ -29,7 +29,8 @@ impl Lab {
     /// A panic in any thread or task fails the scenario, and prints the end of every log.
     pub fn run(program: &'static str, name: &'static str, scenario: impl AsyncFnOnce(Lab)) {
         let lan = Lan::new(Path::new("/run/lan"));
-        let (logs, logs_of_panic) = (lan.logs(), lan.logs());
+        let logs = lan.logs();
+        let logs_of_panic = lan.logs();
         panic::set_hook(Box::new(move |panic| {
             print_logs(&logs_of_panic);
             keep_logs(&logs_of_panic, name);

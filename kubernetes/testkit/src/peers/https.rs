@@ -25,7 +25,8 @@ pub async fn start(
     let secret = generated.signing_key.serialize_der().try_into().expect("a key");
     let config =
         ServerConfig::builder().with_no_client_auth().with_single_cert(vec![generated.cert.der().clone()], secret);
-    let (tls, handler) = (TlsAcceptor::from(Arc::new(config.expect("the key matches"))), Arc::new(handler));
+    let tls = TlsAcceptor::from(Arc::new(config.expect("the key matches")));
+    let handler = Arc::new(handler);
     let service = service_fn(move |request: Request<Incoming>| {
         let handler = handler.clone();
         async move {

@@ -28,8 +28,10 @@ struct Library {
 type Libraries = BTreeMap<String, Library>;
 
 pub fn compare(last_release: &LastRelease) -> Result<()> {
-    let (old_source, new_source) = (last_release.source()?, env::current_dir()?);
-    let (old, new) = (libraries(&packages(&old_source)?), libraries(&packages(&new_source)?));
+    let old_source = last_release.source()?;
+    let new_source = env::current_dir()?;
+    let old = libraries(&packages(&old_source)?);
+    let new = libraries(&packages(&new_source)?);
     let (promised, removed): (Vec<&str>, Vec<&str>) = promised(&old).partition(|name| new.contains_key(*name));
     let mut broken: Vec<String> = removed.iter().map(|name| format!("{name} (removed)")).collect();
 

@@ -49,7 +49,8 @@ impl LastRelease {
     pub fn source(&self) -> Result<PathBuf> {
         let source = self.directory.join("source");
         if !source.exists() {
-            let (archive, partial) = (self.directory.join("source.tar"), self.directory.join("source.partial"));
+            let archive = self.directory.join("source.tar");
+            let partial = self.directory.join("source.partial");
             command::remove_directory(&partial)?;
             fs::create_dir_all(&partial).with_context(|| format!("cannot create {}", partial.display()))?;
             command::run(Command::new("git").args(["archive", &self.commit, "-o"]).arg(&archive))?;
@@ -79,7 +80,8 @@ mod tests {
 
     #[test]
     fn a_program_of_another_commit_is_not_the_release() {
-        let (old, new) = ("rudder 0.1.0 (Kubernetes v1.36.2)", "rudder 0.2.0+12345678 (Kubernetes v1.36.2)");
+        let old = "rudder 0.1.0 (Kubernetes v1.36.2)";
+        let new = "rudder 0.2.0+12345678 (Kubernetes v1.36.2)";
         assert!(is_version_of(old, "d3538a11") && is_version_of(new, "12345678"));
         assert!(!is_version_of(new, "d3538a11") && !is_version_of(old, "12345678"));
     }

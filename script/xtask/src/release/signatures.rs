@@ -99,7 +99,8 @@ fn text(value: &Value) -> String {
         Value::Array(values) => joined(values.iter().map(text).collect()),
         Value::Object(fields) => {
             if let Some(path) = value["path"].as_str() {
-                let (name, arguments) = (path.rsplit("::").next().unwrap_or(path), text(&value["args"]));
+                let name = path.rsplit("::").next().unwrap_or(path);
+                let arguments = text(&value["args"]);
                 return if arguments.is_empty() { name.to_owned() } else { format!("{name}<{arguments}>") };
             }
             let field = |(key, value): (&String, &Value)| match (key.as_str(), text(value)) {

@@ -151,7 +151,8 @@ mod tests {
     #[test]
     fn test_programs_are_told_from_other_artifacts() {
         let artifact = |kind: &str, name: &str, is_test: bool| -> String {
-            let (target, profile) = (json!({"kind": [kind], "name": name}), json!({"test": is_test}));
+            let target = json!({"kind": [kind], "name": name});
+            let profile = json!({"test": is_test});
             json!({"executable": "/t/x", "manifest_path": "/r/a/b/Cargo.toml", "target": target, "profile": profile})
                 .to_string()
         };

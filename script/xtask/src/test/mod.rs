@@ -88,7 +88,8 @@ pub fn run(arguments: &[String]) -> Result<()> {
 
 /// One `cargo test` with the caller's arguments.
 fn run_selection(options: &Options, packages: &[Value]) -> Result<()> {
-    let (named, programs) = (options.values(&["-p", "--package"]), options.values(&["--test"]));
+    let named = options.values(&["-p", "--package"]);
+    let programs = options.values(&["--test"]);
     let is_selected = |package: &&Value| named.is_empty() || named.contains(&workspace::name(package));
     let selected: Vec<&Value> = packages.iter().filter(is_selected).collect();
     let system_programs = || selected.iter().flat_map(|package| workspace::system_programs(package));

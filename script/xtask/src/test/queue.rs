@@ -48,7 +48,8 @@ pub fn run(queues: &[Queue], logs: &Path, report: &mut Report) {
             let sender = sender.clone();
             scope.spawn(move || {
                 while let Some(job) = queue.next() {
-                    let (began, log) = (Instant::now(), logs.join(job.name.replace(['/', ':'], "-") + ".log"));
+                    let began = Instant::now();
+                    let log = logs.join(job.name.replace(['/', ':'], "-") + ".log");
                     let result = execute(&job, queue.niceness, &log);
                     // The receiver ends only after the last sender.
                     let _ = sender.send(Outcome { name: job.name, took: began.elapsed(), log, result });

@@ -12,7 +12,9 @@ use super::{
 /// What a connection makes of bytes, in pieces: its events, how it ends, and what it writes.
 pub fn outcome(pieces: &[&[u8]]) -> (Vec<String>, Option<Broken>, usize) {
     let mut connection = Connection::<u32>::new(10, Some(Pings::new(Duration::ZERO)));
-    let (mut input, mut events, mut ended) = (BytesMut::new(), Vec::new(), None);
+    let mut input = BytesMut::new();
+    let mut events = Vec::new();
+    let mut ended = None;
     for piece in pieces {
         input.extend_from_slice(piece);
         while ended.is_none() {

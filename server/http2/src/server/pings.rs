@@ -53,7 +53,8 @@ mod tests {
 
     /// How many pings of ten in a row are let through.
     fn let_through(has_calls: bool, apart: Duration) -> usize {
-        let (mut pings, begin) = (Pings::new(MIN), Instant::now());
+        let mut pings = Pings::new(MIN);
+        let begin = Instant::now();
         (0..10).take_while(|i| pings.take(has_calls, begin + apart * *i)).count()
     }
 
@@ -71,7 +72,8 @@ mod tests {
 
     #[test]
     fn answers_clear_strikes() {
-        let (mut pings, now) = (Pings::new(MIN), Instant::now());
+        let mut pings = Pings::new(MIN);
+        let now = Instant::now();
         for _ in 0..10 {
             assert!(pings.take(true, now));
             pings.answered();

@@ -69,7 +69,8 @@ mod tests {
         fn gaps_and_wrong_clocks_do_not_shorten_the_retention(
             days in prop::collection::vec(prop::collection::vec(prop_oneof![Just(0), -20_000..20_000i64], 0..4), 9..20),
         ) {
-            let (mut real, mut dated) = (Vec::new(), Vec::new());
+            let mut real = Vec::new();
+            let mut dated = Vec::new();
             for (day, errors) in (0..).zip(days) {
                 // A corrected clock begins a chain, with a full backup.
                 let errors = [0].into_iter().chain(errors.into_iter().flat_map(|error| [error, 0]));

@@ -60,7 +60,8 @@ pub fn prune(
 /// The chains of bursts that lasted less than `duration`, and that a later full backup follows. Those that cover the
 /// fewest hours come first, and among them the oldest.
 fn removable(member_dir: &Path, duration: Duration) -> Result<Vec<PathBuf>, BackupError> {
-    let (mut found, mut is_followed) = (Vec::new(), false);
+    let mut found = Vec::new();
+    let mut is_followed = false;
     for (number, chain) in chains(member_dir)?.into_iter().rev() {
         let has_base = !bases(&chain)?.is_empty();
         if is_followed

@@ -172,7 +172,9 @@ impl<'a> Chooser<'a> {
     }
 
     fn at_time(&self, time: Time) -> Result<Option<&Covered<'a>>, String> {
-        let (mut claims, mut damaged, mut doubt) = (Vec::new(), None, None);
+        let mut claims = Vec::new();
+        let mut damaged = None;
+        let mut doubt = None;
         for covered in self.covering(Goal::Time(time)) {
             let Some(claim) = covered.claim(time) else {
                 damaged = Some(covered);

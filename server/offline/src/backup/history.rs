@@ -74,7 +74,8 @@ pub fn versions(
 
 /// The index of the first command in the span that contains `key`, and a goal that includes the last.
 fn naming(chain: &Chain, span: &Span<'_>, key: &[u8], progress: &Progress) -> Result<Option<(u64, Goal)>, BackupError> {
-    let (finder, mut named) = (memchr::memmem::Finder::new(key), None);
+    let finder = memchr::memmem::Finder::new(key);
+    let mut named = None;
     let indexes = span.first.index + 1..=span.last.index;
     for file in chain.segments.iter().filter(|file| indexes.contains(&file.manifest.last_index)) {
         progress.check()?;

@@ -97,7 +97,8 @@ fn beginning_after_store(
     goes_on_alone: bool,
 ) -> Result<Beginning, ImportError> {
     let store = replay::open_store(store)?;
-    let (applied, revision) = (store.applied(), store.revision());
+    let applied = store.applied();
+    let revision = store.revision();
     let lost = "etcd has replaced Pintle's Raft log with its own";
     let replace = "if other members have a majority, remove this one from the cluster and let a new one join";
     let detail = if applied.index == 0 {

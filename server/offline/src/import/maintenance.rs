@@ -17,7 +17,8 @@ pub fn defragment(data_dir: &Path) -> Result<(), ImportError> {
     if Identity::read(&member.join("identity"))?.is_none() {
         return Err(ImportError::refused(data_dir, "this is not a data directory of Pintle"));
     }
-    let (store, lock) = (member.join("store"), member.join("lock"));
+    let store = member.join("store");
+    let lock = member.join("lock");
     let owner = store.metadata().map_err(|error| ImportError::io(&store, error))?.uid();
     // SAFETY: it has no arguments, and cannot fail.
     if owner != unsafe { libc::geteuid() } {

@@ -46,7 +46,8 @@ pub struct Place {
 /// there is data of etcd's and none of Pintle's; `begins` is called before that. Blocks.
 pub fn take_over(place: &Place, begins: impl FnOnce(), progress: &Progress) -> Result<Option<Place>, ImportError> {
     let inside = place.data_dir.join(OWN);
-    let (is_default, beside) = (place.is_default(), place.etcds_default());
+    let is_default = place.is_default();
+    let beside = place.etcds_default();
     if let Some(own) = resume(place, &inside, Some(&place.data_dir))? {
         return Ok(Some(own));
     }
@@ -241,7 +242,8 @@ fn beginning(etcd: &Path, member: MemberId, log: Followed) -> Result<Beginning, 
                       members are learners; put the file back, or replace this member while etcd runs on the others";
         return Err(ImportError::refused(&etcd.join("member").join("snap"), detail));
     }
-    let (mut index, mut term) = (described.index, tail.term.max(described.term));
+    let mut index = described.index;
+    let mut term = tail.term.max(described.term);
     if let Some(last) = tail.entries().last() {
         let last = last?;
         (index, term) = (last.index(), last.term());

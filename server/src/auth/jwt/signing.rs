@@ -98,7 +98,8 @@ impl Keys {
         };
         let private = private.map(|file| PrivateKey::parse(method, file).map_err(|error| file.wrong(name, &*error)));
         let public = public.map(|file| PublicKey::parse(method, file).map_err(|error| file.wrong(name, &*error)));
-        let (private, given) = (private.transpose()?, public.transpose()?);
+        let private = private.transpose()?;
+        let given = public.transpose()?;
         let public = match (private.as_ref().map(PrivateKey::public), given) {
             (Some(own), Some(given)) if own != given => return Err(JwtError::KeyMismatch),
             (own, given) => own.or(given).ok_or(JwtError::MissingKey)?,
@@ -127,7 +128,8 @@ impl Keys {
 
     pub fn verify(&self, message: &str, signature: &str) -> bool {
         let Ok(signature) = URL_SAFE_NO_PAD.decode(signature) else { return false };
-        let (message, signature) = (message.as_bytes(), signature.as_slice());
+        let message = message.as_bytes();
+        let signature = signature.as_slice();
         match self {
             Keys::Secret(key) => hmac::verify(key, message, signature).is_ok(),
             Keys::Pair { method, public, .. } => match public {

@@ -130,7 +130,8 @@ mod tests {
         for count in [1, 2, 30, FEW_MAX - 1, FEW_MAX, FEW_MAX + 1, 3 * FEW_MAX] {
             // An object may have the same value twice.
             let mut index = Index::new(Box::new(|_| vec!["value".into(), "value".into()]));
-            let (mut objects, mut expected) = (Vec::new(), BTreeMap::new());
+            let mut objects = Vec::new();
+            let mut expected = BTreeMap::new();
             for slot in 0..count {
                 let mut map = ConfigMap::default();
                 map.metadata.namespace = (slot % 3).to_string().as_str().into();

@@ -78,7 +78,8 @@ mod tests {
     #[test]
     fn only_shared_entries_accumulate() {
         let mut interner = Interner::default();
-        let (kept, mut unique) = ([(); 2].map(|()| interner.string("kept")), Vec::new());
+        let kept = [(); 2].map(|()| interner.string("kept"));
+        let mut unique = Vec::new();
         for number in 0..30_000_u64 {
             let subtree: Subtree = Arc::new(interner.string(&number.to_string()));
             interner.insert(number, Arc::downgrade(&subtree));

@@ -124,7 +124,8 @@ impl<'j, 'i> Reader<'j, 'i> {
         &mut self,
         item: &mut dyn FnMut(&mut Self) -> Result<(), DecodeError>,
     ) -> Result<(), DecodeError> {
-        let (mut next, mut index) = (self.json.next_array()?, 0_usize);
+        let mut next = self.json.next_array()?;
+        let mut index = 0_usize;
         while next.is_some() {
             item(self).map_err(|error| error.below(&format!("[{index}]")))?;
             (next, index) = (self.json.array_step()?, index + 1);

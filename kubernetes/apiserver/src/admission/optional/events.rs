@@ -85,7 +85,8 @@ impl Limit {
     }
 
     fn try_acquire(&self, key: &str, now: Instant) -> bool {
-        let (mut buckets, burst) = (self.buckets.lock(), f64::from(self.burst));
+        let mut buckets = self.buckets.lock();
+        let burst = f64::from(self.burst);
         let (left, since) = buckets.remove(key).unwrap_or((burst, now));
         if buckets.len() >= if self.cache_size == 0 { DEFAULT_CACHE_SIZE } else { self.cache_size } {
             let oldest = buckets.values().map(|(_, since)| *since).min();

@@ -266,7 +266,8 @@ fn host_ports(pod: &Pod, _: u32) -> Option<Violation> {
     if containers.is_empty() {
         return None;
     }
-    let (subjects, what) = (named("container", &containers), plural("hostPort", ports.len()));
+    let subjects = named("container", &containers);
+    let what = plural("hostPort", ports.len());
     let ports: Vec<String> = ports.into_iter().collect();
     violation("hostPort", format!("{subjects} {} {what} {}", uses(containers.len()), ports.join(", ")))
 }
@@ -320,7 +321,8 @@ fn selinux(pod: &Pod, version: u32) -> Option<Violation> {
     let allowed = ["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"];
     let allowed = if version >= 31 { &allowed[..] } else { &allowed[..4] };
     let mut types: BTreeSet<String> = BTreeSet::new();
-    let (mut has_user, mut has_role) = (false, false);
+    let mut has_user = false;
+    let mut has_role = false;
     let setters = pod.setters(|context| {
         let Some(options) = context.selinux else { return false };
         let kind = options.type_.as_str();
@@ -328,7 +330,8 @@ fn selinux(pod: &Pod, version: u32) -> Option<Violation> {
         if is_typed {
             types.insert(kind.to_owned());
         }
-        let (user, role) = (!options.user.is_empty(), !options.role.is_empty());
+        let user = !options.user.is_empty();
+        let role = !options.role.is_empty();
         has_user |= user;
         has_role |= role;
         is_typed || user || role
@@ -453,7 +456,8 @@ fn is_allowed_volume(volume: &Volume) -> bool {
 }
 
 fn volume_types(pod: &Pod, _: u32) -> Option<Violation> {
-    let (mut names, mut kinds): (Vec<String>, BTreeSet<String>) = (Vec::new(), BTreeSet::new());
+    let mut names: Vec<String> = Vec::new();
+    let mut kinds: BTreeSet<String> = BTreeSet::new();
     for volume in pod.0.spec.volumes.iter().filter(|volume| !is_allowed_volume(volume)) {
         names.push(volume.name.to_string());
         let fields = volume.to_json();
@@ -463,7 +467,8 @@ fn volume_types(pod: &Pod, _: u32) -> Option<Violation> {
     if names.is_empty() {
         return None;
     }
-    let (subjects, what) = (named("volume", &names), plural("restricted volume type", kinds.len()));
+    let subjects = named("volume", &names);
+    let what = plural("restricted volume type", kinds.len());
     violation("restricted volume types", format!("{subjects} {} {what} {}", uses(names.len()), quote(&kinds)))
 }
 

@@ -137,7 +137,8 @@ fn evaluate(attributes: &mut Attributes, policy: &Policy, pod: &Pod, is_pod: boo
         }
     };
     let enforced = if is_pod { find(enforce) } else { Vec::new() };
-    let (audited, warned) = (find(audit), find(warn));
+    let audited = find(audit);
+    let warned = find(warn);
     if is_pod {
         annotate(attributes, "enforce-policy", &enforce.to_string());
         record(attributes, enforced.is_empty(), "enforce", enforce);
@@ -173,7 +174,8 @@ async fn check_namespace(settings: &Settings, cluster: &Cluster, attributes: &mu
     if !causes.is_empty() && (attributes.is_create() || causes != old_causes) {
         return Err(Status::invalid("", "Namespace", attributes.object.name(), &causes));
     }
-    let (enforce, before) = (policy.enforce, old.enforce);
+    let enforce = policy.enforce;
+    let before = old.enforce;
     let is_stricter = enforce != before
         && enforce.level != Level::Privileged
         && (enforce.version != before.version || enforce.level > before.level);
@@ -298,7 +300,8 @@ mod tests {
     #[test]
     fn a_pod_of_each_controller_is_checked_however_many_the_others_have() {
         let namespace = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}});
-        let (enforce, mut pods) = (Policy::of(&namespace, Policy::default()).0.enforce, ExistingPods::default());
+        let enforce = Policy::of(&namespace, Policy::default()).0.enforce;
+        let mut pods = ExistingPods::default();
         let pod = |name: &str, is_privileged: bool| {
             let metadata = json!({"name": name, "ownerReferences": [{"uid": name, "controller": true}]});
             json!({"metadata": metadata, "spec": {"hostPID": is_privileged, "containers": [{"name": "a"}]}})

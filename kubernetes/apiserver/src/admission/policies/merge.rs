@@ -69,7 +69,8 @@ fn merge(object: &Object, mut applied: Value, of: &TypeRef) -> Result<Object, Me
     if !atomic_paths.is_empty() {
         return Err(MergeError::Atomic(atomic_paths));
     }
-    let (api_version, kind) = (object.text("/apiVersion"), object.text("/kind"));
+    let api_version = object.text("/apiVersion");
+    let kind = object.text("/kind");
     for (field, text) in [("apiVersion", api_version), ("kind", kind)] {
         applied[field] = text.into();
     }

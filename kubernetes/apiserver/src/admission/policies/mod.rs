@@ -108,7 +108,8 @@ impl Policies {
         cluster: &Cluster,
         attributes: &Attributes,
     ) -> Result<(Vec<Invocation>, Vec<BindingError>), Status> {
-        let (mut invocations, mut binding_errors) = (Vec::new(), Vec::new());
+        let mut invocations = Vec::new();
+        let mut binding_errors = Vec::new();
         if !is_exempt(attributes) {
             self.policies.check_readable("").await?;
             self.bindings.check_readable("").await?;

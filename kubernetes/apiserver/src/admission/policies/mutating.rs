@@ -45,7 +45,8 @@ impl Engine {
             .iter()
             .map(|fault| Rejection::new(&fault.policy.name, &fault.binding.name, &fault.error, false))
             .collect();
-        let (namespace, decisions) = (namespace(cluster, attributes).await?, DecisionCache::default());
+        let namespace = namespace(cluster, attributes).await?;
+        let decisions = DecisionCache::default();
         for invocation in &invocations {
             let Invocation { policy, binding, .. } = invocation;
             let Some(params) = invocation.load_params(cluster).await? else { continue };
@@ -112,7 +113,8 @@ async fn invoke(
         return Ok((Some(Object::Null), errors));
     }
     let Some(of) = cluster.type_of(&versioned.object).await? else {
-        let (version, kind) = (versioned.object.text("/apiVersion"), versioned.object.text("/kind"));
+        let version = versioned.object.text("/apiVersion");
+        let kind = versioned.object.text("/kind");
         return Err(Status::new(
             503,
             "ServiceUnavailable",

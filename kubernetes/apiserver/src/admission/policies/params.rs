@@ -103,7 +103,8 @@ pub async fn collect(
         ("", None) => return Err(ParamError::NoNameOrSelector),
         ("", Some(selector)) => {
             let selector = LabelSelector::from_object(selector)?;
-            let (mut selected, mut total) = (Vec::new(), 0);
+            let mut selected = Vec::new();
+            let mut total = 0;
             let mut select = |object: Arc<Object>| {
                 if !selector.matches(&object) {
                     return;

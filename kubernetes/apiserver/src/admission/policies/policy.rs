@@ -28,7 +28,8 @@ pub struct Binding {
 
 impl Parse for Arc<Policy> {
     fn parse(policy: &Arc<Object>) -> Self {
-        let (spec, kind) = (&policy["spec"], &policy["spec"]["paramKind"]);
+        let spec = &policy["spec"];
+        let kind = &policy["spec"]["paramKind"];
         let param_kind = || (kind.text("/apiVersion").to_owned(), kind.text("/kind").to_owned());
         Arc::new(Policy {
             name: policy.name().to_owned(),

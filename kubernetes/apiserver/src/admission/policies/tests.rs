@@ -11,7 +11,8 @@ async fn admit(objects: Vec<(&str, Object)>, replicas: i64) -> Result<Attributes
         memory.put(resource, object);
     }
     let authorizer = Arc::new(Authorizer::new(memory.clone()));
-    let (cluster, engine) = (Cluster::new(memory.clone(), authorizer, Default::default()), Engine::new(&*memory));
+    let cluster = Cluster::new(memory.clone(), authorizer, Default::default());
+    let engine = Engine::new(&*memory);
     let object = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"namespace": "a", "name": "web"},
         "spec": {"replicas": replicas}});
     let mut attributes = Attributes::creating("deployments.apps", object);

@@ -36,7 +36,8 @@ impl Engine {
             .iter()
             .map(|fault| Rejection::new(&fault.policy.name, &fault.binding.name, &fault.error, ""))
             .collect();
-        let (namespace, decisions) = (namespace(cluster, attributes).await?, DecisionCache::default());
+        let namespace = namespace(cluster, attributes).await?;
+        let decisions = DecisionCache::default();
         let mut notes: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for invocation in &invocations {
             let Some(params) = invocation.load_params(cluster).await? else { continue };
@@ -54,7 +55,9 @@ impl Engine {
                 };
                 decisions.resolve(&cluster.authorizer, || invocation.policy.program.validate(&activation.input())).await
             };
-            let (policy, binding, took) = (&invocation.policy.name, &invocation.binding.name, began.elapsed());
+            let policy = &invocation.policy.name;
+            let binding = &invocation.binding.name;
+            let took = began.elapsed();
             for denial in &verdict.denials {
                 for action in &invocation.binding.actions {
                     metrics::admission::validation_failed(policy, binding, action, &denial.message, took);
@@ -85,7 +88,8 @@ impl Engine {
 
 /// Applies the binding's `validationActions` to a failed validation. Returns a rejection for `Deny`.
 fn apply_actions(invocation: &Invocation, denial: &Denial, attributes: &mut Attributes) -> Option<Rejection> {
-    let (policy, binding) = (&invocation.policy.name, &invocation.binding);
+    let policy = &invocation.policy.name;
+    let binding = &invocation.binding;
     let Denial { index, message, reason } = denial;
     let mut rejection = None;
     for action in &binding.actions {

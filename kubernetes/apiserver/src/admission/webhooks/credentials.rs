@@ -42,7 +42,8 @@ impl Credentials {
 
 /// The kubeconfig user names that match a URL, most specific first.
 fn names(url: &http::Uri) -> Vec<String> {
-    let (host, port) = (url.host().unwrap_or(""), url.port_u16().unwrap_or(443));
+    let host = url.host().unwrap_or("");
+    let port = url.port_u16().unwrap_or(443);
     let wider = host.match_indices('.').map(|(at, _)| format!("*{}", &host[at..]));
     let hosts = std::iter::once(host.to_owned()).chain(wider);
     let with_port = hosts.clone().map(|host| format!("{host}:{port}"));

@@ -176,7 +176,8 @@ fn audit_annotation(hook: &Hook, more: &str) -> String {
 async fn match_hook(hook: &Hook, cluster: &Cluster, attributes: &Attributes) -> Result<Option<MatchedVersion>, Status> {
     let Some(matched) = hook.matching.matched_version(cluster, attributes).await? else { return Ok(None) };
     let Some(conditions) = &hook.conditions else { return Ok(Some(matched)) };
-    let (nothing, decisions) = (Object::Null, DecisionCache::default());
+    let nothing = Object::Null;
+    let decisions = DecisionCache::default();
     let versioned = matched.of(cluster, attributes).await?;
     let request = input::request(&versioned, attributes);
     let seen = Activation {

@@ -37,8 +37,10 @@ fn kind_and_resource(attributes: &Attributes) -> (Value, Value) {
 /// Builds an AdmissionReview. `attributes` are in the webhook's API version, `sent` in the client's.
 pub fn request(attributes: &Attributes, sent: &Attributes, uid: &str, version: &str) -> Value {
     let Attributes { subresource, namespace, name, .. } = attributes;
-    let (object, old) = (&attributes.object, attributes.old());
-    let ((kind, resource), (sent_kind, sent_resource)) = (kind_and_resource(attributes), kind_and_resource(sent));
+    let object = &attributes.object;
+    let old = attributes.old();
+    let (kind, resource) = kind_and_resource(attributes);
+    let (sent_kind, sent_resource) = kind_and_resource(sent);
     let mut request = json!({
         "uid": uid, "kind": kind, "resource": resource, "requestKind": sent_kind, "requestResource": sent_resource,
         "operation": attributes.operation.as_str(), "userInfo": user_info(&attributes.user),
@@ -84,14 +86,16 @@ pub enum ResponseError {
 /// Parses and validates the response to the request with this `uid`.
 pub fn parse_response(review: &Value, uid: &str, version: &str, is_mutating: bool) -> Result<Response, ResponseError> {
     let response = review.get("response").filter(|response| response.is_object()).ok_or(ResponseError::Absent)?;
-    let (patch, kind) = (response.text("/patch"), response["patchType"].as_str());
+    let patch = response.text("/patch");
+    let kind = response["patchType"].as_str();
     if version == "v1" {
         let given = response.text("/uid");
         if given != uid {
             return Err(ResponseError::Uid { expected: uid.to_owned(), found: given.to_owned() });
         }
         if review["apiVersion"] != "admission.k8s.io/v1" || review["kind"] != "AdmissionReview" {
-            let (version, kind) = (review.text("/apiVersion"), review.text("/kind"));
+            let version = review.text("/apiVersion");
+            let kind = review.text("/kind");
             return Err(ResponseError::Kind { version: version.to_owned(), kind: kind.to_owned() });
         }
         match (is_mutating, patch.is_empty(), kind) {
@@ -135,7 +139,8 @@ fn decode_patch(text: &str) -> Result<Option<Value>, ResponseError> {
 /// The Status that the client receives when a webhook denies the request.
 pub fn rejection_status(hook: &Hook, status: &Value) -> Status {
     let by = format!("admission webhook {:?} denied the request", hook.name);
-    let (message, reason) = (status.text("/message"), status.text("/reason"));
+    let message = status.text("/message");
+    let reason = status.text("/reason");
     let message = match (message, reason) {
         ("", "") => format!("{by} without explanation"),
         ("", reason) => format!("{by}: {reason}"),

@@ -49,10 +49,8 @@ async fn run(
     for configuration in configurations {
         memory.put(&format!("{kind}webhookconfigurations.admissionregistration.k8s.io"), configuration.clone());
     }
-    let (cluster, webhooks) = (
-        Cluster::new(memory.clone(), Arc::new(Authorizer::new(memory.clone())), Default::default()),
-        Webhooks::new(&*memory),
-    );
+    let cluster = Cluster::new(memory.clone(), Arc::new(Authorizer::new(memory.clone())), Default::default());
+    let webhooks = Webhooks::new(&*memory);
     let mut state = WebhookReinvocation::default();
     match kind {
         "mutating" => webhooks.mutate(&cluster, &mut state, attributes).await?,
@@ -73,7 +71,8 @@ async fn a_mutating_webhook_is_reinvoked_after_a_later_mutation() {
         json!({"allowed": true, "patchType": "JSONPatch", "patch": BASE64_STANDARD.encode(patch.to_string()),
             "warnings": ["careful"], "auditAnnotations": {"k": "v"}})
     };
-    let (first, second) = (server(vec![json!({"allowed": true})]).await, server(vec![patch("second")]).await);
+    let first = server(vec![json!({"allowed": true})]).await;
+    let second = server(vec![patch("second")]).await;
     let mut attributes = attributes();
     let configurations = [
         configuration("a", first.address, json!({"reinvocationPolicy": "IfNeeded"})),

@@ -85,7 +85,8 @@ fn no_opinion_because(why: &str) -> CheckResult {
 
 impl Request<'_> {
     async fn decide(&self) -> CheckResult {
-        let (verb, subresource) = (self.action.verb, self.action.subresource);
+        let verb = self.action.verb;
+        let subresource = self.action.subresource;
         match (self.action.group, self.action.resource) {
             ("", "secrets") => self.read(Kind::Secret).await,
             ("", "configmaps") => self.read(Kind::ConfigMap).await,
@@ -139,7 +140,8 @@ impl Request<'_> {
     /// Whether a pod on the node references the object. The kubelet may see a new pod before this server's informer
     /// cache does, so a miss waits briefly.
     async fn related(&self, kind: Kind) -> CheckResult {
-        let (namespace, name) = (self.action.namespace, self.action.name);
+        let namespace = self.action.namespace;
+        let name = self.action.name;
         if name.is_empty() {
             return no_opinion_because("No Object name found");
         }
@@ -169,7 +171,8 @@ impl Request<'_> {
 
     /// Whether a PersistentVolume that the node's pods use references the Secret, which may be in any namespace.
     fn is_volume_secret(&self, secret: &str) -> bool {
-        let (volumes, references) = (self.nodes.volumes.read(), self.nodes.references.read());
+        let volumes = self.nodes.volumes.read();
+        let references = self.nodes.references.read();
         references.of_kind(self.node, Kind::Claim).any(|claim| volumes.needs(claim, (self.action.namespace, secret)))
     }
 
@@ -177,7 +180,8 @@ impl Request<'_> {
     async fn volume(&self) -> CheckResult {
         let volume = self.requested::<PersistentVolume>(&["/spec/claimRef"]).await;
         let Some(claim) = volume.and_then(|volume| volume.spec.claim_ref) else { return self.unrelated() };
-        let (namespace, name) = (claim.namespace.as_str(), claim.name.as_str());
+        let namespace = claim.namespace.as_str();
+        let name = claim.name.as_str();
         let action = Action { namespace, name, ..*self.action };
         Request { action: &action, ..*self }.related_claim().await
     }
@@ -281,7 +285,8 @@ impl Request<'_> {
     }
 
     fn node(&self) -> CheckResult {
-        let (node, name) = (self.node, self.action.name);
+        let node = self.node;
+        let name = self.action.name;
         match (self.action.subresource, self.action.verb) {
             ("", "create" | "update" | "patch") | ("status", "update" | "patch") => Ok(()),
             ("", "get" | "list" | "watch") if name == node => Ok(()),
@@ -302,7 +307,8 @@ impl Request<'_> {
             }
             ("", "get" | "list" | "watch") => {
                 self.nodes.references.synced().await;
-                let (namespace, name) = (self.action.namespace, self.action.name);
+                let namespace = self.action.namespace;
+                let name = self.action.name;
                 let is_known = self.nodes.references.read().has_pod(self.node, namespace, name);
                 if is_known { Ok(()) } else { self.require_node_name(|pod: Pod| Some(pod.spec.node_name)).await }
             }

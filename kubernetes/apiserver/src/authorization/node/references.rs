@@ -97,7 +97,8 @@ impl Indexer for References {
     ];
 
     fn insert(&mut self, object: &Arc<Object>) {
-        let (namespace, name) = (object.namespace(), object.name());
+        let namespace = object.namespace();
+        let name = object.name();
         let pod = core::Pod::from_json(object).unwrap_or_else(|error| {
             warn!(namespace, name, %error, "a pod cannot be decoded, so its node may read nothing that it references");
             core::Pod::default()

@@ -96,7 +96,9 @@ impl Bindings {
 impl Binding {
     fn parse(binding: &Object) -> Self {
         let subjects = binding.items("/subjects").iter().filter_map(|subject| {
-            let (kind, name, namespace) = (subject.text("/kind"), subject.text("/name"), subject.text("/namespace"));
+            let kind = subject.text("/kind");
+            let name = subject.text("/name");
+            let namespace = subject.text("/namespace");
             let principal = match (kind, namespace) {
                 ("User" | "Group", _) => name.to_owned(),
                 ("ServiceAccount", "") if binding.namespace().is_empty() => return None,
@@ -125,7 +127,8 @@ impl Subject {
 impl Bound {
     /// Describes the binding, as in `ClusterRoleBinding "b" of ClusterRole "r" to Group "g"`.
     pub fn describe(&self) -> String {
-        let (binding, subject) = (&self.binding, &self.binding.subjects[self.subject]);
+        let binding = &self.binding;
+        let subject = &self.binding.subjects[self.subject];
         let (kind, name) = match binding.namespace.as_str() {
             "" => ("ClusterRoleBinding", binding.name.clone()),
             namespace => ("RoleBinding", format!("{}/{namespace}", binding.name)),

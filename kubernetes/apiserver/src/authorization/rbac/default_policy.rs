@@ -23,7 +23,10 @@ fn parse(table: &str) -> Vec<Object> {
         let mut words = line.split_whitespace();
         let mut word = || words.next().unwrap_or("");
         if line.starts_with(' ') {
-            let (verbs, groups, items, names) = (word(), word(), word(), word());
+            let verbs = word();
+            let groups = word();
+            let items = word();
+            let names = word();
             let rule = match groups {
                 "path" => Rule { verbs: list(verbs), paths: list(items), ..Rule::default() },
                 _ => Rule {
@@ -38,7 +41,8 @@ fn parse(table: &str) -> Vec<Object> {
             role["rules"].as_array_mut().expect("rules follow a role").push(rule.to_object());
             continue;
         }
-        let (kind, name) = (word(), word());
+        let kind = word();
+        let name = word();
         let mut object = json!({
             "apiVersion": "rbac.authorization.k8s.io/v1",
             "kind": kind,

@@ -18,7 +18,8 @@ pub async fn check(authorizer: &Authorizer, attributes: &Attributes) -> Result<(
 
 /// Like [`check`], but `escalate` is checked for the name in the request URL. A POST has no name there.
 pub(crate) async fn check_at(authorizer: &Authorizer, attributes: &Attributes, url_name: &str) -> Result<(), Status> {
-    let (user, object) = (&*attributes.user, &attributes.object);
+    let user = &*attributes.user;
+    let object = &attributes.object;
     let is_write = matches!(attributes.operation, Operation::Create | Operation::Update);
     if attributes.group != GROUP || !is_write || user.groups.iter().any(|group| group == "system:masters") {
         return Ok(());
@@ -52,7 +53,8 @@ pub(crate) async fn check_at(authorizer: &Authorizer, attributes: &Attributes, u
             Ok(())
         }
         "rolebindings" | "clusterrolebindings" => {
-            let (kind, name) = (object.text("/roleRef/kind"), object.text("/roleRef/name"));
+            let kind = object.text("/roleRef/kind");
+            let name = object.text("/roleRef/name");
             let roles = match kind {
                 "Role" => "roles",
                 "ClusterRole" => "clusterroles",

@@ -78,7 +78,8 @@ impl Rbac {
     /// The user's rules in a namespace (empty for cluster scope), and the errors from resolving roles.
     pub async fn rules_for(&self, user: &User, namespace: &str) -> (Vec<Rule>, Vec<String>) {
         self.synced().await;
-        let (mut all, mut errors) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut errors = Vec::new();
         self.visit(user, namespace, &mut errors, |_, rules| -> ControlFlow<()> {
             all.extend(rules.iter().cloned());
             ControlFlow::Continue(())
@@ -111,7 +112,8 @@ impl Rbac {
         errors: &mut Vec<String>,
         mut each: impl FnMut(&Bound, &[Rule]) -> ControlFlow<T>,
     ) -> Option<T> {
-        let (cluster_bindings, bindings) = (self.cluster_bindings.read(), self.bindings.read());
+        let cluster_bindings = self.cluster_bindings.read();
+        let bindings = self.bindings.read();
         let local = (!namespace.is_empty()).then(|| bindings.of(user, namespace));
         for bound in cluster_bindings.of(user, "").chain(local.into_iter().flatten()) {
             let binding = &bound.binding;

@@ -44,7 +44,8 @@ async fn permissions_follow_roles_and_bindings() {
     memory.put("clusterroles.rbac.authorization.k8s.io", role("reader", &["get", "list"], "pods"));
     memory.put("rolebindings.rbac.authorization.k8s.io", binding("a", "read", "reader", "ServiceAccount", "default"));
     let authorizer = Authorizer::new(memory.clone());
-    let (account, alice) = (user("system:serviceaccount:a:default", &[]), user("alice", &["developers"]));
+    let account = user("system:serviceaccount:a:default", &[]);
+    let alice = user("alice", &["developers"]);
     let list = Action { verb: "list", resource: "pods", namespace: "a", ..Action::default() };
     let decision = authorizer.authorize(&account, &list).await;
     assert_eq!(
@@ -210,7 +211,8 @@ async fn a_node_reads_what_its_pods_need() {
     };
     memory.put("pods", pod("n1"));
     let authorizer = Authorizer::new(memory.clone());
-    let (first, second) = (user("system:node:n1", &["system:nodes"]), user("system:node:n2", &["system:nodes"]));
+    let first = user("system:node:n1", &["system:nodes"]);
+    let second = user("system:node:n2", &["system:nodes"]);
     let get = Action { verb: "get", resource: "secrets", namespace: "a", name: "key", ..Action::default() };
     assert!(authorizer.authorize(&first, &get).await.allowed);
     let rejected = authorizer.authorize(&second, &get).await;

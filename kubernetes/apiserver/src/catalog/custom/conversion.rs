@@ -132,7 +132,8 @@ fn parsed(value: &[u8]) -> Result<Object, Status> {
 fn verify_response(reply: &Value, review: &str, uid: &str) -> Result<(), ResponseError> {
     let version = format!("apiextensions.k8s.io/{review}");
     if reply["kind"] != "ConversionReview" || reply["apiVersion"] != version {
-        let (found, kind) = (reply.text("/apiVersion"), reply.text("/kind"));
+        let found = reply.text("/apiVersion");
+        let kind = reply.text("/kind");
         return Err(ResponseError::NotAReview { expected: version, api_version: found.into(), kind: kind.into() });
     }
     let response = &reply["response"];
@@ -156,12 +157,14 @@ fn restore(before: &Object, mut converted: Value, wanted: &str) -> Result<Object
         return Err(ResponseError::WrongType { field: "groupVersion", expected: wanted.into(), found: found.into() });
     }
     if converted["kind"] != before["kind"] {
-        let (expected, found) = (before.text("/kind"), converted.text("/kind"));
+        let expected = before.text("/kind");
+        let found = converted.text("/kind");
         return Err(ResponseError::WrongType { field: "kind", expected: expected.into(), found: found.into() });
     }
     for (field, name) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
         let path = format!("/metadata/{field}");
-        let (expected, found) = (before.text(&path), converted.text(&path));
+        let expected = before.text(&path);
+        let found = converted.text(&path);
         if expected != found {
             return Err(ResponseError::ChangedMetadata { field: name, expected: expected.into(), found: found.into() });
         }
@@ -244,7 +247,8 @@ mod tests {
         };
         let object =
             |version: &str| value::encode(&json!({"kind": "Widget", "apiVersion": version, "metadata": {"name": "a"}}));
-        let (old, new) = (object("example.com/v1"), object("example.com/v2"));
+        let old = object("example.com/v1");
+        let new = object("example.com/v2");
         let conversion = conversion_at("");
         let shown = conversion.to_served_version(vec![new.clone(), old.clone()]).await.unwrap();
         let read = |value: &Bytes| serde_json::from_slice::<Value>(value).unwrap();

@@ -58,7 +58,8 @@ impl Definition {
 
     /// Whether both are the same CRD with the same spec and accepted names.
     pub fn is_served_like(&self, other: &Definition) -> bool {
-        let (own, others) = (&self.outline, &other.outline);
+        let own = &self.outline;
+        let others = &other.outline;
         self.spec_hash == other.spec_hash
             && own.uid() == others.uid()
             && own["status"]["acceptedNames"] == others["status"]["acceptedNames"]

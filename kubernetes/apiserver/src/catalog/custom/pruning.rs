@@ -37,7 +37,8 @@ impl Schemas {
     pub fn new(definition: &Arc<Definition>) -> Schemas {
         let of = |(at, version): (usize, &Value)| {
             let compile = move |definition: &Object| {
-                let (group, kind) = (definition.text("/spec/group"), definition.text("/status/acceptedNames/kind"));
+                let group = definition.text("/spec/group");
+                let kind = definition.text("/status/acceptedNames/kind");
                 let keeps_unknown = definition.flag("/spec/preserveUnknownFields");
                 custom::type_of(&definition["spec"]["versions"][at], group, kind, keeps_unknown)
             };

@@ -93,8 +93,10 @@ fn resource(
     let definition = &source.outline;
     let stored = stored_version(definition)?;
     let names = &definition["status"]["acceptedNames"];
-    let (group, name) = (definition.text("/spec/group"), version.text("/name"));
-    let (plural, kind) = (names.text("/plural"), names.text("/kind"));
+    let group = definition.text("/spec/group");
+    let name = version.text("/name");
+    let plural = names.text("/plural");
+    let kind = names.text("/kind");
     // The storage keys must not collide with those of a built-in resource, such as CRDs or APIServices.
     let keys = format!("{group}/{plural}/");
     if schema::resources().iter().filter_map(|info| info.stored.as_ref()).any(|built_in| built_in.prefix == keys) {
@@ -127,7 +129,8 @@ fn resource(
     }
     let of = schemas.lazy(&api_version(group, name))?.clone();
     let checks = source.lazy({
-        let (name, of) = (name.to_owned(), of.clone());
+        let name = name.to_owned();
+        let of = of.clone();
         move |definition| CustomType::of_type(definition, &name, &of).expect("the CRD has the versions of its outline")
     });
     let rules = Lazy::new(source.json_bytes(), {
@@ -198,8 +201,9 @@ fn deprecation(definition: &Object, version: &Value) -> String {
     if let Some(text) = version["deprecationWarning"].as_str() {
         return text.to_owned();
     }
-    let (group, kind, name) =
-        (definition.text("/spec/group"), definition.text("/spec/names/kind"), version.text("/name"));
+    let group = definition.text("/spec/group");
+    let kind = definition.text("/spec/names/kind");
+    let name = version.text("/name");
     let newer = definition
         .items("/spec/versions")
         .iter()

@@ -85,7 +85,8 @@ fn matches(budget: &Object, pod: &Object) -> bool {
 /// Whether the pod is unready and the unhealthy pod eviction policy lets it go without using the budget.
 fn is_exempt_unhealthy(budget: &Object, pod: &Object) -> bool {
     let number = |pointer: &str| budget.int(pointer).unwrap_or(0);
-    let (healthy, desired) = (number("/status/currentHealthy"), number("/status/desiredHealthy"));
+    let healthy = number("/status/currentHealthy");
+    let desired = number("/status/desiredHealthy");
     !pod.is_condition_true("Ready")
         && (budget.text("/spec/unhealthyPodEvictionPolicy") == "AlwaysAllow" || healthy >= desired && desired > 0)
 }
@@ -137,7 +138,8 @@ fn check_and_decrement(budget: &mut Object, pod: &str) -> Result<(), Status> {
         return Err(forbidden("DisruptedPods map too big - too many evictions not confirmed by PDB controller"));
     }
     if allowed == 0 {
-        let (healthy, desired) = (number("/status/currentHealthy"), number("/status/desiredHealthy"));
+        let healthy = number("/status/currentHealthy");
+        let desired = number("/status/desiredHealthy");
         let blocked = budget.condition("DisruptionAllowed").filter(|condition| condition["status"] == "False");
         let blocked = blocked.map(|condition| (condition.text("/reason"), condition.text("/message")));
         let why = match blocked.filter(|(_, message)| !message.is_empty()) {
@@ -192,7 +194,8 @@ async fn mark_and_delete(call: &WriteContext<'_>, mut options: DeleteOptions) ->
                 ));
             }
             let mut pod = pod.clone();
-            let (reason, message) = ("EvictionByEvictionAPI", "Eviction API: evicting");
+            let reason = "EvictionByEvictionAPI";
+            let message = "Eviction API: evicting";
             set_condition(
                 &mut pod,
                 json!({"type": "DisruptionTarget", "status": "True", "reason": reason, "message": message, "lastProbeTime": null}),

@@ -236,7 +236,8 @@ fn stream_query(query: &Query, kind: &str, streams: Streams) -> (String, Object)
 /// Handles `exec`, `attach` and `portforward`.
 pub async fn stream(request: &Request<'_>, kind: &str, body: Body) -> Result<Response<Body>, Status> {
     // A WebSocket upgrade is a GET, which read-only users may send, so also require `create`.
-    let (user, info) = (&request.context.user, &request.context.target.info);
+    let user = &request.context.user;
+    let info = &request.context.target.info;
     if info.verb != Verb::Create {
         let action = Action { verb: "create", ..Action::from(info) };
         let decision = request.server.guard.authorizer.authorize(user, &action).await;
@@ -251,7 +252,8 @@ pub async fn stream(request: &Request<'_>, kind: &str, body: Body) -> Result<Res
     let options = request.options("CreateOptions", false)?;
     request.call(&options).connect(object).await?;
     let pod = pod(request).await?;
-    let (namespace, name) = (pod.namespace(), pod.name());
+    let namespace = pod.namespace();
+    let name = pod.name();
     let path = match kind {
         "portforward" => format!("/portForward/{namespace}/{name}"),
         _ => format!("/{kind}/{namespace}/{name}/{}", container(&pod, query.text("container"))?),

@@ -50,7 +50,8 @@ impl Links<'_> {
             *location = HeaderValue::from_bytes(&url)?;
         }
         let text = |name| parts.headers.get(name).map_or(&b""[..], HeaderValue::as_bytes).to_ascii_lowercase();
-        let (kind, encoding) = (text(header::CONTENT_TYPE), text(header::CONTENT_ENCODING));
+        let kind = text(header::CONTENT_TYPE);
+        let encoding = text(header::CONTENT_ENCODING);
         let is_html = kind.split(|byte| *byte == b';').next().is_some_and(|kind| kind.trim_ascii() == b"text/html");
         if !is_html || parts.status == StatusCode::PARTIAL_CONTENT {
             return Ok(Response::from_parts(parts, body));
@@ -95,7 +96,8 @@ impl Links<'_> {
 
     /// Rewrites the page's links and keeps all other bytes; `None` if nothing changes.
     fn html(&self, html: &[u8]) -> Option<Vec<u8>> {
-        let (mut out, mut copied) = (Vec::new(), 0);
+        let mut out = Vec::new();
+        let mut copied = 0;
         let mut scanner = Scanner { html, at: 0 };
         while let Some(element) = scanner.next_start_tag() {
             while let Some((name, start, value)) = scanner.next_attribute() {

@@ -58,7 +58,8 @@ fn unknown(name: &str) -> Status {
 
 /// Handles create for resources that are not stored: reviews and `bindings`.
 pub async fn create_virtual(request: &Request<'_>, body: Body) -> Result<Response<Body>, Status> {
-    let (server, resource) = (request.server, request.resource);
+    let server = request.server;
+    let resource = request.resource;
     if resource.is("", "bindings") {
         return binding::serve(request, body).await;
     }

@@ -53,7 +53,8 @@ fn is_allowed(address: IpAddr) -> bool {
 }
 
 pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, Status> {
-    let (context, info) = (request.context, &request.context.target.info);
+    let context = request.context;
+    let info = &request.context.target.info;
     let rest = &context.target.rest;
     let raw_path = context.parts.uri.path();
     if rest.is_empty() && matches!(context.parts.method, Method::GET | Method::HEAD) {
@@ -187,7 +188,8 @@ async fn service_endpoint(request: &Request<'_>, name: &ProxyTarget<'_>) -> Resu
         candidates.retain(|place| !std::ptr::eq(place.0, address));
         // Users can write Endpoints, so only an address of the referenced pod is trusted.
         let target = &address["targetRef"];
-        let (namespace, pod) = (target.text("/namespace"), target.text("/name"));
+        let namespace = target.text("/namespace");
+        let pod = target.text("/name");
         if pod.is_empty() || namespace != request.namespace() {
             continue;
         }

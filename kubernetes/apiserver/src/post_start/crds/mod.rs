@@ -41,7 +41,8 @@ pub async fn start(registry: &Arc<Registry>, tasks: &tokio_util::task::TaskTrack
 async fn run_controller(loopback: LoopbackClient, ready: oneshot::Sender<()>) {
     let view: Arc<dyn View> = Arc::new(loopback.clone());
     let mut known: BTreeMap<String, Arc<Definition>> = BTreeMap::new();
-    let (mut ready, mut is_synced) = (Some(ready), false);
+    let mut ready = Some(ready);
+    let mut is_synced = false;
     let mut changes = loopback.watch(GROUP, PLURAL);
     while let Some(change) = changes.next().await {
         match change {
@@ -51,7 +52,8 @@ async fn run_controller(loopback: LoopbackClient, ready: oneshot::Sender<()>) {
                 continue;
             }
             Change::Applied(definition) => {
-                let (name, definition) = (definition.name().to_owned(), Definition::new(&definition));
+                let name = definition.name().to_owned();
+                let definition = Definition::new(&definition);
                 if definition.outline.is_deleted() {
                     let is_new = known.get(&name).is_none_or(|before| !before.outline.is_deleted());
                     if is_new {

@@ -21,7 +21,8 @@ pub fn status<'a>(definition: &Object, others: impl Iterator<Item = &'a Object>)
     let mut resources = used(&["plural", "singular"]);
     resources.extend(others.iter().flat_map(|names| names.items("/shortNames").iter().filter_map(Value::as_str)));
     let kinds = used(&["kind", "listKind"]);
-    let (wanted, current) = (&definition["spec"]["names"], &definition["status"]["acceptedNames"]);
+    let wanted = &definition["spec"]["names"];
+    let current = &definition["status"]["acceptedNames"];
     let mut accepted = if current.is_object() { current.clone() } else { json!({}) };
     let mut conflict: Option<(&str, String)> = None;
     for (field, used, reason) in [

@@ -38,7 +38,8 @@ mod tests {
 
     #[test]
     fn only_frequent_lapses_mean_overload_and_it_ends() {
-        let (mut lapses, start) = (Lapses::default(), Instant::now());
+        let mut lapses = Lapses::default();
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         for (seconds, is_overloaded) in [(0, false), (100, false), (200, false), (210, true), (500, true)] {
             lapses.record(at(seconds));

@@ -41,8 +41,11 @@ const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 
 /// Registers the server, keeps it registered, and withdraws it when shutdown begins.
 pub async fn start(registry: &Arc<Registry>, endpoint: Endpoint, tasks: &TaskTracker) {
-    let (lease, term) = (watch::Sender::new(LeaseId(0)), watch::Sender::new(0));
-    let (own, current_lease, mut contact) = (registry.clone(), lease.subscribe(), term.subscribe());
+    let lease = watch::Sender::new(LeaseId(0));
+    let term = watch::Sender::new(0);
+    let own = registry.clone();
+    let current_lease = lease.subscribe();
+    let mut contact = term.subscribe();
     tasks.spawn_boxed(registry.shutting_down.clone().run_until_cancelled_owned(async move {
         let keep_alive = heartbeat::keep_alive(own.storage.client(), current_lease, &term);
         tokio::join!(keep_alive, heartbeat::detect_cut_off(&own, term.subscribe()))
@@ -133,7 +136,8 @@ impl Server {
         let storage = &self.loopback.0.storage;
         let ttl = if is_overloaded { OVERLOADED_TTL_SECONDS } else { TTL_SECONDS };
         let granted = storage.client().lease_grant(ttl, LeaseId(0)).await.map_err(failure)?;
-        let (lease, term) = (LeaseId(granted.id), granted.header.map_or(0, |header| header.raft_term));
+        let lease = LeaseId(granted.id);
+        let term = granted.header.map_or(0, |header| header.raft_term);
         self.lease.send_replace(lease);
         let mut object = json!({
             "kind": "Endpoints", "apiVersion": "v1", "metadata": {},

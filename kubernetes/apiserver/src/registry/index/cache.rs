@@ -92,7 +92,8 @@ struct Usage {
 
 impl Cache {
     pub fn new(resource: &Resource, memory: Arc<Semaphore>, bytes_max: usize) -> Cache {
-        let (summarizer, has_secrets) = (Summarizer::new(resource), resource.is("", "secrets"));
+        let summarizer = Summarizer::new(resource);
+        let has_secrets = resource.is("", "secrets");
         Cache { summarizer, has_secrets, memory, bytes_max, usage: Mutex::default() }
     }
 
@@ -201,7 +202,8 @@ mod tests {
             json!({"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "a"}, "data": {"a": "x".repeat(9000)}});
         assert!(cache.of_new(&value::encode(&secret)).summary().is_some());
         secret["metadata"]["annotations"] = json!({"applied": "x"});
-        let (value, cached) = (value::encode(&secret), Cached::default());
+        let value = value::encode(&secret);
+        let cached = Cached::default();
         cache.keep_summary(&cached, &cache.summarizer.summarize(&value, usize::MAX).unwrap());
         assert!(cache.of_new(&value).summary().is_none() && cached.summary().is_none());
     }

@@ -82,7 +82,8 @@ impl From<Status> for Stop {
 
 impl Index {
     pub fn new(resource: Arc<Resource>, cache: Cache) -> Index {
-        let (selectable, phase) = (Selectable::of(&resource), watch::Sender::new(Phase::Building));
+        let selectable = Selectable::of(&resource);
+        let phase = watch::Sender::new(Phase::Building);
         Index { resource, selectable, cache, phase, wanted: AtomicI64::new(0), is_wanted: Notify::new() }
     }
 
@@ -110,7 +111,8 @@ impl Index {
 
     /// Keeps the index current until it is dropped. `memory` has a permit for each byte of entries.
     pub async fn run(&self, registry: &Registry, memory: Arc<Semaphore>) {
-        let (resource, mut backoff) = (&*self.resource.plural, BACKOFF_MIN);
+        let resource = &*self.resource.plural;
+        let mut backoff = BACKOFF_MIN;
         loop {
             let Err(stop) = self.list_and_watch(registry, memory.clone()).await;
             let was_ready = self.phase.borrow().state().is_some();
@@ -156,7 +158,8 @@ impl Index {
 
     async fn list_and_watch(&self, registry: &Registry, memory: Arc<Semaphore>) -> Result<Infallible, Stop> {
         let state = self.list(registry, memory).await?;
-        let (mut revision, mut topic) = (state.revision, Topic::ALL);
+        let mut revision = state.revision;
+        let mut topic = Topic::ALL;
         let mut follower = registry.follow(&self.resource, topic, revision);
         self.phase.send_replace(Phase::Ready(state));
         let mut ticks = interval_at(Instant::now() + IDLE_TIMEOUT, IDLE_TIMEOUT);

@@ -190,7 +190,9 @@ pub fn keys_in_page(registry: &Registry, query: &Query<'_>) -> Option<usize> {
     let Query { resource, prefix, start, selection, .. } = *query;
     let stored = resource.stored.as_ref().filter(|_| selection.only_name(resource, prefix).is_none())?;
     let index = registry.indexes.by_prefix.lock().get(&stored.prefix)?.clone();
-    let (phase, end, mut bytes) = (index.phase.borrow(), after(prefix), 0);
+    let phase = index.phase.borrow();
+    let end = after(prefix);
+    let mut bytes = 0;
     let entries = phase.state()?.entries(Range { start: prefix.as_bytes().max(start), end: &end });
     let last = entries.take(LONG_LIST_OBJECTS).position(|entry| {
         bytes += entry.value_bytes;
@@ -213,7 +215,9 @@ fn is_served_alike(one: &Resource, other: &Resource) -> bool {
 /// The candidates that may match, until `limit` of them certainly do, and a lower bound of the keys after them that is
 /// 0 only if there are none.
 async fn matching(candidates: Candidates, matcher: &Matcher<'_>, limit: usize) -> (Vec<Selected>, usize) {
-    let (mut selected, mut certain, mut skipped) = (Vec::new(), 0, 0);
+    let mut selected = Vec::new();
+    let mut certain = 0;
+    let mut skipped = 0;
     for (at, entry) in candidates.entries.into_iter().enumerate() {
         let matches =
             if certain < limit { matcher.matches(entry.labels(), entry.fields.as_deref()) } else { Some(false) };
@@ -232,7 +236,8 @@ async fn matching(candidates: Candidates, matcher: &Matcher<'_>, limit: usize) -
 
 /// The index of a resource, if it can have one. It runs until the server stops or the CRD changes.
 fn find_or_start(registry: &Arc<Registry>, resource: &Arc<Resource>) -> Option<Arc<Index>> {
-    let (indexes, prefix) = (&registry.indexes, &resource.stored.as_ref()?.prefix);
+    let indexes = &registry.indexes;
+    let prefix = &resource.stored.as_ref()?.prefix;
     let retired = resource.custom.as_ref().map(|custom| custom.retired.clone()).unwrap_or_default();
     let is_converted = resource.custom.as_ref().is_some_and(|custom| custom.conversion.is_some());
     let is_reliable = registry.is_progress_reliable.load(Ordering::Relaxed) && !indexes.distrusted.is_cancelled();
@@ -250,7 +255,9 @@ fn find_or_start(registry: &Arc<Registry>, resource: &Arc<Resource>) -> Option<A
     let cache = Cache::new(&resource, indexes.copies.clone(), registry.config.limits.cache_bytes);
     let index = Arc::new(Index::new(resource, cache));
     by_prefix.insert(prefix.clone(), index.clone());
-    let (registry, prefix, running) = (registry.clone(), prefix.clone(), index.clone());
+    let registry = registry.clone();
+    let prefix = prefix.clone();
+    let running = index.clone();
     host::task::spawn(async move {
         tokio::select! {
             biased;

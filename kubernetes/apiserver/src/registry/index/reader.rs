@@ -60,7 +60,10 @@ impl Reader {
     pub async fn next(&mut self, selection: &SelectionPredicate) -> Result<Vec<Option<Listed>>, Status> {
         // A page from the cache awaits nothing else.
         tokio::task::yield_now().await;
-        let (mut cached, mut missing, mut unpacked_bytes, mut missing_bytes) = (Vec::new(), Vec::new(), 0, 0);
+        let mut cached = Vec::new();
+        let mut missing = Vec::new();
+        let mut unpacked_bytes = 0;
+        let mut missing_bytes = 0;
         let unread = &self.selected[self.read..];
         for Selected { entry, is_certain } in unread {
             if unpacked_bytes >= UNPACKED_BYTES_MAX

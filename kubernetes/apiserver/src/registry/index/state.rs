@@ -214,9 +214,12 @@ mod tests {
 
     #[test]
     fn a_scan_shows_an_earlier_revision_exactly_or_not_at_all() {
-        let (mut rng, memory) = (StdRng::seed_from_u64(1), Arc::new(Semaphore::new(1 << 20)));
-        let (mut state, mut history) = (State::new(0, memory.clone()), vec![BTreeMap::new()]);
-        let (mut known, mut unknown) = (0, 0);
+        let mut rng = StdRng::seed_from_u64(1);
+        let memory = Arc::new(Semaphore::new(1 << 20));
+        let mut state = State::new(0, memory.clone());
+        let mut history = vec![BTreeMap::new()];
+        let mut known = 0;
+        let mut unknown = 0;
         for revision in 1..2000 {
             let mut objects = history[history.len() - 1].clone();
             let first = rng.random_range(0..20_u8);
@@ -231,7 +234,9 @@ mod tests {
             if revision == 1500 {
                 state.compact();
             }
-            let (at, start, limit) = (rng.random_range(0..=revision), rng.random_range(0..9), rng.random_range(1..15));
+            let at = rng.random_range(0..=revision);
+            let start = rng.random_range(0..9);
+            let limit = rng.random_range(1..15);
             let Some(found) = state.scan(Range { start: &[start], end: &[18] }, at, Signature::default(), limit) else {
                 unknown += 1;
                 continue;

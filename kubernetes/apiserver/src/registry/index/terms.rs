@@ -98,7 +98,9 @@ impl Selectable {
 
     /// `None` if the selection is too long, or names a field that is not indexed, as another API version can.
     pub fn matcher<'s>(&self, selection: &'s SelectionPredicate) -> Option<Matcher<'s>> {
-        let (labels, mut fields, mut required) = (selection.labels(), Vec::new(), Signature::default());
+        let labels = selection.labels();
+        let mut fields = Vec::new();
+        let mut required = Signature::default();
         if labels.requirements().len() + selection.fields().terms().len() > REQUIREMENTS_MAX {
             return None;
         }
@@ -122,7 +124,8 @@ impl Selectable {
 
 /// Consumes all parts, also if it returns `None`.
 fn join(parts: impl Iterator<Item = impl AsRef<str>>) -> Option<String> {
-    let (mut text, mut fits) = (String::new(), true);
+    let mut text = String::new();
+    let mut fits = true;
     for part in parts {
         let part = part.as_ref();
         fits &= text.len() + part.len() < TEXT_BYTES_MAX && !part.contains(END);

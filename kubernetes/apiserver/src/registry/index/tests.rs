@@ -162,7 +162,8 @@ async fn items_do_not_keep_the_buffer_of_an_object_that_did_not_match() {
 /// A page is charged before its size is known, so only the number of reads bounds what a client's lists fetch at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn many_lists_of_one_client_take_turns_at_the_store() {
-    let (cluster, pool) = (Cluster::start().await, Arc::new(Pool::new(2, 128 << 20)));
+    let cluster = Cluster::start().await;
+    let pool = Arc::new(Pool::new(2, 128 << 20));
     let cursor = Cursor::below(cluster.registry.storage.clone(), PREFIX.to_owned(), At::Newest);
     let lists = async move {
         let mut cursors = vec![cursor; 20];

@@ -56,7 +56,9 @@ async fn passes_at_once(guard: &Guard, write: Write<'_>) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn a_loop_is_slowed_to_the_rate_and_nobody_else_is() {
-    let ((guard, _), began, mut written) = (guard(0), Instant::now(), 0);
+    let (guard, _) = guard(0);
+    let began = Instant::now();
+    let mut written = 0;
     while began.elapsed() < Duration::from_secs(600) {
         // Further service accounts bring no further bytes.
         guard.admit(rewrite(&format!("{TENANT}{written}"), "tenant", LARGE)).await.unwrap();
@@ -116,7 +118,8 @@ async fn requests_in_progress_cause_no_shortage() {
 
 #[tokio::test(start_paused = true)]
 async fn a_controller_is_refused_in_the_busy_namespace_only_and_never_waits() {
-    let ((guard, _), began) = (guard(0), Instant::now());
+    let (guard, _) = guard(0);
+    let began = Instant::now();
     let results = join_all((0..400).map(|_| guard.admit(rewrite(CONTROLLER, "tenant", LARGE)))).await;
     assert_eq!(results[399].as_ref().unwrap_err().code, 429);
     assert!(began.elapsed().is_zero());
@@ -167,7 +170,8 @@ async fn a_full_store_takes_what_deletion_and_the_nodes_need() {
 
 #[tokio::test(start_paused = true)]
 async fn many_namespaces_share_one_reserve() {
-    let ((guard, _), mut taken) = (guard(QUOTA), 0);
+    let (guard, _) = guard(QUOTA);
+    let mut taken = 0;
     for number in 0..20_000 {
         let namespace = number.to_string();
         taken += u64::from(guard.admit(write("alice", Target::Lease, &namespace, None, 16 << 10)).await.is_ok());
@@ -202,7 +206,8 @@ async fn short_memory_stops_the_namespace_that_grows_and_no_other() {
 
 /// A guard with memory, its percentage, and the store's live data.
 fn guard_with_memory_and_store(percent: u64, live: u64) -> (Guard, Arc<AtomicU64>, Arc<AtomicU64>) {
-    let ((guard, percent), live) = (guard_with_memory(percent), Arc::new(AtomicU64::new(live)));
+    let (guard, percent) = guard_with_memory(percent);
+    let live = Arc::new(AtomicU64::new(live));
     (Guard { store: live.clone(), ..guard }, percent, live)
 }
 

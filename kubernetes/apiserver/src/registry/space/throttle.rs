@@ -33,7 +33,8 @@ impl Throttle {
             self.full_at.retain(|_, at| *at > now);
             self.swept_at = Some(now);
         }
-        let (burst, rate) = ((quota / BURST_DIVISOR).max(BURST_BYTES_MIN), (quota / RATE_DIVISOR).max(RATE_BYTES_MIN));
+        let burst = (quota / BURST_DIVISOR).max(BURST_BYTES_MIN);
+        let rate = (quota / RATE_DIVISOR).max(RATE_BYTES_MIN);
         let refill = |bytes: u64| Duration::from_secs_f64(bytes as f64 / rate as f64);
         let bucket = (write.writer.clone(), write.namespace.to_owned(), write.target == Target::Lease);
         let full_at = self.full_at.entry(bucket).or_insert(now);

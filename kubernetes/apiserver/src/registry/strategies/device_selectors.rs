@@ -27,7 +27,8 @@ fn expression_paths(plural: &str) -> &'static [&'static str] {
 
 /// Returns the errors of expressions that do not compile. Expressions in the old object are exempt.
 pub fn compile_errors(resource: &ResourceInfo, new: &Object, old: Option<&Object>) -> Vec<Cause> {
-    let (mut errors, mut bytes) = (Vec::new(), 0);
+    let mut errors = Vec::new();
+    let mut bytes = 0;
     for steps in expression_paths(resource.plural) {
         let mut before = HashSet::new();
         if let Some(old) = old {

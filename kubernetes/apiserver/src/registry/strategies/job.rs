@@ -7,7 +7,8 @@ pub fn create(job: &mut Object) {
     if job.flag("/spec/manualSelector") {
         return;
     }
-    let (name, uid) = (job.name().to_owned(), job.uid().to_owned());
+    let name = job.name().to_owned();
+    let uid = job.uid().to_owned();
     let labels = &mut job["spec"]["template"]["metadata"]["labels"];
     if !labels.is_object() {
         *labels = json!({});

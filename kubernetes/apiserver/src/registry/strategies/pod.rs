@@ -135,7 +135,8 @@ fn profile(annotation: &str) -> Option<Value> {
 fn merge_label_keys(pod: &mut Object) {
     /// More expressions than this make the pod too large for the store. Adding all could exhaust the memory first.
     const ADDED_MAX: usize = 100_000;
-    let (labels, room) = (pod["metadata"]["labels"].clone(), Cell::new(ADDED_MAX));
+    let labels = pod["metadata"]["labels"].clone();
+    let room = Cell::new(ADDED_MAX);
     let add = |term: &mut Value, keys: &str, operator: &str| {
         let keys: Vec<String> =
             term[keys].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect();

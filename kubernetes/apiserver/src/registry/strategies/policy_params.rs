@@ -8,7 +8,9 @@ use crate::{api::Cause, authorization::Action, catalog::Catalog, registry::Write
 
 /// Returns the authorization error of an admission policy or binding.
 pub async fn authorization_error(call: &WriteContext<'_>, new: &Object, old: Option<&Object>) -> Option<Cause> {
-    let (spec, user, catalog) = (&new["spec"], &call.user.name, call.registry.catalog());
+    let spec = &new["spec"];
+    let user = &call.user.name;
+    let catalog = call.registry.catalog();
     if old.is_some_and(|old| ["paramKind", "paramRef", "policyName"].iter().all(|name| old["spec"][name] == spec[name]))
     {
         return None;
@@ -23,7 +25,8 @@ pub async fn authorization_error(call: &WriteContext<'_>, new: &Object, old: Opt
         return Some(Cause::forbidden("spec.paramKind", &why));
     }
     let reference = spec.get("paramRef")?;
-    let (namespace, name) = (reference.text("/namespace"), reference.text("/name"));
+    let namespace = reference.text("/namespace");
+    let name = reference.text("/name");
     let verb = if name.is_empty() { "list" } else { "get" };
     let policy = policy(call, &catalog, spec.text("/policyName")).await.unwrap_or_default();
     let action = Action { verb, namespace, name, ..action_for_kind(&catalog, &policy["spec"]["paramKind"]) };

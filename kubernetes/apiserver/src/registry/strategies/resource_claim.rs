@@ -47,7 +47,8 @@ pub async fn authorization_errors(
     }
     let is_granular = call.registry.config.feature("DRAResourceClaimGranularStatusAuthorization").unwrap_or(true);
     if let Some(old) = old.filter(|_| is_granular && call.subresource == "status") {
-        let (verb, version) = (if call.options.is_patch { "patch" } else { "update" }, &call.resource.version);
+        let verb = if call.options.is_patch { "patch" } else { "update" };
+        let version = &call.resource.version;
         let action =
             Action { verb, group: "resource.k8s.io", version, resource: "resourceclaims", ..Action::default() };
         causes.extend(authorize_binding(call, action, &new["status"], &old["status"]).await);
@@ -88,7 +89,8 @@ async fn authorize_binding(call: &WriteContext<'_>, action: Action<'_>, new: &Va
 
 async fn authorize_drivers(call: &WriteContext<'_>, action: Action<'_>, new: &Value, old: &Value) -> Vec<Cause> {
     let Some(allocation) = new.get("allocation") else { return Vec::new() };
-    let (new, old) = (new.items("/devices"), old.items("/devices"));
+    let new = new.items("/devices");
+    let old = old.items("/devices");
     let changed = new.iter().filter(|one| !old.contains(one)).chain(old.iter().filter(|one| !new.contains(one)));
     let names: BTreeSet<&str> = changed.map(|device| device.text("/driver")).collect();
     let mut verbs = vec![format!("arbitrary-node:{}", action.verb)];

@@ -98,7 +98,8 @@ fn check(call: &WriteContext<'_>, new: &Object, old: Option<&Object>) -> Result<
 fn privileged(info: &ResourceInfo, object: &Object) -> Vec<schema::Cause> {
     let path = if (info.group, info.plural) == ("", "pods") { Some("") } else { template(info.group, info.plural) };
     let Some(path) = path else { return Vec::new() };
-    let (mut faults, spec) = (Vec::new(), format!("{path}/spec"));
+    let mut faults = Vec::new();
+    let spec = format!("{path}/spec");
     let is_on_host = |part: &Object| part.flag("/securityContext/windowsOptions/hostProcess");
     let mut has_host_process = object.pointer(&spec).is_some_and(is_on_host);
     for list in ["containers", "initContainers", "ephemeralContainers"] {

@@ -90,7 +90,8 @@ mod tests {
             json!({"metadata": {"name": "v", "resourceVersion": "1", "annotations": annotations}, "spec": spec})
         };
         let is_allowed = |provisioner: &str, before: bool, after: bool| {
-            let (old, new) = (volume(provisioner, before, "a"), volume(provisioner, after, "b"));
+            let old = volume(provisioner, before, "a");
+            let new = volume(provisioner, after, "b");
             let resource = schema::resource("", "v1", "persistentvolumes").unwrap();
             let mut faults = Change { resource, subresource: "", new: &new, old: Some(&old) }.validate();
             allow_transfer(&new, Some(&old), &mut faults);

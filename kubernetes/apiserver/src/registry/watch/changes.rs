@@ -108,7 +108,8 @@ impl Changes {
 
     /// Queues more values. A returned `Reset` or `Synced` must be emitted before them.
     async fn read(&mut self) -> Result<Option<Change>, Status> {
-        let (registry, resource) = (&self.registry, &self.resource);
+        let registry = &self.registry;
+        let resource = &self.resource;
         let (page, marker) = match &mut self.source {
             Source::Unstarted => {
                 let mut cursor = Cursor::below(registry.storage_for(resource), resource.prefix(""), At::Newest);

@@ -83,7 +83,8 @@ impl Dispatcher {
 
     #[must_use]
     pub fn append(&mut self, batch: Batch) -> Wakers {
-        let (before, mut wakers) = (self.log.reached(), Wakers::default());
+        let before = self.log.reached();
+        let mut wakers = Wakers::default();
         if batch.revision > before {
             self.notify(Topic::PROGRESS, before, &mut wakers.of_others);
         }
@@ -105,7 +106,8 @@ impl Dispatcher {
 
     /// Returns the number of the topic's readers.
     fn notify(&mut self, topic: Topic, after: i64, wakers: &mut Vec<Waker>) -> usize {
-        let (readers, mut count) = (self.readers.range_mut(ReaderId { topic, number: 0 }..), 0);
+        let readers = self.readers.range_mut(ReaderId { topic, number: 0 }..);
+        let mut count = 0;
         for (_, reader) in readers.take_while(|(id, _)| id.topic == topic) {
             reader.notify(after, wakers);
             count += 1;
@@ -116,7 +118,8 @@ impl Dispatcher {
     /// Continues after `revision` with an empty buffer. Any reader may have missed events before it.
     #[must_use]
     pub fn restart(&mut self, revision: i64) -> Vec<Waker> {
-        let (before, mut wakers) = (self.log.reached(), Vec::new());
+        let before = self.log.reached();
+        let mut wakers = Vec::new();
         self.readers.values_mut().for_each(|reader| reader.notify(before, &mut wakers));
         self.log = Log::after(revision);
         wakers

@@ -26,8 +26,11 @@ pub struct SharedEnds(Mutex<[Option<SharedEnd>; 2]>);
 pub fn end_of(registry: &Arc<Registry>, resource: &Resource, is_remote: bool) -> End {
     let end = shared_end(registry, is_remote);
     let Some(custom) = &resource.custom else { return Either::Left(end) };
-    let (retired, registry) = (custom.retired.clone(), registry.clone());
-    let (group, version, plural) = (resource.group.clone(), resource.version.clone(), resource.plural.clone());
+    let retired = custom.retired.clone();
+    let registry = registry.clone();
+    let group = resource.group.clone();
+    let version = resource.version.clone();
+    let plural = resource.plural.clone();
     let retired = async move {
         retired.cancelled().await;
         if registry.catalog().find(&group, &version, &plural).is_none() {

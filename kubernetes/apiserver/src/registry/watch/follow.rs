@@ -53,7 +53,8 @@ impl WatchReader {
     }
 
     fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<Arc<Event>>, Status>> {
-        let (hub, id) = (&self.shared.hub, self.id);
+        let hub = &self.shared.hub;
+        let id = self.id;
         let segment = loop {
             if let Some(fetching) = &mut self.fetching {
                 let fetched = ready!(fetching.poll_unpin(cx));
@@ -69,7 +70,9 @@ impl WatchReader {
             if let Some(segment) = hub.history.find(self.revision) {
                 break segment;
             }
-            let (hub, revision, readers) = (hub.clone(), self.revision, hub.dispatcher.lock().readers_of_history());
+            let hub = hub.clone();
+            let revision = self.revision;
+            let readers = hub.dispatcher.lock().readers_of_history();
             let fetch = async move {
                 hub.history.fetch(&hub.source, revision, floor, readers).await.map(|it| Arc::downgrade(&it))
             };

@@ -93,7 +93,8 @@ impl Cache {
         self.segments.sort_by_key(|(_, used)| std::cmp::Reverse(*used));
         self.segments.truncate(SEGMENTS_MAX - 1);
         let is_full = |segment: &Log| segment.bytes() >= full_bytes;
-        let (mut bytes, mut full) = (segment.bytes(), usize::from(is_full(&segment)));
+        let mut bytes = segment.bytes();
+        let mut full = usize::from(is_full(&segment));
         self.segments.retain(|(older, _)| {
             bytes += older.bytes();
             full += usize::from(is_full(older));
@@ -107,7 +108,8 @@ impl Cache {
 async fn read(source: &Source, revision: i64, until: i64) -> Result<Log, Status> {
     steps::history_read(resource_at(source.storage.path(source.prefix.as_bytes())));
     let mut watcher = source.storage.watch_history(&source.prefix, revision).await?;
-    let (mut segment, mut retry) = (Log::after(revision), PROGRESS_RETRY_MIN);
+    let mut segment = Log::after(revision);
+    let mut retry = PROGRESS_RETRY_MIN;
     source.request_progress(&mut watcher);
     loop {
         let Ok(response) = timeout(retry, watcher.next()).await else {
@@ -138,7 +140,8 @@ mod tests {
     };
 
     fn segment(floor: i64) -> Arc<Log> {
-        let (event, revision) = (Arc::new(Event::from(mvccpb::Event::default())), floor + 1);
+        let event = Arc::new(Event::from(mvccpb::Event::default()));
+        let revision = floor + 1;
         let entry = Entry { revision, topics: [Topic::ALL; 5], received: Instant::now(), event };
         let mut segment = Log::after(floor);
         segment.append(Batch { entries: vec![entry], revision });

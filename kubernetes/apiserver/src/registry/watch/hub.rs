@@ -96,7 +96,8 @@ impl Hub {
             Ok(watcher) => watcher,
             Err(compacted) => return compacted,
         };
-        let (mut ticks, mut pacer) = (tokio::time::interval(PROGRESS_INTERVAL), Pacer::new());
+        let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
+        let mut pacer = Pacer::new();
         let mut requests = Requests::default();
         loop {
             tokio::select! {

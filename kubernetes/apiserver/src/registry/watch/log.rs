@@ -92,7 +92,8 @@ impl Log {
     pub fn read(&self, topic: Topic, revision: &mut i64) -> Vec<Arc<Event>> {
         assert!(*revision >= self.floor, "events after revision {revision} have been evicted");
         let first = self.entries.partition_point(|entry| entry.revision <= *revision);
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut bytes = 0;
         for entry in self.entries.range(first..).filter(|entry| entry.has(topic)) {
             // A reader resumes after a revision, so the events of one revision must stay together.
             if (events.len() >= BATCH || bytes >= BATCH_BYTES) && entry.revision > *revision {

@@ -95,7 +95,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_repeated_wakeup_of_many_readers_waits_and_none_is_lost() {
-        let (mut pacer, wakeups, began) = (Pacer::new(), Arc::new(Wakeups::default()), Instant::now());
+        let mut pacer = Pacer::new();
+        let wakeups = Arc::new(Wakeups::default());
+        let began = Instant::now();
         let wakers = |count: usize| vec![Waker::from(wakeups.clone()); count];
         let readers = |count: usize| Wakers { of_all: wakers(count), readers_of_all: count, of_others: Vec::new() };
         let woken = || (wakeups.0.swap(0, Relaxed), began.elapsed().as_millis());
@@ -120,7 +122,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_round_yields_between_its_steps_and_survives_cancellation() {
-        let (mut pacer, wakeups) = (Pacer::new(), Arc::new(Wakeups::default()));
+        let mut pacer = Pacer::new();
+        let wakeups = Arc::new(Wakeups::default());
         let of_all = vec![Waker::from(wakeups.clone()); 10 * STEPS];
         pacer.wake(Wakers { readers_of_all: of_all.len(), of_all, of_others: Vec::new() });
         tokio::time::advance(DELAY_MAX).await;

@@ -67,7 +67,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn repeated_requests_leave_a_slow_store_time_to_reopen_the_watch() {
-        let (mut requests, wanted) = (Requests::default(), Notify::new());
+        let mut requests = Requests::default();
+        let wanted = Notify::new();
         for reopening in [20, 150, 4000].map(Duration::from_millis) {
             let began = Instant::now();
             let lists = async {

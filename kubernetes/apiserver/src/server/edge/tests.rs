@@ -38,10 +38,12 @@ impl Fixture {
 
     fn connect(&self) -> DuplexStream {
         let (client, server) = tokio::io::duplex(1 << 16);
-        let (pool, object) = (self.pool.clone(), self.object.clone());
+        let pool = self.pool.clone();
+        let object = self.object.clone();
         let handle = move |mut request: Request<Incoming>| {
             let path = request.uri().path().to_owned();
-            let ((user, kind), object) = (path[1..].split_once('/').unwrap(), object.clone());
+            let (user, kind) = path[1..].split_once('/').unwrap();
+            let object = object.clone();
             let mut response = match kind {
                 "upgrade" => {
                     let upgrade = hyper::upgrade::on(&mut request);
@@ -81,8 +83,10 @@ async fn is_whole(mut client: DuplexStream, read: usize) -> bool {
 #[tokio::test(start_paused = true)]
 async fn only_the_stalled_connections_of_a_congested_flow_are_closed() {
     for kind in ["object", "stream", "upgrade"] {
-        let (fixture, path) = (Fixture::start(), format!("/alice/{kind}"));
-        let (paused, mut reader) = (fixture.http1(&format!("/bob/{kind}")).await, fixture.http1(&path).await);
+        let fixture = Fixture::start();
+        let path = format!("/alice/{kind}");
+        let paused = fixture.http1(&format!("/bob/{kind}")).await;
+        let mut reader = fixture.http1(&path).await;
         let mut unread = Vec::new();
         for _ in 0..MANY {
             unread.push(fixture.http1(&path).await);
@@ -104,7 +108,8 @@ async fn only_the_stalled_connections_of_a_congested_flow_are_closed() {
 async fn stalled_http2_streams_are_reset_and_their_connection_goes_on() {
     // A window of 0 keeps a chunk in hyper, and any other in h2.
     for (kind, window) in [("object", 0), ("object", 1 << 16), ("stream", 1 << 16)] {
-        let (fixture, mut builder) = (Fixture::start(), http2::Builder::new(TokioExecutor::new()));
+        let fixture = Fixture::start();
+        let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.initial_stream_window_size(window).initial_connection_window_size(1 << 30);
         let (mut sender, connection) = builder.handshake(TokioIo::new(fixture.connect())).await.unwrap();
         tokio::spawn(connection);
@@ -113,7 +118,8 @@ async fn stalled_http2_streams_are_reset_and_their_connection_goes_on() {
         for _ in 0..=MANY {
             responses.push(sender.send_request(request()).await.unwrap());
         }
-        let (mut reader, mut read) = (responses.remove(0), 0);
+        let mut reader = responses.remove(0);
+        let mut read = 0;
         for second in 0..8 {
             // A stall is defined by time, which is paused here and advances at once.
             sleep(STALLED_AFTER / 5).await;
@@ -133,13 +139,15 @@ async fn stalled_http2_streams_are_reset_and_their_connection_goes_on() {
 
 #[tokio::test(start_paused = true)]
 async fn a_paused_stream_resumes_when_the_responses_are_read() {
-    let (fixture, mut clients) = (Fixture::start(), Vec::new());
+    let fixture = Fixture::start();
+    let mut clients = Vec::new();
     for _ in 0..MANY {
         clients.push(fixture.http1("/alice/object").await);
     }
     // The clock is paused, so this ends once the server has nothing left to do.
     sleep(Duration::from_millis(1)).await;
-    let (mut log, began) = (tokio::spawn(is_whole(fixture.http1("/alice/log").await, 0)), Instant::now());
+    let mut log = tokio::spawn(is_whole(fixture.http1("/alice/log").await, 0));
+    let began = Instant::now();
     assert!(timeout(Duration::from_millis(1), &mut log).await.is_err());
     for client in clients {
         assert!(is_whole(client, 0).await);
@@ -150,7 +158,8 @@ async fn a_paused_stream_resumes_when_the_responses_are_read() {
 
 #[tokio::test(start_paused = true)]
 async fn responses_without_an_owner_take_no_room_from_the_flows_and_are_closed() {
-    let (fixture, mut clients) = (Fixture::start(), Vec::new());
+    let fixture = Fixture::start();
+    let mut clients = Vec::new();
     for _ in 0..3 * MANY {
         clients.push(fixture.http1("/nobody/object").await);
     }

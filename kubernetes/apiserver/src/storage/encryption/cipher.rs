@@ -163,14 +163,16 @@ mod tests {
     /// The test vectors come from OpenSSL and from Go's secretbox.
     #[test]
     fn reference_vectors_decrypt() {
-        let (key, store_key) = (b"01234567890123456789012345678901", b"/registry/secrets/default/a");
+        let key = b"01234567890123456789012345678901";
+        let store_key = b"/registry/secrets/default/a";
         let cases = [
             (gcm(key), "AAECAwQFBgcICQoLgTh53PONb25kOJpxzi1oNupYx/Sr65Eg6S5OtG+7qji3"),
             (cbc(key), "AAECAwQFBgcICQoLDA0OD2jmS8z58GIs7TOEC1bPAdQml92BCP8n5u3rIO/xt8h0"),
             (secretbox(key), "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXnXrxlMrUyF2CxHj769LF7Nhheph3n8ur/gglWFM4VgZR"),
         ];
         for (cipher, sealed) in cases {
-            let (cipher, mut sealed) = (cipher.unwrap(), BASE64_STANDARD.decode(sealed).unwrap());
+            let cipher = cipher.unwrap();
+            let mut sealed = BASE64_STANDARD.decode(sealed).unwrap();
             assert_eq!(cipher.decrypt(&sealed, store_key).unwrap(), b"{\"kind\":\"Secret\"}");
             *sealed.last_mut().unwrap() ^= 1;
             assert!(cipher.decrypt(&sealed, store_key).is_err());

@@ -124,7 +124,8 @@ fn check(file: &File) -> Result<(), FileError> {
 
 fn check_overlap(errors: &mut ErrorList, path: &str, resources: &[String]) {
     let all: Vec<(&str, &str)> = resources.iter().map(|resource| split(resource)).collect();
-    let (mut has_duplicate, mut overlaps) = (false, false);
+    let mut has_duplicate = false;
+    let mut overlaps = false;
     for (at, one) in all.iter().enumerate() {
         for other in &all[at + 1..] {
             has_duplicate |= one == other;
@@ -208,14 +209,16 @@ fn check_key(errors: &mut ErrorList, path: &str, key: &Key, lengths: &[usize]) {
     };
     if !lengths.contains(&secret.len()) {
         let lengths: Vec<String> = lengths.iter().map(usize::to_string).collect();
-        let (found, lengths) = (secret.len(), lengths.join(" "));
+        let found = secret.len();
+        let lengths = lengths.join(" ");
         let why = format!("secret is not of the expected length, got {found}, expected one of [{lengths}]");
         errors.invalid(&path, "REDACTED", why);
     }
 }
 
 fn check_plugin(errors: &mut ErrorList, path: &str, plugin: &Plugin, plugins: &mut HashSet<String>) {
-    let (at, name) = (format!("{path}.name"), &plugin.name);
+    let at = format!("{path}.name");
+    let name = &plugin.name;
     if name.is_empty() {
         errors.required(&at, "name is a mandatory field for a provider");
     } else if name.contains(':') {
@@ -226,7 +229,8 @@ fn check_plugin(errors: &mut ErrorList, path: &str, plugin: &Plugin, plugins: &m
     if plugin.timeout.is_some_and(|timeout| timeout.is_zero()) {
         errors.invalid(&format!("{path}.timeout"), "0s", "timeout should be a positive value");
     }
-    let (at, endpoint) = (format!("{path}.endpoint"), &plugin.endpoint);
+    let at = format!("{path}.endpoint");
+    let endpoint = &plugin.endpoint;
     if endpoint.is_empty() {
         errors.invalid(&at, "", "endpoint is a mandatory field for a kms");
     } else if !endpoint.starts_with("unix:") {
@@ -261,7 +265,8 @@ async fn build(file: File) -> Result<Rules, ConfigError> {
             };
             // An earlier wildcard entry would mask this resource.
             if let Some((group, wide)) = [(group, "*"), ("*", "*")].into_iter().find(|wide| rules.has(*wide)) {
-                let (own, wide) = (shown(split(resource).0, plural), shown(group, wide));
+                let own = shown(split(resource).0, plural);
+                let wide = shown(group, wide);
                 return Err(ConfigError::Masked { resource: own.to_string(), rule: wide.to_string() });
             }
             rules.add(group, plural, &providers);

@@ -307,7 +307,8 @@ impl Plugin {
         let response: Result<EncryptResponse, CallError> = self.ask("Encrypt", request).await;
         let response = response.map_err(|why| unhealthy(Unhealthy::EncryptDek(why)))?;
         if response.key_id != status.key_id {
-            let (reported, used) = (status.key_id, response.key_id);
+            let reported = status.key_id;
+            let used = response.key_id;
             return Err(unhealthy(Unhealthy::OtherKey { reported, used }));
         }
         let envelope = Envelope {
@@ -376,7 +377,8 @@ mod tests {
             let reversed = |bytes: &[u8]| bytes.iter().rev().copied().collect::<Vec<u8>>();
             match request.uri().path().rsplit('/').next().unwrap_or("") {
                 "Status" => {
-                    let (version, healthz) = ("v2".to_owned(), "ok".to_owned());
+                    let version = "v2".to_owned();
+                    let healthz = "ok".to_owned();
                     let status = StatusResponse { version, healthz, key_id };
                     response(request, move |_: StatusRequest| status.clone()).await
                 }
@@ -418,7 +420,8 @@ mod tests {
         });
         let endpoint = format!("unix://{}", socket.display());
         let start = || Kms::start("turning", &endpoint, Duration::from_secs(3));
-        let (first, store_key) = (start().await, b"/registry/secrets/default/a");
+        let first = start().await;
+        let store_key = b"/registry/secrets/default/a";
         first.health().unwrap();
         let sealed = first.encrypt(b"plain", store_key).unwrap();
         assert_eq!(first.decrypt(&sealed, store_key).await.unwrap(), (b"plain".to_vec(), false));

@@ -95,7 +95,8 @@ impl Egress {
 
     fn parse(text: &[u8]) -> Result<Egress, ConfigError> {
         let all: Configuration = parse(text, "EgressSelectorConfiguration", &VERSIONS)?;
-        let (mut egress, mut seen) = (Egress::default(), Vec::new());
+        let mut egress = Egress::default();
+        let mut seen = Vec::new();
         for Selection { name, connection } in all.egress_selections {
             let name = name.to_lowercase();
             let failed = |error| ConfigError::InSelection { name: name.clone(), source: Box::new(error) };

@@ -77,7 +77,8 @@ pub async fn open(socket: &str, address: String) -> Result<Connection, DialError
     let first = Packet { kind: DIAL_REQUEST, dial: Some(dial), ..Packet::default() };
     sender.feed(first).await?;
     let failed = |status: tonic::Status| DialError::Status(Box::new(status));
-    let (mut client, path) = (Socket::new(socket).client().await?, PathAndQuery::from_static("/ProxyService/Proxy"));
+    let mut client = Socket::new(socket).client().await?;
+    let path = PathAndQuery::from_static("/ProxyService/Proxy");
     let call = client.streaming(tonic::Request::new(packets), path, ProstCodec::<Packet, Packet>::default());
     let mut responses = call.await.map_err(failed)?.into_inner();
     let dial_response = responses.message().await.map_err(failed)?.and_then(|packet| packet.dial_response);

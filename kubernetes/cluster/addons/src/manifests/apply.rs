@@ -234,8 +234,10 @@ mod tests {
             modified,
             content: content.into(),
         };
-        let (old, new, tie, copy) =
-            (source("a", 1, "x"), source("b", 2, "y"), source("c", 2, "z"), source("c", 3, "y"));
+        let old = source("a", 1, "x");
+        let new = source("b", 2, "y");
+        let tie = source("c", 2, "z");
+        let copy = source("c", 3, "y");
         assert_eq!((old.choose(Some(&new)), new.choose(Some(&old))), (None, Some(&new)));
         assert_eq!((new.choose(Some(&tie)), tie.choose(Some(&new))), (None, Some(&tie)));
         assert_eq!((copy.choose(Some(&new)), new.choose(Some(&copy))), (Some(&new), Some(&copy)));

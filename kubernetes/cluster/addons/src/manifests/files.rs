@@ -60,7 +60,9 @@ fn json_documents(text: &str) -> Option<Vec<(usize, String)>> {
         return None;
     }
     let mut values = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
-    let (mut documents, mut start, mut skipped) = (Vec::new(), 0, 0);
+    let mut documents = Vec::new();
+    let mut start = 0;
+    let mut skipped = 0;
     while let Some(value) = values.next() {
         if value.is_err() {
             // A later object that is cut off gets its error from the decoder. Anything else may be YAML.

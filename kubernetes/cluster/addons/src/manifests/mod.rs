@@ -55,7 +55,9 @@ struct Entry {
 
 /// `server` is this machine's node name.
 pub fn start(supervisor: &mut Supervisor, client: &Client, directory: &Path, server: &str, servers: ListServers) {
-    let (client, directory, server) = (client.clone(), directory.to_owned(), server.to_owned());
+    let client = client.clone();
+    let directory = directory.to_owned();
+    let server = server.to_owned();
     supervisor.spawn("manifests", move |stop| {
         let applier = Applier::new(client.clone(), server.clone(), servers.clone());
         let run = run(applier, Publisher::new(client.clone(), server.clone()), directory.clone());
@@ -76,7 +78,8 @@ pub fn check(directory: &Path) -> Vec<String> {
 
 async fn run(mut applier: Applier, mut publisher: Publisher, directory: PathBuf) -> anyhow::Result<()> {
     let mut files: BTreeMap<PathBuf, Loaded> = BTreeMap::new();
-    let (mut previous, mut ignored) = (directory::list(&directory, &EXTENSIONS)?.0, Vec::new());
+    let mut previous = directory::list(&directory, &EXTENSIONS)?.0;
+    let mut ignored = Vec::new();
     let mut still_open = HashSet::new();
     let mut release_at = None;
     loop {

@@ -28,7 +28,8 @@ pub struct Options {
 impl Options {
     fn new(address: IpAddr, credentials: &mut Credentials) -> anyhow::Result<Self> {
         let current = credentials.borrow_and_update().clone();
-        let (authority, hosts) = (&current.keys.authority, [format!("{NAME}.kube-system.svc")]);
+        let authority = &current.keys.authority;
+        let hosts = [format!("{NAME}.kube-system.svc")];
         Ok(Self {
             address,
             identity: authority.issue(&Subject { user: NAME, groups: &[], hosts: &hosts })?,

@@ -162,7 +162,8 @@ fn metrics(kind: &str, object: &dyn ApiObject, time: &str) -> Value {
 }
 
 fn usage(stats: &Value) -> Option<Value> {
-    let (cpu, memory) = (stats.int("/cpu/usageNanoCores")?, stats.int("/memory/workingSetBytes")?);
+    let cpu = stats.int("/cpu/usageNanoCores")?;
+    let memory = stats.int("/memory/workingSetBytes")?;
     Some(json!({"cpu": format!("{cpu}n"), "memory": format!("{}Ki", memory / 1024)}))
 }
 
@@ -179,7 +180,8 @@ mod tests {
         let lists = Arc::new(Mutex::new(Vec::<String>::new()));
         let recorded = lists.clone();
         let client = Client::over(Service::new(tower::service_fn(move |request: Request<Body>| {
-            let (uri, recorded) = (request.uri().to_string(), recorded.clone());
+            let uri = request.uri().to_string();
+            let recorded = recorded.clone();
             async move {
                 if uri.contains("watch=") {
                     std::future::pending::<()>().await;

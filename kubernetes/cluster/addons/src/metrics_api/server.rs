@@ -56,7 +56,9 @@ pub async fn serve(listener: TcpListener, tls: watch::Receiver<TlsAcceptor>, cli
             continue;
         };
         let Ok(handshake) = handshakes.clone().try_acquire_owned() else { continue };
-        let (tls, client, stop) = (tls.borrow().clone(), client.clone(), stop.clone());
+        let tls = tls.borrow().clone();
+        let client = client.clone();
+        let stop = stop.clone();
         host::task::spawn(async move {
             let Ok(Ok(stream)) = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await else { return };
             drop(handshake);

@@ -60,7 +60,8 @@ fn cluster_roles() -> [ClusterRole; 4] {
 /// The bindings for join tokens and workers have kubeadm's names where kubeadm has them.
 fn cluster_role_bindings() -> Vec<ClusterRoleBinding> {
     let requests = "system:certificates.k8s.io:certificatesigningrequests";
-    let (node_client, self_node_client) = (format!("{requests}:nodeclient"), format!("{requests}:selfnodeclient"));
+    let node_client = format!("{requests}:nodeclient");
+    let self_node_client = format!("{requests}:selfnodeclient");
     let bindings = [
         (NETWORK_USER, NETWORK_USER, user(NETWORK_USER)),
         (METRICS_USER, METRICS_USER, user(METRICS_USER)),
@@ -88,7 +89,8 @@ fn config_map_access() -> [(Role, RoleBinding); 4] {
     const WATCH: &[&str] = &["list", "watch"];
     let everyone = [user("system:anonymous"), group("system:authenticated")];
     let info = (cluster_info::NAMESPACE, cluster_info::NAME);
-    let (dns, pool) = ((SYSTEM, network::dns::CONFIG_MAP), (SYSTEM, network::balancer::POOL_CONFIG_MAP));
+    let dns = (SYSTEM, network::dns::CONFIG_MAP);
+    let pool = (SYSTEM, network::balancer::POOL_CONFIG_MAP);
     [
         config_map_role("kubeadm:bootstrap-signer-clusterinfo", info, &["get"], &everyone),
         config_map_role("rudder:nodes-cluster-info", info, WATCH, &[group("system:nodes")]),

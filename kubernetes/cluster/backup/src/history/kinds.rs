@@ -118,13 +118,15 @@ pub fn built_in(typed: &Object) -> Option<&'static ResourceInfo> {
 
 /// The definition of a custom object, or of the owner in a reference.
 pub fn definition_of<'a>(typed: &Object, definitions: &'a [Object]) -> Option<&'a Object> {
-    let (group, kind) = (group_version(typed).0, typed.text("/kind"));
+    let group = group_version(typed).0;
+    let kind = typed.text("/kind");
     definitions.iter().find(|found| found.text("/spec/group") == group && found.text("/spec/names/kind") == kind)
 }
 
 /// The resource of an object or an owner reference. It has another version if theirs is no longer served.
 pub fn resource(typed: &Object, definitions: &[Object]) -> Option<Resource> {
-    let ((group, version), kind) = (group_version(typed), typed.text("/kind"));
+    let (group, version) = group_version(typed);
+    let kind = typed.text("/kind");
     let custom = || {
         let found = definition_of(typed, definitions)?;
         let served = found.items("/spec/versions").iter().filter(|listed| listed.flag("/served"));

@@ -186,7 +186,8 @@ impl Past {
     /// The last revision of a span that the cluster has built on. A server that is rolled back to a disk image uses the
     /// later ones again.
     fn valid_until(&self, covered: &Coverage<'_>) -> i64 {
-        let (first, last) = (covered.span.first.revision, covered.span.last.revision);
+        let first = covered.span.first.revision;
+        let last = covered.span.last.revision;
         let replaces = |other: &Coverage<'_>| {
             // The clock may have been wrong, so it orders only the chains of different series.
             let is_later = if std::ptr::eq(other.member, covered.member) {
@@ -231,7 +232,8 @@ impl Past {
     }
 
     fn in_scratch<T>(&self, work: impl FnOnce(&std::path::Path, &Progress) -> anyhow::Result<T>) -> anyhow::Result<T> {
-        let (scratch, progress) = (Scratch::new(self.data_dir.path())?, Progress::on_terminal(self.stop.clone()));
+        let scratch = Scratch::new(self.data_dir.path())?;
+        let progress = Progress::on_terminal(self.stop.clone());
         let result = block_in_place(|| work(&scratch.join("past"), &progress));
         progress.end();
         result
@@ -246,7 +248,8 @@ async fn read_range(
     is_wanted: impl Fn(&str) -> bool,
 ) -> Result<Vec<(String, Bytes)>, Error> {
     let all = Keys::prefix(prefix.to_owned());
-    let (mut found, mut from) = (Vec::new(), all.key().clone());
+    let mut found = Vec::new();
+    let mut from = all.key().clone();
     loop {
         let page =
             store.get(Get::new(Keys::range(from, all.range_end().clone())).revision(revision).limit(200)).await?.kvs;

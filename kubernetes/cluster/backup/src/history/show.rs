@@ -76,7 +76,8 @@ async fn list(options: &Options, past: &Past, target: &Target, versions: &[Versi
         eprintln!("{first} older versions are left out; --limit 0 shows all.");
     }
     let mut rows = vec![["REVISION", "TIME", "EVENT", "BY", "CHANGED"].map(str::to_owned)];
-    let (mut diffs, mut before) = (String::new(), None);
+    let mut diffs = String::new();
+    let mut before = None;
     for (index, version) in versions.iter().enumerate().skip(first.saturating_sub(1)) {
         let after = match &version.value {
             Some(value) => Some(past.decode(&target.key, value).await?),

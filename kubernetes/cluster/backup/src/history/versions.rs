@@ -100,8 +100,11 @@ mod tests {
 
     /// A store that writes, restarts with or without a gap in its backups, and is restored.
     fn generate(rng: &mut StdRng) -> (Vec<Record>, States) {
-        let (mut records, mut states) = (Vec::new(), States::new());
-        let (mut store, mut revision, mut state) = (1, 1, None::<(i64, Bytes)>);
+        let mut records = Vec::new();
+        let mut states = States::new();
+        let mut store = 1;
+        let mut revision = 1;
+        let mut state = None::<(i64, Bytes)>;
         for _ in 0..rng.random_range(1..8) {
             if !states.is_empty() && rng.random_bool(0.3) {
                 state = states.values().nth(rng.random_range(0..states.len())).unwrap().clone();
@@ -123,7 +126,9 @@ mod tests {
             while rng.random_bool(0.3) {
                 first = step(rng, &mut state).0;
             }
-            let (initial, mut last, mut writes) = (state.clone(), first, Vec::new());
+            let initial = state.clone();
+            let mut last = first;
+            let mut writes = Vec::new();
             states.insert(first, state.clone());
             while rng.random_bool(0.7) {
                 let has_changed;

@@ -113,8 +113,10 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     // A dry run may go on beside the server.
     let _lock = (!options.dry_run).then(|| data_dir.lock()).transpose()?;
     // Each is built on the file system that it will be on.
-    let (new_keys, new_store) = (Scratch::new(data_dir.path())?, Scratch::new(&data_dir.store())?);
-    let (pki, store) = (new_keys.join("pki"), new_store.join("store"));
+    let new_keys = Scratch::new(data_dir.path())?;
+    let new_store = Scratch::new(&data_dir.store())?;
+    let pki = new_keys.join("pki");
+    let store = new_store.join("store");
     let built = build(options, &backups, &request, &pki, &store, stop).await;
     let (restored, Prepared { summary, recovery, succession }) =
         built.map_err(|error| anyhow!("{error:#}\nNothing was changed."))?;
@@ -233,7 +235,8 @@ async fn build(
     })?;
     let highest = backups.coverage().map(|covered| covered.span.last.revision).max().unwrap_or_default();
     let bump = first_revision(highest, Time::now()) - choice.base.manifest.revision;
-    let (progress, mut decided) = (Progress::on_terminal(stop.clone()), None);
+    let progress = Progress::on_terminal(stop.clone());
+    let mut decided = None;
     progress::line(&format!("Rebuilding the store from the full backup of revision {}", choice.base.manifest.revision));
     let mut advice = "";
     let restored = block_in_place(|| {
@@ -292,7 +295,8 @@ fn install(data_dir: &DataDir, pki: &Path, store: &Path, succession: &Succession
     files::write(&data_dir.restore_marker(), "", 0o600)?;
     data_dir.save_node_name(&data_dir.node_name(None)?)?;
     let name = format!("{SET_ASIDE}{}", Time::now().to_string().replace(['-', ':'], ""));
-    let (aside, on_store_disk) = (data_dir.path().join(&name), data_dir.store().join(&name));
+    let aside = data_dir.path().join(&name);
+    let on_store_disk = data_dir.store().join(&name);
     if data_dir.pki().symlink_metadata().is_ok() {
         let moved = move_into(&data_dir.pki(), &aside);
         // A mount point cannot be renamed. The former store and keys are still in place, so the server may start.

@@ -136,7 +136,8 @@ impl Recovery {
             return None;
         }
         let moment = self.moment([&*volume]);
-        let (mut notes, directory) = (Vec::new(), volume.directory.clone());
+        let mut notes = Vec::new();
+        let directory = volume.directory.clone();
         let mut copy = match &listed {
             Some(Ok(all)) => choice::choose(choice::preferred(all, moment), choice::recorded(volume), moment),
             None | Some(Err(_)) => choice::recorded(volume),
@@ -171,7 +172,8 @@ impl Recovery {
         match &listed {
             None if copy.is_some() => notes.push("not checked, since no place with copies of volumes was given".into()),
             Some(Ok(all)) if copy.is_none() && !all.is_empty() => {
-                let (namespace, claim) = (&volume.namespace, &volume.claim);
+                let namespace = &volume.namespace;
+                let claim = &volume.claim;
                 notes.push(format!("it has a later one: `rudder volume restore -n {namespace} {claim} [--node NODE]`"));
             }
             _ => {}

@@ -47,7 +47,8 @@ pub fn check_is_kept(file: &Path, pki: &Path, others: &[&Series], passphrase: Op
     let mut later = Vec::new();
     for (index, other) in others.iter().enumerate() {
         let read = || -> anyhow::Result<(PathBuf, KeyFiles)> {
-            let (path, unpacked) = (other.keys()?, pki.with_extension(index.to_string()));
+            let path = other.keys()?;
+            let unpacked = pki.with_extension(index.to_string());
             Keys::load(&path, passphrase)?.write_pki(&unpacked)?;
             Ok((path, KeyFiles::read(&unpacked)?))
         };

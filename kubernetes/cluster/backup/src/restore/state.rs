@@ -73,7 +73,8 @@ pub fn prepare(
 
     let leases = LEADER_LEASES.map(|name| Keys::one(format!("/registry/leases/kube-system/{name}")));
     let deletes = DELETED.map(Keys::prefix).into_iter().chain(leases).map(|keys| {
-        let (key, range_end) = (keys.key().clone(), keys.range_end().clone());
+        let key = keys.key().clone();
+        let range_end = keys.range_end().clone();
         Op::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false })
     });
     // An alarm of a former member would keep the store read-only.

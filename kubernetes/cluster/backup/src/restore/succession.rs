@@ -47,7 +47,8 @@ impl<'a> Request<'a> {
 
     /// It blocks.
     pub fn decide(&self, store: &Store) -> anyhow::Result<Succession> {
-        let (mut cluster, mut former) = (None, Lineage::default());
+        let mut cluster = None;
+        let mut former = Lineage::default();
         each_key(store, CLUSTER_KEY, |_, value| {
             cluster = Some(String::from_utf8_lossy(value).into_owned());
             Ok(())

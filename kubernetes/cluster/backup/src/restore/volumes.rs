@@ -90,7 +90,8 @@ impl Objects {
     /// Whether the object, or any of its direct and indirect owners, is gone or on its way. In doubt it is: an object
     /// may outlive one of several owners, but a needless `Retain` loses nothing.
     fn is_going(&self, uid: &str) -> bool {
-        let (mut open, mut seen) = (vec![uid], HashSet::from([uid]));
+        let mut open = vec![uid];
+        let mut seen = HashSet::from([uid]);
         while let Some(uid) = open.pop() {
             let Some(found) = self.by_uid.get(uid) else { return true };
             if found.is_deleted || found.containers.iter().any(|name| self.deleted_containers.contains(name)) {
@@ -113,7 +114,9 @@ impl Objects {
 /// Returns the writes that stop all removals of data, in the trash too, and that mark volumes for recovery. It blocks.
 pub fn protect(store: &Store, decryptor: &Decryptor, recovery: &Recovery) -> anyhow::Result<(Vec<Op>, Report)> {
     let read = |key: &[u8], value: &[u8]| history::decode(&Handle::current().block_on(decryptor.decrypt(key, value))?);
-    let (mut writes, mut report, mut candidates) = (Vec::new(), Report::default(), Vec::new());
+    let mut writes = Vec::new();
+    let mut report = Report::default();
+    let mut candidates = Vec::new();
     each_key(store, REMOVERS, |key, value| {
         // A pod that cannot be read counts as one: the controller makes a remover again if it is needed.
         if read(key, value).ok().is_none_or(|pod| is_remover(&pod)) {

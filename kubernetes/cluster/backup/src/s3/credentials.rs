@@ -58,7 +58,8 @@ struct AccessKey {
 impl AccessKey {
     /// Reads AWS's credentials file, of which the only profile or `default` counts, or a file of variables.
     fn parse(text: &str) -> anyhow::Result<Self> {
-        let (mut profiles, mut profile) = (HashMap::<&str, HashMap<String, &str>>::new(), "default");
+        let mut profiles = HashMap::<&str, HashMap<String, &str>>::new();
+        let mut profile = "default";
         for line in text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';'])) {
             if let Some(name) = line.strip_prefix('[') {
                 profile = name.trim_end_matches(']').trim();
@@ -75,7 +76,8 @@ impl AccessKey {
     fn from_settings(get: impl Fn(&str) -> Option<String>) -> anyhow::Result<Self> {
         let get =
             |name: &str| get(name).filter(|value| !value.is_empty()).with_context(|| format!("{name} is missing"));
-        let (id, secret) = (get("AWS_ACCESS_KEY_ID")?, get("AWS_SECRET_ACCESS_KEY")?);
+        let id = get("AWS_ACCESS_KEY_ID")?;
+        let secret = get("AWS_SECRET_ACCESS_KEY")?;
         let session_token = get("AWS_SESSION_TOKEN").ok();
         // `object_store` panics on a value that cannot be in a header.
         let is_valid = session_token.iter().chain([&id]).all(|value| value.bytes().all(|byte| byte.is_ascii_graphic()));

@@ -169,7 +169,8 @@ impl Mirror {
     ) -> anyhow::Result<Option<SystemTime>> {
         let dir = self.dir.clone();
         let (written, local) = spawn_blocking(move || {
-            let (written, mut local) = (series::last_write(&dir), Local::default());
+            let written = series::last_write(&dir);
+            let mut local = Local::default();
             local.scan(&dir, "").map(|()| (written, local))
         })
         .await??;
@@ -185,7 +186,8 @@ impl Mirror {
         };
         let mut files: Vec<(&String, u64)> = local.files.iter().map(|(file, bytes)| (file, *bytes)).collect();
         files.sort_by_key(|(file, _)| rank(file));
-        let (mut names, mut pieces) = (BTreeSet::new(), Vec::new());
+        let mut names = BTreeSet::new();
+        let mut pieces = Vec::new();
         for (file, bytes) in files {
             let Some(name) = known.name(&local, file) else { continue };
             if !self.upload(bucket, &mut known.stored, file, &name, bytes).await? {
@@ -238,7 +240,8 @@ impl Mirror {
         for file in stored.files.keys().filter_map(|file| InChain::parse(file)) {
             all.entry(file.member).or_default().entry(file.number).or_insert_with(|| file.dir.to_owned());
         }
-        let (mut timelines, mut previous) = (BTreeMap::new(), BTreeMap::<&str, u64>::new());
+        let mut timelines = BTreeMap::new();
+        let mut previous = BTreeMap::<&str, u64>::new();
         for (index, (chain, id)) in local.chains.iter().enumerate() {
             let member = chain.rsplit_once('/').map_or("", |(member, _)| member);
             let of_member = all.entry(member).or_default();
@@ -273,7 +276,8 @@ impl Mirror {
         stored: &UploadedSeries,
         timeline: &str,
     ) -> anyhow::Result<bool> {
-        let (uploaded, present) = (files_in(stored.files.keys(), timeline), files_in(local.files.keys(), chain));
+        let uploaded = files_in(stored.files.keys(), timeline);
+        let present = files_in(local.files.keys(), chain);
         let log = uploaded.iter().filter(|file| file.rest.ends_with(".log")).max_by_key(|file| file.segment());
         let log = log.filter(|file| file.segment().is_some()).map_or(CHAIN_MANIFEST, |file| file.rest);
         let described = manifest_of(log).filter(|name| uploaded.iter().any(|file| file.rest == name));
@@ -284,7 +288,8 @@ impl Mirror {
 
         let mut ends = Vec::new();
         for rest in [Some(log), described.as_deref(), base.map(|file| file.rest)].into_iter().flatten() {
-            let (name, file) = (format!("{timeline}/{rest}"), format!("{chain}/{rest}"));
+            let name = format!("{timeline}/{rest}");
+            let file = format!("{chain}/{rest}");
             let last = stored.files.get(&name).and_then(BTreeMap::last_key_value);
             match (last, local.files.get(&file)) {
                 (Some((&offset, &length)), Some(&bytes)) if offset + length <= bytes => {

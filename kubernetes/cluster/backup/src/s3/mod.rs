@@ -121,7 +121,8 @@ impl Bucket {
     fn listed(&self, objects: &[ObjectMeta]) -> Vec<Listed> {
         let listed = objects.iter().filter_map(|object| {
             let name = object.location.as_ref().strip_prefix(&self.prefix)?;
-            let (bytes, modified) = (object.size, object.last_modified.timestamp());
+            let bytes = object.size;
+            let modified = object.last_modified.timestamp();
             name.split('/').all(is_plain_name).then(|| Listed { name: name.to_owned(), bytes, modified })
         });
         listed.collect()
@@ -130,7 +131,8 @@ impl Bucket {
     async fn write(&self, name: &str, bytes: Bytes, mode: PutMode) -> anyhow::Result<bool> {
         // Object Lock requires a checksum, and this is the one that all servers know. `object_store` has no headers for
         // a single request, so each write has a client of its own.
-        let (mut headers, content) = (HeaderMap::new(), bytes.clone());
+        let mut headers = HeaderMap::new();
+        let content = bytes.clone();
         let checksum = tokio::task::spawn_blocking(move || BASE64_STANDARD.encode(Md5::digest(&content))).await?;
         headers.insert("content-md5", checksum.try_into()?);
         let options = ClientOptions::new().with_default_headers(headers);
@@ -150,7 +152,8 @@ impl Bucket {
 
     /// `object_store`'s messages quote the response, and have a duration in them, so that no two are equal.
     fn explain(&self, error: object_store::Error) -> anyhow::Error {
-        let (host, error) = (self.host.clone(), anyhow::Error::from(error));
+        let host = self.host.clone();
+        let error = anyhow::Error::from(error);
         let cause = error.root_cause().to_string();
         let status = cause.split_once("status code: ").and_then(|(_, rest)| rest.get(..3)?.parse().ok());
         let Some(status) = status else { return anyhow!("the request to {host} failed: {cause}") };

@@ -112,9 +112,10 @@ async fn a_private_authority_is_trusted() {
     let config = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let config = config.with_single_cert(vec![identity.cert.der().clone()], key).unwrap();
-    let (front, back) =
-        (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
-    let (endpoint, mock) = (format!("https://{}", front.local_addr().unwrap()), back.local_addr().unwrap());
+    let front = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let back = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("https://{}", front.local_addr().unwrap());
+    let mock = back.local_addr().unwrap();
     let server = s3_mock::serve(back);
     tokio::spawn(async move {
         let stream = front.accept().await.unwrap().0;

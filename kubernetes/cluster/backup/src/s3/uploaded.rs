@@ -148,7 +148,8 @@ impl UploadedSeries {
     /// The offset of a file's last piece before any hole, and where that piece ends. None if the file is not there.
     pub(super) fn end(&self, file: &str) -> Option<(u64, u64)> {
         let pieces = self.files.get(file).filter(|pieces| pieces.contains_key(&0))?;
-        let (mut last, mut end) = (0, 0);
+        let mut last = 0;
+        let mut end = 0;
         for (&offset, &length) in pieces {
             if offset <= end && offset + length > end {
                 (last, end) = (offset, offset + length);

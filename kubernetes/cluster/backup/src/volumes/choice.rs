@@ -80,7 +80,8 @@ pub fn choose(copies: &[VolumeCopy], last: Option<Chosen>, moment: i64) -> Optio
 
 /// The last copy that the volume itself records, for a command that cannot read the repository. It may have expired.
 pub fn recorded(volume: &Volume) -> Option<Chosen> {
-    let (repository, last) = (volume.backups.repository.clone()?, volume.backups.last.as_ref()?);
+    let repository = volume.backups.repository.clone()?;
+    let last = volume.backups.last.as_ref()?;
     Some(Chosen {
         repository,
         snapshot: last.snapshot.clone(),

@@ -50,7 +50,8 @@ struct Controller {
 
 impl Controller {
     async fn run(&mut self) -> Infallible {
-        let (volumes, nodes) = (self.client.informer::<PersistentVolume>(), self.client.informer::<Node>());
+        let volumes = self.client.informer::<PersistentVolume>();
+        let nodes = self.client.informer::<Node>();
         let claims = self.client.informer::<PersistentVolumeClaim>();
         tokio::join!(volumes.synced(), nodes.synced(), claims.synced());
         let mut changes = volumes.subscribe();
@@ -71,7 +72,8 @@ impl Controller {
                     cluster.excluded.insert(volume.name.clone());
                 }
             }
-            let (mut errors, mut written) = (BTreeSet::new(), None);
+            let mut errors = BTreeSet::new();
+            let mut written = None;
             let now = schema::time::now().unix_timestamp();
             let unobserved = self.observe(&mut cluster, now).await.err();
             for stored in &stored {
@@ -144,7 +146,8 @@ impl Controller {
             if let (Err(error), Some(transfer)) = (self.evict(&pod).await, &mut next.transfer)
                 && !error.is_not_found()
             {
-                let (namespace, name) = (pod.namespace(), pod.name());
+                let namespace = pod.namespace();
+                let name = pod.name();
                 transfer.note = Some(format!(
                     "pod {name} cannot be evicted ({error}); `kubectl delete pod -n {namespace} {name}` stops it anyway"
                 ));

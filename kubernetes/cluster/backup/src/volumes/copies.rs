@@ -100,7 +100,8 @@ impl Copies {
     /// Like [`Self::open`], but without a named place it reads the server's target, if it can. The credentials may be
     /// only in the server's environment, and the command can do with the copy that the volume records.
     pub async fn for_volume(options: &SourceOptions, volume: &str) -> anyhow::Result<Self> {
-        let (named, own) = (Self::open(options)?, Self::open(&options.or_recorded()?)?);
+        let named = Self::open(options)?;
+        let own = Self::open(&options.or_recorded()?)?;
         if !named.has_target()
             && let Err(error) = own.of(volume).await
         {
@@ -234,7 +235,8 @@ impl Copies {
         ensure!(files.config().await?.is_some(), "the file `config` is missing");
         let mebibytes = files.listed(FileKind::Pack).await?.iter().map(|(_, file)| file.bytes).sum::<u64>() as f64
             / f64::from(1 << 20);
-        let (first, last) = (format(Time::from_unix_timestamp(*first)?), format(Time::from_unix_timestamp(*last)?));
+        let first = format(Time::from_unix_timestamp(*first)?);
+        let last = format(Time::from_unix_timestamp(*last)?);
         let copies = if stored.len() == 1 { "copy" } else { "copies" };
         let mut text = format!("  volume with {} {copies} from {first} to {last}, {mebibytes:.1} MiB\n", stored.len());
         if verifies {

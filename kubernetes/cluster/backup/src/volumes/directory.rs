@@ -39,7 +39,8 @@ impl Directory {
         let exists = self.root.try_exists()?;
         let (Some(record), Some(parent)) = (&self.record, self.root.parent()) else { return Ok(exists) };
         let found = parent.metadata().with_context(|| format!("--backup-dir {}", parent.display()))?;
-        let (place, before) = (format!("{}\n", self.root.display()), files::read_if_exists(record)?);
+        let place = format!("{}\n", self.root.display());
+        let before = files::read_if_exists(record)?;
         let now = format!("{place}{} {}\n", found.dev(), found.ino());
         if before.as_ref() == Some(&now) {
             return Ok(exists);
@@ -91,7 +92,8 @@ impl Directory {
 
     /// The names of the directories in `dir`, and the files directly in it. `dir` is empty or ends with a slash.
     pub fn children(&self, dir: &str) -> anyhow::Result<(Vec<String>, Vec<Listed>)> {
-        let (mut dirs, mut files) = (Vec::new(), Vec::new());
+        let mut dirs = Vec::new();
+        let mut files = Vec::new();
         for entry in self.found(fs::read_dir(self.root.join(dir)))?.into_iter().flatten() {
             let entry = entry?;
             let (Ok(name), Some(found)) = (entry.file_name().into_string(), self.found(entry.metadata())?) else {
@@ -127,7 +129,8 @@ impl Directory {
     /// Writes a file durably, and returns whether it did. One that exists stays, unless `replaces`.
     pub fn write(&self, name: &str, bytes: &[u8], replaces: bool) -> anyhow::Result<bool> {
         ensure!(self.exists()?, "the directory is missing");
-        let (path, partial) = (self.root.join(name), self.root.join(format!("{PARTIAL}{:x}", rand::random::<u64>())));
+        let path = self.root.join(name);
+        let partial = self.root.join(format!("{PARTIAL}{:x}", rand::random::<u64>()));
         // The first slash ends the repository's directory.
         for (end, _) in name.match_indices('/').skip(1) {
             make(&self.root.join(&name[..end]))?;

@@ -46,11 +46,13 @@ pub async fn run(server: &Server, days: u16) -> anyhow::Result<Vec<anyhow::Error
 }
 
 async fn expire(server: &Server, name: &str, now: i64, days: u16) -> anyhow::Result<()> {
-    let (target, locked) = (&server.repositories.target, server.repositories.lock(name).await);
+    let target = &server.repositories.target;
+    let locked = server.repositories.lock(name).await;
     if locked.owner().await?.as_deref() != Some(server.cluster().await?) {
         return Ok(());
     }
-    let (files, (_, marks)) = (RepositoryFiles::new(target, name), target.children(&format!("{name}/")).await?);
+    let files = RepositoryFiles::new(target, name);
+    let (_, marks) = target.children(&format!("{name}/")).await?;
     let [deleted, pruned, config] = [DELETED, PRUNED, FileKind::Config.name()].map(|file| format!("{name}/{file}"));
     let time = |name: &str| marks.iter().find(|file| file.name == name).map(|file| file.modified);
     let Some(object) = server.current(name).await? else {
@@ -108,7 +110,8 @@ fn describe(stored: i64, snapshot: Option<&Snapshot>) -> Stored {
 
 /// Removes what the backup `request` has uploaded, if the volume has no copy yet.
 pub async fn discard_first_upload(server: &Server, name: &str, node: &str, request: &str) -> anyhow::Result<()> {
-    let (target, _locked) = (&server.repositories.target, server.repositories.lock(name).await);
+    let target = &server.repositories.target;
+    let _locked = server.repositories.lock(name).await;
     let is_first =
         |volume: Volume| volume.backups.last.is_none() && volume.due(node, 0).is_some_and(|due| due.request == request);
     let files = RepositoryFiles::new(target, name);
@@ -125,7 +128,8 @@ pub async fn discard_first_upload(server: &Server, name: &str, node: &str, reque
 /// In a cluster without a target: removes the repositories that no move needs any more.
 pub async fn remove_temporary(server: &Server) -> anyhow::Result<()> {
     let target = &server.repositories.target;
-    let ((volumes, files), mut is_in_use) = (target.children("").await?, false);
+    let (volumes, files) = target.children("").await?;
+    let mut is_in_use = false;
     for name in volumes {
         let locked = server.repositories.lock(&name).await;
         let release = |volume: &mut Volume| {

@@ -78,8 +78,8 @@ impl Gauges {
         };
         let is_separate = volume.backups.last.as_ref().is_some_and(|last| last.is_separate);
         let has_doubt = volume.backups.last.as_ref().is_some_and(|last| last.doubt.is_some());
-        let (claim, last) =
-            (format!("{}/{}", volume.namespace, volume.claim), volume.backups.last.map(|last| last.time));
+        let claim = format!("{}/{}", volume.namespace, volume.claim);
+        let last = volume.backups.last.map(|last| last.time);
         self.last_success.with_label_values(&[&claim]).set(last.unwrap_or(0));
         let read_back = &volume.backups.read_back;
         if last.is_some() && (interval.is_some() || read_back.tried > 0) {
@@ -116,7 +116,8 @@ impl Collector for Metrics {
 
     fn collect(&self) -> Vec<MetricFamily> {
         let (Some(server), Ok(gauges)) = (self.server.upgrade(), Gauges::new()) else { return Vec::new() };
-        let (interval, now) = (server.settings.interval, schema::time::now().unix_timestamp());
+        let interval = server.settings.interval;
+        let now = schema::time::now().unix_timestamp();
         gauges.interval.set(interval.unwrap_or_default().as_secs() as i64);
         server.volumes.list("").iter().for_each(|object| gauges.add(object, interval, now));
         gauges.all().into_iter().flat_map(Collector::collect).collect()

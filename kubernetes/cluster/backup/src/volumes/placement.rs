@@ -103,7 +103,9 @@ impl Cluster {
 
     /// The volume, and all that pods tie to the same node, also through each other.
     pub fn group<'a>(&'a self, volume: &'a Volume) -> Vec<&'a Volume> {
-        let (mut group, mut seen, mut next) = (vec![volume], BTreeSet::from([&volume.name]), 0);
+        let mut group = vec![volume];
+        let mut seen = BTreeSet::from([&volume.name]);
+        let mut next = 0;
         while let Some(member) = group.get(next).copied() {
             for claim in self.users(member).into_iter().flat_map(|pod| claims(pod)) {
                 group.extend(self.volume_of(&member.namespace, claim).filter(|other| seen.insert(&other.name)));
@@ -138,7 +140,9 @@ impl Cluster {
     /// Checks the required anti-affinity between the volume's pods and those that other volumes of their namespace tie
     /// to a node. The scheduler cannot part them afterwards.
     pub fn check_apart(&self, volume: &Volume, to: &str) -> Result<(), Refusal> {
-        let (target, group, users) = (self.working_node(to)?, self.group(volume), self.users(volume));
+        let target = self.working_node(to)?;
+        let group = self.group(volume);
+        let users = self.users(volume);
         let is_other =
             |other: &&Volume| other.is_bound && other.namespace == volume.namespace && !group.contains(other);
         for other in self.volumes.values().filter(is_other) {
@@ -148,7 +152,9 @@ impl Cluster {
             for pod in self.users(other) {
                 if let Some(own) = users.iter().find(|own| repels(own, pod, &is_shared) || repels(pod, own, &is_shared))
                 {
-                    let (pod, other, node) = (own.name().to_owned(), pod.name().to_owned(), to.to_owned());
+                    let other = pod.name().to_owned();
+                    let pod = own.name().to_owned();
+                    let node = to.to_owned();
                     return Err(Refusal::AntiAffinity { pod, other, node });
                 }
             }
@@ -163,7 +169,8 @@ impl Cluster {
             return Err(Refusal::Cordoned(to.to_owned()));
         }
         for user in self.users(volume) {
-            let (pod, node) = (user.name().to_owned(), to.to_owned());
+            let pod = user.name().to_owned();
+            let node = to.to_owned();
             if !RequiredNodeAffinity::new(&user.spec).matches(target) {
                 return Err(Refusal::Affinity { pod, node });
             }

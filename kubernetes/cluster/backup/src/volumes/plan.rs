@@ -164,7 +164,8 @@ impl Step<'_> {
 
     /// The reasons to stop before the last step.
     fn end(&self) -> Option<Next> {
-        let (volume, transfer) = (self.volume, self.transfer);
+        let volume = self.volume;
+        let transfer = self.transfer;
         let is_gone = |node: &str| !self.cluster.nodes.contains_key(node);
         let abandon = |reason: &str| Some(Next::Abandon(reason.to_owned()));
         if transfer.is_recovery() {
@@ -201,7 +202,8 @@ impl Step<'_> {
     }
 
     fn advance(&self, plan: &mut Plan) -> Next {
-        let (volume, transfer) = (self.volume, self.transfer);
+        let volume = self.volume;
+        let transfer = self.transfer;
         let wait_for =
             |node: &str| Next::Wait(self.cluster.working_node(node).err().map(|refusal| refusal.to_string()));
         let is_declined = transfer.fetch == Some(Fetch::Offered) && self.clock.waited >= FETCH_OFFER;
@@ -288,7 +290,8 @@ impl Step<'_> {
 
     /// Holds the volume of a move. The first copy may have taken hours, so the command's checks are repeated.
     fn switch(&self) -> Next {
-        let (cluster, to) = (self.cluster, &self.transfer.to.node);
+        let cluster = self.cluster;
+        let to = &self.transfer.to.node;
         if let Err(refusal) = cluster.working_node(to).and(cluster.working_node(&self.volume.home.node)) {
             return Next::Wait(Some(refusal.to_string()));
         }
@@ -309,7 +312,8 @@ impl Step<'_> {
     }
 
     fn stop_pods(&self, uids: &[String], plan: &mut Plan) -> Next {
-        let (volume, transfer) = (self.volume, self.transfer);
+        let volume = self.volume;
+        let transfer = self.transfer;
         let mut left = self.cluster.users(volume);
         left.retain(|pod| uids.iter().any(|uid| uid == pod.uid()));
         let is_move = matches!(transfer.kind, Kind::Move { .. });
@@ -328,7 +332,8 @@ impl Step<'_> {
 
     fn await_home(&self) -> Next {
         let Kind::Recovery { revision, grace_seconds } = self.transfer.kind else { return Next::Wait(None) };
-        let (cluster, home) = (self.cluster, &self.volume.home.node);
+        let cluster = self.cluster;
+        let home = &self.volume.home.node;
         let has_reported = |node: &str| {
             cluster.nodes.contains_key(node) && cluster.heartbeats.get(node).is_some_and(|at| *at > revision)
         };

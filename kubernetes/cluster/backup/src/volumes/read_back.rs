@@ -53,7 +53,8 @@ async fn read_back(server: &Server, name: &str, now: i64) -> anyhow::Result<()> 
         return Ok(());
     };
     let Some((id, last)) = backups.repository.zip(backups.last) else { return Ok(()) };
-    let (id, target) = (id.parse::<Id>()?, &server.repositories.target);
+    let id = id.parse::<Id>()?;
+    let target = &server.repositories.target;
     let found = server.repositories.lock(name).await.find().await?;
     let Some(opened) = found.filter(|opened| opened.id == id) else {
         // A trial leaves its original's repositories alone.
@@ -62,7 +63,8 @@ async fn read_back(server: &Server, name: &str, now: i64) -> anyhow::Result<()> 
         }
         return Ok(());
     };
-    let (files, mut wanted) = (RepositoryFiles::new(target, name), Vec::new());
+    let files = RepositoryFiles::new(target, name);
+    let mut wanted = Vec::new();
     for kind in [FileKind::Key, FileKind::Snapshot, FileKind::Index] {
         wanted.extend(files.listed(kind).await?.into_iter().map(|file| (kind, file)));
     }
@@ -157,7 +159,8 @@ mod tests {
     #[test]
     fn each_day_reads_a_thirtieth_and_a_month_all() {
         let pack = |number: u8| (Id::of(&[number]), Listed { name: String::new(), bytes: 8 << 20, modified: 0 });
-        let (mut read, mut last) = (BTreeSet::new(), Some(pack(7).0));
+        let mut read = BTreeSet::new();
+        let mut last = Some(pack(7).0);
         for _ in 0..CYCLE_DAYS {
             let today = share((0..150).map(pack).collect(), last);
             assert_eq!(today.len(), 5);

@@ -134,7 +134,8 @@ impl Repositories {
     /// target's password once none needs it. It also caches their keys for the next change. Returns the failures.
     pub async fn follow_password(&self, cluster: &str) -> anyhow::Result<Vec<anyhow::Error>> {
         let (volumes, files) = self.target.children("").await?;
-        let (mut failures, mut are_all_ours) = (Vec::new(), true);
+        let mut failures = Vec::new();
+        let mut are_all_ours = true;
         for volume in &volumes {
             let locked = self.lock(volume).await;
             match locked.follow_password(cluster, false).await {
@@ -180,7 +181,8 @@ impl Locked<'_> {
     /// It may be another than the recorded one only if that has vanished from this target, or if no other server can
     /// have it. Otherwise servers with different targets would scatter a volume's copies.
     pub async fn open(&self, wanted: &Wanted<'_>) -> anyhow::Result<Opened> {
-        let (target, place) = (&self.all.target, self.files.place());
+        let target = &self.all.target;
+        let place = self.files.place();
         let found = self.find().await.context(place.clone())?;
         let is_recorded = |opened: &Opened| wanted.recorded == Some(opened.id.to_string().as_str());
         if wanted.recorded.is_some() && !wanted.is_only_server && !found.as_ref().is_some_and(is_recorded) {
@@ -251,7 +253,8 @@ impl Locked<'_> {
     }
 
     async fn create(&self) -> anyhow::Result<Opened> {
-        let (all, files) = (self.all, &self.files);
+        let all = self.all;
+        let files = &self.files;
         // A backup that was running while the target was emptied leaves files that no key can read.
         let has_key = !files.listed(FileKind::Key).await?.is_empty();
         for kind in [FileKind::Snapshot, FileKind::Index, FileKind::Pack] {

@@ -14,7 +14,8 @@ fn expired(stored: &[i64], now: i64, days: u16) -> Vec<usize> {
     past.sort_unstable_by(|a, b| b.cmp(a));
     let mut age = 0;
     for pair in past.windows(2) {
-        let (newer, older) = (pair[0].0, pair[1].0);
+        let newer = pair[0].0;
+        let older = pair[1].0;
         age += newer.saturating_sub(older).min(DAY);
         if age >= i64::from(days) * DAY {
             return past.iter().filter(|(time, _)| *time < older).map(|(_, index)| *index).collect();
@@ -101,8 +102,10 @@ mod tests {
     fn every_moment_of_the_retention_keeps_its_snapshot() {
         for seed in 0..200 {
             let mut random = StdRng::seed_from_u64(seed);
-            let (days, mut now) = (random.random_range(1..8), 0);
-            let (mut all, mut kept) = (Vec::new(), Vec::new());
+            let days = random.random_range(1..8);
+            let mut now = 0;
+            let mut all = Vec::new();
+            let mut kept = Vec::new();
             for _ in 0..100 {
                 now += [0, 1, HOUR, HOUR, 7 * HOUR, 3 * DAY, 40 * DAY][random.random_range(0..7)];
                 if random.random_bool(0.8) {
@@ -137,7 +140,8 @@ mod tests {
     #[test]
     fn a_deleted_volumes_repository_goes_after_as_many_days_as_were_counted() {
         for step in [HOUR, DAY, 999 * DAY] {
-            let (mut mark, mut now) = (None, 0);
+            let mut mark = None;
+            let mut now = 0;
             let removed = (0..200).find(|_| {
                 now += step;
                 let plan = deleted(mark, Some(0), now, 3);

@@ -38,7 +38,8 @@ impl Server {
         trash: Duration,
         count_servers: CountServers,
     ) -> Arc<Self> {
-        let (volumes, events) = (client.informer(), EventRecorder::new(client.clone(), "volume-backups", ""));
+        let volumes = client.informer();
+        let events = EventRecorder::new(client.clone(), "volume-backups", "");
         Arc::new(Self {
             client,
             volumes,

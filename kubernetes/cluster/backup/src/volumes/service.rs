@@ -55,7 +55,8 @@ impl Service {
         store: &client::Client,
         lineage: &Lineage,
     ) -> Self {
-        let (flags, store) = (&options.backup, store.clone());
+        let flags = &options.backup;
+        let store = store.clone();
         let repositories = Repositories::new(&flags.storage, &DataDir::at(&options.node.data.data_dir), lineage);
         let count_servers: CountServers = Box::new(move || {
             let store = store.clone();
@@ -75,7 +76,8 @@ impl Service {
         LazyLock::force(&FAILURES);
         let own = server.clone();
         supervisor.spawn("volume backups", move |stop| {
-            let (server, endpoint) = (own.clone(), endpoint.clone());
+            let server = own.clone();
+            let endpoint = endpoint.clone();
             async move {
                 let maintenance = async {
                     if !server.settings.has_target {
@@ -88,7 +90,8 @@ impl Service {
                 Ok::<_, Infallible>(())
             }
         });
-        let (client, settings) = (server.client.clone(), server.settings);
+        let client = server.client.clone();
+        let settings = server.settings;
         leader
             .spawn(supervisor, "volume moves", move |term, stop| controller::run(term.fence(&client), settings, stop));
         if let Some(days) = days.filter(|_| settings.has_target) {

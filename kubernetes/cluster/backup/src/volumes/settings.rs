@@ -19,7 +19,8 @@ pub struct Settings {
 
 impl Settings {
     pub fn new(flags: &Options) -> Self {
-        let (has_target, interval) = (has_target(&flags.storage), flags.backup_volumes_interval);
+        let has_target = has_target(&flags.storage);
+        let interval = flags.backup_volumes_interval;
         let interval = (has_target && flags.backup && !interval.is_zero()).then_some(interval);
         Self { has_target, interval, is_paused: flags.is_paused }
     }

@@ -340,7 +340,8 @@ impl Volume {
     pub fn read(volume: &PersistentVolume) -> Result<Self, Unusable> {
         let host_path = volume.spec.host_path.as_ref().map_or("", |source| source.path.as_str());
         let directory = volume.spec.local.as_ref().map_or(host_path, |source| source.path.as_str());
-        let (path, node) = (Path::new(directory), volume.annotation(NODE).unwrap_or_default());
+        let path = Path::new(directory);
+        let node = volume.annotation(NODE).unwrap_or_default();
         // An edited copy of a PersistentVolume may point anywhere.
         let is_own = volume.annotation("pv.kubernetes.io/provisioned-by") == Some("rudder.io/local-path")
             && volume.annotation("rudder.io/provisioned-path").is_none_or(|provisioned| provisioned == directory)
@@ -497,7 +498,9 @@ impl Volume {
                 if snapshot.len() != 64 || !snapshot.bytes().all(|byte| byte.is_ascii_hexdigit()) {
                     return false;
                 }
-                let (bytes, consistency, node) = (*bytes, *consistency, node.to_owned());
+                let bytes = *bytes;
+                let consistency = *consistency;
+                let node = node.to_owned();
                 let moment = Some(self.backups.requested_at.max(*time).min(now));
                 let is_separate = *is_separate || self.backups.is_set_too_large;
                 self.backups.last = Some(LastCopy {

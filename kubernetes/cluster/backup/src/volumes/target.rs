@@ -102,7 +102,8 @@ impl Target {
 
     pub fn in_bucket(location: &Location, flags: &StorageOptions, branch: Option<&str>) -> Self {
         let directory = directory_of(branch);
-        let (place, mut location) = (format!("{location}/{directory}").into(), location.clone());
+        let place = format!("{location}/{directory}").into();
+        let mut location = location.clone();
         location.prefix += &format!("{directory}/");
         Self {
             place,

@@ -69,7 +69,8 @@ impl Key {
 
     /// Checks a value from a file. An empty one leaves the key unset.
     pub fn read(&self, node: &Node) -> anyhow::Result<Option<Setting>> {
-        let (name, place) = (&self.name, node.place.clone());
+        let name = &self.name;
+        let place = node.place.clone();
         let given = match &node.value {
             Value::Null => return Ok(None),
             Value::Scalar { text, .. } if self.has_type::<Document>() => {

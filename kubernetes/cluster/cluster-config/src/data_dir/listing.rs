@@ -65,7 +65,8 @@ fn parse(file: String, pem: &str) -> anyhow::Result<Certificate> {
     let der = certificates::der(pem)?;
     let certificate = certificates::parse(&der)?;
     let name = |raw| pki::Subject::from_der(raw).map(|subject| subject.common_name);
-    let (subject, issuer) = (name(certificate.subject().as_raw())?, name(certificate.issuer().as_raw())?);
+    let subject = name(certificate.subject().as_raw())?;
+    let issuer = name(certificate.issuer().as_raw())?;
     let (not_before, not_after) = certificates::validity(pem)?;
     Ok(Certificate { file, subject, issuer, not_before, not_after })
 }

@@ -34,7 +34,8 @@ pub fn tune_controllers(
     cluster: &ClusterOptions,
     options: controllers::Options,
 ) -> anyhow::Result<controllers::Options> {
-    let (declarations, given) = (controller_manager::declarations(), &cluster.parts.controller_manager_arg);
+    let declarations = controller_manager::declarations();
+    let given = &cluster.parts.controller_manager_arg;
     CONTROLLER_MANAGER.read(&declarations, &[], given, |flags| {
         controller_manager::reject(flags)?;
         let mut tuned = options.clone();
@@ -66,7 +67,8 @@ pub fn check_controllers(cluster: &ClusterOptions, cluster_cidr: &[IpNet]) -> an
 /// The scheduler's settings, without its identity.
 pub fn scheduler_options(given: &[String]) -> anyhow::Result<scheduler::Options> {
     SCHEDULER.read(scheduler::FLAG_DECLARATIONS, &[], given, |flags| {
-        let (options, defaults) = (scheduler::Options::from_flags(flags)?, scheduler::Options::default());
+        let options = scheduler::Options::from_flags(flags)?;
+        let defaults = scheduler::Options::default();
         if options.kubeconfig.is_some() || !options.elects_leader {
             tracing::warn!("the scheduler's clientConnection and leaderElection have no effect in Rudder");
         }

@@ -85,7 +85,8 @@ fn truncation(
     event_size: TypedFlag<usize>,
     batch_size: TypedFlag<usize>,
 ) -> anyhow::Result<Option<Truncation>> {
-    let (event, batch) = (flags.get(event_size)?, flags.get(batch_size)?);
+    let event = flags.get(event_size)?;
+    let batch = flags.get(batch_size)?;
     ensure!((1..=batch).contains(&event), "{event_size} must be from 1 to the batch's size, {batch}");
     Ok(flags.get(enabled)?.then_some(Truncation { event, batch }))
 }

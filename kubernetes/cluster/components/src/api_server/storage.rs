@@ -38,7 +38,8 @@ pub fn apply(flags: &Flags, config: &mut Config) -> anyhow::Result<()> {
 }
 
 pub fn encryption(flags: &Flags) -> anyhow::Result<Option<(PathBuf, bool)>> {
-    let (path, reloads) = (flags.get(ENCRYPTION_CONFIG)?, flags.get(ENCRYPTION_RELOAD)?);
+    let path = flags.get(ENCRYPTION_CONFIG)?;
+    let reloads = flags.get(ENCRYPTION_RELOAD)?;
     ensure!(!reloads || path.is_some(), "{ENCRYPTION_RELOAD} must be set with {ENCRYPTION_CONFIG}");
     Ok(path.map(|path| (path, reloads)))
 }

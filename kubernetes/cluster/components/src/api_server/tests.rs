@@ -73,7 +73,8 @@ fn conflicting_flags_are_rejected_with_upstreams_messages() {
 
 #[test]
 fn an_existing_certificate_in_the_directory_is_served() {
-    let (directory, address) = (tempfile::tempdir().unwrap(), Ipv4Addr::LOCALHOST.into());
+    let directory = tempfile::tempdir().unwrap();
+    let address = Ipv4Addr::LOCALHOST.into();
     let generated = certificates::self_signed(directory.path(), address).unwrap();
     assert_eq!(std::fs::read(directory.path().join("apiserver.crt")).unwrap(), generated.certificates);
     std::fs::write(directory.path().join("apiserver.crt"), "replaced").unwrap();

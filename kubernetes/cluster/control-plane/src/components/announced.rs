@@ -16,7 +16,8 @@ pub async fn follow(client: Client, mut servers: Servers, own: SocketAddr) -> an
     loop {
         let mut info: ConfigMap = client.api().get(NAMESPACE, NAME).await?;
         let config = info.data.get_str("kubeconfig").and_then(kubeconfig::parse).unwrap_or_default();
-        let (announced, serving) = (peer::address(config.text("/clusters/0/cluster/server")), servers.read().await?);
+        let announced = peer::address(config.text("/clusters/0/cluster/server"));
+        let serving = servers.read().await?;
         if announced.is_some_and(|announced| !serving.contains(&announced.ip()))
             && serving.contains(&own.ip())
             && let Some(authority) = cluster_info::authority(&info)

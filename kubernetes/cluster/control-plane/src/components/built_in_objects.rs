@@ -8,11 +8,14 @@ use node_agent::node::Node;
 
 /// Creates or removes the DNS Service and the StorageClass, at a server's start and whenever `--disable` changes.
 pub fn start(supervisor: &mut Supervisor, node: &Node, client: &Client) -> anyhow::Result<()> {
-    let (addresses, creator, remover) = (node.ranges.dns_addresses()?, client.clone(), client.clone());
+    let addresses = node.ranges.dns_addresses()?;
+    let creator = client.clone();
+    let remover = client.clone();
     let create = move |_| objects::reconcile_dns_service(creator.clone(), addresses.clone());
     supervisor.spawn("DNS Service", node.built_ins.switch(BuiltIn::Dns, create, move || remove::dns(remover.clone())));
 
-    let (creator, remover) = (client.clone(), client.clone());
+    let creator = client.clone();
+    let remover = client.clone();
     let create = move |_| objects::reconcile_storage_class(creator.clone());
     let remove = move || remove::local_path(remover.clone());
     supervisor.spawn("StorageClass", node.built_ins.switch(BuiltIn::LocalPath, create, remove));

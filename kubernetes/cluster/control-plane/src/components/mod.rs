@@ -85,7 +85,8 @@ pub fn start(
     let singletons = candidate.campaign(supervisor, SINGLETONS_LEASE, setup.clone());
     let managing = candidate.campaign(supervisor, "kube-controller-manager", manager.clone());
     let accounts = Mutex::new(HashMap::<String, Client>::new());
-    let (own, fallback) = (loopback.clone(), manager.clone());
+    let own = loopback.clone();
+    let fallback = manager.clone();
     let account = move |account: &str| {
         let mut accounts = accounts.lock();
         if let Some(client) = accounts.get(account) {
@@ -120,15 +121,19 @@ pub fn start(
     let controllers = parts::tune_controllers(options, controllers)?;
     let mut volumes = controllers::VolumeOptions::default();
     volumes.trash_retention = options.volume_trash;
-    let (keys, records) = (credentials.clone(), store.clone());
+    let keys = credentials.clone();
+    let records = store.clone();
     managing.spawn(supervisor, "controllers", move |term, stop| {
-        let (client, client_for) = (term.fence(&controllers.client), controllers.client_for.clone());
+        let client = term.fence(&controllers.client);
+        let client_for = controllers.client_for.clone();
         let client_for = Arc::new(move |account: &str| term.fence(&client_for(account)));
         let options = controllers::Options { client, client_for, ..controllers.clone() };
-        let (store, has_run) = (records.clone(), Arc::default());
+        let store = records.clone();
+        let has_run = Arc::default();
         restarting(keys.clone(), signing_keys, stop, move |current, stop| {
             let (authority, key, token_key) = signing_keys(&current);
-            let (root_ca, signer) = (Some(authority.clone()), Some((authority, key)));
+            let root_ca = Some(authority.clone());
+            let signer = Some((authority, key));
             reserved::run_controllers(
                 store.clone(),
                 controllers::Options { root_ca, signer, service_account_key: Some(token_key), ..options.clone() },
@@ -140,13 +145,15 @@ pub fn start(
     });
 
     if node.virtual_ip.is_none() {
-        let (client, own) = (setup.clone(), SocketAddr::new(address, options.port));
+        let client = setup.clone();
+        let own = SocketAddr::new(address, options.port);
         singletons.spawn(supervisor, "cluster-info", move |term, stop| {
             let followed = announced::follow(term.fence(&client), servers.clone(), own);
             async move { stop.run_until_cancelled(followed).await.unwrap_or(Ok(())) }
         });
     }
-    let (labeller, name) = (setup.clone(), node.name.clone());
+    let labeller = setup.clone();
+    let name = node.name.clone();
     supervisor.spawn("role label", move |stop| {
         let kept = role::keep_labelled(labeller.clone(), name.clone());
         async move { stop.run_until_cancelled(kept).await.unwrap_or(Ok(())) }
@@ -168,10 +175,13 @@ pub fn start(
         async move { stop.run_until_cancelled(reported).await.unwrap_or(Ok(())) }
     });
 
-    let (admin, parts, started) = (setup.clone(), node.built_ins.clone(), time::OffsetDateTime::now_utc().into());
+    let admin = setup.clone();
+    let parts = node.built_ins.clone();
+    let started = time::OffsetDateTime::now_utc().into();
     let has_cloud = options.node.parts.cloud.is_external();
     singletons.spawn(supervisor, "ingress controller", move |term, stop| {
-        let (client, remover) = (term.fence(&admin), term.fence(&admin));
+        let client = term.fence(&admin);
+        let remover = term.fence(&admin);
         let run = move |stop: CancellationToken| {
             let running = ingress::controller::run_with(client.clone(), started, has_cloud);
             async move { stop.run_until_cancelled(running).await.transpose().map(drop) }
@@ -179,12 +189,18 @@ pub fn start(
         parts.switch(BuiltIn::Ingress, run, move || ingress::controller::remove(remover.clone()))(stop)
     });
 
-    let (address, keys) = (node.address, credentials.clone());
+    let address = node.address;
+    let keys = credentials.clone();
     built_in_objects::start(supervisor, node, setup)?;
     manifests::start(supervisor, setup, &options.parts.manifests_dir, &node.name, server_names(store.clone()));
-    let (setup, reader, parts) = (setup.clone(), loopback.client(objects::METRICS_USER, &[])?, node.built_ins.clone());
+    let setup = setup.clone();
+    let reader = loopback.client(objects::METRICS_USER, &[])?;
+    let parts = node.built_ins.clone();
     singletons.spawn(supervisor, "metrics", move |term, stop| {
-        let (setup, remover, reader, keys) = (term.fence(&setup), term.fence(&setup), reader.clone(), keys.clone());
+        let remover = term.fence(&setup);
+        let setup = term.fence(&setup);
+        let reader = reader.clone();
+        let keys = keys.clone();
         let run = move |stop| metrics_api::run(setup.clone(), reader.clone(), address, keys.clone(), stop);
         parts.switch(BuiltIn::Metrics, run, move || remove::metrics(remover.clone()))(stop)
     });
@@ -208,11 +224,16 @@ pub fn start(
         credentials: Some(credentials.clone()),
     };
     node.start(supervisor, clients, node.kubelet.clone())?;
-    let (balancer, port, node) = (loopback.service_account("service-controller")?, options.port, node.clone());
+    let balancer = loopback.service_account("service-controller")?;
+    let port = options.port;
+    let node = node.clone();
     let store = store.clone();
     singletons.spawn(supervisor, "load balancers", move |term, stop| {
-        let (client, remover) = (term.fence(&balancer), term.fence(&balancer));
-        let (parts, store, node) = (node.built_ins.clone(), store.clone(), node.clone());
+        let client = term.fence(&balancer);
+        let remover = term.fence(&balancer);
+        let parts = node.built_ins.clone();
+        let store = store.clone();
+        let node = node.clone();
         let run = move |stop| load_balancers::run(client.clone(), store.clone(), node.clone(), port, stop);
         parts.switch(BuiltIn::LoadBalancer, run, move || remove::load_balancer(remover.clone()))(stop)
     });

@@ -63,7 +63,8 @@ pub async fn run_controllers(
         if has_run.swap(true, Ordering::Relaxed) {
             stop.run_until_cancelled(options.client.refresh_informers("")).await;
         }
-        let (reserved, restart) = (reserved?, stop.child_token());
+        let reserved = reserved?;
+        let restart = stop.child_token();
         let mut running = controllers::run_with_volumes(reserved.add_to(&options), volumes, restart.clone());
         let changed = async {
             // A slow store is no reason to restart the controllers.

@@ -55,7 +55,9 @@ impl Candidate {
         supervisor.spawn(name, move |stop| {
             let selection = Selection::all().namespace(NAMESPACE).fields(format!("metadata.name={name}"));
             let changes = Informer::start(candidate.reader.clone(), selection).subscribe();
-            let (candidate, client, terms) = (candidate.clone(), client.clone(), terms.clone());
+            let candidate = candidate.clone();
+            let client = client.clone();
+            let terms = terms.clone();
             Campaign { candidate, name, client, changes, terms, is_cache_current: None }.run(stop)
         });
         Leadership(leadership)
@@ -101,7 +103,8 @@ impl Campaign {
             let end_of_term = term.ended.clone().drop_guard();
             self.record_event(&term, &lease);
             let is_cache_current = self.is_cache_current.replace(false) == Some(true);
-            let (reader, terms) = (self.candidate.reader.clone(), self.terms.clone());
+            let reader = self.candidate.reader.clone();
+            let terms = self.terms.clone();
             let work = async {
                 if !is_cache_current {
                     stop.run_until_cancelled(reader.refresh_informers(lease.resource_version())).await;
@@ -131,7 +134,8 @@ impl Campaign {
     }
 
     async fn acquire(&mut self) -> Object {
-        let (mut observed, mut has_warned) = (None, false);
+        let mut observed = None;
+        let mut has_warned = false;
         loop {
             let delay = match self.try_acquire(&mut observed).await {
                 Ok(Attempt::Acquired(lease)) => return lease,
@@ -158,7 +162,8 @@ impl Campaign {
             Err(error) if error.is_not_found() => None,
             found => Some(found?),
         };
-        let (identity, own) = (self.candidate.identity.as_str(), self.candidate.fenced_holder());
+        let identity = self.candidate.identity.as_str();
+        let own = self.candidate.fenced_holder();
         self.is_cache_current.get_or_insert(found.as_ref().is_none_or(|it| it.annotation(FENCED_HOLDER) == Some(&own)));
         // This read comes second, so that it shows a holder that has only just registered.
         let servers = self.candidate.servers.read().await?;
@@ -195,7 +200,9 @@ impl Campaign {
     /// Renews the Lease until it is lost, and returns the cause.
     async fn hold(&mut self, fence: &Fence, duration: Duration) -> String {
         let deadline_of = |renewed: Instant, duration: Duration| renewed + duration.saturating_sub(EXPIRY_MARGIN);
-        let (mut deadline, mut delay, mut failure) = (deadline_of(Instant::now(), duration), RENEW_INTERVAL, None);
+        let mut deadline = deadline_of(Instant::now(), duration);
+        let mut delay = RENEW_INTERVAL;
+        let mut failure = None;
         loop {
             let taken =
                 async { while self.changes.recv().await.new.is_some_and(|lease| fence.is_held(&lease.to_json())) {} };

@@ -28,10 +28,12 @@ pub struct Term {
 impl Term {
     /// Returns a client whose writes commit only during this term. It uses the same informers.
     pub fn fence(&self, client: &Client) -> Client {
-        let (term, inner) = (self.clone(), client.clone());
+        let term = self.clone();
+        let inner = client.clone();
         let service = tower::service_fn(move |mut request: http::Request<Body>| {
             request.extensions_mut().insert(term.fence.clone());
-            let (ended, inner) = (term.ended.clone(), inner.clone());
+            let ended = term.ended.clone();
+            let inner = inner.clone();
             async move {
                 match ended.run_until_cancelled(inner.send(request)).await {
                     Some(Ok(response)) => Ok(response),
@@ -60,12 +62,15 @@ impl Leadership {
         E: std::fmt::Display + Send + 'static,
         F: Future<Output = Result<(), E>> + Send + 'static,
     {
-        let (leadership, run) = (self.clone(), Arc::new(run));
+        let leadership = self.clone();
+        let run = Arc::new(run);
         supervisor.spawn(name, move |stop| {
-            let (mut leadership, run) = (leadership.clone(), run.clone());
+            let mut leadership = leadership.clone();
+            let run = run.clone();
             async move {
                 while let Some(Some(term)) = stop.run_until_cancelled(leadership.current_term()).await {
-                    let (running, own_stop) = (term.tasks.token(), stop.child_token());
+                    let running = term.tasks.token();
+                    let own_stop = stop.child_token();
                     let stops_background_tasks = own_stop.clone().drop_guard();
                     term.ended.run_until_cancelled(run(term.clone(), own_stop)).await.transpose()?;
                     drop((running, stops_background_tasks));

@@ -164,7 +164,8 @@ mod tests {
     #[test]
     fn members_at_one_address_get_different_urls_for_it() {
         for address in ["192.0.2.1:2380", "[2001:db8::1]:2380"] {
-            let (address, mut taken) = (address.parse().unwrap(), Vec::new());
+            let address = address.parse().unwrap();
+            let mut taken = Vec::new();
             for _ in 0..3 {
                 let url = unused_url(address, &taken);
                 assert!(!taken.contains(&url) && peer::address(&url) == Some(address), "{url}");

@@ -33,7 +33,8 @@ pub async fn list(data_dir: &DataDir) -> anyhow::Result<()> {
         true => None,
         false => Some(store.status(&data_dir.store_endpoint()).await?),
     };
-    let (entries, own_name) = (roster.entries(), data_dir.node_name(None)?);
+    let entries = roster.entries();
+    let own_name = data_dir.node_name(None)?;
     let statuses = join_all(entries.iter().map(|server| protocol::status(&server.url, data_dir))).await;
     let mut rows = Vec::new();
     for (server, status) in entries.into_iter().zip(statuses) {
@@ -80,7 +81,8 @@ pub async fn remove(
 pub async fn leave(data_dir: &DataDir, is_confirmed: bool, stop: &CancellationToken) -> anyhow::Result<()> {
     plan::leave(&identity::observe(data_dir).await?)?;
     let store = connect(data_dir)?;
-    let (name, mut state) = (data_dir.node_name(None)?, State::read(data_dir)?.unwrap_or_default());
+    let name = data_dir.node_name(None)?;
+    let mut state = State::read(data_dir)?.unwrap_or_default();
     if matches!(state.stage, Stage::Removed { .. }) {
         println!("{name} has left the cluster already.");
         return Ok(());

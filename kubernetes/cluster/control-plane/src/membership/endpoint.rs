@@ -102,7 +102,9 @@ impl Endpoint {
     }
 
     async fn handle(&self, operation: &str, content: Body) -> anyhow::Result<Value> {
-        let (store, data_dir, state) = (self.local.store(), self.local.data_dir(), self.local.state());
+        let store = self.local.store();
+        let data_dir = self.local.data_dir();
+        let state = self.local.state();
         Ok(match operation {
             "status" => {
                 let stalled = api_client::progress::stalls().iter().map(|stall| stall.component.to_owned()).collect();
@@ -149,7 +151,8 @@ impl Endpoint {
 
     /// Sends the keys only if the join can be expected to succeed.
     async fn keys(&self, candidate: &Candidate) -> anyhow::Result<Keys> {
-        let (store, data_dir) = (self.local.store(), self.local.data_dir());
+        let store = self.local.store();
+        let data_dir = self.local.data_dir();
         // A further server would not share the pause of the backups, and would write into the original's target.
         ensure!(
             self.local.state().external.is_some() || !machine::may_be_clone(data_dir),
@@ -166,7 +169,8 @@ impl Endpoint {
         }
         self.local.grow(self.node.address).await?;
         let roster = changes::roster(store).await?;
-        let (mut servers, mut peers) = (Vec::new(), Vec::new());
+        let mut servers = Vec::new();
+        let mut peers = Vec::new();
         for server in roster.servers().filter(|server| !displaced.contains(server) && server.name != candidate.name) {
             if server.name == self.node.name || protocol::status(&server.url, data_dir).await.is_some() {
                 let member = server.member.and_then(|id| roster.member(id));
@@ -227,7 +231,8 @@ fn takes_token(operation: &str) -> bool {
 }
 
 async fn read<T: DeserializeOwned>(mut content: Body) -> anyhow::Result<T> {
-    let (mut bytes, deadline) = (Vec::new(), Instant::now() + BODY_TIMEOUT);
+    let mut bytes = Vec::new();
+    let deadline = Instant::now() + BODY_TIMEOUT;
     while let Some(frame) = timeout_at(deadline, content.frame()).await? {
         bytes.extend(frame.map_err(anyhow::Error::from_boxed)?.into_data().unwrap_or_default());
         ensure!(bytes.len() <= BODY_BYTES_MAX, "the request is too large");

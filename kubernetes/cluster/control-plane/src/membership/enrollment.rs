@@ -51,7 +51,8 @@ impl LocalMember {
     /// Waits until the learner has the cluster's data, and has it promoted.
     pub(super) async fn catch_up(&self) -> anyhow::Result<()> {
         let _step = Step::begin("Copying the cluster's store");
-        let (began, member) = (Instant::now(), self.state().member.context("the join has no member")?);
+        let began = Instant::now();
+        let member = self.state().member.context("the join has no member")?;
         // A learner cannot read linearizably. It has caught up when it has applied its own record, which was written
         // when it was admitted.
         let is_own = |(_, server): &(String, Server)| server.member == Some(member);

@@ -252,7 +252,9 @@ impl LocalMember {
         options: &ClusterOptions,
         hosts: &[String],
     ) -> anyhow::Result<()> {
-        let (store, state, port) = (self.store(), self.state(), self.0.api_port);
+        let store = self.store();
+        let state = self.state();
+        let port = self.0.api_port;
         let url = peer::url(SocketAddr::new(node.address, port));
         let member = state.member.filter(|_| state.external.is_none());
         // The server that approves certificates may not know these addresses itself.
@@ -286,7 +288,8 @@ impl LocalMember {
         self.data_dir().save_node_name(&own.name)?;
         peer::authority(self.data_dir())?;
         machine::record(self.data_dir(), node);
-        let (ranges, lineage) = (Some(node.ranges.to_string()), Some(identity::lineage(store).await?));
+        let ranges = Some(node.ranges.to_string());
+        let lineage = Some(identity::lineage(store).await?);
         // The address that an only server finds may be a stand-in until its network is up, even with a default route.
         let family = node.address.family();
         let is_given = options.node.node_ip.as_ref().and_then(|given| given.of(family)).is_some();

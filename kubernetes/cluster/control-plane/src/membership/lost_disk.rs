@@ -44,7 +44,8 @@ async fn status(api: SocketAddr) -> Option<protocol::Status> {
     let mut config = ClientConfig::default();
     config.server = peer::url(api);
     config.insecure_skip_tls_verify = true;
-    let (client, path) = (config.connect().ok()?, format!("{}status", protocol::PREFIX));
+    let client = config.connect().ok()?;
+    let path = format!("{}status", protocol::PREFIX);
     let answer = client.request_bytes(Method::POST, &path, None).await.ok()?;
     serde_json::from_slice(&answer).ok()
 }

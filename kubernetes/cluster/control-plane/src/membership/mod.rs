@@ -73,6 +73,8 @@ pub fn begin_alone(
     let generation = time::OffsetDateTime::now_utc().unix_timestamp().max(former.generation + 1);
     node_agent::machine::claim(data_dir)?;
     let (cluster, lineage) = restored.map_or((None, former.lineage), |(cluster, lineage)| (cluster, Some(lineage)));
-    let (has_had_others, token, address) = (former.has_had_others, former.token, former.address);
+    let has_had_others = former.has_had_others;
+    let token = former.token;
+    let address = former.address;
     State { generation, cluster, lineage, has_had_others, token, address, ..State::default() }.write(data_dir)
 }

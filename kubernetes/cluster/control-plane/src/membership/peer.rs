@@ -103,7 +103,8 @@ async fn accept(listener: TcpListener, socket: PathBuf) {
 async fn forward(mut peer: TcpStream, socket: &Path) -> io::Result<u64> {
     peer.set_nodelay(true)?;
     let mut store = UnixStream::connect(socket).await?;
-    let ((mut from_peer, mut to_peer), (mut from_store, mut to_store)) = (peer.split(), store.split());
+    let (mut from_peer, mut to_peer) = peer.split();
+    let (mut from_store, mut to_store) = store.split();
     tokio::select! {
         copied = io::copy(&mut from_peer, &mut to_store) => copied,
         copied = io::copy(&mut from_store, &mut to_peer) => copied,

@@ -235,7 +235,8 @@ pub async fn status(url: &str, data_dir: &DataDir) -> Option<Status> {
 
 /// Returns a client of the peer that answers first. A trial or a recovered server cannot speak for this cluster.
 pub(crate) async fn any_server(state: &State, data_dir: &DataDir) -> anyhow::Result<Remote> {
-    let (urls, is_peer) = (&state.others, |status: &Status| status.relation_to(state) == Relation::Peer);
+    let urls = &state.others;
+    let is_peer = |status: &Status| status.relation_to(state) == Relation::Peer;
     let probes = urls.iter().map(|url| async move { status(url, data_dir).await.filter(is_peer).map(|_| url) });
     let mut probes: futures::stream::FuturesUnordered<_> = probes.collect();
     while let Some(answered) = futures::StreamExt::next(&mut probes).await {
@@ -257,7 +258,8 @@ mod tests {
 
     #[test]
     fn only_a_later_server_of_the_same_branch_is_a_successor() {
-        let (original, trial) = (state(5, &[], 1), state(6, &["a"], 0));
+        let original = state(5, &[], 1);
+        let trial = state(6, &["a"], 0);
         let joining = State { lineage: None, ..trial.clone() };
         for (other, own, expected) in [
             (&original, &original, Relation::Peer),
@@ -276,7 +278,8 @@ mod tests {
 
     #[test]
     fn both_sides_of_a_split_know_their_rival() {
-        let (original, trial) = (state(5, &[], 1), state(6, &["a"], 0));
+        let original = state(5, &[], 1);
+        let trial = state(6, &["a"], 0);
         let promoted = State { is_promoted: true, ..trial.clone() };
         for (other, expected) in [(&original, false), (&trial, false), (&state(7, &[], 1), true), (&promoted, true)] {
             for (asked, own) in [(other, &original), (&original, other)] {

@@ -22,7 +22,8 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(60);
 impl LocalMember {
     /// Fails if the cluster has gone on elsewhere. Otherwise it returns the recovered servers that run beside it.
     pub async fn check_successors(&self) -> Result<Vec<String>, Removed> {
-        let (state, mut rivals) = (self.state(), Vec::new());
+        let state = self.state();
+        let mut rivals = Vec::new();
         let statuses = join_all(state.others.iter().map(|url| protocol::status(url, self.data_dir()))).await;
         for (url, status) in state.others.iter().zip(statuses) {
             match status.map(|status| status.relation_to(&state)) {

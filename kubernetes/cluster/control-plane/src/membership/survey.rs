@@ -41,7 +41,8 @@ pub(crate) async fn check_unsaved_servers(
     records: Vec<super::servers::Server>,
     is_forced: bool,
 ) -> anyhow::Result<()> {
-    let (mut state, name) = (State::read(data_dir)?.unwrap_or_default(), data_dir.node_name(None)?);
+    let mut state = State::read(data_dir)?.unwrap_or_default();
+    let name = data_dir.node_name(None)?;
     let member = state.member;
     if state.add_others(records.into_iter().filter(|server| !server.is(&name, member)).map(|server| server.url)) {
         state.write(data_dir)?;

@@ -82,7 +82,8 @@ pub async fn create(data_dir: &DataDir, ttl: Duration) -> anyhow::Result<()> {
     for (id, _) in list(&store).await?.iter().filter(|(_, token)| token.is_expired()) {
         revoke(&store, id).await?;
     }
-    let (id, secret) = (random(ID_LENGTH), random(SECRET_LENGTH));
+    let id = random(ID_LENGTH);
+    let secret = random(SECRET_LENGTH);
     let created = OffsetDateTime::now_utc().unix_timestamp();
     let expires = (!ttl.is_zero()).then(|| created.saturating_add_unsigned(ttl.as_secs()));
     let stored = TokenRecord { hash: hash(&secret), created, expires };
@@ -127,7 +128,8 @@ mod tests {
 
     #[test]
     fn only_a_whole_server_token_is_accepted() {
-        let (credential, authority) = (format!("{}.{}", random(6), random(32)), "0a".repeat(32));
+        let credential = format!("{}.{}", random(6), random(32));
+        let authority = "0a".repeat(32);
         let token: Token = format!("server.{credential}.{authority}\r\n").parse().unwrap();
         assert_eq!((&token.credential, &token.authority), (&credential, &authority));
         let error = |text: &str| text.parse::<Token>().err().unwrap().to_string();

@@ -10,7 +10,8 @@ use tokio::{task::spawn_blocking, time::timeout};
 const READ_INTERVAL: Duration = Duration::from_secs(60);
 
 static EXPIRY: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    let (name, help) = ("rudder_certificate_expiration_timestamp_seconds", "When the file's certificate expires.");
+    let name = "rudder_certificate_expiration_timestamp_seconds";
+    let help = "When the file's certificate expires.";
     prometheus::register_int_gauge_vec!(name, help, &["file"]).expect("the name is valid and new")
 });
 

@@ -78,7 +78,8 @@ impl KeyInstaller {
     /// Publishes this server's keys if the store or another server lacks them. A publication that loses against another
     /// one is repeated with that one's watch event.
     async fn send(&self, records: &Records) -> anyhow::Result<()> {
-        let (mut own, current) = (KeyFiles::read(&self.pki)?, &records.current);
+        let mut own = KeyFiles::read(&self.pki)?;
+        let current = &records.current;
         let lacks_copy =
             |server: &Server| !server.public_key.is_empty() && !current.copies.contains_key(&server.public_key);
         match own.state.generation.cmp(&current.state.generation) {

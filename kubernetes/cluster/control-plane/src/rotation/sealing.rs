@@ -56,7 +56,8 @@ impl PrivateKey {
 }
 
 pub fn seal(public_key: &str, plain: &[u8]) -> anyhow::Result<String> {
-    let (sender, recipient) = (PrivateKey(rand::random()), decode(public_key)?);
+    let sender = PrivateKey(rand::random());
+    let recipient = decode(public_key)?;
     let mut text = plain.to_vec();
     let cipher = sender.cipher(recipient, [sender.public(), recipient])?;
     cipher.seal_in_place_append_tag(nonce(), Aad::empty(), &mut text).map_err(|_| anyhow!("the keys are too long"))?;
@@ -87,7 +88,8 @@ mod tests {
 
     #[test]
     fn only_the_recipient_unseals() {
-        let (recipient, other) = (PrivateKey(rand::random()), PrivateKey(rand::random()));
+        let recipient = PrivateKey(rand::random());
+        let other = PrivateKey(rand::random());
         let sealed = seal(&recipient.public_key(), b"keys").unwrap();
         assert_eq!(recipient.unseal(&sealed).unwrap(), b"keys");
         assert!(other.unseal(&sealed).is_err() && recipient.unseal(&sealed[..8]).is_err());

@@ -259,7 +259,8 @@ impl Rotation {
         consequence: &str,
         lagging: impl AsyncFn(&Self) -> anyhow::Result<Vec<String>>,
     ) -> anyhow::Result<()> {
-        let (began, mut has_said) = (Instant::now(), false);
+        let began = Instant::now();
+        let mut has_said = false;
         loop {
             let is_late = began.elapsed() >= self.timeout;
             match lagging(self).await {

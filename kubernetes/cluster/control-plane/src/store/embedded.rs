@@ -24,7 +24,8 @@ pub(crate) fn lone_peer_url(data_dir: &DataDir) -> String {
 
 /// The flags that every run of the store has.
 pub(crate) fn base_arguments(data_dir: &DataDir) -> Vec<String> {
-    let (client, peer) = (data_dir.store_endpoint(), lone_peer_url(data_dir));
+    let client = data_dir.store_endpoint();
+    let peer = lone_peer_url(data_dir);
     let [authority, server, client_identity] = data_dir.store_tls().map(|path| path.display().to_string());
     vec![
         format!("--name={MEMBER_NAME}"),
@@ -54,7 +55,8 @@ pub(crate) fn adopt(data_dir: &DataDir, admission: &Admission) -> anyhow::Result
         let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
         created.with_context(|| directory.display().to_string())?;
     }
-    let (member, cluster) = (MemberId(admission.member), ClusterId(admission.cluster));
+    let member = MemberId(admission.member);
+    let cluster = ClusterId(admission.cluster);
     Ok(Identity { member, cluster, name: MEMBER_NAME.into(), has_log: false }.write(&path)?)
 }
 

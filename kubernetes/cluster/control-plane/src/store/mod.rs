@@ -84,7 +84,8 @@ impl Store {
         &self,
         config: apiserver::Config,
     ) -> impl Future<Output = Result<apiserver::Handle, apiserver::Error>> + use<> {
-        let (endpoints, direct) = (config.store.clone(), self.direct.clone());
+        let endpoints = config.store.clone();
+        let direct = self.direct.clone();
         let space = direct.clone().map(|store| store as Arc<dyn StoreSpace>);
         let connect = move |options: client::Options| {
             let client = Client::with_options(endpoints, options)?;

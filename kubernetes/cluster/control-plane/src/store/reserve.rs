@@ -38,7 +38,8 @@ pub fn keep_filled(supervisor: &mut Supervisor, data_dir: &DataDir) {
         let data_dir = data_dir.clone();
         async move {
             loop {
-                let (directory, path): (PathBuf, _) = (data_dir.path().into(), data_dir.disk_reserve());
+                let directory: PathBuf = data_dir.path().into();
+                let path = data_dir.disk_reserve();
                 match spawn_blocking(move || fill(&path, free_bytes(&directory)?)).await? {
                     Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                         tracing::info!("the data directory's file system cannot reserve space for a full disk");

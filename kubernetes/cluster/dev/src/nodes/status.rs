@@ -43,7 +43,8 @@ fn exit_code(pod: &Object, now: Time) -> Option<i32> {
 
 /// The next status of a pod that is not terminal. It equals the current one if nothing is due.
 pub fn next(pod: &Object, now: Time) -> Object {
-    let (exit, now) = (exit_code(pod, now), time::format(now));
+    let exit = exit_code(pod, now);
+    let now = time::format(now);
     let mut status = pod["status"].clone();
     for (specs, field) in [("/spec/initContainers", "initContainerStatuses"), ("/spec/containers", "containerStatuses")]
     {

@@ -40,7 +40,8 @@ pub fn check(setup: &Setup) -> anyhow::Result<Outcome> {
     ];
     #[cfg(feature = "embedded-store")]
     places.extend(setup.options.backup.storage.backup_dir.clone().map(|dir| (dir, None)));
-    let (mut findings, mut reported) = (Vec::new(), Vec::new());
+    let mut findings = Vec::new();
+    let mut reported = Vec::new();
     for (path, holds_images) in places {
         let device = existing(&path).metadata().with_context(|| path.display().to_string())?.dev();
         if let Some(finding) = check_space(setup, &path, holds_images)?.filter(|_| !reported.contains(&device)) {
@@ -90,7 +91,8 @@ fn check_space(setup: &Setup, path: &Path, holds_images: Option<bool>) -> anyhow
 /// The median time of an append and its sync. The file has no name, so nothing is left even after a kill.
 fn sync_latency(directory: &Path) -> io::Result<Duration> {
     let mut file = File::options().write(true).custom_flags(libc::O_TMPFILE).mode(0o600).open(directory)?;
-    let (began, mut samples) = (Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut samples = Vec::new();
     while samples.is_empty() || samples.len() < SYNC_SAMPLES && began.elapsed() < SYNC_TIME_MAX {
         let start = Instant::now();
         file.write_all(&[1; 4096])?;

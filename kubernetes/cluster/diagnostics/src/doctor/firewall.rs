@@ -141,7 +141,9 @@ fn node_flows(setup: &Setup, address: IpAddr) -> Vec<Flow> {
             flows.push(Flow { severity: Severity::Warning, ..metrics });
         }
         let port = peer::address(&server.name).map_or(setup.options.port, |api| api.port());
-        let (hook, source, output) = (Hook::Output, Some(address), base.input.clone());
+        let hook = Hook::Output;
+        let source = Some(address);
+        let output = base.input.clone();
         let request = Packet { hook, source, destination: from, input: None, output, port, ..base.clone() };
         flows.push(flow("connections to the servers", request, Opening::To(other.into())));
         let reply = Packet { source: from, source_port: port, port: EPHEMERAL_PORT, is_reply: true, ..base.clone() };
@@ -154,7 +156,9 @@ fn node_flows(setup: &Setup, address: IpAddr) -> Vec<Flow> {
 fn pod_flows(setup: &Setup, ranges: &Ranges, address: IpAddr) -> Option<Vec<Flow>> {
     let pods = ranges.cluster_cidr.of(address.family())?;
     let mut hosts = own_range(setup, pods).hosts().skip(2);
-    let (pod, neighbour, bridge) = (hosts.next(), hosts.next(), Some(BRIDGE.to_owned()));
+    let pod = hosts.next();
+    let neighbour = hosts.next();
+    let bridge = Some(BRIDGE.to_owned());
     let base = incoming(setup, address);
     let to_node = Packet { source: pod, input: bridge.clone(), ..base.clone() };
     let to_pod = Packet { hook: Hook::Forward, destination: pod, output: bridge.clone(), ..base.clone() };

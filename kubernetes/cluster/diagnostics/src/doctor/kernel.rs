@@ -45,7 +45,8 @@ pub fn check_cgroups(setup: &Setup) -> anyhow::Result<Outcome> {
             },
         ));
     }
-    let (version, driver) = (if unified.is_some() { 2 } else { 1 }, if uses_systemd { "systemd" } else { "cgroupfs" });
+    let version = if unified.is_some() { 2 } else { 1 };
+    let driver = if uses_systemd { "systemd" } else { "cgroupfs" };
     Ok(Outcome::new(format!("v{version}, driver {driver}"), findings))
 }
 

@@ -17,7 +17,8 @@ pub fn check(setup: &Setup) -> anyhow::Result<Outcome> {
         (false, false) => 0,
     };
     let overhead = setup.addresses.iter().map(overhead_at).max().unwrap_or(0);
-    let (name, fitting) = (&uplink.name, uplink.mtu.saturating_sub(overhead));
+    let name = &uplink.name;
+    let fitting = uplink.mtu.saturating_sub(overhead);
     let in_use = setup.link(BRIDGE).filter(|_| setup.process.is_some()).map(|bridge| bridge.mtu);
     let pods = setup.options.node.mtu.or(in_use).unwrap_or(fitting);
     let tunnel = if overhead == 0 { String::new() } else { format!(", and the tunnel adds {overhead} bytes") };

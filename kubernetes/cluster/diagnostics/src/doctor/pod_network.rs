@@ -39,7 +39,8 @@ pub fn check(setup: &Setup) -> anyhow::Result<Outcome> {
     }
     let policies = wait(client.api::<NetworkPolicy>().list(&Selection::all()))?;
     let outcomes = wait(join_all(others.iter().take(NODES_MAX).map(|node| is_reached(client, node, &policies))));
-    let (mut reached, mut lost) = (0, Vec::<&str>::new());
+    let mut reached = 0;
+    let mut lost = Vec::<&str>::new();
     for (node, outcome) in others.iter().zip(outcomes) {
         match outcome? {
             Some(true) => reached += 1,

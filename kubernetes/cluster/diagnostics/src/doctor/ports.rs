@@ -23,7 +23,8 @@ pub struct Listener {
 
 impl Listener {
     pub fn overlaps(&self, address: SocketAddr) -> bool {
-        let (own, other) = (self.address.ip().to_canonical(), address.ip());
+        let own = self.address.ip().to_canonical();
+        let other = address.ip();
         self.address.port() == address.port() && (own == other || own.is_unspecified() || other.is_unspecified())
     }
 
@@ -75,7 +76,8 @@ fn needed(setup: &Setup) -> Vec<Port> {
     let mut ports = Vec::new();
     ports.extend((setup.role == Role::Server).then(|| tcp("the API server", any(setup.options.port), true, "--port")));
     if let Some(address) = setup.addresses.first().filter(|_| setup.has_embedded_store()) {
-        let (address, is_open) = (SocketAddr::new(*address, setup.peer_port()), !setup.servers.is_empty());
+        let address = SocketAddr::new(*address, setup.peer_port());
+        let is_open = !setup.servers.is_empty();
         ports.push(tcp("the store, with several servers,", address, is_open, "--peer-port"));
     }
     ports.push(tcp("the kubelet", (kubelet.address, kubelet.port).into(), true, "--kubelet-arg port"));
@@ -98,7 +100,8 @@ fn needed(setup: &Setup) -> Vec<Port> {
 }
 
 pub fn check(setup: &Setup) -> anyhow::Result<Outcome> {
-    let (ports, listeners) = (needed(setup), listeners()?);
+    let ports = needed(setup);
+    let listeners = listeners()?;
     let rudder = setup.process.and_then(|pid| Process::new(pid).ok());
     let mut findings = Vec::new();
     for Port { purpose, protocol, address, severity, flag } in &ports {

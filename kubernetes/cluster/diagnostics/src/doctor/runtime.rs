@@ -51,7 +51,8 @@ impl Runtime {
 
     /// The pod network with this runtime's CNI directories.
     fn pod_network(&self) -> Option<PodNetwork> {
-        let (settings, mut network) = (self.settings()?, PodNetwork::new(Vec::new()));
+        let settings = self.settings()?;
+        let mut network = PodNetwork::new(Vec::new());
         network.conf_dir = settings.cni_conf_dir.clone().unwrap_or(network.conf_dir);
         if !settings.cni_bin_dirs.is_empty() {
             network.plugin_dirs.clone_from(&settings.cni_bin_dirs);

@@ -112,7 +112,8 @@ fn anonymous(url: &str) -> anyhow::Result<Client> {
 async fn skew(url: &str, padding: usize) -> anyhow::Result<i64> {
     let seconds = |time: SystemTime| time::OffsetDateTime::from(time).unix_timestamp();
     let request = Request::get("/version").header("x-padding", "X".repeat(padding)).body(api_client::body(""))?;
-    let (client, before) = (anonymous(url)?, seconds(SystemTime::now()));
+    let client = anonymous(url)?;
+    let before = seconds(SystemTime::now());
     let response = timeout(ANSWER_TIMEOUT, client.send(request)).await;
     let response = response.map_err(|_| anyhow::anyhow!("it accepts connections, but does not answer"))??;
     let date = response.headers().get(header::DATE).context("its response has no date")?;

@@ -23,7 +23,8 @@ pub(super) async fn read(
     }
     let Some(metrics) = metrics else {
         // A server that does not work adds nothing to its backups, so their age is no further finding.
-        let (data_dir, directory) = (machine.data_dir.clone(), options.backup_dir.clone());
+        let data_dir = machine.data_dir.clone();
+        let directory = options.backup_dir.clone();
         let written =
             timeout(options.timeout, spawn_blocking(move || backup::on_disk::last_write(&data_dir, directory))).await;
         return Some(Vec::from_iter(written.ok()?.ok()?.map(|time| backup_of("directory", Some(time)))));

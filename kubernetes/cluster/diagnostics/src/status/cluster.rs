@@ -168,7 +168,8 @@ impl Cluster {
         findings.extend(self.split());
         findings.extend(self.servers.iter().filter_map(Server::stall));
         for server in &self.servers {
-            let (name, cause) = (server.label(), server.error.as_deref().unwrap_or_default());
+            let name = server.label();
+            let cause = server.error.as_deref().unwrap_or_default();
             let severity = Severity::error_if(server.is_own || !is_served && !has_lost_quorum);
             let (message, cure) = match server.status {
                 Health::Ready | Health::Stopped => continue,

@@ -32,7 +32,8 @@ pub fn render(report: &Report) -> String {
     text += &line("Last backup", &backups(report));
     text.extend(report.volumes.iter().filter(|all| all.claims > 0).map(|all| line("Volumes", &volumes(all))));
     for refusals in report.refusals.iter().flatten() {
-        let (requests, age) = (count(refusals.count as usize, "request"), human_duration(refusals.last_age_seconds));
+        let requests = count(refusals.count as usize, "request");
+        let age = human_duration(refusals.last_age_seconds);
         text += &line("Refused", &format!("{requests} by the guard {}, the last {age} ago", refusals.guard));
     }
     let first = report.certificates.first().map(|first| {

@@ -14,7 +14,8 @@ pub(super) fn read(metrics: &str, findings: &mut Vec<Finding>) -> Option<Volumes
     let last = by_claim(metrics, "rudder_volume_backup_last_success_timestamp_seconds");
     let times: Vec<i64> = last.iter().map(|(_, time)| *time).filter(|time| *time > 0).collect();
     let claims = |name| by_claim(metrics, name).iter().map(|(claim, _)| (*claim).to_owned()).collect::<Vec<_>>();
-    let (overdue, separate) = (claims("rudder_volume_backup_overdue"), claims("rudder_volume_backup_separate"));
+    let overdue = claims("rudder_volume_backup_overdue");
+    let separate = claims("rudder_volume_backup_separate");
     if !overdue.is_empty() {
         findings.push(Finding::warning(
             format!("claims without a recent copy: {}", names(&overdue)),

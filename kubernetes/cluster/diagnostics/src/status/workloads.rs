@@ -74,7 +74,8 @@ pub async fn check(
         workloads.not_tried.push("the pod network, which `rudder doctor` tries from here".to_owned());
         return Some(workloads);
     }
-    let (scope, limit) = (Scope::default().as_overview(), (limit * SURVEY_TIMEOUT_FACTOR).max(SURVEY_TIMEOUT_MIN));
+    let scope = Scope::default().as_overview();
+    let limit = (limit * SURVEY_TIMEOUT_FACTOR).max(SURVEY_TIMEOUT_MIN);
     match timeout(limit, explain::survey(client, &scope)).await {
         Ok(Ok(survey)) => {
             let mut causes = survey.causes;
@@ -112,7 +113,8 @@ async fn ask_dns(address: IpAddr) -> anyhow::Result<()> {
     let any = if address.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { IpAddr::from(Ipv6Addr::UNSPECIFIED) };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect((address, 53)).await?;
-    let (query, mut answer) = (reverse_query(address), [0; 512]);
+    let query = reverse_query(address);
+    let mut answer = [0; 512];
     for _ in 0..DNS_TRIES {
         socket.send(&query).await?;
         if let Ok(received) = timeout(DNS_TIMEOUT, socket.recv(&mut answer)).await {

@@ -38,7 +38,8 @@ impl World {
     }
 
     fn start(&mut self, index: usize) -> Outcome {
-        let (disk, host) = (self.observe(index), &self.hosts[index]);
+        let disk = self.observe(index);
+        let host = &self.hosts[index];
         let is_embedded = (self.kind == StoreKind::Embedded) != host.has_wrong_kind;
         let given = if is_embedded { StoreKind::Embedded } else { StoreKind::External };
         let start = plan::start(&disk, given)?;
@@ -74,7 +75,8 @@ impl World {
     pub fn join_worker(&mut self, index: usize) -> Outcome {
         plan::join_worker(&self.observe(index))?;
         self.require(!self.hosts[index].is_copy, "a copy does not act as the original");
-        let (node, host) = (self.id(), &mut self.hosts[index]);
+        let node = self.id();
+        let host = &mut self.hosts[index];
         if !host.is_used() {
             host.data = Data { role: Role::Worker, node, ..Data::default() };
         }
@@ -90,7 +92,8 @@ impl World {
     }
 
     fn join(&mut self, index: usize, token: &Token, steps: Steps, is_boot: bool) -> Outcome {
-        let (disk, data) = (self.observe(index), self.hosts[index].data.clone());
+        let disk = self.observe(index);
+        let data = self.hosts[index].data.clone();
         let reply = match self.serving().filter(|group| *group >= data.group) {
             None => Reply::Unknown,
             Some(group) if !self.groups[group].members.contains(&data.member) => Reply::IsNoMember,
@@ -110,8 +113,11 @@ impl World {
         let is_unique = data.store.is_some_and(|writes| writes & !self.groups[group].writes != 0) && !is_unfinished;
         self.require(!is_deleted || only_here == 0 && !is_unique, "a join deletes no write that the cluster lacks");
 
-        let (member, keys, kind) = (self.id(), self.groups[group].keys, self.kind);
-        let (token_id, store) = (Some(token.id.clone()), Some(kind));
+        let member = self.id();
+        let keys = self.groups[group].keys;
+        let kind = self.kind;
+        let token_id = Some(token.id.clone());
+        let store = Some(kind);
         let record = Record { stage: Stage::Copying, store, token: token_id, ..Record::default() };
         let host = &mut self.hosts[index];
         host.data = Data { role: Role::Server(record), node: member, group, member, keys, ..Data::default() };
@@ -125,7 +131,8 @@ impl World {
             return Ok(());
         }
         group.members.push(member);
-        let (host, is_embedded) = (&mut self.hosts[index], kind == StoreKind::Embedded);
+        let host = &mut self.hosts[index];
+        let is_embedded = kind == StoreKind::Embedded;
         host.data.store = is_embedded.then_some(group.writes);
         let record = host.record();
         (record.stage, record.cluster, record.member) =
@@ -202,11 +209,13 @@ impl World {
     fn begin_alone(&mut self, index: usize, writes: Writes, keys: u32) -> Outcome {
         self.require(self.serving().is_none(), "two clusters never serve under one identity");
         self.groups.iter_mut().for_each(|group| group.is_retired = true);
-        let (member, group) = (self.id(), self.groups.len());
+        let member = self.id();
+        let group = self.groups.len();
         self.groups.push(Group { members: vec![member], writes, keys, is_retired: false });
         self.acknowledged = writes;
         // The first boot records the token in its settings.
-        let (store, token) = (Some(StoreKind::Embedded), self.hosts[index].token.clone().map(|token| token.id));
+        let store = Some(StoreKind::Embedded);
+        let token = self.hosts[index].token.clone().map(|token| token.id);
         let role = Role::Server(Record { store, token, ..Record::default() });
         let host = &mut self.hosts[index];
         host.data = Data { role, node: member, group, member, keys, store: Some(writes), ..Data::default() };

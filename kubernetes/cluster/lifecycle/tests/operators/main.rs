@@ -117,7 +117,8 @@ fn operators_lose_no_write_split_no_cluster_and_are_given_cures_that_work() {
             world.join_with_new_token(index, ALL).unwrap();
         }
         for number in 1..=STEPS {
-            let (step, index) = (steps[random.below(steps.len())], random.below(HOSTS));
+            let step = steps[random.below(steps.len())];
+            let index = random.below(HOSTS);
             world.log.push(format!("{step:?} on {index}"));
             let served = world.serving();
             if let Err(refusal) = world.take(step, index, number, &mut random) {
@@ -146,7 +147,8 @@ impl World {
     }
 
     fn take(&mut self, step: Step, index: usize, number: u32, random: &mut Random) -> Outcome {
-        let (serving, host) = (self.serving(), self.hosts[index].clone());
+        let serving = self.serving();
+        let host = self.hosts[index].clone();
         let steps = [0, 1, ALL, ALL][random.below(4)];
         let spare = (0..HOSTS).find(|other| !self.hosts[*other].is_used() && !self.hosts[*other].data.is_restoring);
         let is_recorded = host.data.machine.is_some() && host.mount == Mount::Own;
@@ -192,7 +194,8 @@ impl World {
             (Step::FillDisk, ..) => self.hosts[index].is_full ^= true,
             (Step::LoseMachine, ..) => self.hosts[index] = self.new_host(),
             (Step::ChangeMachine, ..) if !host.is_copy => {
-                let (new, host) = (self.new_host(), &mut self.hosts[index]);
+                let new = self.new_host();
+                let host = &mut self.hosts[index];
                 (host.is_running, host.changes, host.address) = (false, host.changes + 1, new.address);
                 match random.below(3) {
                     0 => host.machine.cards = new.machine.cards,
@@ -208,7 +211,8 @@ impl World {
                 }
             }
             (Step::CloneExactly, _, Some(spare)) if host.is_running => {
-                let (new, former) = (self.new_host(), self.hosts[spare].clone());
+                let new = self.new_host();
+                let former = self.hosts[spare].clone();
                 self.hosts[spare] = Host { address: new.address, is_copy: true, is_running: false, ..host };
                 self.hosts[spare].machine.cards = new.machine.cards;
                 let outcome = self.boot(spare).or_else(|_| self.adopt(spare));
@@ -223,7 +227,8 @@ impl World {
 
     /// Boots the machine, and does what each refusal says until there is none.
     fn follow_cures(&mut self, index: usize) {
-        let (mut outcome, mut last) = (self.boot(index), None);
+        let mut outcome = self.boot(index);
+        let mut last = None;
         for _ in 0..CURES_MAX {
             // A server learns of its removal only when it runs.
             let Err(refusal) = outcome.and_then(|()| self.boot(index)) else { return };

@@ -36,9 +36,11 @@ fn a_branch_has_one_cluster_and_only_a_replacement_stops_one() {
         let mut random = Random(seed);
         let mut servers: [Server; 4] = Default::default();
         servers[0] = Server::of(Lineage::default());
-        let (mut backups, mut stated) = (vec![Lineage::default()], BTreeMap::<Vec<String>, i64>::new());
+        let mut backups = vec![Lineage::default()];
+        let mut stated = BTreeMap::<Vec<String>, i64>::new();
         for step in 0..STEPS {
-            let (index, other) = (random.below(servers.len()), random.below(servers.len()));
+            let index = random.below(servers.len());
+            let other = random.below(servers.len());
             match random.below(6) {
                 0 => servers[index].is_running = false,
                 1 | 2 => servers[index].is_running = servers[index].disk.owner == Owner::ThisMachine,

@@ -111,7 +111,8 @@ mod tests {
             KnownServers::read(path.clone(), JOINED).update(current).unwrap();
             KnownServers::read(path.clone(), JOINED).candidates()
         };
-        let (server, joined) = (Candidate::Server, Candidate::Joined);
+        let server = Candidate::Server;
+        let joined = Candidate::Joined;
         assert_eq!(after(&[a, b, c]), [server(a), server(b), server(c)]);
         assert_eq!(after(&[c]), [server(c), server(a), server(b)]);
         assert_eq!(after(&[]), [server(c), server(a), server(b)]);

@@ -87,7 +87,8 @@ impl Outage {
 impl Balancer {
     /// Begins with a random one of the known servers. `joined` is the address that was given to `rudder join`.
     pub fn new(data_dir: &DataDir, joined: &str) -> Result<Self, api_client::Error> {
-        let (kubeconfig, known) = (data_dir.node_conf(), KnownServers::read(data_dir.known_servers(), joined));
+        let kubeconfig = data_dir.node_conf();
+        let known = KnownServers::read(data_dir.known_servers(), joined);
         let mut candidates = known.candidates();
         candidates.shuffle(&mut rand::rng());
         Ok(Self(Arc::new(Shared {
@@ -251,7 +252,8 @@ async fn probe_again(link: &Link, last: Option<Readiness>, request_failed: &Noti
 /// Probes both side by side: `next` must be ready, and `current` must fail or be much slower. All servers are slow during
 /// an election in the store or under load, and both links may lead to the same one.
 async fn is_better(next: &Link, current: &Link) -> bool {
-    let (began, current) = (Instant::now(), current.clone());
+    let began = Instant::now();
+    let current = current.clone();
     let probe = AbortOnDropHandle::new(host::task::spawn(async move { current.is_ready().await }));
     next.is_ready_within(SEARCH_ROUND).await
         && !matches!(timeout(LAST_PROBE_TIMEOUT + began.elapsed(), probe).await, Ok(Ok(true)))
@@ -280,7 +282,8 @@ mod tests {
     /// A server that is ready for a little over a minute, and then freezes or fails. Returns the number of requests, and
     /// the milliseconds until the failure is noticed.
     async fn failure(can_follow: bool, freezes: bool) -> (u32, u128) {
-        let (requests, end) = (Arc::new(AtomicU32::new(0)), Instant::now() + Duration::from_millis(60_500));
+        let requests = Arc::new(AtomicU32::new(0));
+        let end = Instant::now() + Duration::from_millis(60_500);
         let is_ready = move || async move {
             if freezes && Instant::now() >= end {
                 std::future::pending::<()>().await;

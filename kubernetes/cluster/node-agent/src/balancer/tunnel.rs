@@ -88,7 +88,8 @@ impl Tunnel {
             return send(&link, Method::POST, api_client::body("")).await.map(drop);
         };
         kubelet.set_nodelay(true)?;
-        let ((reader, mut writer), ended) = (kubelet.into_split(), CancellationToken::new());
+        let (reader, mut writer) = kubelet.into_split();
+        let ended = CancellationToken::new();
         let _guard = ended.clone().drop_guard();
         let response = send(&link, Method::POST, body_of(reader, ended)).await?;
         if response.status() != StatusCode::OK {

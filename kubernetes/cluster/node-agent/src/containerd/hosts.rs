@@ -149,7 +149,8 @@ pub fn uninstall() -> anyhow::Result<()> {
 
 fn replace_files(directory: &Path, wanted: &BTreeMap<String, String>) -> anyhow::Result<()> {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let (path, name) = (entry.path().join(HOSTS), entry.file_name().to_string_lossy().into_owned());
+        let path = entry.path().join(HOSTS);
+        let name = entry.file_name().to_string_lossy().into_owned();
         if !wanted.contains_key(&name) && is_ours(&path, &name) {
             files::remove(&path)?;
             // A directory with certificates in it stays.
@@ -161,7 +162,8 @@ fn replace_files(directory: &Path, wanted: &BTreeMap<String, String>) -> anyhow:
             tracing::warn!("{error}");
             continue;
         }
-        let (path, text) = (directory.join(name).join(HOSTS), signed(name, text));
+        let path = directory.join(name).join(HOSTS);
+        let text = signed(name, text);
         if files::read_if_exists(&path)?.as_ref() != Some(&text) {
             files::write(&path, &text, 0o644)?;
         }

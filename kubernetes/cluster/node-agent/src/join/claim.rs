@@ -17,7 +17,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// that one exists, only an administrator can have approved the certificate.
 pub async fn claim(client: &Client, name: &str, known_node: Option<&str>) -> anyhow::Result<bool> {
     let own = Lease { metadata: ObjectMeta::named(NAMESPACE, name), ..Lease::default() };
-    let (mut seen, mut since) = (None, Instant::now());
+    let mut seen = None;
+    let mut since = Instant::now();
     loop {
         if let Some(node) = find::<Node>(client, "", name).await? {
             return Ok(Some(node.uid()) == known_node);
@@ -65,7 +66,8 @@ mod tests {
 
     /// A server without a Lease, on which the Node appears after this time.
     fn server(registration: Duration) -> Client {
-        let (has_lease, began) = (Arc::new(AtomicBool::new(false)), Instant::now());
+        let has_lease = Arc::new(AtomicBool::new(false));
+        let began = Instant::now();
         Client::over(Service::new(tower::service_fn(move |request: Request<Body>| {
             let (code, response) = match request.method().as_str() {
                 "GET" if request.uri().path().contains("/nodes/") && began.elapsed() < registration => {
@@ -91,7 +93,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_abandoned_join_does_not_keep_the_name() {
-        let (client, began) = (server(Duration::MAX), Instant::now());
+        let client = server(Duration::MAX);
+        let began = Instant::now();
         for waited in [Duration::ZERO, ABANDONED_AFTER] {
             assert!(claim(&client, "a", None).await.unwrap());
             assert_eq!(began.elapsed(), waited);

@@ -147,7 +147,8 @@ impl Membership {
             let next = node_conf.with_extension("next");
             files::remove(&next)?;
             files::write(&data_dir.join_conf(), &kubeconfig::with_token(&self.server, &self.authority, token), 0o600)?;
-            let (kubeconfig, bootstrap_kubeconfig) = (Some(next.clone()), Some(data_dir.join_conf()));
+            let kubeconfig = Some(next.clone());
+            let bootstrap_kubeconfig = Some(data_dir.join_conf());
             let options = kubelet::Options { kubeconfig, bootstrap_kubeconfig, ..self.kubelet(data_dir, node) };
             let client = kubelet::connect(&options).await?;
             let claim_name = || claim(&client, &self.name, self.known_node.as_deref());

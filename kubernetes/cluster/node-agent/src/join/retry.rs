@@ -10,7 +10,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Repeats `request` while the server cannot be reached or cannot answer, for a limited time.
 pub async fn until_answered<T, F: Future<Output = anyhow::Result<T>>>(request: impl Fn() -> F) -> anyhow::Result<T> {
-    let (deadline, mut last_logged) = (Instant::now() + PATIENCE, String::new());
+    let deadline = Instant::now() + PATIENCE;
+    let mut last_logged = String::new();
     loop {
         let message = match request().await {
             Err(error) if is_unanswered(&error) && Instant::now() < deadline => format!("{error:#}"),

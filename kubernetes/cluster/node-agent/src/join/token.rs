@@ -45,7 +45,8 @@ pub async fn create(data_dir: &DataDir, ttl: Duration) -> anyhow::Result<()> {
     let server = Kubeconfig::read(&admin).context("tokens are made as root on a server")?.server;
     let authority = data_dir.pki().join("ca.crt");
     let authority = std::fs::read_to_string(&authority).with_context(|| authority.display().to_string())?;
-    let (id, secret) = (random(6), random(16));
+    let id = random(6);
+    let secret = random(16);
     let mut object = Secret {
         metadata: ObjectMeta::named("kube-system", &format!("bootstrap-token-{id}")),
         type_: SecretType::BootstrapToken,

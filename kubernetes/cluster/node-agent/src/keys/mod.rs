@@ -111,7 +111,8 @@ pub(crate) async fn run_kubelet<F: Future<Output = Result<(), kubelet::Error>>>(
 }
 
 fn with_certificates(options: &kubelet::Options, current: &KeyGeneration) -> anyhow::Result<kubelet::Options> {
-    let (authority, name) = (&current.keys.authority, &options.node_name);
+    let authority = &current.keys.authority;
+    let name = &options.node_name;
     let hosts: Vec<String> =
         [name.clone()].into_iter().chain(options.node_ips.iter().map(ToString::to_string)).collect();
     let identity =

@@ -160,7 +160,8 @@ mod tests {
 
     #[test]
     fn only_successors_of_the_known_authority_are_taken_over() {
-        let (directory, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        let other = tempfile::tempdir().unwrap();
         let pki = directory.path();
         let [first, foreign] =
             [pki, other.path()].map(|pki| Keys::open(pki).unwrap().authority.certificate().to_owned());

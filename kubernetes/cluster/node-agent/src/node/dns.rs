@@ -60,8 +60,10 @@ pub async fn run(
     let relay_log = async {
         // The child exits as soon as it has forked.
         child.wait().await?;
-        let (mut log, mut report) = (BufReader::new(log), Some(report));
-        let (mut bytes, mut cause) = (Vec::new(), String::from("it was killed or replaced"));
+        let mut log = BufReader::new(log);
+        let mut report = Some(report);
+        let mut bytes = Vec::new();
+        let mut cause = String::from("it was killed or replaced");
         while (&mut log).take(MAX_LINE_BYTES).read_until(b'\n', &mut bytes).await? > 0 {
             let line = String::from_utf8_lossy(&std::mem::take(&mut bytes)).trim_end_matches('\n').to_owned();
             match line.trim_start().split_once(' ') {
@@ -133,7 +135,8 @@ async fn serve(arguments: &[String], background: impl Future<Output = ()> + Send
     let options =
         Options { domain: domain.clone(), addresses: addresses.to_vec(), ..Options::new(addresses.primary()) };
     let input = pipe::Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?)?;
-    let (stop, mut terminate) = (CancellationToken::new(), signal(SignalKind::terminate())?);
+    let stop = CancellationToken::new();
+    let mut terminate = signal(SignalKind::terminate())?;
     let guard = stop.clone().drop_guard();
     host::task::spawn(async move {
         terminate.recv().await;

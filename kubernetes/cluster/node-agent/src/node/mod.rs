@@ -133,7 +133,8 @@ impl Node {
         let wireguard = wireguard::Switch::new(&data_dir);
         built_ins.follow(supervisor, &node, data_dir.disabled(), wireguard.clone());
 
-        let (client, api) = (proxy.clone(), self.ranges.api_server()?);
+        let client = proxy.clone();
+        let api = self.ranges.api_server()?;
         supervisor.spawn("API connections", move |stop| {
             let reset = network::api_connections::reset_stale(client.clone(), api);
             stop.run_until_cancelled_owned(reset).map(|_| anyhow::Ok(()))
@@ -151,7 +152,8 @@ impl Node {
         let policies = network::policies::Options { dns: dns.clone(), ..network::policies::Options::new(&self.name) };
         // The kubelet starts no container before the rules for its pod's address are in the kernel.
         let gate = network::policies::Gate::default();
-        let (client, opener) = (network.clone(), gate.clone());
+        let client = network.clone();
+        let opener = gate.clone();
         let run = move |stop| network::policies::run(client.clone(), policies.clone(), opener.clone(), pods, stop);
         supervisor.spawn("network policies", built_ins.switch(BuiltIn::Policies, run, network::remove_policies));
         let switches = built_ins.clone();
@@ -166,30 +168,35 @@ impl Node {
         let run = move |stop| dns::run(network.clone(), dns.clone(), cluster_domain.clone(), pages.clone(), stop);
         let remove = || async { dns::remove().await.and(network::dns::remove().await) };
         supervisor.spawn("dns", built_ins.switch(BuiltIn::Dns, run, remove));
-        let (client, this) = (node.clone(), self.clone());
+        let client = node.clone();
+        let this = self.clone();
         let run = move |stop| this.clone().pod_network(client.clone(), wireguard.clone(), stop);
         let endpoint = self.kubelet.runtime_endpoint.clone();
         let remove = move || remove_pod_network(endpoint.clone());
         supervisor.spawn("pod network", built_ins.switch(BuiltIn::PodNetwork, run, remove));
 
-        let (client, name) = (node.clone(), self.name.clone());
+        let client = node.clone();
+        let name = self.name.clone();
         let run = move |stop: CancellationToken| {
             let announce = network::balancer::announce(client.clone(), name.clone());
             stop.run_until_cancelled_owned(announce).map(|_| anyhow::Ok(()))
         };
         supervisor.spawn("pool addresses", built_ins.switch(BuiltIn::LoadBalancer, run, network::balancer::remove));
 
-        let (client, name) = (node.clone(), self.name.clone());
+        let client = node.clone();
+        let name = self.name.clone();
         let run = move |stop: CancellationToken| {
             let running = ingress::node::run_with(client.clone(), secrets.clone(), name.clone(), extras.clone());
             stop.run_until_cancelled_owned(running).map(|ended| ended.transpose().map(drop))
         };
-        let (client, name) = (node.clone(), self.name.clone());
+        let client = node.clone();
+        let name = self.name.clone();
         let remove = move || ingress::node::disable(client.clone(), name.clone());
         supervisor.spawn("ingress proxy", built_ins.switch(BuiltIn::Ingress, run, remove));
 
         let local_volumes = kubelet::LocalVolumes::default();
-        let (client, of_kubelet) = (node.clone(), local_volumes.clone());
+        let client = node.clone();
+        let of_kubelet = local_volumes.clone();
         supervisor.spawn("volumes", move |stop| {
             let tasks = stop.run_until_cancelled_owned(volumes::run(client.clone(), of_kubelet.clone()));
             // Starting a worker waits for the node's disk.
@@ -198,10 +205,14 @@ impl Node {
 
         let extension = self.kubelet_extension.clone();
         supervisor.spawn("kubelet", move |stop| {
-            let (client, extension, images) = (node.clone(), extension.clone(), images.clone());
+            let client = node.clone();
+            let extension = extension.clone();
+            let images = images.clone();
             let volumes = local_volumes.clone();
             run_kubelet(credentials.clone(), kubelet.clone(), stop, move |options, stop| {
-                let (client, extension, images) = (client.clone(), extension.clone(), images.clone());
+                let client = client.clone();
+                let extension = extension.clone();
+                let images = images.clone();
                 isolation::run(kubelet::run_with_volumes(client, options, extension, images, volumes.clone(), stop))
             })
         });

@@ -37,7 +37,8 @@ impl Captured {
 
 /// Captures the `backups` of `volumes` in one pause. With `rehearses` the pods are frozen only after a quick rehearsal.
 pub async fn run(volumes: &[LocalVolume], backups: &mut [Backup], rehearses: bool) -> Result<Captured, VolumeError> {
-    let (first, others) = (&volumes[0], Vec::from_iter(&volumes[1..]));
+    let first = &volumes[0];
+    let others = Vec::from_iter(&volumes[1..]);
     if rehearses && let (captured, false) = rehearse(first, &others, backups).await? {
         return Ok(captured);
     }
@@ -72,7 +73,8 @@ async fn rehearse(
 type Pinned = Result<Duration, restic::Error>;
 
 async fn pin(backups: &mut [Backup], limit: Duration) -> Pinned {
-    let (start, mut captures) = (Instant::now(), Vec::new());
+    let start = Instant::now();
+    let mut captures = Vec::new();
     for backup in backups {
         // The pause keeps the limit itself.
         captures.push(backup.capture(2 * limit));

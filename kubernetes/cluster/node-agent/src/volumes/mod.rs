@@ -54,9 +54,11 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     let mut running: BTreeMap<(String, String), AbortOnDropHandle<()>> = BTreeMap::new();
-    let (mut backoff, mut confirmed) = (BACKOFF_MIN, Instant::now());
+    let mut backoff = BACKOFF_MIN;
+    let mut confirmed = Instant::now();
     loop {
-        let (poll, asked) = (Poll { known: running.keys().cloned().collect(), fetches: true }, Instant::now());
+        let poll = Poll { known: running.keys().cloned().collect(), fetches: true };
+        let asked = Instant::now();
         let delay = match server.tasks(&poll).await {
             Ok(Tasks { tasks, restoring }) => {
                 if let Some(restoring) = restoring {

@@ -95,12 +95,14 @@ pub struct Files {
 
 impl Files {
     fn path(&self, kind: FileKind, id: Option<Id>) -> String {
-        let (volume, repository) = (self.volume.clone(), self.repository.clone());
+        let volume = self.volume.clone();
+        let repository = self.repository.clone();
         Route::Files { volume, repository, kind: kind.name().to_owned(), id: id.map(|id| id.to_string()) }.path()
     }
 
     async fn transfer(&self, method: Method, path: String, content: Bytes) -> io::Result<Bytes> {
-        let (mut first_failure, mut delay) = (None, RETRY_MIN);
+        let mut first_failure = None;
+        let mut delay = RETRY_MIN;
         loop {
             match self.server.send(method.clone(), &path, content.clone(), TRANSFER_TIMEOUT).await {
                 Ok(response) => return Ok(response),

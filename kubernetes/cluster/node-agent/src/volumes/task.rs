@@ -142,7 +142,9 @@ impl Runner {
     pub async fn run(self: Arc<Self>, task: Task, set: Vec<Task>) {
         // The volume's hold annotation goes together with the task.
         let _wake = matches!(task.action, Action::Restore { .. }).then(|| WakePods(self.volumes.clone()));
-        let (volume, claim, mut last) = (&task.volume, format!("{}/{}", task.namespace, task.claim), None);
+        let volume = &task.volume;
+        let claim = format!("{}/{}", task.namespace, task.claim);
+        let mut last = None;
         loop {
             let mut unused = None;
             let outcome = self.carry_out(&task, &set, &mut unused).await;
@@ -213,7 +215,8 @@ impl Runner {
             let mut sets = self.sets.lock();
             sets.retain(|_, work| work.upgrade().is_some());
             sets.get(&task.request).and_then(WeakShared::upgrade).unwrap_or_else(|| {
-                let (runner, mut set) = (self.clone(), set.to_vec());
+                let runner = self.clone();
+                let mut set = set.to_vec();
                 set.retain(|other| other.action == task.action);
                 let work = async move { runner.back_up(&set, false).await }.boxed().shared();
                 sets.extend(work.downgrade().map(|weak| (task.request.clone(), weak)));
@@ -235,7 +238,8 @@ impl Runner {
     /// A volume whose first pass fails does not keep the others from their copies. If they cannot be captured at once,
     /// each is tried by itself.
     async fn back_up(&self, tasks: &[Task], is_unused: bool) -> Outcomes {
-        let (mut outcomes, mut turn) = (Outcomes::new(), None);
+        let mut outcomes = Outcomes::new();
+        let mut turn = None;
         let mut present = Vec::new();
         for task in tasks {
             match self.await_turn(task, &mut turn).await {
@@ -245,7 +249,9 @@ impl Runner {
         }
         let all: Vec<&LocalVolume> = present.iter().map(|(_, volume)| volume).collect();
         let dumps = if is_unused { Ok(None) } else { dump::write(&all).await };
-        let (mut names, mut volumes, mut backups) = (Vec::new(), Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut volumes = Vec::new();
+        let mut backups = Vec::new();
         for (index, (task, volume)) in present.into_iter().enumerate() {
             let dump = match &dumps {
                 Ok(dumps) => dumps.as_ref().map(|dumps| &dumps[index]),
@@ -338,11 +344,13 @@ impl Runner {
         id: &str,
         on_damage: OnDamage,
     ) -> anyhow::Result<(Scratch, Option<String>)> {
-        let (repository, snapshot) = (self.repository(task)?, id.parse()?);
+        let repository = self.repository(task)?;
+        let snapshot = id.parse()?;
         let _turn = self.lanes.turn(volume.root(), None).await?;
         let scratch = volume.scratch().await?;
         let restored = volume.within_space(repository.restore_with(snapshot, &scratch.path(), on_damage)).await??;
-        let (left_out, lost) = (restored.unsupported_xattrs, restored.incomplete);
+        let left_out = restored.unsupported_xattrs;
+        let lost = restored.incomplete;
         if !left_out.is_empty() {
             warn!(volume = task.volume, ?left_out, "the file system does not support some extended attributes");
         }
@@ -393,7 +401,8 @@ mod tests {
 
     #[test]
     fn a_scheduled_backup_holds_up_only_the_scheduled_ones_of_its_namespace_and_disk() {
-        let (lanes, mut turns) = (Lanes::default(), Vec::new());
+        let lanes = Lanes::default();
+        let mut turns = Vec::new();
         for (root, namespace, is_free) in [
             ("/a", Some("x"), true),
             ("/a", Some("x"), false),

@@ -97,10 +97,13 @@ impl Backup {
 
     fn second_pass(&self, capture: Capture, mut snapshot: SnapshotFile) -> Result<SnapshotFile, Error> {
         let unreadable = |error| Error::Failed(format!("cannot read from the staging directory: {error}"));
-        let (capture, directory) = (Arc::new(capture), self.directory.clone());
+        let capture = Arc::new(capture);
+        let directory = self.directory.clone();
         let entries = capture.entries().map_err(unreadable)?.map(move |entry| {
             let Captured { path, node, content } = entry.map_err(unreadable)?;
-            let (capture, path, size) = (capture.clone(), PathBuf::from(path), node.meta.size);
+            let capture = capture.clone();
+            let path = PathBuf::from(path);
+            let size = node.meta.size;
             Ok(source_entry(&directory, &path.clone(), node, move || capture.open(path, size, content)))
         });
         let parent = ParentOptions::default().parents(vec![Id(*snapshot.id).to_string()]);
@@ -118,11 +121,13 @@ impl FirstPass {
         parent: ParentOptions,
     ) -> Result<Self, Error> {
         let fingerprints = Arc::new(Mutex::new(HashSet::new()));
-        let (listed, root) = (fingerprints.clone(), directory.to_owned());
+        let listed = fingerprints.clone();
+        let root = directory.to_owned();
         let entries = Walk::new(directory)?.map(move |entry| {
             let entry = entry?;
             listed.lock().insert(capture::fingerprint(&entry));
-            let (path, node) = (entry.path.clone(), entry.node.clone());
+            let path = entry.path.clone();
+            let node = entry.node.clone();
             Ok(source_entry(&root, &path, node, move || Ok(Box::new(entry.open_settled()?))))
         });
         let (mut repository, mut index_files) = index::load(backend, key)?;

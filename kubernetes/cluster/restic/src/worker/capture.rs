@@ -146,7 +146,8 @@ impl Capture {
     }
 
     fn pin(&mut self, entry: &Entry, staging: &OwnedFd, is_late: &(impl Fn() -> bool + Sync)) -> io::Result<Content> {
-        let (file, size) = (files::open_content(&entry.handle)?, entry.node.meta.size);
+        let file = files::open_content(&entry.handle)?;
+        let size = entry.node.meta.size;
         if size > BLOCK_BYTES as u64 && self.clones.len() < CLONES_MAX {
             let clone = nameless_file(staging)?;
             if rustix::fs::ioctl_ficlone(&clone, &file).is_ok() {

@@ -47,7 +47,8 @@ impl Survey {
             let (_, IndexFile { packs, packs_to_delete, .. }) = file?;
             for (packs, is_marked) in [(packs, false), (packs_to_delete, true)] {
                 for pack in packs {
-                    let (id, size) = (Id(*pack.id), u64::from(pack.pack_size()));
+                    let id = Id(*pack.id);
+                    let size = u64::from(pack.pack_size());
                     if stored.get(&id) == Some(&size) {
                         survey.sound.push((id, size));
                     } else if !is_marked {
@@ -111,7 +112,8 @@ pub fn load_from_packs(backend: &Arc<Backend>, key: &MasterKey) -> Result<Indexe
 
 /// Fails unless the index has every blob below `root`.
 pub fn require_complete(repository: &Indexed, root: TreeId) -> Result<(), Error> {
-    let (mut seen, mut trees) = (HashSet::new(), vec![root]);
+    let mut seen = HashSet::new();
+    let mut trees = vec![root];
     while let Some(tree) = trees.pop() {
         for node in repository.get_tree(&tree).map_err(damaged)?.nodes {
             trees.extend(node.subtree.filter(|&subtree| seen.insert(subtree)));
@@ -125,7 +127,8 @@ pub fn require_complete(repository: &Indexed, root: TreeId) -> Result<(), Error>
 
 /// Rewrites the index files that have lost packs. A backup cannot, since it may not remove files.
 pub fn remove_lost(backend: &Backend, repository: &Open) -> Result<(), Error> {
-    let (files, stored) = (parent::list(FileKind::Index), stored_packs());
+    let files = parent::list(FileKind::Index);
+    let stored = stored_packs();
     // One at a time: of a pack that is marked in one file and in use in another, rustic would keep either entry.
     for file in files {
         let survey = Survey::of(repository, &[file], &stored).map_err(damaged)?;

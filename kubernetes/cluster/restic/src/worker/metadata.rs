@@ -102,7 +102,8 @@ pub fn unsupported_xattrs() -> BTreeSet<String> {
 
 /// Gives a complete file its attributes. The owner is first, since a change of it drops setuid bits and capabilities.
 pub fn write(handle: impl AsFd, node: &Node) -> io::Result<()> {
-    let (path, meta) = (proc_path(&handle), &node.meta);
+    let path = proc_path(&handle);
+    let meta = &node.meta;
     std::os::unix::fs::chown(&path, meta.uid, meta.gid)?;
     for attribute in &meta.extended_attributes {
         let value = attribute.value.as_deref().unwrap_or_default();

@@ -171,7 +171,8 @@ impl Creator<'_> {
     fn enqueue(&mut self, file: File, path: PathBuf, mut node: Node) -> Result<(), Error> {
         let content = node.content.take().unwrap_or_default();
         // The listed size is larger if the file shrank while it was read.
-        let (mut places, mut size) = (Vec::new(), 0);
+        let mut places = Vec::new();
+        let mut size = 0;
         for blob in &content {
             match self.losses.tolerate(&path, self.repository.get_index_entry(blob).map_err(damaged))? {
                 Some(place) => {
@@ -281,7 +282,8 @@ impl Run {
 
     fn write(self, repository: &Indexed, losses: &Losses) -> Result<(), Error> {
         backend::prefetch(self.pack, self.range).map_err(damaged)?;
-        let (mut decoded, mut content) = (None, None);
+        let mut decoded = None;
+        let mut content = None;
         for Piece { blob, target, offset, .. } in self.pieces {
             if decoded.replace(blob) != Some(blob) || content.is_none() {
                 let read = match repository.cat_blob(BlobType::Data, &blob.to_string()) {

@@ -68,7 +68,9 @@ async fn gives_the_state_at_the_capture(fixture: Fixture) {
     mapping.set(1);
     settle().await;
 
-    let (volume, database, mut random) = (fixture.volume.clone(), open(&fixture, "database"), StdRng::seed_from_u64(0));
+    let volume = fixture.volume.clone();
+    let database = open(&fixture, "database");
+    let mut random = StdRng::seed_from_u64(0);
     let write = move || {
         database.write_all_at(&random.random::<[u8; 16]>(), random.random_range(0..MIB as u64)).unwrap();
         let directory = volume.join(format!("temporary {}", random.random_range(0..20)));
@@ -121,7 +123,8 @@ async fn a_capture_stages_only_changed_blocks_and_leaves_space_for_the_writer() 
     let fixture = Fixture::on_tmpfs("12m");
     fixture.write("database", noise(1, 8 * MIB));
     let first = describe(&fixture.volume);
-    let (mut refused, mut backup) = (fixture.begin().await, fixture.begin().await);
+    let mut refused = fixture.begin().await;
+    let mut backup = fixture.begin().await;
     open(&fixture, "database").write_all_at(b"changed", 0).unwrap();
     backup.capture(NO_LIMIT).await.unwrap();
     assert_same(&fixture.restore(&backup.finish().await.unwrap()).await, &describe(&fixture.volume));

@@ -30,7 +30,8 @@ impl Directory {
             files.extend(id.map(|id| (id, metadata.len())));
             Ok(())
         }
-        let (path, mut files) = (self.path.join(kind.name()), Vec::new());
+        let path = self.path.join(kind.name());
+        let mut files = Vec::new();
         if path.exists() {
             collect(&path, &mut files)?;
         }

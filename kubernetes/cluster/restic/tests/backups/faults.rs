@@ -117,7 +117,8 @@ async fn a_failure_of_any_call_of_the_storage_fails_the_backup() {
 async fn a_dropped_backup_ends_its_worker_and_leaves_a_usable_repository() {
     let fixture = Fixture::new();
     fixture.write("file", noise(1, MIB));
-    let (hung, pid_file) = (Arc::new(Notify::new()), fixture.disk.join("pid"));
+    let hung = Arc::new(Notify::new());
+    let pid_file = fixture.disk.join("pid");
     let worker = worker_behind("sh", &["-c", r#"echo $$ >"$0"; exec "$@""#, pid_file.to_str().unwrap()]);
     let repository =
         Repository::new(&worker, Faulty::new(&fixture, Fault::HangsAtIndex(hung.clone())), fixture.key.clone());
@@ -172,7 +173,8 @@ async fn what_cannot_be_read_fails_the_backup() {
 async fn a_prune_spares_a_running_backup_or_fails_it() {
     let fixture = Fixture::new();
     fixture.write("file", noise(1, 1000));
-    let (spared, failed) = (fixture.begin().await, fixture.begin().await);
+    let spared = fixture.begin().await;
+    let failed = fixture.begin().await;
     for _ in 0..2 {
         fixture.repository().forget_and_prune(&[]).await.unwrap();
     }
@@ -283,7 +285,8 @@ async fn a_flipped_bit_fails_the_check_and_the_restore_until_its_pack_is_deleted
 #[tokio::test]
 async fn a_backup_reads_only_its_parent_snapshot_and_does_without_a_missing_one() {
     let fixture = Fixture::new();
-    let (mut parent, mut calls) = (Id::of(b"missing"), Vec::new());
+    let mut parent = Id::of(b"missing");
+    let mut calls = Vec::new();
     for _ in 0..4 {
         let storage = Faulty::new(&fixture, Fault::FailsCall(usize::MAX));
         let repository = Repository::new(&worker(), storage.clone(), fixture.key.clone()).with_parent(Some(parent));
@@ -298,13 +301,16 @@ async fn a_restore_can_give_all_that_is_readable_and_list_the_rest() {
     let overwrite = |pack: &Path| File::options().write(true).open(pack).unwrap().write_all_at(&[0; 8], 100).unwrap();
     let damages: [fn(&Path); 3] = [overwrite, cut, |pack| fs::remove_file(pack).unwrap()];
     for damage in damages {
-        let (fixture, first, rest) = (Fixture::new(), noise(2, MIB / 2), noise(4, 1000));
+        let fixture = Fixture::new();
+        let first = noise(2, MIB / 2);
+        let rest = noise(4, 1000);
         fixture.write("damaged", &first);
         let older = fixture.back_up().await;
         let pack = largest_pack(&fixture);
         fixture.write("damaged", [&first[..], &rest].concat());
         fixture.write("sound", "content");
-        let (snapshot, directory) = (fixture.back_up().await, fixture.empty_directory());
+        let snapshot = fixture.back_up().await;
+        let directory = fixture.empty_directory();
         damage(&pack);
         damage(&fixture.storage.path.join(FileKind::Snapshot.path(older.id)));
 

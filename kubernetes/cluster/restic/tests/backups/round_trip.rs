@@ -88,7 +88,8 @@ async fn what_restic_0_14_does_not_restore_is_kept_too() {
 async fn a_snapshot_has_its_tags_and_totals() {
     let fixture = Fixture::new();
     fixture.write("file", "12345");
-    let (start, tags) = (SystemTime::now(), ["claim=a".to_owned(), "namespace=b".to_owned()]);
+    let start = SystemTime::now();
+    let tags = ["claim=a".to_owned(), "namespace=b".to_owned()];
     let backup = fixture.repository().begin_backup(&fixture.volume, &fixture.disk, &tags).await.unwrap();
     assert_eq!(fixture.bytes(FileKind::Snapshot), 0);
     let snapshot = backup.finish().await.unwrap();
@@ -135,7 +136,8 @@ async fn a_later_backup_uploads_the_changes_and_misses_none() {
 
 #[tokio::test]
 async fn an_attribute_that_the_file_system_does_not_support_is_left_out_and_named() {
-    let (source, target) = (Fixture::new(), Fixture::on_ramfs());
+    let source = Fixture::new();
+    let target = Fixture::on_ramfs();
     source.write("file", "content");
     for path in [source.volume.join("file"), source.volume.clone()] {
         rustix::fs::setxattr(path, "trusted.origin", b"here", XattrFlags::empty()).unwrap();

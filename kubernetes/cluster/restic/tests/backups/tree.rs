@@ -51,7 +51,9 @@ pub fn generate(root: &Path, seed: u64) {
     ];
     const SIZES: [usize; 10] = [0, 0, 1, 100, 100, 4096, 5000, MIB / 2, MIB / 2 + 1, MIB + 7];
     let mut random = StdRng::seed_from_u64(seed);
-    let (mut directories, mut files, mut all) = (vec![root.to_owned()], Vec::new(), vec![root.to_owned()]);
+    let mut directories = vec![root.to_owned()];
+    let mut files = Vec::new();
+    let mut all = vec![root.to_owned()];
     for number in 0..120 {
         let mut name = NAMES.choose_multiple(&mut random, 2).copied().collect::<Vec<_>>().concat();
         name.extend(number.to_string().bytes());
@@ -144,7 +146,8 @@ fn visit(path: &Path, relative: PathBuf, tree: &mut Tree, inodes: &mut HashMap<u
             visit(&short_path(&directory).join(&name), relative.join(name), tree, inodes);
         }
     }
-    let (mut names, mut value) = ([0; 1024], [0; 1024]);
+    let mut names = [0; 1024];
+    let mut value = [0; 1024];
     let length = rustix::fs::llistxattr(path, &mut names).unwrap();
     let xattrs = names[..length].split(|&byte| byte == 0).filter(|name| !name.is_empty()).map(|name| {
         let length = rustix::fs::lgetxattr(path, name, &mut value).unwrap();

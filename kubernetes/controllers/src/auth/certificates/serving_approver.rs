@@ -97,7 +97,8 @@ impl Controller for ServingApprover {
         let Some(cause) = causes.first() else {
             return Ok(approve(&csr, "Auto approving kubelet serving certificate for the node's own addresses.", now));
         };
-        let (mut plan, disputed) = (withhold(&csr, cause, view), disputed.join(","));
+        let mut plan = withhold(&csr, cause, view);
+        let disputed = disputed.join(",");
         if csr.annotation(DISPUTED) != Some(&disputed) {
             let mut annotated = (*csr).clone();
             annotated.metadata.annotations.insert(DISPUTED, disputed);

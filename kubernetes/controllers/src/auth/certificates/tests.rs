@@ -71,7 +71,8 @@ fn client_csr(user: &str, node: &str) -> Value {
 
 /// The subject and the expiry of the certificate that an approved request gets, or why it fails.
 fn signed(mut request: Value) -> Result<(String, i64), String> {
-    let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+    let key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let longest = CertificateOptions::default().signing_duration;
     let signer = Signer::new(&params.self_signed(&key).unwrap().pem(), &key.serialize_pem(), longest).unwrap();

@@ -120,12 +120,15 @@ impl Graph {
 
     fn insert(&mut self, resource: &Arc<Resource>, object: &dyn ApiObject) -> Vec<Str> {
         let metadata = object.metadata();
-        let (uid, owners) = (&metadata.uid, &metadata.owner_references);
+        let uid = &metadata.uid;
+        let owners = &metadata.owner_references;
         let mut affected = Vec::new();
         let node = self.nodes.entry(uid.clone()).or_default();
         let old_owners = std::mem::replace(&mut node.owners, owners.clone());
-        let (was_deleting, was_orphaning) = (node.is_deleting_dependents, node.is_orphaning_dependents);
-        let (namespace, name) = (metadata.namespace.clone(), metadata.name.clone());
+        let was_deleting = node.is_deleting_dependents;
+        let was_orphaning = node.is_orphaning_dependents;
+        let namespace = metadata.namespace.clone();
+        let name = metadata.name.clone();
         node.identity = Some(Identity { resource: resource.clone(), namespace, name });
         node.was_deleted = false;
         node.is_being_deleted = object.is_deleted();
@@ -264,7 +267,8 @@ mod tests {
 
     #[test]
     fn a_change_returns_the_objects_that_it_affects() {
-        let (mut graph, pods) = (Graph::default(), Arc::new(PODS));
+        let mut graph = Graph::default();
+        let pods = Arc::new(PODS);
         let add = |graph: &mut Graph, new| graph.apply(&pods, &Delta { old: None, new });
         let delete = |graph: &mut Graph, old| graph.apply(&pods, &Delta { old, new: None });
         // The owner has not been observed yet, and may not exist.

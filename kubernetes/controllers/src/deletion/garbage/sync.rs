@@ -151,7 +151,8 @@ impl Collector {
     }
 
     fn report_invalid_namespace(&self, resource: &Resource, object: &PartialObjectMetadata, owner: &OwnerReference) {
-        let (OwnerReference { api_version, kind, name, uid, .. }, namespace) = (owner, object.namespace());
+        let OwnerReference { api_version, kind, name, uid, .. } = owner;
+        let namespace = object.namespace();
         let message = format!(
             "ownerRef [{api_version}/{kind}, namespace: {namespace}, name: {name}, uid: {uid}] does not exist in \
              namespace {namespace:?}"

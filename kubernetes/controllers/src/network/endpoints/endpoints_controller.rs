@@ -121,7 +121,8 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> List<EndpointSubset> {
         };
         let mut ports: List<_> = group.ports.into_iter().map(|(port, target)| endpoint_port(port, target)).collect();
         sort_by_text(&mut ports, |port| port);
-        let (addresses, not_ready_addresses) = (addresses(true), addresses(false));
+        let not_ready_addresses = addresses(false);
+        let addresses = addresses(true);
         subsets.push(EndpointSubset { addresses, not_ready_addresses, ports, ..EndpointSubset::default() });
     }
     sort_by_text(&mut subsets, |subset| &subset.ports);

@@ -41,7 +41,8 @@ impl Controller for EndpointSliceMirroringController {
 
         let mut plan = Plan::none();
         let mut desired = desired_slices(&endpoints, &mut plan.events);
-        let (mut unused, mut writes) = (BTreeMap::<Str, Vec<_>>::new(), Vec::new());
+        let mut unused = BTreeMap::<Str, Vec<_>>::new();
+        let mut writes = Vec::new();
         for slice in existing {
             let key = slice_key(&slice.address_type, &slice.ports);
             match desired.remove(&key) {
@@ -77,8 +78,10 @@ fn slice_key(address_type: &AddressType, ports: &[EndpointPort]) -> (Str, PortSe
 
 /// One slice for each address type and set of ports. Addresses that are left out are reported in `events`.
 fn desired_slices(endpoints: &Endpoints, events: &mut Vec<Event>) -> Slices {
-    let (mut slices, template) = (Slices::new(), template(endpoints));
-    let (mut invalid, mut skipped) = (0, 0);
+    let mut slices = Slices::new();
+    let template = template(endpoints);
+    let mut invalid = 0;
+    let mut skipped = 0;
     for subset in &endpoints.subsets {
         let ready = subset.addresses.iter().map(|address| (address, true));
         let all = ready.chain(subset.not_ready_addresses.iter().map(|address| (address, false)));

@@ -79,7 +79,8 @@ pub type PortSet = Vec<(Str, Option<i32>, Str, Str)>;
 
 pub fn port_set(ports: &[EndpointPort]) -> PortSet {
     let fields = ports.iter().map(|port| {
-        let (name, app_protocol) = (port.name.clone(), port.app_protocol.clone());
+        let name = port.name.clone();
+        let app_protocol = port.app_protocol.clone();
         let protocol = port.protocol.as_ref().map_or("", |protocol| protocol.as_str());
         (name.unwrap_or_default(), port.port, protocol.into(), app_protocol.unwrap_or_default())
     });

@@ -68,7 +68,8 @@ impl Controller for EndpointSliceController {
                 && slice.metadata.owner_references.iter().any(|owner| owner.uid == service.metadata.uid)
         });
         let mut changes = SliceChanges { delete, ..SliceChanges::default() };
-        let (mut skipped, mut events) = (None, Vec::new());
+        let mut skipped = None;
+        let mut events = Vec::new();
         for address_type in &address_types {
             let of_type: Vec<_> = usable.iter().filter(|slice| slice.address_type == *address_type).cloned().collect();
             let mut groups = desired_endpoints(&service, &pods, address_type, view, &mut skipped);
@@ -116,7 +117,8 @@ fn desired_endpoints(
             if node.is_some() || service.spec.publish_not_ready_addresses {
                 endpoints.extend(pod_to_endpoint(service, pod, node.as_deref(), address_type));
             } else if skipped.is_none() {
-                let (pod, node) = (pod.metadata.name.clone(), pod.spec.node_name.clone());
+                let node = pod.spec.node_name.clone();
+                let pod = pod.metadata.name.clone();
                 *skipped = Some(NodeNotFound { service: Key::from_object(service), pod, node });
             }
         }
@@ -133,7 +135,8 @@ fn reconcile_address_type(
 ) -> SliceChanges {
     let new_slice = |ports| MANAGER.new_slice(service, inherited_labels(service), address_type.clone(), ports);
     let existing_count = existing.len();
-    let (mut changes, mut unmatched) = (SliceChanges::default(), existing);
+    let mut changes = SliceChanges::default();
+    let mut unmatched = existing;
     for (ports, endpoints) in groups {
         let template = new_slice(ports);
         let matched: Vec<_> = unmatched.extract_if(.., |slice| has_same_ports(&slice.ports, &template.ports)).collect();
@@ -172,7 +175,8 @@ fn pod_to_endpoint(service: &Service, pod: &Pod, node: Option<&Node>, wanted: &A
     if addresses.is_empty() {
         return None;
     }
-    let (serving, terminating) = (pod.is_ready(), pod.is_deleted());
+    let serving = pod.is_ready();
+    let terminating = pod.is_deleted();
     let ready = service.spec.publish_not_ready_addresses || (serving && !terminating);
     let mut endpoint = Endpoint {
         addresses,

@@ -136,7 +136,8 @@ fn cpu_by_zone(view: &View) -> Result<BTreeMap<Str, f64>, NoHints> {
 
 /// How many endpoints should serve each zone: its exact share, but at least enough whole ones to avoid an overload.
 fn wanted_by_zone(cpu: &BTreeMap<Str, f64>, endpoints: usize) -> Result<BTreeMap<Str, f64>, NoHints> {
-    let (zones, total_cpu) = (cpu.len(), cpu.values().sum::<f64>());
+    let zones = cpu.len();
+    let total_cpu = cpu.values().sum::<f64>();
     if endpoints < zones {
         return Err(NoHints::TooFewEndpoints { endpoints, zones });
     }

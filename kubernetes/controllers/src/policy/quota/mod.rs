@@ -127,7 +127,8 @@ fn replenish<K: BuiltIn>(is_released: fn(&K) -> bool) -> Watch {
             (Some(old), Some(new)) if !quotas.is_empty() => {
                 // The time only decides whether a grace period has passed, which the resync finds out.
                 let usage = |object: &K| evaluator(&resource).usage(&object.to_json(), OffsetDateTime::UNIX_EPOCH);
-                let (old, new) = (usage(old), usage(new));
+                let old = usage(old);
+                let new = usage(new);
                 quotas.retain(|quota| {
                     let json = quota.to_json();
                     charge(&old, quota, &json) != charge(&new, quota, &json)
@@ -200,7 +201,8 @@ mod tests {
         let next_count = |used: &str| {
             let mut charged = quota("q", &json!({"hard": {"pods": "2"}}));
             charged.status.used.insert("pods", used.parse::<api_types::Quantity>().unwrap());
-            let (key, view) = (Key::from_object(&charged), View::fixed().with(charged));
+            let key = Key::from_object(&charged);
+            let view = View::fixed().with(charged);
             ResourceQuotas.plan(&key, &view, OffsetDateTime::UNIX_EPOCH).ok().and_then(|plan| plan.requeue_after)
         };
         assert_eq!([next_count("0"), next_count("1")], [Some(RESYNC_PERIOD), Some(RECOUNT_DELAY)]);
@@ -274,7 +276,9 @@ mod tests {
     #[test]
     fn an_update_queues_the_quotas_whose_usage_it_changes() {
         let pod = pending_pod();
-        let (mut finished, mut with_deadline, mut resized) = (pod.clone(), pod.clone(), pod.clone());
+        let mut finished = pod.clone();
+        let mut with_deadline = pod.clone();
+        let mut resized = pod.clone();
         finished.status.phase = PodPhase::Succeeded;
         with_deadline.spec.active_deadline_seconds = Some(5);
         let statuses = json!([{"name": "c", "resources": {"requests": {"cpu": "1"}}}]);

@@ -84,7 +84,8 @@ impl<'a> Usage<'a> {
         let last = view.state::<Charges>().filter(|last| last.spec == self.quota.spec);
         let mut previous = Arc::<Amounts>::default();
         for object in view.list::<K>(self.quota.namespace()) {
-            let (uid, version) = (&object.metadata().uid, &object.metadata().resource_version);
+            let uid = &object.metadata().uid;
+            let version = &object.metadata().resource_version;
             // A terminating pod stops counting when its grace period ends, without a change.
             let known =
                 last.and_then(|last| last.by_uid.get(uid)).filter(|(own, _)| own == version && !object.is_deleted());

@@ -103,7 +103,9 @@ impl History {
         desired: i32,
         now: OffsetDateTime,
     ) -> Normalized {
-        let (min, max, behavior) = (spec.min_replicas.unwrap_or(1), spec.max_replicas, spec.behavior.as_deref());
+        let min = spec.min_replicas.unwrap_or(1);
+        let max = spec.max_replicas;
+        let behavior = spec.behavior.as_deref();
         let stabilized = self.stabilize(behavior, current, desired, now);
         self.recommendations.push((desired, now));
         let stabilization = if stabilized == desired {
@@ -170,7 +172,8 @@ impl History {
         let default = [policy(HPAScalingPolicyType::Pods, 4), policy(HPAScalingPolicyType::Percent, 100)];
         let at_period_start = self.replicas_at_period_start(current, now);
         let limits = policies_or(&rules, &default).iter().map(|policy| {
-            let (start, value) = (at_period_start(policy), i64::from(policy.value));
+            let start = at_period_start(policy);
+            let value = i64::from(policy.value);
             let is_percent = policy.type_ == HPAScalingPolicyType::Percent;
             // A percentage is rounded up to whole pods.
             saturate(start + if is_percent { (start * value + 99).div_euclid(100) } else { value })
@@ -193,7 +196,8 @@ impl History {
         let default = [policy(HPAScalingPolicyType::Percent, 100)];
         let at_period_start = self.replicas_at_period_start(current, now);
         let limits = policies_or(&rules, &default).iter().map(|policy| {
-            let (start, value) = (at_period_start(policy), i64::from(policy.value));
+            let start = at_period_start(policy);
+            let value = i64::from(policy.value);
             let is_percent = policy.type_ == HPAScalingPolicyType::Percent;
             saturate(if is_percent { start * (100 - value) / 100 } else { start - value })
         });
@@ -264,7 +268,8 @@ mod tests {
 
     #[test]
     fn a_period_starts_before_the_events_within_it() {
-        let (now, mut history) = (OffsetDateTime::UNIX_EPOCH, History::default());
+        let now = OffsetDateTime::UNIX_EPOCH;
+        let mut history = History::default();
         for (change, age) in [(3, 90), (-2, 30), (5, 60), (1, 30), (7, 0)] {
             history.record_scale_event(0, change, now - Duration::seconds(age));
         }

@@ -159,7 +159,8 @@ impl MetricsClient<'_> {
             Ok(query) => query,
             Err(error) => return Ok(Err(error)),
         };
-        let (namespace, name) = (self.namespace, &metric.name);
+        let namespace = self.namespace;
+        let name = &metric.name;
         let path = format!("/apis/external.metrics.k8s.io/v1beta1/namespaces/{namespace}/{name}?{query}");
         let items = self.list::<MetricValue>("external", path)?;
         Ok(items.map(|items| items.iter().filter_map(|item| item.value.0).fold(0, i64::saturating_add)))
@@ -170,7 +171,8 @@ impl MetricsClient<'_> {
             Ok(query) => query,
             Err(error) => return Ok(Err(error)),
         };
-        let (namespace, name) = (self.namespace, &metric.name);
+        let namespace = self.namespace;
+        let name = &metric.name;
         let versions = match discovery::versions_of(self.view, CUSTOM_GROUP)? {
             Ok(versions) => versions,
             Err(source) => return Ok(Err(FetchError::Request { api: "custom", source })),

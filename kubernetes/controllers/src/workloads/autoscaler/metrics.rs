@@ -102,7 +102,8 @@ impl Evaluator<'_> {
                 let source = metric.container_resource.clone().unwrap_or_default();
                 self.resource(&source.name, source.container.non_empty(), &source.target)?.map(|(replicas, current)| {
                     let description = describe_resource(&source.name, "container resource", &current);
-                    let (name, container) = (source.name.clone(), source.container.clone());
+                    let name = source.name.clone();
+                    let container = source.container.clone();
                     status.container_resource =
                         Some(ContainerResourceMetricStatus { name, container, current, ..Default::default() }.into());
                     (replicas, description)
@@ -119,7 +120,8 @@ impl Evaluator<'_> {
             MetricSourceType::Object => {
                 let source = metric.object.clone().unwrap_or_default();
                 self.object(&source)?.map(|(replicas, current)| {
-                    let (metric, described_object) = (source.metric.clone(), source.described_object.clone());
+                    let metric = source.metric.clone();
+                    let described_object = source.described_object.clone();
                     status.object =
                         Some(ObjectMetricStatus { metric, described_object, current, ..Default::default() }.into());
                     (replicas, format!("{} metric {}", source.described_object.kind, source.metric.name))
@@ -146,7 +148,8 @@ impl Evaluator<'_> {
         container: Option<&str>,
         target: &MetricTarget,
     ) -> Evaluated<(i32, MetricValueStatus)> {
-        let (resource, measure) = (name.clone(), if target.average_value.is_some() { "usage" } else { "utilization" });
+        let resource = name.clone();
+        let measure = if target.average_value.is_some() { "usage" } else { "utilization" };
         let metrics = match self.client.resource_metric(name, container)? {
             Ok(metrics) => metrics,
             Err(source) => return Ok(Err(MetricError::ResourceFetch { resource, measure, source })),
@@ -163,7 +166,8 @@ impl Evaluator<'_> {
     }
 
     fn pods(&self, source: &PodsMetricSource) -> Evaluated<(i32, MetricValueStatus)> {
-        let (metric, target) = (source.metric.name.clone(), milli(source.target.average_value.as_ref()));
+        let metric = source.metric.name.clone();
+        let target = milli(source.target.average_value.as_ref());
         let metrics = self.client.pods_metric(&source.metric)?;
         Ok(metrics.map_err(|source| MetricError::PodsFetch { metric, source }).and_then(|metrics| {
             let (replicas, usage) =

@@ -151,7 +151,8 @@ impl AutoscalerSync<'_> {
 
     /// The new replica count and the reason for it, if the count changes.
     fn decide(&mut self, scale: &Scale) -> Result<Option<(i32, String)>, Stop> {
-        let (spec, current) = (&self.hpa.spec, scale.spec.replicas);
+        let spec = &self.hpa.spec;
+        let current = scale.spec.replicas;
         let min = spec.min_replicas.unwrap_or(1);
         self.history.refresh(current, self.now);
         self.status.current_replicas = current;
@@ -221,7 +222,8 @@ impl AutoscalerSync<'_> {
                 return Ok(None);
             }
         };
-        let (hpa, current) = (self.hpa, scale.spec.replicas);
+        let hpa = self.hpa;
+        let current = scale.spec.replicas;
         let evaluator = Evaluator {
             client: MetricsClient { view: self.view, namespace: hpa.namespace(), pod_selector: &scale.status.selector },
             calculator: ReplicaCalculator {
@@ -232,7 +234,8 @@ impl AutoscalerSync<'_> {
                 now: self.now,
             },
         };
-        let (mut highest, mut failures) = (None::<Proposal>, Vec::new());
+        let mut highest = None::<Proposal>;
+        let mut failures = Vec::new();
         for metric in &hpa.spec.metrics {
             match evaluator.evaluate(metric)? {
                 Ok(proposal) => {
@@ -255,7 +258,8 @@ impl AutoscalerSync<'_> {
         {
             let message = format!("the HPA was unable to compute the replica count: {error}");
             self.set_condition(ScalingActive, false, reason, &message);
-            let (invalid, all) = (failures.len(), hpa.spec.metrics.len());
+            let invalid = failures.len();
+            let all = hpa.spec.metrics.len();
             let message = format!(
                 "invalid metrics ({invalid} invalid out of {all}), first error is: failed to get {subject}: {error}"
             );
@@ -269,7 +273,8 @@ impl AutoscalerSync<'_> {
     }
 
     fn rescale(&mut self, resource: &Resource, scale: &Scale, replicas: i32, reason: &str) {
-        let (key, mut scale) = (Key::from_object(scale), scale.clone());
+        let key = Key::from_object(scale);
+        let mut scale = scale.clone();
         scale.spec.replicas = replicas;
         // The target's status often changes while the metrics are read. Upstream repeats the update on a conflict.
         scale.metadata.resource_version = Str::default();
@@ -325,6 +330,7 @@ fn set_condition(
         Some(current) if current.status == holds => current.clone(),
         _ => HorizontalPodAutoscalerCondition { last_transition_time: Some(now.into()), ..Default::default() },
     };
-    let (reason, message) = (reason.into(), message.into());
+    let reason = reason.into();
+    let message = message.into();
     status.conditions.set(HorizontalPodAutoscalerCondition { type_, status: holds, reason, message, ..base });
 }

@@ -83,7 +83,9 @@ impl ReplicaCalculator<'_> {
         let requests = self.pods.iter().map(|pod| Ok((pod.name(), request(pod, resource, container)?)));
         let requests = requests.collect::<Result<BTreeMap<_, _>, _>>()?;
         let usage = |metrics: &PodMetricsInfo| {
-            let (mut used, mut requested, mut count) = (0, 0, 0);
+            let mut used = 0;
+            let mut requested = 0;
+            let mut count = 0;
             for (pod, metric) in metrics {
                 let Some(request) = requests.get(pod.as_str()) else { continue };
                 (used, requested, count) = (used + metric.value, requested + request, count + 1);
@@ -113,7 +115,9 @@ impl ReplicaCalculator<'_> {
 
     /// Like [`Self::for_total`], with a target for each pod. Also returns the current value for each pod.
     pub fn for_total_per_pod(&self, value: i64, target: i64) -> (i32, i64) {
-        let (value, target, pods) = (value as f64, target as f64, f64::from(self.status_replicas));
+        let value = value as f64;
+        let target = target as f64;
+        let pods = f64::from(self.status_replicas);
         let is_within = self.tolerances.is_within(value / (target * pods));
         (if is_within { self.status_replicas } else { round_up(value / target) }, (value / pods.max(1.0)).ceil() as i64)
     }
@@ -130,7 +134,9 @@ impl ReplicaCalculator<'_> {
         if self.pods.is_empty() {
             return Err(ReplicaError::NoPods);
         }
-        let (mut ready, mut unready, mut missing) = (0, Vec::new(), Vec::new());
+        let mut ready = 0;
+        let mut unready = Vec::new();
+        let mut missing = Vec::new();
         for pod in self.pods {
             let name = &pod.metadata.name;
             let metric = metrics.remove(name);
@@ -149,7 +155,8 @@ impl ReplicaCalculator<'_> {
             return Err(ReplicaError::NoReadyMetrics);
         }
         let usage = usage_of(&metrics)?;
-        let (scales_up, scales_down) = (usage.ratio > 1.0, usage.ratio < 1.0);
+        let scales_up = usage.ratio > 1.0;
+        let scales_down = usage.ratio < 1.0;
         if !scales_up {
             unready.clear();
         }
@@ -175,7 +182,8 @@ impl ReplicaCalculator<'_> {
         let ready = pod.status.conditions.find(PodConditionType::Ready);
         let (Some(ready), Some(start)) = (ready, pod.status.start_time) else { return true };
         let is_unready = ready.status == ConditionStatus::False;
-        let (start, changed) = (start.datetime(), ready.last_transition_time.unwrap_or_default().datetime());
+        let start = start.datetime();
+        let changed = ready.last_transition_time.unwrap_or_default().datetime();
         if start + CPU_INITIALIZATION_PERIOD > self.now {
             is_unready || metric.timestamp.is_some_and(|timestamp| timestamp < changed + metric.window)
         } else {

@@ -178,7 +178,9 @@ fn a_refused_rescale_does_not_count_against_the_policies() {
             .with(HorizontalPodAutoscaler::from_json(&hpa).unwrap())
             .with_response(read_scale, Ok(Scale::from_json(&scale).unwrap()))
             .with_response(read_metric, Ok(json!({"items": [{"value": "50"}]})));
-        let (autoscaler, key, now) = (Autoscaler::default(), Key::new("ns", "a"), OffsetDateTime::UNIX_EPOCH);
+        let autoscaler = Autoscaler::default();
+        let key = Key::new("ns", "a");
+        let now = OffsetDateTime::UNIX_EPOCH;
         let mut first = autoscaler.plan(&key, &view, now).unwrap();
         assert_eq!(first.steps.len(), 1);
         first.then.take().unwrap()(&Outcome { failed, ..Outcome::default() });

@@ -314,7 +314,8 @@ mod tests {
 
     #[test]
     fn the_last_schedule_time_keeps_its_seconds() {
-        let (view, due) = (View::fixed().with(cron_job("@every 70s")), "2026-01-01T00:01:40Z");
+        let view = View::fixed().with(cron_job("@every 70s"));
+        let due = "2026-01-01T00:01:40Z";
         let job = only_write::<Job>(&plan_at(&view, due)).clone();
         let plan = plan_at(&view.with(job), due);
         assert_eq!(only_write::<CronJob>(&plan).status.to_json()["lastScheduleTime"], due);

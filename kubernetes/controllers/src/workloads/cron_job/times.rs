@@ -51,7 +51,8 @@ mod tests {
     fn the_last_missed_time_is_found_between_uneven_intervals() {
         for (schedule, expected) in [("0 1,2 * * *", "2026-01-07T02:00:00Z"), ("@every 7h", "2026-01-07T08:00:00Z")] {
             let schedule = Schedule::parse(schedule, TimeZone::UTC).unwrap();
-            let (earliest, now) = (parse("2026-01-05T00:00:00Z").unwrap(), parse("2026-01-07T12:00:00Z").unwrap());
+            let earliest = parse("2026-01-05T00:00:00Z").unwrap();
+            let now = parse("2026-01-07T12:00:00Z").unwrap();
             assert_eq!(most_recent(&schedule, earliest, now).0, parse(expected));
         }
     }

@@ -27,7 +27,8 @@ struct Backoff {
 }
 
 pub fn manage(sync: &mut Sync<'_>, nodes: &[NodePods], previous: Option<&FailedPodsBackoff>) {
-    let (generation, now) = (sync.set.status.observed_generation, sync.now.unix_timestamp());
+    let generation = sync.set.status.observed_generation;
+    let now = sync.now.unix_timestamp();
     // An entry also stays while its node has no pod, which is the case between two attempts.
     let previous = previous.filter(|previous| previous.generation == generation);
     let mut backoffs = previous.map(|previous| previous.nodes.clone()).unwrap_or_default();
@@ -64,7 +65,8 @@ fn delete_terminal_pods(sync: &mut Sync<'_>, node: &NodePods, backoffs: &mut Has
     let mut running = Vec::new();
     for pod in node.pods.iter().filter(|pod| !pod.is_deleted()) {
         let found = |phase: &str, verb: &str| {
-            let (namespace, name) = (pod.namespace(), pod.name());
+            let namespace = pod.namespace();
+            let name = pod.name();
             format!("Found {phase} daemon pod {namespace}/{name} on node {}, will try to {verb} it", node.name)
         };
         match pod.status.phase {
@@ -94,7 +96,8 @@ fn manage_with_surge(sync: &mut Sync<'_>, node: &NodePods, running: Vec<Arc<Pod>
     if running.is_empty() && node.should_run {
         sync.create.push(node.name.clone());
     }
-    let (mut new, mut old) = (None, None);
+    let mut new = None;
+    let mut old = None;
     for pod in running {
         let oldest = if sync.has_update_hash(&pod) { &mut new } else { &mut old };
         if oldest.is_none() {

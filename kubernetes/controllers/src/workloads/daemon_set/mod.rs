@@ -138,7 +138,8 @@ impl Sync<'_> {
             count(desired().filter_map(|node| node.pods.first()).filter(|pod| counts(pod)).count())
         };
         let misscheduled = nodes.iter().filter(|node| node.exists && !node.should_run && !node.pods.is_empty());
-        let (desired, available) = (count(desired().count()), number(&|pod| self.is_available(pod)));
+        let desired = count(desired().count());
+        let available = number(&|pod| self.is_available(pod));
         DaemonSetStatus {
             observed_generation: self.set.metadata.generation,
             desired_number_scheduled: desired,

@@ -35,7 +35,8 @@ pub struct NodePods {
 /// All nodes, and the missing nodes that pods refer to, ordered by name.
 pub fn pods_by_node(set: &DaemonSet, nodes: &[Arc<Node>], owned: &[Arc<Pod>]) -> Vec<NodePods> {
     let spec = &set.spec.template.spec;
-    let (affinity, tolerations) = (RequiredNodeAffinity::new(spec), tolerations(spec));
+    let affinity = RequiredNodeAffinity::new(spec);
+    let tolerations = tolerations(spec);
     let existing = nodes.iter().map(|node| {
         let fits = spec.node_name.non_empty().is_none_or(|name| name == node.name()) && affinity.matches(node);
         let tolerates =

@@ -81,8 +81,10 @@ fn update_without_surge(sync: &mut Sync<'_>, nodes: &[&NodePods], max_unavailabl
 
 /// Creates new pods first, and deletes an old pod once its replacement is available.
 fn update_with_surge(sync: &mut Sync<'_>, nodes: &[&NodePods], max_surge: i32, desired: i32) {
-    let (mut surge, mut available) = (0, 0);
-    let (mut candidates, mut misscheduled) = (Vec::new(), Vec::new());
+    let mut surge = 0;
+    let mut available = 0;
+    let mut candidates = Vec::new();
+    let mut misscheduled = Vec::new();
     for node in nodes {
         let Some(UpdatedPods { new, old }) = find_updated_pods(sync, node) else {
             surge += 1;

@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn a_reused_replica_set_keeps_its_revision_history() {
-        let (mut deployment, mut set) = (Deployment::default(), ReplicaSet::default());
+        let mut deployment = Deployment::default();
+        let mut set = ReplicaSet::default();
         deployment.metadata.annotations = [("kubernetes.io/change-cause", "edit"), (REVISION, "3")].into();
         set.metadata.annotations = [(REVISION, "2"), (REVISION_HISTORY, "1")].into();
         let expected = [("kubernetes.io/change-cause", "edit"), (REVISION, "4"), (REVISION_HISTORY, "1,2")];

@@ -21,8 +21,8 @@ fn resolve_fenceposts(deployment: &Deployment) -> (i64, i64) {
     if deployment.spec.strategy.type_ != DeploymentStrategyType::RollingUpdate {
         return (0, 0);
     }
-    let (rolling, desired) =
-        (deployment.spec.strategy.rolling_update.as_deref(), deployment.spec.replicas.unwrap_or(1));
+    let rolling = deployment.spec.strategy.rolling_update.as_deref();
+    let desired = deployment.spec.replicas.unwrap_or(1);
     let surge = scaled_value(rolling.and_then(|rolling| rolling.max_surge.as_ref()), desired, Round::Up);
     let unavailable = scaled_value(rolling.and_then(|rolling| rolling.max_unavailable.as_ref()), desired, Round::Down);
     (surge.into(), if surge == 0 && unavailable == 0 { 1 } else { unavailable.into() })

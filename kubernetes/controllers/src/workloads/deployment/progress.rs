@@ -155,7 +155,8 @@ pub fn rollout_status(rollout: &mut Rollout) -> DeploymentStatus {
 }
 
 fn update_progressing(rollout: &Rollout, status: &mut DeploymentStatus) {
-    let (deployment, now) = (&rollout.deployment, rollout.now);
+    let deployment = &rollout.deployment;
+    let now = rollout.now;
     let last = progressing(&rollout.status);
     let subject = match rollout.new_set() {
         Some(set) => format!("ReplicaSet \"{}\"", set.object.name()),

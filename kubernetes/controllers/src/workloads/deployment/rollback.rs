@@ -20,7 +20,8 @@ pub fn requested_revision(deployment: &Deployment) -> Option<i64> {
 }
 
 pub fn roll_back(rollout: &Rollout, revision: i64) -> Plan {
-    let (deployment, name) = (&*rollout.deployment, rollout.deployment.name());
+    let deployment = &*rollout.deployment;
+    let name = rollout.deployment.name();
     let revision = if revision == 0 { previous_revision(rollout) } else { Some(revision) };
     let target = rollout.sets.iter().map(|set| &set.object).find(|set| annotations::revision(set) == revision);
     let mut next = deployment.clone();

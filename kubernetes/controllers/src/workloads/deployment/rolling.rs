@@ -21,7 +21,8 @@ pub fn roll_out(mut rollout: Rollout, view: &View) -> Plan {
 
 fn reconcile_new_set(rollout: &mut Rollout) -> bool {
     let Some(new) = rollout.new else { return false };
-    let (current, desired) = (rollout.sets[new].replicas(), rollout.replicas());
+    let current = rollout.sets[new].replicas();
+    let desired = rollout.replicas();
     let next = if current > desired { desired } else { rollout.new_set_replicas(current) };
     rollout.sets[new].scale(next, &rollout.deployment)
 }

@@ -157,7 +157,8 @@ impl Rollout {
             self.status.collision_count = Some(deployment.status.collision_count.unwrap_or(0).saturating_add(1));
             return false;
         }
-        let (mut template, mut selector) = (deployment.spec.template.clone(), deployment.spec.selector.clone());
+        let mut template = deployment.spec.template.clone();
+        let mut selector = deployment.spec.selector.clone();
         template.metadata.labels.insert(POD_TEMPLATE_HASH, &*hash);
         selector.get_or_insert_default().match_labels.insert(POD_TEMPLATE_HASH, hash);
         let metadata = ObjectMeta {
@@ -246,7 +247,8 @@ fn write_set(deployment: &Deployment, set: &Set) -> Option<Write> {
             Write::create((*set.object).clone()).on_failure(failure)
         }
     };
-    let (from, to) = (set.stored_replicas().unwrap_or(0), set.replicas());
+    let from = set.stored_replicas().unwrap_or(0);
+    let to = set.replicas();
     if from == to {
         return Some(write);
     }

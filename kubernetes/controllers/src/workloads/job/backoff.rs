@@ -97,7 +97,8 @@ mod tests {
     #[test]
     fn a_pod_finishes_with_its_last_sidecar() {
         let ended = |name: &str, at: &str| json!([{"name": name, "state": {"terminated": {"finishedAt": at}}}]);
-        let (first, last) = ("2026-01-01T12:00:00Z", "2026-01-01T12:00:30Z");
+        let first = "2026-01-01T12:00:00Z";
+        let last = "2026-01-01T12:00:30Z";
         let spec = json!({"initContainers": [{"name": "proxy", "restartPolicy": "Always"}]});
         let status = json!({"containerStatuses": ended("main", first), "initContainerStatuses": ended("proxy", last)});
         assert_eq!(format(finished_at(&Pod::from_json(&json!({"spec": spec, "status": status})).unwrap())), last);

@@ -56,7 +56,8 @@ impl Indexes {
 
     /// The size of the intersection.
     pub fn overlap(&self, other: &Self) -> i64 {
-        let (mut own, mut others) = (self.0.iter().peekable(), other.0.iter().peekable());
+        let mut own = self.0.iter().peekable();
+        let mut others = other.0.iter().peekable();
         let mut count = 0;
         while let (Some((a, b)), Some((c, d))) = (own.peek(), others.peek()) {
             count += (b.min(d) - a.max(c) + 1).max(0);

@@ -84,7 +84,8 @@ impl JobSync<'_> {
 
     /// At least `count` active pods. Pods with a duplicate or invalid index are always among them.
     fn active_pods_for_removal(&self, count: usize) -> Vec<Arc<Pod>> {
-        let (mut excess, mut rest) = (Vec::new(), Vec::new());
+        let mut excess = Vec::new();
+        let mut rest = Vec::new();
         if is_indexed(self.job) {
             let mut by_index: BTreeMap<i64, Vec<Arc<Pod>>> = BTreeMap::new();
             for pod in &self.active {

@@ -74,14 +74,16 @@ pub fn new(job: &Job) -> Pod {
 /// With `backoffLimitPerIndex`, the new pod continues the failure counts of the `replaced` one.
 pub fn new_indexed(job: &Job, index: i64, replaced: Option<&Pod>) -> Pod {
     let mut pod = new(job);
-    let (name, suffix) = (job.name(), format!("-{index}-"));
+    let name = job.name();
+    let suffix = format!("-{index}-");
     let prefix = &name[..name.len().min(GENERATE_NAME_MAX - suffix.len())];
     pod.metadata.generate_name = format!("{prefix}{suffix}").into();
     pod.metadata.labels.insert(COMPLETION_INDEX, index.to_string());
     pod.metadata.annotations.insert(COMPLETION_INDEX, index.to_string());
     pod.spec.hostname = format!("{name}-{index}").into();
     if job.spec.backoff_limit_per_index.is_some() {
-        let (mut failures, mut ignored) = (0, 0);
+        let mut failures = 0;
+        let mut ignored = 0;
         if let Some(replaced) = replaced {
             (failures, ignored) = (index_failure_count(replaced), annotated_count(replaced, IGNORED_FAILURE_COUNT));
             if policy::match_failure(job, replaced) == FailureAction::Ignore { ignored += 1 } else { failures += 1 }

@@ -52,7 +52,9 @@ fn match_exit_codes(pod: &Pod, requirement: &PodFailurePolicyOnExitCodesRequirem
     containers.filter(|container| only.is_none_or(|name| container.name == name)).find_map(|container| {
         let code = container.state.terminated.as_ref()?.exit_code;
         (code != 0 && requirement.values.contains(&code) != is_negated).then(|| {
-            let (name, namespace, pod) = (&container.name, pod.namespace(), pod.name());
+            let name = &container.name;
+            let namespace = pod.namespace();
+            let pod = pod.name();
             format!("Container {name} for pod {namespace}/{pod} failed with exit code {code}")
         })
     })

@@ -87,7 +87,8 @@ impl<'a> JobSync<'a> {
         self.finish = self.find_finish();
 
         let mut terminating = self.pods.iter().filter(|pod| pods::is_terminating(pod)).count();
-        let (mut to_delete, mut creates) = (Vec::new(), Vec::new());
+        let mut to_delete = Vec::new();
+        let mut creates = Vec::new();
         if self.finish.is_some() {
             to_delete = self.active.clone();
         } else if !job.is_deleted() {

@@ -51,7 +51,8 @@ pub fn remove_finalizer(pod: &Pod) -> Write {
 impl JobSync<'_> {
     fn next_step(&self, pod: &Pod) -> NextStep {
         let job = self.job;
-        let (has_succeeded, has_failed) = (pod::has_succeeded(pod), pod::has_failed(pod, job));
+        let has_succeeded = pod::has_succeeded(pod);
+        let has_failed = pod::has_failed(pod, job);
         let delayed = || self.delayed_deletion.get(&pod::index(pod, job)?);
         let is_delayed = has_failed && delayed().is_some_and(|delayed| delayed.uid() == pod.uid());
         let is_done = job.is_deleted() || self.finish.is_some() || has_succeeded || has_failed && !is_delayed;
@@ -90,7 +91,8 @@ impl JobSync<'_> {
         self.status.succeeded = self.status.succeeded.saturating_add(count_untracked(&mut uncounted.succeeded));
         self.status.failed = self.status.failed.saturating_add(count_untracked(&mut uncounted.failed));
 
-        let (mut indexes, mut removals) = (Vec::new(), Vec::new());
+        let mut indexes = Vec::new();
+        let mut removals = Vec::new();
         for pod in tracked {
             let recorded = uncounted.succeeded.len() + uncounted.failed.len() + indexes.len();
             match self.next_step(pod) {

@@ -72,7 +72,9 @@ impl<'a> Control<'a> {
     /// Returns false if a pod holds up the later ones.
     fn process_replicas(&self, plan: &mut Plan) -> bool {
         // Each pod waits only for its own claims: a quota that rejects the last claim must not block all pods.
-        let (mut chains, mut may_proceed, mut creates_pod) = (Vec::new(), true, false);
+        let mut chains = Vec::new();
+        let mut may_proceed = true;
+        let mut creates_pod = false;
         let burst = LazyCell::new(|| {
             // Pods below the partition are made from the current revision, which may be far larger than the template.
             let template = self.current.data.as_str().len().max(self.update.data.as_str().len());

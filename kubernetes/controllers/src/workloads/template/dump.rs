@@ -60,8 +60,9 @@ fn value(text: &mut String, type_name: &str, json: &Value) {
         "v1.Time" => text.push_str("{Time:(time.Time){wall:(uint64)0 ext:(int64)0 loc:(*time.Location)<nil>}}"),
         "resource.Quantity" => quantity(text, json.as_str().unwrap_or("")),
         "intstr.IntOrString" => {
-            let (tag, number, name) =
-                (u8::from(json.is_string()), json.as_i64().unwrap_or(0), json.as_str().unwrap_or(""));
+            let tag = u8::from(json.is_string());
+            let number = json.as_i64().unwrap_or(0);
+            let name = json.as_str().unwrap_or("");
             print(text, format_args!("{{Type:(intstr.Type){tag} IntVal:(int32){number} StrVal:(string){name}}}"));
         }
         "bool" => text.push_str(if *json == true { "true" } else { "false" }),

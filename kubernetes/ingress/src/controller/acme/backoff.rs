@@ -110,7 +110,9 @@ mod tests {
 
     /// Lets every order fail, with a restart before each round. Returns the orders.
     fn fail_for(seconds: i64, wanted: &[Wanted]) -> Vec<(i64, &Wanted)> {
-        let (due, mut stored, mut orders) = (Vec::from_iter(wanted), Backoff::default(), Vec::new());
+        let due = Vec::from_iter(wanted);
+        let mut stored = Backoff::default();
+        let mut orders = Vec::new();
         for now in (START..START + seconds).step_by(150) {
             stored = serde_json::from_str(&serde_json::to_string(&stored).unwrap()).unwrap();
             stored.prune("a", now);

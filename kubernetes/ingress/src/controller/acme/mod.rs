@@ -104,7 +104,8 @@ impl Issuer {
         if let Some((jobs, _)) = &self.running {
             jobs.send_if_modified(|current| std::mem::replace(current, job.clone()) != job);
         } else if !job.wanted.is_empty() {
-            let ((sender, jobs), mut task) = (watch::channel(job), JoinSet::new());
+            let (sender, jobs) = watch::channel(job);
+            let mut task = JoinSet::new();
             task.spawn(work(self.client.clone(), jobs, self.warnings.clone()));
             self.running = Some((sender, task));
         }
@@ -210,7 +211,8 @@ impl Worker {
                     self.events.record_for(wanted.about.clone(), Kind::Normal, "CertificateIssued", message);
                 }
                 Err((cause, until)) => {
-                    let (cause, until) = (cause.chars().take(600).collect::<String>(), format_time(until));
+                    let cause = cause.chars().take(600).collect::<String>();
+                    let until = format_time(until);
                     let message = format!("the order for {host} has failed, and is repeated after {until}: {cause}");
                     tracing::warn!("{message}");
                     self.warn(wanted, message);

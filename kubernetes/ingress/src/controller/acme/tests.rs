@@ -39,9 +39,11 @@ fn api_server(objects: &Objects) -> Client {
 
 /// Also returns all writes as watch events. Lists and watches are those of the certificates.
 fn logging_api_server(objects: &Objects) -> (Client, watch::Receiver<Vec<Value>>) {
-    let (objects, (log, writes)) = (objects.clone(), watch::channel(Vec::new()));
+    let objects = objects.clone();
+    let (log, writes) = watch::channel(Vec::new());
     let service = tower::service_fn(move |request: Request<api_client::Body>| {
-        let (objects, log) = (objects.clone(), log.clone());
+        let objects = objects.clone();
+        let log = log.clone();
         async move {
             let (head, body) = request.into_parts();
             let mut sent: Value = serde_json::from_slice(&body.collect().await?.to_bytes()).unwrap_or_default();
@@ -106,7 +108,8 @@ async fn serve(
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (respond, acceptor) = (respond.clone(), acceptor.clone());
+            let respond = respond.clone();
+            let acceptor = acceptor.clone();
             let service = service_fn(move |request| std::future::ready(Ok::<_, Infallible>(respond(request))));
             tokio::spawn(async move {
                 let http = http1::Builder::new();
@@ -129,8 +132,10 @@ fn text(status: u16, body: &str) -> Response<Full<Bytes>> {
 /// A node that answers the stored challenges, each from its third request on, as if it lagged. It counts the requests
 /// of the authority, and gives it a wrong answer for `elsewhere.example.com`.
 async fn node(objects: &Objects) -> (u16, Arc<AtomicUsize>) {
-    let (objects, validations) = (objects.clone(), Arc::new(AtomicUsize::new(0)));
-    let (counter, requests) = (validations.clone(), Arc::new(Mutex::new(HashMap::<String, u32>::new())));
+    let objects = objects.clone();
+    let validations = Arc::new(AtomicUsize::new(0));
+    let counter = validations.clone();
+    let requests = Arc::new(Mutex::new(HashMap::<String, u32>::new()));
     let respond = move |request: Request<Incoming>| {
         let is_authority = request.headers().contains_key("user-agent");
         counter.fetch_add(is_authority.into(), Ordering::Relaxed);
@@ -154,7 +159,8 @@ struct Pebble {
 }
 
 async fn pebble(http_port: u16) -> Pebble {
-    let (files, pem) = (tempfile::tempdir().unwrap(), certificate::self_signed("127.0.0.1").unwrap());
+    let files = tempfile::tempdir().unwrap();
+    let pem = certificate::self_signed("127.0.0.1").unwrap();
     let [api, dns, management] = [(); 3].map(|()| format!("127.0.0.1:{}", launch::free_port()));
     let config =
         json!({"pebble": {"listenAddress": api, "certificate": "crt", "privateKey": "key", "httpPort": http_port}});
@@ -183,7 +189,8 @@ async fn pebble(http_port: u16) -> Pebble {
 }
 
 fn authority(address: &str, pem: Pem) -> Authority {
-    let (directory, email) = (format!("https://{address}/dir"), "admin@example.com".into());
+    let directory = format!("https://{address}/dir");
+    let email = "admin@example.com".into();
     Authority { directory, email, ca: Some(pem.chain), domains: Vec::new() }
 }
 
@@ -195,11 +202,14 @@ fn job(authority: &Authority) -> Job {
 #[tokio::test]
 async fn pebble_issues_and_renews_and_a_failed_name_waits() {
     let objects = Objects::default();
-    let (client, (port, validations)) = (api_server(&objects), node(&objects).await);
+    let client = api_server(&objects);
+    let (port, validations) = node(&objects).await;
     let pebble = pebble(port).await;
-    let (job, directory) = (job(&pebble.authority), &pebble.authority.directory);
+    let job = job(&pebble.authority);
+    let directory = &pebble.authority.directory;
     let wanted = |namespace, host| Wanted::new(namespace, host, Default::default(), port);
-    let (good, bad) = (wanted("a", "web.example.com"), wanted("b", "elsewhere.example.com"));
+    let good = wanted("a", "web.example.com");
+    let bad = wanted("b", "elsewhere.example.com");
 
     let first = round::run(&client, &job, &[&good, &bad]).await.unwrap().outcomes;
     let issued = first[0].1.as_ref().unwrap();
@@ -223,7 +233,8 @@ async fn pebble_issues_and_renews_and_a_failed_name_waits() {
     assert_eq!(round::run(&client, &job, &[&bad]).await.unwrap().waiting[0].1, Some(*until));
 
     // The authority would reuse the authorization, but another namespace must pass a challenge of its own.
-    let (other, before) = (wanted("c", "web.example.com"), validations.load(Ordering::Relaxed));
+    let other = wanted("c", "web.example.com");
+    let before = validations.load(Ordering::Relaxed);
     assert!(round::run(&client, &job, &[&other]).await.unwrap().outcomes[0].1.is_ok());
     assert!(validations.load(Ordering::Relaxed) > before);
 
@@ -236,7 +247,8 @@ async fn pebble_issues_and_renews_and_a_failed_name_waits() {
 #[tokio::test]
 async fn an_interrupted_order_does_not_prove_the_name_for_another_namespace() {
     let objects = Objects::default();
-    let (client, (port, validations)) = (api_server(&objects), node(&objects).await);
+    let client = api_server(&objects);
+    let (port, validations) = node(&objects).await;
     let pebble = pebble(port).await;
     let job = job(&pebble.authority);
     let [owner, other] = ["a", "b"].map(|namespace| Wanted::new(namespace, "a.example.com", Default::default(), port));
@@ -256,13 +268,15 @@ async fn an_interrupted_order_does_not_prove_the_name_for_another_namespace() {
 #[tokio::test]
 async fn the_issuer_orders_what_is_missing_or_old_and_deletes_only_what_is_unused_and_expired() {
     let objects = Objects::default();
-    let ((client, mut writes), (port, _)) = (logging_api_server(&objects), node(&objects).await);
+    let (client, mut writes) = logging_api_server(&objects);
+    let (port, _) = node(&objects).await;
     let pebble = pebble(port).await;
     let [missing, old, fresh, unused, expired] = ["missing", "old", "fresh", "unused", "expired"]
         .map(|name| Wanted::new("a", &format!("{name}.example.com"), Default::default(), port));
     // The days since the start of its validity, of 90.
     for (wanted, age) in [(&old, 61), (&fresh, 59), (&unused, 89), (&expired, 91)] {
-        let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
         params.not_before = (SystemTime::now() - Duration::from_secs(age * 86_400)).into();
         params.not_after = params.not_before + Duration::from_secs(90 * 86_400);
         let pem = Pem { chain: params.self_signed(&key).unwrap().pem(), key: key.serialize_pem() };
@@ -291,7 +305,8 @@ async fn the_issuer_orders_what_is_missing_or_old_and_deletes_only_what_is_unuse
 
 /// An authority that answers requests for the path with this status and a `Retry-After` of two hours.
 async fn refusing(path: &'static str, status: u16) -> (Authority, Arc<AtomicUsize>) {
-    let (pem, requests) = (certificate::self_signed("127.0.0.1").unwrap(), Arc::new(AtomicUsize::new(0)));
+    let pem = certificate::self_signed("127.0.0.1").unwrap();
+    let requests = Arc::new(AtomicUsize::new(0));
     let counter = requests.clone();
     let respond = move |request: Request<Incoming>| {
         counter.fetch_add(1, Ordering::Relaxed);
@@ -300,7 +315,9 @@ async fn refusing(path: &'static str, status: u16) -> (Authority, Arc<AtomicUsiz
         let (response, body) = if request.uri().path() == path {
             (response.status(status).header("retry-after", "7200"), json!({"detail": "too many"}))
         } else {
-            let (nonce, account, order) = (url("nonce"), url("account"), url("order"));
+            let nonce = url("nonce");
+            let account = url("account");
+            let order = url("order");
             (response, json!({"status": "valid", "newNonce": nonce, "newAccount": account, "newOrder": order}))
         };
         response.body(body.to_string().into()).unwrap()
@@ -313,8 +330,10 @@ async fn refusing(path: &'static str, status: u16) -> (Authority, Arc<AtomicUsiz
 async fn retry_after_holds_up_the_name_or_all_that_the_authority_refuses() {
     let [one, other] = ["a", "b"].map(|namespace| Wanted::new(namespace, "example.com", Default::default(), 1));
     for (path, status, concerns_all) in [("/order", 429, false), ("/order", 503, true), ("/account", 429, true)] {
-        let (client, (authority, requests)) = (api_server(&Objects::default()), refusing(path, status).await);
-        let (job, start) = (job(&authority), now());
+        let client = api_server(&Objects::default());
+        let (authority, requests) = refusing(path, status).await;
+        let job = job(&authority);
+        let start = now();
         let (cause, until) = round::run(&client, &job, &[&one]).await.unwrap().outcomes.remove(0).1.unwrap_err();
         assert!(cause.contains("too many") && (start..=now()).contains(&(until - 7200)), "{cause} {until}");
         let before = requests.load(Ordering::Relaxed);
@@ -326,8 +345,10 @@ async fn retry_after_holds_up_the_name_or_all_that_the_authority_refuses() {
 
 #[tokio::test]
 async fn an_untrusted_authority_or_unreadable_state_causes_no_request() {
-    let (objects, (authority, requests)) = (Objects::default(), refusing("/order", 429).await);
-    let (client, wanted) = (api_server(&objects), Wanted::new("a", "example.com", Default::default(), 1));
+    let objects = Objects::default();
+    let (authority, requests) = refusing("/order", 429).await;
+    let client = api_server(&objects);
+    let wanted = Wanted::new("a", "example.com", Default::default(), 1);
     let untrusted = Authority { ca: Some(certificate::self_signed("127.0.0.1").unwrap().chain), ..authority.clone() };
     let (cause, _) = round::run(&client, &job(&untrusted), &[&wanted]).await.unwrap().outcomes.remove(0).1.unwrap_err();
     assert!(cause.contains("invalid peer certificate"), "{cause}");
@@ -345,14 +366,16 @@ async fn an_error_page_is_reported_by_its_status() {
     let pem = certificate::self_signed("127.0.0.1").unwrap();
     let port = serve(Some(&pem), |_| text(502, "<html>")).await;
     let job = job(&authority(&format!("127.0.0.1:{port}"), pem));
-    let (client, wanted) = (api_server(&Objects::default()), Wanted::new("a", "example.com", Default::default(), 1));
+    let client = api_server(&Objects::default());
+    let wanted = Wanted::new("a", "example.com", Default::default(), 1);
     let (cause, _) = round::run(&client, &job, &[&wanted]).await.unwrap().outcomes.remove(0).1.unwrap_err();
     assert!(cause.ends_with("/dir responds with 502 Bad Gateway"), "{cause}");
 }
 
 #[tokio::test]
 async fn only_an_authority_that_is_not_on_loopback_is_reached_through_the_proxy() {
-    let (client, seen) = (api_server(&Objects::default()), Arc::new(Mutex::new(Vec::new())));
+    let client = api_server(&Objects::default());
+    let seen = Arc::new(Mutex::new(Vec::new()));
     let log = seen.clone();
     let refuse = move |request: Request<Incoming>| {
         log.lock().push(format!(
@@ -376,7 +399,8 @@ async fn only_an_authority_that_is_not_on_loopback_is_reached_through_the_proxy(
 #[tokio::test]
 async fn a_lost_node_is_passed_over_but_not_one_with_a_wrong_answer() {
     let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let (right, wrong) = (at(serve(None, |_| text(200, "t.k")).await), at(serve(None, |_| text(200, "page")).await));
+    let right = at(serve(None, |_| text(200, "t.k")).await);
+    let wrong = at(serve(None, |_| text(200, "page")).await);
     // It is bound but does not listen, so it refuses connections.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(at(0)).unwrap();

@@ -73,7 +73,8 @@ impl Transport {
 
     async fn send(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, BoxError> {
         let (head, body) = request.into_parts();
-        let (is_post, url) = (head.method == Method::POST, head.uri.clone());
+        let is_post = head.method == Method::POST;
+        let url = head.uri.clone();
         let request = Request::from_parts(head, body.collect().await?.to_bytes());
         let response = self.client.execute(request.try_into()?).await?;
         let is_overload = response.status() == StatusCode::SERVICE_UNAVAILABLE;

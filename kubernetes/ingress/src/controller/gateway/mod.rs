@@ -65,7 +65,8 @@ impl Writer {
 
     /// A write that is rejected does not hold up the others. The first error is returned. Statuses follow later.
     pub async fn sync(&mut self, cluster: Cluster<'_>, outcome: Outcome) -> Result<(), Error> {
-        let (objects, mut results) = (cluster.objects, Vec::new());
+        let objects = cluster.objects;
+        let mut results = Vec::new();
         // Without these, the Services would lose ports and the statuses their entries.
         if objects.unloaded.iter().any(|kind| *kind <= Kind::ListenerSet) {
             return Ok(());
@@ -154,7 +155,8 @@ impl Writer {
         let Some((services, slices)) = self.own.as_ref().map(|it| (it.0.cache.clone(), it.1.cache.clone())) else {
             return Ok(None);
         };
-        let (gateway, key) = (outcome.gateway(), service_key(&outcome.gateway().key));
+        let gateway = outcome.gateway();
+        let key = service_key(&outcome.gateway().key);
         let existing = services.by_key(&key);
         if outcome.ports.is_empty() {
             // A mistake in the Gateway does not cost it its address.

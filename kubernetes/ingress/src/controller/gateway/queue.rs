@@ -29,7 +29,8 @@ pub type Statuses = HashMap<Id, Desired>;
 /// Runs until the sender is dropped.
 pub async fn run(client: Client, caches: Caches, mut updates: watch::Receiver<Arc<Statuses>>) {
     let changes = caches.iter().filter(|(kind, ..)| *kind != Kind::ReferenceGrant).map(|(kind, _, cache)| {
-        let (kind, mut changes) = (*kind, cache.subscribe());
+        let kind = *kind;
+        let mut changes = cache.subscribe();
         stream::poll_fn(move |context| changes.poll_recv(context)).map(move |change| (kind, change.key())).boxed()
     });
     let mut changes = stream::select_all(changes).chain(stream::pending());
@@ -39,7 +40,8 @@ pub async fn run(client: Client, caches: Caches, mut updates: watch::Receiver<Ar
     };
     let mut statuses = updates.borrow_and_update().clone();
     let mut queue = BTreeSet::new();
-    let (mut failed, mut retry_at) = (BTreeSet::new(), Instant::now());
+    let mut failed = BTreeSet::new();
+    let mut retry_at = Instant::now();
     loop {
         let mut changed = Vec::new();
         tokio::select! {
@@ -62,7 +64,8 @@ pub async fn run(client: Client, caches: Caches, mut updates: watch::Receiver<Ar
             queue.insert((id.0 <= Kind::ListenerSet, version, id));
         }
         let now = Time::from(time::OffsetDateTime::now_utc()).to_string();
-        let (mut writes, mut ids) = (Vec::new(), Vec::new());
+        let mut writes = Vec::new();
+        let mut ids = Vec::new();
         while writes.len() < AT_ONCE
             && let Some((.., id)) = queue.pop_last()
         {

@@ -19,9 +19,10 @@ fn port_name(port: u16) -> String {
 }
 
 pub fn service(outcome: &GatewayOutcome) -> Value {
-    let (gateway, key) = (outcome.gateway(), service_key(&outcome.gateway().key));
-    let (mut labels, mut annotations) =
-        (gateway.spec.infrastructure.labels.clone(), gateway.spec.infrastructure.annotations.clone());
+    let gateway = outcome.gateway();
+    let key = service_key(&outcome.gateway().key);
+    let mut labels = gateway.spec.infrastructure.labels.clone();
+    let mut annotations = gateway.spec.infrastructure.annotations.clone();
     labels.insert(SERVICE_MANAGER.into(), MANAGER.into());
     for (label, name) in [("gateway-name", &gateway.key.name), ("gateway-class-name", &gateway.spec.gateway_class_name)]
     {

@@ -41,7 +41,8 @@ enum Part {
 
 impl Desired {
     fn new<S>(object: &Object<S>, part: Part) -> ((Kind, Key), Self) {
-        let (uid, generation) = (object.metadata.uid.clone(), object.metadata.generation);
+        let uid = object.metadata.uid.clone();
+        let generation = object.metadata.generation;
         ((object.kind, object.key.clone()), Self { uid, generation, part })
     }
 }
@@ -92,7 +93,8 @@ fn invalid_listeners(parent: &Listeners) -> Fault {
 
 /// The entries of a Gateway and its ListenerSets.
 pub fn gateway(outcome: &GatewayOutcome, address: &Address) -> Vec<Entry> {
-    let (own, sets) = (&outcome.parents[0], &outcome.parents[1..]);
+    let own = &outcome.parents[0];
+    let sets = &outcome.parents[1..];
     let rejection = |parent: &Listeners, has_listener: bool| {
         parent.rejected.clone().or_else(|| (!has_listener).then(|| invalid_listeners(parent)))
     };
@@ -103,7 +105,8 @@ pub fn gateway(outcome: &GatewayOutcome, address: &Address) -> Vec<Entry> {
         condition("Accepted", rejected.is_none(), reason, &format!("{CONTROLLER}: {message}"))
     };
     let listeners = |parent: &Listeners| Vec::from_iter(parent.listeners.iter().map(|it| listener(it, address)));
-    let (mut entries, mut attached) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut attached = 0;
     for set in sets {
         let rejected = rejection(set, set.listeners.iter().any(is_valid));
         attached += usize::from(rejected.is_none());
@@ -165,12 +168,14 @@ fn items(list: &Value) -> &[Value] {
 /// Returns the status to write, or nothing if the stored one is right or `desired` is for another generation. Without
 /// `desired`, our entries are removed.
 pub fn merge(kind: Kind, stored: &Value, desired: Option<&Desired>, now: &str) -> Option<Value> {
-    let (old, generation) = (&stored["status"], &stored["metadata"]["generation"]);
+    let old = &stored["status"];
+    let generation = &stored["metadata"]["generation"];
     if desired.is_some_and(|it| stored["metadata"]["uid"] != *it.uid || *generation != it.generation) {
         return None;
     }
     let stamp = |entry: &mut Value, old: &Value| {
-        let (old, mut new) = (items(&old["conditions"]), items(&entry["conditions"]).to_vec());
+        let old = items(&old["conditions"]);
+        let mut new = items(&entry["conditions"]).to_vec();
         for condition in &mut new {
             let same = old.iter().find(|it| it["type"] == condition["type"] && it["status"] == condition["status"]);
             condition["lastTransitionTime"] = same.map_or(now.into(), |it| it["lastTransitionTime"].clone());

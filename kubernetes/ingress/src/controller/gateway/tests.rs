@@ -127,7 +127,8 @@ async fn the_status_of_the_route_that_changed_last_is_written_first() {
     let list = json!({"metadata": {"resourceVersion": "999"}, "items": Vec::from_iter(items)}).to_string();
     let (sender, mut written) = tokio::sync::mpsc::unbounded_channel();
     let client = Client::over(api_client::Service::new(tower::service_fn(move |request: http::Request<_>| {
-        let (list, sender) = (list.clone(), sender.clone());
+        let list = list.clone();
+        let sender = sender.clone();
         async move {
             if request.method() == http::Method::PUT {
                 sender.send(request.uri().path().to_owned())?;
@@ -167,7 +168,8 @@ fn the_features_are_sorted_and_fit_into_the_status() {
 #[test]
 fn a_class_is_accepted_with_any_release_and_says_whether_that_is_supported() {
     let class = cluster().gateways.classes.into_values().next().unwrap();
-    let (yes, no) = ("True:SupportedVersion", "False:UnsupportedVersion");
+    let yes = "True:SupportedVersion";
+    let no = "False:UnsupportedVersion";
     for (release, expected) in [("v1.6.1", yes), ("v1.5.0", no), ("v1.60.0", no), ("unknown", no)] {
         let ((kind, _), desired) = status::class(&class, &["v1.6.0".to_owned(), release.to_owned()].into());
         let status = status::merge(kind, &object("rudder", json!({})), Some(&desired), "1").unwrap();
@@ -180,7 +182,8 @@ async fn only_the_gateways_services_go_with_their_definition() {
     for definitions in [vec![], vec![json!({"metadata": {"name": "unserved"}})]] {
         let expected = if definitions.is_empty() { vec!["/api/v1/namespaces/a/services/ours"] } else { vec![] };
         let services = [("ours", MANAGER), ("theirs", "other")].map(|(name, manager)| {
-            let (labels, owners) = (json!({SERVICE_MANAGER: manager}), json!([{"kind": "Gateway"}]));
+            let labels = json!({SERVICE_MANAGER: manager});
+            let owners = json!([{"kind": "Gateway"}]);
             json!({"metadata": {"namespace": "a", "name": name, "labels": labels, "ownerReferences": owners}})
         });
         let (sender, deleted) = std::sync::mpsc::channel();

@@ -118,7 +118,8 @@ fn an_issued_certificate_stays_in_use_until_cert_manager_has_one() {
 
 #[test]
 fn an_automatic_certificate_is_named_only_if_it_is_ordered() {
-    let (on, plain) = (json!({"acme-email": "a@example.com"}), json!({}));
+    let on = json!({"acme-email": "a@example.com"});
+    let plain = json!({});
     let named = |settings: &Value, annotations: &Value, host| {
         let settings = decode(&json!({"data": settings}));
         automatic_certificate(&settings, &ingress("a", host, annotations.clone()), host).map(|key| key.to_string())
@@ -163,7 +164,8 @@ fn a_valid_challenge_is_answered_ahead_of_redirects_and_restrictions() {
 
 #[test]
 fn without_a_tls_entry_an_issued_certificate_redirects_on_request_or_for_a_login() {
-    let (redirect, login) = ("nginx.ingress.kubernetes.io/ssl-redirect", "nginx.ingress.kubernetes.io/auth-url");
+    let redirect = "nginx.ingress.kubernetes.io/ssl-redirect";
+    let login = "nginx.ingress.kubernetes.io/auth-url";
     let redirects = |cluster: &Cluster| {
         let plan = cluster.plan();
         let filters = &plan.config.sites[&key(80, HOST)].routes[0].filters;

@@ -46,9 +46,12 @@ impl<'a> Attached<'a> {
         }
         let mut all: Vec<_> = input.gateways.routes.values().flat_map(|routes| routes.values()).collect();
         all.sort_by_key(|route| route.precedence());
-        let (mut routes, mut counted_hosts) = (Vec::new(), HashSet::new());
+        let mut routes = Vec::new();
+        let mut counted_hosts = HashSet::new();
         for route in all {
-            let (namespace, mut attachments, mut seen) = (route.key.namespace.as_str(), Vec::new(), BTreeSet::new());
+            let namespace = route.key.namespace.as_str();
+            let mut attachments = Vec::new();
+            let mut seen = BTreeSet::new();
             for (index, to) in route.spec.parent_refs.iter().enumerate() {
                 let key = |kind| (kind, to.namespace.as_deref().unwrap_or(namespace), to.name.as_str());
                 let Some(&(gateway, parent)) = to.parent_kind().and_then(|kind| parents.get(&key(kind))) else {
@@ -104,7 +107,9 @@ fn select<'a>(
         to.section_name.as_ref().is_none_or(|name| *name == it.spec.name)
             && to.port.is_none_or(|port| port == it.spec.port)
     };
-    let (mut has_named, mut has_allowed, mut found) = (false, false, Vec::new());
+    let mut has_named = false;
+    let mut has_allowed = false;
+    let mut found = Vec::new();
     for (index, listener) in parent.listeners.iter().enumerate().filter(|(_, it)| is_named(it)) {
         has_named = true;
         if listener.outcome.kinds.contains(&route.kind) && listener.namespaces.admits(input, &route.key.namespace) {

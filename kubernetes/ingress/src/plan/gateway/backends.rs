@@ -52,7 +52,8 @@ impl<'a> Backends<'a> {
         for policy in policies {
             for target in policy.spec.target_refs.iter().filter(|target| target.is_core("Service")) {
                 let service = Key::new(&policy.key.namespace, &target.name);
-                let (targeted, section) = (targets.entry(service).or_default(), target.section_name.as_deref());
+                let targeted = targets.entry(service).or_default();
+                let section = target.section_name.as_deref();
                 targeted.all.push((section, policy));
                 targeted.first.entry(section).or_insert(policy);
             }
@@ -108,7 +109,8 @@ impl<'a> Backends<'a> {
         let (key, mut targeted) = self.targets.remove_entry(key)?;
         if targeted.gateways.is_empty() {
             for &(section, policy) in &targeted.all {
-                let (first, outcome) = (targeted.first[&section], self.outcome(policy, plan));
+                let first = targeted.first[&section];
+                let outcome = self.outcome(policy, plan);
                 if let Some(name) = section.filter(|name| Port::Name((*name).into()).find(service).is_none()) {
                     let message = format!("the Service {key} has no port {name}");
                     outcome.rejected.get_or_insert(Fault::new("TargetNotFound", message));

@@ -118,7 +118,8 @@ fn cors(spec: &types::Cors) -> Cors {
 }
 
 pub fn timeouts(spec: &types::Timeouts) -> Result<Timeouts, String> {
-    let (request, attempt) = (duration(spec.request.as_deref())?, duration(spec.backend_request.as_deref())?);
+    let request = duration(spec.request.as_deref())?;
+    let attempt = duration(spec.backend_request.as_deref())?;
     let limit = |it: Option<Duration>| it.filter(|it| !it.is_zero());
     // The proxy's own limit on silence must not cut a longer timeout short.
     let read = request.or(attempt).map(|_| LONGEST_SILENCE);
@@ -138,7 +139,8 @@ pub fn retry(spec: &types::Retry) -> Result<Retry, String> {
 /// Reads Gateway API's format, such as `1m30s`.
 fn duration(text: Option<&str>) -> Result<Option<Duration>, String> {
     let Some(text) = text else { return Ok(None) };
-    let (mut rest, mut total) = (text, Duration::ZERO);
+    let mut rest = text;
+    let mut total = Duration::ZERO;
     let invalid = || format!("{text:?} is not a duration");
     while !rest.is_empty() {
         let (number, tail) = rest.split_at(rest.find(|it: char| !it.is_ascii_digit()).ok_or_else(invalid)?);

@@ -92,7 +92,8 @@ impl<'a> Named<'a> {
 
     /// Adds what the Gateways name whose class does not exist, as while it is replaced or after a typing error.
     fn add_classless(&mut self, input: &Input<'a>) {
-        let (objects, mut parents) = (input.gateways, HashMap::new());
+        let objects = input.gateways;
+        let mut parents = HashMap::new();
         for gateway in objects.gateways.values() {
             if !objects.classes.contains_key(&Key::new("", &gateway.spec.gateway_class_name)) {
                 parents.insert((Kind::Gateway, gateway.key.clone()), (gateway, gateway.key.namespace.as_str()));

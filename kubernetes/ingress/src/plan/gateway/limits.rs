@@ -49,7 +49,8 @@ impl Limit {
 /// Estimates the memory that a route's rules take for one host.
 pub fn bytes_of(spec: &Value) -> usize {
     let of_rule = |rule: &Value| {
-        let (text, matches) = (rule.to_string(), rule["matches"].as_array().map_or(1, Vec::len).max(1));
+        let text = rule.to_string();
+        let matches = rule["matches"].as_array().map_or(1, Vec::len).max(1);
         let patterns = text.matches("RegularExpression").count() + matches * text.matches("://*").count();
         matches * (512 + text.len()) + patterns * (16 << 10)
     };

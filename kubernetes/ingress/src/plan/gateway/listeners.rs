@@ -172,7 +172,8 @@ fn entry<'a>(
         taken.resolve_conflicts(&mut listeners);
         taken.resolve_node_ports(&mut listeners);
         for listener in listeners.iter_mut().filter(|it| it.transport.is_some()) {
-            let (port, host) = (listener.spec.port, &listener.spec.hostname);
+            let port = listener.spec.port;
+            let host = &listener.spec.hostname;
             let counted = match listener.is_shared {
                 true => usage.take(namespace, Limit::HostBytes, host.len() + gateway.key.namespace.len()),
                 false => usage.take(namespace, Limit::Ports, usize::from(!entry.ports.contains(&port))),

@@ -85,7 +85,8 @@ fn grpc(
     service: Option<&str>,
     method: Option<&str>,
 ) -> Result<(PathKind, usize, PathMatch), String> {
-    let (service, method) = (service.filter(|it| !it.is_empty()), method.filter(|it| !it.is_empty()));
+    let service = service.filter(|it| !it.is_empty());
+    let method = method.filter(|it| !it.is_empty());
     Ok(match (kind.unwrap_or("Exact"), service, method) {
         (_, None, None) => http(None)?,
         ("Exact", Some(service), Some(method)) => {

@@ -45,19 +45,24 @@ pub fn add(input: &Input<'_>, attached: Attached<'_>, owners: &Owners, plan: &mu
         return;
     }
     let Attached { mut gateways, routes } = attached;
-    let (mut sites, mut backends) = (Sites::new(Shared::new(input, owners)), Backends::new(input));
+    let mut sites = Sites::new(Shared::new(input, owners));
+    let mut backends = Backends::new(input);
     let mut certificates = Vec::new();
     for (index, entry) in gateways.iter_mut().enumerate() {
         sites.add_gateway(input, index, entry, plan);
         certificates.push(sites::client_certificate(input, entry, plan));
     }
     for (route, attachments) in routes {
-        let (mut parents, mut unattached, mut repeated) = (Vec::new(), None, None);
+        let mut parents = Vec::new();
+        let mut unattached = None;
+        let mut repeated = None;
         for attach::Attachment { index, gateway, listeners } in attachments {
-            let (entry, client_certificate) = (&gateways[gateway], &certificates[gateway]);
+            let entry = &gateways[gateway];
+            let client_certificate = &certificates[gateway];
             // With and without passthrough.
             let mut versions: [Option<Compiled>; 2] = [None, None];
-            let (mut conflict, mut has_host) = (None, false);
+            let mut conflict = None;
+            let mut has_host = false;
             for (id @ (_, parent, listener), hosts) in listeners.iter().flatten() {
                 let is_passthrough = entry.parents[*parent].listeners[*listener].spec.is_passthrough();
                 let via = Via { gateway: &entry.gateway().key, client_certificate, is_passthrough };
@@ -77,7 +82,8 @@ pub fn add(input: &Input<'_>, attached: Attached<'_>, owners: &Owners, plan: &mu
                 (None, Ok(_)) => repeated.get_or_insert_with(|| rules::compile(route, None, &mut backends, plan)),
             };
             let invalid = compiled.invalid.as_ref().map(|message| Fault::new("UnsupportedValue", message));
-            let (mut rejected, mut dropped) = (listeners.err(), None);
+            let mut rejected = listeners.err();
+            let mut dropped = None;
             for (fault, is_partial) in [(conflict, has_host), (invalid, compiled.has_valid_rule)] {
                 let slot = if is_partial { &mut dropped } else { &mut rejected };
                 *slot = slot.take().or(fault);

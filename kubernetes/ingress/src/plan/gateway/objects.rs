@@ -119,7 +119,8 @@ impl<S> Object<S> {
     }
 
     pub fn subject(&self) -> Subject {
-        let (api_version, kind) = (format!("{GROUP}/v1"), self.kind.name().into());
+        let api_version = format!("{GROUP}/v1");
+        let kind = self.kind.name().into();
         Subject { api_version, kind, key: self.key.clone(), uid: self.metadata.uid.to_string() }
     }
 }

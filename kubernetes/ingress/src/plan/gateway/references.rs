@@ -107,7 +107,9 @@ pub fn authority<S>(
     wrong_kind: &'static str,
     plan: &mut Plan,
 ) -> (Option<String>, Option<Fault>) {
-    let (mut names, mut maps, mut first_fault) = (Vec::new(), Vec::new(), None);
+    let mut names = Vec::new();
+    let mut maps = Vec::new();
+    let mut first_fault = None;
     for bundle in bundles {
         let read = permit(input, from, bundle, "ConfigMap", wrong_kind).and_then(|key| {
             let fault = |cause| Fault::new("InvalidCACertificateRef", format!("the ConfigMap {key} {cause}"));

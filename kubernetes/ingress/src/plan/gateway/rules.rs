@@ -27,7 +27,8 @@ pub struct Compiled {
 }
 
 pub fn compile(route: &Route, via: Option<Via<'_>>, backends: &mut Backends<'_>, plan: &mut Plan) -> Compiled {
-    let (mut compiled, mut unresolved) = (Compiled::default(), None);
+    let mut compiled = Compiled::default();
+    let mut unresolved = None;
     let mut backend = |to: &Reference| {
         backends.resolve(route, to, via, plan).unwrap_or_else(|fault| {
             unresolved.get_or_insert(fault);
@@ -74,7 +75,8 @@ fn extension(route: &Route) -> Option<Fault> {
 fn action(rule: &Rule, backend: &mut dyn FnMut(&Reference) -> Option<String>) -> Result<config::Route, String> {
     let mut targets = Vec::new();
     for it in &rule.backend_refs {
-        let (name, filters) = (backend(&it.to), filters::compile(&it.filters, backend)?);
+        let name = backend(&it.to);
+        let filters = filters::compile(&it.filters, backend)?;
         targets.push(Target { backend: name, weight: it.weight.unwrap_or(1), filters });
     }
     if rule.session_persistence.is_some() {

@@ -21,7 +21,8 @@ pub fn claims(input: &Input<'_>, attached: &Attached<'_>) -> Vec<Claim> {
     let mut claims = Vec::new();
     let has_hostless_rule = input.ingresses.iter().any(|ingress| takes_unknown_hosts(ingress));
     for entry in &attached.gateways {
-        let (gateway, mut named) = (entry.gateway(), BTreeSet::new());
+        let gateway = entry.gateway();
+        let mut named = BTreeSet::new();
         for listener in entry.listeners().filter(|listener| listener.is_shared) {
             let is_default = listener.spec.hostname == ANY_HOST && listener.spec.port == PORTS[1];
             named.insert(if is_default { DEFAULT_CERTIFICATE } else { &listener.spec.hostname });
@@ -89,7 +90,8 @@ impl<'a> Shared<'a> {
 
     /// Gives the Gateway a site, or says why not. One that it has no use for stays free for a later Gateway.
     pub fn take(&mut self, gateway: &'a Gateway, key: &SiteKey, is_used: bool, plan: &Plan) -> Result<(), String> {
-        let (namespace, is_named) = (gateway.key.namespace.as_str(), key.host != ANY_HOST);
+        let namespace = gateway.key.namespace.as_str();
+        let is_named = key.host != ANY_HOST;
         let name = if is_named { &key.host } else { "a request for an unknown host" };
         let owned =
             if is_named { Some(key.host.as_str()) } else { (key.port == PORTS[1]).then_some(DEFAULT_CERTIFICATE) };
@@ -150,7 +152,8 @@ impl<'a> Shared<'a> {
     pub fn close_other_ports(&self, plan: &mut Plan) {
         for (key, gateway) in self.taken.iter().filter(|(key, _)| key.host != ANY_HOST) {
             let port = if key.port == PORTS[0] { PORTS[1] } else { PORTS[0] };
-            let (sites, namespace) = (&mut plan.config.sites, &gateway.key.namespace);
+            let sites = &mut plan.config.sites;
+            let namespace = &gateway.key.namespace;
             let mut names =
                 [key.host.clone()].into_iter().chain(hosts::wider(&key.host)).map(|host| SiteKey { port, host });
             let selects = |it: &SiteKey| {

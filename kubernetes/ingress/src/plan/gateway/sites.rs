@@ -81,7 +81,8 @@ impl<'a> Sites<'a> {
                     if sites.contains_key(host) || !is_own(host) {
                         continue;
                     }
-                    let (key, is_used) = (SiteKey { port, host: host.to_owned() }, listener.hosts.contains(host));
+                    let key = SiteKey { port, host: host.to_owned() };
+                    let is_used = listener.hosts.contains(host);
                     let taken =
                         if listener.is_shared { self.shared.take(gateway, &key, is_used, plan) } else { Ok(()) };
                     if let Some(message) =

@@ -26,7 +26,8 @@ pub fn put(cluster: &mut Cluster, kind: Kind, name: &str, spec: Value) {
 
 /// Has our class, and in the namespaces `a` and `b` the Service `web`, the Secret `tls` and the ConfigMap `ca`.
 pub fn cluster() -> Cluster {
-    let (mut cluster, pem) = (Cluster::default(), self_signed("a.test").unwrap());
+    let mut cluster = Cluster::default();
+    let pem = self_signed("a.test").unwrap();
     put(&mut cluster, Kind::GatewayClass, "rudder", json!({"controllerName": CONTROLLER}));
     for namespace in ["a", "b"] {
         let ports = json!([
@@ -236,7 +237,8 @@ fn a_backend_tls_policy_applies_by_precedence_and_never_falls_back_to_plain_text
 
 #[test]
 fn passthrough_adds_no_tls_of_its_own() {
-    let (mut cluster, mut listener) = (cluster(), listener("TLS", 443, "*.test"));
+    let mut cluster = cluster();
+    let mut listener = listener("TLS", 443, "*.test");
     listener["tls"] = json!({"mode": "Passthrough"});
     gateway(&mut cluster, "a/g", &[listener]);
     route_of(
@@ -248,7 +250,8 @@ fn passthrough_adds_no_tls_of_its_own() {
         json!([{"backendRefs": [{"name": "web", "port": 443}]}]),
     );
     let plan = cluster.plan();
-    let (served, other) = (site(&plan, 443, "a.test"), site(&plan, 443, "*.test"));
+    let served = site(&plan, 443, "a.test");
+    let other = site(&plan, 443, "*.test");
     assert!(served.tls.is_none() && other.tls.is_none() && other.stream.is_none());
     let backend = &plan.backends[served.stream.as_ref().unwrap().targets[0].backend.as_ref().unwrap()];
     assert_eq!(backend.resolve(Some(&cluster.services[&key("a/web")]), &[]).unwrap().tls, None);

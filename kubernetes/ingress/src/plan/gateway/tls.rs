@@ -28,11 +28,13 @@ pub fn terminate(
     http_port: Option<u16>,
     plan: &mut Plan,
 ) -> Option<Tls> {
-    let (spec, validation) = (listener.spec, validation(gateway, listener));
+    let spec = listener.spec;
+    let validation = validation(gateway, listener);
     if listener.transport != Some(Transport::Tls) || spec.is_passthrough() {
         return None;
     }
-    let (outcome, id) = (&mut listener.outcome, format!("{} {} {}", owner.kind.name(), owner.key, spec.name));
+    let outcome = &mut listener.outcome;
+    let id = format!("{} {} {}", owner.kind.name(), owner.key, spec.name);
     let mut tls = Tls { listener: Some(id.clone()), ..Tls::default() };
     for reference in &spec.tls.certificate_refs {
         match references::certificate(input, owner, reference, "InvalidCertificateRef", plan) {
@@ -51,7 +53,8 @@ pub fn terminate(
         tls.client_auth = Some(ClientAuth { authority, is_required: !validation.is_insecure(), revoked: None });
     }
     if spec.protocol == "HTTPS" && acme::is_offered(input, owner) {
-        let (subject, namespace) = (owner.subject(), gateway.key.namespace.clone());
+        let subject = owner.subject();
+        let namespace = gateway.key.namespace.clone();
         plan.acme.listeners.insert(id, acme::Listener { subject, namespace, http_port });
     } else if tls.certificates.is_empty() {
         outcome.unusable = Some(Fault::new("Invalid", "it has no valid certificate"));

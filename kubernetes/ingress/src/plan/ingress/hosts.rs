@@ -127,9 +127,11 @@ impl<'a> Collector<'a, '_> {
         has_patterns: bool,
         taken: &mut HashMap<PathMatch, &'a Policy<'a>>,
     ) {
-        let (ingress, is_owner) = (policy.ingress, self.owners.controls(policy.namespace(), name));
+        let ingress = policy.ingress;
+        let is_owner = self.owners.controls(policy.namespace(), name);
         for path in paths_of(ingress, name) {
-            let (text, (mut locations, error)) = (paths::text_of(path), paths::locate(path, policy, has_patterns));
+            let text = paths::text_of(path);
+            let (mut locations, error) = paths::locate(path, policy, has_patterns);
             if let Some(cause) = error {
                 self.plan.warn(ingress, "InvalidPath", format!("{name}{text} is not served: {cause}"));
             }
@@ -221,7 +223,8 @@ impl<'a> Collector<'a, '_> {
     }
 
     fn add_host_options(&mut self, name: &'a str, host: &mut Host<'a>, policy: &'a Policy<'a>) {
-        let (ingress, is_owner) = (policy.ingress, self.owners.controls(policy.namespace(), name));
+        let ingress = policy.ingress;
+        let is_owner = self.owners.controls(policy.namespace(), name);
         if name == ANY_HOST && !ingress.spec.rules.is_empty() && ingress.spec.rules.iter().all(|rule| rule.host != name)
         {
             return;

@@ -62,7 +62,8 @@ pub fn claims(ingresses: &[Arc<Ingress>]) -> Vec<Claim> {
 /// The hosts in the rules and the TLS entries. A wildcard in a TLS entry counts only if the Ingress serves or shares
 /// all its hosts, since many namespaces may have a copy of one certificate.
 fn hosts_of(ingress: &Ingress) -> BTreeSet<&str> {
-    let (spec, is_shared) = (&ingress.spec, ingress.annotation(SHARED_WITH).is_some());
+    let spec = &ingress.spec;
+    let is_shared = ingress.annotation(SHARED_WITH).is_some();
     let takes_all = is_shared
         || spec.rules.iter().any(|rule| rule.host.is_empty())
         || (spec.rules.is_empty() && spec.default_backend.is_some());
@@ -100,7 +101,8 @@ pub fn patterns(ingress: &Ingress) -> impl Iterator<Item = &str> {
     let rules = if nginx::applies_to(ingress) { &ingress.spec.rules[..] } else { &[] };
     let paths = rules.iter().flat_map(|rule| &rule.http).flat_map(|http| &http.paths);
     let in_annotations = (&ingress.metadata.annotations).into_iter().flat_map(|(key, value)| {
-        let (name, value) = (key.as_str().strip_prefix(annotations::NGINX), value.as_str());
+        let name = key.as_str().strip_prefix(annotations::NGINX);
+        let value = value.as_str();
         let whole = matches!(name, Some("canary-by-header-pattern" | "auth-tls-match-cn")).then_some(value);
         let origins = annotations::list(if name == Some("cors-allow-origin") { value } else { "" });
         origins.filter(|origin| origin.contains("://*.")).chain(whole)
@@ -133,7 +135,8 @@ pub fn aliases(ingress: &Ingress) -> Vec<(String, &str)> {
 
 /// `refused` are the Ingresses that are over a limit.
 pub fn add(input: &Input<'_>, refused: &[Arc<Ingress>], owners: &Owners, plan: &mut Plan) {
-    let (lookup, mut budget) = (input.lookup, Budget::default());
+    let lookup = input.lookup;
+    let mut budget = Budget::default();
     let policies: Vec<_> = input.ingresses.iter().map(|it| Policy::new(it, input, owners, &mut budget, plan)).collect();
     // A host without a valid rule gets a site too, or its requests would go to another namespace's wildcard.
     let mut hosts: Hosts<'_> = owners.ingress_hosts().map(|host| (host, Host::default())).collect();

@@ -47,8 +47,8 @@ impl Location {
 
     /// ingress-nginx's order: the longest first, and of equally long ones the last in the alphabet.
     pub fn rank(&self, is_guest: bool, is_restricted: bool) -> impl Ord + use<> {
-        let (is_exact, is_prefix) =
-            (matches!(self.path, PathMatch::Exact(_)), matches!(self.path, PathMatch::Prefix(_)));
+        let is_exact = matches!(self.path, PathMatch::Exact(_));
+        let is_prefix = matches!(self.path, PathMatch::Prefix(_));
         let ties = (self.role == Role::Slash, !is_exact, is_guest, self.role != Role::Main, !is_restricted, !is_prefix);
         (self.tier, Reverse((self.key.len(), self.key.clone())), ties)
     }
@@ -99,7 +99,8 @@ pub fn locate(path: &HTTPIngressPath, policy: &Policy<'_>, has_patterns: bool) -
 }
 
 fn as_pattern(path: &HTTPIngressPath) -> Result<Vec<Location>, String> {
-    let (text, is_exact) = (text_of(path), path.path_type == Some(PathType::Exact));
+    let text = text_of(path);
+    let is_exact = path.path_type == Some(PathType::Exact);
     let pattern = format!("(?i)^{text}");
     pattern::check(&pattern)?;
     let pattern = if text == "/" { PathMatch::Prefix(Vec::new()) } else { PathMatch::Pattern(pattern) };
@@ -118,7 +119,8 @@ fn as_literal(path: &HTTPIngressPath, policy: &Policy<'_>) -> Result<Vec<Locatio
         return Err("the path has '?', '#' or a control character".into());
     }
     let whole = path::canonical(text)?.into_owned();
-    let (prefix, is_prefix) = (whole.strip_suffix(b"/").unwrap_or(&whole), path.path_type == Some(PathType::Prefix));
+    let prefix = whole.strip_suffix(b"/").unwrap_or(&whole);
+    let is_prefix = path.path_type == Some(PathType::Prefix);
     let location = |path, key: &[u8], role| Location::new(path, Tier::ByLength, key, role);
     let redirects = policy.nginx().is_some() && !prefix.is_empty() && prefix.len() < whole.len();
     let redirect = redirects.then(|| location(PathMatch::Exact(prefix.into()), prefix, Role::Slash));

@@ -81,7 +81,9 @@ impl<'a> Policy<'a> {
         plan: &mut Plan,
     ) -> Self {
         let mut options = Options::read(ingress);
-        let (mut resolved, mut size, mut fits) = (Resolved::default(), 0, true);
+        let mut resolved = Resolved::default();
+        let mut size = 0;
+        let mut fits = true;
         if let Some(nginx) = &options.nginx {
             // Once the budget is spent, no further Secret is parsed.
             if budget.charge(ingress.namespace(), 1) {
@@ -131,7 +133,8 @@ struct Resolver<'a> {
 
 impl Resolver<'_> {
     fn resolve(&mut self, nginx: &Nginx<'_>) -> Resolved {
-        let (access, paths) = (&nginx.access, Some(Reach::Paths));
+        let access = &nginx.access;
+        let paths = Some(Reach::Paths);
         let basic = access.basic.as_ref().and_then(|it| self.part("auth-secret", paths, |this| this.basic(it)));
         let external = access
             .external
@@ -184,7 +187,8 @@ impl Resolver<'_> {
     }
 
     fn basic(&mut self, basic: &Basic<'_>) -> Parsed<Filter> {
-        let (name, secret) = (basic.secret, self.secret(basic.secret)?);
+        let name = basic.secret;
+        let secret = self.secret(basic.secret)?;
         let lines: Vec<String> = if basic.is_map {
             (&secret.data).into_iter().map(|(user, hash)| format!("{user}:{}", String::from_utf8_lossy(hash))).collect()
         } else {
@@ -221,7 +225,8 @@ impl Resolver<'_> {
             *others = list(self.ingress.annotation(SHARED_WITH).unwrap_or_default()).map(Into::into).collect();
         }
         // Any namespace may claim any host, so with isolation only the Ingress's own are answered without asking DNS.
-        let (owners, namespace) = (self.owners, self.ingress.namespace());
+        let owners = self.owners;
+        let namespace = self.ingress.namespace();
         let owner = |host: &str, port| owners.of(host).filter(|_| port == crate::PORTS[usize::from(external.is_tls)]);
         let is_own = |host: &str, port| owner(host, port).is_some_and(|owner| owners.are_shared || owner == namespace);
         if let Some((host, port)) = external.address.as_ref().filter(|(host, port)| !is_own(host, *port)) {
@@ -285,7 +290,8 @@ impl Resolver<'_> {
             client_certificate: None,
         };
         let Some(name) = wanted.secret else { return Ok(tls) };
-        let (key, secret) = (self.key(name), self.secret(name)?);
+        let key = self.key(name);
+        let secret = self.secret(name)?;
         if wanted.verifies {
             tls.trust = Trust::Authority(self.authority(name, &secret)?);
         }

@@ -39,8 +39,8 @@ pub fn target(backend: &str, weight: u32) -> Target {
 }
 
 pub fn add(entry: &Entry<'_>, context: &Context<'_>, routes: &mut Vec<Route>) {
-    let (policy, mut route) =
-        (entry.policy, Route { source: source(entry), path: entry.location.path.clone(), ..Route::default() });
+    let policy = entry.policy;
+    let mut route = Route { source: source(entry), path: entry.location.path.clone(), ..Route::default() };
     let (backends, canary) = match &entry.action {
         Action::Close => return routes.push(closed(route.source, route.path)),
         Action::Redirect(redirect) => return routes.push(Route { filters: vec![redirect.clone()], ..route }),
@@ -87,7 +87,9 @@ fn standing_in(mut target: Target, entry: &Entry<'_>) -> Target {
 
 /// The order is that of nginx's phases.
 fn filters(entry: &Entry<'_>, context: &Context<'_>) -> Vec<Filter> {
-    let (policy, nginx, is_challenge) = (entry.policy, entry.policy.nginx(), entry.location.is_challenge());
+    let policy = entry.policy;
+    let nginx = entry.policy.nginx();
+    let is_challenge = entry.location.is_challenge();
     let mut filters = nginx.map_or_else(Vec::new, |nginx| nginx.snippets.hiding.clone());
     // Snippets and an authentication server get the same ID as the backend.
     filters.extend(nginx.map(|_| Filter::RequestHeaders(setting("x-request-id", vec![Piece::RequestId]))));
@@ -138,7 +140,8 @@ fn setting(name: &str, value: Template) -> HeaderChanges {
 }
 
 pub fn addresses(nginx: &Nginx<'_>) -> Option<Filter> {
-    let (allow, deny) = (nginx.access.allow.clone(), nginx.access.deny.clone());
+    let allow = nginx.access.allow.clone();
+    let deny = nginx.access.deny.clone();
     (allow.is_some() || !deny.is_empty()).then_some(Filter::Addresses { allow, deny })
 }
 

@@ -32,7 +32,8 @@ pub struct Builder<'a> {
 
 impl<'a> Builder<'a> {
     pub fn add(&mut self, name: &'a str, own: &'a Host<'a>, plan: &mut Plan) {
-        let (owner, wildcard) = (self.owners.of(name), wildcard_of(name));
+        let owner = self.owners.of(name);
+        let wildcard = wildcard_of(name);
         let original = own.original.and_then(|original| self.hosts.get(original));
         // An alias has its original's default backend, so it needs the wildcard's paths that come before that.
         let further = own.original.and_then(wildcard_of).filter(|it| it != name && Some(it) != wildcard.as_ref());
@@ -158,7 +159,8 @@ fn stream(host: &Host<'_>, owners: &Owners, plan: &mut Plan) -> Option<Stream> {
     let mut asking = host.entries.iter().filter(asks).filter(forwards).filter(|entry| !is_side_line(entry));
     let first = asking.clone().next()?;
     let entry = asking.find(is_root).unwrap_or(first);
-    let (policy, nginx) = (entry.policy, entry.policy.nginx()?);
+    let policy = entry.policy;
+    let nginx = entry.policy.nginx()?;
     let is_bypassed = |other: &Entry<'_>| other.policy.is_restricted && !std::ptr::eq(other.policy, policy);
     let bypasses = nginx.access.has_authentication() || host.client.is_some() || host.entries.iter().any(is_bypassed);
     let cause = match &entry.action {

@@ -105,7 +105,8 @@ pub fn add_by_names<'a>(
 ) {
     /// Each is parsed again for each host.
     const MAX_ENTRIES: usize = 8;
-    let (ingress, namespace) = (policy.ingress, policy.namespace());
+    let ingress = policy.ingress;
+    let namespace = policy.namespace();
     let Some(nginx) = policy.nginx().filter(|_| !ingress.spec.tls.is_empty()) else { return };
     let further = nginx.further_hosts(ingress);
     let names = ingress.spec.rules.iter().map(|rule| rule.host.as_str()).chain(further.iter().map(|(_, it, _)| &**it));

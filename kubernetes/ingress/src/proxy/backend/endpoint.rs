@@ -135,7 +135,8 @@ impl Endpoint {
         request: Request<RequestBody>,
         timeouts: &Timeouts,
     ) -> Result<Response<Content>, Failure> {
-        let (upload, is_http2) = (request.body().upload(), request.version() == Version::HTTP_2);
+        let upload = request.body().upload();
+        let is_http2 = request.version() == Version::HTTP_2;
         let (response, lease) = if is_http2 {
             let shared = match self.take_stream() {
                 Some(shared) => shared,
@@ -223,7 +224,8 @@ async fn in_time<T>(
     timeouts: &Timeouts,
 ) -> Result<T, Failure> {
     let Some(shortest) = timeouts.read.into_iter().chain(timeouts.send).min() else { return Ok(response.await) };
-    let (start, mut wait) = (Instant::now(), shortest);
+    let start = Instant::now();
+    let mut wait = shortest;
     loop {
         // A backend that stops causes no event.
         if let Ok(response) = timeout(wait, &mut response).await {

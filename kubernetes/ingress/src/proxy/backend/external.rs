@@ -46,7 +46,8 @@ impl Resolver {
         if let Some((addresses, _)) = state.answer.as_ref().filter(|(_, at)| at.elapsed() < LIFETIME) {
             return addresses.clone();
         }
-        let (name, reach) = (name.to_owned(), reach.clone());
+        let name = name.to_owned();
+        let reach = reach.clone();
         let found = state.lookup.get_or_insert_with(|| spawn_blocking(move || look_up(&name, port, &reach))).await;
         let addresses = found.ok().and_then(Result::ok).unwrap_or_default();
         *state = State { answer: Some((addresses.clone(), Instant::now())), lookup: None };
@@ -125,7 +126,8 @@ mod tests {
                        2002:a00:1::1 192.0.2.2 2001:db8::2 203.0.113.5";
         let public = "203.0.113.6 172.32.0.1 100.128.0.1 2001:db8:1::1";
         let allows = |address, allowed| {
-            let (nodes, cluster) = (parsed("203.0.113.5"), parsed("10.42.0.0/16 2001:db8:42::/56"));
+            let nodes = parsed("203.0.113.5");
+            let cluster = parsed("10.42.0.0/16 2001:db8:42::/56");
             is_allowed(address, &own, &Reach { allowed: parsed(allowed), nodes, cluster })
         };
         for (addresses, expected) in [(forbidden, [false; 3]), (private, [false, false, true]), (public, [true; 3])] {

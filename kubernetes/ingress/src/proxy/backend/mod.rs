@@ -174,7 +174,8 @@ mod tests {
 
     #[test]
     fn another_reach_replaces_an_external_endpoint_with_its_connections() {
-        let (backends, keys) = (Backends::default(), Keys::new().unwrap());
+        let backends = Backends::default();
+        let keys = Keys::new().unwrap();
         let external = config::Backend { external: Some(("a.test".into(), 80)), ..config::Backend::default() };
         backends.add(&Update { backends: vec![("a".into(), Some(external))], ..Update::default() }, &keys);
         let with_allowed = |networks: &[&str]| {

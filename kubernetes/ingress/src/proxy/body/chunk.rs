@@ -84,7 +84,8 @@ mod tests {
     #[test]
     fn a_download_that_piles_up_is_charged_in_full_at_once() {
         let budget = Budget::new();
-        let (account, base) = (budget.open(), budget.usage().used);
+        let account = budget.open();
+        let base = budget.usage().used;
         for ticks in 0..3 {
             let mut backlog = Backlog::default();
             let mut chunk = || backlog.chunk(vec![0; 1024].into(), None, 300_000, &account, Use::Download);

@@ -163,7 +163,8 @@ impl Upload {
     /// Returns a body that gets what the attempts read. It must be called before the first of them.
     pub fn mirror(&self) -> RequestBody {
         let Some(shared) = &self.0 else { return RequestBody::default() };
-        let ((sender, receiver), mut source) = (mpsc::unbounded_channel(), shared.lock());
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let mut source = shared.lock();
         source.mirrors.push((sender, Arc::new(Semaphore::new(MIRROR_LIMIT))));
         RequestBody(Reader::Mirror(receiver))
     }

@@ -87,7 +87,9 @@ impl Spooled {
         if self.rest.len() <= BATCH {
             return Ok(());
         }
-        let (spool, file, batch) = (self.spool.clone(), self.file.take(), std::mem::take(&mut self.rest));
+        let spool = self.spool.clone();
+        let file = self.file.take();
+        let batch = std::mem::take(&mut self.rest);
         let write = move || {
             let file = file.map_or_else(|| tempfile::tempfile_in(&spool.directory).map(Arc::new), Ok)?;
             let disk = rustix::fs::fstatvfs(&file)?;

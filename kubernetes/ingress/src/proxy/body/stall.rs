@@ -36,7 +36,9 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StallLimit {
 }
 
 async fn until_stalled(stream: impl Future<Output = ()>, limit: Duration) {
-    let (mut stream, mut seen, mut timer) = (pin!(stream), (Weak::new(), 0), None::<Pin<Box<Sleep>>>);
+    let mut stream = pin!(stream);
+    let mut seen = (Weak::new(), 0);
+    let mut timer = None::<Pin<Box<Sleep>>>;
     std::future::poll_fn(|context| {
         if stream.as_mut().poll(context).is_ready() {
             return Poll::Ready(());
@@ -72,9 +74,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_stalled_stream_is_reset_and_a_silent_one_is_not() {
-        let (account, (near, far)) = (Budget::new().open(), tokio::io::duplex(1 << 16));
+        let account = Budget::new().open();
+        let (near, far) = tokio::io::duplex(1 << 16);
         let service = service_fn(move |request: Request<_>| {
-            let (account, mut backlog) = (account.clone(), Backlog::default());
+            let account = account.clone();
+            let mut backlog = Backlog::default();
             let chunks = stream::repeat(Bytes::from(vec![0; 1000])).take(request.uri().path()[1..].parse().unwrap());
             let chunks = chunks.map(move |data| Frame::data(backlog.chunk(data, None, 0, &account, Use::Download)));
             async {
@@ -88,7 +92,8 @@ mod tests {
         tokio::spawn(connection);
         let mut get =
             |chunks| sender.send_request(Request::get(format!("http://a/{chunks}")).body(()).unwrap(), true).unwrap();
-        let (mut silent, mut stalled) = (get(1), get(5));
+        let mut silent = get(1);
+        let mut stalled = get(5);
 
         let reason = std::future::poll_fn(|context| stalled.1.poll_reset(context)).await;
         assert_eq!(reason.unwrap(), h2::Reason::CANCEL);

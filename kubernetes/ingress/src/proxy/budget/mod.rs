@@ -149,8 +149,10 @@ impl Budget {
         if self.is_shedding.swap(true, std::sync::atomic::Ordering::Acquire) {
             return;
         }
-        let (used, leaving) = (self.used.load(Relaxed), self.leaving.load(Relaxed));
-        let (staying, limit) = (used.saturating_sub(leaving), self.limit.load(Relaxed));
+        let used = self.used.load(Relaxed);
+        let leaving = self.leaving.load(Relaxed);
+        let staying = used.saturating_sub(leaving);
+        let limit = self.limit.load(Relaxed);
         if leaving <= staying / 32 || staying > limit {
             let accounts = self.accounts();
             let candidates = accounts.iter().filter_map(|account| Some((account.standing()?, account)));
@@ -207,7 +209,8 @@ fn victims<T>(candidates: impl Iterator<Item = (Standing, T)>, mut excess: usize
     let mut groups: Vec<_> = groups.into_values().collect();
     groups.iter_mut().for_each(|members| members.sort_unstable_by_key(|(standing, _)| standing.badness()));
     let sizes = groups.iter().map(|members| members.iter().map(|(standing, _)| standing.held).sum::<usize>());
-    let (mut largest, mut victims): (BinaryHeap<_>, _) = (sizes.zip(0_usize..).collect(), Vec::new());
+    let mut largest: BinaryHeap<_> = sizes.zip(0_usize..).collect();
+    let mut victims = Vec::new();
     while excess > 0
         && let Some((size, index)) = largest.pop()
     {
@@ -238,7 +241,8 @@ mod tests {
     #[test]
     fn a_pause_counts_less_for_a_client_that_has_read_much() {
         let budget = Budget::new();
-        let (fast, new) = (budget.open(), budget.open());
+        let fast = budget.open();
+        let new = budget.open();
         let download = fast.charge(Use::Download, 300_000);
         download.note_written(1 << 20);
         // Time without progress is what is compared.
@@ -250,7 +254,8 @@ mod tests {
     #[test]
     fn only_data_that_keeps_waiting_is_charged_in_full() {
         let budget = Budget::new();
-        let (account, base) = (budget.open(), budget.usage().used);
+        let account = budget.open();
+        let base = budget.usage().used;
         for (ticks, expected) in [(0, 10), (1, 10), (2, 1010), (3, 1010)] {
             let charge = account.charge_waiting(Use::Download, 10, 1000);
             (0..ticks).for_each(|_| budget.tick());

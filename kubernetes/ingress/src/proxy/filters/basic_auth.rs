@@ -52,10 +52,13 @@ impl Passwords {
             return Some(true);
         }
         let thread = self.threads.clone().acquire_owned().await.ok()?;
-        let (this, password, hash) = (self.clone(), password.to_vec(), hash.to_owned());
+        let this = self.clone();
+        let password = password.to_vec();
+        let hash = hash.to_owned();
         // The task has the permits, since it goes on if the client leaves.
         let task = tokio::task::spawn_blocking(move || {
-            let (_permits, is_right) = ((turn, thread), password::verify(&password, &hash));
+            let _permits = (turn, thread);
+            let is_right = password::verify(&password, &hash);
             if is_right {
                 let mut accepted = this.accepted.lock();
                 if accepted.len() == MAX_ACCEPTED {

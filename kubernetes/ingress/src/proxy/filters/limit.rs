@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn a_client_gets_its_burst_and_then_the_rate() {
-        let (limit, start) = (limit(10, 5), Instant::now());
+        let limit = limit(10, 5);
+        let start = Instant::now();
         let admitted = |number, millis| {
             (0..20).filter(|_| limit.admit(client(number), start + Duration::from_millis(millis)).is_ok()).count()
         };
@@ -138,7 +139,8 @@ mod tests {
 
     #[test]
     fn many_addresses_take_bounded_memory_and_free_no_fast_client() {
-        let (limit, now) = (limit(1, 3), Instant::now());
+        let limit = limit(1, 3);
+        let now = Instant::now();
         while limit.admit(client(0), now).is_ok() {}
         assert!((1..=MAX_BUCKETS as u32 + 10).all(|number| limit.admit(client(number), now).is_ok()));
         assert!(limit.counts.lock().buckets.len() <= MAX_BUCKETS && limit.admit(client(0), now).is_err());

@@ -29,7 +29,8 @@ impl PathRewrite {
 
     /// Returns the new path and query. They are made from the client's, whatever an earlier filter has done.
     pub fn apply(&self, exchange: &mut Exchange<'_>) -> Result<PathAndQuery, Reply> {
-        let (mut target, mut query) = (Vec::new(), exchange.target.query());
+        let mut target = Vec::new();
+        let mut query = exchange.target.query();
         match self {
             Self::Full(path) => escape(&mut target, path.as_bytes(), IN_ESCAPED_PATH),
             Self::Prefix(prefix) => {

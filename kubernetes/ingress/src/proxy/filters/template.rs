@@ -23,7 +23,8 @@ pub fn escape(text: &mut Vec<u8>, part: &[u8], escaped: &'static AsciiSet) {
 
 impl Exchange<'_> {
     fn part<'a>(&'a self, piece: &'a Piece) -> Result<Cow<'a, [u8]>, Reply> {
-        let (query, uri) = (self.target.query().unwrap_or_default(), self.target.as_str());
+        let query = self.target.query().unwrap_or_default();
+        let uri = self.target.as_str();
         let text = match piece {
             Piece::Text(text) => text,
             Piece::Scheme => self.scheme(),

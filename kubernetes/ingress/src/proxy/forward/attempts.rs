@@ -65,21 +65,24 @@ impl Attempts<'_> {
         upload: &Upload,
         address: &mut Option<SocketAddr>,
     ) -> Result<(Response<Content>, u64), Reply> {
-        let (timeouts, rule) = (&self.route.timeouts, self.route.retry.as_ref());
+        let timeouts = &self.route.timeouts;
+        let rule = self.route.retry.as_ref();
         let may_repeat = head.method.is_idempotent() || rule.is_some_and(|rule| rule.includes_non_idempotent);
         let mut retries = if may_repeat && hops::may_multiply(head) {
             rule.map_or(DEFAULT_RETRIES, |rule| rule.attempts.min(MAX_RETRIES))
         } else {
             0
         };
-        let (mut tried, mut refused) = (Vec::new(), 0);
+        let mut tried = Vec::new();
+        let mut refused = 0;
         let mut body = upload.attempt().unwrap_or_default();
         loop {
             let Some(endpoint) = self.backend.choose(self.choice, &tried) else {
                 return Err(Reply::error(StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoint"));
             };
             *address = endpoint.address();
-            let (id, deadline) = (endpoint.id, after(timeouts.attempt).into_iter().chain(self.deadline).min());
+            let id = endpoint.id;
+            let deadline = after(timeouts.attempt).into_iter().chain(self.deadline).min();
             let request = Request::from_parts(head_for(self.backend, head, self.kind, self.body_size)?, body);
             let outcome =
                 until(deadline, pin!(endpoint.send(request, timeouts))).await.unwrap_or(Err(Failure::TimedOut));

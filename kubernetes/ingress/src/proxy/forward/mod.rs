@@ -64,7 +64,8 @@ pub async fn respond(
     record: &mut Record,
 ) -> Response<Content> {
     let (head, body) = request.into_parts();
-    let (is_grpc, is_head) = (headers::is_grpc(&head), head.method == Method::HEAD);
+    let is_grpc = headers::is_grpc(&head);
+    let is_head = head.method == Method::HEAD;
     let own = move |reply: Reply| {
         let status = reply.status;
         let mut response =
@@ -212,7 +213,8 @@ async fn handle(
     kind: Kind,
     endpoint: &mut Option<SocketAddr>,
 ) -> Result<Response<Content>, Reply> {
-    let (route, backends) = (exchange.route, &exchange.connection.proxy.backends);
+    let route = exchange.route;
+    let backends = &exchange.connection.proxy.backends;
     let deadline = attempts::after(route.config.timeouts.request);
     route.filters.run(exchange).await?;
     let invalid = || Reply::error(StatusCode::INTERNAL_SERVER_ERROR, "the route has no valid backend");
@@ -258,7 +260,8 @@ async fn handle(
 /// Returns a copy of the head in the backend's protocol, which decides the framing and the place of the authority.
 fn head_for(backend: &Backend, head: &Parts, kind: Kind, body_size: Option<u64>) -> Result<Parts, Reply> {
     let invalid = || Reply::bad_request("the request's target is invalid");
-    let (mut head, is_http2) = (head.clone(), kind.uses_http2(backend));
+    let mut head = head.clone();
+    let is_http2 = kind.uses_http2(backend);
     let path = head.uri.path_and_query().ok_or_else(invalid)?.clone();
     headers::set_framing(&mut head.headers, body_size, is_http2);
     if is_http2 {
@@ -296,7 +299,8 @@ fn pass_on(
         let (client, protocol) =
             upgrade.ok_or_else(|| bad_gateway("the backend switched to a protocol that was not asked for"))?;
         headers::add_upgrade(response.headers_mut(), protocol);
-        let (backend, permits) = (hyper::upgrade::on(&mut response), std::mem::take(&mut record.permits));
+        let backend = hyper::upgrade::on(&mut response);
+        let permits = std::mem::take(&mut record.permits);
         let tunnel = stream::tunnel(client, backend, record.connection.clone(), exchange.route.config.timeouts.read);
         host::task::spawn(async move {
             let _permits = permits;

@@ -57,7 +57,8 @@ async fn ask_own_route(
     others: &[String],
     head: Parts,
 ) -> Option<Response<Content>> {
-    let (authority, target) = (head.headers.get(HOST)?.clone(), head.uri.path_and_query()?.clone());
+    let authority = head.headers.get(HOST)?.clone();
+    let target = head.uri.path_and_query()?.clone();
     let path = path::canonical(target.path()).ok()?;
     let (route, shares_hosts) = {
         let table = asking.connection.proxy.table();

@@ -23,7 +23,8 @@ pub struct Routes {
 
 impl Routes {
     pub fn new(all: Vec<Arc<Route>>) -> Self {
-        let (mut by_path, mut others) = (HashMap::<_, Vec<_>>::new(), Vec::new());
+        let mut by_path = HashMap::<_, Vec<_>>::new();
+        let mut others = Vec::new();
         for (position, route) in all.iter().enumerate() {
             match &route.config.path {
                 PathMatch::Exact(path) | PathMatch::Prefix(path) if all.len() > MAX_UNINDEXED => {
@@ -42,7 +43,8 @@ impl Routes {
     /// Has the same result as trying each route in turn.
     pub fn find(&self, path: &[u8], head: &Parts, allowance: &mut Allowance) -> Result<Option<&Arc<Route>>, TooCostly> {
         let ends = (0..=path.len().min(self.longest_path)).filter(|end| matches!(path.get(*end), None | Some(b'/')));
-        let (mut first, mut found) = (self.all.len(), Ok(None));
+        let mut first = self.all.len();
+        let mut found = Ok(None);
         for positions in ends.filter_map(|end| self.by_path.get(&path[..end])).chain([&self.others]) {
             for &position in &positions[..positions.partition_point(|position| *position < first)] {
                 let route = &self.all[position];

@@ -16,7 +16,8 @@ async fn a_response_that_is_reset_without_an_error_code_is_not_whole() {
             streams.send(body).unwrap();
         }
     });
-    let (mut client, mut response) = (TcpStream::connect(fixture.http).await.unwrap(), Vec::new());
+    let mut client = TcpStream::connect(fixture.http).await.unwrap();
+    let mut response = Vec::new();
     client.write_all(b"GET /app HTTP/1.1\r\nHost: a.test\r\nConnection: close\r\n\r\n").await.unwrap();
     while !response.ends_with(b"half\r\n") {
         response.push(client.read_u8().await.unwrap());
@@ -31,9 +32,11 @@ async fn a_response_that_is_reset_without_an_error_code_is_not_whole() {
 async fn a_client_may_finish_the_upload_that_a_backend_has_refused() {
     let (listener, address) = listener().await;
     let fixture = Fixture::new(&[address]).await;
-    let (mut client, mut response) = (TcpStream::connect(fixture.http).await.unwrap(), Vec::new());
+    let mut client = TcpStream::connect(fixture.http).await.unwrap();
+    let mut response = Vec::new();
     client.write_all(b"POST /app HTTP/1.1\r\nHost: a.test\r\nContent-Length: 300004\r\n\r\ndata").await.unwrap();
-    let (mut backend, mut request) = (listener.accept().await.unwrap().0, Vec::new());
+    let mut backend = listener.accept().await.unwrap().0;
+    let mut request = Vec::new();
     while !request.ends_with(b"\r\n\r\ndata") {
         request.push(backend.read_u8().await.unwrap());
     }
@@ -63,7 +66,8 @@ async fn a_transfer_coding_is_not_dropped_from_a_body_that_has_it() {
 async fn a_connection_does_not_reach_the_next_user_of_its_port() {
     for (transport, gateway) in [(Transport::Tls, 0), (Transport::Http, 1)] {
         let fixture = Fixture::new(&[]).await;
-        let (mut client, mut response) = (TcpStream::connect(fixture.http).await.unwrap(), Vec::new());
+        let mut client = TcpStream::connect(fixture.http).await.unwrap();
+        let mut response = Vec::new();
         client.write_all(b"HEAD / HTTP/1.1\r\nHost: a.test\r\n\r\n").await.unwrap();
         while !response.ends_with(b"\r\n\r\n") {
             response.push(client.read_u8().await.unwrap());

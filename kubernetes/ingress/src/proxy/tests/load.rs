@@ -49,7 +49,8 @@ async fn a_connection_is_busy_until_its_response_is_written() {
     let fixture = Fixture::new(&[]).await;
     let (listener, address) = listener().await;
     let client = TcpStream::connect(address).await.unwrap();
-    let ((stream, peer), account) = (listener.accept().await.unwrap(), fixture.proxy.budget.open());
+    let (stream, peer) = listener.accept().await.unwrap();
+    let account = fixture.proxy.budget.open();
     let frontend = fixture.proxy.table().frontends[&80];
     tokio::spawn(connection::serve(fixture.proxy.clone(), stream, peer, 80, frontend, account.clone()));
     let mut builder = http2::Builder::new(TokioExecutor::new());

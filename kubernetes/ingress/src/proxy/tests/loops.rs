@@ -21,7 +21,8 @@ async fn a_request_in_a_loop_gets_508_whatever_the_routes_do() {
         ("loop-mirrored", false, vec![mirror], None, 1 + 2 + 4 * 6),
         ("loop-retried", false, vec![], Some(retry), 1 + 3 + 9 * 6),
     ] {
-        let (one, other) = (Fixture::new(&[]).await, Fixture::new(&[]).await);
+        let one = Fixture::new(&[]).await;
+        let other = Fixture::new(&[]).await;
         let source = Source { name: name.into(), ..Source::default() };
         let routes = vec![Route { source, filters, retry, targets: to_backend("web"), ..Route::default() }];
         for (from, to) in [(&one, &other), (&other, &one)] {
@@ -37,8 +38,10 @@ async fn a_request_in_a_loop_gets_508_whatever_the_routes_do() {
 
 #[tokio::test]
 async fn a_connection_in_a_loop_is_closed() {
-    let (fixture, (listener, address)) = (Fixture::new(&[]).await, listener().await);
-    let (port, mut settings) = (address.port(), Settings::default());
+    let fixture = Fixture::new(&[]).await;
+    let (listener, address) = listener().await;
+    let port = address.port();
+    let mut settings = Settings::default();
     settings.reach.nodes.insert(address.ip());
     settings.node_port_addresses.push(address.ip());
     let source = Source { name: "loop-of-streams".into(), ..Source::default() };

@@ -115,8 +115,8 @@ impl Fixture {
         let directory = tempfile::tempdir().unwrap();
         let spool = Spool::new(directory.path().into(), reserve_percent);
         let proxy = Proxy::with_spool(directory.path().join("access.log"), spool).unwrap();
-        let (http, https) =
-            (Self::open(&proxy, 80, Transport::Http).await, Self::open(&proxy, 443, Transport::Tls).await);
+        let http = Self::open(&proxy, 80, Transport::Http).await;
+        let https = Self::open(&proxy, 443, Transport::Tls).await;
         let fixture = Self { proxy, http, https, directory };
         fixture.set_endpoints(endpoints);
         fixture.set_routing(None, &[]);
@@ -170,7 +170,8 @@ impl Fixture {
 
     /// Sends a request line, `Connection: close`, and the rest. Returns all that comes back.
     async fn ask(&self, line: &str, rest: &str) -> String {
-        let (mut stream, mut response) = (TcpStream::connect(self.http).await.unwrap(), String::new());
+        let mut stream = TcpStream::connect(self.http).await.unwrap();
+        let mut response = String::new();
         let request = format!("{line} HTTP/1.1\nConnection: close\n{rest}").replace('\n', "\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
         stream.read_to_string(&mut response).await.unwrap();
@@ -186,7 +187,8 @@ impl Fixture {
         roots.add_parsable_certificates(trusted.load().unwrap().cert);
         let mut config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec()];
-        let (connector, stream) = (tokio_rustls::TlsConnector::from(Arc::new(config)), TcpStream::connect(self.https));
+        let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
+        let stream = TcpStream::connect(self.https);
         let stream = connector.connect("a.test".try_into().unwrap(), stream.await?).await?;
         let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
         tokio::spawn(connection);
@@ -245,7 +247,8 @@ async fn headers_and_framing_are_rewritten() {
 async fn header_names_keep_their_case() {
     let (listener, address) = listener().await;
     let backend = async {
-        let (mut stream, mut head) = (listener.accept().await.unwrap().0, String::new());
+        let mut stream = listener.accept().await.unwrap().0;
+        let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
             head.push(stream.read_u8().await.unwrap().into());
         }
@@ -262,8 +265,9 @@ async fn header_names_keep_their_case() {
 async fn a_request_is_repeated_only_if_that_is_safe() {
     let refusing = TcpSocket::new_v4().unwrap();
     refusing.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let (refusing, closing, good) =
-        (refusing.local_addr().map(|at| (refusing, at)).unwrap(), scripted(b"").await, echo().await);
+    let refusing = refusing.local_addr().map(|at| (refusing, at)).unwrap();
+    let closing = scripted(b"").await;
+    let good = echo().await;
     let fixture = Fixture::new(&[]).await;
     for (method, first, expected) in
         [("POST", refusing.1, "body=data"), ("PUT", closing, "body=data"), ("POST", closing, "502")]
@@ -285,7 +289,8 @@ async fn a_request_is_repeated_only_if_that_is_safe() {
 async fn another_upgrade_is_carried_if_the_backend_confirms_that_protocol() {
     let fixture = Fixture::new(&[echo().await]).await;
     for (protocol, status) in [("other", "502"), ("SPDY/3.1", "101")] {
-        let (mut stream, mut head) = (TcpStream::connect(fixture.http).await.unwrap(), Vec::new());
+        let mut stream = TcpStream::connect(fixture.http).await.unwrap();
+        let mut head = Vec::new();
         let upgrade = format!("Connection: Upgrade\r\nUpgrade: {protocol}\r\n");
         let request = format!("POST /app HTTP/1.1\r\nHost: a.test\r\nContent-Length: 0\r\n{upgrade}\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
@@ -303,7 +308,8 @@ async fn another_upgrade_is_carried_if_the_backend_confirms_that_protocol() {
 #[tokio::test]
 async fn a_websocket_outlasts_changes_and_counts_as_a_connection() {
     let fixture = Fixture::new(&[echo().await]).await;
-    let (mut stream, mut head) = (TcpStream::connect(fixture.http).await.unwrap(), Vec::new());
+    let mut stream = TcpStream::connect(fixture.http).await.unwrap();
+    let mut head = Vec::new();
     let request = "GET /app HTTP/1.1\r\nHost: a.test\r\nConnection: keep-alive, Upgrade\r\nUpgrade: WebSocket\r\n\r\n";
     stream.write_all(request.as_bytes()).await.unwrap();
     while !head.ends_with(b"\r\n\r\n") {
@@ -320,7 +326,8 @@ async fn a_websocket_outlasts_changes_and_counts_as_a_connection() {
 async fn http2_and_grpc_over_tls_with_a_reloaded_certificate() {
     // An empty SETTINGS frame, and a GOAWAY that excludes all streams.
     let leaving = scripted(b"\0\0\0\x04\0\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0").await;
-    let (good, [old, new]) = (echo().await, [(); 2].map(|()| certificate::self_signed("a.test").unwrap()));
+    let good = echo().await;
+    let [old, new] = [(); 2].map(|()| certificate::self_signed("a.test").unwrap());
     let fixture = Fixture::new(&[good]).await;
     fixture.set_routing(Some(&old), &[]);
     let mut sender = fixture.connect_http2(&old).await.unwrap();

@@ -18,10 +18,10 @@ fn client(trusted: &Pem, identity: Option<&Pem>) -> Arc<ClientConfig> {
 
 async fn is_served(address: SocketAddr, client: &Arc<ClientConfig>) -> bool {
     let exchange = async {
-        let (connector, stream) =
-            (tokio_rustls::TlsConnector::from(client.clone()), TcpStream::connect(address).await?);
-        let (mut stream, mut response) =
-            (connector.connect("a.test".try_into().unwrap(), stream).await?, String::new());
+        let connector = tokio_rustls::TlsConnector::from(client.clone());
+        let stream = TcpStream::connect(address).await?;
+        let mut stream = connector.connect("a.test".try_into().unwrap(), stream).await?;
+        let mut response = String::new();
         stream.write_all(GET.as_bytes()).await?;
         stream.read_to_string(&mut response).await.map(|_| response)
     };
@@ -30,7 +30,8 @@ async fn is_served(address: SocketAddr, client: &Arc<ClientConfig>) -> bool {
 
 /// A proxy that serves `a.test` with a new certificate.
 async fn secured() -> (Fixture, Pem) {
-    let (fixture, pem) = (Fixture::new(&[echo().await]).await, certificate::self_signed("a.test").unwrap());
+    let fixture = Fixture::new(&[echo().await]).await;
+    let pem = certificate::self_signed("a.test").unwrap();
     fixture.set_routing(Some(&pem), &[]);
     (fixture, pem)
 }
@@ -45,7 +46,8 @@ fn stream_site(tls: Option<Tls>, filters: Vec<Filter>) -> Site {
 
 #[tokio::test]
 async fn tls_is_passed_on_or_terminated_for_a_stream_route() {
-    let ((inner, pem), outer) = (secured().await, Fixture::new(&[]).await);
+    let (inner, pem) = secured().await;
+    let outer = Fixture::new(&[]).await;
     let set =
         |port, host, site| outer.proxy.update(Update { sites: vec![site_at(port, host, site)], ..Update::default() });
     outer.set_endpoints(&[inner.https]);
@@ -94,7 +96,8 @@ async fn a_required_client_certificate_is_checked_in_every_handshake() {
 
 #[tokio::test]
 async fn a_backend_with_tls_is_verified() {
-    let ((inner, pem), outer) = (secured().await, Fixture::new(&[]).await);
+    let (inner, pem) = secured().await;
+    let outer = Fixture::new(&[]).await;
     let set_authority = |pem| outer.proxy.update(Update { authorities: vec![("ca".into(), pem)], ..Update::default() });
     set_authority(Some(pem.chain));
     let authority = || Trust::Authority("ca".into());
@@ -115,7 +118,8 @@ async fn a_backend_with_tls_is_verified() {
 
 #[tokio::test]
 async fn an_external_name_does_not_lead_to_loopback() {
-    let (own, fixture) = (echo().await, Fixture::new(&[]).await);
+    let own = echo().await;
+    let fixture = Fixture::new(&[]).await;
     fixture.set_backend("web", Backend { external: Some((own.ip().to_string(), own.port())), ..Backend::default() });
     let endpoint = fixture.proxy.backends.get("web").unwrap().choose(backend::Choice::Hash(0), &[]).unwrap();
     assert!(endpoint.connect(tls::Protocol::Opaque, None).await.is_err());
@@ -171,7 +175,8 @@ async fn only_the_shared_port_answers_an_unknown_server_name() {
     let (fixture, pem) = secured().await;
     let own = Fixture::open(&fixture.proxy, 30443, Transport::Tls).await;
     for (address, is_closed) in [(fixture.https, false), (own, true)] {
-        let (connector, stream) = (tokio_rustls::TlsConnector::from(client(&pem, None)), TcpStream::connect(address));
+        let connector = tokio_rustls::TlsConnector::from(client(&pem, None));
+        let stream = TcpStream::connect(address);
         let error = connector.connect("unknown.test".try_into().unwrap(), stream.await.unwrap()).await.unwrap_err();
         // The other error is that the self-signed certificate is not trusted.
         assert_eq!(error.kind() != std::io::ErrorKind::InvalidData, is_closed, "{error}");

@@ -9,7 +9,8 @@ const CHUNKED: &str = "Host: a.test\nTransfer-Encoding: chunked\n\n";
 /// `a.test` buffers bodies of up to 1 MB in the fixture's directory.
 async fn buffering(backend: SocketAddr, reserve_percent: u64) -> Fixture {
     let fixture = Fixture::with_reserve(&[backend], reserve_percent).await;
-    let (filters, targets) = (vec![Filter::BodyLimit(1_000_000)], to_backend("web"));
+    let filters = vec![Filter::BodyLimit(1_000_000)];
+    let targets = to_backend("web");
     let routes = vec![Route { filters, targets, buffers_requests: true, ..Route::default() }];
     let sites = vec![site_at(80, "a.test", Site { routes, ..Site::default() })];
     fixture.proxy.update(Update { sites, ..Update::default() });
@@ -43,7 +44,8 @@ async fn leaves_nothing(fixture: &Fixture) {
 async fn a_body_without_a_length_arrives_whole_and_with_one() {
     let fixture = buffering(echo().await, 0).await;
     for size in [0, 10, 65_536, 65_537, 70_010, 1_000_000] {
-        let (text, length) = (numbers(size), format!("content-length={size}\n"));
+        let text = numbers(size);
+        let length = format!("content-length={size}\n");
         let response = upload(&fixture, &text).await;
         // The response is chunked too.
         let echoed: String = response.split_once("\r\n\r\n").unwrap().1.split("\r\n").skip(1).step_by(2).collect();
@@ -59,7 +61,8 @@ async fn a_body_without_a_length_arrives_whole_and_with_one() {
 
 #[tokio::test]
 async fn a_full_disk_fails_only_the_uploads_that_need_it() {
-    let (fixture, text) = (buffering(echo().await, 101).await, numbers(70_000));
+    let fixture = buffering(echo().await, 101).await;
+    let text = numbers(70_000);
     check(&upload(&fixture, &text).await, &["HTTP/1.1 507", "disk has no room"], &["PUT /"]);
     check(&upload(&fixture, &text[..65_536]).await, &["content-length=65536\n"], &[]);
     assert_eq!(fixture.status("PUT /", &format!("Host: a.test\nContent-Length: 70000\n\n{text}")).await, "200");

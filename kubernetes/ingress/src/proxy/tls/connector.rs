@@ -121,8 +121,8 @@ impl ServerCertVerifier for Verifier {
         if self.config.trust == Trust::Unverified {
             return Ok(ServerCertVerified::assertion());
         }
-        let (parsed, roots) =
-            (ParsedCertificate::try_from(leaf)?, self.roots.as_ref().ok_or(CertificateError::UnknownIssuer)?);
+        let parsed = ParsedCertificate::try_from(leaf)?;
+        let roots = self.roots.as_ref().ok_or(CertificateError::UnknownIssuer)?;
         let shown = Shown { certificate: leaf, intermediates: rest, wanted: Use::Server, now };
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, rest, now, self.algorithms.all)
             .or_else(|refused| self.lenient.reconsider(refused, shown, &self.algorithms))?;

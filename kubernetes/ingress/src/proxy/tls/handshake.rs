@@ -75,7 +75,8 @@ pub async fn accept(mut socket: ClientSocket, connection: &mut Connection) -> io
 
 /// Returns the client's hello, and all bytes that were read.
 async fn read_hello(socket: &mut ClientSocket) -> io::Result<(server::Accepted, Vec<u8>)> {
-    let (mut acceptor, mut read) = (Acceptor::default(), Vec::new());
+    let mut acceptor = Acceptor::default();
+    let mut read = Vec::new();
     loop {
         let start = read.len();
         read.reserve(2048);

@@ -69,7 +69,8 @@ pub fn restore(File { data, .. }: File, state: &mut State) {
 }
 
 pub fn encode(state: &State) -> Option<String> {
-    let (mut entries, mut printed) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut printed = Vec::new();
     let containers = state.pods.iter().flat_map(|(uid, pod)| pod.iter().map(move |container| (uid, container)));
     for (uid, (container, allocation)) in containers {
         for (resource, assignment) in &allocation.devices {

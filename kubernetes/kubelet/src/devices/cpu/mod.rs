@@ -84,7 +84,8 @@ impl CpuManager {
         reusable: &CpuSet,
         affinity: NumaSet,
     ) -> Result<CpuSet, Error> {
-        let (available, per_core) = (&self.free(assigned) | reusable, self.group_size());
+        let available = &self.free(assigned) | reusable;
+        let per_core = self.group_size();
         if !count.is_multiple_of(per_core) {
             return Err(Error::Smt(format!("requested {count} cpus not multiple cpus per core = {per_core}")));
         }

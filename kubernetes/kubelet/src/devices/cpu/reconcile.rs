@@ -22,7 +22,8 @@ pub async fn reconcile(devices: &Devices, runtime: &Runtime, pod_uids: impl Fn()
         containers.retain(|container| container.state() == cri::ContainerState::ContainerRunning);
         applied.retain(|id, _| containers.iter().any(|container| container.id == *id));
         for container in containers {
-            let (uid, name) = (container.labels.get(labels::POD_UID), container.labels.get(labels::CONTAINER_NAME));
+            let uid = container.labels.get(labels::POD_UID);
+            let name = container.labels.get(labels::CONTAINER_NAME);
             let (Some(uid), Some(name)) = (uid, name) else { continue };
             let cpus = devices.pinning(uid, name).cpus;
             if applied.get(&container.id) == Some(&cpus) {

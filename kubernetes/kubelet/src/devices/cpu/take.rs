@@ -101,7 +101,8 @@ impl<'a> Choice<'a> {
     /// Takes whole level 3 caches, and the rest from one cache if it has enough free cores.
     fn take_by_cache(&mut self) {
         let levels = [self.down_to_nodes.as_slice(), &[CACHE]].concat();
-        let (per_cache, per_core) = (self.cpus.len() / group_count(self.cpus, CACHE), cpus_per_core(self.cpus));
+        let per_cache = self.cpus.len() / group_count(self.cpus, CACHE);
+        let per_core = cpus_per_core(self.cpus);
         for cache in self.fullest_first(&levels) {
             if self.needed >= per_cache {
                 self.take_whole(&levels);

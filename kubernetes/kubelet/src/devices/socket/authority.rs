@@ -98,7 +98,8 @@ enum Text {
 
 impl Field {
     fn next(self, byte: &mut u8) -> Self {
-        let (low_bits, high_bit) = (usize::from(*byte & 0x7f), *byte & 0x80 != 0);
+        let low_bits = usize::from(*byte & 0x7f);
+        let high_bit = *byte & 0x80 != 0;
         match self {
             Self::Start => {
                 let (mask, has_value) = match *byte {
@@ -192,7 +193,8 @@ mod tests {
     #[test]
     fn only_the_authority_changes_however_the_bytes_arrive() {
         for (sent, chunk) in [(b"\x04/a/b", 1), (b"\x84\x01\x02\x03\x04", 7), (b"\x04%2Fa", 1000)] {
-            let (mut bytes, mut filter) = (connection(sent), AuthorityFilter::default());
+            let mut bytes = connection(sent);
+            let mut filter = AuthorityFilter::default();
             bytes.chunks_mut(chunk).for_each(|chunk| filter.rewrite(chunk));
             assert_eq!(bytes, connection(b"\x04xxxx"));
         }

@@ -33,7 +33,8 @@ impl TestNode {
 
     fn open(managers: Managers, directory: Arc<TempDir>) -> Self {
         let client = Client::over(BoxCloneSyncService::new(tower::service_fn(|_| std::future::pending())));
-        let (events, path) = (EventRecorder::new(client, "kubelet", "node"), directory.path());
+        let events = EventRecorder::new(client, "kubelet", "node");
+        let path = directory.path();
         let devices = Devices::open(managers, path, path, PodWaker::default(), events, ObjectReference::default());
         Self { _server: AbortOnDropHandle::new(tokio::spawn(plugin::serve(devices.clone()))), devices, directory }
     }
@@ -73,7 +74,8 @@ impl TestNode {
 
     fn holdings(&self, pod: &Pod) -> String {
         let describe = |name: &str| {
-            let (pinning, held) = (self.devices.pinning(pod.uid(), name), self.devices.container_resources(pod, name));
+            let pinning = self.devices.pinning(pod.uid(), name);
+            let held = self.devices.container_resources(pod, name);
             let mut parts: Vec<String> = held.devices.into_iter().flat_map(|entry| entry.device_ids).collect();
             parts.extend(pinning.exclusive.then(|| format!("cpus={}", pinning.cpus)));
             parts.extend((!held.memory.is_empty()).then(|| format!("mems={}", pinning.memory_nodes)));
@@ -85,7 +87,8 @@ impl TestNode {
 
 /// Each container is given by its name and its limits. Names begin with `init` or `sidecar` for those roles.
 fn pod(uid: &str, containers: &[(&str, Value)]) -> Pod {
-    let (mut init, mut regular) = (Vec::new(), Vec::new());
+    let mut init = Vec::new();
+    let mut regular = Vec::new();
     for (name, limits) in containers {
         let mut container = json!({"name": name, "resources": {"limits": limits, "requests": limits}});
         if name.starts_with("sidecar") {

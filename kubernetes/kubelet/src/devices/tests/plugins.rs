@@ -35,7 +35,8 @@ async fn devices_are_chosen_with_the_plugin_and_reused_after_init() {
                     example.com/gpu. Requested: 2, Available: 1, which is unexpected";
     assert_eq!(node.admit(&gpus("b", 2)).await, shortage);
     node.devices.release("a");
-    let (one, other) = (gpus("b", 2), gpus("c", 2));
+    let one = gpus("b", 2);
+    let other = gpus("c", 2);
     let (one, other) = tokio::join!(node.admit(&one), node.admit(&other));
     assert_eq!([(&one).min(&other), (&one).max(&other)], ["g0 g1", "g2 g3"]);
 }
@@ -87,8 +88,11 @@ async fn a_bad_plugin_affects_only_its_own_pods() {
     }
 
     bad.set(Behavior::Hang);
-    let (both, other) = (json!({GPU: "1", "example.com/nic": "1"}), json!({"example.com/nic": "2"}));
-    let (both, other, calls) = (pod("a", &[("c", both)]), pod("b", &[("c", other)]), bad.calls().len());
+    let both = json!({GPU: "1", "example.com/nic": "1"});
+    let other = json!({"example.com/nic": "2"});
+    let both = pod("a", &[("c", both)]);
+    let other = pod("b", &[("c", other)]);
+    let calls = bad.calls().len();
     let (rejection, ()) = tokio::join!(node.admit(&both), async {
         bad.wait_for_calls(calls + 1).await;
         assert_eq!(node.admit(&other).await, "n0 n1");
@@ -117,7 +121,8 @@ async fn bad_registrations_are_refused() {
 
 #[tokio::test]
 async fn the_plugin_watcher_registers_and_deregisters() {
-    let (node, elsewhere) = (TestNode::new(Managers::default()), tempfile::tempdir().unwrap());
+    let node = TestNode::new(Managers::default());
+    let elsewhere = tempfile::tempdir().unwrap();
     let fake = FakePlugin::listen(elsewhere.path(), &[("g0", None)]);
     let plugin =
         crate::plugins::Plugin { name: GPU.into(), endpoint: fake.socket.clone(), versions: vec!["v1beta1".into()] };
@@ -134,7 +139,8 @@ async fn the_plugin_watcher_registers_and_deregisters() {
 async fn after_a_reboot_a_container_waits_for_its_plugin_and_replaces_lost_devices() {
     let node = TestNode::new(Managers::default());
     let old = node.plugin(GPU, &[("g0", None), ("g1", None)]).await;
-    let (kept, moved) = (gpus("a", 1), gpus("b", 1));
+    let kept = gpus("a", 1);
+    let moved = gpus("b", 1);
     assert_eq!([node.admit(&kept).await, node.admit(&moved).await], ["g0", "g1"]);
     let node = node.restart(Managers::default()).await;
     assert!(matches!(node.devices.prepare(&kept, "c").await, Err(Error::PluginAbsent(_))));

@@ -73,7 +73,8 @@ pub fn of_pod(pod: &Pod, settings: &Settings) -> (DnsConfig, Vec<(&'static str, 
     dns.servers = unique(dns.servers.into_iter().chain(own.nameservers.iter().map(Into::into)));
     dns.searches = unique(dns.searches.into_iter().chain(own.searches.iter().map(Into::into)));
     for option in &own.options {
-        let (name, value) = (&option.name, option.value.as_deref().unwrap_or_default());
+        let name = &option.name;
+        let value = option.value.as_deref().unwrap_or_default();
         dns.options.push(if value.is_empty() { name.into() } else { format!("{name}:{value}") });
     }
     keep_last_of_each_name(&mut dns.options);

@@ -82,7 +82,8 @@ mod tests {
     #[test]
     fn a_link_does_not_lead_out_of_the_volume() {
         let root = tempfile::tempdir().unwrap();
-        let (volume, outside) = (root.path().join("volume"), root.path().join("outside"));
+        let volume = root.path().join("volume");
+        let outside = root.path().join("outside");
         std::fs::create_dir(&volume).unwrap();
         std::fs::write(&outside, "A='host'").unwrap();
         std::fs::write(volume.join("own"), "A='pod'").unwrap();

@@ -32,7 +32,8 @@ pub async fn of_container(
     variables: &BTreeMap<String, String>,
     addresses: &[String],
 ) -> Result<Vec<cri::Mount>, Error> {
-    let (options, mut mounts) = (&host.options, Vec::new());
+    let options = &host.options;
+    let mut mounts = Vec::new();
     for (index, mount) in container.volume_mounts.iter().enumerate() {
         let missing = || Error::MissingVolume { volume: mount.name.clone(), container: container.name.clone() };
         let mounted = volumes.get(mount.name.as_str()).ok_or_else(missing)?;
@@ -103,7 +104,8 @@ async fn managed_file(
     contents: String,
     mode: u32,
 ) -> Result<cri::Mount, Error> {
-    let (host_path, file) = (path.to_string_lossy().into_owned(), path.clone());
+    let host_path = path.to_string_lossy().into_owned();
+    let file = path.clone();
     #[allow(clippy::disallowed_methods, reason = "runs on a thread of the volume manager")]
     let write = move || {
         file.parent().map_or(Ok(()), fs::create_dir_all)?;

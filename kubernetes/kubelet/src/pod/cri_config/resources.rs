@@ -62,7 +62,8 @@ pub fn of_container(pod: &Pod, container: &Container, machine_memory: i64) -> cr
 pub fn of_sandbox(pod: &Pod) -> (cri::LinuxContainerResources, cri::LinuxContainerResources) {
     let get = |list: &ResourceList, resource| amount(list, resource).unwrap_or(0);
     let options = PodResourcesOptions { exclude_overhead: true, ..PodResourcesOptions::default() };
-    let (requests, limits) = (pod.requests(&options), pod.limits(&options));
+    let requests = pod.requests(&options);
+    let limits = pod.limits(&options);
     let overhead = match (get(&pod.spec.overhead, "cpu"), get(&pod.spec.overhead, "memory")) {
         (0, 0) => cri::LinuxContainerResources::default(),
         (cpu, memory) => linux_resources(cpu, cpu, memory),

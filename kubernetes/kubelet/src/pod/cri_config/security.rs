@@ -162,7 +162,8 @@ pub fn of_container(
     options: &Options,
     users: Option<&cri::UserNamespace>,
 ) -> Result<cri::LinuxContainerSecurityContext, Error> {
-    let (of_pod, own) = (pod_context(pod), container.security_context.as_deref().cloned().unwrap_or_default());
+    let of_pod = pod_context(pod);
+    let own = container.security_context.as_deref().cloned().unwrap_or_default();
     let user = own.run_as_user.or(of_pod.run_as_user);
     if own.run_as_non_root.or(of_pod.run_as_non_root) == Some(true) {
         verify_non_root(pod, container, user, image)?;
@@ -206,7 +207,8 @@ fn cri_profile((type_, name): Profile, reference: impl Fn(&str) -> String) -> Re
 }
 
 fn verify_non_root(pod: &Pod, container: &Container, user: Option<i64>, image: &cri::Image) -> Result<(), Error> {
-    let (pod, container) = (spec::full_name(pod), container.name.clone());
+    let pod = spec::full_name(pod);
+    let container = container.name.clone();
     match (user, image.uid.map(|uid| uid.value)) {
         (Some(0), _) => Err(Error::RootUser { pod, container }),
         (None, None) if !image.username.is_empty() => {

@@ -40,7 +40,8 @@ pub async fn allocate(options: &Options, pod: &Pod) -> Result<(), Error> {
     if pod.spec.host_users != Some(false) {
         return Ok(());
     }
-    let (root_dir, directory) = (options.root_dir.clone(), pod_directory(options, pod.uid()));
+    let root_dir = options.root_dir.clone();
+    let directory = pod_directory(options, pod.uid());
     let path = directory.join(FILE);
     let allocated = blocking::on_path(&path, move || io::Result::Ok(first_id(&root_dir, &directory))).await;
     allocated.map_err(|source| Error::UserNamespaceFile { path, source })?.map(drop)

@@ -56,7 +56,9 @@ enum ConfigError {
 
 /// `repository` is in the form that [`repository`] returns.
 pub async fn of_pod(host: &Host, pod: &Pod, repository: &str) -> OfPod {
-    let (mut matching, mut unreachable, mut missing) = (Vec::new(), Vec::new(), Vec::new());
+    let mut matching = Vec::new();
+    let mut unreachable = Vec::new();
+    let mut missing = Vec::new();
     let warn = |message| host.events.record(pod, Kind::Warning, "FailedToRetrieveImagePullSecret", message);
     let mut bytes = 0;
     for name in secret_names(pod) {
@@ -168,7 +170,8 @@ fn field<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
 /// contacts, which rules out `host:port`, Docker Hub, wildcards and mirrors.
 fn auth(entry: &Value) -> Option<AuthConfig> {
     let text = |name: &str| field(entry, name).and_then(Value::as_str).unwrap_or_default().to_owned();
-    let (mut username, mut password) = (text("username"), text("password"));
+    let mut username = text("username");
+    let mut password = text("password");
     // `base64` wraps its output, and padding is optional.
     let encoded = text("auth").replace(['\r', '\n', '='], "");
     if !encoded.is_empty() {
@@ -219,7 +222,8 @@ pub fn matches(key: &str, repository: &str) -> bool {
         let (host, port) = with_port.unwrap_or((authority, ""));
         (host.split('.').collect(), port, path)
     }
-    let ((patterns, key_port, prefix), (labels, port, path)) = (split(key), split(repository));
+    let (patterns, key_port, prefix) = split(key);
+    let (labels, port, path) = split(repository);
     key_port == port
         && format!("{path}/").starts_with(prefix)
         && patterns.len() == labels.len()

@@ -159,14 +159,17 @@ async fn pull(
         verification: host.options.verification(image),
         namespace: pod.namespace().to_owned(),
     };
-    let (image, sandbox, is_crio) = (image.to_owned(), sandbox.clone(), host.runtime_name == crio::NAME);
+    let image = image.to_owned();
+    let sandbox = sandbox.clone();
+    let is_crio = host.runtime_name == crio::NAME;
     // The runtime discards the unfinished layers of a cancelled pull, so pods that are replaced after a timeout would
     // never get a large image.
     let task = host::task::spawn(async move {
         let _permit = permit;
         let found = pull_with_any(&puller, &image, &secrets, provided, &sandbox).await?;
         if is_crio {
-            let (id, now) = (found.id.clone(), Time::now());
+            let id = found.id.clone();
+            let now = Time::now();
             if let Err(error) = Records::update(&puller.root_dir, move |records| records.add_own(id, now)).await {
                 warn!(%error, image, "cannot record the pull, so garbage collection will keep the image");
             }
@@ -175,7 +178,8 @@ async fn pull(
     });
     let found = task.await.map_err(|error| Status::internal(error.to_string()))??;
     let now = Time::now();
-    let (pulled, waited) = (duration_text(now.since(started)), duration_text(now.since(requested)));
+    let pulled = duration_text(now.since(started));
+    let waited = duration_text(now.since(requested));
     let summary = format!("{pulled} ({waited} including waiting). Image size: {} bytes.", found.size);
     Ok((found, summary))
 }
@@ -188,9 +192,11 @@ async fn pull_with_any(
     provided: Vec<cri::AuthConfig>,
     sandbox: &cri::PodSandboxConfig,
 ) -> Result<cri::Image, Status> {
-    let (Puller { runtime, root_dir, .. }, repository) = (puller, credentials::repository(image));
+    let Puller { runtime, root_dir, .. } = puller;
+    let repository = credentials::repository(image);
     let unrecorded = |error: pull_records::Error| Status::internal(format!("cannot record the pull: {error}"));
-    let (verification, mut first_error) = (puller.verification, None);
+    let verification = puller.verification;
+    let mut first_error = None;
     if !secrets.is_empty() {
         let mut images = if verification == Verification::Always { Vec::new() } else { runtime.images().await? };
         images.retain(|image| pull_records::repositories(image).any(|other| other == repository));
@@ -203,7 +209,9 @@ async fn pull_with_any(
             match runtime.pull_image(image, Some(auth), Some(sandbox.clone())).await {
                 Ok(reference) => {
                     let found = pulled(runtime, &reference).await?;
-                    let (image, namespace, secret) = (found.clone(), puller.namespace.clone(), secret.clone());
+                    let image = found.clone();
+                    let namespace = puller.namespace.clone();
+                    let secret = secret.clone();
                     let recorded = Records::update(root_dir, move |records| {
                         records.end(&pull);
                         records.pulled_with(&pull, &image, &namespace, &secret);

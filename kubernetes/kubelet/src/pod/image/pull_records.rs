@@ -175,7 +175,8 @@ impl Records {
         let new = Record { created: Time::now().0, open, ..Record::default() };
         let record = self.images.entry(image.id.clone()).or_insert(new);
         let grants = record.grants.entry(pull.repository.clone()).or_default();
-        let (name, uid) = (secret.name.clone(), secret.uid.clone());
+        let name = secret.name.clone();
+        let uid = secret.uid.clone();
         let grant = Grant { namespace: namespace.to_owned(), name, uid, hash: hash(&secret.auth) };
         grants.retain(|old| *old != grant);
         grants.insert(0, grant);

@@ -58,14 +58,16 @@ fn configure(pod: &Pod, options: &Options) {
 
 /// Plans and reports the pod while it starts, runs, has exited and is deleted.
 fn plan(mut pod: Pod) {
-    let (mut observed, mut state) = (Observed::default(), WorkerState::default());
+    let mut observed = Observed::default();
+    let mut state = WorkerState::default();
     state.volumes = VolumeState::Mounted;
     let step = |pod: &mut Pod, observed: &Observed| {
         pod.status = status::generate(pod, observed, &state, &[], NOW);
         plan::next(pod, observed, &state, NOW)
     };
     assert_eq!(step(&mut pod, &observed), Step::CreateSandbox { attempt: 0 });
-    let (addresses, host_network) = (vec!["10.244.0.5".into()], pod.spec.host_network);
+    let addresses = vec!["10.244.0.5".into()];
+    let host_network = pod.spec.host_network;
     observed.sandboxes.push(Sandbox { ready: true, addresses, host_network, ..Sandbox::default() });
     for runtime_state in [RuntimeState::Running, RuntimeState::Exited] {
         let container = |(_, container): (_, &api_types::core::Container)| RuntimeContainer {

@@ -152,7 +152,8 @@ async fn actuate(
             Some((container, &latest.id, needs_restart(container, &resources)))
         })
         .collect();
-    let (old, new) = (resources::cgroup_limits(allocated), resources::cgroup_limits(pod));
+    let old = resources::cgroup_limits(allocated);
+    let new = resources::cgroup_limits(pod);
     let pod_cgroup = host.cgroups.pod_path(pod);
     for (container, id, _) in running.iter().filter(|(_, _, restarts)| !restarts) {
         if let Some(cgroup) = host.cgroups.container_path(&pod_cgroup, id) {

@@ -147,7 +147,8 @@ pub async fn container(
     let restarts = last.map_or_else(|| restarts_from_logs(&logged), |last| last.restarts + 1);
     let config = container_config(host, pod, container, observed, &volumes, &image, restarts).await;
     let config = config.map_err(|error| failed(CONFIG_ERROR, &error))?;
-    let (log, signal) = (log_directory.join(&config.log_path), config.stop_signal);
+    let log = log_directory.join(&config.log_path);
+    let signal = config.stop_signal;
 
     let _starting = volume::gate::start(pod.uid(), &pod_volumes.local_path_volumes()).await;
     // The runtime reports a start that is cancelled halfway as a failure of the container, with exit code 128.
@@ -175,7 +176,8 @@ async fn post_start(
     let handler = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
     let Some(handler) = handler else { return Ok(()) };
     let Err(error) = hooks::run(host, pod, container, id, address, handler).await else { return Ok(()) };
-    let (name, reason) = (container.name.as_str(), "FailedPostStartHook");
+    let name = container.name.as_str();
+    let reason = "FailedPostStartHook";
     host.container_event(pod, name, Kind::Warning, reason, "PostStartHook failed");
     if let Err(status) = stop::container(host, pod, id, name, address, reason, StopReason::Unknown).await {
         warn!(error = %status.message(), pod = pod.name(), container = name, "cannot stop the container");

@@ -131,7 +131,8 @@ pub async fn pod(
             })
             .map(|other| &other.id)
             .collect();
-        let (exited, mut exits) = (&exited, exited.subscribe());
+        let mut exits = exited.subscribe();
+        let exited = &exited;
         let with_hook = spec::container(pod, &container.name).map(|(_, container)| container).filter(|_| !repeated);
         async move {
             let hook = pre_stop(host, pod, with_hook, &container.id, observed.pod_address());
@@ -165,7 +166,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_hook_that_overruns_lives_on_and_the_stop_is_not_delayed() {
-        let (since, (alive, process)) = (Instant::now(), watch::channel(()));
+        let since = Instant::now();
+        let (alive, process) = watch::channel(());
         let hook = async move {
             let _process = process;
             pending::<()>().await;

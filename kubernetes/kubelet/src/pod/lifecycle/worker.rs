@@ -102,7 +102,8 @@ impl Worker {
 
     /// Returns when nothing of the pod is left.
     pub async fn run(mut self) {
-        let (wake, mirror_changed) = (self.signals.wake.clone(), self.signals.mirror_changed.clone());
+        let wake = self.signals.wake.clone();
+        let mirror_changed = self.signals.mirror_changed.clone();
         let mut monitor = Monitor::new(self.host.clone(), self.signals.desired.clone(), wake, mirror_changed);
         // A pod that cannot be decoded is neither started nor stopped until it is replaced or deleted.
         let is_actionable = |pod: &Arc<Pod>| !pod.is_unreadable() || pod.is_deleted();
@@ -134,8 +135,10 @@ impl Worker {
                 tokio::time::sleep(RETRY).await;
                 continue;
             }
-            let (mut desired, is_first) = (self.signals.desired.clone(), !self.admission_done);
-            let (mut termination, mut shutdown) = (self.signals.termination.clone(), self.host.shutting_down.clone());
+            let mut desired = self.signals.desired.clone();
+            let is_first = !self.admission_done;
+            let mut termination = self.signals.termination.clone();
+            let mut shutdown = self.host.shutting_down.clone();
             let was_shutting_down = *shutdown.borrow();
             let admitted = tokio::select! {
                 biased;
@@ -190,8 +193,8 @@ impl Worker {
                 step => {
                     self.state.replaced.extend(step.replaces(&pod, &observed));
                     self.record_finish(&step, &pod, &observed).await;
-                    let (mut desired, mut termination) =
-                        (self.signals.desired.clone(), self.signals.termination.clone());
+                    let mut desired = self.signals.desired.clone();
+                    let mut termination = self.signals.termination.clone();
                     let earlier = self.state.termination.clone();
                     let hastens =
                         |new: &Option<Termination>| new.as_ref().is_some_and(|new| new.hastens(earlier.as_ref()));
@@ -331,7 +334,8 @@ impl Worker {
                 }
             }
             Step::Stop { id, container, message, reason } => {
-                let (address, _stopping) = (observed.pod_address(), gate::stop(pod.uid()).await);
+                let address = observed.pod_address();
+                let _stopping = gate::stop(pod.uid()).await;
                 let stopped = stop::container(&self.host, pod, &id, &container, address, &message, reason).await;
                 back_off_on_error(pod, stopped).await;
             }
@@ -350,7 +354,8 @@ impl Worker {
 
     async fn stop_pod(&mut self, pod: &Pod, observed: &Observed, recreate: bool) -> Result<(), Status> {
         let _stopping = gate::stop(pod.uid()).await;
-        let (host, state) = (&self.host, &mut self.state);
+        let host = &self.host;
+        let state = &mut self.state;
         if recreate && !observed.sandboxes.is_empty() {
             let message = "Pod sandbox changed, it will be killed and re-created.";
             host.events.record(pod, Kind::Normal, "SandboxChanged", message);

@@ -150,10 +150,12 @@ mod tests {
     /// Probes a server that sends `response` and closes. Returns whether the probe passed, and the request's head.
     async fn probe(path: &str, response: &str) -> (bool, String) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (port, container) = (listener.local_addr().unwrap().port(), Container::default());
+        let port = listener.local_addr().unwrap().port();
+        let container = Container::default();
         let action = fixture(json!({"port": port, "path": path, "httpHeaders": [{"name": "Host", "value": ""}]}));
         let serve = async {
-            let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            let mut head = String::new();
             while stream.read_line(&mut head).await.unwrap() > 2 {}
             stream.write_all(response.as_bytes()).await.unwrap();
             head

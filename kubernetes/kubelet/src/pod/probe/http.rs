@@ -180,7 +180,8 @@ fn format_url(secure: bool, host: &str, port: u16, path: &str) -> String {
 
 /// The URL of the request before any redirect.
 pub fn first_url(action: &HTTPGetAction, container: &Container, address: &str) -> Result<String, Error> {
-    let (host, port) = (action.host.non_empty().unwrap_or(address), resolve_port(&action.port, container)?);
+    let host = action.host.non_empty().unwrap_or(address);
+    let port = resolve_port(&action.port, container)?;
     Ok(format_url(action.scheme == URIScheme::HTTPS, host, port, &path(action)))
 }
 
@@ -203,7 +204,8 @@ pub async fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return TcpStream::connect((address, port)).await;
     }
-    let (turn, target) = (PathBuf::from(format!("~lookup {host}")), (host.to_owned(), port));
+    let turn = PathBuf::from(format!("~lookup {host}"));
+    let target = (host.to_owned(), port);
     let addresses = blocking::with_descriptors(&turn, move || target.to_socket_addrs()).await?;
     trust::net::connect_to_any(addresses.as_slice()).await
 }

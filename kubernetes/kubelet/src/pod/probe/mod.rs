@@ -138,7 +138,8 @@ impl Probes {
     }
 
     fn spawn(&self, worker: ProbeWorker) -> AbortOnDropHandle<()> {
-        let (results, wake) = (self.results.clone(), self.wake.clone());
+        let results = self.results.clone();
+        let wake = self.wake.clone();
         AbortOnDropHandle::new(host::task::spawn(async move {
             let report = |result| {
                 let mut results = results.lock();

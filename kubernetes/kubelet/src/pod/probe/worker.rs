@@ -117,7 +117,9 @@ async fn repeat<C: Future<Output = Outcome>, A: Future<Output = Option<bool>>>(
             sleep(delay).await;
         }
     }
-    let (mut last, mut consecutive, mut reported) = (None, 0_i32, false);
+    let mut last = None;
+    let mut consecutive = 0_i32;
+    let mut reported = false;
     loop {
         if let Some(passed) = attempt().await.filter(|passed| *passed || next >= counts_from) {
             consecutive = if last == Some(passed) { consecutive.saturating_add(1) } else { 1 };
@@ -152,7 +154,8 @@ mod tests {
             (ProbeType::Startup, 3, 0, (true, 0)),
         ] {
             let probe = Probe { period_seconds: 20, failure_threshold, ..Probe::default() };
-            let (began, result) = (Instant::now(), std::cell::Cell::new(None));
+            let began = Instant::now();
+            let result = std::cell::Cell::new(None);
             let is_up = || began.elapsed() >= seconds(up_after);
             let check = || ready(if is_up() { Outcome::Success } else { Outcome::Failure(String::new()) });
             let report = |passed| result.set(Some((passed, began.elapsed().as_secs())));
@@ -164,7 +167,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_long_readiness_period_applies_only_to_a_ready_container() {
         let probe = Probe { period_seconds: 600, ..Probe::default() };
-        let (began, results) = (Instant::now(), std::cell::RefCell::new(Vec::new()));
+        let began = Instant::now();
+        let results = std::cell::RefCell::new(Vec::new());
         let attempt = || ready(Some(began.elapsed() >= seconds(5)));
         let report = |passed| results.borrow_mut().push((passed, began.elapsed().as_secs()));
         let probing = repeat(&probe, ProbeType::Readiness, || ready(Outcome::Success), attempt, report);

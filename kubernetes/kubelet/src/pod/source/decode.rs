@@ -59,7 +59,8 @@ pub fn pod(bytes: &[u8], file: &Path, node: &str) -> Result<(Pod, Vec<String>), 
 /// The pods of a response with a Pod or a PodList, and warnings. An empty response has no pods.
 pub fn from_url(bytes: &[u8], url: &str, node: &str) -> Result<(Vec<Pod>, Vec<String>), Error> {
     let documents = documents(&host::text::decode(bytes).ok_or(Error::Encoding)?)?;
-    let (mut pods, mut warnings) = (Vec::new(), Vec::new());
+    let mut pods = Vec::new();
+    let mut warnings = Vec::new();
     if documents.len() > 1 {
         warnings.push(format!("only the first of {} YAML documents is used", documents.len()));
     }
@@ -97,7 +98,8 @@ fn from_document(
     }
     let kind = schema::builtin("core/v1.Pod").expect("Pod is a built-in type");
     let decoded = schema::decode(document.to_string().as_bytes(), &kind, Encoding::Json, Strictness::Warn)?;
-    let (mut pod, warnings) = (Pod::from_json(&decoded.object)?, decoded.warnings);
+    let mut pod = Pod::from_json(&decoded.object)?;
+    let warnings = decoded.warnings;
     if pod.name().is_empty() {
         return Err(Error::MissingName);
     }

@@ -29,9 +29,12 @@ const MAX_SIZE: u64 = 10 << 20;
 
 /// Sends all pods in the directory or file, at the start and after each change. Runs until the caller drops the future.
 pub async fn watch(path: PathBuf, node: String, pods: watch::Sender<Option<Vec<Arc<Pod>>>>) {
-    let (manifests, mut reported) = (Arc::<Mutex<Manifests>>::default(), Vec::new());
+    let manifests = Arc::<Mutex<Manifests>>::default();
+    let mut reported = Vec::new();
     loop {
-        let (manifests, own, node) = (manifests.clone(), path.clone(), node.clone());
+        let manifests = manifests.clone();
+        let own = path.clone();
+        let node = node.clone();
         // The watch starts before the read, so that no change is missed. The manifests may be on a share that hangs.
         let read = move || Ok((inotify_events(&own), manifests.lock().read(&own, &node, Instant::now())));
         let (events, found) = match crate::blocking::with_descriptors(&path, read).await {
@@ -157,7 +160,8 @@ mod tests {
     #[test]
     fn a_pod_outlasts_an_invalid_manifest_for_a_while() {
         let directory = tempfile::tempdir().unwrap();
-        let (file, start) = (directory.path().join("a.yaml"), Instant::now());
+        let file = directory.path().join("a.yaml");
+        let start = Instant::now();
         for (path, in_the_end) in [(directory.path(), 0), (file.as_path(), 1)] {
             let mut manifests = Manifests::default();
             let mut count =

@@ -18,7 +18,9 @@ pub struct StaticPods {
 
 /// Sends the pods after each change of a source. Runs until the caller drops the future.
 pub async fn watch(options: &Options, merged: watch::Sender<StaticPods>) {
-    let (path, url, node) = (options.manifest_dir.clone(), options.manifest_url(), &options.node_name);
+    let path = options.manifest_dir.clone();
+    let url = options.manifest_url();
+    let node = &options.node_name;
     let (file_sender, mut from_files) = watch::channel(path.is_none().then(Vec::new));
     let (url_sender, mut from_url) = watch::channel(url.is_none().then(Vec::new));
     let files = async {

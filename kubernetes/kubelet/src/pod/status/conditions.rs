@@ -156,7 +156,8 @@ mod tests {
         let old = json!({"conditions": [{"type": "ContainersReady", "status": "False"}]});
         let pod: Pod = fixture(json!({"spec": spec, "status": old}));
         let regular = [fixture(json!({"name": "c", "ready": true}))];
-        let (observed, state) = (Observed::default(), WorkerState::default());
+        let observed = Observed::default();
+        let state = WorkerState::default();
         let new = generate(&pod, &PodPhase::Running, &[], &regular, &observed, &state, Time::now());
         assert!(new.iter().any(|one| one.type_ == PodConditionType::Ready && one.is_true()));
     }

@@ -132,7 +132,8 @@ fn without_container(
         let message = "Unable to get init container status. It has completed, because the pod is initialized".into();
         let completed = ContainerStateTerminated { reason: "Completed".into(), message, ..Default::default() };
         let state = ContainerState { terminated: Some(completed.into()), ..ContainerState::default() };
-        let (name, image) = (container.name.clone(), container.image.clone());
+        let name = container.name.clone();
+        let image = container.image.clone();
         return ContainerStatus { name, image, state, ready: true, started: Some(false), ..old };
     }
     let was_running = old.state.running.is_some();
@@ -167,7 +168,9 @@ fn is_ready(
 
 fn crash_loop(pod: &Pod, exited: &RuntimeContainer, backoff: &Backoff, now: Time) -> Option<ContainerState> {
     (Backoff::until(Some(backoff), exited.finished) > now).then(|| {
-        let (delay, name, pod) = (duration_text(backoff.delay), &exited.name, spec::full_name(pod));
+        let delay = duration_text(backoff.delay);
+        let name = &exited.name;
+        let pod = spec::full_name(pod);
         waiting(CRASH_LOOP_BACK_OFF, &format!("back-off {delay} restarting failed container={name} pod={pod}"))
     })
 }

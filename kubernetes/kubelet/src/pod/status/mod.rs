@@ -40,7 +40,8 @@ pub fn generate(pod: &Pod, observed: &Observed, state: &WorkerState, node_ips: &
         ..PodStatus::default()
     };
     if let Some(rejection) = state.termination.as_ref().filter(|termination| termination.rejected) {
-        let (reason, message) = (rejection.reason.as_str().into(), rejection.message.as_str().into());
+        let reason = rejection.reason.as_str().into();
+        let message = rejection.message.as_str().into();
         return PodStatus { phase: PodPhase::Failed, reason, message, ..base };
     }
     let count = pod.spec.containers.len() + pod.spec.init_containers.len() + pod.spec.ephemeral_containers.len();
@@ -66,7 +67,8 @@ pub fn generate(pod: &Pod, observed: &Observed, state: &WorkerState, node_ips: &
         Some(termination) => (PodPhase::Failed, (&termination.reason).into(), (&termination.message).into()),
         None => (phase::of_pod(pod, &init, &regular, is_replaced, terminated), old.reason.clone(), old.message.clone()),
     };
-    let (host_ips, pod_ips) = (ips(node_ips), pod_ips(pod, &phase, observed, node_ips));
+    let host_ips = ips(node_ips);
+    let pod_ips = pod_ips(pod, &phase, observed, node_ips);
     let mut conditions = conditions::generate(pod, &phase, &init, &regular, observed, state, now);
     // Controllers replace a pod as soon as its phase is terminal, and the two must not write to one volume together.
     // So the phase waits for the containers to stop, while the pod is already not ready. A termination may have

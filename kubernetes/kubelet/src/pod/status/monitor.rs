@@ -110,7 +110,8 @@ impl Monitor {
                 observed.containers.retain(|one| !starting.contains(&one.name) || existed(&one.id));
                 // Readiness gates depend on conditions that other components set.
                 let pod = Pod { status: desired.borrow_and_update().status.clone(), ..pod.clone() };
-                let (pod, now) = (self.with_status(pod), Time::now());
+                let pod = self.with_status(pod);
+                let now = Time::now();
                 let status = self.status(&pod, &observed, &mut state, now);
                 // A terminal phase cannot be taken back, so it waits for the step's result.
                 retry = !status.phase.is_terminal() && self.publish(&pod, &observed, status, now).is_some();

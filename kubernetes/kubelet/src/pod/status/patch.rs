@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn a_condition_that_was_added_since_the_last_read_is_kept() {
-        let (own, added) = (json!({"type": "PodScheduled", "status": "True"}), json!({"type": "A", "status": "True"}));
+        let own = json!({"type": "PodScheduled", "status": "True"});
+        let added = json!({"type": "A", "status": "True"});
         for generated in [json!({"phase": "Failed"}), json!({"conditions": [{"type": "Ready", "status": "True"}]})] {
             let patch = patch(&json!({"conditions": [own]}), &generated).unwrap();
             let conditions = apply(json!({"conditions": [own, added]}), patch).conditions;

@@ -15,7 +15,8 @@ pub fn of_pod(
     let restarts =
         |container: &Container, code: i32| spec::should_restart(pod, container, code) || is_replaced(&container.name);
     let initialized = regular.iter().any(|status| status.state.running.is_some() || exit_code(status).is_some());
-    let (mut pending, mut running) = (false, false);
+    let mut pending = false;
+    let mut running = false;
     for (container, status) in pod.spec.init_containers.iter().zip(init) {
         let sidecar = container.is_sidecar();
         // The runtime may report an OOM kill late, which must not fail a pod that already runs.
@@ -30,7 +31,8 @@ pub fn of_pod(
             None => pending |= !(sidecar && initialized),
         }
     }
-    let (mut exited, mut failed) = (false, false);
+    let mut exited = false;
+    let mut failed = false;
     for container in &pod.spec.containers {
         let Some(status) = regular.iter().find(|status| status.name == container.name) else { continue };
         match exit_code(status) {

@@ -51,11 +51,13 @@ mod tests {
             fixture(json!({"spec": {"initContainers": [{"name": "a"}, {"name": "b"}], "containers": [{"name": "c"}]}}));
         let reason = |status: &ContainerStatus| status.state.terminated.as_ref().unwrap().reason.clone();
 
-        let (mut init, mut regular) = ([done.clone(), waiting.clone()], [waiting.clone()]);
+        let mut init = [done.clone(), waiting.clone()];
+        let mut regular = [waiting.clone()];
         fail_missing_containers(&pod, &mut init, &mut regular);
         assert_eq!((&init[0], &init[1], &regular[0]), (&done, &waiting, &waiting));
 
-        let (mut init, mut regular) = ([done.clone(), done.clone()], [waiting.clone()]);
+        let mut init = [done.clone(), done.clone()];
+        let mut regular = [waiting.clone()];
         fail_missing_containers(&pod, &mut init, &mut regular);
         assert_eq!(reason(&regular[0]), "ContainerStatusUnknown");
 

@@ -200,9 +200,11 @@ mod tests {
     /// A task that has one status to write, against a server that gives these responses in order.
     fn task(responses: Vec<(u16, Value)>) -> (Task, StatusWriter, Requests) {
         let requests = Requests::default();
-        let (seen, responses) = (requests.clone(), Arc::new(responses));
+        let seen = requests.clone();
+        let responses = Arc::new(responses);
         let client = Client::over(Service::new(tower::service_fn(move |request: Request<Body>| {
-            let (seen, responses) = (seen.clone(), responses.clone());
+            let seen = seen.clone();
+            let responses = responses.clone();
             async move {
                 let (head, sent) = request.into_parts();
                 let sent = serde_json::from_slice(&sent.collect().await?.to_bytes()).unwrap_or_default();

@@ -145,7 +145,8 @@ fn rows() -> impl Iterator<Item = (&'static str, &'static str, Support)> {
 
 #[test]
 fn every_field_of_a_pod_spec_is_listed() {
-    let (mut open, mut found) = (vec![schema::builtin("core/v1.PodSpec").unwrap()], BTreeSet::new());
+    let mut open = vec![schema::builtin("core/v1.PodSpec").unwrap()];
+    let mut found = BTreeSet::new();
     while let Some(kind) = open.pop() {
         for field in &kind.fields {
             let row = |kind: &str| rows().find(|row| row.0 == kind && row.1 == field.name);

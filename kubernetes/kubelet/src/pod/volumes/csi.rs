@@ -42,8 +42,10 @@ pub struct CsiMount {
 impl CsiMount {
     pub fn start(host: &Arc<Host>, pod: &Pod, volume: Volume, first_use: bool) -> Self {
         let lease = host.csi.lease(&volume);
-        let ((sender, mounted), volume) = (watch::channel(None), watch::Sender::new(volume));
-        let (stop, measurement) = (CancellationToken::new(), Arc::<Mutex<Measurement>>::default());
+        let (sender, mounted) = watch::channel(None);
+        let volume = watch::Sender::new(volume);
+        let stop = CancellationToken::new();
+        let measurement = Arc::<Mutex<Measurement>>::default();
         let task = Task {
             host: host.clone(),
             pod: pod.clone(),
@@ -110,7 +112,8 @@ impl Task {
         // A volume that was expanded while it was not in use has its new size before the containers start.
         self.expand().await;
         self.mounted.send_replace(Some(mounted));
-        let (mut published, mut measured) = (Instant::now(), None::<Instant>);
+        let mut published = Instant::now();
+        let mut measured = None::<Instant>;
         loop {
             if measured.is_none_or(|at| at.elapsed() >= self.host.options.volume_stats_interval) {
                 measured = Some(Instant::now());
@@ -144,7 +147,8 @@ impl Task {
                 Ok(mounted) => return Some(mounted),
                 // The scheduler has relied on an outdated limit. The pod's controller creates another pod.
                 Err(error @ Error::AttachLimit(_)) if self.first_use => {
-                    let (reason, message) = ("VolumeAttachmentLimitExceeded", error.to_string());
+                    let reason = "VolumeAttachmentLimitExceeded";
+                    let message = error.to_string();
                     self.host.events.record(&self.pod, Kind::Warning, reason, &message);
                     let termination = Termination { reason: reason.into(), message, ..Termination::default() };
                     let _ = self.host.terminations.send((self.pod.uid().to_owned(), termination)).await;
@@ -158,7 +162,9 @@ impl Task {
     }
 
     async fn publish(&mut self, set_group: bool) -> Option<Result<Mounted, Error>> {
-        let (volume, host, pod) = (self.volume(), &self.host, &self.pod);
+        let volume = self.volume();
+        let host = &self.host;
+        let pod = &self.pod;
         let prepare = async {
             let mut prepared = host.csi.prepare(&mut self.lease, pod, &volume).await?;
             if !prepared.spec.token_requests.is_empty() {

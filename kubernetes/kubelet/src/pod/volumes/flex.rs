@@ -35,7 +35,8 @@ pub async fn set_up(
     let mount = move || {
         let (sources, tokens, context) = Default::default();
         let content = &Content { sources: &sources, tokens: &tokens, context: &context, user: None, has_group: false };
-        let (options, persistent) = (&host.options, persistent.as_ref());
+        let options = &host.options;
+        let persistent = persistent.as_ref();
         let request = Request { options, pod: &pod, volume: &volume, persistent, content, first_use };
         Ok(flex::mount(&request, &source, std::mem::replace(&mut secret, Ok(None)))?)
     };

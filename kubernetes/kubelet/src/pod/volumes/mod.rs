@@ -174,14 +174,17 @@ impl PodVolumes {
     /// Sets up or updates all volumes. One that fails or hangs does not stop the others.
     pub async fn mount(&mut self, host: &Arc<Host>, pod: &Pod) -> Result<(), Vec<MountError>> {
         self.objects = hold_objects(host, pod).iter().map(|entry| (entry.clone(), entry.version())).collect();
-        let (own, pod) = (host.clone(), &Arc::new(pod.clone()));
+        let own = host.clone();
+        let pod = &Arc::new(pod.clone());
         let uid = pod.metadata.uid.clone();
         let prepare = move || {
             directories::create(&pod_directory(&own.options, &uid), directories::PRIVATE)?;
             Ok(directories::has_started(&own.options, &uid))
         };
         let started = for_pod(pod.uid(), "", prepare).await.map_err(|error| vec![MountError::PodDirectory(error)])?;
-        let (mut errors, mut started_tasks, mut running) = (Vec::new(), Vec::new(), Vec::new());
+        let mut errors = Vec::new();
+        let mut started_tasks = Vec::new();
+        let mut running = Vec::new();
         for volume in wanted(pod) {
             let is_mounted = self.mounted.contains_key(volume.name.as_str());
             let began = std::time::Instant::now();
@@ -239,7 +242,9 @@ impl PodVolumes {
 
     /// Uses the files that an earlier process has written. Returns whether there are any.
     async fn keep_files(&mut self, host: &Arc<Host>, pod: &Pod, volume: &Volume) -> bool {
-        let (own, uid, name) = (host.clone(), pod.metadata.uid.clone(), volume.name.clone());
+        let own = host.clone();
+        let uid = pod.metadata.uid.clone();
+        let name = volume.name.clone();
         let find = move || io::Result::Ok(files::existing(&own.options, &uid, &name));
         let Ok(Some(mounted)) = for_pod(pod.uid(), &volume.name, find).await else { return false };
         self.insert(host, pod, volume, mounted);
@@ -260,7 +265,8 @@ impl PodVolumes {
             _ => None,
         };
         if let Some((meter, measurement)) = meter {
-            let (name, claim) = (volume.name.clone(), claim::name(pod, volume).map(Str::from));
+            let name = volume.name.clone();
+            let claim = claim::name(pod, volume).map(Str::from);
             let metered = MeteredVolume { pod: pod.metadata.uid.clone(), name, claim, meter, measurement };
             self.metered.entry(volume.name.clone()).or_insert_with(|| host.metered_volumes.add(metered));
         }
@@ -279,7 +285,8 @@ impl PodVolumes {
 
     /// Unmounts all volumes, and releases the cached objects and the exclusive volumes.
     pub async fn unmount(&mut self, host: &Host, pod: &Pod) -> Result<(), UnmountError> {
-        let (began, had_volumes) = (std::time::Instant::now(), !self.mounted.is_empty());
+        let began = std::time::Instant::now();
+        let had_volumes = !self.mounted.is_empty();
         let tear_down = self.tear_down(host, pod.uid());
         let result =
             manager::report_if_slow(&host.events, pod, "FailedUnmount", "UnmountVolume.TearDown", tear_down).await;
@@ -363,7 +370,9 @@ impl PodVolumes {
                 .ok_or(SetUpError::NameConflict(name));
         }
         let is_mounted = self.mounted.contains_key(volume.name.as_str());
-        let (host, pod, volume) = (host.clone(), pod.clone(), volume.clone());
+        let host = host.clone();
+        let pod = pod.clone();
+        let volume = volume.clone();
         if let Some(flex) = volume::flex::Source::of(&pod, &volume, persistent.as_ref()) {
             // The mount table cannot tell that a driver which only writes files has done so.
             let operation = flex::set_up(host, pod, volume, flex, persistent, first_use);
@@ -416,7 +425,8 @@ impl PodVolumes {
                     user: common_user(&pod),
                     has_group: spec::fs_group(&pod).is_some(),
                 };
-                let (options, persistent) = (&host.options, persistent.as_ref());
+                let options = &host.options;
+                let persistent = persistent.as_ref();
                 volume::set_up(&volume::Request { options, pod: &pod, volume: &volume, persistent, content, first_use })
             };
             Ok(for_pod(&uid, &directory, mount).await?)
@@ -438,7 +448,8 @@ impl PodVolumes {
             return Ok(known.clone());
         }
         let claim = host.client.api::<PersistentVolumeClaim>().get(pod.namespace(), name).await?;
-        let (full_name, bound_name) = (format!("{}/{name}", pod.namespace()), &claim.spec.volume_name);
+        let full_name = format!("{}/{name}", pod.namespace());
+        let bound_name = &claim.spec.volume_name;
         if bound_name.is_empty() || claim.status.phase != PersistentVolumeClaimPhase::Bound {
             return Err(SetUpError::ClaimNotBound(full_name));
         }

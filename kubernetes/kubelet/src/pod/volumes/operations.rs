@@ -108,8 +108,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_operation_that_hangs_is_awaited_once_and_not_started_again() {
-        let (mut operations, start) = (Operations::default(), Instant::now());
-        let (hung, quick) = (Str::from("hung"), Str::from("quick"));
+        let mut operations = Operations::default();
+        let start = Instant::now();
+        let hung = Str::from("hung");
+        let quick = Str::from("quick");
         operations.start(&hung, pending());
         for _ in 0..2 {
             operations.start(&hung, ready(Ok(Mounted::default())));

@@ -28,7 +28,8 @@ pub async fn check(host: &Host, pod: &Pod, volume: &Persistent, found: &mut Opti
     if volume.spec.access_modes.iter().any(|mode| matches!(mode, ReadWriteMany | ReadOnlyMany)) {
         return Ok(());
     }
-    let (options, name) = (host.options.clone(), volume.name.clone());
+    let options = host.options.clone();
+    let name = volume.name.clone();
     let list = move || io::Result::Ok(in_use::users(&options, &name));
     let users = blocking::on_path(&host.options.root_dir, list).await?;
     // The informer lacks an orphan before the pod manager has found it, or has handled its deletion.

@@ -17,12 +17,17 @@ use crate::{
 };
 
 pub async fn set_up(host: Arc<Host>, pod: Arc<Pod>, volume: Volume, first_use: bool) -> Outcome {
-    let (own_host, own_pod, own) = (host.clone(), pod.clone(), volume.clone());
-    let (uid, name) = (pod.uid().to_owned(), volume.name.clone());
+    let own_host = host.clone();
+    let own_pod = pod.clone();
+    let own = volume.clone();
+    let uid = pod.uid().to_owned();
+    let name = volume.name.clone();
     if for_pod(&uid, &name, move || own.add_user(&own_host.options, own_pod.uid())).await? {
         host.disks.in_use_changed.notify_one();
     }
-    let (own_host, own_pod, own) = (host.clone(), pod.clone(), volume.clone());
+    let own_host = host.clone();
+    let own_pod = pod.clone();
+    let own = volume.clone();
     if let Some(mounted) = for_pod(&uid, &name, move || own.find(&own_host.options, own_pod.uid(), first_use)).await? {
         return Ok(mounted);
     }

@@ -120,7 +120,8 @@ mod tests {
                 format!(r#"{{"metadata": {{"name": "c", "resourceVersion": "1"}}, "data": {{"a": "{value}"}}}}"#);
             Ok::<_, BoxError>(Response::new(body(object)))
         });
-        let (cache, namespace) = (&ObjectCache::new(Client::over(Service::new(server))), "sources");
+        let cache = &ObjectCache::new(Client::over(Service::new(server)));
+        let namespace = "sources";
         let named = |config_maps| References { config_maps, secrets: Vec::new() };
 
         // Other objects take all watches.

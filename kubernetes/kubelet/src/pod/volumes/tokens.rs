@@ -47,7 +47,8 @@ impl Tokens {
         pod: &Pod,
         volume: &Volume,
     ) -> Result<HashMap<usize, String>, Error> {
-        let (mut texts, mut failure) = (HashMap::new(), None);
+        let mut texts = HashMap::new();
+        let mut failure = None;
         for (index, source) in volume.projected.iter().flat_map(|projected| &projected.sources).enumerate() {
             let Some(projection) = &source.service_account_token else { continue };
             match self.get_or_renew(client, pod, (volume.name.clone(), index), projection).await {
@@ -68,7 +69,8 @@ impl Tokens {
     ) -> Result<String, Error> {
         let mut tokens = Map::new();
         for storage::TokenRequest { audience, expiration_seconds, .. } in requests {
-            let (key, expiration_seconds) = ((audience.clone(), 0), *expiration_seconds);
+            let key = (audience.clone(), 0);
+            let expiration_seconds = *expiration_seconds;
             let projection =
                 ServiceAccountTokenProjection { audience: audience.clone(), expiration_seconds, ..Default::default() };
             let token = self.get_or_renew(client, pod, key.clone(), &projection).await?;
@@ -94,7 +96,8 @@ impl Tokens {
             match renewed.unwrap_or_else(|late| Err(Error::Transport(late.into()))) {
                 Ok(renewed) => *token = renewed,
                 Err(error) => {
-                    let (now, left) = (Time::now(), token.expires.since(Time::now()));
+                    let now = Time::now();
+                    let left = token.expires.since(Time::now());
                     token.requested = now;
                     if left.is_zero() {
                         token.renew = now + RETRY.1;
@@ -188,12 +191,14 @@ mod tests {
     async fn a_token_is_renewed_when_the_clock_is_set_back() {
         let pod = fixture(json!({"metadata": {"namespace": "n", "name": "p"}}));
         let volume = fixture(json!({"name": "v", "projected": {"sources": [{"serviceAccountToken": {}}]}}));
-        let (up, down) = (server(Some("2200-01-01T00:00:00Z")), server(None));
+        let up = server(Some("2200-01-01T00:00:00Z"));
+        let down = server(None);
         for (seconds, server, expected, due_within) in
             [(10, &up, "old", 3600), (300, &up, "jwt", 3600), (18_000, &up, "jwt", 3600), (18_000, &down, "old", 30)]
         {
             let requested = Time::now() + Duration::from_secs(seconds);
-            let (renew, expires) = (requested + Duration::from_secs(2880), requested + Duration::from_secs(3600));
+            let renew = requested + Duration::from_secs(2880);
+            let expires = requested + Duration::from_secs(3600);
             let old = Token { text: "old".into(), requested, renew, expires };
             let mut tokens = Tokens(HashMap::from([(("v".into(), 0), old)]));
             assert_eq!(tokens.of_volume(server, &pod, &volume).await.unwrap()[&0], expected, "{seconds}");

@@ -42,7 +42,8 @@ fn open_blocking(root: &Path, path: &str) -> io::Result<Entry> {
 }
 
 async fn open(root: &Path, path: &str) -> io::Result<Entry> {
-    let (root, path) = (root.to_owned(), path.to_owned());
+    let root = root.to_owned();
+    let path = path.to_owned();
     tokio::task::spawn_blocking(move || open_blocking(&root, &path)).await?
 }
 
@@ -102,7 +103,8 @@ mod tests {
     #[tokio::test]
     async fn only_files_below_the_directory_are_served() {
         let temporary = tempfile::tempdir().unwrap();
-        let (root, outside) = (temporary.path().join("log"), temporary.path().join("outside"));
+        let root = temporary.path().join("log");
+        let outside = temporary.path().join("outside");
         fs::create_dir_all(root.join("app")).unwrap();
         fs::write(&outside, "secret").unwrap();
         fs::write(root.join("app/app.log"), "line\n").unwrap();

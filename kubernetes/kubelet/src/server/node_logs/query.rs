@@ -30,7 +30,8 @@ pub struct Filters {
 impl Query {
     /// As upstream, a value that cannot be parsed gets 400, and an invalid query 406.
     pub fn read(text: &str) -> Result<Self, HttpError> {
-        let (mut names, mut filters) = (Vec::new(), Filters::default());
+        let mut names = Vec::new();
+        let mut filters = Filters::default();
         for (key, value) in form_urlencoded::parse(text.as_bytes()) {
             let bad = |why: &str| HttpError::bad_request(format!("{key}: Invalid value: {value:?}: {why}\n"));
             let time = || Some(Time::parse(&value)).filter(|time| time.0 > 0).ok_or_else(|| bad("invalid time format"));

@@ -58,7 +58,8 @@ impl Csi {
 
     /// Waits until the volume is attached, if its driver attaches volumes. Returns the publish context.
     pub(super) async fn wait_for_attachment(&self, lease: &mut Lease, id: &VolumeId) -> Result<Strings, Error> {
-        let (deadline, mut period) = (Instant::now() + TIMEOUT, POLL.0);
+        let deadline = Instant::now() + TIMEOUT;
+        let mut period = POLL.0;
         loop {
             // The CSIDriver may be created after the pod.
             let spec = self.driver_spec(&id.driver).await;
@@ -105,7 +106,8 @@ impl Csi {
     /// Waits until the Node's status has dropped a volume whose driver turns out not to attach. If the volume were
     /// staged before that, it would count as in use and keep its VolumeAttachment.
     async fn withdraw(&self, id: &VolumeId) {
-        let (name, deadline) = (id.unique_name(), Instant::now() + TIMEOUT);
+        let name = id.unique_name();
+        let deadline = Instant::now() + TIMEOUT;
         let is_listed = |status: &NodeStatus| {
             status.volumes_in_use.contains(&name) || status.volumes_attached.iter().any(|volume| volume.name == name)
         };

@@ -72,7 +72,8 @@ impl Driver {
             let found = reported.iter().find(|usage| usage.unit() == unit);
             found.map_or([0; 3], |usage| [usage.total, usage.available, usage.used].map(|number| number.max(0)))
         };
-        let ([capacity, available, used], [inodes, inodes_free, inodes_used]) = (of(Unit::Bytes), of(Unit::Inodes));
+        let [capacity, available, used] = of(Unit::Bytes);
+        let [inodes, inodes_free, inodes_used] = of(Unit::Inodes);
         Ok((!reported.is_empty()).then_some(Usage { capacity, available, used, inodes, inodes_free, inodes_used }))
     }
 

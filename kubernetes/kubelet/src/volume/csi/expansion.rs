@@ -18,7 +18,9 @@ impl Csi {
         if !driver.can(Capability::ExpandVolume) {
             return Ok(());
         }
-        let (client, events, read_only) = (&self.client, &self.events, volume.read_only);
+        let client = &self.client;
+        let events = &self.events;
+        let read_only = volume.read_only;
         let claim = MountedClaim { client, events, pod, name, volume: volume.name(), read_only, has_resizer: true };
         let Some(attempt) = state.begin(&claim).await? else { return Ok(()) };
         let expanded = self.call_expand(lease, pod, volume, &driver, attempt.size).await;

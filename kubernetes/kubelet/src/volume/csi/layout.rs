@@ -174,7 +174,8 @@ pub fn staged(root: &Path) -> io::Result<Vec<Location>> {
 
 /// The volumes that may be published for a pod.
 pub fn published(root: &Path, uid: &str) -> io::Result<Vec<Location>> {
-    let (pod, mut found) = (root.join("pods").join(uid), Vec::new());
+    let pod = root.join("pods").join(uid);
+    let mut found = Vec::new();
     for name in names(&pod.join(POD_VOLUMES))? {
         let id = read_record(&pod.join(POD_VOLUMES).join(&name))?;
         let location = Location { root: root.into(), id, name, block: false };

@@ -54,7 +54,8 @@ impl Csi {
         loop {
             let _ = self.sockets.subscribe().wait_for(|sockets| !sockets.is_empty()).await;
             tokio::time::sleep(REFRESH_CHECK).await;
-            let (names, mut due) = (self.driver_names(), Vec::new());
+            let names = self.driver_names();
+            let mut due = Vec::new();
             last.retain(|name, _| names.contains(name));
             for name in names {
                 let Some(period) = self.driver_spec(&name).await.node_allocatable_update_period_seconds else {
@@ -109,7 +110,8 @@ impl Csi {
             self.client.api::<Node>().patch("", &self.node_name, &patch).await?;
         }
 
-        let (mut csi_node, wanted) = (self.csi_node(&node).await?, info.map(|info| entry(name, info)));
+        let mut csi_node = self.csi_node(&node).await?;
+        let wanted = info.map(|info| entry(name, info));
         let present = csi_node.spec.drivers.iter().find(|driver| driver.name == name).cloned();
         if present == wanted {
             return Ok(());

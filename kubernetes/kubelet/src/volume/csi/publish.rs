@@ -57,7 +57,8 @@ impl Csi {
 
     /// Waits for the attachment and reads the secrets. It changes nothing on the node, so it may be cancelled.
     pub async fn prepare(&self, lease: &mut Lease, pod: &Pod, volume: &Volume) -> Result<Prepared, Error> {
-        let (id, inline) = (&volume.location.id, volume.is_inline());
+        let id = &volume.location.id;
+        let inline = volume.is_inline();
         let driver = self.driver(&id.driver).await?;
         let publish_context = if inline { Strings::new() } else { self.wait_for_attachment(lease, id).await? };
         let spec = self.driver_spec(&id.driver).await;
@@ -103,7 +104,9 @@ impl Csi {
         set_group: bool,
     ) -> Result<Mounted, Error> {
         let Prepared { spec, driver, publish_context, stage_secrets, publish_secrets, attributes } = prepared;
-        let (location, uid, inline) = (&volume.location, pod.uid(), volume.is_inline());
+        let location = &volume.location;
+        let uid = pod.uid();
+        let inline = volume.is_inline();
         let fs_group = ownership::FsGroup::of(pod);
         let capability = Some(volume.capability(&driver, fs_group.map(|fs_group| fs_group.id)));
         let staging = (!inline && driver.can(Capability::StageUnstageVolume)).then(|| location.staging_path());
@@ -125,7 +128,9 @@ impl Csi {
             staged.clone_from(&staging);
         }
 
-        let (own, own_uid, node) = (location.clone(), uid.to_owned(), self.node_name.clone());
+        let own = location.clone();
+        let own_uid = uid.to_owned();
+        let node = self.node_name.clone();
         let is_new = for_pod(uid, volume.name(), move || own.record_publication(&own_uid, &node, inline)).await?;
         let path = location.target_path(uid);
         let request = api::NodePublishVolumeRequest {
@@ -160,7 +165,8 @@ impl Csi {
             let applied = report_if_slow(&self.events, pod, "VolumePermissionChangeInProgress", &what, apply).await;
             applied.map_err(Error::Ownership)?;
         }
-        let (uid, read_only) = (uid.to_owned(), volume.read_only);
+        let uid = uid.to_owned();
+        let read_only = volume.read_only;
         Ok(self.records(location, move |own| mounted(own, &uid, read_only)).await?)
     }
 
@@ -180,7 +186,8 @@ impl Csi {
 
     /// The volume, if it is still mounted from before the kubelet's start.
     pub async fn find_published(&self, volume: &Volume, uid: &str) -> Option<Mounted> {
-        let (uid, read_only) = (uid.to_owned(), volume.read_only);
+        let uid = uid.to_owned();
+        let read_only = volume.read_only;
         let find = move |own: &Location| {
             let is_recorded = layout::published(&own.root, &uid)?.contains(own);
             (is_recorded && mounter::is_mounted(&own.target_path(&uid))?)

@@ -39,7 +39,8 @@ impl Csi {
     }
 
     async fn unpublish(&self, location: &Location, uid: &str) -> Result<(), Error> {
-        let (id, path) = (&location.id, location.target_path(uid));
+        let id = &location.id;
+        let path = location.target_path(uid);
         let lock = self.locks.hold(id);
         let _locked = lock.lock().await;
         if location.block {
@@ -62,7 +63,8 @@ impl Csi {
 
     /// Unstages each volume when its last user is gone. Pods do not wait for that.
     pub(super) async fn unstage_unused(&self) {
-        let (mut paths, mut tasks) = (HashSet::new(), FuturesUnordered::new());
+        let mut paths = HashSet::new();
+        let mut tasks = FuturesUnordered::new();
         loop {
             let unused =
                 self.unused().await.inspect_err(|error| warn!(%error, "cannot read which CSI volumes are staged"));
@@ -116,7 +118,8 @@ impl Csi {
     }
 
     async fn unstage(&self, location: &Location) -> Result<(), Error> {
-        let (id, path) = (&location.id, location.staging_path());
+        let id = &location.id;
+        let path = location.staging_path();
         let lock = self.locks.hold(id);
         let mut staged = lock.lock().await;
         if self.leased.contains(id) || may_contain(&self.scan(layout::all_published).await?, id) {

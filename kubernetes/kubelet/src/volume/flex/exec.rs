@@ -20,7 +20,8 @@ pub fn run(mut command: Command, timeout: Duration) -> io::Result<(ExitStatus, V
     let mut child = command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).process_group(0).spawn()?;
     // The command holds the pipe's write end, which would keep the output from ending.
     drop(command);
-    let (group, (sender, result)) = (child.id().cast_signed(), mpsc::channel());
+    let group = child.id().cast_signed();
+    let (sender, result) = mpsc::channel();
     // A process that waits for a dead file server may outlast SIGKILL, so the caller does not wait for this thread.
     thread::Builder::new().name("flexvolume".into()).spawn(move || {
         let mut output = Vec::new();

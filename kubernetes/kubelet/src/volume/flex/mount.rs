@@ -31,7 +31,8 @@ pub fn mount(request: &Request, source: &Source, secret: FetchedSecret) -> Resul
 }
 
 fn set_up(request: &Request, source: &Source, secret: FetchedSecret) -> Result<Mounted, Cause> {
-    let (path, read_only) = (directory(request, source)?, source.read_only);
+    let path = directory(request, source)?;
+    let read_only = source.read_only;
     let find_driver = || Driver::find(request.options, &source.driver);
     let is_new = !mounter::is_mounted(&path)?;
     if !is_new && !request.first_use {
@@ -69,7 +70,8 @@ fn set_up(request: &Request, source: &Source, secret: FetchedSecret) -> Result<M
 }
 
 fn directory(request: &Request, source: &Source) -> Result<PathBuf, Cause> {
-    let (volumes, name) = (pod_directory(request.options, request.pod.uid()).join("volumes"), request.name());
+    let volumes = pod_directory(request.options, request.pod.uid()).join("volumes");
+    let name = request.name();
     if Path::new(name).file_name().is_none_or(|last| last != name) {
         return Err(volume::Error::InvalidName(name.to_owned()).into());
     }

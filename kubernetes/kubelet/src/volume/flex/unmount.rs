@@ -24,7 +24,8 @@ struct Directory {
 }
 
 fn list(options: &Options, uid: &str) -> io::Result<Vec<Directory>> {
-    let (volumes, mut found) = (pod_directory(options, uid).join("volumes"), Vec::new());
+    let volumes = pod_directory(options, uid).join("volumes");
+    let mut found = Vec::new();
     for plugin in directories::names(&volumes)?.iter().filter(|plugin| is_driver_directory(plugin)) {
         let parent = volumes.join(plugin);
         let directory = |name: String| Directory { driver: plugin.replace('~', "/"), path: parent.join(&name), name };
@@ -35,7 +36,8 @@ fn list(options: &Options, uid: &str) -> io::Result<Vec<Directory>> {
 
 /// Unmounts all volumes of a pod. Returns the errors with the names of their volumes.
 pub async fn unmount_all(options: &Options, uid: &str) -> io::Result<Vec<(String, Error)>> {
-    let (options, own_uid) = (options.clone(), uid.to_owned());
+    let options = options.clone();
+    let own_uid = uid.to_owned();
     for_pod(uid, TEARDOWN, move || {
         let lock = lock_of_pod(&own_uid);
         let _held = lock.lock();

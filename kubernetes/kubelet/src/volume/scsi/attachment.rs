@@ -37,7 +37,9 @@ impl Disks {
 
     /// The volume's record must have been written.
     pub async fn wait_for_attachment(&self, client: &Client, node: &str, volume: &Volume) -> Result<(), Error> {
-        let (name, deadline, mut period) = (Str::from(volume.disk.name.as_str()), Instant::now() + TIMEOUT, POLL.0);
+        let name = Str::from(volume.disk.name.as_str());
+        let deadline = Instant::now() + TIMEOUT;
+        let mut period = POLL.0;
         loop {
             // The Node may still list the disk from an earlier use while a status without it is on its way.
             let is_reported = self.reported.lock().contains(&name);

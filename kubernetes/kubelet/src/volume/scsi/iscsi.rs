@@ -158,7 +158,8 @@ impl Lun {
 
     /// Another initiator may see another disk under the same LUN, so its sessions do not count.
     fn sessions(&self) -> io::Result<Vec<Session>> {
-        let (interface, mut sessions) = (self.own_interface(), sessions_of(&self.target)?);
+        let interface = self.own_interface();
+        let mut sessions = sessions_of(&self.target)?;
         let position = |session: &Session| self.addresses().position(|portal| session.portal == Some(portal));
         let is_same_initiator = |session: &Session| match &self.initiator {
             _ if session.interface == interface => true,
@@ -173,7 +174,8 @@ impl Lun {
 
 fn sessions_of(target: &str) -> io::Result<Vec<Session>> {
     let session = |name: String| {
-        let (id, directory) = (name.strip_prefix("session")?.to_owned(), Path::new(SESSIONS).join(&name));
+        let id = name.strip_prefix("session")?.to_owned();
+        let directory = Path::new(SESSIONS).join(&name);
         let connection = PathBuf::from(format!("/sys/class/iscsi_connection/connection{id}:0"));
         let address = attribute(&connection, "persistent_address").parse().ok();
         let portal = address.zip(attribute(&connection, "persistent_port").parse().ok());
@@ -187,7 +189,8 @@ fn sessions_of(target: &str) -> io::Result<Vec<Session>> {
 impl Session {
     /// The block devices of one LUN or of all, from `device/target2:0:0/2:0:0:LUN/block`.
     fn disks(&self, number: Option<i32>) -> io::Result<Vec<String>> {
-        let (device, mut disks) = (self.directory.join("device"), Vec::new());
+        let device = self.directory.join("device");
+        let mut disks = Vec::new();
         for target in names(&device)?.into_iter().filter(|name| name.starts_with("target")) {
             for unit in names(&device.join(&target))? {
                 let found = unit.rsplit_once(':').and_then(|(_, found)| found.parse::<i32>().ok());

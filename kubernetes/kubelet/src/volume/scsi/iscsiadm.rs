@@ -91,7 +91,8 @@ pub fn copy_interface(original: &str, copy: &str, initiator: Option<&str>) -> Re
         let pairs = pairs.filter(|(key, value)| *key != "iface.iscsi_ifacename" && *value != "<empty>");
         Ok(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect())
     };
-    let (mut settings, record) = (show(original)?, ["-m", "iface", "-I", copy]);
+    let mut settings = show(original)?;
+    let record = ["-m", "iface", "-I", copy];
     run("creation of the iface", &record, &["-o", "new"], &[EXISTS])?;
     let present = show(copy)?;
     settings.retain(|setting| !present.contains(setting));

@@ -93,7 +93,8 @@ impl Disk {
 
     /// Records that the pod uses the disk. Returns false if that was known.
     pub fn add_user(&self, root: &Path, uid: &str) -> io::Result<bool> {
-        let (marker, record) = (self.marker(root, uid), self.record(root));
+        let marker = self.marker(root, uid);
+        let record = self.record(root);
         // A running pod does not wait for the lock, which another pod's login may hold for minutes.
         if marker.exists() && record.exists() {
             return Ok(false);
@@ -125,7 +126,8 @@ impl Disk {
 }
 
 pub fn all(root: &Path) -> io::Result<Vec<Disk>> {
-    let (directory, mut disks) = (root.join(RECORDS), Vec::new());
+    let directory = root.join(RECORDS);
+    let mut disks = Vec::new();
     for path in names(&directory)?.iter().filter(|name| name.ends_with(".json")).map(|name| directory.join(name)) {
         disks.extend(read(&path)?);
     }
@@ -142,7 +144,8 @@ fn read(record: &Path) -> io::Result<Option<Disk>> {
 
 /// The disks that pods use, and those that none uses.
 pub fn used_and_unused(root: &Path) -> io::Result<(Vec<Disk>, Vec<Disk>)> {
-    let (mut used, mut unused) = (Vec::new(), Vec::new());
+    let mut used = Vec::new();
+    let mut unused = Vec::new();
     for disk in all(root)? {
         if disk.users(root)?.is_empty() { unused.push(disk) } else { used.push(disk) }
     }

@@ -20,7 +20,8 @@ const RESCAN: Duration = Duration::from_secs(10);
 impl Disks {
     /// Runs until the caller drops the future. Failures are events of the `node`.
     pub async fn release_unused(&self, events: &EventRecorder, node: ObjectReference) {
-        let (mut ids, mut tasks) = (HashSet::new(), FuturesUnordered::new());
+        let mut ids = HashSet::new();
+        let mut tasks = FuturesUnordered::new();
         loop {
             let root = self.root.clone();
             let disks = on_path(&self.root, move || records::used_and_unused(&root))
@@ -44,7 +45,8 @@ impl Disks {
     async fn release_with_retries(&self, disk: Disk, events: &EventRecorder, node: &ObjectReference) -> String {
         let mut backoff = INITIAL_BACKOFF;
         loop {
-            let (root, own) = (self.root.clone(), disk.clone());
+            let root = self.root.clone();
+            let own = disk.clone();
             let Err(error) = on_path(&disk.record(&self.root), move || release(&root, &own)).await else { break };
             let message = format!("UnmountDevice failed for volume {:?} : {error}", disk.name);
             warn!("{message}");

@@ -131,7 +131,8 @@ impl Volume {
 
     /// Whether the link leads to the disk. If not, it is removed: after a reboot its device may be another disk.
     fn keep_link(&self, root: &Path, link: &Path) -> io::Result<bool> {
-        let (paths, linked) = (self.disk.with_addresses(root)?.paths()?, fs::canonicalize(link).ok());
+        let paths = self.disk.with_addresses(root)?.paths()?;
+        let linked = fs::canonicalize(link).ok();
         let devices = device::multipath(&paths).map_or(paths, |map| vec![map]);
         let is_current = devices.iter().any(|name| Some(device::node(name)) == linked);
         if !is_current {

@@ -109,7 +109,8 @@ fn iscsi_lun<'a>(
     interface: &str,
     initiator: Option<&str>,
 ) -> Result<iscsi::Lun, Error> {
-    let (mut addresses, mut hosts) = (Vec::new(), BTreeMap::new());
+    let mut addresses = Vec::new();
+    let mut hosts = BTreeMap::new();
     for portal in portals {
         match parse_portal(portal) {
             Some(address) if addresses.contains(&address) => {}

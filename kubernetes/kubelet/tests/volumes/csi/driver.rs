@@ -113,7 +113,8 @@ fn unmount(path: &str) -> String {
 #[tonic::async_trait]
 impl registration_server::Registration for Driver {
     async fn get_info(&self, _: Request<InfoRequest>) -> Reply<PluginInfo> {
-        let (name, supported_versions) = (self.name.into(), vec!["1.0.0".into()]);
+        let name = self.name.into();
+        let supported_versions = vec!["1.0.0".into()];
         Ok(Response::new(PluginInfo { r#type: "CSIPlugin".into(), name, endpoint: String::new(), supported_versions }))
     }
 
@@ -160,7 +161,8 @@ impl node_server::Node for Driver {
         request: Request<NodePublishVolumeRequest>,
     ) -> Reply<NodePublishVolumeResponse> {
         let request = request.into_inner();
-        let (source, target) = (format!("/run/data/csi/{}", request.volume_id), &request.target_path);
+        let source = format!("/run/data/csi/{}", request.volume_id);
+        let target = &request.target_path;
         // Nothing opens the device, so it need not exist.
         let device = format!("[ -e {target} ] || mknod {target} b 240 7");
         let script = if is_block(&request.volume_capability) { device } else { bind(&source, target) };

@@ -26,7 +26,8 @@ pub struct Listing {
 
 impl Listing {
     pub fn new(backend: Iptables, listing: &str, openings: Option<&Openings>) -> Self {
-        let (mut chains, mut closed) = (HashMap::<String, Vec<String>>::new(), BTreeSet::new());
+        let mut chains = HashMap::<String, Vec<String>>::new();
+        let mut closed = BTreeSet::new();
         for line in listing.lines() {
             match line.splitn(3, ' ').collect::<Vec<_>>()[..] {
                 ["-P", chain, "DROP"] => drop(closed.insert(chain.to_owned())),
@@ -51,7 +52,8 @@ impl Listing {
     fn evaluate(&self, chain: &str, rule: &str, packet: &Packet) -> Option<(Match, Verdict)> {
         let words = words(rule);
         let mut words = words.iter().map(String::as_str).peekable();
-        let (mut matches, mut module) = (Match::Yes, "");
+        let mut matches = Match::Yes;
+        let mut module = "";
         loop {
             let is_negated = words.next_if_eq(&"!").is_some();
             let option = words.next()?;
@@ -108,7 +110,9 @@ impl Table for Listing {
 
 /// Splits a rule at the spaces outside of double quotes.
 fn words(rule: &str) -> Vec<String> {
-    let (mut words, mut word, mut is_quoted) = (Vec::new(), String::new(), false);
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut is_quoted = false;
     let mut characters = rule.chars();
     while let Some(character) = characters.next() {
         match character {

@@ -32,7 +32,8 @@ fn command_list(program: &Command) -> String {
     let grouped = COMMAND_GROUPS.iter().flat_map(|(_, names)| names.iter());
     let visible = program.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name);
     let others: Vec<&str> = visible.filter(|name| grouped.clone().all(|grouped| grouped != name)).collect();
-    let (header, literal) = (program.get_styles().get_header(), program.get_styles().get_literal());
+    let header = program.get_styles().get_header();
+    let literal = program.get_styles().get_literal();
     let mut list = String::new();
     for (heading, names) in COMMAND_GROUPS.iter().copied().chain([("Other commands", &others[..])]) {
         let mut rows = String::new();

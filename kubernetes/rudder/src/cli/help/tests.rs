@@ -18,7 +18,8 @@ fn paths(command: &Command) -> Vec<String> {
 
 #[test]
 fn the_short_help_lists_each_command_once_and_the_long_one_adds_the_settings() {
-    let (short, long) = (output("-h"), output("--help"));
+    let short = output("-h");
+    let long = output("--help");
     for name in paths(&program()).iter().filter(|path| !path.contains(' ')) {
         let rows = short.lines().filter(|line| line.starts_with(&format!("  {name}  ")));
         assert_eq!(rows.count(), 1, "{name}: {short}");

@@ -96,7 +96,8 @@ fn first_server(join: &JoinOptions) -> Option<IpAddr> {
     let has_file = join.token_file.as_ref().is_some_and(|path| path.try_exists().unwrap_or(true));
     let server = discovery::server_url(&join.server).ok().and_then(|url| peer::address(&url))?;
     let is_own = |server: SocketAddr| {
-        let (family, floating) = (server.ip().family(), network::floating::held());
+        let family = server.ip().family();
+        let floating = network::floating::held();
         let given = join.cluster.node.node_ip.as_ref().and_then(|given| given.of(family));
         server.port() == join.cluster.port
             && !server.ip().is_loopback()

@@ -32,7 +32,8 @@ async fn create_in_shop(client: &Client, resource: &Resource, mut object: Object
 
 pub async fn a_restore_keeps_volumes_and_undelete_follows_it(lab: Lab) {
     let [server] = lab.servers("").await;
-    let (client, options) = (server.client(), DeleteOptions::default());
+    let client = server.client();
+    let options = DeleteOptions::default();
     backed_up(&server, &client, "", 1).await;
     let shop = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
     client.create(&NAMESPACES, &shop).await.unwrap();
@@ -48,7 +49,8 @@ pub async fn a_restore_keeps_volumes_and_undelete_follows_it(lab: Lab) {
     // Its pod holds the claim.
     client.delete(&PERSISTENT_VOLUME_CLAIMS, "default", "rescued", &options).await.unwrap();
     let deleting = client.get(&PERSISTENT_VOLUME_CLAIMS, "default", "rescued").await.unwrap();
-    let (moment, volume) = (deleting.resource_version(), deleting.text("/spec/volumeName"));
+    let moment = deleting.resource_version();
+    let volume = deleting.text("/spec/volumeName");
     let policy = async || {
         let found = client.get(&PERSISTENT_VOLUMES, "", volume).await.unwrap();
         found.text("/spec/persistentVolumeReclaimPolicy").to_owned()

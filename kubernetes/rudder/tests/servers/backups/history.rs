@@ -108,7 +108,8 @@ pub async fn a_namespace_returns(server: &Machine) {
         services.push(create(&SERVICES, object).await);
     }
     let script = "for f in /kept/file /trashed/file; do test -e $f || echo $RANDOM$RANDOM >$f; done; exec sleep 1000";
-    let (mut writer, claims) = (pod("writer", script), ["kept", "trashed", "lost"]);
+    let mut writer = pod("writer", script);
+    let claims = ["kept", "trashed", "lost"];
     for name in claims {
         create(&PERSISTENT_VOLUME_CLAIMS, claim(name)).await;
     }
@@ -129,7 +130,9 @@ pub async fn a_namespace_returns(server: &Machine) {
     let volume_of = async |name: &str| {
         client.get(&PERSISTENT_VOLUME_CLAIMS, "shop", name).await.unwrap().text("/spec/volumeName").to_owned()
     };
-    let (kept, trashed, lost) = (volume_of("kept").await, volume_of("trashed").await, volume_of("lost").await);
+    let kept = volume_of("kept").await;
+    let trashed = volume_of("trashed").await;
+    let lost = volume_of("lost").await;
     let retain = Patch::Merge(json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}));
     client.patch(&PERSISTENT_VOLUMES, "", &kept, &retain).await.unwrap();
     let pull_secrets = Patch::Merge(json!({"imagePullSecrets": [{"name": "registry"}]}));
@@ -196,7 +199,8 @@ pub async fn a_retired_version_is_converted(server: &Machine) {
     client.create(&CUSTOM_RESOURCE_DEFINITIONS, &definition).await.unwrap();
     let metadata = json!({"name": "old", "namespace": "default"});
     let old = json!({"apiVersion": "example.com/v1beta1", "kind": "Gadget", "metadata": metadata, "spec": {"size": 3}});
-    let (retired, served) = (gadgets("v1beta1"), gadgets("v1"));
+    let retired = gadgets("v1beta1");
+    let served = gadgets("v1");
     eventually("the gadget is created", async || client.create(&retired, &old).await.ok()).await;
     let retire = Patch::Merge(json!({"spec": {"versions": versions(true)}}));
     client.patch(&CUSTOM_RESOURCE_DEFINITIONS, "", definition.name(), &retire).await.unwrap();

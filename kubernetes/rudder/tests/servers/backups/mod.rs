@@ -53,7 +53,8 @@ pub async fn backed_up(machine: &Machine, client: &Client, flags: &str, count: u
 /// rotation, and also one that is half installed, so neither a new file nor a current `rotation.json` says that.
 pub async fn keys_are_saved(server: &Machine, passphrase: Option<&str>) {
     let series = server.must("echo /var/lib/rudder/backups/$(cat /var/lib/rudder/backup-series)");
-    let (series, pki) = (server.path(&series), server.path("/var/lib/rudder/pki"));
+    let series = server.path(&series);
+    let pki = server.path("/var/lib/rudder/pki");
     until(&format!("the keys of {} are saved", server.name()), async || {
         let Some(newest) = keys::versions(&series).unwrap().pop() else { return false };
         Keys::load(&newest, passphrase).is_ok_and(|saved| Keys::read_pki(&pki).is_ok_and(|current| current == saved))

@@ -78,7 +78,8 @@ impl State {
             return error(status, code);
         }
         let Some(name) = head.uri.path().strip_prefix("/bucket") else { return error(404, "NoSuchBucket") };
-        let (name, has) = (name.trim_start_matches('/'), |header| head.headers.contains_key(header));
+        let name = name.trim_start_matches('/');
+        let has = |header| head.headers.contains_key(header);
         match head.method {
             Method::PUT if !has("content-md5") || has("x-amz-checksum-sha256") => return error(400, "InvalidRequest"),
             Method::PUT if has("if-none-match") && self.refuses_conditions => return error(501, "NotImplemented"),
@@ -100,7 +101,8 @@ impl State {
         let from = query.get("continuation-token").unwrap_or(&prefix).to_string();
         let mut entries = BTreeMap::new();
         for (name, (bytes, time)) in self.objects.range(from..).filter(|(name, _)| name.starts_with(&*prefix)) {
-            let (size, time) = (bytes.len(), schema::time::format(*time));
+            let size = bytes.len();
+            let time = schema::time::format(*time);
             let object = format!("<Key>{name}</Key><LastModified>{time}</LastModified><Size>{size}</Size>");
             let slash = name[prefix.len()..].find('/').filter(|_| query.contains_key("delimiter"));
             match slash.map(|slash| &name[..=prefix.len() + slash]) {

@@ -45,7 +45,8 @@ pub async fn only_pulls_from_outside_use_the_proxy(lab: Lab) {
     Registry::start(5001, "app", &["far:one"]);
     Registry::start(5002, "app", &["near:two"]);
     let hosts = Arc::new(Hosts::default());
-    let (listener, seen) = (TcpListener::bind((TEST_ADDRESS, 3128)).unwrap(), hosts.clone());
+    let listener = TcpListener::bind((TEST_ADDRESS, 3128)).unwrap();
+    let seen = hosts.clone();
     std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| drop(forward(stream, &seen))));
     let url = format!("http://{LOGIN}@{TEST_ADDRESS}:3128");
     let variables = format!("HTTP_PROXY={url} HTTPS_PROXY={url} NO_PROXY={TEST_ADDRESS}");
@@ -64,7 +65,8 @@ pub async fn only_pulls_from_outside_use_the_proxy(lab: Lab) {
     pull(&server, "far", "far.test/app:1", "").await;
     pull(&server, "near", "10.88.0.254:5002/app:1", "").await;
     // Nothing listens at the pod's address, so the pull fails, without the proxy.
-    let (client, mut inside) = (server.client(), pod("inside", "true"));
+    let client = server.client();
+    let mut inside = pod("inside", "true");
     let near = object_with(&client, &PODS.path("default", "near"), |pod| pod["status"]["podIP"].is_string()).await;
     let address = near["status"]["podIP"].as_str().unwrap();
     inside["spec"]["containers"][0]["image"] = format!("{address}:5000/app:1").into();

@@ -88,7 +88,8 @@ pub async fn mirrors_get_only_their_own_credentials(lab: Lab) {
 }
 
 pub(super) async fn pull(machine: &Machine, name: &str, image: &str, secret: &str) {
-    let (client, mut pod) = (machine.client(), pod(name, "sleep 1000"));
+    let client = machine.client();
+    let mut pod = pod(name, "sleep 1000");
     pod["spec"]["containers"][0]["image"] = image.into();
     pod["spec"]["imagePullSecrets"] = json!([{"name": secret}]);
     client.create(&PODS, &pod).await.unwrap();
@@ -110,12 +111,15 @@ pub(super) struct Registry {
 
 impl Registry {
     pub(super) fn start(port: u16, repository: &'static str, accepted: &'static [&'static str]) -> Arc<Self> {
-        let (archive, mut blobs, mut described) = (image::busybox_archive(&[]).unwrap(), HashMap::new(), Vec::new());
+        let archive = image::busybox_archive(&[]).unwrap();
+        let mut blobs = HashMap::new();
+        let mut described = Vec::new();
         for (entry, kind) in tar::Archive::new(&archive[..]).entries().unwrap().zip(["config.v1+json", "layer.v1.tar"])
         {
             let mut content = Vec::new();
             entry.unwrap().read_to_end(&mut content).unwrap();
-            let (kind, digest) = (format!("application/vnd.oci.image.{kind}"), digest(&content));
+            let kind = format!("application/vnd.oci.image.{kind}");
+            let digest = digest(&content);
             described.push(json!({"mediaType": kind, "digest": digest, "size": content.len()}));
             blobs.insert(digest, content);
         }
@@ -128,7 +132,8 @@ impl Registry {
             blobs,
             seen: Mutex::default(),
         });
-        let (listener, serving) = (TcpListener::bind((TEST_ADDRESS, port)).unwrap(), registry.clone());
+        let listener = TcpListener::bind((TEST_ADDRESS, port)).unwrap();
+        let serving = registry.clone();
         std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| drop(serving.answer(stream))));
         registry
     }

@@ -74,7 +74,8 @@ async fn screenshot(page: &mut Page, name: &str) {
 }
 
 async fn only_the_link_gives_access(server: &Machine, console: &Console) {
-    let (own, bearer) = ("Host: localhost", format!("Authorization: Bearer {}", console.token));
+    let own = "Host: localhost";
+    let bearer = format!("Authorization: Bearer {}", console.token);
     for path in ["session", "overview", "usage", "list", "search", "object", "explanation", "logs", "history"] {
         assert_eq!(console.send(&format!("GET /api/{path}"), &[own]).await.0, 401, "{path}");
     }

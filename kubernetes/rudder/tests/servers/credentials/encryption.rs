@@ -79,7 +79,8 @@ async fn restore_to_before_rotations(server: &Machine) {
 
 fn tokens_and_certificates(server: &Machine) {
     let token = |flags: &str| server.must(&format!("rudder token {flags} | sed 's/.*--token //'"));
-    let (worker, control_plane) = (token("--ttl 0"), token("--control-plane"));
+    let worker = token("--ttl 0");
+    let control_plane = token("--control-plane");
     let listed = server.must("rudder token list | tr -s ' '");
     assert!(listed.contains(&format!("{} worker never", &worker[..6])), "{listed}");
     assert!(listed.contains(&format!("{} server 2", &control_plane[7..13])), "{listed}");

@@ -66,7 +66,8 @@ async fn encryption_key(a: &Machine, b: &Machine, c: &Machine) {
 async fn authority(servers: [&Machine; 3], worker: &Machine) {
     let [a, b, _] = servers;
     let files = "cd /var/lib/rudder/pki; sha256sum ca.key front-proxy-ca.key store-ca.key";
-    let (old_files, old_admin) = (a.must(files), a.client());
+    let old_files = a.must(files);
+    let old_admin = a.client();
     let mut old_watch = old_admin.watch(&CONFIG_MAPS, &Selection::all().namespace("none"), "").await.unwrap();
     a.must("rudder token; rudder token --control-plane");
 
@@ -136,7 +137,8 @@ struct Pod {
 impl Pod {
     async fn run(server: &Machine, node: &Machine, name: &str) -> Self {
         let pod = node.run_pod(&server.client(), name, "exec sleep 1000").await;
-        let (uid, volume) = (pod.uid(), pod.text("/spec/volumes/0/name"));
+        let uid = pod.uid();
+        let volume = pod.text("/spec/volumes/0/name");
         let volume = node.path(&format!("/var/lib/kubelet/pods/{uid}/volumes/kubernetes.io~projected/{volume}"));
         Self { authority: fs::read(volume.join("ca.crt")).unwrap(), token: volume.join("token") }
     }
@@ -165,12 +167,16 @@ struct Load {
 
 impl Load {
     fn start(servers: [Machine; 2], pods: [Pod; 2]) -> Self {
-        let (stop, failures) = (CancellationToken::new(), Arc::new(Mutex::new(Vec::new())));
-        let (stopped, failed) = (stop.clone(), failures.clone());
+        let stop = CancellationToken::new();
+        let failures = Arc::new(Mutex::new(Vec::new()));
+        let stopped = stop.clone();
+        let failed = failures.clone();
         let task = tokio::spawn(async move {
             let mut round = 0;
             while !stopped.is_cancelled() {
-                let (writer, reader, name) = (&servers[round % 2], &servers[1 - round % 2], format!("load-{round}"));
+                let writer = &servers[round % 2];
+                let reader = &servers[1 - round % 2];
+                let name = format!("load-{round}");
                 let requests = async {
                     create_secret(&writer.client(), &name).await?;
                     reader.client().get(&SECRETS, "default", &name).await?;

@@ -55,7 +55,8 @@ impl Cluster {
 
     /// The disk goes back to an image from before a write. An only server loses that write, but not its backup.
     async fn roll_back(&mut self, machine: &Machine) {
-        let (before, volume_data) = (self.writes.clone(), self.volume_data.clone());
+        let before = self.writes.clone();
+        let volume_data = self.volume_data.clone();
         machine.stop().await;
         machine.must(&format!("tar -C {DATA} -Scf /var/lib/image.tar ."));
         self.bring_up(machine, "").await;

@@ -163,7 +163,8 @@ impl Cluster {
 
     async fn check_volume(&mut self) {
         let file = attempt("the claim is bound, and its volume is on its node and has its data", async || {
-            let (client, host) = (self.servers[0].client(), &self.volume_host);
+            let client = self.servers[0].client();
+            let host = &self.volume_host;
             let claim = client.get(&PERSISTENT_VOLUME_CLAIMS, "default", CLAIM).await?;
             let volume = client.get(&PERSISTENT_VOLUMES, "", claim.text("/spec/volumeName")).await?;
             let file = format!("{DATA}/volumes/{}/file", volume.name());
@@ -217,7 +218,9 @@ struct Span {
 impl Span {
     /// The lines of a series follow its URL.
     fn parse_list(listed: &str) -> Vec<Self> {
-        let (prefix, mut series, mut spans) = (format!("{BUCKET}/"), "", Vec::new());
+        let prefix = format!("{BUCKET}/");
+        let mut series = "";
+        let mut spans = Vec::new();
         for line in listed.lines() {
             series = line.strip_prefix(&prefix).unwrap_or(series);
             spans.extend(Self::parse(series, line));

@@ -105,7 +105,8 @@ impl Cluster {
         for server in others.iter().chain([&machine]) {
             server.stop().await;
         }
-        let (mut command, moment) = (RESTORE.to_owned(), moment.map(|index| self.moments[index].clone()));
+        let mut command = RESTORE.to_owned();
+        let moment = moment.map(|index| self.moments[index].clone());
         if let Some(moment) = &moment {
             command = format!("{command} --to {}", schema::time::format_micro(moment.time));
             self.writes = moment.writes.clone();
@@ -134,8 +135,10 @@ impl Cluster {
 
     /// Deletes a write and brings it back. So too the claim, if its node is there to take the data out of the trash.
     pub async fn undelete(&self, server: usize, manner: Manner) {
-        let (machine, name) = (&self.servers[server], self.writes.first().unwrap());
-        let (client, options) = (machine.client(), DeleteOptions::default());
+        let machine = &self.servers[server];
+        let name = self.writes.first().unwrap();
+        let client = machine.client();
+        let options = DeleteOptions::default();
         client.delete(&SECRETS, "default", name, &options).await.unwrap();
         let mut objects = vec![format!("secret/{name}")];
         if self.is_server(self.volume_host.name()) {

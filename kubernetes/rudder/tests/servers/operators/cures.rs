@@ -32,7 +32,8 @@ impl Cluster {
     /// Of the cures that the refusal names, runs the possible one that loses least.
     pub async fn cure_start(&self, machine: &Machine, refusal: &str, arguments: &mut String) {
         let names = |cure: &str| refusal.contains(cure);
-        let (is_joining, other) = (arguments.starts_with("join "), self.other_than(machine));
+        let is_joining = arguments.starts_with("join ");
+        let other = self.other_than(machine);
         let names_mount = names("mount its disk") || names("mount the data directory's disk");
         if names_mount && machine.run(&format!("umount $(findmnt -fnro TARGET -S {WRONG_DISK})")).0 {
             println!("        cure: the disk is mounted");

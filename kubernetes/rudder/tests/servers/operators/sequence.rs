@@ -117,7 +117,8 @@ impl Sequence {
             manner: manner(rng),
             server: rng.random_range(0..first_servers),
         };
-        let (mut servers, mut steps) = (first_servers, Vec::new());
+        let mut servers = first_servers;
+        let mut steps = Vec::new();
         for index in 0..rng.random_range(3..=4) {
             let server = rng.random_range(0..servers);
             if rng.random_bool(0.55) {

@@ -135,7 +135,8 @@ fn objects() -> Vec<(String, Object)> {
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "reader"},
         "subjects": [{"kind": "ServiceAccount", "name": "robot", "namespace": "default"}],
     });
-    let (extensions, rbac) = ("apiextensions.k8s.io/v1", "rbac.authorization.k8s.io/v1");
+    let extensions = "apiextensions.k8s.io/v1";
+    let rbac = "rbac.authorization.k8s.io/v1";
     vec![
         object("v1", "Namespace", "namespaces", "shop", json!({})),
         object(extensions, "CustomResourceDefinition", "customresourcedefinitions", "widgets.example.com", definition),

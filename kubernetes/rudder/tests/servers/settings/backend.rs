@@ -22,7 +22,8 @@ pub struct Backend {
 
 pub async fn start(issuer: &Arc<Key>) -> Backend {
     let image_reviews: Arc<Mutex<Vec<Value>>> = Arc::default();
-    let (issuer, reviews) = (issuer.clone(), image_reviews.clone());
+    let issuer = issuer.clone();
+    let reviews = image_reviews.clone();
     let names = ["issuer.example", "images.example", "hook.example", "a.default.svc"];
     let authority = https::start(ADDRESS, &names, move |request| {
         let (code, text) = respond(&request, &issuer, &reviews);

@@ -34,7 +34,8 @@ pub async fn the_api_server_treats_its_peers_as_upstream_does() {
 async fn observe(program: &Path) -> Value {
     env::set_current_dir("/run").expect("the path exists");
     let _store = etcd::start();
-    let (issuer, signer) = (Key::generate().into(), signer::start());
+    let issuer = Key::generate().into();
+    let signer = signer::start();
     let backend = backend::start(&issuer).await;
     let dialed = proxies::start().await;
     let server = Server::start(program, &backend.authority, &[]).await;

@@ -60,7 +60,8 @@ async fn user(server: &Server, token: &str) -> Value {
 
 pub async fn external_signer(server: &Server, keys: &signer::Keys) -> Value {
     server.create(&format!("{DEFAULT}/serviceaccounts"), named("a")).await;
-    let (path, request) = (format!("{DEFAULT}/serviceaccounts/a/token"), json!({"spec": {"expirationSeconds": 9000}}));
+    let path = format!("{DEFAULT}/serviceaccounts/a/token");
+    let request = json!({"spec": {"expirationSeconds": 9000}});
     let mut seen = Map::new();
     for next in ["second", signer::HIDDEN, "third"] {
         let signing = keys.lock().last().expect("there is a key").0;

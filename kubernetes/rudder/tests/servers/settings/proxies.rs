@@ -72,8 +72,8 @@ pub async fn start() -> Dialed {
         responses.map(|packet| packet.encode_to_vec()).boxed()
     });
     let socket = UnixListener::bind(CONNECT).expect("the test machine's tmpfs is writable");
-    let (port, seen) =
-        (TcpListener::bind(HTTPS_PROXY_ADDRESS).await.expect("the port is free on the test machine"), dialed.clone());
+    let port = TcpListener::bind(HTTPS_PROXY_ADDRESS).await.expect("the port is free on the test machine");
+    let seen = dialed.clone();
     tokio::spawn(async move {
         loop {
             tokio::select! {
@@ -86,7 +86,8 @@ pub async fn start() -> Dialed {
 }
 
 async fn connect(stream: impl AsyncRead + AsyncWrite + Unpin, name: &str, dialed: Dialed) -> io::Result<()> {
-    let (mut stream, mut head) = (BufReader::new(stream), String::new());
+    let mut stream = BufReader::new(stream);
+    let mut head = String::new();
     while stream.read_line(&mut head).await? > "\r\n".len() {}
     dialed.lock().insert(format!("{name} {}", head.split(' ').nth(1).unwrap_or("")));
     stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
@@ -98,7 +99,8 @@ async fn konnectivity(
     mut sender: mpsc::Sender<Packet>,
     dialed: Dialed,
 ) -> Option<()> {
-    let (DialRequest { address, random }, connection) = (packets.next().await?.dial?, 7);
+    let DialRequest { address, random } = packets.next().await?.dial?;
+    let connection = 7;
     dialed.lock().insert(format!("gRPC {address}"));
     let error = if address.ends_with(&format!(":{CLOSED_PORT}")) { "connection refused" } else { "" };
     let response = DialResponse { error: error.to_owned(), connection, random };

@@ -68,7 +68,8 @@ fn files(authority: &str) -> [(&'static str, String); 5] {
 impl Server {
     pub async fn start(program: &Path, authority: &str, extra_flags: &[&str]) -> Server {
         let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
-        let (certificate, key) = (file("own.crt", own.cert.pem()), file("own.key", own.signing_key.serialize_pem()));
+        let certificate = file("own.crt", own.cert.pem());
+        let key = file("own.key", own.signing_key.serialize_pem());
         let flags = [
             ("advertise-address", testkit::ADDRESS),
             ("audit-log-path", AUDIT_LOG),
@@ -100,7 +101,8 @@ impl Server {
         command.args(files(authority).map(|(name, path)| format!("--{name}={path}"))).args(extra_flags);
         let trust = Trust { authorities: Some(own.cert.pem().into()), identity: None };
         let client = Client::connect("https://127.0.0.1:6443", &trust, Some(Token::Fixed("admin".to_owned())));
-        let (client, process) = (client.expect("an address"), Process::spawn(command, None).expect("the path exists"));
+        let client = client.expect("an address");
+        let process = Process::spawn(command, None).expect("the path exists");
         let is_ready = async || {
             let request = Request::get("/readyz").body(body("")).expect("a request");
             client.send(request).await.is_ok_and(|response| response.status().is_success())

@@ -64,7 +64,8 @@ pub fn start() -> Keys {
     let keys: Keys = Arc::new(Mutex::new(vec![(HIDDEN, Key::generate()), ("first", Key::generate())]));
     let own = keys.clone();
     grpc::start(SOCKET, move |method, requests| {
-        let (method, keys) = (method.to_owned(), own.clone());
+        let method = method.to_owned();
+        let keys = own.clone();
         requests.map(move |request| respond(&method, &request, &keys.lock())).boxed()
     });
     keys

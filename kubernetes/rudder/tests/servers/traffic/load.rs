@@ -53,7 +53,8 @@ impl Load {
     }
 
     async fn start_with(client: &Client, node: &Machine, web: &str, lookup: &str) -> Self {
-        let (pod, address) = (format!("load-{}", node.name()), node.address());
+        let pod = format!("load-{}", node.name());
+        let address = node.address();
         let script = format!(
             r#"get() {{ busybox timeout $1 wget -qO /dev/null http://$2; }}
             until get 5 {web}:{SERVICE_PORT} && get 5 {address}:{SERVICE_PORT}; do sleep 0.2; done 2>/dev/null

@@ -107,7 +107,8 @@ pub async fn a_dead_webhook_is_found(server: &Machine, client: &Client) {
             "name": format!("{name}.example.test"), "clientConfig": client_config, "rules": [rule],
             "sideEffects": "None", "admissionReviewVersions": ["v1"],
         });
-        let (version, metadata) = (resource.api_version(), json!({"name": name}));
+        let version = resource.api_version();
+        let metadata = json!({"name": name});
         json!({"apiVersion": version, "kind": resource.kind, "metadata": metadata, "webhooks": [webhook]})
     };
     let service = json!({"service": {"namespace": "shop", "name": "gone"}});

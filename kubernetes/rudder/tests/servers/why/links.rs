@@ -22,7 +22,8 @@ pub async fn a_broken_link_is_found(server: &Machine, near: &Machine, far: &Mach
         eventually("the pod is created", async || client.create(&PODS, &wanted).await.ok()).await;
     }
     client.create(&SERVICES, &service("far")).await.unwrap();
-    let (connection, tried) = ("rudder why --from near --to far", "connections from 1 node to pods of other nodes");
+    let connection = "rudder why --from near --to far";
+    let tried = "connections from 1 node to pods of other nodes";
     expect(server, connection, 0, &[tried]).await;
     status_until(server, 0, &["connections from 3 nodes to pods of other nodes"]).await;
     assert!(near.must("rudder doctor").contains("pods on 1 of 2 other nodes answer"));

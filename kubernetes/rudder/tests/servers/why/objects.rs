@@ -54,7 +54,8 @@ pub async fn create(client: &Client) {
         let resource = RESOURCES.iter().find(|resource| resource.kind == object.text("/kind")).unwrap();
         complete(&mut object, resource);
         let created = client.create(resource, &object).await.unwrap_or_else(|error| panic!("{object}: {error}"));
-        let (namespace, name) = (created.namespace(), created.name());
+        let namespace = created.namespace();
+        let name = created.name();
         // Later objects depend on what the controllers do with these.
         until(&format!("{name} is in effect"), async || match &*resource.kind {
             "Namespace" => client.get(&resource::SERVICE_ACCOUNTS, name, "default").await.is_ok(),

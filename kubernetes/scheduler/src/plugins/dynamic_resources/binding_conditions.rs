@@ -27,7 +27,8 @@ pub fn is_ready_for_binding(claim: &ResourceClaim) -> Result<bool, DeviceBinding
         });
         let holding: Vec<_> = statuses.flat_map(|status| &status.conditions).filter(|own| own.is_true()).collect();
         if let Some(failed) = holding.iter().find(|own| result.binding_failure_conditions.contains(&own.type_)) {
-            let (reason, message) = (failed.reason.clone(), failed.message.clone());
+            let reason = failed.reason.clone();
+            let message = failed.message.clone();
             return Err(DeviceBindingError::Failed { claim: name(), reason, message });
         }
         is_ready &= result.binding_conditions.iter().all(|wanted| holding.iter().any(|own| own.type_ == *wanted));

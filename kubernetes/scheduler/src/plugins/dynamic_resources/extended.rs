@@ -20,7 +20,8 @@ struct Request {
 
 /// The claim, and which container gets the devices of which request. `None` if the node provides all resources itself.
 pub fn claim_for(pod: &PodInfo, node: &NodeInfo) -> Option<(ResourceClaim, Vec<ContainerExtendedResourceRequest>)> {
-    let (mut requests, mut mappings) = (Vec::new(), Vec::new());
+    let mut requests = Vec::new();
+    let mut mappings = Vec::new();
     for (resource, _) in &pod.signature.requests.scalars {
         let Some(class) = node.device_class_for(resource) else { continue };
         requests.extend(requests_for(&pod.object, resource, &mut mappings).into_iter().map(|request| {

@@ -86,7 +86,8 @@ struct Allocated<'a> {
 impl<'a> PodClaims<'a> {
     /// The PreFilter step. Returns `None` for a pod that needs no devices.
     pub fn new(pod: &'a PodInfo, profile: &Profile, cache: &'a Cache) -> Result<Option<Self>, ClaimsRejected> {
-        let (object, devices) = (&*pod.object, &cache.devices);
+        let object = &*pod.object;
+        let devices = &cache.devices;
         let mut scalars = pod.signature.requests.scalars.iter();
         let has_extended = scalars.any(|(name, _)| devices.extended_resources().class_of(name).is_some());
         if (object.spec.resource_claims.is_empty() && !has_extended) || !profile.is_enabled(Plugin::DynamicResources) {
@@ -97,7 +98,8 @@ impl<'a> PodClaims<'a> {
             let reason = "cannot schedule extended resource claim".to_owned();
             return Err(ClaimsRejected { reason, outcome: ClaimOutcome::Release(left_over) });
         }
-        let (mut allocated, mut unallocated) = (Vec::new(), Vec::new());
+        let mut allocated = Vec::new();
+        let mut unallocated = Vec::new();
         for claim in find_claims(pod, cache)? {
             if let Some(allocation) = claim.status.allocation.as_ref().or_else(|| devices.assumed_allocation(claim)) {
                 if !can_be_reserved(claim) && !is_reserved_for(claim, object) {

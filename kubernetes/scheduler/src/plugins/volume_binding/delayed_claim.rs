@@ -124,7 +124,8 @@ impl<'a> DelayedClaim<'a> {
 
     /// Compares the volume mode and the attributes class.
     fn has_mode_of(&self, volume: &VolumeInfo) -> bool {
-        let (offered, requested) = (&volume.object.spec, &self.object.spec);
+        let offered = &volume.object.spec;
+        let requested = &self.object.spec;
         let is_block = |mode: &Option<PersistentVolumeMode>| *mode == Some(PersistentVolumeMode::Block);
         is_block(&offered.volume_mode) == is_block(&requested.volume_mode)
             && offered.volume_attributes_class_name.as_deref().unwrap_or_default()

@@ -63,7 +63,8 @@ fn bindings(cache: &Cache, pod: &PodInfo, node: NodeIndex) -> VolumeBindings {
 
 #[test]
 fn an_unbound_claim_gets_a_volume_that_the_node_reaches() {
-    let (mut cache, pod) = (cluster(), pod("p"));
+    let mut cache = cluster();
+    let pod = pod("p");
     assert_eq!(reasons(&cache, &pod), ["persistentvolumeclaim \"data\" not found"]);
     cache.update_claim(&claim("local", "ReadWriteOnce"));
     let none = "node(s) didn't find available persistent volumes to bind";
@@ -92,7 +93,9 @@ fn an_unbound_claim_gets_a_volume_that_the_node_reaches() {
 
 #[test]
 fn an_exclusive_claim_is_provisioned_on_any_node_but_used_by_one_pod() {
-    let (mut cache, other, pod) = (cluster(), pod("other"), pod("p"));
+    let mut cache = cluster();
+    let other = pod("other");
+    let pod = pod("p");
     cache.update_claim(&claim("dynamic", "ReadWriteOncePod"));
     assert_eq!(reasons(&cache, &pod), ["", ""]);
     let bindings = bindings(&cache, &pod, 0);

@@ -90,7 +90,10 @@ pub(super) fn envelope(bytes: &[u8]) -> Result<Envelope<'_>, DecodeError> {
         return Err(unreadable(WireError::Empty));
     }
     let body = bytes.strip_prefix(PREFIX).ok_or_else(|| unreadable(WireError::MissingPrefix))?;
-    let (mut api_version, mut kind, mut message, mut content) = ("", "", &b""[..], "");
+    let mut api_version = "";
+    let mut kind = "";
+    let mut message = &b""[..];
+    let mut content = "";
     let mut parts = WireReader { bytes: body };
     while let Some((number, part)) = parts.next().map_err(unreadable)? {
         match (number, part) {
@@ -205,7 +208,8 @@ fn read_message(bytes: &[u8], of: &Type, map: &mut Map<String, Value>, depth: us
             }
             Shape::Map(values) => {
                 let WireValue::Bytes(entry) = part else { continue };
-                let (mut key, mut value) = (Cow::Borrowed(""), None);
+                let mut key = Cow::Borrowed("");
+                let mut value = None;
                 let mut parts = WireReader { bytes: entry };
                 while let Some((number, part)) = parts.next()? {
                     match (number, part) {
@@ -254,7 +258,8 @@ fn read_value(part: WireValue<'_>, shape: &Shape, depth: usize) -> Result<Value,
 /// Decodes a value that is a message in protobuf but has a custom JSON form, such as a quantity or a time.
 fn read_scalar_message(bytes: &[u8], shape: &Shape, depth: usize) -> Result<Value, WireError> {
     let mut parts = WireReader { bytes };
-    let (mut numbers, mut texts) = ([0i64; 2], Vec::new());
+    let mut numbers = [0i64; 2];
+    let mut texts = Vec::new();
     while let Some((number, part)) = parts.next()? {
         match part {
             WireValue::Number(value) if (1..=2).contains(&number) => {

@@ -116,7 +116,9 @@ impl<'a> Transcoder<'a> {
 
     /// Returns the source text of the next value.
     fn raw(&mut self) -> Option<&'a str> {
-        let (bytes, mut at, mut open) = (self.json.as_bytes(), 0, 0usize);
+        let bytes = self.json.as_bytes();
+        let mut at = 0;
+        let mut open = 0usize;
         loop {
             match bytes.get(at)? {
                 b',' | b':' | b'}' | b']' if open == 0 => break,

@@ -40,7 +40,8 @@ fn uncounted(status: At<'_>) -> impl Iterator<Item = At<'_>> {
 
 /// Whether any of the named status fields or conditions changed.
 fn has_changed(job: At<'_>, old: At<'_>, names: &[&str]) -> bool {
-    let (new, old) = (job.value, old.value);
+    let new = job.value;
+    let old = old.value;
     names.iter().any(|name| {
         new["status"][name] != old["status"][name] || new.is_condition_true(name) != old.is_condition_true(name)
     })
@@ -74,7 +75,8 @@ fn terminal_conditions(job: At<'_>, old: At<'_>) {
 }
 
 fn finished_job(job: At<'_>, old: At<'_>) {
-    let (status, spec) = (job.at("status"), job.at("spec"));
+    let status = job.at("status");
+    let spec = job.at("spec");
     let is_finished = job.value.is_condition_true("Complete") || job.value.is_condition_true("Failed");
     let counts = |name: &str| is_finished && has_changed(job, old, &["Complete", "Failed", name]);
     for name in ["active", "terminating"].into_iter().filter(|name| counts(name) && status.at(name).int() > 0) {
@@ -90,8 +92,9 @@ fn finished_job(job: At<'_>, old: At<'_>) {
 }
 
 fn indexes(status: At<'_>, spec: At<'_>) {
-    let (completed, failed, completions) =
-        (status.at("completedIndexes"), status.at("failedIndexes"), spec.at("completions"));
+    let completed = status.at("completedIndexes");
+    let failed = status.at("failedIndexes");
+    let completions = spec.at("completions");
     for name in ["completedIndexes", "failedIndexes"].into_iter().filter(|_| completions.is_set()) {
         if let Err(detail) = index_count(status.at(name).text(), completions.int()) {
             status.at(name).invalid(&format!("error parsing {name}: {detail}"));
@@ -116,7 +119,9 @@ fn indexes(status: At<'_>, spec: At<'_>) {
 }
 
 fn irreversible_transitions(job: At<'_>, old: At<'_>) {
-    let (status, before, spec) = (job.at("status"), old.at("status"), job.at("spec"));
+    let status = job.at("status");
+    let before = old.at("status");
+    let spec = job.at("spec");
     let ends = |kind: &str| old.value.is_condition_true(kind) && !job.value.is_condition_true(kind);
     for kind in ["Failed", "Complete", "FailureTarget", MET].into_iter().filter(|kind| ends(kind)) {
         let terminal = if kind == MET { "" } else { "terminal " };
@@ -130,7 +135,8 @@ fn irreversible_transitions(job: At<'_>, old: At<'_>) {
             status.at(name).invalid_as(status.at(name).int(), &format!("cannot decrease the {name} counter"));
         }
     }
-    let (start, end) = (status.at("startTime"), status.at("completionTime"));
+    let start = status.at("startTime");
+    let end = status.at("completionTime");
     if end.is_set() && before.at("completionTime").is_set() {
         end.immutable(before.at("completionTime"));
     }
@@ -152,7 +158,9 @@ mod tests {
         let errors = |parallelism: u8, status: Value| {
             let spec = json!({"completionMode": "Indexed", "completions": 3, "parallelism": parallelism, "backoffLimitPerIndex": 1});
             let job = |status: Value| json!({"metadata": {"resourceVersion": "1"}, "spec": spec, "status": status});
-            let (new, old, report) = (job(status), job(json!({"succeeded": 2})), Report::default());
+            let new = job(status);
+            let old = job(json!({"succeeded": 2}));
+            let report = Report::default();
             job_status(report.root(&new), report.root(&old));
             report.take().into_iter().map(|cause| cause.field).collect::<String>()
         };

@@ -140,7 +140,8 @@ fn root_with_status(schema: At<'_>) {
 fn default_values(at: At<'_>, is_metadata: bool) {
     let default = at.at("default");
     if default.is_set() {
-        let (rules, mut pruned) = (Rules::lazy(at.value), default.value.clone());
+        let rules = Rules::lazy(at.value);
+        let mut pruned = default.value.clone();
         custom::prune_value(&mut pruned, &rules);
         if !is_metadata && pruned != *default.value {
             default.invalid("must not have unknown fields");
@@ -157,7 +158,9 @@ fn default_values(at: At<'_>, is_metadata: bool) {
 }
 
 fn structure(at: At<'_>, level: Level) {
-    let (kind, items, additional) = (at.at("type"), at.at("items"), at.at("additionalProperties"));
+    let kind = at.at("type");
+    let items = at.at("items");
+    let additional = at.at("additionalProperties");
     let is = |name: &'static str| at.at(name).flag();
     if kind.text() == "array" && !items.is_set() {
         items.required("must be specified");
@@ -176,11 +179,9 @@ fn structure(at: At<'_>, level: Level) {
             structure(additional, Level::Field);
         }
     }
-    let (is_int_or_string, is_embedded, preserves_unknown) = (
-        is("x-kubernetes-int-or-string"),
-        is("x-kubernetes-embedded-resource"),
-        is("x-kubernetes-preserve-unknown-fields"),
-    );
+    let is_int_or_string = is("x-kubernetes-int-or-string");
+    let is_embedded = is("x-kubernetes-embedded-resource");
+    let preserves_unknown = is("x-kubernetes-preserve-unknown-fields");
     if is_int_or_string && preserves_unknown {
         at.at("x-kubernetes-preserve-unknown-fields").invalid("must be false if x-kubernetes-int-or-string is true");
     }
@@ -300,7 +301,9 @@ fn nested_value_validation(at: At<'_>, int_or_string: Option<&Value>) {
 
 /// Validates the OpenAPI fields of a schema. `no_default` is the reason why defaults are forbidden here, if they are.
 fn openapi_schema(at: At<'_>, is_root: bool, no_default: Option<&str>) {
-    let (kind, additional, properties) = (at.at("type"), at.at("additionalProperties"), at.at("properties"));
+    let kind = at.at("type");
+    let additional = at.at("additionalProperties");
+    let properties = at.at("properties");
     if !kind.is_empty() && !TYPES.contains(&kind.text()) {
         kind.unsupported(&TYPES);
     }
@@ -360,8 +363,10 @@ fn require_type(kind: At<'_>, wanted: &str, name: &str) -> bool {
 }
 
 fn lists(at: At<'_>) {
-    let (kind, items) = (at.at("type"), at.at("items"));
-    let (map, list) = (at.at("x-kubernetes-map-type"), at.at("x-kubernetes-list-type"));
+    let kind = at.at("type");
+    let items = at.at("items");
+    let map = at.at("x-kubernetes-map-type");
+    let list = at.at("x-kubernetes-list-type");
     if map.is_set() {
         require_type(kind, "object", "x-kubernetes-map-type");
         map.one_of(&["atomic", "granular"]);
@@ -369,7 +374,8 @@ fn lists(at: At<'_>) {
     if list.is_set() {
         if require_type(kind, "array", "x-kubernetes-list-type") && list.text() == "set" {
             const DETAIL: &str = "must be atomic as item of a list with x-kubernetes-list-type=set";
-            let (inner_map, inner_list) = (items.at("x-kubernetes-map-type"), items.at("x-kubernetes-list-type"));
+            let inner_map = items.at("x-kubernetes-map-type");
+            let inner_list = items.at("x-kubernetes-list-type");
             match items.at("type").text() {
                 "array" if inner_list.is_set() && inner_list.text() != "atomic" => inner_list.invalid(DETAIL),
                 "object" if inner_map.text() != "atomic" => inner_map.invalid_as(inner_list.value.clone(), DETAIL),
@@ -438,7 +444,9 @@ fn keys<'a>(at: At<'a>, list: At<'a>, items: At<'a>) {
 
 fn rules(list: At<'_>, schema: &Value) {
     for rule in list.items() {
-        let (text, message, path) = (rule.at("rule"), rule.at("message"), rule.at("fieldPath"));
+        let text = rule.at("rule");
+        let message = rule.at("message");
+        let path = rule.at("fieldPath");
         if text.text().trim().is_empty() {
             text.required("rule is not specified");
         } else if !message.is_empty() && message.text().trim().is_empty() {
@@ -485,7 +493,8 @@ pub enum FieldPathError {
 
 /// Returns the schema of the field at a JSON path such as `.spec['a-b']` (upstream's `ValidFieldPath`).
 pub fn field_schema<'s>(path: &str, schema: &'s Value, allows_brackets: bool) -> Result<&'s Value, FieldPathError> {
-    let (mut rest, mut schema) = (path, schema);
+    let mut rest = path;
+    let mut schema = schema;
     let token = |text: &str| {
         let end = text.find(['.', '[', ']']).unwrap_or(text.len()).max(1);
         text.split_at_checked(end)

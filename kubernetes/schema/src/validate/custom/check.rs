@@ -188,7 +188,8 @@ impl Checker {
 
     fn type_of(&mut self, rules: &Rules, value: &Value, outcome: &mut SchemaResult) {
         let has = |name: &str| rules.types.contains(&name);
-        let ((name, format), wanted_format) = (kind(value), rules.checked_format());
+        let (name, format) = kind(value);
+        let wanted_format = rules.checked_format();
         if value.is_null() {
             if !rules.types.is_empty() && !rules.is_nullable {
                 self.wrong_type(outcome, &rules.types.join(","), "null");
@@ -265,7 +266,8 @@ impl Checker {
 
     fn list(&mut self, rules: &Rules, items: &[Value], old: Option<&Value>, outcome: &mut SchemaResult) {
         if let Some(item_rules) = &rules.items {
-            let (length, old) = (self.path.len(), rules.old_items(old));
+            let length = self.path.len();
+            let old = rules.old_items(old);
             for (at, item) in items.iter().enumerate() {
                 if outcome.is_full() || self.is_spent() {
                     break;
@@ -289,7 +291,8 @@ impl Checker {
     }
 
     fn fields(&mut self, rules: &Rules, fields: &Map<String, Value>, old: Option<&Value>, outcome: &mut SchemaResult) {
-        let (count, length) = (fields.len() as u64, self.path.len());
+        let count = fields.len() as u64;
+        let length = self.path.len();
         if let Some(min) = rules.min_properties.filter(|min| count < *min) {
             self.invalid(outcome, &count.to_string(), &format!("should have at least {min} properties"));
         }
@@ -332,7 +335,8 @@ impl Checker {
     fn alternatives(&mut self, rules: &Rules, value: &Value) -> SchemaResult {
         let mut outcome = SchemaResult::default();
         if !rules.any_of.is_empty() {
-            let (mut best, mut fits) = (None, false);
+            let mut best = None;
+            let mut fits = false;
             for result in rules.any_of.iter().map(|rules| self.value(rules, value, None)) {
                 if result.errors.is_empty() {
                     (best, fits) = (Some(result), true);
@@ -346,7 +350,9 @@ impl Checker {
             best.into_iter().for_each(|best| outcome.merge(best));
         }
         if !rules.one_of.is_empty() {
-            let (mut best, mut first, mut fitting) = (None, None, 0);
+            let mut best = None;
+            let mut first = None;
+            let mut fitting = 0;
             for result in rules.one_of.iter().map(|rules| self.value(rules, value, None)) {
                 if result.errors.is_empty() {
                     fitting += 1;

@@ -95,7 +95,8 @@ pub fn embedded(rules: &Rules, at: At<'_>) {
 }
 
 fn resource(at: At<'_>) {
-    let (version, kind) = (at.at("apiVersion"), at.at("kind"));
+    let version = at.at("apiVersion");
+    let kind = at.at("kind");
     for field in [version, kind] {
         if !field.is_set() {
             field.required("");

@@ -25,7 +25,8 @@ static VERSION: LazyLock<Regex> = LazyLock::new(|| {
 });
 
 pub fn slice(slice: At<'_>, old: Option<At<'_>>) {
-    let (spec, pool) = (slice.at("spec"), slice.at("spec").at("pool"));
+    let spec = slice.at("spec");
+    let pool = slice.at("spec").at("pool");
     match old {
         Some(old) => meta::update(slice.at("metadata"), old.at("metadata")),
         None => meta::create(slice.at("metadata"), false, formats::dns_subdomain),
@@ -52,7 +53,8 @@ pub fn slice(slice: At<'_>, old: Option<At<'_>>) {
         1 => {}
         _ => spec.invalid_as(format!("{{{}}}", set.join(", ")), &format!("{ONE}, but multiple fields are set")),
     }
-    let (devices, counters) = (spec.at("devices"), spec.at("sharedCounters"));
+    let devices = spec.at("devices");
+    let counters = spec.at("sharedCounters");
     if devices.is_set() && counters.is_set() {
         spec.invalid_as("", "only one of `sharedCounters` or `devices` is allowed");
     }
@@ -75,7 +77,8 @@ pub fn slice(slice: At<'_>, old: Option<At<'_>>) {
 
 /// Validates the node selection fields and returns the names of those that are set.
 fn node_selection(at: At<'_>, no_name: &str, last: &'static str) -> Vec<String> {
-    let (name, selector) = (at.at("nodeName"), at.at("nodeSelector"));
+    let name = at.at("nodeName");
+    let selector = at.at("nodeSelector");
     let mut set = Vec::new();
     if name.is_set() && name.is_empty() {
         name.invalid(no_name);
@@ -114,7 +117,9 @@ fn counter_set(set: At<'_>, name: &'static str) {
 }
 
 fn device(device: At<'_>, old: Option<&Value>, is_by_device: bool) {
-    let (attributes, capacity, taints) = (device.at("attributes"), device.at("capacity"), device.at("taints"));
+    let attributes = device.at("attributes");
+    let capacity = device.at("capacity");
+    let taints = device.at("taints");
     device.at("name").check_format(formats::dns_label);
     let count = attributes.len() + capacity.len();
     if count > ATTRIBUTES_MAX {
@@ -158,7 +163,8 @@ fn device(device: At<'_>, old: Option<&Value>, is_by_device: bool) {
 }
 
 fn attribute(at: At<'_>) {
-    let (text, version) = (at.at("string"), at.at("version"));
+    let text = at.at("string");
+    let version = at.at("version");
     if text.len() > TEXT_BYTES_MAX {
         text.too_long(TEXT_BYTES_MAX);
     }
@@ -177,7 +183,9 @@ fn attribute(at: At<'_>) {
 
 /// Validates the policy for requests of a device's consumable capacity.
 fn request_policy(policy: At<'_>, capacity: Quantity) {
-    let (values, range, default) = (policy.at("validValues"), policy.at("validRange"), policy.at("default"));
+    let values = policy.at("validValues");
+    let range = policy.at("validRange");
+    let default = policy.at("default");
     if !values.is_empty() && range.is_set() {
         return policy.forbidden(
             "exactly one policy can be specified, cannot specify \"validValues\" and \"validRange\" at the same time",
@@ -213,7 +221,9 @@ fn request_policy(policy: At<'_>, capacity: Quantity) {
 }
 
 fn request_range<'a>(range: At<'a>, default: At<'a>, capacity: Quantity) {
-    let (min, max, step) = (range.at("min"), range.at("max"), range.at("step"));
+    let min = range.at("min");
+    let max = range.at("max");
+    let step = range.at("step");
     if !min.is_set() {
         return min.required("required when validRange is defined");
     }
@@ -264,7 +274,8 @@ pub fn taint_rule(rule: At<'_>, old: Option<At<'_>>) {
         Some(old) => meta::update(rule.at("metadata"), old.at("metadata")),
         None => meta::create(rule.at("metadata"), false, formats::dns_subdomain),
     }
-    let (spec, chosen) = (rule.at("spec"), rule.at("spec").at("deviceSelector"));
+    let spec = rule.at("spec");
+    let chosen = rule.at("spec").at("deviceSelector");
     if chosen.at("driver").is_set() {
         pod::driver_name(chosen.at("driver"));
     }

@@ -16,8 +16,10 @@ const RESULTS_MAX: usize = 32;
 
 pub fn claim_status(claim: At<'_>, old: At<'_>) {
     meta::update(claim.at("metadata"), old.at("metadata"));
-    let (status, before) = (claim.at("status"), old.at("status"));
-    let (allocation, consumers) = (status.at("allocation"), status.at("reservedFor"));
+    let status = claim.at("status");
+    let before = old.at("status");
+    let allocation = status.at("allocation");
+    let consumers = status.at("reservedFor");
     distinct(
         consumers,
         CONSUMERS_MAX,
@@ -112,7 +114,9 @@ fn device_status(device: At<'_>, allocated: &HashSet<String>) {
     if !allocated.contains(&id) {
         device.invalid_text(&id, "must be an allocated device in the claim");
     }
-    let (conditions, data, network) = (device.at("conditions"), device.at("data"), device.at("networkData"));
+    let conditions = device.at("conditions");
+    let data = device.at("data");
+    let network = device.at("networkData");
     if conditions.len() > 8 {
         conditions.too_many(8);
     }

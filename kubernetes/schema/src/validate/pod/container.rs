@@ -79,7 +79,8 @@ pub fn protocol(at: At<'_>) {
 fn resize_policy(at: At<'_>, restart: &str) {
     let mut seen: HashSet<&str> = HashSet::new();
     for policy in at.items() {
-        let (resource, how) = (policy.at("resourceName").text(), policy.at("restartPolicy").text());
+        let resource = policy.at("resourceName").text();
+        let how = policy.at("restartPolicy").text();
         if !seen.insert(resource) {
             policy.duplicate_as(resource, "");
         }

@@ -105,7 +105,8 @@ pub fn field(at: At<'_>, supported: &[&str]) {
         "status.podIP",
         "status.podIPs",
     ];
-    let (version, path) = (at.at("apiVersion"), at.at("fieldPath"));
+    let version = at.at("apiVersion");
+    let path = at.at("fieldPath");
     if !version.require() || !path.require() {
         return;
     }
@@ -135,7 +136,8 @@ pub fn field(at: At<'_>, supported: &[&str]) {
 
 /// Validates a downward API `resourceFieldRef`.
 pub fn resource_field(at: At<'_>, is_volume: bool) {
-    let (container, resource) = (at.at("containerName"), at.at("resource"));
+    let container = at.at("containerName");
+    let resource = at.at("resource");
     let name = resource.text();
     let is_huge_page = name.starts_with("requests.hugepages-") || name.starts_with("limits.hugepages-");
     if is_volume && container.is_empty() {

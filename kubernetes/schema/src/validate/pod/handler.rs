@@ -116,7 +116,8 @@ const SIGNALS: [&str; 36] = [
 
 /// Validates a container's own `restartPolicy` and `restartPolicyRules`.
 pub fn restart_policy(container: At<'_>) {
-    let (policy, rules) = (container.at("restartPolicy"), container.at("restartPolicyRules"));
+    let policy = container.at("restartPolicy");
+    let rules = container.at("restartPolicyRules");
     if policy.is_set() {
         policy.one_of(&["Always", "Never", "OnFailure"]);
     } else if rules.is_empty() {

@@ -6,11 +6,14 @@ use super::volume::{Volumes, local_descending_path, path_without_backsteps};
 use crate::validate::at::At;
 
 pub fn mounts(container: At<'_>, volumes: &Volumes<'_>) {
-    let (list, devices) = (container.at("volumeMounts"), container.at("volumeDevices"));
+    let list = container.at("volumeMounts");
+    let devices = container.at("volumeDevices");
     let mut paths: HashSet<&str> = HashSet::new();
-    let (device_names, device_paths) = (devices.texts_of("name"), devices.texts_of("devicePath"));
+    let device_names = devices.texts_of("name");
+    let device_paths = devices.texts_of("devicePath");
     for mount in list.items() {
-        let (name, path) = (mount.at("name"), mount.at("mountPath"));
+        let name = mount.at("name");
+        let path = mount.at("mountPath");
         name.require();
         if !volumes.contains_key(name.text()) {
             name.not_found(name.text(), "");
@@ -26,7 +29,8 @@ pub fn mounts(container: At<'_>, volumes: &Volumes<'_>) {
             path.invalid("must not already exist as a path in volumeDevices");
         }
         // From here on, upstream's field paths mostly omit the index of the mount.
-        let (below, expression) = (mount.at("subPath"), mount.at("subPathExpr"));
+        let below = mount.at("subPath");
+        let expression = mount.at("subPathExpr");
         if !below.is_empty() {
             local_descending_path(below.under(list, "subPath"));
         }
@@ -61,14 +65,18 @@ pub fn mounts(container: At<'_>, volumes: &Volumes<'_>) {
 }
 
 pub fn devices(container: At<'_>, volumes: &Volumes<'_>) {
-    let (list, mounts) = (container.at("volumeDevices"), container.at("volumeMounts"));
-    let (mut names, mut paths): (HashSet<&str>, HashSet<&str>) = (HashSet::new(), HashSet::new());
+    let list = container.at("volumeDevices");
+    let mounts = container.at("volumeMounts");
+    let mut names: HashSet<&str> = HashSet::new();
+    let mut paths: HashSet<&str> = HashSet::new();
     if list.is_empty() {
         return;
     }
-    let (mount_names, mount_paths) = (mounts.texts_of("name"), mounts.texts_of("mountPath"));
+    let mount_names = mounts.texts_of("name");
+    let mount_paths = mounts.texts_of("mountPath");
     for device in list.items() {
-        let (name, path) = (device.at("name"), device.at("devicePath"));
+        let name = device.at("name");
+        let path = device.at("devicePath");
         name.require();
         if names.contains(name.text()) {
             name.invalid("must be unique");

@@ -92,7 +92,9 @@ fn service_account_token<'a>(token: At<'a>, volume: At<'a>, options: &Options<'_
 }
 
 fn trust_bundle(at: At<'_>) {
-    let (name, signer_name, selector) = (at.at("name"), at.at("signerName"), at.at("labelSelector"));
+    let name = at.at("name");
+    let signer_name = at.at("signerName");
+    let selector = at.at("labelSelector");
     match (name.is_set(), signer_name.is_set()) {
         (true, true) => at.invalid("only one of name and signerName may be used"),
         (true, false) => {
@@ -124,7 +126,8 @@ fn pod_certificate(at: At<'_>) {
     let mut size = 0;
     for (key, value) in at.at("userAnnotations").entries() {
         size += key.len() + value.len();
-        let (annotations, key) = (at.at("userAnnotations"), key.to_lowercase());
+        let annotations = at.at("userAnnotations");
+        let key = key.to_lowercase();
         let errors = formats::qualified_name(&key);
         for error in &errors {
             annotations.invalid_as(key.as_str(), error);

@@ -14,7 +14,8 @@ pub fn resize<'a>(pod: At<'a>, old: At<'a>) {
     let options = Options::of_pod(Some(old.value));
     meta::update(pod.at("metadata"), old.at("metadata"));
     metadata_and_spec(pod, &options);
-    let (spec, before) = (pod.at("spec"), old.at("spec"));
+    let spec = pod.at("spec");
+    let before = old.at("spec");
     let refuse = |detail: &str| {
         pod.truncate(0);
         pod.key("").forbidden(detail);
@@ -101,7 +102,8 @@ fn not_removed(new: At<'_>, old: At<'_>, what: &str) {
 }
 
 fn pod_level(spec: At<'_>, before: At<'_>, rest: &mut Value) {
-    let (new, old) = (spec.at("resources"), before.at("resources"));
+    let new = spec.at("resources");
+    let old = before.at("resources");
     if !new.is_set() && !old.is_set() {
         return;
     }
@@ -120,7 +122,8 @@ fn pod_level(spec: At<'_>, before: At<'_>, rest: &mut Value) {
 fn same_containers(spec: At<'_>, before: At<'_>) -> bool {
     let count = spec.count();
     for kind in ["containers", "initContainers"] {
-        let (new, old) = (spec.at(kind), before.at(kind));
+        let new = spec.at(kind);
+        let old = before.at(kind);
         if new.len() != old.len() {
             new.forbidden(&format!("{kind} may not be added or removed on resize"));
             continue;

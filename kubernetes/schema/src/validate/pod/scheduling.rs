@@ -48,7 +48,8 @@ pub fn node_selector(at: At<'_>, allows_invalid_values: bool) {
 
 pub fn node_selector_term(at: At<'_>, allows_invalid_values: bool) {
     for requirement in at.at("matchExpressions").items() {
-        let (operator, values) = (requirement.at("operator"), requirement.at("values"));
+        let operator = requirement.at("operator");
+        let values = requirement.at("values");
         match operator.text() {
             "In" | "NotIn" => {
                 if values.is_empty() {
@@ -73,7 +74,9 @@ pub fn node_selector_term(at: At<'_>, allows_invalid_values: bool) {
         }
     }
     for requirement in at.at("matchFields").items() {
-        let (operator, values, key) = (requirement.at("operator"), requirement.at("values"), requirement.at("key"));
+        let operator = requirement.at("operator");
+        let values = requirement.at("values");
+        let key = requirement.at("key");
         if !["In", "NotIn"].contains(&operator.text()) {
             operator.invalid("not a valid selector operator");
         } else if values.len() != 1 {
@@ -106,7 +109,8 @@ fn pod_term(at: At<'_>, options: &Options<'_>) {
 /// Validates `matchLabelKeys` and `mismatchLabelKeys`, which add the pod's own labels to the selector.
 fn label_keys(at: At<'_>, has_mismatch: bool) {
     let selector = at.at("labelSelector");
-    let (matching, other) = (at.at("matchLabelKeys"), has_mismatch.then(|| at.at("mismatchLabelKeys")));
+    let matching = at.at("matchLabelKeys");
+    let other = has_mismatch.then(|| at.at("mismatchLabelKeys"));
     for keys in std::iter::once(matching).chain(other) {
         if keys.is_empty() {
             continue;
@@ -138,8 +142,10 @@ fn label_keys(at: At<'_>, has_mismatch: bool) {
 
 pub fn tolerations(at: At<'_>) {
     for toleration in at.items() {
-        let (key, operator, value, effect) =
-            (toleration.at("key"), toleration.at("operator"), toleration.at("value"), toleration.at("effect"));
+        let key = toleration.at("key");
+        let operator = toleration.at("operator");
+        let value = toleration.at("value");
+        let effect = toleration.at("effect");
         key.check_format_if_set(formats::qualified_name);
         if key.is_empty() && operator.text() != "Exists" {
             operator
@@ -180,7 +186,8 @@ pub fn spread_constraints(list: At<'_>, options: &Options<'_>) {
     let last_positions: HashMap<(&str, &str), usize> = pairs.zip(0..).collect();
     for (index, at) in list.items().enumerate() {
         at.at("maxSkew").positive();
-        let (key, action) = (at.at("topologyKey"), at.at("whenUnsatisfiable"));
+        let key = at.at("topologyKey");
+        let action = at.at("whenUnsatisfiable");
         if key.is_empty() {
             key.required("can not be empty");
         }
@@ -230,7 +237,8 @@ pub fn node_affinity_narrowed(new: At<'_>, old: &Value) {
             let new = term.at(name).value.as_array().map_or(&[][..], Vec::as_slice);
             (old.is_empty(), new.is_empty(), new.starts_with(old))
         };
-        let (expressions, fields) = (starts("matchExpressions"), starts("matchFields"));
+        let expressions = starts("matchExpressions");
+        let fields = starts("matchFields");
         let was_empty = expressions.0 && fields.0;
         let is_narrowed = expressions.2 && fields.2 && !(was_empty && !(expressions.1 && fields.1));
         if !is_narrowed {

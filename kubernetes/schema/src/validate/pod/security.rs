@@ -128,7 +128,8 @@ fn seccomp(at: At<'_>) {
     if !at.is_set() {
         return;
     }
-    let (kind, profile) = (at.at("type"), at.at("localhostProfile"));
+    let kind = at.at("type");
+    let profile = at.at("localhostProfile");
     if kind.is_empty() {
         kind.required("type is required when seccompProfile is set");
     } else {
@@ -155,7 +156,8 @@ fn apparmor(at: At<'_>) {
     if !at.is_set() {
         return;
     }
-    let (kind, profile) = (at.at("type"), at.at("localhostProfile"));
+    let kind = at.at("type");
+    let profile = at.at("localhostProfile");
     match kind.text() {
         "Localhost" => {
             if !profile.is_set() {
@@ -271,7 +273,9 @@ fn windows_options(at: At<'_>) {
     if !at.is_set() {
         return;
     }
-    let (name, spec, user) = (at.at("gmsaCredentialSpecName"), at.at("gmsaCredentialSpec"), at.at("runAsUserName"));
+    let name = at.at("gmsaCredentialSpecName");
+    let spec = at.at("gmsaCredentialSpec");
+    let user = at.at("runAsUserName");
     if name.is_set() {
         name.check_format(formats::dns_subdomain);
     }
@@ -330,7 +334,8 @@ fn windows_user(at: At<'_>) {
 pub fn host_process(spec: At<'_>) {
     let of = |at: At<'_>| at.at("securityContext").at("windowsOptions").at("hostProcess").value.as_bool();
     let pod = of(spec);
-    let (mut all, mut on_host) = (0, 0);
+    let mut all = 0;
+    let mut on_host = 0;
     for container in all_containers(spec) {
         all += 1;
         let own = of(container);

@@ -21,7 +21,8 @@ pub fn status_update<'a>(pod: At<'a>, old: At<'a>) {
     let options = Options::of_pod(Some(old.value));
     meta::update(pod.at("metadata"), old.at("metadata"));
     annotations_update(pod, old, &options);
-    let (status, before) = (pod.at("status"), old.at("status"));
+    let status = pod.at("status");
+    let before = old.at("status");
     for condition in status.at("conditions").items() {
         observed_generation(condition.at("observedGeneration"));
         let kind = condition.at("type");
@@ -107,7 +108,8 @@ fn restarts(container: &Value, spec: At<'_>, code: i64) -> bool {
 }
 
 fn claims(pod: At<'_>) {
-    let (status, wanted) = (pod.at("status"), pod.at("spec").at("resourceClaims").texts_of("name"));
+    let status = pod.at("status");
+    let wanted = pod.at("spec").at("resourceClaims").texts_of("name");
     let mut seen: HashSet<&str> = HashSet::new();
     for claim in status.at("resourceClaimStatuses").items() {
         let name = claim.at("name");
@@ -135,7 +137,8 @@ fn claims(pod: At<'_>) {
         containers.entry(container.text("/name")).or_insert(container);
     }
     for mapping in mappings.items() {
-        let (container, resource) = (mapping.at("containerName"), mapping.at("resourceName"));
+        let container = mapping.at("containerName");
+        let resource = mapping.at("resourceName");
         match containers.get(container.text()) {
             None => {
                 container.invalid("must match the name of an entry in spec.initContainers.name or spec.containers.name")

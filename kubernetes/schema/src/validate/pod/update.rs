@@ -16,9 +16,11 @@ pub fn update<'a>(pod: At<'a>, old: At<'a>) {
     meta::update(pod.at("metadata"), old.at("metadata"));
     metadata_and_spec(pod, &options);
     annotations_update(pod, old, &options);
-    let (spec, before) = (pod.at("spec"), old.at("spec"));
+    let spec = pod.at("spec");
+    let before = old.at("spec");
     for kind in ["containers", "initContainers"] {
-        let (new, old) = (spec.at(kind), before.at(kind));
+        let new = spec.at(kind);
+        let old = before.at(kind);
         if new.len() != old.len() {
             return new.forbidden("pod updates may not add or remove containers");
         }
@@ -73,7 +75,8 @@ pub fn reset_field(new: &mut Value, old: &Value, name: &str) {
 /// Rejects adding, changing or removing the AppArmor and mirror pod annotations.
 pub fn annotations_update<'a>(pod: At<'a>, old: At<'a>, options: &Options<'_>) {
     const APPARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
-    let (new, before) = (pod.at("metadata").at("annotations"), old.at("metadata").at("annotations"));
+    let new = pod.at("metadata").at("annotations");
+    let before = old.at("metadata").at("annotations");
     for (key, value) in before.entries() {
         if new.value.get(key) == Some(value.value) {
             continue;
@@ -135,7 +138,8 @@ fn gates_only_removed(new: At<'_>, old: At<'_>) {
 
 /// Checks that a pod with scheduling gates only narrows its node selector and node affinity.
 fn gated_pod_update(spec: At<'_>, before: At<'_>, rest: &mut Value) {
-    let (new, old) = (spec.at("nodeSelector"), before.at("nodeSelector"));
+    let new = spec.at("nodeSelector");
+    let old = before.at("nodeSelector");
     if new.value != old.value {
         if old.entries().any(|(key, value)| new.value.get(key) != Some(value.value)) {
             let detail = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
@@ -143,7 +147,8 @@ fn gated_pod_update(spec: At<'_>, before: At<'_>, rest: &mut Value) {
         }
         reset_field(rest, before.value, "nodeSelector");
     }
-    let (new, old) = (spec.at("affinity").at("nodeAffinity"), before.at("affinity").at("nodeAffinity"));
+    let new = spec.at("affinity").at("nodeAffinity");
+    let old = before.at("affinity").at("nodeAffinity");
     if new.value == old.value {
         return;
     }

@@ -180,7 +180,8 @@ pub fn source(at: At<'_>, kind: &str, volume: &str, is_persistent: bool) {
             }
         }
         "flocker" => {
-            let (name, id) = (at.at("datasetName"), at.at("datasetUUID"));
+            let name = at.at("datasetName");
+            let id = at.at("datasetUUID");
             if name.is_empty() && id.is_empty() {
                 at.required("one of datasetName and datasetUUID is required");
             }
@@ -268,7 +269,8 @@ fn iscsi(at: At<'_>, volume: &str, is_persistent: bool) {
     };
     let unknown =
         if is_persistent { "must be valid format" } else { "must be valid format starting with iqn, eui, or naa" };
-    let (portal, initiator) = (at.at("targetPortal"), at.at("initiatorName"));
+    let portal = at.at("targetPortal");
+    let initiator = at.at("initiatorName");
     portal.require();
     if is_persistent && initiator.is_set() && volume.len() + 1 + portal.len() > 64 {
         portal.renamed("targetportal").invalid("Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if iscsi.initiatorName is specified.");
@@ -290,7 +292,9 @@ fn iscsi(at: At<'_>, volume: &str, is_persistent: bool) {
 }
 
 fn fibre_channel(at: At<'_>) {
-    let (names, ids, lun) = (at.at("targetWWNs"), at.at("wwids"), at.at("lun"));
+    let names = at.at("targetWWNs");
+    let ids = at.at("wwids");
+    let lun = at.at("lun");
     if names.is_empty() && ids.is_empty() {
         names.required("must specify either targetWWNs or wwids, but not both");
     }
@@ -326,7 +330,9 @@ fn quobyte(at: At<'_>) {
 
 fn azure_disk(at: At<'_>) {
     at.require_all(&["diskName", "diskURI"]);
-    let (caching, kind, uri) = (at.at("cachingMode"), at.at("kind"), at.at("diskURI"));
+    let caching = at.at("cachingMode");
+    let kind = at.at("kind");
+    let uri = at.at("diskURI");
     if caching.is_set() {
         caching.one_of(&["None", "ReadOnly", "ReadWrite"]);
     }
@@ -379,10 +385,8 @@ pub fn downward_file<'a>(file: At<'a>, field_path: At<'a>) {
     let path = file.at("path").under(field_path, "path");
     path.require();
     local_path(path);
-    let (field, resource) = (
-        file.at("fieldRef").under(field_path, "fieldRef"),
-        file.at("resourceFieldRef").under(field_path, "resourceFieldRef"),
-    );
+    let field = file.at("fieldRef").under(field_path, "fieldRef");
+    let resource = file.at("resourceFieldRef").under(field_path, "resourceFieldRef");
     if field.is_set() {
         const FIELDS: [&str; 5] =
             ["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];

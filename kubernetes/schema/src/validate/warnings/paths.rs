@@ -47,7 +47,8 @@ pub fn overlapping(warnings: &mut Warnings, volumes: At<'_>) {
             return;
         }
         let name = volume.at("name").text();
-        let (map, secret) = (volume.at("configMap"), volume.at("secret"));
+        let map = volume.at("configMap");
+        let secret = volume.at("secret");
         let plain = [
             (map, format!("ConfigMap {:?}", map.at("name").text())),
             (secret, format!("Secret {:?}", secret.at("secretName").text())),
@@ -78,7 +79,8 @@ fn projected(source: At<'_>) -> Vec<File> {
             return files(at.at("items"), &format!("{title} {:?}", at.at("name").text()));
         }
     }
-    let (bundle, certificate) = (source.at("clusterTrustBundle"), source.at("podCertificate"));
+    let bundle = source.at("clusterTrustBundle");
+    let certificate = source.at("podCertificate");
     if source.at("serviceAccountToken").is_set() {
         vec![file(source.at("serviceAccountToken").at("path"), "ServiceAccountToken")]
     } else if bundle.is_set() {

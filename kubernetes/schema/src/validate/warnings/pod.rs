@@ -36,15 +36,16 @@ pub fn deprecated_volumes(warnings: &mut Warnings, volume: At<'_>) {
 }
 
 pub fn pod(warnings: &mut Warnings, pod: At<'_>, is_template: bool) {
-    let (spec, annotations) = (pod.at("spec"), pod.at("metadata").at("annotations"));
+    let spec = pod.at("spec");
+    let annotations = pod.at("metadata").at("annotations");
     for (name, field_path) in spec.at("nodeSelector").entries() {
         if let Some(text) = deprecated_label(name) {
             warnings.at(field_path, text);
         }
     }
     let affinity = spec.at("affinity");
-    let (needed, preferred) =
-        ("requiredDuringSchedulingIgnoredDuringExecution", "preferredDuringSchedulingIgnoredDuringExecution");
+    let needed = "requiredDuringSchedulingIgnoredDuringExecution";
+    let preferred = "preferredDuringSchedulingIgnoredDuringExecution";
     let nodes = affinity.at("nodeAffinity");
     nodes.at(needed).at("nodeSelectorTerms").items().for_each(|term| warnings.node_term(term, false));
     nodes.at(preferred).items().for_each(|term| warnings.node_term(term.at("preference"), true));
@@ -141,7 +142,8 @@ fn repeated(warnings: &mut Warnings, list: At<'_>, field: &'static str) {
 fn hidden_variables(warnings: &mut Warnings, list: At<'_>) {
     let mut seen: HashSet<&str> = HashSet::new();
     for variable in list.items() {
-        let (name, value) = (variable.at("name").text(), variable.at("value").text());
+        let name = variable.at("name").text();
+        let value = variable.at("value").text();
         if seen.insert(name) {
             continue;
         }
@@ -160,7 +162,8 @@ fn ports<'a>(warnings: &mut Warnings, ports: impl Iterator<Item = At<'a>>) {
     let mut by_name: HashMap<&str, At<'a>> = HashMap::new();
     let mut named = Warnings::default();
     for port in ports {
-        let (address, host) = (port.at("hostIP").text(), port.at("hostPort").int());
+        let address = port.at("hostIP").text();
+        let host = port.at("hostPort").int();
         if !address.is_empty() && host == 0 {
             let rendered = format!(
                 "{{Name:{} HostPort:0 ContainerPort:{} Protocol:{} HostIP:{address}}}",

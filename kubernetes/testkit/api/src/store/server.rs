@@ -49,7 +49,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
 /// The channel of one API server process. After `crashed`, it never connects again.
 pub fn channel(backend: impl Backend, crashed: CancellationToken) -> Channel {
     let connector = tower::service_fn(move |_| {
-        let (backend, crashed) = (backend.clone(), crashed.clone());
+        let backend = backend.clone();
+        let crashed = crashed.clone();
         async move {
             if crashed.is_cancelled() {
                 std::future::pending::<()>().await;
@@ -139,7 +140,8 @@ fn unary(backend: impl Backend, method: &str, request: Bytes) -> Result<Vec<u8>,
         "KV/Range" => backend.store().lock().range(&decode(request))?.encode_to_vec(),
         "KV/Txn" => backend.write(|store| store.txn(decode(request)))?.encode_to_vec(),
         "KV/Compact" => {
-            let (revision, mut store) = (decode::<pb::CompactionRequest>(request).revision, backend.store().lock());
+            let revision = decode::<pb::CompactionRequest>(request).revision;
+            let mut store = backend.store().lock();
             if revision <= store.compacted {
                 return Err(EtcdError::Compacted);
             }
@@ -147,7 +149,8 @@ fn unary(backend: impl Backend, method: &str, request: Bytes) -> Result<Vec<u8>,
             pb::CompactionResponse { header }.encode_to_vec()
         }
         "Lease/LeaseGrant" => {
-            let (id, ttl) = (rand::random_range(1..i64::MAX), decode::<pb::LeaseGrantRequest>(request).ttl);
+            let id = rand::random_range(1..i64::MAX);
+            let ttl = decode::<pb::LeaseGrantRequest>(request).ttl;
             pb::LeaseGrantResponse { header, id, ttl, ..Default::default() }.encode_to_vec()
         }
         "Maintenance/Status" => {

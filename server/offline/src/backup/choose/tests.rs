@@ -28,8 +28,12 @@ impl History {
 
     /// Begins a chain with a full backup. Chains with the same id are the branches of one.
     fn chain(&mut self, id: u8, index: u64, unix_ms: i64, reason: &str) -> &mut Self {
-        let (number, chain, time) = (self.member.chains.len() as u64 + 1, ChainId([id; 16]), Time { unix_ms });
-        let (cluster, member, dir) = (1, self.member.member, self.dir.path().join(number.to_string()));
+        let number = self.member.chains.len() as u64 + 1;
+        let chain = ChainId([id; 16]);
+        let time = Time { unix_ms };
+        let cluster = 1;
+        let member = self.member.member;
+        let dir = self.dir.path().join(number.to_string());
         fs::create_dir(&dir).unwrap();
         let manifest = BaseManifest {
             format: 1,
@@ -46,7 +50,8 @@ impl History {
             files: Vec::new(),
         };
         let bases = vec![Base { dir: dir.clone(), manifest }];
-        let (name, reason) = (String::new(), reason.to_owned());
+        let name = String::new();
+        let reason = reason.to_owned();
         let manifest =
             ChainManifest { format: 1, chain, cluster, member, name, after_index: index, began: time, reason };
         self.member.chains.push(Chain { number, dir, manifest, bases, segments: Vec::new() });
@@ -94,7 +99,9 @@ proptest! {
     fn starts_with_wrong_clocks_never_give_another_state(
         errors in prop::collection::vec(prop::sample::select(vec![0, 0, 0, 8 * HOUR, -8 * HOUR, -90 * HOUR]), 1..8),
     ) {
-        let (mut history, mut last, mut moments) = (History::new(1), i64::MAX, Vec::new());
+        let mut history = History::new(1);
+        let mut last = i64::MAX;
+        let mut moments = Vec::new();
         for (run, error) in (0..).zip(&errors) {
             let began = 100 * HOUR + i64::from(run) * 10_000 + error;
             if began < last {
@@ -125,7 +132,8 @@ fn a_time_within_a_jump_of_the_clock_is_refused_unless_another_chain_has_it() {
 
 #[test]
 fn both_branches_of_a_rollback_are_found_by_their_times() {
-    let (mut bucket, mut directory) = (History::new(1), History::new(1));
+    let mut bucket = History::new(1);
+    let mut directory = History::new(1);
     bucket.chain(1, 1, 0, "").run(&[10, 20]).run(&[30, 40, 50]);
     directory.chain(1, 1, 0, "").run(&[10, 20]).run(&[60, 70]);
     assert!(choose(&[&bucket, &directory], Goal::Newest).unwrap_err().contains("rolled back"));
@@ -152,7 +160,8 @@ fn an_empty_start_is_not_the_newest_state_but_a_restore_is() {
 
 #[test]
 fn the_member_that_knew_most_is_newest_unless_the_cluster_was_restored_since() {
-    let (mut ahead, mut behind) = (History::new(1), History::new(2));
+    let mut ahead = History::new(1);
+    let mut behind = History::new(2);
     ahead.chain(1, 1, 0, "").run(&[10, 20, 30]);
     behind.chain(2, 1, 0, "").run(&[40]);
     assert_eq!(choose(&[&ahead, &behind], Goal::Newest), Ok((0, 1)));
@@ -162,7 +171,8 @@ fn the_member_that_knew_most_is_newest_unless_the_cluster_was_restored_since() {
 
 #[test]
 fn of_members_at_one_revision_the_one_with_more_entries_is_newest() {
-    let (mut ahead, mut behind) = (History::new(1), History::new(2));
+    let mut ahead = History::new(1);
+    let mut behind = History::new(2);
     ahead.chain(1, 1, 0, "").run(&[10, 20]);
     ahead.member.chains[0].segments[0].manifest.last_revision = 2;
     behind.chain(2, 1, 0, "").run(&[10]);

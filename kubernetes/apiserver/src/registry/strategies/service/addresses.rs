@@ -154,7 +154,8 @@ pub async fn allocate_next(
     range: &Range,
     parent: &Parent,
 ) -> Result<(IpAddr, Companion), AllocationError> {
-    let (size, free) = (range.size(), range.static_band_size());
+    let size = range.size();
+    let free = range.static_band_size();
     if size == 0 {
         return Err(AllocationError::Full);
     }

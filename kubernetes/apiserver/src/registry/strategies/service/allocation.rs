@@ -65,7 +65,8 @@ impl Allocation {
     /// Writes the Service, or deletes it if `value` is `None`. If another Service has taken one of the IPs or ports,
     /// the outcome is `Lost` although the Service is unchanged, and the caller retries.
     pub async fn write(&self, current: Option<&Stored>, value: Option<Bytes>) -> Result<Outcome, Status> {
-        let (storage, path) = (&self.registry.storage, self.parent.key(&self.registry));
+        let storage = &self.registry.storage;
+        let path = self.parent.key(&self.registry);
         let key = Bytes::from(path.clone());
         let revision = current.map_or(0, |current| current.revision);
         let has_ports = !self.new_ports.is_empty() || !self.old_ports.is_empty();
@@ -109,7 +110,8 @@ impl Allocation {
         if addresses.is_empty() || self.is_dry_run {
             return None;
         }
-        let (registry, parent) = (self.registry.clone(), self.parent.clone());
+        let registry = self.registry.clone();
+        let parent = self.parent.clone();
         Some(tokio::runtime::Handle::try_current().ok()?.spawn(async move {
             for address in addresses {
                 if let Err(status) = addresses::release(&registry, address, &parent).await {

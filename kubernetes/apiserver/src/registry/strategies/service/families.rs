@@ -125,7 +125,8 @@ mod tests {
 
     #[test]
     fn families_follow_from_the_cluster_and_the_policy() {
-        let (v4, v6) = ("10.96.0.0/12", "fd00::/108");
+        let v4 = "10.96.0.0/12";
+        let v6 = "fd00::/108";
         let plain = json!({"spec": {"selector": {"a": "b"}}});
         assert_eq!(completed(plain, &[v4, v6]), Ok((SINGLE_STACK.into(), json!(["IPv4"]))));
         let prefers = json!({"spec": {"ipFamilyPolicy": "PreferDualStack"}});

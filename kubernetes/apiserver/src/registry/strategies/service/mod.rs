@@ -36,7 +36,8 @@ use crate::{
 pub fn delete_endpoints<'a>(registry: &'a Arc<Registry>, service: &'a Object) -> BoxFuture<'a, ()> {
     Box::pin(async move {
         let Some(endpoints) = registry.catalog().preferred("", "endpoints").cloned() else { return };
-        let (namespace, name) = (service.namespace(), service.name());
+        let namespace = service.namespace();
+        let name = service.name();
         let named = serde_json::json!({"metadata": {"namespace": namespace, "name": name}});
         if let Err(status) = LoopbackClient(registry.clone()).delete(&endpoints, &named).await {
             tracing::warn!(namespace, name, ?status, "the Endpoints of a deleted Service were not deleted");
@@ -117,7 +118,8 @@ pub async fn update(call: &WriteContext<'_>, old: &Object, new: &mut Object) -> 
     drop_type_dependent_fields(old, new);
     patch_allocated_values(old, new);
     let mut allocation = allocate(call, Some(old), new).await?;
-    let (before, after) = (addresses_of(old), addresses_of(new));
+    let before = addresses_of(old);
+    let after = addresses_of(new);
     allocation.old_addresses = before.into_iter().filter(|address| !after.contains(address)).collect();
     let after = ports_of(new);
     allocation.old_ports = ports_of(old).into_iter().filter(|port| !after.contains(port)).collect();
@@ -179,7 +181,8 @@ fn patch_allocated_values(old: &Object, new: &mut Object) {
         }
     }
     // If a client changes only `clusterIP`, apply the change to `clusterIPs` too.
-    let (was, is) = (old.text("/spec/clusterIP"), new.text("/spec/clusterIP").to_owned());
+    let was = old.text("/spec/clusterIP");
+    let is = new.text("/spec/clusterIP").to_owned();
     if was != is && old["spec"]["clusterIPs"] == new["spec"]["clusterIPs"] {
         if is.is_empty() {
             remove(new, "spec.clusterIPs");
@@ -282,7 +285,8 @@ async fn address(
     wanted: &str,
     allocation: &mut Allocation,
 ) -> Result<IpAddr, Status> {
-    let (registry, name) = (call.registry, service.name());
+    let registry = call.registry;
+    let name = service.name();
     let refused =
         |why: String| invalid(service, Cause::invalid("spec.clusterIPs", service["spec"]["clusterIPs"].clone(), &why));
     if wanted.is_empty() {
@@ -345,10 +349,12 @@ struct PortRequest {
 /// The node ports to allocate for a new Service. Entries with the same `port` and different protocols share a node
 /// port: the second result has pairs of an index and the index that it copies from.
 fn node_ports_for_create(items: &mut [Value], allocates: bool) -> (Vec<PortRequest>, Vec<(usize, usize)>) {
-    let (mut wanted, mut shares): (Vec<PortRequest>, Vec<(usize, usize)>) = (Vec::new(), Vec::new());
+    let mut wanted: Vec<PortRequest> = Vec::new();
+    let mut shares: Vec<(usize, usize)> = Vec::new();
     // For each `port`, the first node port that an entry asks for, and the position of its first request.
     let asked = items.iter().rev().filter_map(|item| Some((item["port"].as_i64(), port(&item["nodePort"])?)));
-    let (asked, mut firsts): (HashMap<_, u16>, HashMap<_, usize>) = (asked.collect(), HashMap::new());
+    let asked: HashMap<_, u16> = asked.collect();
+    let mut firsts: HashMap<_, usize> = HashMap::new();
     for (index, item) in items.iter_mut().enumerate() {
         let own = port(&item["nodePort"]);
         if own.is_none() && !allocates {
@@ -377,7 +383,8 @@ fn node_ports_for_create(items: &mut [Value], allocates: bool) -> (Vec<PortReque
 
 /// The node ports to allocate in an update.
 fn node_ports_for_update(items: &[Value], allocates: bool, had: &HashSet<u16>) -> Vec<PortRequest> {
-    let (mut wanted, mut seen) = (Vec::new(), HashSet::new());
+    let mut wanted = Vec::new();
+    let mut seen = HashSet::new();
     for (index, item) in items.iter().enumerate() {
         let requested = port(&item["nodePort"]);
         let is_new = match requested {
@@ -411,7 +418,8 @@ async fn allocate_node_ports(
         // Validation reports the invalid port.
         return Ok(());
     }
-    let (mut wanted, mut shares) = (Vec::new(), Vec::new());
+    let mut wanted = Vec::new();
+    let mut shares = Vec::new();
     let allocates = allocates_node_ports(service);
     if supports_node_ports(service)
         && let Some(items) = service["spec"]["ports"].as_array_mut()

@@ -56,7 +56,8 @@ impl Bitmap {
 
     /// Allocates the requested ports, and a free port for each `None`. An error includes the index in `wanted`.
     pub fn choose(mut self, wanted: &[Option<u16>]) -> Result<Vec<u16>, (usize, AllocationError)> {
-        let (mut chosen, requested) = (Vec::new(), wanted.iter().flatten().copied().collect());
+        let mut chosen = Vec::new();
+        let requested = wanted.iter().flatten().copied().collect();
         for (index, port) in wanted.iter().enumerate() {
             let port = match *port {
                 Some(port) if self.covers(port) => port,

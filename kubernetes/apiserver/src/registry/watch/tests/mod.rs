@@ -34,7 +34,8 @@ enum Scope {
 impl Scope {
     fn random(rng: &mut StdRng) -> Scope {
         let mut maybe = |chosen: fn(&mut StdRng) -> &'static str| if rng.random() { chosen(rng) } else { "" };
-        let (namespace, name) = (maybe(|rng| pick(rng, NAMESPACES)), maybe(|rng| pick(rng, NAMES)));
+        let namespace = maybe(|rng| pick(rng, NAMESPACES));
+        let name = maybe(|rng| pick(rng, NAMES));
         match rng.random_range(0..9) {
             0 => Scope::Progress,
             1 | 2 => Scope::Node(pick(rng, NODES)),
@@ -88,7 +89,8 @@ impl Change {
     fn transaction(rng: &mut StdRng, earlier: &[Change], revision: i64) -> Vec<Change> {
         let mut changes: Vec<Change> = Vec::new();
         for _ in 0..rng.random_range(1..=3) {
-            let (namespace, name) = (pick(rng, NAMESPACES), pick(rng, NAMES));
+            let namespace = pick(rng, NAMESPACES);
+            let name = pick(rng, NAMES);
             let is_same = |other: &&Change| (other.namespace, other.name) == (namespace, name);
             let old = earlier.iter().rfind(is_same).and_then(|last| last.new);
             let new = (old.is_none() || rng.random_bool(0.7)).then(|| pick(rng, NODES));

@@ -99,7 +99,8 @@ impl World {
     }
 
     fn poll(&mut self, at: usize) {
-        let (reader, wakes) = (&mut self.readers[at], Arc::<Wakes>::default());
+        let reader = &mut self.readers[at];
+        let wakes = Arc::<Wakes>::default();
         if reader.is_asleep() {
             return;
         }
@@ -109,9 +110,11 @@ impl World {
             Poll::Ready(Ok(events)) => events,
             Poll::Ready(Err(Behind(floor))) => {
                 // A segment of history may end before the floor, or be ahead of the hub.
-                let (after, topic) = (reader.revision, reader.id.topic);
+                let after = reader.revision;
+                let topic = reader.id.topic;
                 assert!(after < floor);
-                let (mut segment, upto) = (Log::after(after), self.rng.random_range(after + 1..=self.newest));
+                let mut segment = Log::after(after);
+                let upto = self.rng.random_range(after + 1..=self.newest);
                 segment.append(self.batch(after, upto));
                 segment.read(topic, &mut self.readers[at].revision)
             }
@@ -126,7 +129,8 @@ impl World {
     }
 
     fn step(&mut self) {
-        let (reached, at) = (self.dispatcher.log.reached(), self.rng.random_range(0..self.readers.len().max(1)));
+        let reached = self.dispatcher.log.reached();
+        let at = self.rng.random_range(0..self.readers.len().max(1));
         let ahead = self.rng.random_range(reached..=self.newest);
         match self.rng.random_range(0..200) {
             0 => (0..100).for_each(|_| self.write()),
@@ -136,7 +140,8 @@ impl World {
             45..80 => self.deliver(ahead),
             80..90 => self.dispatcher.log.trim(self.rng.random_range(0..20_000), |_| false),
             90..100 => {
-                let (scope, start) = (Scope::random(&mut self.rng), self.rng.random_range(0..self.newest + 3));
+                let scope = Scope::random(&mut self.rng);
+                let start = self.rng.random_range(0..self.newest + 3);
                 let id = self.dispatcher.add(scope.topic());
                 self.readers.push(Reader { id, scope, start, revision: start, seen: Vec::new(), waiting: None });
             }
@@ -176,7 +181,8 @@ fn each_reader_gets_exactly_its_events_and_wakes_only_for_them() {
 #[test]
 fn old_events_lose_their_frames_also_after_evictions() {
     let pod = |revision| entry(&Change { revision, namespace: "a", name: "a", old: None, new: Some("n") });
-    let (mut log, start) = (Log::after(0), Instant::now());
+    let mut log = Log::after(0);
+    let start = Instant::now();
     let at = |revision: i64| start + Duration::from_secs(revision.unsigned_abs());
     let entries: Vec<Entry> = (1..=6).map(|revision| Entry { received: at(revision), ..pod(revision) }).collect();
     let events: Vec<Arc<Event>> = entries.iter().map(|entry| entry.event.clone()).collect();
@@ -207,7 +213,8 @@ fn large_events_are_read_in_small_batches() {
         let event = Arc::new(Event::from(mvccpb::Event { kv: Some(kv), ..mvccpb::Event::default() }));
         Entry { revision, topics: [Topic::ALL; 5], received: Instant::now(), event }
     });
-    let (mut log, mut revision) = (Log::after(0), 0);
+    let mut log = Log::after(0);
+    let mut revision = 0;
     log.append(Batch { entries: entries.collect(), revision: 9 });
     let batches = [(); 3].map(|()| (log.read(Topic::ALL, &mut revision).len(), revision));
     assert_eq!(batches, [(2, 2), (2, 4), (1, 9)]);

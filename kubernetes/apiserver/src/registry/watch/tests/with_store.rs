@@ -46,7 +46,8 @@ impl Cluster {
     async fn start(is_progress_reliable: bool) -> Cluster {
         let store = Store::start().await;
         let storage = Storage::new(Client::connect([store.url()]).unwrap(), "/registry");
-        let (is_progress_reliable, rng) = (Arc::new(is_progress_reliable.into()), StdRng::seed_from_u64(1));
+        let is_progress_reliable = Arc::new(is_progress_reliable.into());
+        let rng = StdRng::seed_from_u64(1);
         Cluster { _store: store, storage, is_progress_reliable, rng, changes: Vec::new() }
     }
 
@@ -97,11 +98,13 @@ async fn readers_of_any_speed_and_age_get_exactly_their_events() {
             newest = cluster.write().await;
         }
         // The buffer holds about ten events, so most readers fall behind again and again.
-        let (hub, mut readers) = (cluster.hub(newest, 10_000), Vec::new());
+        let hub = cluster.hub(newest, 10_000);
+        let mut readers = Vec::new();
         for _ in 0..150 {
             newest = cluster.write().await;
             if cluster.rng.random_bool(0.3) {
-                let (scope, start) = (Scope::random(&mut cluster.rng), cluster.rng.random_range(1..=newest));
+                let scope = Scope::random(&mut cluster.rng);
+                let start = cluster.rng.random_range(1..=newest);
                 readers.push((scope, start, WatchReader::new(hub.clone(), scope.topic(), start), Vec::new()));
             }
             for (number, (_, _, reader, seen)) in readers.iter_mut().enumerate() {
@@ -113,7 +116,8 @@ async fn readers_of_any_speed_and_age_get_exactly_their_events() {
                 }
             }
         }
-        let (hub, changes) = (&hub, &cluster.changes);
+        let hub = &hub;
+        let changes = &cluster.changes;
         join_all(readers.into_iter().map(|(scope, start, mut reader, mut seen)| async move {
             seen.extend(events(hub, &mut reader, newest).await);
             assert_eq!(seen, scope.expected(changes, start, newest), "{scope:?} after {start}");
@@ -132,8 +136,11 @@ async fn readers_that_resume_after_a_restart_share_the_history() {
     let newest = cluster.write_elsewhere().await;
     let hub = cluster.hub(newest, 1 << 20);
     let readers = (0..1000).map(|_| {
-        let (scope, start) = (Scope::random(&mut cluster.rng), cluster.rng.random_range(first..newest));
-        let (hub, changes, mut reader) = (&hub, &cluster.changes, WatchReader::new(hub.clone(), scope.topic(), start));
+        let scope = Scope::random(&mut cluster.rng);
+        let start = cluster.rng.random_range(first..newest);
+        let changes = &cluster.changes;
+        let mut reader = WatchReader::new(hub.clone(), scope.topic(), start);
+        let hub = &hub;
         async move { assert_eq!(events(hub, &mut reader, newest).await, scope.expected(changes, start, newest)) }
     });
     join_all(readers.collect::<Vec<_>>()).await;
@@ -173,7 +180,8 @@ async fn progress_is_requested_only_from_a_store_that_reports_it_reliably() {
     let hub = cluster.hub(first, 1 << 20);
     let mut reader = WatchReader::new(hub.clone(), Topic::PROGRESS, first);
     for _ in 0..20 {
-        let (before, own) = (reader.revision(), cluster.write().await);
+        let before = reader.revision();
+        let own = cluster.write().await;
         assert_eq!(events(&hub, &mut reader, own).await, Scope::Progress.expected(&cluster.changes, before, own));
         cluster.write_elsewhere().await;
         hub.request_progress();
@@ -255,7 +263,8 @@ impl Converter for SlowWebhook {
 /// Hubs and reads of history interrupt their wait to request progress.
 #[tokio::test]
 async fn a_conversion_continues_when_the_wait_for_its_events_is_interrupted() {
-    let (cluster, webhook) = (Cluster::start(true).await, Arc::new(SlowWebhook::default()));
+    let cluster = Cluster::start(true).await;
+    let webhook = Arc::new(SlowWebhook::default());
     let storage = cluster.storage.scoped(None, Some(webhook.clone() as Arc<dyn Converter>));
     let mut watcher = storage.watch(PREFIX, cluster.write_elsewhere().await).await.unwrap();
     for calls in 1..=2 {

@@ -65,8 +65,12 @@ pub async fn run(client: &Client, past: &Past, request: &Request<'_>) -> anyhow:
         }
         bail!("{}", still_deleting(&deleting));
     }
-    let (mut failed, mut skipped, mut restored) = (0, BTreeMap::<_, Vec<String>>::new(), Vec::new());
-    let (mut emptied, mut not_found, mut failed_claim) = (Vec::new(), Vec::new(), None);
+    let mut failed = 0;
+    let mut skipped = BTreeMap::<_, Vec<String>>::new();
+    let mut restored = Vec::new();
+    let mut emptied = Vec::new();
+    let mut not_found = Vec::new();
+    let mut failed_claim = None;
     for (Step { object, skipped: reason }, data) in steps.iter().zip(secured) {
         if let Some(reason) = reason {
             skipped.entry(*reason).or_default().push(shown(object));
@@ -200,7 +204,9 @@ impl<'a> Run<'a> {
 
     /// Returns what the user should know about the new object. None if one of that name exists.
     async fn create(&mut self, stored: &'a Object, data: &Data) -> anyhow::Result<Option<Vec<String>>> {
-        let (resource, mut object, mut notes) = (self.resource(stored)?, plan::manifest(stored), Vec::new());
+        let resource = self.resource(stored)?;
+        let mut object = plan::manifest(stored);
+        let mut notes = Vec::new();
         if let Some(found) = find(self.client, &resource, stored.namespace(), stored.name()).await? {
             ensure!(!found.is_deleted(), "it is still being deleted");
             return self.fill_default_account(&resource, &object).await;
@@ -252,9 +258,11 @@ impl<'a> Run<'a> {
     /// Points an undeleted object to the present uids of its owners. Returns the owners that are gone: a reference to one
     /// of them would make the garbage collector delete the object again.
     async fn restore_owners(&self, stored: &Object) -> anyhow::Result<Vec<String>> {
-        let (mut owners, mut lost) = (Vec::new(), Vec::new());
+        let mut owners = Vec::new();
+        let mut lost = Vec::new();
         for owner in stored.items("/metadata/ownerReferences") {
-            let (uid, mut owner) = (owner.text("/uid"), owner.clone());
+            let uid = owner.text("/uid");
+            let mut owner = owner.clone();
             let found = match kinds::resource(&owner, self.definitions) {
                 Some(resource) => find(self.client, &resource, stored.namespace(), owner.text("/name")).await?,
                 None => None,

@@ -217,7 +217,8 @@ fn without_claim(stored: &Object, volume: &Volume) -> anyhow::Result<(Data, Opti
         Volume::Unknown if is_provisioned => return Ok((Data::Gone, None)),
         Volume::Deleted(_) | Volume::Unknown => return Ok((Data::Unlisted, None)),
     };
-    let (name, holder) = (found.name(), &found["spec"]["claimRef"]);
+    let name = found.name();
+    let holder = &found["spec"]["claimRef"];
     ensure!(!exists || !found.is_deleted(), "its volume {name} is still being deleted");
     ensure!(
         is_free_for(found, stored),

@@ -57,7 +57,9 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         .map(|name| format!("/{name}/"));
     let is_related =
         |key: &str| !key.starts_with("/registry/events/") && scope.as_ref().is_none_or(|scope| key.contains(scope));
-    let (mut root, mut others, mut unreadable) = (None, Vec::new(), 0);
+    let mut root = None;
+    let mut others = Vec::new();
+    let mut unreadable = 0;
     for (key, value) in past.state(at, "/registry/", |key| key == target.key || is_related(key)).await? {
         match past.decode(&key, &value).await {
             decoded if key == target.key => root = Some(decoded?),

@@ -47,7 +47,8 @@ pub fn steps(root: Object, mut others: Vec<Object>) -> anyhow::Result<Vec<Step>>
         _ => false,
     };
     // The garbage collector has deleted whatever the deleted objects owned.
-    let (mut chosen, mut uids) = (Vec::new(), HashSet::from([root.uid().to_owned()]));
+    let mut chosen = Vec::new();
+    let mut uids = HashSet::from([root.uid().to_owned()]);
     loop {
         let is_owned = |object: &Object| {
             object.items("/metadata/ownerReferences").iter().any(|owner| uids.contains(owner.text("/uid")))

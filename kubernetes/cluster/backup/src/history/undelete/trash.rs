@@ -60,7 +60,8 @@ fn named(name: &str) -> Selection {
 
 /// Waits until this volume is gone, or has been replaced.
 pub async fn wait_until_deleted(client: &Client, volume: &Object) -> anyhow::Result<()> {
-    let (name, deadline) = (volume.name(), Instant::now() + TIMEOUT);
+    let name = volume.name();
+    let deadline = Instant::now() + TIMEOUT;
     let volumes = Informer::start_metadata(client.clone(), PERSISTENT_VOLUMES, named(name));
     let mut changes = volumes.subscribe();
     // A deletion before the informer's list has no event.
@@ -76,8 +77,8 @@ pub async fn wait_until_deleted(client: &Client, volume: &Object) -> anyhow::Res
 
 /// Waits for the answer to a volume's [`RESTORE`] request, if it has one. A request that the node does not answer stays.
 pub async fn outcome(client: &Client, past: &Past, mut volume: Object) -> anyhow::Result<Data> {
-    let (node, deadline) =
-        (volume.annotation("rudder.io/node").unwrap_or_default().to_owned(), Instant::now() + TIMEOUT);
+    let node = volume.annotation("rudder.io/node").unwrap_or_default().to_owned();
+    let deadline = Instant::now() + TIMEOUT;
     let [mut volume_changes, mut node_changes] = [(PERSISTENT_VOLUMES, volume.name()), (NODES, node.as_str())]
         .map(|(resource, name)| Informer::start_metadata(client.clone(), resource, named(name)).subscribe());
     while volume.annotation(RESTORE) == Some(REQUESTED) {
@@ -112,7 +113,8 @@ pub async fn outcome(client: &Client, past: &Past, mut volume: Object) -> anyhow
 /// The copy that fits the other claims of the volume's pods, or else `newest`.
 async fn fit_partners(copies: &Copies, stored: &Object, newest: Chosen) -> Chosen {
     let partners = state::edit(&mut stored.clone(), |volume| volume.partners().cloned().collect::<Vec<_>>());
-    let (name, partners) = (stored.name(), partners.unwrap_or_default());
+    let name = stored.name();
+    let partners = partners.unwrap_or_default();
     if partners.is_empty() {
         return newest;
     }

@@ -115,7 +115,8 @@ struct Server {
 impl Server {
     fn new() -> Self {
         let dir = scratch();
-        let (series, state) = (dir.path().join(NAME), Moment(1, "empty".into()));
+        let series = dir.path().join(NAME);
+        let state = Moment(1, "empty".into());
         let archive = Self::begin(&series, &state, Time::default());
         let server = Self { dir, mirror: Mirror::new(series), archive, state, clock: Time::default() };
         server.full_backup();
@@ -125,7 +126,9 @@ impl Server {
     fn begin(series: &Path, state: &Moment, began: Time) -> Archive {
         fs::create_dir_all(series.join("a/b/files")).unwrap();
         fs::write(series.join("keys-1.json"), "{}").unwrap();
-        let (chain, after_index, (name, reason)) = (ChainId(rand::random()), state.0, Default::default());
+        let chain = ChainId(rand::random());
+        let after_index = state.0;
+        let (name, reason) = Default::default();
         let manifest = ChainManifest { format: 1, chain, cluster: 10, member: 11, name, after_index, began, reason };
         Archive::begin(&series.join("a/b"), manifest).unwrap()
     }
@@ -149,14 +152,16 @@ impl Server {
     fn write(&mut self, padding: usize) {
         self.state = Moment(self.state.0 + 1, format!("{:x}", rand::random::<u64>()));
         self.clock.unix_ms += 1;
-        let (index, command) = (self.state.0, Some((self.state.1.clone() + &" ".repeat(padding)).into()));
+        let index = self.state.0;
+        let command = Some((self.state.1.clone() + &" ".repeat(padding)).into());
         let entry = Entry { index, term: 1, revision: index as i64, time: self.clock, command };
         self.archive.append(&[entry]).unwrap().unwrap();
     }
 
     /// Has a shared file of its own and one that all have. The directory keeps the last two.
     fn full_backup(&self) {
-        let (member, dir) = (self.mirror.dir.join("a/b"), self.archive.dir().join(base_name(self.state.0)));
+        let member = self.mirror.dir.join("a/b");
+        let dir = self.archive.dir().join(base_name(self.state.0));
         let files = [self.state.1.clone(), "common".into()].map(|sha256| {
             fs::write(shared_path(&member, &sha256), &sha256).unwrap();
             let (name, blocks) = Default::default();
@@ -206,8 +211,10 @@ struct Download {
 
 impl Download {
     async fn new(bucket: &Memory) -> Self {
-        let (scratch, listing) = (scratch(), bucket.list().await.unwrap());
-        let (dir, stored) = (scratch.path().join(NAME), group(&listing).remove(NAME).unwrap());
+        let scratch = scratch();
+        let listing = bucket.list().await.unwrap();
+        let dir = scratch.path().join(NAME);
+        let stored = group(&listing).remove(NAME).unwrap();
         stored.fetch_index(bucket, &dir).await.unwrap();
         for file in stored.files.keys().filter(|file| rank(file) == 3 || file.ends_with(".sst")) {
             stored.download(bucket, &dir, file).await.unwrap();
@@ -244,9 +251,12 @@ impl Download {
 #[tokio::test]
 async fn no_uploaded_moment_is_lost_before_its_age() {
     for seed in 0..24 {
-        let (mut random, bucket, mut server) = (StdRng::seed_from_u64(seed), Memory::default(), Server::new());
+        let mut random = StdRng::seed_from_u64(seed);
+        let bucket = Memory::default();
+        let mut server = Server::new();
         server.upload(&bucket).await.unwrap();
-        let (mut image, mut uploaded) = (server.start_from(), vec![(server.state.clone(), 0)]);
+        let mut image = server.start_from();
+        let mut uploaded = vec![(server.state.clone(), 0)];
         for step in 0..30 {
             match random.random_range(0..9) {
                 0 => server = server.start_from(),
@@ -269,7 +279,8 @@ async fn no_uploaded_moment_is_lost_before_its_age() {
             let is_uploaded = server.upload(&bucket).await.is_ok();
             assert!(bucket.0.borrow_mut().fails_from.take().is_some() || is_uploaded, "seed {seed}, step {step}");
 
-            let (download, now) = (Download::new(&bucket).await, bucket.0.borrow().now);
+            let download = Download::new(&bucket).await;
+            let now = bucket.0.borrow().now;
             if is_uploaded {
                 assert_eq!(download.newest(), server.state, "seed {seed}, step {step}");
                 uploaded.push((server.state.clone(), now));
@@ -293,7 +304,8 @@ async fn no_uploaded_moment_is_lost_before_its_age() {
 
 #[tokio::test]
 async fn a_growing_log_costs_one_request_a_round_and_a_restart_no_copy() {
-    let (bucket, mut server) = (Memory::default(), Server::new());
+    let bucket = Memory::default();
+    let mut server = Server::new();
     server.upload(&bucket).await.unwrap();
     assert_eq!(server.upload(&bucket).await.unwrap(), 0);
     for _ in 0..12 {
@@ -311,7 +323,8 @@ async fn a_growing_log_costs_one_request_a_round_and_a_restart_no_copy() {
 
 #[tokio::test]
 async fn a_clone_that_runs_at_the_same_time_overwrites_nothing() {
-    let (bucket, mut first) = (Memory::default(), Server::new());
+    let bucket = Memory::default();
+    let mut first = Server::new();
     let mut second = first.start_from();
     let mut written = Vec::new();
     for round in 0..4 {
@@ -331,7 +344,8 @@ async fn a_clone_that_runs_at_the_same_time_overwrites_nothing() {
 
 #[tokio::test]
 async fn objects_that_a_lifecycle_rule_deletes_are_uploaded_again() {
-    let (bucket, mut server) = (Memory::default(), Server::new());
+    let bucket = Memory::default();
+    let mut server = Server::new();
     server.write(0);
     server.upload(&bucket).await.unwrap();
     let all = bucket.0.borrow().objects.clone();
@@ -343,7 +357,8 @@ async fn objects_that_a_lifecycle_rule_deletes_are_uploaded_again() {
 
 #[tokio::test]
 async fn plain_keys_go_as_soon_as_sealed_ones_are_there() {
-    let (bucket, mut server) = (Memory::default(), Server::new());
+    let bucket = Memory::default();
+    let mut server = Server::new();
     let pki = server.dir.path().join("pki");
     for name in ["ca.crt", "ca.key", "sa.key"] {
         host::files::write(&pki.join(name), name, 0o600).unwrap();
@@ -359,7 +374,8 @@ async fn plain_keys_go_as_soon_as_sealed_ones_are_there() {
 
 #[tokio::test]
 async fn ended_series_of_the_same_cluster_go_once_this_one_has_replaced_them() {
-    let (bucket, mut server) = (Memory::default(), Server::new());
+    let bucket = Memory::default();
+    let mut server = Server::new();
     let all = [("dead", "ours", -WEEK), ("foreign", "other", -WEEK), ("peer", "ours", WEEK)];
     for (server, cluster, time) in all {
         let info = serde_json::to_vec(&Info::new(cluster.into(), server.into())).unwrap();
@@ -377,7 +393,8 @@ async fn ended_series_of_the_same_cluster_go_once_this_one_has_replaced_them() {
 
 #[tokio::test]
 async fn a_week_reads_each_object_back_once_and_finds_damage() {
-    let (bucket, mut server) = (Memory::default(), Server::new());
+    let bucket = Memory::default();
+    let mut server = Server::new();
     server.write(0);
     server.upload(&bucket).await.unwrap();
     let pieces = server.mirror.pieces.clone();

@@ -26,7 +26,8 @@ pub struct Options {
 }
 
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    let (client, now) = (connect(&options.data)?, time::now().unix_timestamp());
+    let client = connect(&options.data)?;
+    let now = time::now().unix_timestamp();
     let is_wanted = |volume: &Volume| {
         options.namespace.as_ref().is_none_or(|namespace| *namespace == volume.namespace)
             && options.node.as_ref().is_none_or(|node| *node == volume.home.node)

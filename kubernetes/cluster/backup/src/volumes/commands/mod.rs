@@ -115,7 +115,8 @@ async fn await_copy(client: &Client, before: &Volume, asked: &Volume) -> anyhow:
             volume.claim
         );
         if let Some(last) = volume.backups.last.filter(|_| is_answered) {
-            let (id, size) = (short_id(&last.snapshot), list::size(last.bytes));
+            let id = short_id(&last.snapshot);
+            let size = list::size(last.bytes);
             println!("{} is copied: snapshot {id}, {size}, consistency: {}", volume.claim, last.consistency.as_str());
             if let Some(doubt) = &last.doubt {
                 println!("WARNING: the copy may be inconsistent: {doubt}");
@@ -186,7 +187,8 @@ async fn poll(client: &Client, name: &str) -> anyhow::Result<Volume> {
 
 fn ensure_idle(volume: &Volume) -> anyhow::Result<()> {
     let Some(state) = progress::describe(volume) else { return Ok(()) };
-    let (namespace, claim) = (&volume.namespace, &volume.claim);
+    let namespace = &volume.namespace;
+    let claim = &volume.claim;
     bail!("the claim {claim} is busy ({state}): wait, or `rudder volume move -n {namespace} {claim} --cancel`")
 }
 

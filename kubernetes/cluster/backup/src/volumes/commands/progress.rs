@@ -16,7 +16,8 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(15);
 /// What the volume's transfer does now, if it has one.
 pub fn describe(volume: &Volume) -> Option<String> {
     let transfer = volume.transfer.as_ref()?;
-    let (home, to) = (&volume.home.node, &transfer.to.node);
+    let home = &volume.home.node;
+    let to = &transfer.to.node;
     let goal = match transfer.kind {
         Kind::Move { .. } => format!("moving to {to}"),
         Kind::Restore => format!("restoring on {to}"),

@@ -35,7 +35,8 @@ pub struct Options {
 }
 
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    let (client, namespace) = (connect(&options.scope.data)?, &options.scope.namespace);
+    let client = connect(&options.scope.data)?;
+    let namespace = &options.scope.namespace;
     let mut volumes = BTreeMap::new();
     for claim in &options.claims {
         let volume = find(&client, namespace, claim).await?;
@@ -90,7 +91,8 @@ async fn check(
     ensure!(volume.has_directory, "no pod has used it yet, so it has no data: delete the claim and create it again");
     let place = cluster.check_target(volume, to, |other| all.contains_key(&other.name))?;
     cluster.working_node(&volume.home.node).with_context(|| {
-        let (namespace, claim) = (&volume.namespace, &volume.claim);
+        let namespace = &volume.namespace;
+        let claim = &volume.claim;
         format!("if its node is lost, `rudder volume restore -n {namespace} {claim} --node {to}` uses the last copy")
     })?;
     cluster.check_controllers(volume)?;

@@ -64,7 +64,8 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     let partners = sets::copied_with(&found, &cluster);
     let volumes: Vec<&Volume> =
         [&found].into_iter().chain(partners.iter().copied().filter(|_| options.together)).collect();
-    let (data, storage) = (options.scope.data.clone(), options.storage.clone());
+    let data = options.scope.data.clone();
+    let storage = options.storage.clone();
     let mut copies =
         Copies::for_volume(&SourceOptions { data, storage, from: Vec::new(), from_server: None }, &found.name).await?;
     copies.allows_inconsistent = options.allow_inconsistent;
@@ -75,7 +76,8 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     };
     let chosen = choose(&copies, &volumes, moment).await?;
 
-    let (mut begun, mut transfers) = (Vec::new(), Vec::new());
+    let mut begun = Vec::new();
+    let mut transfers = Vec::new();
     for (volume, copy) in volumes.iter().copied().zip(chosen) {
         let node = options.node.as_deref().unwrap_or(&volume.home.node);
         let is_repeated = |transfer: &Transfer| {
@@ -120,7 +122,8 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         transfers.push((volume, copy.repository, transfer));
     }
     if !options.together && !partners.is_empty() {
-        let (claim, others) = (&found.claim, claims(&partners));
+        let claim = &found.claim;
+        let others = claims(&partners);
         println!("WARNING: {claim} shares a pod with {others}. Only --together takes them all back to one moment.");
     }
     if !options.yes && !transfers.is_empty() {

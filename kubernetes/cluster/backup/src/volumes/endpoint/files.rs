@@ -105,7 +105,8 @@ impl Call {
 
 fn range(query: &str) -> Option<Range<u64>> {
     let number = |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name))?.parse::<u64>().ok();
-    let (offset, length) = (number("offset=")?, number("length=")?);
+    let offset = number("offset=")?;
+    let length = number("length=")?;
     offset.checked_add(length).filter(|end| *end <= MAX_FILE_BYTES as u64).map(|end| offset..end)
 }
 
@@ -120,10 +121,12 @@ impl Endpoint {
     ) -> Result<Bytes, Refusal> {
         let access = if matches!(call, Call::Add(..)) { Access::Append } else { Access::Read };
         self.authorize(&node.name, volume, repository, access).await?;
-        let (own, id) = (&self.server.repositories, repository.parse::<Id>().map_err(Refusal::bad_request)?);
+        let own = &self.server.repositories;
+        let id = repository.parse::<Id>().map_err(Refusal::bad_request)?;
         let is_elsewhere = access == Access::Read && !own.has(volume, id, false).await?;
         let repositories = if is_elsewhere { own.inherited(volume, id).await?.unwrap_or(own) } else { own };
-        let (target, files) = (&repositories.target, RepositoryFiles::new(&repositories.target, volume));
+        let target = &repositories.target;
+        let files = RepositoryFiles::new(&repositories.target, volume);
         // A backup must not succeed in a repository that has vanished meanwhile.
         let is_last = matches!(call, Call::Add(FileKind::Snapshot, _));
         if !repositories.has(volume, id, is_last).await.with_context(|| files.place())? {

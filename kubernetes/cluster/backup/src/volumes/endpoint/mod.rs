@@ -140,7 +140,8 @@ async fn from_json<T: DeserializeOwned>(body: Body) -> Result<T, Refusal> {
 async fn read_body(body: Body, limit: usize) -> Result<Vec<u8>, Refusal> {
     let too_large = || Refusal(StatusCode::PAYLOAD_TOO_LARGE, format!("the body has more than {limit} bytes"));
     let announced = usize::try_from(hyper::body::Body::size_hint(&body).lower()).ok().filter(|size| *size <= limit);
-    let (mut bytes, mut chunks) = (Vec::with_capacity(announced.ok_or_else(too_large)?), body.into_data_stream());
+    let mut bytes = Vec::with_capacity(announced.ok_or_else(too_large)?);
+    let mut chunks = body.into_data_stream();
     let read = async {
         while let Some(chunk) = chunks.try_next().await.map_err(Refusal::bad_request)? {
             if bytes.len() + chunk.len() > limit {

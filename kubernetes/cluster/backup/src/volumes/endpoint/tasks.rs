@@ -83,7 +83,8 @@ impl Endpoint {
     }
 
     pub(super) async fn poll(self: &Arc<Self>, node: &Node, poll: &Poll) -> anyhow::Result<Tasks> {
-        let (mut changed, deadline) = (node.changed.subscribe(), Instant::now() + POLL_TIME);
+        let mut changed = node.changed.subscribe();
+        let deadline = Instant::now() + POLL_TIME;
         loop {
             let (tasks, lacks_known) = self.tasks(&node.name, poll).await?;
             let is_current = poll.is_current(tasks.iter().map(|task| (task.volume.as_str(), task.request.as_str())));
@@ -99,14 +100,16 @@ impl Endpoint {
 
     /// The tasks that are ready, and whether one that the node has already is not.
     async fn tasks(self: &Arc<Self>, node: &str, poll: &Poll) -> anyhow::Result<(Vec<Task>, bool)> {
-        let (objects, trash) = (self.server.volumes.by_index(busy_nodes, node), self.server.trash.as_secs());
+        let objects = self.server.volumes.by_index(busy_nodes, node);
+        let trash = self.server.trash.as_secs();
         let volumes = objects.iter().filter_map(|object| Volume::read(object).ok());
         let mut all: Vec<(Due, Volume)> =
             volumes.filter_map(|volume| Some((volume.due(node, trash)?, volume))).collect();
         all.retain(|(due, _)| poll.fetches || !matches!(due.action, Action::Fetch { .. }));
         all.sort_by_cached_key(|(due, volume)| (due.is_scheduled, volume.backups.requested_at, volume.name.clone()));
         all.truncate(TASKS_MAX);
-        let (mut tasks, mut lacks_known) = (Vec::new(), false);
+        let mut tasks = Vec::new();
+        let mut lacks_known = false;
         // The requests of sets that are not complete yet.
         let mut incomplete = Vec::new();
         let listed: Vec<String> = all.iter().map(|(_, volume)| volume.name.clone()).collect();

@@ -62,7 +62,8 @@ async fn files_are_only_added_in_a_directory_and_in_a_bucket() {
         let flags = if is_bucket { targets::bucket(&cluster).await.0 } else { vec![cluster.directory("backups")] };
         let one = cluster.start("one", 1, &flags);
         let task = one.task().await.unwrap();
-        let (id, pack) = (Id::of(b"first"), |id| path(&task, FileKind::Pack, Some(id)));
+        let id = Id::of(b"first");
+        let pack = |id| path(&task, FileKind::Pack, Some(id));
         for _ in 0..2 {
             assert_eq!(one.put("a", &task, FileKind::Pack, b"first").await, 200);
         }

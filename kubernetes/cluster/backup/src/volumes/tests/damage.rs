@@ -28,7 +28,8 @@ async fn the_read_back_finds_damage_and_the_next_copy_repairs_it() {
     let cases =
         [(FileKind::Pack, false), (FileKind::Pack, true), (FileKind::Index, false), (FileKind::Snapshot, false)];
     for (day, (kind, is_deleted)) in (1..).step_by(2).zip(cases) {
-        let (text, before): (String, _) = ((0..500).map(|_| token()).collect(), files.listed(kind).await.unwrap());
+        let text: String = (0..500).map(|_| token()).collect();
+        let before = files.listed(kind).await.unwrap();
         let first = one.back_up(&text).await;
         assert!(read_on(&one, day).await.contains(&succeeded(day)));
 
@@ -47,7 +48,8 @@ async fn the_read_back_finds_damage_and_the_next_copy_repairs_it() {
             assert_eq!(repository.check_snapshot(first).await.is_err(), is_deleted);
         }
 
-        let (second, directory) = (one.back_up(&text).await, TempDir::new().unwrap());
+        let second = one.back_up(&text).await;
+        let directory = TempDir::new().unwrap();
         assert_eq!(one.state().await.backups.read_back.damage, None);
         repository.restore(second, directory.path()).await.unwrap();
         assert!(fs::read_to_string(directory.path().join("file")).unwrap() == text);

@@ -30,7 +30,8 @@ async fn follow_password(running: &Running) -> usize {
 #[tokio::test]
 async fn repositories_follow_the_passphrase_and_the_plain_password_goes() {
     let cluster = Cluster::new().await;
-    let (directory, password) = (cluster.directory("backups"), cluster.path("backups/volumes/password"));
+    let directory = cluster.directory("backups");
+    let password = cluster.path("backups/volumes/password");
     let start = |name, passphrase| cluster.start(name, 2, &[directory.clone(), cluster.passphrase(passphrase)]);
     let plain = cluster.start("one", 2, std::slice::from_ref(&directory));
     let snapshot = plain.back_up("text").await.to_string();
@@ -150,7 +151,8 @@ async fn a_separate_copy_is_reported_until_the_next_common_one() {
     for (is_separate, is_too_large) in [(true, false), (false, true), (false, false)] {
         let task = one.task().await.unwrap();
         one.change(|volume| volume.backups.is_set_too_large = is_too_large).await;
-        let (snapshot, consistency) = ("0".repeat(64), Consistency::Frozen);
+        let snapshot = "0".repeat(64);
+        let consistency = Consistency::Frozen;
         one.report(
             "a",
             &task,
@@ -172,7 +174,8 @@ async fn after_an_overrun_the_next_backup_is_rehearsed() {
     for (rehearses, doubt) in [(false, Some("too slow".to_owned())), (true, None), (false, None)] {
         let task = one.task().await.unwrap();
         assert_eq!(task.rehearses, rehearses);
-        let (snapshot, consistency) = ("0".repeat(64), Consistency::Hooks);
+        let snapshot = "0".repeat(64);
+        let consistency = Consistency::Hooks;
         one.report(
             "a",
             &task,

@@ -137,7 +137,8 @@ struct Running {
 }
 
 fn path(task: &Task, kind: FileKind, id: Option<Id>) -> String {
-    let (volume, repository) = (task.volume.clone(), task.repository.as_ref().unwrap().id.clone());
+    let volume = task.volume.clone();
+    let repository = task.repository.as_ref().unwrap().id.clone();
     Route::Files { volume, repository, kind: kind.name().into(), id: id.map(|id| id.to_string()) }.path()
 }
 
@@ -214,7 +215,8 @@ impl Running {
     }
 
     async fn back_up_directory(&self, data: &TempDir, tags: &[String]) -> Id {
-        let (task, staging) = (self.task().await.unwrap(), TempDir::new().unwrap());
+        let task = self.task().await.unwrap();
+        let staging = TempDir::new().unwrap();
         let files = RepositoryFiles::new(&self.server.repositories.target, VOLUME);
         let repository = Repository::new(&worker(), files.storage(), task.repository.clone().unwrap().key);
         let repository = repository.with_parent(task.parent.as_ref().map(|id| id.parse().unwrap()));

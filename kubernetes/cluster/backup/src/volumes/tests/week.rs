@@ -13,7 +13,8 @@ async fn a_week_of_copies_is_thinned_and_each_costs_only_its_changes() {
     let (flags, s3) = targets::bucket(&cluster).await;
     s3.lock().refuses_conditions = true;
     s3.lock().has_long_pages = true;
-    let (one, data) = (cluster.start("one", 1, &flags), TempDir::new().unwrap());
+    let one = cluster.start("one", 1, &flags);
+    let data = TempDir::new().unwrap();
     let write = |name: &str| fs::write(data.path().join(name), rand::random::<[u8; FILE_BYTES]>()).unwrap();
     write("unchanged");
     one.back_up_directory(&data, &[]).await;
@@ -35,7 +36,8 @@ async fn a_week_of_copies_is_thinned_and_each_costs_only_its_changes() {
     // A copy reads one index file for each copy since the daily prune, which merges them.
     assert!(requests.iter().all(|of_day| *of_day <= requests[0] + 24), "{requests:?}");
 
-    let (files, now) = (RepositoryFiles::new(&one.server.repositories.target, VOLUME), schema::time::now());
+    let files = RepositoryFiles::new(&one.server.repositories.target, VOLUME);
+    let now = schema::time::now();
     let kept = files.listed(FileKind::Snapshot).await.unwrap();
     let hours = Vec::from_iter(kept.iter().map(|(_, file)| (now.unix_timestamp() - file.modified) / 3600));
     // The copy that covers the start of the last three days stays too. Its age depends on the time of day.

@@ -130,7 +130,8 @@ fn cors(reader: &mut Reader<'_>) -> Filter {
     let allows_any_origin = reader.unread.get("cors-allow-origin").is_none_or(|value| list(value).any(|it| it == "*"));
     let allows_credentials = !reader.unread.contains_key("cors-allow-credentials")
         || reader.get("cors-allow-credentials", boolean) == Some(true);
-    let (mut origins, mut invalid) = (Vec::new(), None);
+    let mut origins = Vec::new();
+    let mut invalid = None;
     for item in list(reader.get("cors-allow-origin", Ok).unwrap_or_default()).filter(|item| *item != "*") {
         origins.extend(origin(item).map_err(|cause| invalid = Some(cause)));
     }

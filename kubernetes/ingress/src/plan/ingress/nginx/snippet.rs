@@ -41,7 +41,8 @@ impl Snippets {
     }
 
     fn read_one(reader: &mut Reader<'_>, name: &str, reach: Reach) -> Self {
-        let (mut snippets, mut skipped) = (Self::default(), None);
+        let mut snippets = Self::default();
+        let mut skipped = None;
         for words in reader.restriction(name, reach, directives).unwrap_or_default() {
             let words = Vec::from_iter(words.iter().map(String::as_str));
             if HARMLESS.iter().any(|it| it.split(' ').eq(words.iter().copied())) {
@@ -121,7 +122,9 @@ fn header(line: &str) -> Parsed<(String, Template)> {
 /// Returns the words of each directive, of which there is at least one. Braces are ordinary characters here, since no
 /// known directive opens a block.
 fn directives(text: &str) -> Parsed<Vec<Vec<String>>> {
-    let (mut all, mut words, mut rest) = (Vec::new(), Vec::new(), text.chars().peekable());
+    let mut all = Vec::new();
+    let mut words = Vec::new();
+    let mut rest = text.chars().peekable();
     while let Some(&first) = rest.peek() {
         if first == '#' {
             rest.find(|it| *it == '\n');
@@ -129,7 +132,8 @@ fn directives(text: &str) -> Parsed<Vec<Vec<String>>> {
             all.push(std::mem::take(&mut words));
         } else if rest.next_if(char::is_ascii_whitespace).is_none() {
             // Quotes and comments begin only at the start of a word.
-            let (quote, mut word) = (rest.next_if(|it| matches!(it, '"' | '\'')), String::new());
+            let quote = rest.next_if(|it| matches!(it, '"' | '\''));
+            let mut word = String::new();
             let is_end = |it: &char| quote.map_or(*it == ';' || it.is_ascii_whitespace(), |quote| *it == quote);
             while let Some(next) = rest.next_if(|it| !is_end(it)) {
                 match rest.next_if(|_| next == '\\') {

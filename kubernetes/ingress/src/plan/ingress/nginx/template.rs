@@ -5,7 +5,8 @@ use crate::config::{Piece, Template};
 
 pub fn parse(text: &str) -> Parsed<Template> {
     line(text)?;
-    let (mut pieces, mut rest) = (Vec::new(), text);
+    let mut pieces = Vec::new();
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once('$') {
         pieces.extend((!before.is_empty()).then(|| Piece::Text(before.into())));
         let name;

@@ -69,7 +69,8 @@ impl Model {
         let rules = self.rules.iter().map(|Rule { host, path, type_ }| format!("{host} {path} {type_} p{index}"));
         let alias = self.alias().map(|(_, alias)| format!("server-alias={alias}")).unwrap_or_default();
         let annotations = [self.restriction, self.option, &alias].into_iter().flat_map(|it| it.split(';'));
-        let (rules, annotations) = (Vec::from_iter(rules), Vec::from_iter(annotations.filter(|it| it.contains('='))));
+        let rules = Vec::from_iter(rules);
+        let annotations = Vec::from_iter(annotations.filter(|it| it.contains('=')));
         let mut ingress = chart(&Vec::from_iter(rules.iter().map(String::as_str)), &annotations);
         ingress["metadata"]["namespace"] = self.namespace.into();
         ingress["metadata"]["name"] = format!("i{index}").into();
@@ -239,7 +240,8 @@ async fn explore(seed: u64) -> (usize, Option<String>) {
 #[test]
 fn no_request_without_credentials_reaches_a_protected_path_or_a_strangers_service() {
     let clusters = std::env::var("RUDDER_TEST_ACCESS_CLUSTERS").map_or(400, |count| count.parse().unwrap());
-    let (mut reached, mut faults) = (0, Vec::new());
+    let mut reached = 0;
+    let mut faults = Vec::new();
     // The further seeds give rare cases: a default backend below a restricted broad rule, also through an alias.
     for seed in (0..clusters).chain([1429, 1788, 2257]) {
         // The end of a runtime closes its cluster's sockets.

@@ -41,7 +41,8 @@ impl Rule {
 }
 
 fn rules(random: &mut Random) -> Vec<Rule> {
-    let (mut rules, has_patterns) = (Vec::<Rule>::new(), random.below(2) == 0);
+    let mut rules = Vec::<Rule>::new();
+    let has_patterns = random.below(2) == 0;
     for index in 0..1 + random.below(7) {
         let is_pattern = has_patterns && random.below(2) == 0;
         let rule = Rule {
@@ -108,7 +109,8 @@ impl Nginx {
     /// nginx inherits the listening socket as descriptor 0, so requests wait in its queue until it has started.
     pub fn start(servers: impl FnOnce(SocketAddr) -> String) -> Self {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let (address, directory) = (listener.local_addr().unwrap(), tempfile::tempdir().unwrap());
+        let address = listener.local_addr().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let servers = servers(address);
         let temporary =
             ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path tmp;"));
@@ -153,7 +155,8 @@ async fn paths_and_rewrites_are_those_of_nginx() {
     let decoded = |answer: Answer| {
         percent_encoding::percent_decode_str(&answer.outcome()).decode_utf8_lossy().replace(" //", " /")
     };
-    let (mut differences, mut kinds) = (Vec::new(), BTreeSet::new());
+    let mut differences = Vec::new();
+    let mut kinds = BTreeSet::new();
     for (host, rules) in &hosts {
         for _ in 0..25 {
             let start = if random.below(2) == 0 { random.word(LITERALS).trim_end_matches('/') } else { "" };

@@ -40,7 +40,8 @@ fn neighbour(random: &mut Random, index: usize) -> Value {
     }
     annotations.extend((random.below(4) == 0).then(|| random.word(ALIASES)));
     annotations.extend((random.below(5) == 0).then(|| random.word("canary=true ssl-passthrough=true")));
-    let (host, path) = (random.word(HOSTS), random.word(" / /admin /admin /v[0-9]"));
+    let host = random.word(HOSTS);
+    let path = random.word(" / /admin /admin /v[0-9]");
     let mut ingress = with_rule(host, path, random.below(4) == 0, &annotations);
     if random.below(3) == 0 {
         let over_a_limit = chart(&[&format!("{host} /{} Prefix", "x".repeat(600))], &[]);
@@ -58,7 +59,9 @@ fn is_harmless(filter: &Filter) -> bool {
 
 #[test]
 fn a_connection_is_passed_through_only_if_it_meets_all_restrictions_of_plain_requests() {
-    let (mut random, mut passed, mut yielded) = (Random(53), 0, 0);
+    let mut random = Random(53);
+    let mut passed = 0;
+    let mut yielded = 0;
     for _ in 0..CASES {
         let host = random.word("a.test a.test *.test");
         let mut all = vec![passing(&mut random, host)];

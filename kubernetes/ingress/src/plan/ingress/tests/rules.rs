@@ -115,7 +115,8 @@ fn large_annotations_cost_only_their_namespace() {
 #[test]
 fn a_recorded_wildcard_of_a_tls_entry_stays_while_its_namespace_serves_unnamed_hosts() {
     let named = with_tls(ingress("site", &["a.any.test / Prefix"]), "*.any.test", "tls");
-    let (mut with_default, mut older) = (named.clone(), ingress("other", &[]));
+    let mut with_default = named.clone();
+    let mut older = ingress("other", &[]);
     for ingress in [&mut with_default, &mut older] {
         ingress["spec"]["defaultBackend"] = json!({"service": {"name": "web", "port": {"number": 80}}});
     }

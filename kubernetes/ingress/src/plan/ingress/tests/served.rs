@@ -93,7 +93,8 @@ async fn a_chunked_upload_gets_a_length_unless_buffering_is_off() {
         chart(&["snippet / Prefix"], &["server-snippet=client_max_body_size 0;\nproxy_request_buffering off;"]),
     ])
     .await;
-    let (buffered, streamed) = (["4", ""], ["", "chunked"]);
+    let buffered = ["4", ""];
+    let streamed = ["", "chunked"];
     for (host, expected) in
         [("plain", buffered), ("default", buffered), ("on", buffered), ("off", streamed), ("snippet", streamed)]
     {
@@ -210,7 +211,8 @@ fn protocol_tls_timeouts_and_retries_reach_the_route() {
     ];
     let plan = planned(&[chart(&["a / Prefix"], &annotations)], "");
     let route = &site(&plan, 443, "a").routes[0];
-    let (wanted, retry) = (&plan.backends[route.targets[0].backend.as_ref().unwrap()], route.retry.as_ref().unwrap());
+    let wanted = &plan.backends[route.targets[0].backend.as_ref().unwrap()];
+    let retry = route.retry.as_ref().unwrap();
     assert_eq!(
         (route.timeouts.read, retry.attempts, &retry.codes[..]),
         (Some(Duration::from_secs(120)), 1, &[503][..])

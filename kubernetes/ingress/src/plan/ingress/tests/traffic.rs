@@ -62,7 +62,8 @@ impl Message {
         if self.header("transfer-encoding").is_none() {
             return self.body.clone();
         }
-        let (mut content, mut rest) = (Vec::new(), &self.body[..]);
+        let mut content = Vec::new();
+        let mut rest = &self.body[..];
         while let Some((size, after)) = split(rest, "\r\n") {
             let size = usize::from_str_radix(str::from_utf8(size).unwrap(), 16).unwrap();
             content.extend(&after[..size]);
@@ -94,7 +95,8 @@ struct Script {
 }
 
 async fn start_backend() -> (SocketAddr, Arc<Mutex<Script>>) {
-    let (listener, script) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::<Mutex<Script>>::default());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let script = Arc::<Mutex<Script>>::default();
     let address = listener.local_addr().unwrap();
     tokio::spawn(backend(listener, script.clone()));
     (address, script)
@@ -120,7 +122,8 @@ async fn backend(listener: TcpListener, script: Arc<Mutex<Script>>) {
 async fn observe(proxy: SocketAddr, script: &Mutex<Script>, parts: &[&str]) -> Result<Vec<String>, String> {
     let message = |parts: &[&str], own| expand(&[parts[0], own, "Connection: close", parts[1], parts[2]].join("|"));
     *script.lock() = Script { response: message(&parts[3..], "X-Backend: 1"), received: None };
-    let (mut stream, mut data) = (TcpStream::connect(proxy).await.unwrap(), Vec::new());
+    let mut stream = TcpStream::connect(proxy).await.unwrap();
+    let mut data = Vec::new();
     // A refusal may end with a reset.
     let _ = stream.write_all(&message(parts, "X-Request-ID: 1")).await;
     let _ = stream.read_to_end(&mut data).await;

@@ -80,7 +80,8 @@ async fn an_authentication_server_decides_and_names_the_user() {
     let forged = [("x-user", "root"), ("x_user", "root"), ("other-set-x-user", "ann"), ("other-set-set-cookie", "s=1")];
     for path in ["/?q", "/own"] {
         let response = fixture.send(&format!("POST {path}"), &forged, "data").await;
-        let (question, request) = (fixture.other.try_recv().unwrap(), fixture.web.try_recv().unwrap());
+        let question = fixture.other.try_recv().unwrap();
+        let request = fixture.web.try_recv().unwrap();
         assert_eq!([&question.first, &question.header("x-original-uri"), &question.body], ["/check", path, ""]);
         assert_eq!([&request.header("x-user"), &request.header("x_user"), &request.body], ["ann", "", "data"]);
         assert_eq!(response.header("set-cookie"), "s=1");
@@ -178,7 +179,8 @@ async fn a_client_certificate_counts_only_for_its_site() {
     ] {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(server.load().unwrap().cert);
-        let (builder, key) = (ClientConfig::builder().with_root_certificates(roots), KeyPair::generate().unwrap());
+        let builder = ClientConfig::builder().with_root_certificates(roots);
+        let key = KeyPair::generate().unwrap();
         let config = match client {
             None => builder.with_no_client_auth(),
             Some((name, issuer)) => {
@@ -203,7 +205,8 @@ async fn a_client_certificate_counts_only_for_its_site() {
 async fn a_client_that_is_refused_within_its_upload_can_finish_and_read_the_response() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let fixture = Fixture::new(vec![prefix("", vec![Filter::BodyLimit(1)])]).await;
-    let (mut stream, mut response) = (fixture.connect(80).await, String::new());
+    let mut stream = fixture.connect(80).await;
+    let mut response = String::new();
     let body = "x".repeat(1 << 20);
     let first = format!("PUT / HTTP/1.1\r\nHost: a.test\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     stream

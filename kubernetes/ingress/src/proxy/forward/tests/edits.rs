@@ -53,7 +53,8 @@ async fn no_path_leaves_a_rewrites_prefix_or_a_redirects_host() {
     ])
     .await;
     let parts = ["/", ".", "..", "%2e", "%2f", "%5c", "\\", "%3f", "%23", "%0d%0a", "%25", "%20", ";", "@", "x", ":"];
-    let (random, mut served) = (&mut StdRng::seed_from_u64(1), 0);
+    let random = &mut StdRng::seed_from_u64(1);
+    let mut served = 0;
     for start in ["/a", "/b/", "/c", "/d"].repeat(100) {
         let path: String =
             [start].into_iter().chain((0..random.random_range(1..4)).map(|_| *parts.choose(random).unwrap())).collect();
@@ -78,7 +79,8 @@ async fn no_path_leaves_a_rewrites_prefix_or_a_redirects_host() {
 #[tokio::test]
 async fn a_redirect_takes_what_it_does_not_name_from_the_request_and_the_listener() {
     let redirect = |path, scheme: Option<&str>, port| {
-        let (scheme, rewrite) = (scheme.map(Into::into), Some(PathRewrite::Prefix("/to".into())));
+        let scheme = scheme.map(Into::into);
+        let rewrite = Some(PathRewrite::Prefix("/to".into()));
         prefix(path, vec![Filter::Redirect(Redirect { status: 307, scheme, host: None, port, path: rewrite })])
     };
     let mut fixture = Fixture::new(vec![

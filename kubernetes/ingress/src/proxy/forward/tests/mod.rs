@@ -44,11 +44,13 @@ async fn text(body: Incoming) -> String {
 /// Responds with its name. A request's headers `NAME-status` and `NAME-set-…` give the response's status and headers.
 /// With the status `never`, it does not respond.
 async fn backend(name: &'static str) -> (SocketAddr, mpsc::UnboundedReceiver<Message>) {
-    let (listener, (sender, seen)) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), mpsc::unbounded_channel());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (sender, seen) = mpsc::unbounded_channel();
     let service = service_fn(move |request: Request<Incoming>| {
         let sender = sender.clone();
         async move {
-            let ((head, body), mut response) = (request.into_parts(), Response::builder());
+            let (head, body) = request.into_parts();
+            let mut response = Response::builder();
             let request =
                 Message { first: head.uri.to_string(), headers: head.headers.clone(), body: text(body).await };
             let _ = sender.send(request);
@@ -100,9 +102,11 @@ fn literal(text: &str) -> Piece {
 
 impl Fixture {
     async fn new(routes: Vec<Route>) -> Self {
-        let ((first, web), (second, other)) = (backend("web").await, backend("other").await);
+        let (first, web) = backend("web").await;
+        let (second, other) = backend("other").await;
         let proxy = Proxy::new("/nonexistent/access.log".into()).unwrap();
-        let (mut config, mut addresses) = (Config::default(), HashMap::new());
+        let mut config = Config::default();
+        let mut addresses = HashMap::new();
         for (name, endpoints) in [("web", vec![first]), ("other", vec![second]), ("both", vec![first, second])] {
             config.backends.insert(name.into(), Backend { endpoints, ..Backend::default() });
         }

@@ -23,8 +23,10 @@ async fn a_client_keeps_its_target_and_endpoint() {
         Fixture::new(vec![sticky("/hash", Affinity::Hash(vec![Piece::QueryValue("user".into())])), sticky("", cookie)])
             .await;
     for user in 0..6 {
-        let (first, hashed) = (fixture.get("/", &[("cookie", "id=nonsense")]).await, format!("/hash?user={user}"));
-        let (cookie, expected) = (first.header("set-cookie"), fixture.get(&hashed, &[]).await.body);
+        let first = fixture.get("/", &[("cookie", "id=nonsense")]).await;
+        let hashed = format!("/hash?user={user}");
+        let cookie = first.header("set-cookie");
+        let expected = fixture.get(&hashed, &[]).await.body;
         let cookie = cookie.strip_suffix("; Path=/; Max-Age=9").unwrap();
         for _ in 0..4 {
             let again = fixture.get("/", &[("cookie", cookie)]).await;
@@ -47,8 +49,8 @@ async fn retries_follow_the_routes_rule() {
 
 #[tokio::test]
 async fn a_timeout_ends_the_request_or_only_an_attempt() {
-    let (short, retry) =
-        (Some(Duration::from_millis(100)), Some(Retry { attempts: 16, on_timeout: true, ..Retry::default() }));
+    let short = Some(Duration::from_millis(100));
+    let retry = Some(Retry { attempts: 16, on_timeout: true, ..Retry::default() });
     let attempt = Timeouts { attempt: short, ..Timeouts::default() };
     let fixture = Fixture::new(vec![
         Route {

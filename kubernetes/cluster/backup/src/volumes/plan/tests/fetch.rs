@@ -4,7 +4,8 @@ use super::*;
 
 /// Whether a restore evicts its pod, if the node answers each fetch with `outcome`, or never takes it up.
 fn evicts(outcome: Option<Outcome>, allows_incomplete: bool) -> bool {
-    let (mut world, name) = (World::new(0), VOLUMES[0]);
+    let mut world = World::new(0);
+    let name = VOLUMES[0];
     world.has_faults = false;
     world.schedule("a");
     world.change(name, |volume| {

@@ -147,7 +147,8 @@ impl World {
 
     fn control(&mut self, name: &'static str) {
         let waited = if self.fault(0.5) { Duration::ZERO } else { HOUR };
-        let (clock, token) = (Clock { now: 1 << 30, waited }, self.number().to_string());
+        let clock = Clock { now: 1 << 30, waited };
+        let token = self.number().to_string();
         let plan = plan(&self.cluster.volumes[name], &self.cluster, Some(HOUR), clock, || token);
         self.evicted.extend(plan.evict.iter().map(|pod| pod.uid().to_owned()));
         self.cluster.pods.retain(|pod| !plan.delete.contains(pod));
@@ -198,10 +199,11 @@ impl World {
 
     fn work(&mut self, node: &'static str, name: &'static str) {
         let Some(due) = self.machine(node).tasks.remove(name) else { return };
-        let (is_used, data) =
-            (self.running.values().any(|on| *on == node), self.machines[node].directories.get(name).copied());
+        let is_used = self.running.values().any(|on| *on == node);
+        let data = self.machines[node].directories.get(name).copied();
         let failed = Outcome::Failed { error: "the disk is full".into() };
-        let (is_done, fails) = (self.machines[node].restored.contains(&due.request), self.fault(0.15));
+        let is_done = self.machines[node].restored.contains(&due.request);
+        let fails = self.fault(0.15);
         let outcome = match (&due.action, data) {
             (Action::Restore { .. }, _) if is_done => Outcome::Restored,
             _ if fails => failed,
@@ -224,7 +226,8 @@ impl World {
                 }
             }
             (Action::Restore { snapshot, .. }, _) => {
-                let (volume, copied) = (&self.cluster.volumes[name], self.snapshots[snapshot]);
+                let volume = &self.cluster.volumes[name];
+                let copied = self.snapshots[snapshot];
                 if volume.home.node == node && data.is_some() {
                     let asked = volume.transfer.as_ref().is_some_and(|one| one.kind == Kind::Restore && one.is_held());
                     assert!(asked, "{name} is replaced on its own node {node}");
@@ -327,7 +330,8 @@ impl World {
     }
 
     fn step(&mut self, loses_nodes: bool) {
-        let (node, name) = (NODES[self.random.random_range(0..3)], VOLUMES[self.random.random_range(0..2)]);
+        let node = NODES[self.random.random_range(0..3)];
+        let name = VOLUMES[self.random.random_range(0..2)];
         match self.random.random_range(0..1000) {
             0..200 => self.control(name),
             200..450 => self.poll(node, name),
@@ -497,7 +501,8 @@ fn backups_follow_the_interval_and_resume_after_a_wrong_date() {
 fn an_exceeded_freeze_is_not_repeated_early_and_stops_no_move() {
     let mut world = World::new(0);
     world.settle();
-    let (name, outcome) = (VOLUMES[0], Outcome::Uploaded { error: "too slow".into(), has_stalled: true });
+    let name = VOLUMES[0];
+    let outcome = Outcome::Uploaded { error: "too slow".into(), has_stalled: true };
     world.change(name, |volume| volume.request_backup("request".into(), true, 0));
     world.report("a", name, "request", &outcome);
     let failed = world.cluster.volumes[name].clone();
@@ -535,7 +540,8 @@ fn a_restore_in_place_is_followed_by_one_copy() {
 
 #[test]
 fn the_last_copy_has_its_own_moment_and_stays_the_newest_under_a_wrong_clock() {
-    let (older, last) = ("0".repeat(64), "1".repeat(64));
+    let older = "0".repeat(64);
+    let last = "1".repeat(64);
     let copy = |snapshot: &str, seconds: i64| VolumeCopy {
         snapshot: snapshot.into(),
         repository: "r".into(),
@@ -572,7 +578,8 @@ fn the_last_copy_has_its_own_moment_and_stays_the_newest_under_a_wrong_clock() {
 
 #[test]
 fn an_excluded_claim_gets_no_scheduled_copy_but_can_be_moved() {
-    let (mut world, name) = (World::new(0), VOLUMES[0]);
+    let mut world = World::new(0);
+    let name = VOLUMES[0];
     world.cluster.excluded.insert(name.to_owned());
     world.change(name, |volume| volume.request_backup("scheduled".into(), true, 0));
     world.settle();
@@ -593,7 +600,8 @@ fn a_target_that_the_pods_cannot_follow_to_is_refused() {
         let mut world = World::new(0);
         world.cluster.pods.push(pod("web", "a"));
         change(Arc::make_mut(world.cluster.nodes.get_mut("b").unwrap()), Arc::make_mut(&mut world.cluster.pods[0]));
-        let (cluster, volume) = (&world.cluster, &world.cluster.volumes[VOLUMES[0]]);
+        let cluster = &world.cluster;
+        let volume = &world.cluster.volumes[VOLUMES[0]];
         cluster.check_controllers(volume).and(cluster.check_target(volume, "b", |_| follows)).err()
     };
     assert_eq!(refusal(|_, _| {}, true), None);
