@@ -39,7 +39,7 @@ spec:
       containers:
         - name: pintle
           # Built from ../../container/Containerfile and pushed to a registry of yours.
-          image: pintle:0.3.0
+          image: pintle:0.4.0
           env:
             - name: ETCD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
