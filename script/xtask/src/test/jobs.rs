@@ -9,19 +9,27 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use super::queue::Job;
+use super::{queue::Job, slow::tests_of};
 use crate::{
     command::{self, target_directory, test_build},
     workspace,
 };
 
 /// The programs that need the release build: one counts instructions, and the other simulates days of a cluster.
-pub const OPTIMIZED: [&str; 2] = ["instructions", "jepsen"];
+pub const OPTIMIZED: [&str; 2] = [INSTRUCTIONS, "jepsen"];
+pub const INSTRUCTIONS: &str = "instructions";
+/// These packages are test harnesses and benchmarks. Their own tests are in the system tier, since they are large.
+pub const HARNESSES: [&str; 4] = ["benches", "histories", "jepsen", "jepsen-cluster"];
+/// The feature `system-tests` compiles a package once more. CI has the time for these.
+pub const MIXED_IN_CI: [&str; 3] = ["ingress", "network", "server"];
+/// The job that runs the README's first command.
+pub const DEMO: &str = "demo";
 const ALERT_TESTS: [&str; 2] =
     ["server/packaging/monitoring/alerts_test.yaml", "kubernetes/rudder/packaging/monitoring/alerts_test.yaml"];
 
 pub fn quick(packages: &[Value]) -> Result<Vec<Job>> {
-    let mut jobs = build(test_build("test").args(["--workspace", "--tests"]))?;
+    let excluded = HARNESSES.map(|name| format!("--exclude={name}"));
+    let mut jobs = build(test_build("test").args(["--workspace", "--tests"]).args(excluded))?;
     let mut documentation = test_build("test");
     documentation.args(["--doc", "--no-fail-fast"]);
     // rustdoc takes seconds to find out that a crate has no example.
@@ -40,23 +48,33 @@ pub fn quick(packages: &[Value]) -> Result<Vec<Job>> {
     Ok(jobs)
 }
 
-/// The tests that are not among the `quick` ones.
-pub fn system(packages: &[Value], quick: &[Job]) -> Result<Vec<Job>> {
-    let mut jobs = build(optimized("test")?.args(OPTIMIZED.map(|program| format!("--test={program}"))))?;
-    let pintle = env::var_os("PINTLE_TEST_BIN").unwrap_or(target_directory()?.join("release/pintle").into());
+/// The tests that are not among the `quick` ones. For CI, nothing is optimized or built for slow tests alone.
+pub fn system(packages: &[Value], quick: &[Job], is_for_ci: bool) -> Result<Vec<Job>> {
+    let mut jobs = Vec::new();
+    let mut programs: Vec<&str> = packages.iter().flat_map(workspace::system_programs).collect();
+    if is_for_ci {
+        programs.retain(|program| *program != INSTRUCTIONS);
+    } else {
+        programs.retain(|program| !OPTIMIZED.contains(program));
+        jobs = build(optimized("test")?.args(OPTIMIZED.map(|program| format!("--test={program}"))))?;
+    }
+    let built = target_directory()?.join(if is_for_ci { "debug/pintle" } else { "release/pintle" });
+    let pintle = env::var_os("PINTLE_TEST_BIN").unwrap_or(built.into());
 
     command::run(test_build("build").args(["--workspace", "--bins"]))?;
-    let programs = packages.iter().flat_map(workspace::system_programs).filter(|program| !OPTIMIZED.contains(program));
     let mut test = test_build("test");
-    jobs.extend(build(test.arg("--workspace").args(programs.map(|program| format!("--test={program}"))))?);
+    jobs.extend(build(test.arg("--workspace").args(programs.iter().map(|program| format!("--test={program}"))))?);
     for job in &mut jobs {
         job.command.env("PINTLE_TEST_BIN", &pintle).env("PINTLE_TEST_PINTLECTL", pintlectl()?);
     }
+    jobs.extend(build(test_build("test").arg("--tests").args(HARNESSES.map(|name| format!("--package={name}"))))?);
 
     // One package at a time, because a feature would otherwise compile all that depends on the package again.
-    for (name, targets) in
-        packages.iter().filter_map(|package| Some((workspace::name(package), mixed_targets(package)?)))
-    {
+    for package in packages {
+        let name = workspace::name(package);
+        let Some(targets) = mixed_targets(package).filter(|_| !is_for_ci || MIXED_IN_CI.contains(&name)) else {
+            continue;
+        };
         let mut test = test_build("test");
         test.args(["-p", name, "--features", &format!("{name}/system-tests")]).args(targets);
         for mut job in build(&mut test)? {
@@ -71,7 +89,10 @@ pub fn system(packages: &[Value], quick: &[Job]) -> Result<Vec<Job>> {
     let lint = Command::new("script/lint");
     let mut alerts = Command::new(env::var_os("PINTLE_TEST_PROMTOOL").context("PINTLE_TEST_PROMTOOL is not set")?);
     alerts.args(["test", "rules"]).args(ALERT_TESTS);
-    jobs.extend([("lint", lint), ("alerts", alerts)].map(|(name, command)| Job { name: name.to_owned(), command }));
+    let mut demo = Command::new("unshare");
+    demo.args(["--net", "sh", "-ec", "ip link set lo up; exec script/demo"]);
+    let checks = [("lint", lint), ("alerts", alerts), (DEMO, demo)];
+    jobs.extend(checks.map(|(name, command)| Job { name: name.to_owned(), command }));
     Ok(jobs)
 }
 
@@ -120,11 +141,6 @@ fn programs(messages: &str, root: &Path) -> Vec<Job> {
     jobs
 }
 
-fn tests_of(job: &Job) -> Result<Vec<String>> {
-    let list = command::output(Command::new(job.command.get_program()).args(["--list", "--format", "terse"]))?;
-    Ok(list.lines().filter_map(|line| Some(line.strip_suffix(": test")?.to_owned())).collect())
-}
-
 /// Whether a doc comment below `path` has a code block that is not marked as text.
 fn has_example(path: &Path) -> Result<bool> {
     let unreadable = || format!("cannot read {}", path.display());
@@ -170,6 +186,16 @@ mod tests {
         assert!(!has_example(source.path()).unwrap());
         fs::write(source.path().join("a.rs"), format!("{text}    /// ```\n    /// a();\n    /// ```\n")).unwrap();
         assert!(has_example(source.path()).unwrap());
+    }
+
+    #[test]
+    fn the_quick_tier_has_all_examples_in_doc_comments_without_building_a_harness() {
+        for package in workspace::packages(Path::new(".")).unwrap() {
+            let source = Path::new(package["manifest_path"].as_str().unwrap()).with_file_name("src");
+            if HARNESSES.contains(&workspace::name(&package)) {
+                assert!(!has_example(&source).unwrap(), "{}", source.display());
+            }
+        }
     }
 
     #[test]

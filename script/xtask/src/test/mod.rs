@@ -1,16 +1,17 @@
 //! `script/test`: builds the test programs of a tier, and runs them side by side.
 //!
-//! The quick tier is what `cargo test` runs. The system tier needs root, other programs or many minutes. It has the
-//! programs with `test = false`, the tests behind a package's feature `system-tests`, and the lint.
+//! The quick tier needs neither root nor other programs. The system tier has the programs with `test = false`, the
+//! tests behind a package's feature `system-tests`, those of the harnesses, the slow ones, and the lint.
 //!
 //! Most tests wait for timers, elections and containers. Pintle's have timeouts of a second or less, and run one at a
 //! time; Rudder's follow, a few at a time, and those with whole clusters come last, alone. The work that only computes
-//! runs beside Pintle's at the lowest priority.
+//! runs at the lowest priority beside all but those last ones.
 
 mod jobs;
 mod options;
 mod queue;
 mod report;
+mod slow;
 
 use std::{fs, path::Path};
 
@@ -21,6 +22,7 @@ use self::{
     options::{Options, Tiers},
     queue::{Job, Queue},
     report::Report,
+    slow::SLOW,
 };
 use crate::{
     command::{self, setup, target_directory, test_build},
@@ -31,7 +33,8 @@ use crate::{
 const RUDDER: [&str; 2] = ["kubernetes/", "jepsen/cluster:"];
 const RUDDER_PROGRAMS: usize = 3;
 /// These start several unoptimized servers, which fill two cores. Beside other programs they lose their leaders.
-const CLUSTERS: [&str; 2] = ["jepsen/cluster:short", "kubernetes/rudder:servers"];
+/// The demo calls cargo, and would wait for the lint's lock on the build directory.
+const CLUSTERS: [&str; 3] = [jobs::DEMO, "jepsen/cluster:short", "kubernetes/rudder:servers"];
 /// How many programs that only compute run at a time.
 const COMPUTING_PROGRAMS: usize = 2;
 /// The programs that take longest start first, in this order, so that the run does not end with one of them alone.
@@ -65,25 +68,38 @@ pub fn run(arguments: &[String]) -> Result<()> {
     if options.tiers != Tiers::Quick {
         setup(&["--test"])?;
     }
-    let mut selected = jobs::quick(&packages)?;
-    if options.tiers != Tiers::Quick {
-        let system = jobs::system(&packages, &selected)?;
-        selected.retain(|_| options.tiers == Tiers::Both);
-        selected.extend(system);
+    let mut quick = jobs::quick(&packages)?;
+    let system = match options.tiers {
+        Tiers::Quick => Vec::new(),
+        tiers => jobs::system(&packages, &quick, tiers == Tiers::Ci)?,
+    };
+    if options.tiers == Tiers::System {
+        quick = slow::only(SLOW, quick)?;
     }
-    selected.sort_by_key(|job| LONGEST.iter().position(|name| job.name.starts_with(name)).unwrap_or(LONGEST.len()));
+    let mut selected: Vec<Job> = quick.into_iter().chain(system).collect();
+    let left_out = left_out(options.tiers, &packages, &selected);
+    if matches!(options.tiers, Tiers::Quick | Tiers::Ci) {
+        selected = slow::without(SLOW, selected)?;
+    }
 
     let logs = target_directory()?.join("test-logs");
     fs::create_dir_all(&logs).with_context(|| format!("cannot create {}", logs.display()))?;
     let mut report = Report::new(selected.len(), options.show_output);
-    let matches = |job: &Job, prefixes: &[&str]| prefixes.iter().any(|prefix| job.name.starts_with(prefix));
-    let (computing, waiting): (Vec<Job>, Vec<Job>) = selected.into_iter().partition(|job| matches(job, &COMPUTING));
-    let (rudder, pintle): (Vec<Job>, Vec<Job>) = waiting.into_iter().partition(|job| matches(job, &RUDDER));
-    let (clusters, rudder): (Vec<Job>, Vec<Job>) = rudder.into_iter().partition(|job| matches(job, &CLUSTERS));
-    queue::run(&[Queue::new(pintle, 1, 0), Queue::new(computing, COMPUTING_PROGRAMS, 19)], &logs, &mut report);
-    queue::run(&[Queue::new(rudder, RUDDER_PROGRAMS, 0)], &logs, &mut report);
-    queue::run(&[Queue::new(clusters, 1, 0)], &logs, &mut report);
-    report.finish(&left_out(options.tiers, &packages))
+    run_jobs(selected, &logs, &mut report);
+    report.finish(&left_out)
+}
+
+fn run_jobs(mut jobs: Vec<Job>, logs: &Path, report: &mut Report) {
+    jobs.sort_by_key(|job| LONGEST.iter().position(|name| job.name.starts_with(name)).unwrap_or(LONGEST.len()));
+    let mut take = |prefixes: &[&str]| -> Vec<Job> {
+        jobs.extract_if(.., |job| prefixes.iter().any(|prefix| job.name.starts_with(prefix))).collect()
+    };
+    let computing = [Queue::new(take(&COMPUTING), COMPUTING_PROGRAMS, 19)];
+    let clusters = Queue::new(take(&CLUSTERS), 1, 0);
+    let rudder = Queue::new(take(&RUDDER), RUDDER_PROGRAMS, 0);
+    let pintle = Queue::new(jobs, 1, 0);
+    queue::run(&[&[pintle, rudder], &computing], logs, report);
+    queue::run(&[&[clusters]], logs, report);
 }
 
 /// One `cargo test` with the caller's arguments.
@@ -126,24 +142,32 @@ fn run_selection(options: &Options, packages: &[Value]) -> Result<()> {
     command::run(&mut test)
 }
 
-fn left_out(tiers: Tiers, packages: &[Value]) -> String {
+/// What a run of these jobs does not test.
+fn left_out(tiers: Tiers, packages: &[Value], jobs: &[Job]) -> String {
     const LONG_RUNS: &str = "conformance, soaks and benchmarks are separate commands: see docs/development/testing.md.";
-    match tiers {
-        Tiers::Both => format!("Left out: {LONG_RUNS}"),
-        Tiers::System => format!("Left out: the quick tier, which `script/test` runs. Also, {LONG_RUNS}"),
+    let mixed = packages.iter().filter(|package| jobs::mixed_targets(package).is_some());
+    let mut mixed: Vec<&str> = mixed.map(workspace::name).collect();
+    let mut lines = match tiers {
+        Tiers::Both => return format!("Left out: {LONG_RUNS}"),
+        Tiers::System => return format!("Left out: the quick tier, which `script/test` runs. Also, {LONG_RUNS}"),
+        Tiers::Ci => {
+            mixed.retain(|name| !jobs::MIXED_IN_CI.contains(name));
+            vec![format!("the optimized build of Pintle, and with it the program server:{}", jobs::INSTRUCTIONS)]
+        }
         Tiers::Quick => {
             let programs = packages.iter().flat_map(|package| {
                 workspace::system_programs(package).map(|program| format!("{}:{program}", workspace::name(package)))
             });
-            let mixed = packages.iter().filter(|package| jobs::mixed_targets(package).is_some()).map(workspace::name);
-            format!(
-                "Left out, because they need root, other programs or many minutes (`script/test --all` adds them):\n  \
-                 the programs {}\n  some tests of {}\n  the alert rules and the lint",
-                programs.collect::<Vec<_>>().join(", "),
-                mixed.collect::<Vec<_>>().join(", "),
-            )
+            vec![
+                format!("the programs {}", programs.collect::<Vec<_>>().join(", ")),
+                format!("the tests of the harnesses {}", jobs::HARNESSES.join(", ")),
+                "the alert rules, script/demo and the lint".to_owned(),
+            ]
         }
-    }
+    };
+    lines.push(format!("the tests behind the feature system-tests in {}", mixed.join(", ")));
+    lines.extend(slow::describe(SLOW, jobs));
+    format!("Left out (`script/test --all` adds them):\n  {}\nAlso, {LONG_RUNS}", lines.join("\n  "))
 }
 
 /// `script/test-operators`.

@@ -1,10 +1,11 @@
 //! The command line of `script/test`.
 
-pub const HELP: &str = "Usage: script/test [--all | --rest] [--show-output] [ARGUMENT…]
+pub const HELP: &str = "Usage: script/test [--all | --ci | --rest] [--show-output] [ARGUMENT…]
 
 Without options it runs the quick tier, which needs neither root nor other programs.
 
-  --all          adds the system tier: tests that need root, etcd, containers or a browser, the long ones, and the lint
+  --all          adds the system tier: tests that need root, etcd, containers or a browser, the slow ones, and the lint
+  --ci           adds the system tier without its slow tests and its optimized build
   --rest         runs only the system tier
   --show-output  also prints the output of tests that pass
 
@@ -18,6 +19,8 @@ Other arguments go to `cargo test`:
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tiers {
     Quick,
+    /// The quick tier, and as much of the system tier as fits into the time of CI.
+    Ci,
     System,
     Both,
 }
@@ -39,6 +42,7 @@ impl Options {
             match argument.as_str() {
                 "--help" | "-h" => return None,
                 "--all" => options.tiers = Tiers::Both,
+                "--ci" => options.tiers = Tiers::Ci,
                 "--rest" => options.tiers = Tiers::System,
                 "--show-output" => options.show_output = true,
                 "--" => options.selection.extend([argument].into_iter().chain(arguments.by_ref())),

@@ -38,23 +38,33 @@ impl Queue {
     fn next(&self) -> Option<Job> {
         self.jobs.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).next()
     }
+
+    /// Returns when all jobs have ended.
+    fn drain(&self, logs: &Path, outcomes: &mpsc::Sender<Outcome>) {
+        let work = || {
+            while let Some(job) = self.next() {
+                let began = Instant::now();
+                let log = logs.join(job.name.replace(['/', ':'], "-") + ".log");
+                let result = execute(&job, self.niceness, &log);
+                // The receiver ends only after the last sender.
+                let _ = outcomes.send(Outcome { name: job.name, took: began.elapsed(), log, result });
+            }
+        };
+        thread::scope(|scope| {
+            for _ in 0..self.workers {
+                scope.spawn(work);
+            }
+        });
+    }
 }
 
-/// Runs all jobs, and reports each when it has ended.
-pub fn run(queues: &[Queue], logs: &Path, report: &mut Report) {
+/// Runs all jobs, and reports each when it has ended. The lanes run side by side, and the queues of a lane in turn.
+pub fn run(lanes: &[&[Queue]], logs: &Path, report: &mut Report) {
     let (sender, outcomes) = mpsc::channel();
     thread::scope(|scope| {
-        for queue in queues.iter().flat_map(|queue| std::iter::repeat_n(queue, queue.workers)) {
+        for lane in lanes {
             let sender = sender.clone();
-            scope.spawn(move || {
-                while let Some(job) = queue.next() {
-                    let began = Instant::now();
-                    let log = logs.join(job.name.replace(['/', ':'], "-") + ".log");
-                    let result = execute(&job, queue.niceness, &log);
-                    // The receiver ends only after the last sender.
-                    let _ = sender.send(Outcome { name: job.name, took: began.elapsed(), log, result });
-                }
-            });
+            scope.spawn(move || lane.iter().for_each(|queue| queue.drain(logs, &sender)));
         }
         drop(sender);
         outcomes.into_iter().for_each(|outcome| report.add(&outcome));
@@ -83,7 +93,7 @@ mod tests {
         let job = |name: &str| Job { name: name.to_owned(), command: Command::new(name) };
         let queues = [Queue::new(vec![job("false"), job("true")], 1, 0), Queue::new(vec![job("missing")], 2, 19)];
         let mut report = Report::new(3, false);
-        run(&queues, logs.path(), &mut report);
+        run(&[&queues], logs.path(), &mut report);
         assert_eq!(report.finish("").unwrap_err().to_string(), "2 of 3 test programs and checks failed");
     }
 }
