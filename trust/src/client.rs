@@ -1,24 +1,26 @@
 //! How a TLS server verifies a client's certificate.
 
-use std::sync::Arc;
-
 use rustls::{
-    DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+    DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
     client::danger::HandshakeSignatureValid,
-    pki_types::{CertificateDer, UnixTime},
+    pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime},
     server::{
-        VerifierBuilderError, WebPkiClientVerifier,
+        VerifierBuilderError,
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
 
-use crate::{Authorities, Shown, Use, algorithms::ALL};
+use crate::{
+    Authorities, Shown, Use,
+    algorithms::ALL,
+    x509::{path, revocation::RevocationList},
+};
 
 /// Like rustls's own verifier, but by Go's rules.
 #[derive(Debug)]
 pub struct ClientVerifier {
-    webpki: Arc<dyn ClientCertVerifier>,
     authorities: Authorities,
+    revocation_lists: Vec<RevocationList>,
     is_required: bool,
 }
 
@@ -28,10 +30,37 @@ impl ClientVerifier {
     /// # Errors
     /// If none of them can be parsed.
     pub fn new(authorities: Vec<CertificateDer<'static>>) -> Result<Self, VerifierBuilderError> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(authorities.iter().cloned());
-        let webpki = WebPkiClientVerifier::builder_with_provider(roots.into(), crate::provider().into()).build()?;
-        Ok(Self { webpki, authorities: authorities.into_iter().collect(), is_required: true })
+        let authorities = Authorities::from_iter(authorities);
+        if authorities.subjects().is_empty() {
+            return Err(VerifierBuilderError::NoRootAnchors);
+        }
+        Ok(Self { authorities, revocation_lists: Vec::new(), is_required: true })
+    }
+
+    /// Refuses revoked certificates. Unless `lists` is empty, each CA of a chain must have signed one of them.
+    ///
+    /// # Errors
+    /// If one of them cannot be parsed.
+    pub fn with_revocation_lists(
+        self,
+        lists: Vec<CertificateRevocationListDer<'static>>,
+    ) -> Result<Self, VerifierBuilderError> {
+        let revocation_lists = lists.into_iter().map(RevocationList::parse).collect::<Result<_, _>>()?;
+        Ok(Self { revocation_lists, ..self })
+    }
+
+    /// Verifies a chain as a handshake does, but logs nothing.
+    ///
+    /// # Errors
+    /// Why the certificate is not trusted.
+    pub fn verify(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let shown = Shown { certificate, intermediates, wanted: Use::Client, now };
+        path::verify(&self.authorities, &self.revocation_lists, shown).map(drop)
     }
 
     /// Also admits a client that presents no certificate.
@@ -46,7 +75,7 @@ impl ClientCertVerifier for ClientVerifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.webpki.root_hint_subjects()
+        self.authorities.subjects()
     }
 
     fn verify_client_cert(
@@ -55,10 +84,9 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.webpki.verify_client_cert(certificate, intermediates, now).or_else(|refused| {
-            let shown = Shown { certificate, intermediates, wanted: Use::Client, now };
-            self.authorities.reconsider(refused, shown, &ALL).map(|()| ClientCertVerified::assertion())
-        })
+        let shown = Shown { certificate, intermediates, wanted: Use::Client, now };
+        self.verify(certificate, intermediates, now).inspect_err(|reason| shown.log_refusal(reason))?;
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

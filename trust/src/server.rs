@@ -3,20 +3,21 @@
 use std::sync::Arc;
 
 use rustls::{
-    ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, SignatureScheme,
     client::{
         WantsClientCert,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
     crypto::WebPkiSupportedAlgorithms,
     pki_types::{CertificateDer, ServerName, UnixTime},
-    server::ParsedCertificate,
 };
 
-use crate::{Authorities, Shown, Use};
+use crate::{
+    Authorities, Shown, Use,
+    x509::{host, path},
+};
 
-/// Like rustls's own verifier, but by Go's rules: a server may present a certificate that is marked as a CA's.
+/// Like rustls's own verifier, but by Go's rules.
 #[derive(Debug)]
 pub struct ServerVerifier {
     check: Check,
@@ -25,7 +26,7 @@ pub struct ServerVerifier {
 
 #[derive(Debug)]
 enum Check {
-    Chain(RootCertStore, Authorities),
+    Chain(Authorities),
     KeyPossession,
     Nothing,
 }
@@ -34,9 +35,7 @@ impl ServerVerifier {
     /// Accepts a certificate for the server's name that leads to one of `authorities`. Those that cannot be parsed are
     /// left out.
     pub fn new(authorities: Vec<CertificateDer<'static>>) -> Self {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(authorities.iter().cloned());
-        Self::with(Check::Chain(roots, authorities.into_iter().collect()))
+        Self::with(Check::Chain(authorities.into_iter().collect()))
     }
 
     /// Accepts any certificate whose key the server holds. This does not authenticate the server.
@@ -52,7 +51,23 @@ impl ServerVerifier {
 
     /// Whether it was made by [`ServerVerifier::new`] without any usable authority.
     pub fn trusts_nobody(&self) -> bool {
-        matches!(&self.check, Check::Chain(roots, _) if roots.is_empty())
+        matches!(&self.check, Check::Chain(authorities) if authorities.subjects().is_empty())
+    }
+
+    /// Verifies a chain as a handshake does, but logs nothing.
+    ///
+    /// # Errors
+    /// Why the certificate is not trusted. The name is checked last, so an error about it means that the chain is valid.
+    pub fn verify(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let Check::Chain(authorities) = &self.check else { return Ok(()) };
+        let leaf = path::verify(authorities, &[], Shown { certificate, intermediates, wanted: Use::Server, now })?;
+        host::verify(&leaf, &name.to_str())
     }
 
     /// Begins the configuration of a client that uses this verifier, with TLS 1.2 and 1.3.
@@ -78,13 +93,8 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Check::Chain(roots, authorities) = &self.check {
-            let parsed = ParsedCertificate::try_from(certificate)?;
-            let shown = Shown { certificate, intermediates, wanted: Use::Server, now };
-            verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)
-                .or_else(|refused| authorities.reconsider(refused, shown, &self.algorithms))?;
-            verify_server_name(&parsed, name)?;
-        }
+        let shown = Shown { certificate, intermediates, wanted: Use::Server, now };
+        self.verify(certificate, intermediates, name, now).inspect_err(|reason| shown.log_refusal(reason))?;
         Ok(ServerCertVerified::assertion())
     }
 

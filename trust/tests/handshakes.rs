@@ -12,7 +12,7 @@ use rustls::{
 };
 use trust::{ClientVerifier, ServerVerifier};
 
-const ACCEPTED: [&str; 8] = [
+const ACCEPTED: [&str; 9] = [
     "p256-by-p256-sha512",
     "p384-by-p384-sha512",
     "p521-by-p521-sha512",
@@ -20,6 +20,7 @@ const ACCEPTED: [&str; 8] = [
     "ed25519-by-p521-sha384",
     "rsa4608",
     "rsa4608-pkcs1",
+    "p256-by-rsa8448",
     "any-usage",
 ];
 
@@ -105,6 +106,14 @@ fn a_wrong_signature_a_weak_one_and_another_usage_are_rejected() {
     });
     for (name, case) in forged.into_iter().chain(["sha1", "client-usage"].map(|name| (name, Case::read(name)))) {
         assert!(matches!(case.serve(&TLS13), Err(Error::InvalidCertificate(_))), "{name}");
+    }
+}
+
+#[test]
+fn the_refusal_of_a_weak_algorithm_names_it() {
+    for (name, reason) in [("sha1", "SHA-1"), ("p256-by-rsa1024", "an RSA key of less than 2048 bits")] {
+        let refused = Case::read(name).serve(&TLS13).unwrap_err().to_string();
+        assert!(refused.contains(reason), "{refused}");
     }
 }
 
