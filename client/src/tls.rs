@@ -1,6 +1,4 @@
 //! TLS of the connecting end. Source: etcd, `client/pkg/transport/listener.go` (ClientConfig).
-//!
-//! What webpki refuses for being marked as an authority's is looked at again by [`trust`], as Go does.
 
 use std::{
     fs,
@@ -9,7 +7,7 @@ use std::{
 };
 
 use rustls::{
-    ClientConfig, RootCertStore,
+    ClientConfig,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
 };
 use trust::ServerVerifier;
@@ -93,7 +91,7 @@ fn trusting(ca: Option<&Path>) -> Result<ServerVerifier> {
     };
     let given = certificates(path)?;
     for certificate in &given {
-        RootCertStore::empty().add(certificate.clone()).map_err(|error| of_file(path, error))?;
+        trust::check_encoding(certificate).map_err(|error| of_file(path, error))?;
     }
     Ok(ServerVerifier::new(given))
 }

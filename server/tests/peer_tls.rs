@@ -75,6 +75,8 @@ fn a_member_of_another_authority_is_left_alone() {
     assert_eq!(members[0].get("/health").0, 200);
     assert_eq!(members[1].get("/health").0, 200);
     assert_eq!(members[2].get("/health").0, 503);
+    members[2].wait_for_log("the TLS handshake with a member failed");
+    members[2].wait_for_log("UnknownIssuer");
 }
 
 #[test]

@@ -55,9 +55,9 @@ impl Dialer {
 
     /// The same; over TCP it fails when the other side's kernel has not acknowledged what was sent for so long, however
     /// much else waits to be sent (tcp(7), TCP_USER_TIMEOUT).
-    async fn connect_for(&self, url: &str, silence_max: Option<Duration>) -> io::Result<Box<dyn PeerStream>> {
+    async fn connect_for(&self, text: &str, silence_max: Option<Duration>) -> io::Result<Box<dyn PeerStream>> {
         let invalid = |error: &dyn std::fmt::Display| io::Error::new(io::ErrorKind::InvalidInput, error.to_string());
-        let url = Url::parse(url).map_err(|error| invalid(&error))?;
+        let url = Url::parse(text).map_err(|error| invalid(&error))?;
         let stream: Box<dyn PeerStream> = match url.target() {
             Target::Tcp(host, port) => {
                 let stream = trust::net::connect(host, port).await?;
@@ -74,7 +74,13 @@ impl Dialer {
         // Without a host it is this machine's socket.
         let name = self.server_name.as_deref().or(url.host()).unwrap_or("localhost").to_string();
         let name = ServerName::try_from(name).map_err(|error| invalid(&error))?;
-        let stream = TlsConnector::from(config.get()).connect(name, stream).await?;
+        let stream = TlsConnector::from(config.get()).connect(name, stream).await;
+        let stream = stream.inspect_err(|error| {
+            // The other errors come from the connection, as when the member is stopping.
+            if error.kind() == io::ErrorKind::InvalidData {
+                tracing::warn!(url = text, %error, "the TLS handshake with a member failed");
+            }
+        })?;
         Ok(Box::new(stream))
     }
 }

@@ -11,7 +11,6 @@ use std::{
 
 use parking_lot::Mutex;
 use rustls::{
-    RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
     sign::CertifiedKey,
 };
@@ -113,7 +112,7 @@ pub fn authorities(path: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, 
     };
     let given = certificates(path)?;
     for certificate in &given {
-        let parsed = RootCertStore::empty().add(certificate.clone());
+        let parsed = trust::check_encoding(certificate);
         parsed.map_err(|error| TlsError::File { path: path.into(), reason: error.to_string() })?;
     }
     Ok(given)

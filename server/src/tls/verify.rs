@@ -5,15 +5,9 @@ use std::{collections::HashSet, path::Path};
 
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
-    client::{
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_name,
-    },
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime, pem::PemObject as _},
-    server::{
-        ParsedCertificate,
-        danger::{ClientCertVerified, ClientCertVerifier},
-    },
+    server::danger::{ClientCertVerified, ClientCertVerifier},
 };
 use x509_parser::{certificate::X509Certificate, prelude::FromDer as _, revocation_list::CertificateRevocationList};
 
@@ -56,14 +50,7 @@ impl Allowed {
         let is_allowed = match self {
             Allowed::Any => true,
             Allowed::CommonNames(names) => names.contains(&common_name(certificate)),
-            Allowed::Hostnames(hosts) => {
-                let certificate = ParsedCertificate::try_from(certificate)?;
-                let holds = |host: &String| {
-                    let name = ServerName::try_from(host.as_str());
-                    name.is_ok_and(|name| verify_server_name(&certificate, &name).is_ok())
-                };
-                hosts.iter().any(holds)
-            }
+            Allowed::Hostnames(hosts) => hosts.iter().any(|host| trust::verify_host(certificate, host).is_ok()),
         };
         if is_allowed { Ok(()) } else { Err(Error::General("client certificate authentication failed".into())) }
     }
@@ -88,7 +75,8 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.inner.verify_client_cert(end_entity, intermediates, now)?;
+        // The acceptor logs a refusal, with the client's address.
+        self.inner.verify(end_entity, intermediates, now)?;
         self.allowed.check(end_entity)?;
         for certificate in [end_entity].into_iter().chain(intermediates) {
             if self.revoked.holds(certificate)? {
@@ -134,10 +122,11 @@ impl ServerCertVerifier for ServerVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
+        // The dialer logs a refusal, with the member's URL.
+        self.inner.verify(end_entity, intermediates, server_name, now)?;
         self.allowed.check(end_entity)?;
         Ok(ServerCertVerified::assertion())
     }
