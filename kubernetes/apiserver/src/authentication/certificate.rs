@@ -7,11 +7,7 @@ use std::{
 
 use parking_lot::RwLock;
 use ring::digest::{SHA256, digest};
-use rustls::{
-    RootCertStore,
-    pki_types::{CertificateDer, UnixTime},
-    server::danger::ClientCertVerifier as _,
-};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::{pem::Pem, prelude::*};
 
 use super::{authenticated, error::CertificateError};
@@ -31,14 +27,13 @@ pub struct Authorities(trust::ClientVerifier);
 impl Authorities {
     /// `pem` is the CA bundle.
     pub fn new(pem: &[u8]) -> Result<Self, CertificateError> {
-        let mut roots = RootCertStore::empty();
         let mut all = Vec::new();
         for block in Pem::iter_from_buffer(pem) {
             let block = block.map_err(CertificateError::AuthorityPem)?;
             if block.label == "CERTIFICATE" {
-                all.push(CertificateDer::from(block.contents.clone()));
-                let added = roots.add(CertificateDer::from(block.contents));
-                added.map_err(CertificateError::InvalidAuthority)?;
+                let certificate = CertificateDer::from(block.contents);
+                trust::check_encoding(&certificate).map_err(CertificateError::InvalidAuthority)?;
+                all.push(certificate);
             }
         }
         trust::ClientVerifier::new(all).map(Self).map_err(CertificateError::NoAuthority)
@@ -47,7 +42,7 @@ impl Authorities {
     /// Verifies the leaf certificate at time `now`. The rest of `chain` are intermediates.
     pub fn verify(&self, chain: &[CertificateDer<'static>], now: UnixTime) -> Result<(), CertificateError> {
         let (first, others) = chain.split_first().ok_or(CertificateError::Missing)?;
-        self.0.verify_client_cert(first, others, now).map(drop).map_err(CertificateError::Verification)
+        self.0.verify(first, others, now).map_err(CertificateError::Verification)
     }
 }
 

@@ -180,6 +180,10 @@ impl Authenticator {
                 Some(Err(error)) => errors.push(error.to_string()),
                 Some(Ok(None)) | None => {}
             }
+            if !errors.is_empty() {
+                let subject = common_name(&peer.0[0]).unwrap_or_default();
+                tracing::warn!(?subject, error = aggregate(&errors), "refused a client's certificate");
+            }
         }
         match tokens::from_headers(&parts.headers) {
             Ok(Some(token)) => match self.tokens.authenticate(&token).await {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use rustls::{
     CertificateError::{NotValidForName, NotValidForNameContext},
     ClientConfig,
-    client::danger::ServerCertVerifier as _,
     pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _},
 };
 use tokio_rustls::TlsConnector;
@@ -69,12 +68,15 @@ impl KubeletTls {
         if peer == "kube-apiserver" || peer_node.is_some_and(|name| name != node) {
             return Err(HandshakeError::OtherPeer { node: node.to_owned(), peer });
         }
-        match self.verifier.verify_server_cert(leaf, intermediates, &host, &[], UnixTime::now()) {
+        match self.verifier.verify(leaf, intermediates, &host, UnixTime::now()) {
             // The name is checked last, so the authority vouches for the subject. That identifies the node also at an
             // address that a cloud has added, or that is disputed and so was left out of the certificate.
             Err(rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }))
                 if peer_node == Some(node) => {}
-            Err(error) if !skip_verify => return Err(error.into()),
+            Err(error) if !skip_verify => {
+                tracing::warn!(node, %error, "refused a kubelet's certificate");
+                return Err(error.into());
+            }
             _ => {}
         }
         Ok(Box::new(stream))
