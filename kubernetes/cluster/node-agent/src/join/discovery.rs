@@ -10,11 +10,12 @@ use parking_lot::Mutex;
 use rustls::{
     ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature},
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use trust::{verify_tls12_signature, verify_tls13_signature};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_PORT: u16 = 6443;
