@@ -11,7 +11,7 @@ use rustls::{
         CertificateDer, PrivateKeyDer,
         pem::{self, PemObject},
     },
-    server::VerifierBuilderError,
+    server::{NoServerSessionStorage, VerifierBuilderError},
     version::{TLS12, TLS13},
 };
 use tokio::sync::watch;
@@ -139,6 +139,9 @@ fn config(options: &Options, material: &Material) -> Result<ServerConfig, TlsErr
     };
     let mut config = builder.with_cert_resolver(trust::identity(chain, key)?);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    // A resumed session would skip the verification of the client's chain, which may have expired since.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
     Ok(config)
 }
 

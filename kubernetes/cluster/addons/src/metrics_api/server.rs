@@ -13,6 +13,7 @@ use hyper_util::{
 use rustls::{
     ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+    server::NoServerSessionStorage,
 };
 use serde_json::{Value, json};
 use tokio::{
@@ -44,6 +45,9 @@ pub fn tls(options: &Options) -> anyhow::Result<TlsAcceptor> {
         .with_client_cert_verifier(Arc::new(trust::ClientVerifier::new(authorities)?))
         .with_cert_resolver(trust::identity(chain, key).context("certificate of metrics.k8s.io")?);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    // A resumed session would skip the verification of the client's chain, which may have expired since.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
