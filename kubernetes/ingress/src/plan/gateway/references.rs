@@ -6,10 +6,7 @@ use std::{
 };
 
 use api_client::Key;
-use rustls::{
-    RootCertStore,
-    pki_types::{CertificateDer, pem::PemObject as _},
-};
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 
 use super::{
     Fault, GROUP, Object,
@@ -141,7 +138,7 @@ pub fn authority<S>(
 
 fn has_authority(pem: &str) -> bool {
     let mut certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok);
-    certificates.any(|certificate| RootCertStore::empty().add(certificate).is_ok())
+    certificates.any(|certificate| trust::check_encoding(&certificate).is_ok())
 }
 
 #[cfg(test)]

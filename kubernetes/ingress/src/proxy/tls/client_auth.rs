@@ -1,18 +1,13 @@
 //! Clients' certificates.
 
-use std::sync::Arc;
-
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
     client::danger::HandshakeSignatureValid,
     crypto::WebPkiSupportedAlgorithms,
     pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime, pem::PemObject as _},
-    server::{
-        WebPkiClientVerifier,
-        danger::{ClientCertVerified, ClientCertVerifier},
-    },
+    server::danger::{ClientCertVerified, ClientCertVerifier},
 };
-use trust::{Authorities, Shown, Use, verify_tls12_signature, verify_tls13_signature};
+use trust::{ClientVerifier, verify_tls12_signature, verify_tls13_signature};
 
 use crate::config::ClientAuth;
 
@@ -29,16 +24,13 @@ pub struct ClientVerdict {
 #[derive(Debug)]
 pub struct Verifier {
     /// Without it, the authority or its revocation lists are unusable, and no client is valid.
-    inner: Option<Arc<dyn ClientCertVerifier>>,
-    /// For certificates of version 1 and those marked as an authority's, which nginx accepts and webpki does not. It is
-    /// empty if there are revocation lists, since only webpki checks those.
-    lenient: Authorities,
+    inner: Option<ClientVerifier>,
     is_required: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Verifier {
-    pub fn new(config: &ClientAuth, roots: Option<Arc<RootCertStore>>, pem: &str) -> Self {
+    pub fn new(config: &ClientAuth, pem: &str) -> Self {
         let build = || {
             let lists = match &config.revoked {
                 None => Vec::new(),
@@ -48,11 +40,11 @@ impl Verifier {
                     lists.ok().filter(|lists| !lists.is_empty())?
                 }
             };
-            WebPkiClientVerifier::builder_with_provider(roots?, trust::provider().into()).with_crls(lists).build().ok()
+            let authorities = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
+            ClientVerifier::new(authorities).ok()?.with_revocation_lists(lists).ok()
         };
         let algorithms = trust::provider().signature_verification_algorithms;
-        let lenient = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().filter(|_| config.revoked.is_none());
-        Self { inner: build(), lenient: lenient.collect(), is_required: config.is_required, algorithms }
+        Self { inner: build(), is_required: config.is_required, algorithms }
     }
 
     fn verify(
@@ -62,10 +54,7 @@ impl Verifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let inner = self.inner.as_ref().ok_or(CertificateError::UnknownIssuer)?;
-        inner.verify_client_cert(leaf, rest, now).or_else(|refused| {
-            let shown = Shown { certificate: leaf, intermediates: rest, wanted: Use::Client, now };
-            self.lenient.reconsider(refused, shown, &self.algorithms).map(|()| ClientCertVerified::assertion())
-        })
+        inner.verify(leaf, rest, now).map(|()| ClientCertVerified::assertion())
     }
 
     /// Judges the chain of a handshake that has succeeded with this verifier.
@@ -129,10 +118,8 @@ mod tests {
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             params.self_signed(&KeyPair::generate().unwrap()).unwrap()
         });
-        let mut roots = RootCertStore::empty();
-        roots.add(own.der().clone()).unwrap();
         let config = ClientAuth { authority: String::new(), is_required: false, revoked: None };
-        let verifier = Verifier::new(&config, Some(roots.into()), &own.pem());
+        let verifier = Verifier::new(&config, &own.pem());
         let verdicts = [own, other].map(|it| verifier.verdict(config.clone(), &[it.der().clone()]).is_valid);
         assert_eq!(verdicts, [true, false]);
     }

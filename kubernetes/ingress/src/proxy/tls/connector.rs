@@ -3,19 +3,15 @@
 use std::{io, sync::Arc};
 
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-    client::{
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor, verify_server_name,
-    },
-    crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _},
-    server::ParsedCertificate,
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    crypto::WebPkiSupportedAlgorithms,
+    pki_types::{CertificateDer, ServerName, UnixTime},
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
-use trust::{Authorities, Shown, Use};
+use trust::{Authorities, Shown, Use, verify_host, verify_tls12_signature, verify_tls13_signature};
 use x509_parser::extensions::GeneralName;
 
 use super::Keys;
@@ -31,7 +27,7 @@ pub enum Protocol {
 
 pub struct Connector {
     config: BackendTls,
-    roots: Option<Arc<RootCertStore>>,
+    roots: Option<Arc<Authorities>>,
     identity: Option<Arc<CertifiedKey>>,
     client: Arc<ClientConfig>,
 }
@@ -50,13 +46,8 @@ impl Keys {
         {
             return old.clone();
         }
-        let pem = match &config.trust {
-            Trust::Authority(name) => self.authorities.0.read().get(name).map(|(pem, _)| pem.clone()),
-            Trust::System | Trust::Unverified => None,
-        };
-        let lenient = CertificateDer::pem_slice_iter(pem.unwrap_or_default().as_bytes()).flatten().collect();
         let algorithms = trust::provider().signature_verification_algorithms;
-        let verifier = Arc::new(Verifier { config: config.clone(), roots: roots.clone(), lenient, algorithms });
+        let verifier = Arc::new(Verifier { config: config.clone(), roots: roots.clone(), algorithms });
         let builder = ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier);
         let client = match identity.clone() {
             Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
@@ -70,10 +61,8 @@ fn same<T>(a: &Option<Arc<T>>, b: &Option<Arc<T>>) -> bool {
     a.as_ref().map(Arc::as_ptr) == b.as_ref().map(Arc::as_ptr)
 }
 
-fn system_roots() -> Arc<RootCertStore> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(trust::system_roots());
-    Arc::new(roots)
+fn system_roots() -> Arc<Authorities> {
+    Arc::new(trust::system_roots().into_iter().collect())
 }
 
 impl Connector {
@@ -97,9 +86,7 @@ impl Connector {
 #[derive(Debug)]
 struct Verifier {
     config: BackendTls,
-    roots: Option<Arc<RootCertStore>>,
-    /// For self-signed certificates that are marked as an authority's, which webpki refuses.
-    lenient: Authorities,
+    roots: Option<Arc<Authorities>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -121,14 +108,11 @@ impl ServerCertVerifier for Verifier {
         if self.config.trust == Trust::Unverified {
             return Ok(ServerCertVerified::assertion());
         }
-        let parsed = ParsedCertificate::try_from(leaf)?;
         let roots = self.roots.as_ref().ok_or(CertificateError::UnknownIssuer)?;
-        let shown = Shown { certificate: leaf, intermediates: rest, wanted: Use::Server, now };
-        verify_server_cert_signed_by_trust_anchor(&parsed, roots, rest, now, self.algorithms.all)
-            .or_else(|refused| self.lenient.reconsider(refused, shown, &self.algorithms))?;
-        let has_name = |name: &String| crate::certificate::covers(leaf, name) || has_uri(leaf, name);
+        roots.verify(Shown { certificate: leaf, intermediates: rest, wanted: Use::Server, now })?;
+        let has_name = |name: &String| verify_host(leaf, name).is_ok() || has_uri(leaf, name);
         if self.config.names.is_empty() {
-            verify_server_name(&parsed, server_name)?;
+            verify_host(leaf, &server_name.to_str())?;
         } else if !self.config.names.iter().any(has_name) {
             return Err(CertificateError::NotValidForName.into());
         }
@@ -141,7 +125,7 @@ impl ServerCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        // webpki cannot read the version 1 certificates that self-signed servers often have.
+        // Self-signed servers may have keys that are too weak to be verified.
         if self.config.trust == Trust::Unverified {
             return Ok(HandshakeSignatureValid::assertion());
         }

@@ -12,10 +12,11 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use rustls::{
-    RootCertStore, ServerConfig,
+    ServerConfig,
     pki_types::{CertificateDer, pem::PemObject as _},
     sign::{CertifiedKey, SingleCertAndKey},
 };
+use trust::Authorities;
 
 use self::client_auth::Verifier;
 pub use self::{
@@ -31,14 +32,14 @@ use crate::{
 
 pub struct Keys {
     certificates: Loaded<Pem, CertifiedKey>,
-    authorities: Loaded<String, RootCertStore>,
+    authorities: Loaded<String, Authorities>,
     /// Built at the first handshake that needs one.
     verifiers: Mutex<Vec<(ClientAuth, Arc<Verifier>)>>,
     /// For hosts without a certificate.
     self_signed: Arc<CertifiedKey>,
     /// Its copies share its cache of sessions. rustls resumes a session only under the server name that it had.
     base: ServerConfig,
-    system_roots: OnceLock<Arc<RootCertStore>>,
+    system_roots: OnceLock<Arc<Authorities>>,
 }
 
 /// The names of the certificates and of the authorities that an update removes.
@@ -61,11 +62,7 @@ impl Keys {
 
     /// Applies an update apart from its removals, which it returns.
     pub fn add(&self, update: &Update) -> Removed {
-        let roots = |pem: &String| {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-            Some(roots)
-        };
+        let roots = |pem: &String| Some(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect());
         let certificates = self.certificates.add(&update.certificates, update.is_complete, |pem| pem.load().ok());
         let authorities = self.authorities.add(&update.authorities, update.is_complete, roots);
         if update.is_complete || !update.authorities.is_empty() || !update.sites.is_empty() {
@@ -96,8 +93,8 @@ impl Keys {
         if let Some((_, known)) = verifiers.iter().find(|(known, _)| known == config) {
             return known.clone();
         }
-        let (pem, roots) = self.authorities.0.read().get(&config.authority).cloned().unwrap_or_default();
-        let verifier = Arc::new(Verifier::new(config, roots, &pem));
+        let pem = self.authorities.0.read().get(&config.authority).map(|(pem, _)| pem.clone()).unwrap_or_default();
+        let verifier = Arc::new(Verifier::new(config, &pem));
         verifiers.push((config.clone(), verifier.clone()));
         verifier
     }
