@@ -48,7 +48,7 @@ pub struct Proxy {
     keys: Keys,
     budget: Arc<Budget>,
     spool: Arc<Spool>,
-    log: AccessLog,
+    log: Arc<AccessLog>,
     is_draining: AtomicBool,
 }
 
@@ -58,13 +58,14 @@ impl Proxy {
     }
 
     fn with_spool(access_log: PathBuf, spool: Spool) -> io::Result<Arc<Self>> {
+        let log = Arc::new(AccessLog::new(access_log));
         let proxy = Arc::new(Self {
             table: RwLock::default(),
             backends: Backends::default(),
-            keys: Keys::new()?,
+            keys: Keys::new(log.clone())?,
             budget: Budget::new(),
             spool: Arc::new(spool),
-            log: AccessLog::new(access_log),
+            log,
             is_draining: AtomicBool::new(false),
         });
         host::task::spawn(maintain(Arc::downgrade(&proxy)));

@@ -57,9 +57,15 @@ impl Verifier {
         inner.verify(leaf, rest, now).map(|()| ClientCertVerified::assertion())
     }
 
-    /// Judges the chain of a handshake that has succeeded with this verifier.
-    pub fn verdict(&self, config: ClientAuth, chain: &[CertificateDer<'static>]) -> ClientVerdict {
-        let is_valid = |(leaf, rest)| self.is_required || self.verify(leaf, rest, UnixTime::now()).is_ok();
+    /// Judges the chain of a handshake that has succeeded with this verifier. `log` gets the reason for a refusal.
+    pub fn verdict(
+        &self,
+        config: ClientAuth,
+        chain: &[CertificateDer<'static>],
+        log: impl Fn(&Error),
+    ) -> ClientVerdict {
+        let is_valid =
+            |(leaf, rest)| self.is_required || self.verify(leaf, rest, UnixTime::now()).inspect_err(&log).is_ok();
         ClientVerdict { config, chain: chain.to_vec(), is_valid: chain.split_first().is_some_and(is_valid) }
     }
 }
@@ -120,7 +126,7 @@ mod tests {
         });
         let config = ClientAuth { authority: String::new(), is_required: false, revoked: None };
         let verifier = Verifier::new(&config, &own.pem());
-        let verdicts = [own, other].map(|it| verifier.verdict(config.clone(), &[it.der().clone()]).is_valid);
+        let verdicts = [own, other].map(|it| verifier.verdict(config.clone(), &[it.der().clone()], |_| {}).is_valid);
         assert_eq!(verdicts, [true, false]);
     }
 }

@@ -14,8 +14,11 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use trust::{Authorities, Shown, Use, verify_host, verify_tls12_signature, verify_tls13_signature};
 use x509_parser::extensions::GeneralName;
 
-use super::Keys;
-use crate::config::{BackendTls, Trust};
+use super::{Keys, refusal::Peer};
+use crate::{
+    config::{BackendTls, Trust},
+    proxy::access_log::AccessLog,
+};
 
 /// What a connection to a backend will carry.
 #[derive(Clone, Copy)]
@@ -30,6 +33,7 @@ pub struct Connector {
     roots: Option<Arc<Authorities>>,
     identity: Option<Arc<CertifiedKey>>,
     client: Arc<ClientConfig>,
+    log: Arc<AccessLog>,
 }
 
 impl Keys {
@@ -53,7 +57,7 @@ impl Keys {
             Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
             None => builder.with_no_client_auth(),
         };
-        Arc::new(Connector { config: config.clone(), roots, identity, client: Arc::new(client) })
+        Arc::new(Connector { config: config.clone(), roots, identity, client: Arc::new(client), log: self.log.clone() })
     }
 }
 
@@ -70,16 +74,19 @@ impl Connector {
         if self.config.client_certificate.is_some() && self.identity.is_none() {
             return Err(io::Error::other("the client certificate is missing"));
         }
+        let address = stream.peer_addr()?.ip();
         let name = match &self.config.server_name {
             Some(name) => ServerName::try_from(name.clone()).map_err(io::Error::other)?,
-            None => stream.peer_addr()?.ip().into(),
+            None => address.into(),
         };
         // Without ALPN, a server speaks HTTP/1, and cannot refuse the offer.
         let protocols = match protocol {
             Protocol::Http2 => vec![b"h2".to_vec()],
             Protocol::Http1 | Protocol::Opaque => Vec::new(),
         };
-        TlsConnector::from(self.client.clone()).with_alpn(protocols).connect(name, stream).await
+        let connected = TlsConnector::from(self.client.clone()).with_alpn(protocols).connect(name, stream).await;
+        let peer = Peer { role: "backend", address, host: self.config.server_name.as_deref() };
+        connected.inspect_err(|error| peer.log_if_refused(&self.log, error))
     }
 }
 

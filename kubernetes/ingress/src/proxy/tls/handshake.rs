@@ -10,7 +10,7 @@ use rustls::{
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::server::{StartHandshake, TlsStream};
 
-use super::Keys;
+use super::{Keys, refusal::Peer};
 use crate::{
     PORTS,
     config::Tls,
@@ -64,12 +64,15 @@ pub async fn accept(mut socket: ClientSocket, connection: &mut Connection) -> io
     if site.as_ref().is_none_or(|site| site.stream.is_none()) {
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     }
-    let mut stream = Box::new(StartHandshake::from_parts(hello, socket).into_stream(Arc::new(config)).await?);
+    let accepted = StartHandshake::from_parts(hello, socket).into_stream(Arc::new(config)).await;
+    let peer = Peer { role: "client", address: connection.client, host: connection.server_name.as_deref() };
+    let mut stream = Box::new(accepted.inspect_err(|error| peer.log_if_refused(&keys.log, error))?);
     let session = stream.get_mut().1;
     session.set_buffer_limit(Some(SEND_BUFFER));
     let chain = session.peer_certificates().unwrap_or_default();
+    let log = |reason: &rustls::Error| peer.log_refusal(&keys.log, reason);
     connection.client_certificate =
-        verifier.map(|(config, verifier)| Box::new(verifier.verdict(config.clone(), chain)));
+        verifier.map(|(config, verifier)| Box::new(verifier.verdict(config.clone(), chain, log)));
     Ok(Accepted::Terminated(stream, site.filter(|site| site.stream.is_some())))
 }
 

@@ -3,6 +3,7 @@
 mod client_auth;
 mod connector;
 mod handshake;
+mod refusal;
 
 use std::{
     collections::HashMap,
@@ -24,7 +25,7 @@ pub use self::{
     connector::{Connector, Protocol},
     handshake::{Accepted, accept},
 };
-use super::removed;
+use super::{access_log::AccessLog, removed};
 use crate::{
     certificate,
     config::{Changes, ClientAuth, Pem, Update},
@@ -40,13 +41,14 @@ pub struct Keys {
     /// Its copies share its cache of sessions. rustls resumes a session only under the server name that it had.
     base: ServerConfig,
     system_roots: OnceLock<Arc<Authorities>>,
+    log: Arc<AccessLog>,
 }
 
 /// The names of the certificates and of the authorities that an update removes.
 pub struct Removed([Vec<String>; 2]);
 
 impl Keys {
-    pub fn new() -> io::Result<Self> {
+    pub fn new(log: Arc<AccessLog>) -> io::Result<Self> {
         let pem = certificate::self_signed("ingress.invalid").map_err(io::Error::other)?;
         let self_signed = Arc::new(pem.load().map_err(io::Error::other)?);
         let resolver = Arc::new(SingleCertAndKey::from(self_signed.clone()));
@@ -57,6 +59,7 @@ impl Keys {
             self_signed,
             base: ServerConfig::builder().with_no_client_auth().with_cert_resolver(resolver),
             system_roots: OnceLock::new(),
+            log,
         })
     }
 
