@@ -1,6 +1,6 @@
 //! What Go's verdicts do not show: the reasons for refusals, their log lines, and revocation lists.
 
-use std::{fs, sync::Arc, time::Duration};
+use std::{fs, slice, sync::Arc, time::Duration};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, CrlDistributionPoint,
@@ -75,7 +75,7 @@ fn a_refusal_names_the_trusted_certificate_and_its_fault() {
         (root(|it| it.name_constraints = Some(constraints)), "constraints of \"root\" do not allow \"host\""),
     ] {
         let middle = middle(&root);
-        let refused = trusting(&root).verify(&leaf("ann", &middle), &[middle.der().clone()], NOW).unwrap_err();
+        let refused = trusting(&root).verify(&leaf("ann", &middle), slice::from_ref(middle.der()), NOW).unwrap_err();
         assert!(refused.to_string().contains(reason), "{refused}");
     }
 }
@@ -194,7 +194,7 @@ fn each_ca_of_a_chain_needs_a_revocation_list_that_spares_it() {
         (scoped("http://ca.test/2", None), missing),
     ] {
         let verifier = trusting(&root).with_revocation_lists(lists).unwrap();
-        let verdict = format!("{:?}", verifier.verify(&leaf, &[middle.der().clone()], NOW));
+        let verdict = format!("{:?}", verifier.verify(&leaf, slice::from_ref(middle.der()), NOW));
         assert!(verdict.contains(expected), "{verdict} is not {expected}");
     }
     assert!(trusting(&root).with_revocation_lists(vec![b"damaged".to_vec().into()]).is_err());

@@ -1,0 +1,3 @@
+module pintle/trust/verdicts
+
+go 1.26.0
