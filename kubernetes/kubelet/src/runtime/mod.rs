@@ -318,11 +318,13 @@ impl Runtime {
         let cut_off = move |response: http::Response<tonic::body::Body>| exec_output::cut_off(response, output_max);
         let channel = tower::util::MapResponse::new(self.channel.clone(), cut_off);
         let mut client = RuntimeServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_SIZE);
-        // The runtime enforces `limit`. The longer timeout only guards against a runtime that hangs.
-        let response =
-            runtime_call("exec_sync", client.exec_sync(with_timeout(limit.saturating_add(CALL_TIMEOUT), request)))
-                .await?;
-        Ok(response.into_inner())
+        // The runtime enforces `limit`, but containerd then waits for the command's children to close its output. The
+        // longer timeout, which is upstream's, is not left to tonic: that would report it as `Cancelled`.
+        let call = async {
+            let response = tokio::time::timeout(limit.saturating_add(CALL_TIMEOUT), client.exec_sync(request)).await;
+            response.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded")))
+        };
+        Ok(runtime_call("exec_sync", call).await?.into_inner())
     }
 
     /// Returns the URL at which the runtime serves the streams.
@@ -439,6 +441,17 @@ mod tests {
         let limits = [Duration::ZERO, Duration::from_millis(4999), Duration::from_secs(5), Duration::MAX];
         assert_eq!(limits.map(whole_seconds), [0, 5, 5, i32::MAX.into()]);
         assert_eq!(with_timeout(Duration::MAX, ()).metadata().get("grpc-timeout").unwrap(), "35791396M");
+    }
+
+    /// A probe fails for this code, and discards its result for any other.
+    #[tokio::test(start_paused = true)]
+    async fn a_command_that_the_runtime_never_ends_exceeds_its_deadline() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("mute");
+        let _listener = tokio::net::UnixListener::bind(&socket).unwrap();
+        let runtime = Runtime::new(socket.to_str().unwrap()).unwrap();
+        let status = runtime.exec_sync("id", vec!["true".into()], Duration::from_secs(1)).await.unwrap_err();
+        assert_eq!(status.code(), tonic::Code::DeadlineExceeded);
     }
 
     #[tokio::test]
