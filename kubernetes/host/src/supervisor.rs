@@ -5,10 +5,15 @@ use std::time::Duration;
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::task::{Boxed, SpawnInSet as _};
+use crate::{
+    failures::{self, Tracker},
+    task::{Boxed, SpawnInSet as _},
+};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// A component that has run for this long has recovered. One failure and a restart stay within the grace period.
+const RECOVERED_AFTER: Duration = Duration::from_secs(failures::GRACE.as_secs() / 2);
 /// How long all components together may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -21,7 +26,8 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// Runs a component until it returns `Ok` or the supervisor stops. An error that repeats is logged once.
+    /// Runs a component until it returns `Ok` or the supervisor stops. An error that repeats is logged once,
+    /// and is among the process's [`failures`].
     pub fn spawn<E, F>(&mut self, name: &'static str, run: impl Fn(CancellationToken) -> F + Send + 'static)
     where
         E: std::fmt::Display + Send + 'static,
@@ -39,15 +45,25 @@ impl Supervisor {
         self.tasks.spawn_boxed(async move {
             let mut backoff = BACKOFF_MIN;
             let mut last_logged = String::new();
+            let tracker = Tracker::new(name);
             loop {
                 let started = tokio::time::Instant::now();
                 // The component gets its own task, so that a panic in it ends only that task.
-                let message = match tokio::spawn(run(stop.child_token())).await {
+                let mut running = tokio::spawn(run(stop.child_token()));
+                let ended = match timeout(RECOVERED_AFTER, &mut running).await {
+                    Ok(ended) => ended,
+                    Err(_) => {
+                        tracker.succeeded();
+                        running.await
+                    }
+                };
+                let message = match ended {
                     _ if stop.is_cancelled() => return,
                     Ok(Ok(())) => return,
                     Ok(Err(error)) => error,
                     Err(panic) => panic.to_string(),
                 };
+                tracker.failed(&message);
                 if started.elapsed() > 2 * BACKOFF_MAX {
                     (backoff, last_logged) = (BACKOFF_MIN, String::new());
                 }

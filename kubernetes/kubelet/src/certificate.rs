@@ -165,9 +165,11 @@ pub async fn get(
     addresses: &[IpAddr],
     on_partial: &(dyn Fn() + Sync),
 ) {
+    let tracker = ::host::failures::Tracker::new("kubelet");
     loop {
         let complete = async {
             while let Some(mut withheld) = request(client, options, purpose, addresses).await? {
+                tracker.succeeded();
                 on_partial();
                 if withheld.wait(client).await? {
                     return withheld.store(options, purpose);
@@ -177,7 +179,10 @@ pub async fn get(
         };
         match complete.await {
             Ok(()) => return info!(purpose = purpose.name(), "a certificate was issued"),
-            Err(error) => warn!(purpose = purpose.name(), %error, "no certificate yet, retrying"),
+            Err(error) => {
+                warn!(purpose = purpose.name(), %error, "no certificate yet, retrying");
+                tracker.failed(format!("its {} certificate is not issued: {error}", purpose.name()));
+            }
         }
         match purpose {
             Purpose::Client => OPERATIONS.client_renew_errors.inc(),

@@ -33,12 +33,8 @@ impl RuntimeReport {
 
 /// Asks the runtime once, without waiting for it to start.
 pub async fn runtime(endpoint: &str) -> Result<RuntimeReport, Error> {
-    let failed = |error: String| Error::Runtime { endpoint: endpoint.to_owned(), error };
-    let refused = |status: Status| match status.code() {
-        Code::Unimplemented => Error::CriUnavailable { endpoint: endpoint.to_owned() },
-        _ => failed(status.message().to_owned()),
-    };
-    let runtime = Runtime::new(endpoint).map_err(|error| failed(error.to_string()))?;
+    let refused = |status: Status| refusal(endpoint, &status);
+    let runtime = client(endpoint)?;
     let version = runtime.version().await.map_err(refused)?;
     let filesystems = runtime.image_filesystems().await.unwrap_or_default();
     let mut settings = runtime.settings().await.map_err(refused)?;
@@ -52,6 +48,28 @@ pub async fn runtime(endpoint: &str) -> Result<RuntimeReport, Error> {
         not_ready: RuntimeState::of(&runtime).await.runtime,
         image_dir: filesystems.into_iter().find_map(|usage| Some(usage.fs_id?.mountpoint.into())),
     })
+}
+
+/// Whether a pod would find an image of this name without a pull.
+pub async fn has_image(endpoint: &str, name: &str) -> Result<bool, Error> {
+    Ok(client(endpoint)?.image(name).await.map_err(|status| refusal(endpoint, &status))?.is_some())
+}
+
+/// Whether containerd keeps the OOM scores of containers at or above its own. It is `None` for other runtimes.
+pub async fn restricts_oom_scores(endpoint: &str) -> Result<Option<bool>, Error> {
+    client(endpoint)?.restricts_oom_scores().await.map_err(|status| refusal(endpoint, &status))
+}
+
+fn client(endpoint: &str) -> Result<Runtime, Error> {
+    Runtime::new(endpoint).map_err(|error| Error::Runtime { endpoint: endpoint.to_owned(), error: error.to_string() })
+}
+
+fn refusal(endpoint: &str, status: &Status) -> Error {
+    let endpoint = endpoint.to_owned();
+    match status.code() {
+        Code::Unimplemented => Error::CriUnavailable { endpoint },
+        _ => Error::Runtime { endpoint, error: status.message().to_owned() },
+    }
 }
 
 /// Whether any pod runs on the machine, in any runtime and with either cgroup driver.

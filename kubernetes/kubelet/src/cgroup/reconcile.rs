@@ -2,6 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
+use ::host::failures::Tracker;
 use api_types::core::Pod;
 use tracing::warn;
 
@@ -32,6 +33,7 @@ pub fn kubepods_limits(options: &Options, machine: &Machine) -> Limits {
 /// Runs until the caller drops the future.
 pub async fn reconcile(cgroups: &Cgroups, options: &Options, machine: &Machine, pods: &StatusCache) {
     let mut logged = String::new();
+    let tracker = Tracker::new("kubelet");
     loop {
         tokio::time::sleep(INTERVAL).await;
         let cgroups = cgroups.clone();
@@ -43,6 +45,10 @@ pub async fn reconcile(cgroups: &Cgroups, options: &Options, machine: &Machine, 
         let error = done.and_then(|done| done).err().map(|error| error.to_string()).unwrap_or_default();
         if !error.is_empty() && error != logged {
             warn!(error, "failed to set cgroup limits, retrying");
+        }
+        match error.as_str() {
+            "" => tracker.succeeded(),
+            error => tracker.failed(format!("the limits of the pods' cgroups are not set: {error}")),
         }
         logged = error;
     }

@@ -170,10 +170,15 @@ impl Devices {
     async fn save_changes(self: &Arc<Self>) {
         let mut changed = self.changed.subscribe();
         let mut failing = false;
+        let tracker = ::host::failures::Tracker::new("kubelet plugins");
         loop {
             let saved = self.save().await;
             if let Some(error) = saved.as_ref().err().filter(|_| !failing) {
                 warn!(%error, "cannot write a checkpoint, retrying");
+            }
+            match &saved {
+                Ok(_) => tracker.succeeded(),
+                Err(error) => tracker.failed(format!("the checkpoint of devices is not written: {error}")),
             }
             failing = saved.is_err();
             // The delay limits the rate of writes, and is the backoff after a failed one.

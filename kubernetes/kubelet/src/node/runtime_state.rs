@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ::host::failures::Tracker;
 use tokio::{sync::watch, time::Instant};
 use tonic::Status;
 use tracing::{info, warn};
@@ -56,6 +57,7 @@ impl RuntimeState {
 /// Keeps `state` up to date until the caller drops the future.
 pub async fn monitor_runtime(runtime: Runtime, state: watch::Sender<RuntimeState>) {
     let mut answered = Instant::now();
+    let tracker = Tracker::new("container runtime");
     loop {
         let now = RuntimeState::of(&runtime).await;
         if now != RuntimeState::down() {
@@ -72,6 +74,7 @@ pub async fn monitor_runtime(runtime: Runtime, state: watch::Sender<RuntimeState
             (Some(_), None) => info!("the container runtime is ready"),
             _ => {}
         }
+        tracker.set(Vec::from_iter(now.runtime.clone()));
         state.send_if_modified(|state| std::mem::replace(state, now.clone()) != now);
         tokio::time::sleep(interval).await;
     }

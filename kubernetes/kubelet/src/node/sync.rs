@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use ::host::failures::Tracker;
 use api_client::{Client, Error, Kind};
 use api_types::{
     ApiObject,
@@ -52,12 +53,21 @@ pub async fn sync_status(
     let mut failures = 0_u32;
     let mut last_report = None;
     let mut pod_cidr = PodCidr::default();
+    let tracker = Tracker::new("kubelet");
     loop {
         runtime_state.mark_unchanged();
         pressure.mark_unchanged();
         shutting_down.mark_unchanged();
         let may_create = options.register && !seen.load(Ordering::Relaxed);
-        match sync_once(&client, &sources, csi, disks, last_report, may_create).await {
+        let synced = sync_once(&client, &sources, csi, disks, last_report, may_create).await;
+        match &synced {
+            // A server that is down is not a failure of this node.
+            Err(error) if matches!(error.code(), Some(400..500)) => {
+                tracker.failed(format!("the node's status is refused: {error}"));
+            }
+            _ => tracker.succeeded(),
+        }
+        match synced {
             Ok(None) => {
                 if !std::mem::replace(&mut logged_missing, true) {
                     if options.register {

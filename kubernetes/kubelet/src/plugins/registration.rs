@@ -27,9 +27,11 @@ pub type Handlers = Vec<(&'static str, Arc<dyn Handler>)>;
 pub async fn follow(socket: &Path, handlers: &Handlers, removed: CancellationToken) {
     let mut backoff = INITIAL_BACKOFF;
     let mut failures = 0_u32;
+    let tracker = ::host::failures::Tracker::new("kubelet plugins");
     while !removed.is_cancelled() {
         match register(socket, handlers, &removed).await {
             Ok((handler, plugin)) => {
+                tracker.succeeded();
                 info!(plugin = plugin.name, socket = %socket.display(), "plugin registered");
                 removed.cancelled().await;
                 handler.deregister(&plugin).await;
@@ -37,6 +39,8 @@ pub async fn follow(socket: &Path, handlers: &Handlers, removed: CancellationTok
             }
             Err(error) if failures == REPORTED_FAILURE => {
                 warn!(error, socket = %socket.display(), "cannot register a plugin, retrying");
+                let socket = socket.display();
+                tracker.failed(format!("{socket} is not registered; delete it if its plugin is gone: {error}"));
             }
             Err(error) => debug!(error, socket = %socket.display(), "cannot register a plugin"),
         }

@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, path::PathBuf, time::Duration};
 
+use ::host::failures::Tracker;
 use schema::{Object, ObjectExt};
 use tonic::{Code, Status};
 use tracing::warn;
@@ -36,6 +37,7 @@ impl Runtime {
     /// Waits for the runtime, which may start at the same time as the kubelet.
     pub async fn wait_until_up(&self, endpoint: &str) -> Result<(cri::VersionResponse, RuntimeSettings), Error> {
         let mut attempts = 0_u32;
+        let tracker = Tracker::new("container runtime");
         loop {
             match async { Ok::<_, Status>((self.version().await?, self.settings().await?)) }.await {
                 Ok(found) => return Ok(found),
@@ -45,6 +47,7 @@ impl Runtime {
                 }
                 Err(status) if attempts == QUIET_ATTEMPTS => {
                     warn!(endpoint, error = status.message(), "waiting for the container runtime");
+                    tracker.failed(format!("{endpoint} does not answer: {}", status.message()));
                 }
                 Err(_) => {}
             }
@@ -57,6 +60,13 @@ impl Runtime {
         let status = self.runtime.clone().status(with_default_timeout(cri::StatusRequest { verbose: true })).await?;
         let settings = from_containerd(&status.into_inner().info);
         Ok(RuntimeSettings { systemd_cgroups: self.systemd_cgroups().await?.or(settings.systemd_cgroups), ..settings })
+    }
+
+    /// containerd's `restrict_oom_score_adj`. Other runtimes do not report it.
+    pub async fn restricts_oom_scores(&self) -> Result<Option<bool>, Status> {
+        let status = self.runtime.clone().status(with_default_timeout(cri::StatusRequest { verbose: true })).await?;
+        let config = status.into_inner().info.get("config").and_then(|text| serde_json::from_str::<Object>(text).ok());
+        Ok(config.and_then(|config| config["restrictOOMScoreAdj"].as_bool()))
     }
 
     /// Whether the runtime injects CDI devices. One that does not ignores them without an error.

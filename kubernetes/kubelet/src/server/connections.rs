@@ -102,6 +102,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 
 pub async fn listen(address: SocketAddr) -> TcpListener {
     let mut logged = false;
+    let tracker = ::host::failures::Tracker::new("kubelet");
     loop {
         match bind(address) {
             Ok(listener) => {
@@ -112,6 +113,7 @@ pub async fn listen(address: SocketAddr) -> TcpListener {
             Err(_) if logged => {}
             Err(error) => {
                 warn!(listen = %address, %error, "failed to listen, retrying; logs, exec and metrics are unavailable");
+                tracker.failed(format!("cannot listen on {address}, so logs, exec and metrics fail: {error}"));
                 logged = true;
             }
         }

@@ -33,15 +33,20 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// it cannot create.
 pub async fn serve(path: &Path, routes: Routes) {
     let mut logged = false;
+    let tracker = ::host::failures::Tracker::new("kubelet plugins");
     let listener = loop {
         match bind(path) {
             Ok(listener) => break listener,
-            Err(error) if !logged => warn!(%error, socket = %path.display(), "cannot listen, retrying"),
+            Err(error) if !logged => {
+                warn!(%error, socket = %path.display(), "cannot listen, retrying");
+                tracker.failed(format!("cannot listen on {}: {error}", path.display()));
+            }
             Err(_) => {}
         }
         logged = true;
         tokio::time::sleep(RETRY).await;
     };
+    tracker.succeeded();
     let connections = futures::stream::unfold(listener, async |listener| {
         let accepted = listener.accept().await;
         if accepted.is_err() {

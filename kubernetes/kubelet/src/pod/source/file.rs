@@ -11,6 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ::host::failures::Tracker;
 use api_types::{ApiObject, core::Pod};
 use futures::StreamExt;
 use inotify::{Inotify, WatchMask};
@@ -20,6 +21,7 @@ use tracing::warn;
 
 use super::decode;
 
+const PART: &str = "static pods";
 /// How often the files are read again without an inotify event (upstream's `fileCheckFrequency`).
 const CHECK_PERIOD: Duration = Duration::from_secs(20);
 /// An editor may write a file in several steps.
@@ -31,6 +33,7 @@ const MAX_SIZE: u64 = 10 << 20;
 pub async fn watch(path: PathBuf, node: String, pods: watch::Sender<Option<Vec<Arc<Pod>>>>) {
     let manifests = Arc::<Mutex<Manifests>>::default();
     let mut reported = Vec::new();
+    let directory = Tracker::new(PART);
     loop {
         let manifests = manifests.clone();
         let own = path.clone();
@@ -43,6 +46,7 @@ pub async fn watch(path: PathBuf, node: String, pods: watch::Sender<Option<Vec<A
         };
         match found {
             Ok((found, problems)) => {
+                directory.succeeded();
                 for problem in problems.iter().filter(|problem| !reported.contains(*problem)) {
                     warn!("static pod manifest {problem}");
                 }
@@ -54,7 +58,10 @@ pub async fn watch(path: PathBuf, node: String, pods: watch::Sender<Option<Vec<A
                 });
             }
             // The pods of the last successful read keep running.
-            Err(error) => warn!(path = %path.display(), %error, "static pods cannot be read"),
+            Err(error) => {
+                warn!(path = %path.display(), %error, "static pods cannot be read");
+                directory.failed(format!("{} cannot be read: {error}", path.display()));
+            }
         }
         match events {
             Ok(mut events) => drop(tokio::time::timeout(CHECK_PERIOD, events.next()).await),
@@ -71,34 +78,44 @@ fn inotify_events(path: &Path) -> io::Result<inotify::EventStream<[u8; 1024]>> {
     inotify.into_event_stream([0; 1024])
 }
 
-/// By file: its last valid pod, and since when the file has been invalid.
-#[derive(Default)]
-struct Manifests(HashMap<PathBuf, (Arc<Pod>, Option<Instant>)>);
+struct Manifests {
+    /// By file: its last valid pod, and since when the file has been invalid.
+    by_file: HashMap<PathBuf, (Arc<Pod>, Option<Instant>)>,
+    invalid: Tracker,
+}
+
+impl Default for Manifests {
+    fn default() -> Self {
+        Self { by_file: HashMap::new(), invalid: Tracker::new(PART) }
+    }
+}
 
 impl Manifests {
     /// The pods, and errors and warnings that each begin with a file's path. A missing directory has no pods.
     fn read(&mut self, path: &Path, node: &str, now: Instant) -> io::Result<(Vec<Arc<Pod>>, Vec<String>)> {
         let files = files(path)?;
-        self.0.retain(|file, _| files.contains(file));
+        self.by_file.retain(|file, _| files.contains(file));
         let (mut pods, mut problems): (Vec<(&Path, Arc<Pod>)>, _) = Default::default();
+        let mut invalid = Vec::new();
         for file in &files {
             let mut report = |text: String| Vec::push(&mut problems, format!("{}: {text}", file.display()));
             match contents(file).and_then(|bytes| decode::pod(&bytes, file, node)) {
                 Ok((pod, warnings)) => {
                     warnings.into_iter().for_each(&mut report);
-                    self.0.insert(file.clone(), (Arc::new(pod), None));
+                    self.by_file.insert(file.clone(), (Arc::new(pod), None));
                 }
                 Err(error) => {
                     report(error.to_string());
+                    invalid.push(format!("{} is not a valid manifest: {error}", file.display()));
                     // As upstream, the pod survives a file that is being written, but not one that stays invalid,
                     // unless that file is the whole path.
-                    let since = self.0.get_mut(file).map(|(_, since)| *since.get_or_insert(now));
+                    let since = self.by_file.get_mut(file).map(|(_, since)| *since.get_or_insert(now));
                     if file != path && since.is_some_and(|since| now >= since + CHECK_PERIOD) {
-                        self.0.remove(file);
+                        self.by_file.remove(file);
                     }
                 }
             }
-            let Some((pod, _)) = self.0.get(file) else { continue };
+            let Some((pod, _)) = self.by_file.get(file) else { continue };
             let same = |other: &Pod| {
                 (other.namespace(), other.name()) == (pod.namespace(), pod.name()) || other.uid() == pod.uid()
             };
@@ -109,6 +126,7 @@ impl Manifests {
                 None => pods.push((file, pod.clone())),
             }
         }
+        self.invalid.set(invalid);
         Ok((pods.into_iter().map(|(_, pod)| pod).collect(), problems))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ::host::failures::Tracker;
 use api_client::{Body, BoxError, Client, Trust, body};
 use api_types::core::Pod;
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -25,16 +26,21 @@ pub async fn watch(source: ManifestUrl, node: &str, pods: watch::Sender<Option<V
     // The query and the password may be credentials, and may change without making the pods other pods.
     let place = format!("{}{}", source.url.origin().ascii_serialization(), source.url.path());
     let mut reported = Vec::new();
+    let tracker = Tracker::new("static pods");
     loop {
         let fetched = tokio::time::timeout(TIMEOUT, fetch(&source)).await.unwrap_or_else(|late| Err(late.into()));
         let problems = match fetched.and_then(|bytes| Ok(decode::from_url(&bytes, &place, node)?)) {
             Ok((found, warnings)) => {
                 let found = Some(found.into_iter().map(Arc::new).collect());
                 pods.send_if_modified(|pods| std::mem::replace(pods, found) != *pods);
+                tracker.succeeded();
                 warnings
             }
             // The pods of the last valid response keep running.
-            Err(error) => vec![error.to_string()],
+            Err(error) => {
+                tracker.failed(format!("{place}: {error}"));
+                vec![error.to_string()]
+            }
         };
         for problem in problems.iter().filter(|problem| !reported.contains(*problem)) {
             warn!("static pods from {place}: {problem}");
