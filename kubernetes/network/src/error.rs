@@ -37,8 +37,7 @@ pub(crate) enum Failure {
     #[error("cluster domain {domain:?}: {cause}")]
     ClusterDomain { domain: String, cause: BoxError },
     #[error(
-        "no CNI plugins {} in {}, where the container runtime looks; the package containernetworking-plugins \
-         installs them in /usr/lib/cni or /usr/libexec/cni",
+        "no CNI plugins {} in {}, where the container runtime looks; install the package containernetworking-plugins",
         plugins.join(", "),
         join_paths(directories)
     )]

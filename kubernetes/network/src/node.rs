@@ -17,6 +17,8 @@ use crate::{
     routes::{Router, Settings, WireGuardKey},
 };
 
+const PART: &str = "pod network";
+
 #[derive(Clone, Debug)]
 pub struct NodeNetwork {
     /// The node's name.
@@ -123,13 +125,13 @@ async fn reconcile(
     let mut configuration = None;
     let mut bridge_is_synced = false;
     let [mut observing, mut configuring, mut opening, mut bridging, mut mapping, mut routing] =
-        std::array::from_fn(|_| Retry::default());
+        std::array::from_fn(|_| Retry::new(PART));
     let mut warnings = Warnings::default();
     let mut checks = kernel::checks();
     if key.is_some() && !cni::scan(&pod_network(options, &router)).is_ok_and(|found| found.foreign.is_some()) {
         // Static pods start without an API server, for which `observe` waits.
         router.set_key(key);
-        Retry::default().run("pod traffic may leave the node unencrypted", router.forbid_plain_text()).await;
+        Retry::new(PART).run("pod traffic may leave the node unencrypted", router.forbid_plain_text()).await;
     }
     loop {
         let observed = observing.run("cannot read the node's interfaces", router.observe()).await;
@@ -170,6 +172,9 @@ async fn reconcile(
             if interface == Some(BRIDGE) && !bridge_is_synced {
                 let sync = bridge::sync(&router.links, &network.ranges, router.mtu());
                 bridge_is_synced = bridging.run("running pods may have a wrong gateway or MTU", sync).await.is_some();
+            } else {
+                // A failure ends when another network takes over.
+                bridging = Retry::new(PART);
             }
             // The table of an earlier process stays until the pods have been listed.
             if pods.has_synced() && configuration.is_some() {

@@ -2,6 +2,7 @@
 
 use std::{collections::HashSet, time::Duration};
 
+use host::failures::Tracker;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -9,13 +10,18 @@ use crate::Error;
 
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// Pauses a step after a failure, and logs an error once for as long as it stays the same.
-#[derive(Default)]
+/// Pauses a step after a failure, and logs an error once for as long as it stays the same. The node reports
+/// the failure until the step succeeds or this value is dropped.
 pub struct Retry {
     failure: Option<(String, Instant)>,
+    tracker: Tracker,
 }
 
 impl Retry {
+    pub fn new(part: &'static str) -> Self {
+        Self { failure: None, tracker: Tracker::new(part) }
+    }
+
     /// Runs the step unless it failed a moment ago. `consequence` is the log message of a failure.
     pub async fn run<T>(&mut self, consequence: &str, step: impl Future<Output = Result<T, Error>>) -> Option<T> {
         if self.failure.as_ref().is_some_and(|(_, at)| at.elapsed() < RETRY_AFTER) {
@@ -28,7 +34,10 @@ impl Retry {
             if previous.is_none_or(|(previous, _)| previous != error) {
                 warn!(error, "{consequence}, trying again");
             }
+            self.tracker.failed(format!("{consequence}: {error}"));
             self.failure = Some((error, Instant::now()));
+        } else {
+            self.tracker.succeeded();
         }
         result.ok()
     }

@@ -25,6 +25,7 @@ use crate::{
 };
 
 pub const TABLE: &str = "rudder-load-balancer";
+const PART: &str = "pool addresses";
 const UNGUARDED: &str = "the rules for pool addresses are not as they should be";
 /// How long an address stays without a renewal: longer than a restart takes, and shorter than a silent node stays Ready.
 const LIFETIME: Duration = Duration::from_secs(30);
@@ -39,9 +40,10 @@ pub async fn announce(client: Client, node: String) {
     let mut service_changes = services.subscribe();
     services.synced().await;
     let mut guard = Table::new(TABLE);
-    let mut guarding = Retry::default();
+    let mut guarding = Retry::new(PART);
     if !services.list("").iter().any(|service| has_pool_addresses(service)) {
-        guarding.run(UNGUARDED, guard.ensure("")).await;
+        // This is not repeated, so its failure must not stay on record.
+        Retry::new(PART).run(UNGUARDED, guard.ensure("")).await;
     }
     while !service_changes.recv().await.new.is_some_and(|service| has_pool_addresses(&service)) {}
 

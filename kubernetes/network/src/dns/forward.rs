@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     fs,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -33,10 +33,13 @@ const MAX_CONCURRENT_STUB: usize = 250;
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the resolver file is checked for changes.
 const RELOAD_EVERY: Duration = Duration::from_secs(5);
+/// The stub of systemd-resolved, and the file that lists the servers behind it.
+const RESOLVED_STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
+const RESOLVED_SERVERS: &str = "/run/systemd/resolve/resolv.conf";
 
 #[derive(Clone, Debug)]
 pub enum Resolvers {
-    /// The `nameserver` lines of a file such as `/etc/resolv.conf`.
+    /// The `nameserver` lines of a file such as `/etc/resolv.conf`. systemd-resolved's stub stands for its servers.
     File(PathBuf),
     These(Vec<SocketAddr>),
 }
@@ -181,7 +184,7 @@ impl Forwarder {
         // The time of modification would miss a change of permissions, or of a link's target.
         let fault = match fs::read_to_string(file) {
             Ok(text) => {
-                resolver_file.resolvers = name_servers(&text);
+                resolver_file.resolvers = forwarding_servers(&text);
                 resolver_file.resolvers.retain(|resolver| !self.own.contains(&resolver.ip()));
                 resolver_file.resolvers.is_empty().then(|| "no resolver for names outside the cluster".to_owned())
             }
@@ -194,6 +197,25 @@ impl Forwarder {
         }
         resolver_file.resolvers.clone()
     }
+}
+
+/// The servers to which cluster DNS forwards, for the text of a resolv.conf.
+///
+/// systemd-resolved's stub answers from the node's `/etc/hosts`, which often has the node's public name at 127.0.1.1. A
+/// pod that called that name would reach itself. So the servers behind the stub are asked instead, if it lists any.
+pub fn forwarding_servers(text: &str) -> Vec<SocketAddr> {
+    let behind_stub = || name_servers(&fs::read_to_string(RESOLVED_SERVERS).unwrap_or_default());
+    without_stub(name_servers(text), behind_stub)
+}
+
+fn without_stub(mut servers: Vec<SocketAddr>, behind_stub: impl FnOnce() -> Vec<SocketAddr>) -> Vec<SocketAddr> {
+    if let Some(stub) = servers.iter().position(|server| server.ip() == RESOLVED_STUB) {
+        let behind = behind_stub();
+        if !behind.is_empty() {
+            servers.splice(stub..=stub, behind);
+        }
+    }
+    servers
 }
 
 /// The servers in the text of a resolv.conf.
@@ -220,6 +242,21 @@ mod tests {
                     nameserver fe80::1%lo\nnameserver fe80::2%missing\n";
         let servers: Vec<String> = name_servers(text).iter().map(SocketAddr::to_string).collect();
         assert_eq!(servers, ["10.0.0.1:53", "[fd00::1]:53", "[fe80::1%1]:53"]);
+    }
+
+    #[test]
+    fn only_the_stub_of_systemd_resolved_is_replaced() {
+        let list = |text: &str| -> Vec<SocketAddr> {
+            text.split_whitespace().map(|address| SocketAddr::new(address.parse().unwrap(), 53)).collect()
+        };
+        for (own, behind, expected) in [
+            ("127.0.0.53", "192.0.2.1 192.0.2.2", "192.0.2.1 192.0.2.2"),
+            ("127.0.0.53 192.0.2.9", "127.0.0.1", "127.0.0.1 192.0.2.9"),
+            ("127.0.0.53", "", "127.0.0.53"),
+            ("127.0.0.1", "192.0.2.1", "127.0.0.1"),
+        ] {
+            assert_eq!(without_stub(list(own), || list(behind)), list(expected));
+        }
     }
 
     #[test]

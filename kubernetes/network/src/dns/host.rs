@@ -46,7 +46,7 @@ impl Host {
     pub async fn maintain(&mut self, redirected: impl Future<Output = Vec<SocketAddr>>) {
         let addresses = async {
             let mut checks = kernel::checks();
-            let mut retry = Retry::default();
+            let mut retry = Retry::new("dns");
             let mut is_stale = false;
             loop {
                 is_stale |= self.events.any(&[]);
@@ -60,7 +60,7 @@ impl Host {
             let definition = redirects(&redirected.await);
             self.has_redirects = !definition.is_empty();
             let mut checks = kernel::checks();
-            let mut retry = Retry::default();
+            let mut retry = Retry::new("dns");
             let mut table = Table::new(TABLE);
             loop {
                 retry.run("the DNS redirect is not as it should be", table.ensure(&definition)).await;

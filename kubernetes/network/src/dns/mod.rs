@@ -48,7 +48,7 @@ use self::{
     sockets::Sockets,
     zone::Zone,
 };
-pub use self::{custom::CONFIG_MAP, host::remove, metrics::metrics_text};
+pub use self::{custom::CONFIG_MAP, forward::forwarding_servers, host::remove, metrics::metrics_text};
 pub use self::{
     forward::{Resolvers, name_servers},
     zone::PodNames,

@@ -15,12 +15,12 @@ use crate::{
     services::ROUTE_PROTOCOL,
 };
 pub use crate::{
-    dns::name_servers,
+    dns::{forwarding_servers, name_servers},
     kernel::{
         Family,
         links::{Link, all as links},
     },
-    pod_network::{BRIDGE, cni::missing_chained_plugin},
+    pod_network::{BRIDGE, cni::missing_chained_plugin, plugins::installed_plugin},
     routes::{VXLAN_PORT, WIREGUARD_PORT},
 };
 

@@ -37,6 +37,11 @@ impl Table {
         self.write_with_nft(transaction, Fingerprint::default()).await
     }
 
+    /// Like [`Self::rewrite`], for commands that [`nft::apply_by_chain`] takes.
+    pub async fn rewrite_chains(&mut self, families: &[Family], commands: &str) -> Result<(), Error> {
+        self.write(nft::apply_by_chain(families, commands), true).await
+    }
+
     /// Applies a transaction that builds on earlier ones. Returns false if the table must be rewritten instead.
     pub async fn update(&mut self, transaction: &Transaction) -> Result<bool, Error> {
         if transaction.is_empty() {
@@ -92,14 +97,14 @@ impl Table {
     /// Replaces the table by this definition, unless the kernel has it. An empty definition deletes the table.
     pub async fn ensure(&mut self, definition: &str) -> Result<(), Error> {
         if self.definition.as_deref() != Some(definition) || !self.is_intact().await {
-            self.write(&(nft::delete_table(self.name) + definition), !definition.is_empty()).await?;
+            self.write(nft::apply(&(nft::delete_table(self.name) + definition)), !definition.is_empty()).await?;
             self.definition = Some(definition.to_owned());
         }
         Ok(())
     }
 
     async fn write_with_nft(&mut self, transaction: &Transaction, mut expected: Fingerprint) -> Result<(), Error> {
-        self.write(&transaction.text(self.name), true).await?;
+        self.write(nft::apply(&transaction.text(self.name)), true).await?;
         if let Some(written) = &mut self.written {
             expected.apply(transaction);
             written.fingerprint.take_large_sets(expected);
@@ -107,9 +112,9 @@ impl Table {
         Ok(())
     }
 
-    async fn write(&mut self, commands: &str, has_rules: bool) -> Result<(), Error> {
+    async fn write(&mut self, apply: impl Future<Output = Result<(), Error>>, has_rules: bool) -> Result<(), Error> {
         (self.written, self.definition) = (None, None);
-        nft::apply(commands).await?;
+        apply.await?;
         let generation = self.generation.read().await;
         let fingerprint = fingerprint(self.name).await?;
         // A flush may have come between the write and the read.

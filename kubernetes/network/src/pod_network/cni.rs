@@ -116,7 +116,7 @@ fn read(path: &Path) -> Result<Value, UnusableConfiguration> {
     Ok(serde_json::from_slice(&fs::read(path)?)?)
 }
 
-fn has_plugin(network: &PodNetwork, name: &str) -> bool {
+pub fn has_plugin(network: &PodNetwork, name: &str) -> bool {
     network.plugin_dirs.iter().any(|dir| dir.join(name).exists())
 }
 

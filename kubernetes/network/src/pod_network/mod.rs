@@ -7,6 +7,7 @@ pub mod advertisements;
 pub mod bridge;
 pub mod cni;
 pub mod ingress;
+pub mod plugins;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -121,6 +122,7 @@ impl Configurator {
         }
         let bridged = self.is_bridged();
         self.table.ensure(&definition(network, ingress)).await?;
+        plugins::link_missing(network, bridged, plugins::installed_plugin)?;
         let file = network.conf_dir.join(directory.file);
         if cni::write(&network.conf_dir, directory.file, cni::conflist(network, service_ranges, bridged)?)? {
             info!(configuration = %file.display(), bridged, mtu = network.mtu, "pod network configured");

@@ -118,7 +118,7 @@ async fn enforce(client: &Client, options: &Options, gate: &Gate, pod_source: Po
     let mut applied = AppliedRules::new(options.clone());
     let events = EventRecorder::new(client.clone(), "network-policies", &options.node);
     let mut checks = kernel::checks();
-    let mut retry = Retry::default();
+    let mut retry = Retry::new("network policies");
     loop {
         if pods.is_none() && cluster.has_policies() {
             info!("enforcing network policies");

@@ -59,7 +59,7 @@ pub fn run_routes(client: Client, node: String, stop: CancellationToken) -> BoxF
         let mut router = Router::new(client, node, Settings::default())?;
         let reconcile = async {
             let mut checks = kernel::checks();
-            let mut retry = Retry::default();
+            let mut retry = Retry::new("pod network");
             loop {
                 let sync = async {
                     router.observe().await?;

@@ -141,7 +141,7 @@ impl Health {
 
     /// The port may still be in use, by the kube-proxy that this proxy replaces or for a deleted Service.
     async fn run_health_check(self: Arc<Self>, service: Key, at: SocketAddr) {
-        let mut retry = Retry::default();
+        let mut retry = Retry::new(super::PART);
         loop {
             let bind = async { TcpListener::bind(at).await.map_err(|source| Error::Listen { at, source }) };
             if let Some(listener) = retry.run("a health check node port is not served", bind).await {

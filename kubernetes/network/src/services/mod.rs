@@ -46,6 +46,9 @@ use crate::{
     kernel::{RouteEvents, exec, sysctl},
 };
 
+/// The proxy's name among the node's failures.
+const PART: &str = "services";
+
 /// Runs the proxy until `stop`. Its table stays in the kernel, so Services keep working during a restart.
 pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {

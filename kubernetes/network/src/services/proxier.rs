@@ -13,11 +13,13 @@ use api_types::{
     core::{Node, NodeAddressType, Service},
     discovery::EndpointSlice,
 };
+use host::failures::Tracker;
 use ipnet::IpNet;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::{
+    PART,
     applied::{AppliedServices, Update},
     element::Set,
     endpoint::NodeInfo,
@@ -95,7 +97,7 @@ impl Proxier {
             health,
             table: Table::new(TABLE),
             route_events,
-            conntrack_retry: Retry::default(),
+            conntrack_retry: Retry::new(PART),
             cleanup: stale::Cleanup::default(),
             options,
         }
@@ -111,6 +113,7 @@ impl Proxier {
         let mut changed = BTreeSet::new();
         let mut next_full_sync = Instant::now();
         let mut kernel_checks = kernel::checks();
+        let tracker = Tracker::new(PART);
         loop {
             let mut backlog = 0;
             while let Some(delta) = services.try_recv() {
@@ -143,10 +146,12 @@ impl Proxier {
             if let Err(error) = result {
                 self.health.metrics.failed(&self.families);
                 warn!(%error, "cannot sync the proxy's rules, trying again");
+                tracker.failed(format!("the rules for Services are not up to date: {error}"));
                 next_full_sync = Instant::now() + RETRY_AFTER;
                 tokio::time::sleep_until(next_full_sync).await;
                 continue;
             }
+            tracker.succeeded();
             if let Some(pause) = self.cleanup.retry_after {
                 next_full_sync = next_full_sync.min(Instant::now() + pause);
             }
@@ -280,7 +285,7 @@ impl Proxier {
         let rules = self.applied.rules(&self.families, &settings);
         let sets: Vec<(Family, Set)> =
             Set::ALL.into_iter().flat_map(|set| self.families.iter().map(move |family| (*family, set))).collect();
-        let commands = match self.table.rewrite(&rules).await {
+        let commands = match self.table.rewrite_chains(&self.families, &rules.commands).await {
             Ok(()) => {
                 let names: Vec<(Family, &str)> = sets.iter().map(|(family, set)| (*family, set.name())).collect();
                 let Err(error) = self.table.refill(&names, self.applied.elements()).await else { return Ok(()) };

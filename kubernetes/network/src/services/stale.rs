@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use host::failures::Tracker;
 use tracing::warn;
 
 use super::{port::Frontend, table::TABLE};
@@ -26,20 +27,38 @@ const FIRST_RETRY: Duration = Duration::from_secs(1);
 
 /// Asks for a full sync after a deletion has failed. The deletion itself is not repeated, since its endpoints may have
 /// changed by then.
-#[derive(Default)]
 pub struct Cleanup {
     /// It doubles while deletions fail, as they always do on a kernel without conntrack's netlink interface.
     pub retry_after: Option<Duration>,
+    tracker: Tracker,
+}
+
+impl Default for Cleanup {
+    fn default() -> Self {
+        Self { retry_after: None, tracker: Tracker::new(super::PART) }
+    }
 }
 
 impl Cleanup {
     pub fn after_partial_sync(&mut self, is_deleted: bool) {
         self.retry_after = self.retry_after.or((!is_deleted).then_some(FIRST_RETRY));
+        self.report();
     }
 
     pub fn after_full_sync(&mut self, is_deleted: bool) {
         const LAST_RETRY: Duration = Duration::from_secs(3600);
         self.retry_after = (!is_deleted).then(|| self.retry_after.map_or(FIRST_RETRY, |it| LAST_RETRY.min(it * 2)));
+        self.report();
+    }
+
+    fn report(&self) {
+        match self.retry_after {
+            Some(_) => self.tracker.failed(
+                "stale conntrack or affinity entries cannot be deleted, so clients may use removed endpoints; the \
+                 kernel may lack nf_conntrack_netlink",
+            ),
+            None => self.tracker.succeeded(),
+        }
     }
 }
 
