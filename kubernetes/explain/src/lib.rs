@@ -15,6 +15,7 @@
 //! | `workloads` | Deployments, ReplicaSets, StatefulSets, DaemonSets, Jobs and CronJobs; pods that admission refuses |
 //! | `pod` | scheduling, references, images, crashes and probes; groups pods with the same problem |
 //! | `claim`, `node` | PersistentVolumeClaims and Nodes |
+//! | `failing_parts` | what a node keeps retrying, and the pods and Services that it affects |
 //! | `reader`, `kinds`, `events` | cached reads; kubectl's names of kinds; an object's events |
 //! | `question`, `explanation`, `report`, `text` | the input, the output, and the wording that checks share |
 //!
@@ -37,6 +38,7 @@ mod configuration;
 mod deletion;
 mod events;
 mod explanation;
+mod failing_parts;
 mod kinds;
 mod namespace;
 mod node;

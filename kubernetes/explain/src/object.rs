@@ -60,6 +60,7 @@ pub async fn diagnose(
         }
         _ => conditions::diagnose(reader, this, object),
     };
+    diagnosis.findings.extend(crate::failing_parts::findings(reader, kind, object).await);
     if kind.0 == "gateway.networking.k8s.io" {
         diagnosis.findings.extend(route::backends(reader, object).await);
     }

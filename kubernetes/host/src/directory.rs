@@ -11,6 +11,8 @@ use std::{
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
+use crate::failures::Tracker;
+
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// This also ends loops of links.
 const MAX_DEPTH: usize = 8;
@@ -66,12 +68,14 @@ pub fn list(directory: &Path, extensions: &[&str]) -> anyhow::Result<(Listing, V
     Ok((listing, refused))
 }
 
-/// Returns a function that calls [`list`], and logs each of its messages once.
-pub fn poller(directory: &Path, extensions: &[&str]) -> impl FnMut() -> anyhow::Result<Listing> {
+/// Returns a function that calls [`list`], and logs each of its messages once. They are failures of `part`.
+pub fn poller(part: &'static str, directory: &Path, extensions: &[&str]) -> impl FnMut() -> anyhow::Result<Listing> {
     let mut logged = Vec::new();
+    let tracker = Tracker::new(part);
     move || {
         let (listing, refused) = list(directory, extensions)?;
         refused.iter().filter(|message| !logged.contains(*message)).for_each(|message| tracing::error!("{message}"));
+        tracker.set(refused.clone());
         logged = refused;
         Ok(listing)
     }

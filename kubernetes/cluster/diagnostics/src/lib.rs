@@ -7,9 +7,11 @@
 //! | [`doctor`] | `rudder doctor`: a machine, before or after the start |
 //! | [`status`] | `rudder status`: the cluster as this machine sees it |
 //! | [`config_check`] | `rudder check-config`, and the same checks before a start |
+//! | `failures` | what this node keeps retrying, for both |
 //! | [`findings`] | a problem with its cure |
 
 pub mod config_check;
 pub mod doctor;
+mod failures;
 pub mod findings;
 pub mod status;

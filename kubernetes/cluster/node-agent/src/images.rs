@@ -12,6 +12,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use host::{
     directory::{self, Listing, POLL_INTERVAL, Version},
+    failures::Tracker,
     files,
 };
 use schema::ObjectExt as _;
@@ -30,6 +31,9 @@ const COMPRESSIONS: [(&[u8], &str); 5] = [
     (b"\x04\x22\x4d\x18", "lz4"),
 ];
 const MAX_INDEX_SIZE: u64 = 16 << 20;
+const PART: &str = "images";
+/// How long the runtime may take to list the images of an import.
+const LISTED_WITHIN: Duration = Duration::from_secs(10);
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(3600);
 
@@ -61,12 +65,6 @@ fn saved_state(state_file: &Path) -> State {
     saved.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
 }
 
-/// A message for each archive whose import keeps failing.
-pub fn failures(state_file: &Path) -> Vec<String> {
-    let failed = saved_state(state_file).into_iter().filter_map(|(file, imported)| Some((file, imported.error?)));
-    failed.map(|(file, error)| format!("the image archive {file} is not imported: {error}")).collect()
-}
-
 impl Importer {
     /// Returns only on an error that concerns all archives. The kubelet does not wait for the next attempt.
     pub async fn run(self) -> anyhow::Result<()> {
@@ -77,13 +75,13 @@ impl Importer {
     }
 
     async fn follow(&self, state: &mut State) -> anyhow::Result<()> {
-        let mut list = directory::poller(&self.directory, &EXTENSIONS);
+        let mut list = directory::poller(PART, &self.directory, &EXTENSIONS);
         let mut previous = list()?;
         if !previous.is_empty() {
-            let present = self.present().await?;
-            state.retain(|_, imported| imported.names.iter().all(|name| present.contains(name)));
+            self.forget_removed(state).await?;
         }
         let mut failures = HashMap::new();
+        let tracker = Tracker::new(PART);
         loop {
             let listing = list()?;
             let before = state.clone();
@@ -93,6 +91,8 @@ impl Importer {
             let settled = settled.map(|(path, version)| (path.clone(), *version)).collect();
             self.import_new(&settled, state, &mut failures).await?;
             self.publish(state);
+            let failed = state.iter().filter_map(|(file, imported)| Some((file, imported.error.as_ref()?)));
+            tracker.set(failed.map(|(file, error)| format!("the archive {file} is not imported: {error}")).collect());
             if *state != before {
                 files::write(&self.state_file, &serde_json::to_string(state)?, 0o600)?;
             }
@@ -118,9 +118,7 @@ impl Importer {
             }
             self.check_runtime().await?;
             self.names.send_replace(None);
-            let socket = self.socket.clone();
-            let archive = path.clone();
-            match tokio::task::spawn_blocking(move || import_file(&socket, &archive)).await? {
+            match import_file(&self.socket, path).await {
                 Ok(names) => {
                     tracing::info!(file, images = names.join(" "), "imported");
                     failures.remove(path);
@@ -155,16 +153,16 @@ impl Importer {
         Ok(())
     }
 
-    /// The names of containerd's images. It waits for containerd, without which no pod starts either.
-    async fn present(&self) -> anyhow::Result<Vec<String>> {
-        while tokio::net::UnixStream::connect(&self.socket).await.is_err() {
-            tokio::time::sleep(POLL_INTERVAL / 10).await;
-        }
+    /// Forgets the archives of which an image is gone. It waits for containerd, without which no pod starts either.
+    async fn forget_removed(&self, state: &mut State) -> anyhow::Result<()> {
+        kubelet::runtime_settings(&self.socket).await?;
         self.check_runtime().await?;
-        let output =
-            tokio::process::Command::from(ctr(&self.socket)).args(["ls", "-q"]).output().await.context("ctr")?;
-        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
-        Ok(String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect())
+        for (file, imported) in state.clone() {
+            if !missing(&self.socket, &imported.names).await?.is_empty() {
+                state.remove(&file);
+            }
+        }
+        Ok(())
     }
 }
 
@@ -174,16 +172,67 @@ fn ctr(socket: &str) -> Command {
     ctr
 }
 
-fn import_file(socket: &str, path: &Path) -> anyhow::Result<Vec<String>> {
-    let file = File::open(path)?;
-    let mut step = Step::with_bytes(&format!("Importing the images in {path:?}"), file.metadata()?.len());
+async fn import_file(socket: &str, path: &Path) -> anyhow::Result<Vec<String>> {
+    let file = tokio::fs::File::open(path).await?;
+    let mut step = Step::with_bytes(&format!("Importing the images in {path:?}"), file.metadata().await?.len());
+    let file = file.into_std().await;
     // The two descriptors share their offset.
     let mut shared = file.try_clone()?;
-    import(socket, file, || step.set_bytes(shared.stream_position().unwrap_or_default()))
+    import(socket, file, move || step.set_bytes(shared.stream_position().unwrap_or_default())).await
 }
 
-/// Streams an archive, which may be a pipe, into the containerd at `socket`. Returns the names of its images.
-pub fn import(socket: &str, mut archive: File, on_read: impl FnMut()) -> anyhow::Result<Vec<String>> {
+/// Imports an archive, which may be a pipe, into the containerd at `socket`. Returns the names of its images, and fails
+/// unless pods would find each of them.
+pub async fn import(
+    socket: &str,
+    archive: File,
+    on_read: impl FnMut() + Send + 'static,
+) -> anyhow::Result<Vec<String>> {
+    let address = socket.to_owned();
+    let load = move || -> anyhow::Result<Vec<String>> {
+        stream(&address, archive, on_read)?.iter().map(|name| qualify(&address, name)).collect()
+    };
+    let names = tokio::task::spawn_blocking(load).await??;
+    // The CRI plugin learns of new images through events, and sends none itself.
+    let deadline = Instant::now() + LISTED_WITHIN;
+    let mut unlisted = missing(socket, &names).await?;
+    while !unlisted.is_empty() && Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL / 10).await;
+        unlisted = missing(socket, &unlisted).await?;
+    }
+    ensure!(
+        unlisted.is_empty(),
+        "the runtime has no usable image {}. An image needs a tag, and must be built for this machine's CPU ({}), as \
+         with `docker build --platform`",
+        unlisted.join(", "),
+        std::env::consts::ARCH
+    );
+    Ok(names)
+}
+
+/// The names under which pods would find no image.
+async fn missing(socket: &str, names: &[String]) -> anyhow::Result<Vec<String>> {
+    let mut missing = Vec::new();
+    for name in names {
+        if !kubelet::inspect::has_image(socket, name).await? {
+            missing.push(name.clone());
+        }
+    }
+    Ok(missing)
+}
+
+/// containerd keeps a short name of an OCI archive as it is, but CRI looks only for full ones. Returns the full name.
+fn qualify(socket: &str, name: &str) -> anyhow::Result<String> {
+    let full = qualified(name);
+    if full != name {
+        let output = ctr(socket).args(["tag", "--force", "--", name, &full]).output().context("ctr")?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+    }
+    Ok(full)
+}
+
+/// Streams an archive into `ctr`. Returns the names that it gives to its images.
+fn stream(socket: &str, mut archive: File, on_read: impl FnMut()) -> anyhow::Result<Vec<String>> {
     let mut start = Vec::new();
     (&archive).take(8).read_to_end(&mut start)?;
     ensure!(!start.is_empty(), "it is empty");

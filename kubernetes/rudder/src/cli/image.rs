@@ -27,12 +27,12 @@ pub enum Command {
     },
 }
 
-pub fn run(Command::Import { archives, container_runtime_endpoint }: Command) -> anyhow::Result<()> {
+pub async fn run(Command::Import { archives, container_runtime_endpoint }: Command) -> anyhow::Result<()> {
     let socket = container_runtime_endpoint.as_deref().unwrap_or(CONTAINERD_SOCKET).trim_start_matches("unix://");
     UnixStream::connect(socket)
         .with_context(|| format!("start rudder first: containerd does not answer at {socket}"))?;
     for path in &archives {
-        let names = open(path).and_then(|archive| node_agent::images::import(socket, archive, || ()));
+        let names = async { node_agent::images::import(socket, open(path)?, || ()).await }.await;
         for name in names.with_context(|| format!("the archive {path:?} is not imported"))? {
             println!("{name}");
             if name.ends_with(":latest") {

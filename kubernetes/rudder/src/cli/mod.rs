@@ -211,7 +211,7 @@ pub fn run() -> ExitCode {
         }),
         Some(Command::Credentials(command)) => process::run("warn", |stop| rotate::run(command, stop)),
         // Without a handler, a signal ends a read that waits for its pipe.
-        Some(Command::Image(command)) => process::run_with_own_signals("warn", async { image::run(command) }),
+        Some(Command::Image(command)) => process::run_with_own_signals("warn", image::run(command)),
         Some(Command::Token(options)) => process::run("warn", |_| token::run(options)),
         Some(Command::Kubeconfig(options)) => process::run("warn", |_| async move { kubeconfig::run(&options) }),
         Some(Command::Completion { shell }) => {

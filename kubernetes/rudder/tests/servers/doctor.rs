@@ -151,7 +151,9 @@ fn runtime(machine: &Machine) {
     machine.stop_containerd();
     is_healthy(machine, "rudder doctor");
     machine.must("sed -i s,/usr/lib/cni,/run/cni, /etc/containerd/config.toml");
-    finds(machine, "rudder doctor", ERROR, "cni", "in /run/cni");
+    is_healthy(machine, "rudder doctor");
+    let read_only = "mkdir /run/cni; mount -t tmpfs -o ro none /run/cni; rudder doctor";
+    finds(machine, read_only, ERROR, "cni", "make /run/cni writable");
     machine.write("/etc/containerd/config.toml", "disabled_plugins = [\"cri\"]\n");
     finds(machine, "rudder doctor", ERROR, "runtime", "does not serve CRI");
 }

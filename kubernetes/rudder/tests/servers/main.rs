@@ -16,6 +16,7 @@ mod dev;
 mod doctor;
 mod failover;
 mod families;
+mod first_start;
 #[cfg(feature = "embedded-store")]
 mod former_servers;
 mod guide;
@@ -66,6 +67,7 @@ fn main() -> ExitCode {
             automation::one_file_makes_a_cluster_that_survives_a_power_cut,
             failover::the_control_plane_survives_the_loss_of_its_leader,
             status::status_and_doctor_follow_a_cluster_through_its_faults,
+            first_start::a_node_starts_on_other_systems_and_says_what_fails,
             traffic::workers_pods_and_the_virtual_ip_leave_a_lost_server,
             traffic::addresses::pool_addresses_move_and_dns_settings_reach_workers,
             traffic::addresses::the_pool_skips_the_virtual_ip_and_survives_its_leader,

@@ -14,6 +14,7 @@ use network::inspect::{
 use super::{
     Outcome,
     openings::{self, Opening},
+    ports,
     setup::Setup,
     wait,
 };
@@ -53,7 +54,9 @@ pub fn check(setup: &Setup) -> anyhow::Result<Outcome> {
     });
     let firewall = wait(Firewall::read(openings.as_ref()))?;
     let mut flows = Vec::new();
+    let ingress_ports = ports::of_ingress()?;
     for address in &setup.addresses {
+        flows.extend(ingress_ports.iter().map(|port| ingress_flow(setup, *address, *port)));
         flows.extend(node_flows(setup, *address));
         flows.extend(ranges.and_then(|ranges| pod_flows(setup, ranges, *address)).into_iter().flatten());
     }
@@ -113,6 +116,13 @@ fn incoming(setup: &Setup, address: IpAddr) -> Packet {
         is_reply: false,
         is_for_service: false,
     }
+}
+
+/// It is a warning, since a site may be meant for other nodes or a tunnel only.
+fn ingress_flow(setup: &Setup, address: IpAddr, port: u16) -> Flow {
+    let packet = Packet { port, ..incoming(setup, address) };
+    let opening = Opening::Port { protocol: "tcp", port, source: None };
+    Flow { severity: Severity::Warning, ..flow(format!("visitors of the Ingress ({port}/tcp)"), packet, opening) }
 }
 
 fn node_flows(setup: &Setup, address: IpAddr) -> Vec<Flow> {

@@ -7,9 +7,10 @@
 //! | [`servers`] | the other servers, the clock and the certificates |
 //! | [`firewall`], [`ports`], [`ranges`], [`mtu`], [`resolver`] | the network. [`openings`] words a firewall's cure |
 //! | [`pod_network`] | connections to the pods of other nodes |
-//! | [`runtime`] | the container runtime and its CNI plugins |
+//! | [`runtime`] | the container runtime and its CNI plugins. [`containerd_config`] words its cures |
 //! | [`kernel`], [`disk`] | cgroups, modules and sysctls; space, inodes and sync latency |
 
+mod containerd_config;
 mod disk;
 mod firewall;
 mod kernel;
@@ -33,6 +34,7 @@ use tokio::{runtime::Handle, task::spawn_blocking, time::timeout};
 
 use self::setup::Setup;
 use crate::{
+    failures,
     findings::{self, Finding, Severity, printable},
     status::machine::Role,
 };
@@ -40,7 +42,7 @@ use crate::{
 /// A check may block, since each has a thread of its own.
 type Check = fn(&Setup) -> anyhow::Result<Outcome>;
 
-const CHECKS: [(&str, Check); 15] = [
+const CHECKS: [(&str, Check); 16] = [
     ("settings", setup::check),
     ("servers", servers::check),
     ("firewall", firewall::check),
@@ -56,6 +58,7 @@ const CHECKS: [(&str, Check); 15] = [
     ("clock", servers::check_clock),
     ("certificates", servers::check_certificates),
     ("disk", disk::check),
+    ("parts", check_parts),
 ];
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -115,6 +118,17 @@ async fn run_check(name: &'static str, check: Check, setup: Arc<Setup>) -> Check
         Outcome::new("not checked", vec![Finding::warning(format!("could not be checked: {error:#}"), cure)])
     });
     Checked { name, outcome }
+}
+
+/// Only the running `rudder` knows what it keeps retrying.
+fn check_parts(setup: &Setup) -> anyhow::Result<Outcome> {
+    Ok(match setup.process {
+        Some(_) => {
+            let findings = failures::of_this_machine();
+            Outcome::new(findings::count(findings.len(), "lasting failure"), findings)
+        }
+        None => Outcome::skipped("rudder is not running"),
+    })
 }
 
 /// Awaits a future on a check's thread.

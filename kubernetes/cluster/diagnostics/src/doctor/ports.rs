@@ -1,6 +1,9 @@
 //! The ports that Rudder listens on, and who holds them. They are read from `/proc`: binding one could disturb a start.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+};
 
 use cluster_config::{built_ins::BuiltIn, parts::proxy_options};
 use network::inspect::{VXLAN_DEVICES, VXLAN_PORT, WIREGUARD_DEVICE, WIREGUARD_PORT};
@@ -50,6 +53,16 @@ pub fn listeners() -> anyhow::Result<Vec<Listener>> {
     let tcp = tcp.filter(|it| it.state == TcpState::Listen).map(|it| ("tcp", it.local_address, it.inode));
     let udp = udp.filter(|it| it.state == UdpState::Close).map(|it| ("udp", it.local_address, it.inode));
     Ok(tcp.chain(udp).map(|(protocol, address, inode)| Listener { protocol, address, inode }).collect())
+}
+
+/// The TCP ports on which the Ingress proxy listens, for Ingresses and Gateways.
+pub fn of_ingress() -> anyhow::Result<BTreeSet<u16>> {
+    let is_proxy = |process: &Process| process.stat().is_ok_and(|stat| stat.comm == "rudder-ingress");
+    let proxies: Vec<Process> = all_processes()?.flatten().filter(is_proxy).collect();
+    let mut public = listeners()?;
+    public.retain(|listener| listener.protocol == "tcp" && listener.address.ip().is_unspecified());
+    public.retain(|listener| proxies.iter().any(|proxy| listener.is_held_by(proxy)));
+    Ok(public.iter().map(|listener| listener.address.port()).collect())
 }
 
 struct Port {

@@ -2,13 +2,22 @@
 
 use std::path::{Path, PathBuf};
 
-use cluster_config::{built_ins::BuiltIn, options::NodeOptions, preflight};
+use cluster_config::{
+    built_ins::BuiltIn,
+    options::{CONTAINERD_SOCKET, NodeOptions},
+    preflight,
+};
+use host::files;
 use kubelet::{RuntimeSettings, inspect::RuntimeReport};
 use network::{PodNetwork, inspect};
-use node_agent::containerd::hosts::{CONFIG, dump, table, value};
+use node_agent::containerd::{
+    hosts::{CONFIG, dump, table, value},
+    oom_scores,
+};
+use rustix::fs::{Access, access};
 use tokio::time::timeout;
 
-use super::{ANSWER_TIMEOUT, Outcome, setup::Setup};
+use super::{ANSWER_TIMEOUT, Outcome, containerd_config, setup::Setup, wait};
 use crate::findings::Finding;
 
 pub enum Runtime {
@@ -96,16 +105,14 @@ pub fn check(setup: &Setup) -> anyhow::Result<Outcome> {
     let unit = if setup.options.node.runtime_endpoint().contains("crio") { "crio" } else { "containerd" };
     let see_log =
         format!("start it; `journalctl -u {unit}` shows why it fails. Or correct --container-runtime-endpoint");
+    let config = files::read_if_exists(Path::new(CONFIG))?;
     let summary = match &setup.runtime {
         Runtime::Running(report) => {
             findings.extend(report.not_ready.as_ref().map(|cause| Finding::error(cause, see_log)));
             format!("{} {}", report.name, report.version)
         }
         Runtime::WithoutCri => {
-            findings.push(Finding::error(
-                "the container runtime does not serve CRI v1, as with the configuration of Docker's containerd.io",
-                format!("remove \"cri\" from disabled_plugins in {CONFIG} and restart containerd, 1.6 or newer"),
-            ));
+            findings.push(without_cri(config.as_deref()));
             "no CRI".into()
         }
         Runtime::Away { configured: Some(Ok(_)), .. } if setup.process.is_none() => {
@@ -121,14 +128,56 @@ pub fn check(setup: &Setup) -> anyhow::Result<Outcome> {
             "not running".into()
         }
     };
+    if are_oom_scores_refused(setup)? {
+        // A containerd with another socket has another file.
+        let is_systems = setup.options.node.runtime_endpoint().ends_with(CONTAINERD_SOCKET);
+        let edit = format!("set {} = true for containerd's CRI plugin", oom_scores::SETTING);
+        findings.push(match is_systems {
+            true => containerd_config::finding(
+                oom_scores::PROBLEM,
+                &edit,
+                containerd_config::turn_on(oom_scores::SETTING, &dump()?, config.as_deref()),
+            ),
+            false => Finding::error(oom_scores::PROBLEM, format!("{edit}, and restart containerd")),
+        });
+    }
     Ok(Outcome::new(summary, findings))
 }
 
-/// Where the CNI plugins are, or else where the system's package puts them.
-fn plugin_directory(exists: impl Fn(&str) -> bool) -> &'static str {
-    let mut usual = ["/usr/lib/cni", "/usr/libexec/cni", "/opt/cni/bin"].into_iter();
-    let of_package = if exists("/etc/debian_version") { "/usr/lib/cni" } else { "/usr/libexec/cni" };
-    usual.find(|directory| exists(&format!("{directory}/bridge"))).unwrap_or(of_package)
+fn without_cri(config: Option<&str>) -> Finding {
+    let commands = containerd_config::enable_cri(config.unwrap_or_default());
+    let edit = match commands.is_empty() {
+        true => "correct what `ctr plugins ls` shows for cri, which needs containerd 1.6 or newer".to_owned(),
+        false => format!("remove \"cri\" from disabled_plugins in {CONFIG}"),
+    };
+    let message = "the container runtime does not serve CRI v1, as with the configuration of Docker's containerd.io";
+    containerd_config::finding(message, &edit, commands)
+}
+
+/// A containerd that does not run yet will have the privileges of this process.
+fn are_oom_scores_refused(setup: &Setup) -> anyhow::Result<bool> {
+    Ok(match &setup.runtime {
+        Runtime::Running(_) => wait(oom_scores::are_refused(&setup.options.node.runtime_endpoint()))?,
+        Runtime::Away { configured: Some(Ok(_)), .. } if oom_scores::cannot_be_lowered_by("self") => {
+            !dump()?.lines().any(|line| value([line].into_iter(), oom_scores::SETTING) == Some("true"))
+        }
+        _ => false,
+    })
+}
+
+/// Whether links can be made in this directory, which may not exist yet.
+fn is_writable(directory: &Path) -> bool {
+    directory.ancestors().find(|path| path.exists()).is_some_and(|path| access(path, Access::WRITE_OK).is_ok())
+}
+
+/// `rudder` links the plugins that are installed elsewhere into the runtime's first directory.
+fn missing_plugins(network: &PodNetwork, missing: &[&str], directories: &str) -> Option<Finding> {
+    let message = format!("the runtime finds no CNI plugins {} in {directories}", missing.join(", "));
+    if missing.iter().any(|plugin| inspect::installed_plugin(plugin).is_none()) {
+        return Some(Finding::error(message, "install the package containernetworking-plugins, on SUSE cni-plugins"));
+    }
+    let directory = network.plugin_dirs.first().filter(|directory| !is_writable(directory))?;
+    Some(Finding::error(message, format!("make {} writable, so that rudder can link them", directory.display())))
 }
 
 pub fn check_cni(setup: &Setup) -> anyhow::Result<Outcome> {
@@ -154,30 +203,7 @@ pub fn check_cni(setup: &Setup) -> anyhow::Result<Outcome> {
                 "install it there: a service mesh's chart has a value for the directory of CNI binaries",
             )
         }),
-        (None, true) => {
-            let directory = plugin_directory(|path| Path::new(path).exists());
-            let setting = match setup.runtime.is_crio() {
-                true => format!("add \"{directory}\" to plugin_dirs in /etc/crio/crio.conf.d"),
-                false => format!("set bin_dir = \"{directory}\" in {CONFIG}"),
-            };
-            Some(Finding::error(
-                format!("the runtime finds no CNI plugins {} in {directories}", cni.missing_plugins.join(", ")),
-                format!("install containernetworking-plugins, and {setting}"),
-            ))
-        }
+        (None, true) => missing_plugins(&network, &cni.missing_plugins, &directories),
     };
     Ok(Outcome::new(format!("plugins in {directories}"), Vec::from_iter(finding)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_cure_names_the_directory_that_has_the_plugins() {
-        let with = |files: &[&str]| plugin_directory(|path| files.contains(&path));
-        assert_eq!(with(&["/etc/debian_version", "/opt/cni/bin/bridge"]), "/opt/cni/bin");
-        assert_eq!(with(&["/etc/debian_version"]), "/usr/lib/cni");
-        assert_eq!(with(&[]), "/usr/libexec/cni");
-    }
 }

@@ -36,7 +36,10 @@ use self::{
     cluster::{Cluster, Health, Server},
     machine::{Machine, Role},
 };
-use crate::findings::{Finding, Severity};
+use crate::{
+    failures,
+    findings::{Finding, Severity},
+};
 
 pub struct Options {
     /// How long a server or the store may take to answer.
@@ -119,8 +122,9 @@ pub async fn read(data_dir: &DataDir, options: &Options, version: &'static str) 
     #[cfg(not(feature = "embedded-store"))]
     let (backups, volumes) = (None, None);
     let certificates = certificates::read(&machine, &mut findings);
-    let archives = node_agent::images::failures(&data_dir.imported_images());
-    findings.extend(archives.into_iter().map(|failure| Finding::warning(failure, "replace or remove that file")));
+    if machine.process.is_some() {
+        findings.extend(failures::of_this_machine());
+    }
     let workloads = workloads::check(&cluster, &machine, options.timeout, &mut findings).await;
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     Ok(Report {

@@ -6,8 +6,10 @@ use api_client::{Client, Selection};
 use api_types::{
     ApiObject as _,
     core::{self, NodeAddressType, NodeConditionType},
+    meta::ConditionStatus,
 };
 use control_plane::membership::ROLE_LABEL;
+use node_agent::node::failures;
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -38,6 +40,8 @@ pub struct Node {
     pub addresses: Vec<IpAddr>,
     /// Why it is not Ready.
     pub message: Option<String>,
+    /// What its parts keep retrying, unless it has stopped reporting.
+    pub failures: Vec<String>,
 }
 
 impl Node {
@@ -45,6 +49,8 @@ impl Node {
         let conditions = &node.status.conditions;
         let is_ready = conditions.is_true(NodeConditionType::Ready);
         let message = conditions.find(NodeConditionType::Ready).map_or("no status yet", |ready| ready.message.as_str());
+        let is_silent =
+            conditions.find(NodeConditionType::Ready).is_some_and(|it| it.status == ConditionStatus::Unknown);
         let pressures = PRESSURES.into_iter().map(|kind| AsRef::<str>::as_ref(&kind).to_owned());
         let internal = node.status.addresses.iter().filter(|entry| entry.type_ == NodeAddressType::InternalIP);
         Self {
@@ -55,6 +61,7 @@ impl Node {
             pressures: pressures.filter(|kind| conditions.is_true(kind)).collect(),
             addresses: internal.filter_map(|entry| entry.address.parse().ok()).collect(),
             message: (!is_ready).then(|| message.to_owned()),
+            failures: if is_silent { Vec::new() } else { failures::of_node(node) },
         }
     }
 
@@ -98,6 +105,16 @@ impl Nodes {
                     some_of(&pressed)
                 ),
                 "free disk space, memory or processes there; `kubectl describe node` shows which",
+            ));
+        }
+        // This machine's own failures are read from a file.
+        let failing = self.items.iter().filter(|node| !node.failures.is_empty() && node.name != machine.name);
+        let failing: Vec<&Node> = failing.collect();
+        if let Some(first) = failing.first() {
+            let names: Vec<&str> = failing.iter().map(|node| node.name.as_str()).collect();
+            findings.push(Finding::error(
+                format!("parts keep failing on {}. On {}: {}", some_of(&names), first.name, first.failures.join("; ")),
+                "run `rudder doctor` there. `rudder why nodes` lists all failures",
             ));
         }
         if machine.process.is_some() && self.items.iter().all(|node| node.name != machine.name) {

@@ -42,6 +42,16 @@ pub fn value<'a>(lines: impl Iterator<Item = &'a str>, key: &str) -> Option<&'a 
     })
 }
 
+/// The version of the format whose names of tables take effect in the file `config`.
+pub fn table_version<'a>(dump: &'a str, config: &'a str) -> &'a str {
+    let newest = value(dump.lines(), "version").unwrap_or("2");
+    match value(config.lines(), "version").unwrap_or("1") {
+        // In a file of version 1, such as Docker's, containerd 2 ignores the old tables of CRI and reads the new ones.
+        "1" if newest != "2" => newest,
+        version => version,
+    }
+}
+
 /// The CRI plugin's `config_path`.
 fn config_path(dump: &str) -> Option<&str> {
     let is_registry = |name: String| name.contains("cri") && name.ends_with(".registry");
@@ -65,7 +75,7 @@ fn hosts_directory(dump: &str, config: Option<&str>) -> anyhow::Result<PathBuf> 
         "{CONFIG} has registry.mirrors or TLS settings in registry.configs, which exclude Rudder's: keep one of them"
     );
     // The table's name depends on the version of the file. A new file gets the newest that this containerd knows.
-    let version = value(config.unwrap_or(dump).lines(), "version").unwrap_or("1");
+    let version = table_version(dump, config.unwrap_or(dump));
     let header = match version {
         "1" => "[plugins.cri.registry]",
         "2" => "[plugins.\"io.containerd.grpc.v1.cri\".registry]",
@@ -195,12 +205,13 @@ mod tests {
         for (path, config, start, lines) in [
             ("", None, "Create", format!("version = 3\n{NEW}\n  config_path = \"{DIRECTORY}\"")),
             ("", Some("version = 2 # old"), "Add", format!("{OLD}\n  config_path = \"{DIRECTORY}\"")),
-            ("", Some("#version = 2\n"), "Add", format!("[plugins.cri.registry]\n  config_path = \"{DIRECTORY}\"")),
+            ("", Some("#version = 2\n"), "Add", format!("{NEW}\n  config_path = \"{DIRECTORY}\"")),
             ("/a:/b", Some(has_table), "in line 2 of", format!("{NEW}\n  config_path = \"/a\"")),
         ] {
             let error = hosts_directory(&dump_with(path), config).unwrap_err().to_string();
             assert!(error.contains(start) && error.split("\n\n").nth(1) == Some(&lines), "{error}");
         }
+        assert_eq!(table_version("version = 2\n", "#version = 2\n"), "1");
         let legacy = dump_with("") + "[plugins.'io.containerd.cri.v1.images'.registry.mirrors.'docker.io']";
         assert!(hosts_directory(&legacy, None).unwrap_err().to_string().contains("has registry.mirrors"));
     }

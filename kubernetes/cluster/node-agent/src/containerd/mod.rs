@@ -1,7 +1,8 @@
 //! The container runtime: the system's containerd, started if it does not run.
 
 pub mod hosts;
-mod pause_image;
+pub mod oom_scores;
+pub(crate) mod pause_image;
 pub(crate) mod proxy;
 
 use std::{
@@ -15,7 +16,7 @@ use std::{
 };
 
 use cluster_config::options::CONTAINERD_SOCKET;
-use host::systemd;
+use host::{failures::Tracker, systemd};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
     net::{UnixDatagram, UnixStream},
@@ -38,10 +39,10 @@ pub async fn run(no_proxy: Option<String>, stop: CancellationToken) -> io::Resul
         if let Ok(socket) = UnixStream::connect(CONTAINERD_SOCKET).await {
             proxy::warn_if_unused(&socket);
         }
-        ensure_pause_image().await;
         return Ok(());
     }
     let mut backoff = BACKOFF_MIN;
+    let tracker = Tracker::new("container runtime");
     loop {
         let started = tokio::time::Instant::now();
         let (mut child, ready) = start(no_proxy.as_deref())?;
@@ -49,7 +50,7 @@ pub async fn run(no_proxy: Option<String>, stop: CancellationToken) -> io::Resul
         let prepare = async {
             // containerd reports its readiness once, through sd_notify.
             if ready.recv(&mut [0; 256]).await.is_ok() {
-                ensure_pause_image().await;
+                tracker.succeeded();
             }
             std::future::pending().await
         };
@@ -63,17 +64,11 @@ pub async fn run(no_proxy: Option<String>, stop: CancellationToken) -> io::Resul
             None => String::new(),
         };
         tracing::error!(%status, last_line, "containerd has exited; restarting it");
+        tracker.failed(format!("containerd has ended with {status}: {last_line}"));
         backoff = if started.elapsed() > BACKOFF_MAX { BACKOFF_MIN } else { BACKOFF_MAX.min(backoff * 2) };
         if timeout(backoff, stop.cancelled()).await.is_ok() {
             return Ok(());
         }
-    }
-}
-
-/// A failure is only logged, because containerd can still pull the image from a registry.
-async fn ensure_pause_image() {
-    if let Err(error) = pause_image::ensure().await {
-        tracing::warn!(%error, "the pause image could not be imported into containerd");
     }
 }
 

@@ -2,18 +2,28 @@
 
 use std::{io, process::Stdio};
 
+use anyhow::Context as _;
+use cluster_config::options::CONTAINERD_SOCKET;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use tokio::{io::AsyncWriteExt as _, process::Command};
+
+use super::hosts;
 
 const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
 /// The containerd namespace that the CRI plugin uses.
 const NAMESPACE: &str = "k8s.io";
 
 /// Imports the image under the name that containerd is configured with, unless an image of that name exists.
-pub async fn ensure() -> io::Result<()> {
-    let config = output(Command::new("containerd").args(["config", "dump"])).await?;
+pub async fn ensure() -> anyhow::Result<()> {
+    // The configuration has the name only once the CRI plugin is enabled.
+    kubelet::runtime_settings(&format!("unix://{CONTAINERD_SOCKET}")).await?;
+    let config = tokio::task::spawn_blocking(hosts::dump).await??;
     let Some(name) = sandbox_image(&config) else { return Ok(()) };
+    import(name).await.with_context(|| format!("{name} is not imported, so containerd must pull it"))
+}
+
+async fn import(name: &str) -> io::Result<()> {
     let existing = output(ctr().args(["images", "ls", "-q", &format!("name=={name}")])).await?;
     if !existing.trim().is_empty() {
         return Ok(());

@@ -64,11 +64,13 @@ impl Worker {
     /// Tries until it succeeds. Returns whether a restart is needed.
     async fn follow(&mut self, announcement: &Announcement, client: &Client, kubelet: &kubelet::Options) -> bool {
         let mut last_logged = String::new();
+        let tracker = host::failures::Tracker::new("keys of the node");
         loop {
             match self.try_follow(announcement, client, kubelet).await.map_err(|error| format!("{error:#}")) {
                 Ok(needs_restart) => return needs_restart,
                 Err(message) if message != last_logged => {
                     tracing::warn!("following the cluster's keys: {message}; trying again");
+                    tracker.failed(&message);
                     last_logged = message;
                 }
                 Err(_) => {}

@@ -8,14 +8,14 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     os::fd::{AsFd as _, OwnedFd},
-    path::Path,
+    path::{Path, PathBuf},
     process::{ExitCode, Stdio},
 };
 
 use anyhow::{Context as _, bail};
 use api_client::{Client, metrics::Pages};
 use host::{families::PerFamily, privileges};
-use network::dns::{Options, detached};
+use network::dns::{Options, Resolvers, detached};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
     net::{UnixStream, unix::pipe},
@@ -37,10 +37,13 @@ const SERVING: &str = "SERVING";
 const MAX_LINE_BYTES: u64 = 4096;
 
 /// Starts a DNS process, feeds it until `stop`, and leaves it running. Its end is an error.
+///
+/// `resolv_conf` is the kubelet's. As CoreDNS does, the process forwards to the servers in that file.
 pub async fn run(
     client: Client,
     addresses: Vec<IpAddr>,
     domain: String,
+    resolv_conf: Option<PathBuf>,
     pages: Pages,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
@@ -48,6 +51,7 @@ pub async fn run(
     let mut command = Command::new("/proc/self/exe");
     // The environment may have the credentials for backups.
     command.arg0(PROGRAM).env_clear().args([PerFamily::new(addresses.clone())?.to_string(), domain]);
+    command.args(resolv_conf.map(std::path::absolute).transpose()?);
     // The process gets none of our streams, whose readers would otherwise wait for its end.
     let (metrics, its_end) = UnixStream::pair()?;
     let its_end = OwnedFd::from(its_end.into_std()?);
@@ -130,10 +134,13 @@ pub unsafe fn main(arguments: &[String], background: impl Future<Output = ()> + 
 }
 
 async fn serve(arguments: &[String], background: impl Future<Output = ()> + Send + 'static) -> anyhow::Result<()> {
-    let [addresses, domain] = arguments else { bail!("only rudder starts this program") };
+    let [addresses, domain, resolv_conf @ ..] = arguments else { bail!("only rudder starts this program") };
     let addresses: PerFamily<IpAddr> = addresses.parse()?;
-    let options =
+    let mut options =
         Options { domain: domain.clone(), addresses: addresses.to_vec(), ..Options::new(addresses.primary()) };
+    if let [file] = resolv_conf {
+        options.resolvers = Resolvers::File(file.into());
+    }
     let input = pipe::Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?)?;
     let stop = CancellationToken::new();
     let mut terminate = signal(SignalKind::terminate())?;

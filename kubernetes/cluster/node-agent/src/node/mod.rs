@@ -3,6 +3,7 @@
 mod address_change;
 pub mod dns;
 mod dns_metrics;
+pub mod failures;
 mod isolation;
 pub mod readiness;
 mod runtime;
@@ -127,6 +128,9 @@ impl Node {
         {
             tracing::warn!(%error, "the machine may lose its IPv6 default route");
         }
+        let client = node.clone();
+        let name = self.name.clone();
+        supervisor.spawn("failure report", move |stop| failures::publish(client.clone(), name.clone(), stop));
         let images = runtime::start(supervisor, &self.options, &self.ranges)?;
         let built_ins = &self.built_ins;
         let data_dir = DataDir::at(&self.options.data.data_dir);
@@ -165,7 +169,10 @@ impl Node {
         extras.virtual_ip = self.virtual_ip;
         extras.cluster_domain.clone_from(&cluster_domain);
         (extras.pages, extras.ranges) = (pages.clone(), [cluster_cidr.to_vec(), service_cidr.to_vec()].concat());
-        let run = move |stop| dns::run(network.clone(), dns.clone(), cluster_domain.clone(), pages.clone(), stop);
+        let resolv_conf = kubelet.resolv_conf.clone();
+        let run = move |stop| {
+            dns::run(network.clone(), dns.clone(), cluster_domain.clone(), resolv_conf.clone(), pages.clone(), stop)
+        };
         let remove = || async { dns::remove().await.and(network::dns::remove().await) };
         supervisor.spawn("dns", built_ins.switch(BuiltIn::Dns, run, remove));
         let client = node.clone();

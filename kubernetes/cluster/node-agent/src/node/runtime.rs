@@ -5,7 +5,7 @@ use host::supervisor::Supervisor;
 use tokio::sync::watch;
 
 use crate::{
-    containerd::{self, hosts, proxy},
+    containerd::{self, hosts, oom_scores, pause_image, proxy},
     images::Importer,
 };
 
@@ -20,7 +20,18 @@ pub fn start(supervisor: &mut Supervisor, options: &NodeOptions, ranges: &Ranges
         }
         let no_proxy = proxy::exemptions(ranges);
         supervisor.spawn("containerd", move |stop| containerd::run(no_proxy.clone(), stop));
+        supervisor.spawn("pause image", move |stop| async move {
+            stop.run_until_cancelled(pause_image::ensure())
+                .await
+                .unwrap_or(Ok(()))
+                .map_err(|error| format!("{error:#}"))
+        });
     }
+    let endpoint = options.runtime_endpoint();
+    supervisor.spawn("container runtime", move |stop| {
+        let check = oom_scores::check(endpoint.clone());
+        async move { stop.run_until_cancelled(check).await.unwrap_or(Ok(())) }
+    });
     let node = options.clone();
     supervisor.spawn("runtime record", move |stop| {
         let record = record_runtime(node.clone());

@@ -46,7 +46,7 @@ pub async fn each_goes_with_its_cure(server: &Machine, client: &Client) {
         client.create(&NODES, &json!({"metadata": {"name": name}, "spec": spec})).await.unwrap();
     }
     let parts = ["shop.yaml:1: ConfigMap", ".dta", "shop.yaml:3: Secret", "late gets no pod range", "broken.tar"];
-    expect(server, "rudder status", 3, &parts).await;
+    expect(server, "rudder status", 4, &parts).await;
     server.write(MANIFEST, map.replace("dta", "data"));
     server.must("rm /var/lib/rudder/images/broken.tar");
     client.delete(&NODES, "", "greedy", &DeleteOptions::default()).await.unwrap();

@@ -1,0 +1,74 @@
+//! What the parts of a node keep retrying. The node lists it in a condition, in lines of the form `PART, PART: MESSAGE`.
+
+use std::sync::Arc;
+
+use api_client::Selection;
+use api_types::{
+    ApiObject as _, Condition as _,
+    core::{Node, NodeConditionType},
+    meta::ConditionStatus,
+};
+use schema::{Object, ObjectExt as _};
+
+use crate::{Finding, ObjectRef, reader::Reader};
+
+const CONDITION: &str = "PartsFailing";
+/// The parts that the pods of a node depend on.
+const OF_PODS: [&str; 6] = ["container runtime", "dns", "kubelet", "network policies", "pod network", "services"];
+/// A Service's clients may be on any node.
+const OF_SERVICES: [&str; 1] = ["services"];
+
+/// The failures of a Node, or those that affect a pod or a Service. `kind` is the object's group and kind.
+pub async fn findings(reader: &mut Reader<'_>, kind: (&str, &str), object: &Object) -> Vec<Finding> {
+    let has_ended = matches!(object.text("/status/phase"), "Succeeded" | "Failed");
+    let is_proxied = !matches!(object.text("/spec/clusterIP"), "" | "None");
+    let (node, parts): (Option<&str>, &[&str]) = match kind {
+        ("", "Node") => (Some(object.name()), &[]),
+        ("", "Pod") if !has_ended => (Some(object.text("/spec/nodeName")), &OF_PODS),
+        ("", "Service") if is_proxied => (None, &OF_SERVICES),
+        _ => return Vec::new(),
+    };
+    let mut findings = Vec::new();
+    for failing in failing_nodes(reader).await.iter().filter(|it| node.is_none_or(|name| it.name() == name)) {
+        for (names, message) in failures(failing) {
+            if kind.1 == "Node" {
+                findings.push(finding(failing, names, message));
+            } else if names.split(", ").any(|name| parts.contains(&name)) {
+                findings.push(finding(failing, names, message).at(ObjectRef::of(failing)));
+            }
+        }
+    }
+    findings
+}
+
+fn finding(node: &Node, parts: &str, message: &str) -> Finding {
+    let name = node.name();
+    let next = format!("Remove that cause; the node keeps trying. `rudder doctor` on {name} may name a cure.");
+    Finding::new("NodePartFailing", format!("On the node {name}, this keeps failing: {parts}: {message}"), next)
+}
+
+/// The parts and the message of each failure. What a node said before it stopped reporting may no longer hold.
+fn failures(node: &Node) -> impl Iterator<Item = (&str, &str)> {
+    let conditions = &node.status.conditions;
+    let reports = conditions.find(NodeConditionType::Ready).is_none_or(|it| it.status != ConditionStatus::Unknown);
+    let condition = conditions.find(CONDITION).filter(|condition| reports && condition.is_true());
+    condition.into_iter().flat_map(|condition| condition.message.lines()).filter_map(|line| line.split_once(": "))
+}
+
+/// Most users may not list Nodes, and their verdicts stand without them.
+async fn failing_nodes(reader: &mut Reader<'_>) -> Arc<Vec<Node>> {
+    if let Some(cached) = reader.cached(CONDITION) {
+        return cached;
+    }
+    let mut nodes = Vec::new();
+    if !reader.has_given_up {
+        match reader.client.api::<Node>().list(&Selection::all()).await {
+            Ok(all) => nodes.extend(all.into_iter().filter(|node| failures(node).next().is_some())),
+            Err(error) if error.code() == Some(403) => reader.not_tried("the nodes' parts (forbidden for this user)"),
+            Err(error) => _ = reader.note_list::<()>("nodes", Err(error)),
+        }
+    }
+    let nodes = Arc::new(nodes);
+    reader.remember(CONDITION.to_owned(), nodes.clone());
+    nodes
+}
