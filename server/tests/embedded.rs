@@ -98,11 +98,15 @@ async fn a_managed_member_clears_an_old_alarm_and_compacts_by_size() {
         assert_eq!(member.space().unwrap().live_bytes / 100_000, 9);
         let read =
             async |revision| member.range(RangeRequest { key: "busy".into(), revision, ..Default::default() }).await;
-        while read(revisions[revisions.len() - 2]).await.is_ok() {
-            // History is kept for some time, however large it is.
+        // History is kept for 30 s after the member has noted its revision, however large it is. The clock skips that
+        // time only: the compaction would time out if the clock ran ahead of the disk.
+        for seconds in [2, 30] {
             time::pause();
-            time::advance(Duration::from_secs(2)).await;
+            time::advance(Duration::from_secs(seconds)).await;
             time::resume();
+            time::sleep(Duration::from_millis(10)).await;
+        }
+        while read(revisions[revisions.len() - 2]).await.is_ok() {
             time::sleep(Duration::from_millis(10)).await;
         }
         assert_eq!(read(revisions[0]).await.unwrap_err().code(), Code::OutOfRange);
@@ -116,5 +120,5 @@ async fn a_managed_member_clears_an_old_alarm_and_compacts_by_size() {
         assert!(!member.space().unwrap().is_full());
         stop.cancel();
     };
-    timeout(Duration::from_secs(3600), async { tokio::join!(run, calls) }).await.unwrap().0.unwrap();
+    timeout(Duration::from_secs(120), async { tokio::join!(run, calls) }).await.unwrap().0.unwrap();
 }
