@@ -98,7 +98,7 @@ fn the_pages_headers_forbid_what_is_not_of_this_origin() {
 
 #[test]
 fn the_overview_shows_every_member_and_who_is_down() {
-    let places = Places::new();
+    let places = Places::with_stable_leader();
     let mut members = places.start_all(&["--console"]);
     let port = members[0].client;
     put(port, "", "a", "1");
@@ -147,14 +147,14 @@ fn sizes_and_writes_are_told_by_prefix() {
 fn the_record_goes_on_each_second() {
     let dir = tempfile::tempdir().unwrap();
     let member = Member::start(dir.path(), &["--console"]);
-    let writes =
-        |series: &Value| series.as_array().unwrap().iter().map(|point| point["writes"].as_f64().unwrap()).sum::<f64>();
+    let has_writes = |point: &Value| point["writes"].as_f64().unwrap() > 0.0;
     let series = until(
         || {
             put(member.client, "", "k", "v");
             good(member.client, "", "series")
         },
-        |series| series.as_array().unwrap().len() >= 2 && writes(series) > 0.0,
+        // A second in which the disk stalls has no write.
+        |series| matches!(series.as_array().unwrap().as_slice(), [_, .., last] if has_writes(last)),
     );
     let last = series.as_array().unwrap().last().unwrap();
     assert!(last["write_p50"].as_f64().unwrap() > 0.0 && last["size_bytes"].as_i64().unwrap() > 0, "{last}");

@@ -94,7 +94,7 @@ async fn corrupt_member_2(places: &Places, members: &mut Vec<Member>) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_finds_the_odd_member_now_and_then() {
-    let places = Places::new();
+    let places = Places::with_stable_leader();
     let mut members = places.start_all(&["--corrupt-check-time=300ms"]);
     members[0].wait_for_log("enabled corruption checking");
     let odd = corrupt_member_2(&places, &mut members).await;
@@ -113,7 +113,7 @@ async fn the_leader_finds_the_odd_member_now_and_then() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_differs_from_the_majority_names_itself() {
-    let places = Places::new();
+    let places = Places::with_stable_leader();
     let mut members = places.start_all(&[]);
     let odd = corrupt_member_2(&places, &mut members).await;
     // Only the odd member checks, and only while it leads.
@@ -130,7 +130,7 @@ async fn a_leader_that_differs_from_the_majority_names_itself() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_of_the_majority_starts_again_and_names_the_odd_one() {
-    let places = Places::new();
+    let places = Places::with_stable_leader();
     let mut members = places.start_all(&[]);
     let odd = corrupt_member_2(&places, &mut members).await;
     members.push(places.start(2, &[]));
@@ -152,7 +152,7 @@ async fn catch_up(members: &[Member]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compactions_show_the_odd_member_by_majority() {
-    let places = Places::new();
+    let places = Places::with_stable_leader();
     let checks = &["--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=300ms"];
     let mut members = places.start_all(checks);
     let odd = corrupt_member_2(&places, &mut members).await;
@@ -171,7 +171,7 @@ async fn compactions_show_the_odd_member_by_majority() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_other_data_does_not_start_again() {
-    let places = Places::new();
+    let places = Places::with_stable_leader();
     let mut members = places.start_all(&[]);
     corrupt_member_2(&places, &mut members).await;
     let url = |i: usize| format!("m{i}=http://127.0.0.1:{}", places.peers[i]);

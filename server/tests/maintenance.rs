@@ -26,7 +26,7 @@ fn assert_refused<T: std::fmt::Debug>(answer: Result<T, Status>, error: EtcdErro
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_goes_where_it_is_asked_to() {
-    let places = Places::new();
+    let places = Places::with_stable_leader();
     let members = places.start_all(&[]);
     let leader_id = status(&members[0]).await.leader;
     let mut ids = Vec::new();
@@ -48,7 +48,7 @@ async fn leadership_goes_where_it_is_asked_to() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_members_agree_on_a_version() {
-    let places = Places::new();
+    let places = Places::with_stable_leader();
     let members = places.start_all(&[]);
     // The first leader may have decided before it could ask the others: then it asks again.
     let version = async {

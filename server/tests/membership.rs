@@ -12,7 +12,7 @@ use proto::etcdserverpb::{
 use tempfile::TempDir;
 use tonic::{Code, Status, transport::Channel};
 
-use crate::member::{Member, command, free_ports, get, refusal};
+use crate::member::{LONG_ELECTION_TIMEOUT, Member, command, free_ports, get, refusal};
 
 const WITHOUT_STRICT: &str = "--strict-reconfig-check=false";
 
@@ -108,10 +108,11 @@ async fn a_member_joins_and_a_removed_one_ends_well() {
 async fn a_leader_may_remove_itself() {
     let [dir_a, dir_b] = dirs();
     let [client_a, peer_a, client_b, peer_b] = free_ports();
-    let a = Member::start_on(dir_a.path(), client_a, peer_a, &["--name=a", WITHOUT_STRICT]);
+    let a = Member::start_on(dir_a.path(), client_a, peer_a, &["--name=a", WITHOUT_STRICT, LONG_ELECTION_TIMEOUT]);
     let first = cluster(&a).await.member_list(MemberListRequest::default()).await.unwrap().into_inner().members;
     add(&a, peer_b, false).await.unwrap();
-    let b = start(&dir_b, client_b, peer_b, &joining("b", &[("a", peer_a), ("b", peer_b)]));
+    let flags = [&joining("b", &[("a", peer_a), ("b", peer_b)])[..], &[LONG_ELECTION_TIMEOUT.into()]].concat();
+    let b = start(&dir_b, client_b, peer_b, &flags);
     // A new member votes by the time it serves.
     let removed = cluster(&a).await.member_remove(MemberRemoveRequest { id: first[0].id }).await.unwrap();
     assert_eq!(removed.into_inner().members.len(), 1);

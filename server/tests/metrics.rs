@@ -224,7 +224,12 @@ fn peers_are_counted_and_missed() {
     let cluster = format!("--initial-cluster={}", urls.join(","));
     let start = &|i: usize| {
         let name = format!("--name=n{i}");
-        Member::start_on(&dir.path().join(i.to_string()), clients[i], peers[i], &[&name, &cluster])
+        Member::start_on(
+            &dir.path().join(i.to_string()),
+            clients[i],
+            peers[i],
+            &[&name, &cluster, member::LONG_ELECTION_TIMEOUT],
+        )
     };
     // None is ready without a majority.
     let mut members: Vec<Member> = std::thread::scope(|scope| {

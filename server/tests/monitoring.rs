@@ -52,7 +52,7 @@ fn expressions_of_dashboard(dashboard: &Value) -> Vec<&str> {
 
 #[tokio::test]
 async fn every_metric_and_label_that_is_asked_for_is_there() {
-    let places = Places::new();
+    let places = Places::with_stable_leader();
     let members = places.start_all(&[]);
     let mut kv = KvClient::connect(members[0].endpoint()).await.unwrap();
     for _ in 0..3 {

@@ -43,7 +43,7 @@ impl Cluster {
             let starting: Vec<_> = (0..voters).map(|i| scope.spawn(move || start(i, voters, "new"))).collect();
             starting.into_iter().map(|member| member.join().unwrap()).collect()
         });
-        members.iter().for_each(|member| wait_for_metric(member, "etcd_server_has_leader 1"));
+        members.iter().for_each(wait_until_ready);
         let add = MemberAddRequest { peer_ur_ls: vec![launch::local_url(ports[voters][1])], is_learner: true };
         ClusterClient::new(channel(&members[0]).await).member_add(add).await.unwrap();
         members.push(start(voters, voters + 1, "existing"));
@@ -73,6 +73,16 @@ fn wait_for_metric(member: &Member, line: &str) {
     while !has_metric(member, line) {
         assert!(began.elapsed() < PATIENCE, "never seen: {line}");
         // Metrics can only be polled.
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+/// A member may know a leader that a stalled disk keeps from leading. Readiness takes a read through the majority.
+fn wait_until_ready(member: &Member) {
+    let began = Instant::now();
+    while member.get("/readyz").0 != 200 {
+        assert!(began.elapsed() < PATIENCE, "never ready");
+        // Readiness can only be polled.
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -150,7 +160,7 @@ async fn a_follower_and_a_learner_that_hear_no_leader_say_so_until_they_do() {
 
     others.iter().for_each(|member| member.signal(libc::SIGCONT));
     cluster.members.iter().for_each(|member| wait_for_metric(member, "etcd_server_has_leader 1"));
-    assert_eq!(follower.get("/readyz").0, 200);
+    wait_until_ready(follower);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -15,6 +15,10 @@ use tempfile::TempDir;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// For tests in which only the test may change the leader. A vote, a handover and the wait for the first leader are
+/// bounded by the election timeout, and a busy disk stalls for longer than the default.
+pub const LONG_ELECTION_TIMEOUT: &str = "--election-timeout=5000";
+
 pub struct Member {
     pub dir: PathBuf,
     pub client: u16,
@@ -101,19 +105,27 @@ pub struct Places {
     pub dirs: [TempDir; 3],
     pub clients: [u16; 3],
     pub peers: [u16; 3],
+    /// For every start of a member.
+    flags: Vec<&'static str>,
 }
 
 impl Places {
     pub fn new() -> Places {
         let [a, b, c, d, e, f] = free_ports();
-        Places { dirs: std::array::from_fn(|_| TempDir::new().unwrap()), clients: [a, b, c], peers: [d, e, f] }
+        let dirs = std::array::from_fn(|_| TempDir::new().unwrap());
+        Places { dirs, clients: [a, b, c], peers: [d, e, f], flags: Vec::new() }
+    }
+
+    /// Its members get [`LONG_ELECTION_TIMEOUT`].
+    pub fn with_stable_leader() -> Places {
+        Places { flags: vec![LONG_ELECTION_TIMEOUT], ..Places::new() }
     }
 
     pub fn start(&self, i: usize, arguments: &[&str]) -> Member {
         let url = |i: usize| format!("m{i}=http://127.0.0.1:{}", self.peers[i]);
         let cluster = format!("--initial-cluster={},{},{}", url(0), url(1), url(2));
         let name = format!("--name=m{i}");
-        let arguments: Vec<&str> = [cluster.as_str(), name.as_str()].iter().chain(arguments).copied().collect();
+        let arguments = [&[cluster.as_str(), name.as_str()], self.flags.as_slice(), arguments].concat();
         Member::start_on(self.dirs[i].path(), self.clients[i], self.peers[i], &arguments)
     }
 
