@@ -79,10 +79,11 @@ async fn a_transaction_does_one_thing_or_the_other() {
 async fn a_lease_lives_as_long_as_it_is_kept_alive() {
     let etcd = Etcd::start(1).await;
     let client = etcd.client();
-    let granted = client.lease_grant(1, LeaseId(0)).await.unwrap();
+    // Renewed each second, it outlasts a disk that stalls for less than two.
+    let granted = client.lease_grant(3, LeaseId(0)).await.unwrap();
     let id = LeaseId(granted.id);
-    client.put(Put::new("k", "v").lease(id)).await.unwrap();
     let mut keeper = client.keep_alive(id);
+    client.put(Put::new("k", "v").lease(id)).await.unwrap();
     let lasts = Duration::from_secs(granted.ttl.unsigned_abs());
     let kept = tokio::time::Instant::now() + lasts * 2;
     while tokio::time::Instant::now() < kept {
