@@ -35,9 +35,6 @@ cgroups=/sys/fs/cgroup
 if [ -e $cgroups/cgroup.controllers ]; then
     umount -R $cgroups
     mount -t cgroup2 cgroup2 $cgroups
-    # Only a cgroup without processes of its own can delegate its controllers.
-    mkdir $cgroups/init
-    while read -r process; do echo "$process" >$cgroups/init/cgroup.procs; done <$cgroups/cgroup.procs
 else
     umount -R $cgroups
     mount -t tmpfs -o mode=755 tmpfs $cgroups

@@ -2,7 +2,8 @@
 //!
 //! [`lan`] runs any number of further machines inside it.
 //!
-//! It requires root, the packages that `script/setup --cluster` installs, and Debian's `busybox-static`.
+//! It requires root, the packages that `script/setup --cluster` installs, and Debian's `busybox-static`. In Docker, the
+//! container needs the options and volumes that `.github/workflows/test.yml` gives it.
 
 mod cgroups;
 pub mod image;
@@ -19,8 +20,8 @@ use cgroups::Cgroups;
 
 /// The environment variable that is set inside the test machine.
 const INSIDE_VARIABLE: &str = "TEST_MACHINE";
-const NAMESPACES: [&str; 9] =
-    ["--net", "--mount", "--uts", "--ipc", "--pid", "--cgroup", "--fork", "--kill-child", "--"];
+/// The arguments of `unshare`. [`Cgroups::unshare`] adds the cgroup namespace.
+const NAMESPACES: [&str; 8] = ["--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--"];
 const BOOT: &str = include_str!("boot.sh");
 pub const ADDRESS: &str = "10.88.0.1";
 
@@ -56,9 +57,7 @@ fn start() -> io::Result<ExitStatus> {
     let mut command = Command::new("unshare");
     command.args(NAMESPACES);
     command.arg(env::current_exe()?).args(env::args_os().skip(1)).env(INSIDE_VARIABLE, "1").stdin(Stdio::null());
-    let enter = cgroups.enter()?;
-    // SAFETY: between fork and exec, the closure only writes to files that are already open.
-    unsafe { command.pre_exec(enter) };
+    cgroups.unshare(&mut command)?;
     // PID 1 ignores the terminal's signals, so the machine would outlive an interrupted test.
     // SAFETY: prctl is async-signal-safe, and this option takes no pointer.
     unsafe {

@@ -2,7 +2,6 @@
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},
-    os::unix::process::CommandExt as _,
     path::PathBuf,
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
 };
@@ -28,9 +27,8 @@ impl Machine {
         let cgroups = Cgroups::new().expect("failed to set up cgroups");
         let mut command = Command::new("unshare");
         command.args(NAMESPACES).arg("sh").env("ADDRESS", ADDRESS).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let enter = cgroups.enter().expect("failed to set up cgroups");
-        // SAFETY: between fork and exec, the closure only writes to files that are already open.
-        let mut process = unsafe { command.pre_exec(enter) }.spawn().expect("util-linux is installed");
+        cgroups.unshare(&mut command).expect("failed to set up cgroups");
+        let mut process = command.spawn().expect("util-linux is installed");
         let commands = process.stdin.take().expect("the stream is piped");
         let output = BufReader::new(process.stdout.take().expect("the stream is piped"));
         let mut machine = Self { process, commands, output, _cgroups: std::mem::ManuallyDrop::new(cgroups) };

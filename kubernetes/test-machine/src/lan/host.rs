@@ -74,9 +74,8 @@ impl Host {
             .env("MACHINE_NAME", &self.name)
             .env("MACHINE_DISK", self.disk());
         command.stderr(File::create(self.log("boot")).expect("the directory is writable"));
-        let enter = cgroups.enter().expect("failed to set up cgroups");
-        // SAFETY: between fork and exec, the closure only writes to files that are already open.
-        let mut unshare = unsafe { command.pre_exec(enter) }.spawn().expect("util-linux is installed");
+        cgroups.unshare(&mut command).expect("failed to set up cgroups");
+        let mut unshare = command.spawn().expect("util-linux is installed");
         let mut lines = BufReader::new(unshare.stdout.take().expect("the stream is piped")).lines();
         assert!(
             lines.any(|line| line.is_ok_and(|line| line == "booted")),
