@@ -4,49 +4,57 @@ name: release
 on:
   push:
     tags: ["v*"]
-    # A tag can read only the caches of main, so main builds the dependencies whenever they change.
+    # A tag can read only the caches of main, so main builds whenever the cache's key changes. Tags ignore `paths`.
     branches: [main]
-    paths: [Cargo.lock, Cargo.toml, script/build-rocksdb]
+    paths: [.github/workflows/release.yml, Cargo.lock, Cargo.toml, script/build-rocksdb, script/env, script/features/Cargo.toml]
 
 permissions:
   contents: read
 
+env:
+  # The compiler that test.yml tests with. The runner's own changes with its image.
+  RUST_VERSION: 1.95.0
+
 jobs:
   package:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    # Enough for both architectures with an empty cache on 2 cores. A cache is dropped after a week without use.
+    timeout-minutes: 300
     env:
       # Without this variable of the repository, the release has no container image.
       DEBIAN_MIRROR: ${{ vars.DEBIAN_MIRROR }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: Check that the tag names the version
         if: github.ref_type == 'tag'
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       # script/package fetches the compilers for glibc 2.28 with it.
-      - uses: mamba-org/setup-micromamba@v2
-      # A cache is never saved again under its key, and another compiler cannot use it.
-      - id: rust
-        shell: bash
-        run: script/setup && . script/env && echo "version=$(rustc --version | cut -d' ' -f2)" >>"$GITHUB_OUTPUT"
-      - uses: actions/cache@v4
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          init-shell: none
+      - run: rustup toolchain install --no-self-update --profile minimal "$RUST_VERSION" && rustup default "$RUST_VERSION"
+      - run: script/setup
+      # A cache is never saved again under its key, so the key covers all that compiles the dependencies again.
+      - uses: actions/cache@v5
         with:
           path: |
             ~/.cache/pintle/gcc
             ~/.cache/pintle/rocksdb
             ~/.cache/pintle/target/portable
             ~/.cargo/registry
-          key: package-${{ steps.rust.outputs.version }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'script/build-rocksdb') }}
+          key: package-${{ env.RUST_VERSION }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'script/build-rocksdb', 'script/env', 'script/features/Cargo.toml') }}
       - run: script/package --arch amd64 "$RUNNER_TEMP/built"
       - run: script/package --arch arm64 "$RUNNER_TEMP/built"
+      # GitHub replaces the tilde in the file names of a release candidate with a dot, so SHA256SUMS must have a dot too.
       - name: Collect the files that SHA256SUMS lists
         run: |
           cd "$RUNNER_TEMP/built"
           mkdir ../packages
-          awk '{ print $2 }' SHA256SUMS | xargs cp -t ../packages SHA256SUMS
-      - uses: actions/upload-artifact@v4
+          while read -r _ name; do cp "$name" "../packages/${name//\~/.}"; done <SHA256SUMS
+          tr '~' . <SHA256SUMS >../packages/SHA256SUMS
+      - uses: actions/upload-artifact@v7
         with:
           name: packages
           path: ${{ runner.temp }}/packages
@@ -62,7 +70,7 @@ jobs:
       GH_TOKEN: ${{ github.token }}
       GH_REPO: ${{ github.repository }}
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: packages
       - run: sha256sum --check SHA256SUMS
