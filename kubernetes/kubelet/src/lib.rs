@@ -89,4 +89,8 @@ pub use runtime::{RuntimeSettings, runtime_settings};
 pub use server::Extension;
 pub use standalone::{connect, renew_certificates, renewed, run_alone};
 pub use tree::{empty_directory, remove_tree};
-pub use volume::{claim::HOLD_ANNOTATION, workspace::Scratch};
+pub use volume::{
+    claim::HOLD_ANNOTATION,
+    mark::{is_marked_volume, mark_volume},
+    workspace::Scratch,
+};

@@ -15,6 +15,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::{history, volumes::target::Target};
 
+/// The name of a statement in its target, before the id of the replaced cluster.
+pub(crate) const PREFIX: &str = "replaced-";
 /// How long a target that does not answer delays a start.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -69,7 +71,7 @@ impl Statement {
 }
 
 fn name(cluster: &str) -> String {
-    format!("replaced-{cluster}")
+    format!("{PREFIX}{cluster}")
 }
 
 /// A server's lookout for the statement. A target that cannot be read stops nothing.

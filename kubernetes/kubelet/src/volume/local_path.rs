@@ -7,7 +7,7 @@ use std::{fs, io, os::unix::fs::PermissionsExt, path::Path};
 
 use tracing::warn;
 
-use super::{Error, Request, claim::Persistent, directories, in_use, mounter, trash, workspace};
+use super::{Error, Request, claim::Persistent, directories, in_use, mark::mark_volume, mounter, trash, workspace};
 use crate::{blocking, tree::at};
 
 pub const OWNER_ONLY: u32 = 0o700;
@@ -27,7 +27,9 @@ pub fn ensure_directory(request: &Request, persistent: &Persistent, path: &Path)
         create_root(parent, request.first_use)?;
     }
     // The claim's pods need not run as root.
-    Ok(!has_existed && directories::create(path, 0o777)?)
+    let is_new = !has_existed && directories::create(path, 0o777)?;
+    mark_volume(path);
+    Ok(is_new)
 }
 
 /// Creates the parent of volumes if it is missing, and keeps the machine's users out of it.

@@ -7,6 +7,7 @@
 //! | `config_map`, `secret`, `downward_api`, `projected` | the types that project API data into files |
 //! | `empty_dir`, `host_path`, `local`, `nfs` | the types that are a directory or a mount |
 //! | `local_path`, `trash` | creates the directories of the default class's volumes; keeps those of deleted ones for a time |
+//! | `mark` | tells such a directory from another provisioner's |
 //! | `workspace`, `gate` | restores such a directory; holds back starts and probes during a copy |
 //! | `csi` | volumes of CSI drivers |
 //! | `flex` | volumes of FlexVolume drivers |
@@ -41,6 +42,7 @@ mod local;
 mod local_device;
 mod local_path;
 pub mod manager;
+pub mod mark;
 mod memory;
 mod mounter;
 mod nested;

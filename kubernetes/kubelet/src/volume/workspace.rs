@@ -24,7 +24,7 @@ use sha2::{Digest, Sha256};
 use tokio::{sync::Notify, time::timeout};
 use tracing::debug;
 
-use super::{directories, local_path, trash};
+use super::{directories, local_path, mark::mark_volume, trash};
 use crate::{
     blocking,
     tree::{at, remove_tree},
@@ -137,6 +137,7 @@ impl Place {
         sync(&self.root.join(NAME))?;
         // This one step delivers the data and completes the record.
         fs::rename(record.join(DATA), &directory).map_err(at(&directory))?;
+        mark_volume(&directory);
         sync(&record)?;
         sync(&self.root)?;
         trash::mark_replaced(&self.root, &self.volume).map(|()| true)

@@ -115,6 +115,7 @@ fn main() -> ExitCode {
             monitoring::every_component_has_its_metrics,
             doctor::each_planted_fault_is_found_before_the_start,
             ingress::the_class_is_not_the_default_beside_another_controller,
+            volumes::a_reset_deletes_only_rudders_volumes,
         ]);
         all.extend(cases![async
             dev::a_copy_from_a_backup_is_cut_off_from_the_original,

@@ -1,4 +1,4 @@
-//! The trash of the default class's volumes, on a disk that fills up.
+//! The trash of the default class's volumes, on a disk that fills up; and their reset on a disk with other files.
 
 use api_client::{
     DeleteOptions, Selection,
@@ -8,7 +8,7 @@ use schema::ObjectExt as _;
 use serde_json::json;
 use testkit::{Lab, until, workloads};
 
-use crate::cluster::claim;
+use crate::cluster::{claim, fill_volume};
 
 const TRASH: &str = "/var/lib/rudder/volumes/.trash";
 
@@ -41,4 +41,26 @@ pub async fn the_trash_is_emptied_before_a_pod_is_evicted(lab: Lab) {
     assert_eq!(server.must(&format!("ls {TRASH}")).trim(), "pvc-newer.9999999999.7200");
     assert!(!server.log().contains("evicting a pod"));
     assert_eq!(client.get(&PODS, "default", "bystander").await.unwrap().text("/status/phase"), "Running");
+}
+
+pub async fn a_reset_deletes_only_rudders_volumes(lab: Lab) {
+    let server = lab.machine();
+    server.must("cd /var/lib; mkdir -p disk/volumes rudder; ln -s ../disk/volumes rudder/volumes");
+    server.start("").await;
+    let file = fill_volume(&server, "own").await;
+    let own = file.trim_end_matches("/file");
+    server.stop().await;
+    // Earlier releases set no mark.
+    rustix::fs::removexattr(server.path(own), "user.rudder.volume").unwrap();
+    let foreign = "pvc-0b5e0a52-1111-4222-8333-944445555666";
+    let others = format!("{foreign} {foreign}_default_photos .backup/photos .trash/photos");
+    server.must(&format!("cd /var/lib/disk/volumes; mkdir -p {others}"));
+
+    let prompt = server.run("echo no | script -qec 'rudder reset --volumes' /dev/null").1;
+    assert!(prompt.contains(&format!("These are deleted:\r\n  {own}\r\nContinue?")), "{prompt}");
+    let printed = server.must("rudder reset");
+    assert!(printed.contains("kept the data of 1 claims"), "{printed}");
+    let printed = server.must("rudder reset --volumes");
+    assert!(printed.contains(foreign), "{printed}");
+    server.must(&format!("test ! -e {own}; cd /var/lib/disk/volumes; rmdir {others}"));
 }

@@ -96,7 +96,9 @@ pub struct Options {
 
 pub(crate) fn set_aside(data_dir: &DataDir) -> Vec<PathBuf> {
     let entries = [data_dir.path(), &data_dir.store()].map(|dir| series::entries(dir).unwrap_or_default());
-    entries.into_iter().flatten().filter(|path| series::name(path).starts_with(SET_ASIDE)).collect()
+    let is_time = |rest: &str| rest.get(8..9) == Some("T") && rest.ends_with('Z');
+    let is_set_aside = |path: &PathBuf| series::name(path).strip_prefix(SET_ASIDE).is_some_and(is_time);
+    entries.into_iter().flatten().filter(is_set_aside).collect()
 }
 
 pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<()> {

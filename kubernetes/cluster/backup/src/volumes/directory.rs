@@ -13,7 +13,15 @@ use bytes::Bytes;
 use host::files;
 use parking_lot::Mutex;
 
-use crate::s3::{Listed, TooLarge};
+use super::{
+    expiry::CLOCK,
+    repositories::{CLUSTER, PASSWORD},
+};
+use crate::{
+    replacement,
+    s3::{Listed, TooLarge},
+    series,
+};
 
 /// How the name of a file begins while it is written.
 pub const PARTIAL: &str = ".partial-";
@@ -30,6 +38,30 @@ pub struct Directory {
     /// The file in which a server records where it last saw `root`. Commands have none, and neither has a directory
     /// inside the data directory.
     pub record: Option<PathBuf>,
+}
+
+/// What Rudder has created in a directory of repositories. Its own files, such as the password, count only if nothing
+/// else would stay.
+pub fn own_entries(root: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    if root.is_file() {
+        return Ok(Vec::new());
+    }
+    let is_own = |path: &PathBuf| {
+        let name = series::name(path);
+        name.starts_with(PARTIAL) || name.starts_with("pvc-") && is_repository(path)
+    };
+    let (mut own, others): (Vec<PathBuf>, Vec<PathBuf>) = series::entries(root)?.into_iter().partition(is_own);
+    let is_own_file = |name: &str| [CLOCK, PASSWORD].contains(&name) || name.starts_with(replacement::PREFIX);
+    if others.iter().all(|path| path.is_file() && is_own_file(series::name(path))) {
+        own.extend(others);
+    }
+    Ok(own)
+}
+
+fn is_repository(dir: &Path) -> bool {
+    let is_known = |name: &str| ENTRIES.contains(&name) || name.starts_with("damaged-");
+    dir.join(CLUSTER).is_file()
+        && series::entries(dir).is_ok_and(|all| all.iter().map(|it| series::name(it)).all(is_known))
 }
 
 impl Directory {

@@ -18,7 +18,7 @@ use super::{
 };
 
 /// The file in the target that is written to read the target's clock.
-const CLOCK: &str = "clock";
+pub const CLOCK: &str = "clock";
 /// The file in a repository whose time is that of the last prune.
 const PRUNED: &str = "pruned";
 const PRUNE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);

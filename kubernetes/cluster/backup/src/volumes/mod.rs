@@ -52,5 +52,6 @@ mod tests;
 #[cfg(not(test))]
 use node_agent::volumes::worker::command as worker;
 
+pub(crate) use self::directory::own_entries;
 #[cfg(test)]
 use self::tests::worker;

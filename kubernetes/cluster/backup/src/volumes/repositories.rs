@@ -22,7 +22,7 @@ use crate::{keys, source::has_target};
 /// The file in the target with the password of all repositories, unless there is a passphrase.
 pub const PASSWORD: &str = "password";
 /// The file in a repository with the id of the cluster that it belongs to.
-const CLUSTER: &str = "cluster";
+pub const CLUSTER: &str = "cluster";
 /// The file in a repository with the number of days for which its volume has been gone.
 pub const DELETED: &str = "deleted";
 

@@ -11,6 +11,9 @@ use host::{atomic, files};
 
 use super::{DataDir, FORMER_STORE, REPLACED_PKI};
 
+/// A member's directory has at least one of these, also after an interrupted start or reset.
+const MEMBER_ENTRIES: [&str; 5] = ["identity", "lock", "rudder-cluster", "store", "wal"];
+
 pub fn remove_data(data_dir: &DataDir) -> anyhow::Result<()> {
     // The Secrets in an external store outlive the reset, and only this file has their keys.
     let keys = data_dir.pki().join(ENCRYPTION_FILE);
@@ -20,13 +23,8 @@ pub fn remove_data(data_dir: &DataDir) -> anyhow::Result<()> {
     } else {
         remove(&data_dir.external_store_marker())?;
     }
-    // The store's directory may be a disk of its own, or a link to one.
-    let is_store = |entry: &&PathBuf| match name(entry).split_once('-') {
-        Some((prefix, number)) => prefix == FORMER_STORE && number.parse::<u32>().is_ok(),
-        None => ["member", "pintle", FORMER_STORE, "recovery"].contains(&name(entry)),
-    };
-    for entry in entries(&data_dir.store())?.iter().filter(is_store) {
-        kubelet::remove_tree(entry)?;
+    for entry in store_entries(&data_dir.store())? {
+        kubelet::remove_tree(&entry)?;
     }
     remove_if_empty(&data_dir.store());
     for file in data_dir.store_tls() {
@@ -53,6 +51,28 @@ pub fn remove_data(data_dir: &DataDir) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// What Rudder has created in a store's directory, which may be a disk with other files, or a link to one.
+pub fn store_entries(store: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let mut own = Vec::new();
+    for entry in entries(store)?.into_iter().filter(|entry| !entry.is_file()) {
+        let is_numbered = |rest: &str| rest.strip_prefix('-').is_some_and(|number| number.parse::<u32>().is_ok());
+        let usual: &[&str] = match name(&entry) {
+            // The files of an etcd that the store has not taken over.
+            "member" if entry.join("snap/db").exists() && !store.join("pintle").exists() => continue,
+            "member" | FORMER_STORE => &MEMBER_ENTRIES,
+            other if other.strip_prefix(FORMER_STORE).is_some_and(is_numbered) => &MEMBER_ENTRIES,
+            "pintle" => &["member"],
+            "recovery" => &["old", "new", "snapshot.db"],
+            _ => continue,
+        };
+        let found = entries(&entry)?;
+        if found.is_empty() || found.iter().any(|path| usual.contains(&name(path))) {
+            own.push(entry);
+        }
+    }
+    Ok(own)
+}
+
 /// Removes a file, and the temporary one that a crash may have left with a key in it.
 fn remove(file: &Path) -> Result<(), files::Error> {
     files::remove(&atomic::temporary_path(file))?;
@@ -64,12 +84,15 @@ pub fn remove_if_empty(directory: &Path) {
     let _ = fs::remove_dir(directory);
 }
 
+/// The entries of a directory, sorted. A missing directory has none.
 pub fn entries(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let paths = fs::read_dir(directory).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-    match paths {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        paths => paths.with_context(|| directory.display().to_string()),
-    }
+    let mut paths: Vec<PathBuf> = match paths {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        paths => paths.with_context(|| directory.display().to_string())?,
+    };
+    paths.sort();
+    Ok(paths)
 }
 
 pub fn name(path: &Path) -> &str {
@@ -97,12 +120,21 @@ mod tests {
         }
 
         remove_data(&data_dir).unwrap();
-        let sorted = |directory: &Path| {
-            let mut found = entries(directory).unwrap();
-            found.sort();
-            found
+        assert_eq!(entries(&pki).unwrap(), kept);
+        assert_eq!(entries(data_dir.path()).unwrap(), [pki, data_dir.external_store_marker()]);
+    }
+
+    #[test]
+    fn directories_that_only_have_the_names_of_the_stores_stay() {
+        let own_among = |files: &[&str]| {
+            let store = tempfile::tempdir().unwrap();
+            files.iter().for_each(|file| files::write(&store.path().join(file), "", 0o600).unwrap());
+            Vec::from_iter(store_entries(store.path()).unwrap().iter().map(|entry| name(entry).to_owned()))
         };
-        assert_eq!(sorted(&pki), kept);
-        assert_eq!(sorted(data_dir.path()), [pki, data_dir.external_store_marker()]);
+        let own = ["former-2/identity", "member/identity", "recovery/old/member/identity"];
+        assert_eq!(own_among(&own), ["former-2", "member", "recovery"]);
+        let others = ["former/photo", "member/snap/db", "member/wal/0.wal", "recovery/codes.txt", "former-2"];
+        assert_eq!(own_among(&others), [""; 0]);
+        assert_eq!(own_among(&["member/snap/db", "member/wal/0.wal", "pintle/member/identity"]), ["member", "pintle"]);
     }
 }

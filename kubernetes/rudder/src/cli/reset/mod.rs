@@ -1,5 +1,7 @@
 //! `rudder reset`: removes the pods, the network and the cluster's data, and nothing that Rudder did not create.
 
+mod volumes;
+
 use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
@@ -7,7 +9,7 @@ use clap::{Arg, Args};
 use cluster_config::{
     data_dir::{
         DataDir,
-        removal::{entries, name, remove_data, remove_if_empty},
+        removal::{entries, remove_data, remove_if_empty},
     },
     last_runtime,
     options::ClusterOptions,
@@ -19,6 +21,8 @@ use node_agent::removal::{self, remove_node};
 use terminal::confirm;
 use tokio_util::sync::CancellationToken;
 
+use self::volumes::Volumes;
+
 /// The volumes of the default storage class, whatever `--data-dir` is.
 const VOLUMES: &str = "/var/lib/rudder/volumes";
 
@@ -29,7 +33,7 @@ pub struct ResetOptions {
     #[arg(long, short)]
     pub yes: bool,
 
-    /// Also deletes the data of claims in /var/lib/rudder/volumes.
+    /// Also deletes the volumes that Rudder has created in /var/lib/rudder/volumes.
     #[arg(long)]
     pub volumes: bool,
 
@@ -67,12 +71,29 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
     }
     // Without a trace of Rudder the pods on this machine belong to another installation.
     let has_node = is_rudders || has_pod_network;
-    let volumes = volumes()?;
-    if !has_node && (volumes.is_empty() || !options.volumes) && (backups.is_empty() || !options.backups) {
+    let _lock = is_rudders.then(|| data_dir.lock()).transpose()?;
+    let root = Path::new(VOLUMES);
+    #[cfg_attr(not(feature = "embedded-store"), expect(unused_mut))]
+    let mut volumes = Volumes::find(root, &[])?;
+    #[cfg(feature = "embedded-store")]
+    if is_rudders && !volumes.unknown.is_empty() {
+        match backup::on_disk::volume_directories(&data_dir) {
+            Ok(provisioned) => volumes = Volumes::find(root, &provisioned)?,
+            // A damaged store is a usual reason for a reset.
+            Err(error) => tracing::warn!("cannot read the cluster's volumes from the store: {error:#}"),
+        }
+    }
+    #[cfg_attr(not(feature = "embedded-store"), expect(unused_mut))]
+    let mut to_delete = if options.volumes { volumes.deletable() } else { Vec::new() };
+    #[cfg(feature = "embedded-store")]
+    if options.backups {
+        to_delete.extend(backup::on_disk::deletable(&data_dir)?);
+    }
+    if !has_node && to_delete.is_empty() && (backups.is_empty() || !options.backups) {
         println!("nothing to remove: {shown} holds no cluster");
+        print_unknown(&volumes);
         return Ok(());
     }
-    let _lock = is_rudders.then(|| data_dir.lock()).transpose()?;
     let kubelet = parts::kubelet_options(node, Vec::new())?;
     if has_node {
         // The first release takes no lock, and a cluster may run with another data directory.
@@ -82,10 +103,13 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
     if !options.yes {
         let fate = if options.volumes { "are deleted too" } else { "are kept (--volumes deletes them)" };
         let of_backups = if options.backups { "are deleted too" } else { "are kept (--backups deletes them)" };
-        let consequences = format!(
+        let mut consequences = format!(
             "This ends all pods of this machine and deletes the cluster's keys and embedded store in {shown}.\n\
-             The volumes in {VOLUMES} {fate}. Any backups in {shown} {of_backups}."
+             Rudder's volumes in {VOLUMES} {fate}. Any backups in {shown} {of_backups}."
         );
+        if !to_delete.is_empty() {
+            consequences += &format!("\nThese are deleted:{}", lines(&to_delete));
+        }
         confirm::ask(&consequences, stop).await?;
     }
 
@@ -96,19 +120,14 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
         systemd::uninstall().await?;
         remove_node(node, &kubelet).await?;
     }
-    let trash = Path::new(VOLUMES).join(".trash");
-    // It has only unfinished restores, and the records of finished ones.
-    kubelet::remove_tree(&Path::new(VOLUMES).join(".backup"))?;
     if options.volumes {
-        volumes.iter().chain([&trash]).try_for_each(|volume| kubelet::remove_tree(volume))?;
-    } else if !volumes.is_empty() {
-        println!("kept the data of {} claims in {VOLUMES}; `rudder reset --volumes` deletes it", volumes.len());
+        volumes.deletable().iter().try_for_each(|volume| kubelet::remove_tree(volume))?;
+    } else {
+        // The next reset has no store to ask.
+        volumes.own.iter().for_each(|volume| kubelet::mark_volume(volume));
     }
-    remove_if_empty(&trash);
-    if trash.exists() {
-        println!("kept the data of deleted claims in {}; `rudder reset --volumes` deletes it", trash.display());
-    }
-    remove_if_empty(Path::new(VOLUMES));
+    volumes::tidy(root)?;
+    print_kept(&Volumes::find(root, &[])?);
     #[cfg(feature = "embedded-store")]
     backup::on_disk::reset(&data_dir, options.backups)?;
     if is_rudders {
@@ -119,9 +138,28 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
     Ok(())
 }
 
-/// The directories that the default storage class has created.
-fn volumes() -> anyhow::Result<Vec<PathBuf>> {
-    Ok(entries(Path::new(VOLUMES))?.into_iter().filter(|path| name(path).starts_with("pvc-")).collect())
+fn print_kept(volumes: &Volumes) {
+    if !volumes.own.is_empty() {
+        println!("kept the data of {} claims in {VOLUMES}; `rudder reset --volumes` deletes it", volumes.own.len());
+    }
+    if !volumes.trash.is_empty() {
+        println!("kept the data of deleted claims in {VOLUMES}/.trash; `rudder reset --volumes` deletes it");
+    }
+    print_unknown(volumes);
+}
+
+fn print_unknown(volumes: &Volumes) {
+    if !volumes.unknown.is_empty() {
+        println!(
+            "kept these directories, since nothing shows that Rudder has created them; delete yours with `rm -r`:{}",
+            lines(&volumes.unknown)
+        );
+    }
+}
+
+/// Each path on a new, indented line.
+fn lines(paths: &[PathBuf]) -> String {
+    paths.iter().flat_map(|path| ["\n  ".to_owned(), path.display().to_string()]).collect()
 }
 
 /// `reset` accepts the command line of the cluster, but only what has an effect is in its help and is read from the
