@@ -18,15 +18,18 @@
 //! | [`data_dir`] | the files of the data directory, and its lock |
 //! | [`cluster_info`], [`ranges`] | the settings that all nodes share |
 //! | [`yaml`] | YAML in which every value knows its line |
+//! | `mistakes`, [`spelling`] | several errors as one; the valid name for a misspelt one |
 
 pub mod built_ins;
 pub mod cluster_info;
 pub mod config_file;
 pub mod data_dir;
 pub mod last_runtime;
+mod mistakes;
 pub mod options;
 pub mod parts;
 pub mod preflight;
 pub mod ranges;
 pub mod registries;
+pub mod spelling;
 pub mod yaml;

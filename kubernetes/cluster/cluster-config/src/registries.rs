@@ -3,13 +3,13 @@
 //! Mirrors and TLS settings become containerd's `hosts.toml` files. Credentials are never written to disk: the kubelet
 //! passes them with each pull.
 
-use std::{collections::BTreeMap, fmt::Write as _, path::Path};
+use std::{collections::BTreeMap, fmt::Write as _, mem, path::Path};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::json;
 
-use crate::{options::NodeOptions, yaml::Node};
+use crate::{mistakes::Mistakes, options::NodeOptions, yaml::Node};
 
 const HUB: &str = "docker.io";
 /// The name under `mirrors` that stands for all other registries.
@@ -38,31 +38,43 @@ impl Registries {
     fn parse(document: &Node) -> anyhow::Result<Self> {
         let mut registries = Self::default();
         let [mirrors, configs] = document.fields("registries", ["mirrors", "configs"])?;
+        let mut errors = Vec::new();
         for (name, mirror) in mirrors.map_or(Ok(&[][..]), |node| node.entries("mirrors"))? {
-            let registry = if name == ANY { name.clone() } else { host(name, mirror)? };
-            let [endpoints] = mirror.fields("mirrors", ["endpoint"])?;
-            let endpoints = endpoints.map_or(&[][..], Node::items).iter().map(endpoint);
-            let mut unique = Vec::new();
-            for url in endpoints.collect::<Result<Vec<_>, _>>()? {
-                if !unique.contains(&url) {
-                    unique.push(url);
-                }
-            }
-            registries.images = registries.images.with_mirrors(&registry, unique.iter().map(authority).collect());
-            registries.mirrors.insert(registry, unique);
+            errors.extend(registries.add_mirror(name, mirror).err());
         }
         for (name, config) in configs.map_or(Ok(&[][..]), |node| node.entries("configs"))? {
-            let host = host(name, config)?;
-            let [auth, tls] = config.fields("configs", ["auth", "tls"])?;
-            if let Some(auth) = auth {
-                let [username, password, token] = login(auth)?;
-                registries.images = registries.images.with_login(&host, &username, &password, &token);
-            }
-            if let Some(tls) = tls {
-                registries.tls.insert(host, tls_lines(tls)?);
+            errors.extend(registries.add_config(name, config).err());
+        }
+        Mistakes::check(errors)?;
+        Ok(registries)
+    }
+
+    fn add_mirror(&mut self, name: &str, mirror: &Node) -> anyhow::Result<()> {
+        let registry = if name == ANY { name.to_owned() } else { host(name, mirror)? };
+        let [endpoints] = mirror.fields("mirrors", ["endpoint"])?;
+        let endpoints = endpoints.map_or(&[][..], Node::items).iter().map(endpoint);
+        let mut unique = Vec::new();
+        for url in endpoints.collect::<Result<Vec<_>, _>>()? {
+            if !unique.contains(&url) {
+                unique.push(url);
             }
         }
-        Ok(registries)
+        self.images = mem::take(&mut self.images).with_mirrors(&registry, unique.iter().map(authority).collect());
+        self.mirrors.insert(registry, unique);
+        Ok(())
+    }
+
+    fn add_config(&mut self, name: &str, config: &Node) -> anyhow::Result<()> {
+        let host = host(name, config)?;
+        let [auth, tls] = config.fields("configs", ["auth", "tls"])?;
+        if let Some(auth) = auth {
+            let [username, password, token] = login(auth)?;
+            self.images = mem::take(&mut self.images).with_login(&host, &username, &password, &token);
+        }
+        if let Some(tls) = tls {
+            self.tls.insert(host, tls_lines(tls)?);
+        }
+        Ok(())
     }
 
     /// The content of each `hosts.toml`, by the name of its directory.

@@ -1,14 +1,23 @@
 //! YAML as people save it, parsed into a tree in which every value knows its file and line.
 
-use std::{collections::HashMap, fmt, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    fmt,
+    path::Path,
+    sync::Arc,
+};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use serde_json::Value as Json;
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
+use crate::{mistakes::Mistakes, spelling};
+
 const MAX_DEPTH: usize = 64;
 /// The most values that aliases may expand to.
 const MAX_ALIASED: usize = 100_000;
+/// The most valid names that an error lists.
+const MAX_LISTED: usize = 100;
 
 #[derive(Clone, Debug)]
 pub struct Place {
@@ -184,9 +193,8 @@ impl Node {
 
     /// The values of the keys `known`, in their order. Any other key is an error.
     pub fn fields<const N: usize>(&self, name: &str, known: [&str; N]) -> anyhow::Result<[Option<&Self>; N]> {
-        if let Some((key, node)) = self.entries(name)?.iter().find(|(key, _)| !known.contains(&key.as_str())) {
-            bail!("{}: {name}: {}", node.place, unknown("key", key, known));
-        }
+        let others = self.entries(name)?.iter().filter(|(key, _)| !known.contains(&key.as_str()));
+        Mistakes::check(others.map(|(key, node)| anyhow!("{}: {name}: {}", node.place, unknown("key", key, known))))?;
         Ok(known.map(|key| self.get(key).filter(|node| !node.is_null())))
     }
 
@@ -225,21 +233,19 @@ impl Node {
     }
 }
 
-/// The message for a name that is none of `known`, with the nearest of them.
+/// The message for a name that is none of `known`: with the one that it is a misspelling of, or else with all of them.
 pub fn unknown<'a>(what: &str, name: &str, known: impl IntoIterator<Item = &'a str>) -> String {
-    let typed = name.to_ascii_lowercase().replace('_', "-");
-    let similarity = |known: &str| {
-        let known = known.to_ascii_lowercase().replace('_', "-");
-        // Names that others use for the same setting often have a prefix more, as in `kube-apiserver-arg`.
-        let bonus = if typed.contains(&known) || known.contains(&typed) { 0.1 } else { 0.0 };
-        strsim::normalized_damerau_levenshtein(&typed, &known) + bonus
+    let known: BTreeSet<&str> = known.into_iter().collect();
+    let advice = match spelling::closest(name, known.iter().copied()) {
+        Some(close) => format!("the nearest valid one is \"{close}\""),
+        None if known.len() > MAX_LISTED => format!("none of the {} valid ones is spelled alike", known.len()),
+        None => format!("the valid ones are {}", Vec::from_iter(known).join(", ")),
     };
-    let nearest = known.into_iter().max_by(|one, other| similarity(one).total_cmp(&similarity(other)));
-    format!("unknown {what} {}; the nearest valid one is \"{}\"", shown(name), nearest.unwrap_or_default())
+    format!("unknown {what} {}; {advice}", shown(name))
 }
 
 /// Quotes a key. After a missing space, as in `password:secret`, the rest may be a value, so it is left out.
-fn shown(key: &str) -> String {
+pub(crate) fn shown(key: &str) -> String {
     let is_plain = |letter: &char| letter.is_alphanumeric() || "-_.+/*".contains(*letter);
     let start: String = key.chars().take_while(is_plain).take(64).collect();
     format!("\"{start}{}\"", if start.len() < key.len() { "…" } else { "" })

@@ -1,17 +1,22 @@
 //! Reads the configuration file and its drop-ins, and merges them into one value for each key.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 
 use super::keys::{Key, Setting};
-use crate::yaml;
+use crate::{
+    mistakes::Mistakes,
+    spelling,
+    yaml::{self, Node},
+};
 
 pub(crate) const DEFAULT: &str = "/etc/rudder/config.yaml";
+const K3S_GUIDE: &str = "/usr/share/doc/rudder/from-k3s-or-kubeadm.md";
 
 #[derive(Default)]
 pub struct Files {
@@ -55,27 +60,44 @@ impl Files {
     pub fn read(given: Option<&Path>, keys: &[Key], is_used: impl Fn(&Key) -> bool) -> anyhow::Result<Self> {
         let mut files =
             Self { given: given.map(std::path::absolute).transpose()?, paths: paths(given)?, ..Self::default() };
-        for path in &files.paths {
-            for (written, node) in yaml::read(path)?.entries("the configuration")? {
+        let names = || keys.iter().map(|key| key.name.as_str());
+        let mut errors = Vec::new();
+        let mut has_foreign_key = false;
+        for path in files.paths.clone() {
+            for (written, node) in yaml::read(&path)?.entries("the configuration")? {
                 let name = written.strip_suffix('+').unwrap_or(written);
-                let Some(key) = keys.iter().find(|key| key.name == name) else {
-                    bail!("{}: {}", node.place, yaml::unknown("key", name, keys.iter().map(|key| &*key.name)));
-                };
-                if !is_used(key) {
-                    continue;
-                }
-                let is_appended = name != written;
-                if is_appended && !key.is_collection() {
-                    bail!("{}: {name} has a single value, so + cannot add to it", node.place);
-                }
-                match (key.read(node)?, files.settings.get_mut(name)) {
-                    (Some(setting), Some(earlier)) if is_appended => earlier.append(setting),
-                    (Some(setting), _) => drop(files.settings.insert(name.to_owned(), setting)),
-                    (None, _) if is_appended => {}
-                    (None, _) => drop(files.settings.remove(name)),
+                match keys.iter().find(|key| key.name == name) {
+                    Some(key) if is_used(key) => errors.extend(files.set(key, node, name != written).err()),
+                    Some(_) => {}
+                    None if spelling::closest(name, names()).is_some() => {
+                        errors.push(anyhow!("{}: {}", node.place, yaml::unknown("key", name, names())));
+                    }
+                    None => {
+                        errors.push(anyhow!("{}: unknown key {}", node.place, yaml::shown(name)));
+                        has_foreign_key = true;
+                    }
                 }
             }
         }
+        if has_foreign_key {
+            let valid = Vec::from_iter(BTreeSet::from_iter(names())).join(", ");
+            errors.push(anyhow!("the valid keys are {valid}. {K3S_GUIDE} translates those of k3s"));
+        }
+        Mistakes::check(errors)?;
         Ok(files)
+    }
+
+    fn set(&mut self, key: &Key, node: &Node, is_appended: bool) -> anyhow::Result<()> {
+        let name = &key.name;
+        if is_appended && !key.is_collection() {
+            bail!("{}: {name} has a single value, so + cannot add to it", node.place);
+        }
+        match (key.read(node)?, self.settings.get_mut(name)) {
+            (Some(setting), Some(earlier)) if is_appended => earlier.append(setting),
+            (Some(setting), _) => drop(self.settings.insert(name.clone(), setting)),
+            (None, _) if is_appended => {}
+            (None, _) => drop(self.settings.remove(name)),
+        }
+        Ok(())
     }
 }

@@ -10,6 +10,7 @@ use anyhow::{bail, ensure};
 use clap::{Arg, ArgAction, Command};
 
 use crate::{
+    mistakes::Mistakes,
     options::parts::{Document, PAIR},
     yaml::{self, Node, Place, Value},
 };
@@ -81,7 +82,7 @@ impl Key {
             _ if !self.flag.get_action().takes_values() => Given::Switch(node.boolean(name)?),
             _ => {
                 let values = self.values(node)?;
-                values.iter().try_for_each(|(value, place)| self.check(value, place))?;
+                Mistakes::check(values.iter().filter_map(|(value, place)| self.check(value, place).err()))?;
                 Given::Values(values)
             }
         };

@@ -17,7 +17,7 @@ use std::{
 use host::directory;
 
 use self::{files::Files, keys::Given};
-use crate::{parts::BadSetting, yaml::Place};
+use crate::{mistakes::Mistakes, parts::BadSetting, yaml::Place};
 
 /// The files of this process, with the settings that it took from them.
 static IN_USE: OnceLock<Files> = OnceLock::new();
@@ -51,6 +51,9 @@ pub fn describe(error: &anyhow::Error) -> String {
 }
 
 pub fn locate(files: &Files, error: &anyhow::Error) -> String {
+    if let Some(several) = error.chain().next().and_then(|outermost| outermost.downcast_ref::<Mistakes>()) {
+        return several.lines(|error| locate(files, error));
+    }
     let message = format!("{error:#}");
     let place = || -> Option<&Place> {
         let name = message.strip_prefix("--")?.split([' ', ':', '=']).next()?;

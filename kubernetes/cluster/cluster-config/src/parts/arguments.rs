@@ -4,7 +4,7 @@ use std::fmt;
 
 use flags::{Declaration, Flags, Takes};
 
-use crate::yaml;
+use crate::{mistakes::Mistakes, yaml};
 
 /// An error in one of Rudder's list flags.
 #[derive(Debug, thiserror::Error)]
@@ -52,19 +52,22 @@ impl Part {
         build: impl Fn(&Flags) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let known = || declarations.iter().map(|declaration| declaration.flag);
+        let mut errors = Vec::new();
         for item in given.iter().filter(|item| !item.is_empty() && !self.owns(&name(item))) {
             let Some(flag) = known().find(|flag| flag.name == name(item)) else {
                 let allowed = known().map(|flag| flag.name).filter(|name| !self.owns(name));
-                return Err(BadSetting::unknown(self.key, item, "flag", allowed).into());
+                errors.push(BadSetting::unknown(self.key, item, "flag", allowed).into());
+                continue;
             };
             let (written, value) = item.split_once('=').unzip();
             if written.unwrap_or(item).contains(' ') || value.is_none() && flag.takes != Takes::Switch {
-                return Err(BadSetting::new(self.key, item, format!("expected {}=VALUE", flag.name)).into());
+                errors.push(BadSetting::new(self.key, item, format!("expected {}=VALUE", flag.name)).into());
             }
             if !flag.counts {
                 tracing::warn!("--{} {} has no effect in Rudder", self.key, flag.name);
             }
         }
+        Mistakes::check(errors)?;
         self.build(given, |given| {
             let defaults = defaults.iter().filter(|default| given.iter().all(|flag| name(flag) != name(default)));
             build(&Flags::parse(declarations, defaults.chain(given).cloned())?)

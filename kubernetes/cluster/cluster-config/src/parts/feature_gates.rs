@@ -1,7 +1,7 @@
 //! `--feature-gates`, which all parts get.
 
 use super::arguments::{self, BadSetting};
-use crate::yaml;
+use crate::{mistakes::Mistakes, yaml};
 
 const KEY: &str = "feature-gates";
 /// The gates of Kubernetes 1.36, from its `versioned_feature_list.yaml`. A locked one is followed by its only value.
@@ -30,12 +30,15 @@ pub fn warning(gate: &str) -> Option<String> {
 }
 
 /// For the gates in a part's own flags.
-pub fn check_names<'a>(mut names: impl Iterator<Item = &'a str>) -> anyhow::Result<()> {
+pub fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> anyhow::Result<()> {
     let known = || gates().map(|(name, _)| name);
-    match names.find(|name| known().all(|known| known != *name)) {
-        Some(name) => anyhow::bail!(yaml::unknown("feature gate", name, known())),
-        None => Ok(()),
-    }
+    let unknown = names.filter(|name| known().all(|known| known != *name));
+    Mistakes::check(unknown.map(|name| anyhow::anyhow!(yaml::unknown("feature gate", name, known()))))
+}
+
+/// Fails with the errors of all gates, where [`read`] stops at the first.
+pub fn check(given: &[String]) -> anyhow::Result<()> {
+    Mistakes::check(given.chunks(1).filter_map(|gate| read(gate).err()).map(anyhow::Error::from))
 }
 
 /// Returns the gates as `Name=true` or `Name=false`. A gate that the kubelet or the controllers refuse is an error.

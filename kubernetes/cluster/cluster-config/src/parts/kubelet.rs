@@ -1,6 +1,6 @@
 //! The kubelet's settings. `--kubelet-arg` overrides `--kubelet-config`, which overrides Rudder's defaults.
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use flags::Flags;
 use schema::LabelSelector;
 use serde_json::{Value, json};
@@ -10,6 +10,7 @@ use super::{
     feature_gates,
 };
 use crate::{
+    mistakes::Mistakes,
     options::NodeOptions,
     yaml::{self, Node},
 };
@@ -93,25 +94,26 @@ fn registration(key: &'static str, flag: &str, item: &str, pair: &str) -> Result
 
 /// Collects the fields of `--kubelet-config` under their paths, and refuses unknown ones and those that Rudder sets.
 fn collect<'a>(node: &'a Node, parent: &str, fields: &mut Vec<(String, &'a Node)>) -> anyhow::Result<()> {
+    let mut errors = Vec::new();
     for (key, node) in node.entries("kubelet-config")? {
         let path = format!("{parent}{key}");
         match kubelet::config_fields().find(|(field, _)| *field == path) {
             Some((_, Some(flag))) if KUBELET.owns(flag) => {
-                bail!("{}: kubelet-config {path}: Rudder sets this itself", node.place)
+                errors.push(anyhow!("{}: kubelet-config {path}: Rudder sets this itself", node.place));
             }
             Some(_) => fields.push((path, node)),
             None if path == "kind" || path == "apiVersion" => {}
             None if kubelet::config_fields().any(|(field, _)| field.starts_with(&format!("{path}."))) => {
-                collect(node, &format!("{path}."), fields)?;
+                errors.extend(collect(node, &format!("{path}."), fields).err());
             }
             None => {
                 let siblings = kubelet::config_fields().filter_map(|(field, _)| field.strip_prefix(parent));
                 let siblings = siblings.filter_map(|rest| rest.split('.').next());
-                bail!("{}: kubelet-config: {}", node.place, yaml::unknown("field", key, siblings));
+                errors.push(anyhow!("{}: kubelet-config: {}", node.place, yaml::unknown("field", key, siblings)));
             }
         }
     }
-    Ok(())
+    Mistakes::check(errors)
 }
 
 /// A `KubeletConfiguration`, and the default flags for the fields that it does not set.

@@ -22,25 +22,31 @@ pub use self::{
     proxy::proxy_options,
 };
 use crate::{
+    mistakes::Mistakes,
     options::{ClusterOptions, NodeOptions},
     registries::Registries,
 };
 
 pub fn check_node(options: &NodeOptions) -> anyhow::Result<()> {
-    feature_gates::read(&options.parts.feature_gates)?;
-    kubelet_options(options, Vec::new())?;
-    proxy_options(&options.parts.proxy_arg, "")?;
-    Registries::of(options).map(drop)
+    let errors = [
+        feature_gates::check(&options.parts.feature_gates).err(),
+        kubelet_options(options, Vec::new()).err(),
+        proxy_options(&options.parts.proxy_arg, "").err(),
+        Registries::of(options).err(),
+    ];
+    Mistakes::check(errors.into_iter().flatten())
 }
 
 pub fn check_server(options: &ClusterOptions) -> anyhow::Result<()> {
-    check_node(&options.node)?;
-    api_server::check(options)?;
-    check_controllers(options, options.cluster_cidr.as_deref().unwrap_or_default())?;
-    scheduler_options(&options.parts.scheduler_arg)?;
-    #[cfg(feature = "embedded-store")]
-    store_arguments(options)?;
-    Ok(())
+    let errors = [
+        check_node(&options.node).err(),
+        api_server::check(options).err(),
+        check_controllers(options, options.cluster_cidr.as_deref().unwrap_or_default()).err(),
+        scheduler_options(&options.parts.scheduler_arg).err(),
+        #[cfg(feature = "embedded-store")]
+        store_arguments(options).err(),
+    ];
+    Mistakes::check(errors.into_iter().flatten())
 }
 
 /// Runs a check without the warnings that the part logs again when it starts.

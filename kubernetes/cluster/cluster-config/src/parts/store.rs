@@ -7,7 +7,7 @@ use server::{
 };
 
 use super::arguments::{self, BadSetting, Part};
-use crate::options::ClusterOptions;
+use crate::{mistakes::Mistakes, options::ClusterOptions, spelling};
 
 /// The store's place, addresses, membership, TLS, backups and log belong to Rudder, and compaction to the API server.
 const STORE: Part = Part {
@@ -43,22 +43,29 @@ const STORE: Part = Part {
 /// The flags for the embedded store that follow Rudder's own.
 pub fn store_arguments(options: &ClusterOptions) -> anyhow::Result<Vec<String>> {
     let given = &options.parts.store_arg;
-    for item in given.iter().filter(|item| !item.is_empty()) {
-        ensure!(options.store.is_embedded(), "--store-arg: with --etcd-servers there is no embedded store");
-        let name = arguments::name(item);
-        // The store has a second name for each flag.
-        if flags::name_of(&name).is_some_and(|name| STORE.owns(name)) {
-            return Err(BadSetting::new(STORE.key, item, "Rudder sets this itself").into());
-        }
-        match Flags::read([format!("--{}", item.trim_start_matches('-'))], []) {
-            Err(FlagError::Unknown { nearest, .. }) => {
-                return Err(BadSetting::unknown(STORE.key, item, "flag", [nearest]).into());
-            }
-            read => read.map_err(|error| BadSetting::new(STORE.key, item, error))?,
-        };
-    }
+    let items = || given.iter().filter(|item| !item.is_empty());
+    ensure!(
+        items().next().is_none() || options.store.is_embedded(),
+        "--store-arg: with --etcd-servers there is no embedded store"
+    );
+    Mistakes::check(items().filter_map(|item| mistake(item)).map(anyhow::Error::from))?;
     STORE.build(given, |arguments| {
         Config::from_flags(&Flags::read(arguments.to_vec(), [])?)?;
         Ok(arguments.to_vec())
+    })
+}
+
+fn mistake(item: &str) -> Option<BadSetting> {
+    let name = arguments::name(item);
+    // The store has a second name for each flag.
+    if flags::name_of(&name).is_some_and(|name| STORE.owns(name)) {
+        return Some(BadSetting::new(STORE.key, item, "Rudder sets this itself"));
+    }
+    Some(match Flags::read([format!("--{}", item.trim_start_matches('-'))], []).err()? {
+        FlagError::Unknown { nearest, .. } if spelling::closest(&name, [nearest]).is_some() => {
+            BadSetting::unknown(STORE.key, item, "flag", [nearest])
+        }
+        FlagError::Unknown { .. } => BadSetting::new(STORE.key, item, "unknown flag; the store takes those of etcd"),
+        error => BadSetting::new(STORE.key, item, error),
     })
 }

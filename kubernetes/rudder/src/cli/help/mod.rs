@@ -19,7 +19,7 @@ use flags::Takes;
 use super::CommandLine;
 
 /// The whole command line: Rudder's own commands with their headings and examples, and the components.
-fn program() -> Command {
+pub fn program() -> Command {
     describe(CommandLine::command(), "rudder").subcommands(COMPONENTS.iter().map(component))
 }
 

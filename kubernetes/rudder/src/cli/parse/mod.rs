@@ -1,6 +1,7 @@
 //! Parses the command line. The keys of the configuration file become further flags, unless a flag or a variable sets
 //! them.
 
+mod suggestions;
 #[cfg(test)]
 mod tests;
 
@@ -56,13 +57,15 @@ pub fn parse() -> CommandLine {
 }
 
 fn parse_from(arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, Files)> {
-    // These are k3s's commands. By their spelling, clap would suggest `reset` and `leave`.
-    match arguments.get(1).and_then(|command| command.to_str()) {
-        Some("server") => bail!("there is no command server: `rudder` without a command runs one"),
-        Some("agent") => bail!("there is no command agent: `rudder token` on a server prints how a worker joins"),
-        _ => {}
+    if let Some(command) = arguments.get(1).and_then(|command| command.to_str())
+        && let Some(advice) = suggestions::for_k3s(command)
+    {
+        bail!("there is no command {command}: {advice}");
     }
-    let mut parsed = parse_as(arguments.clone(), true)?;
+    let mut parsed = parse_as(arguments.clone(), true).map_err(|error| match error.downcast::<clap::Error>() {
+        Ok(error) => suggestions::only_close(error, &arguments).into(),
+        Err(error) => error,
+    })?;
     match &mut parsed.0.command {
         // A server stays one with a worker's settings, as after a restore on a former worker.
         Some(Command::Join(join))

@@ -40,6 +40,67 @@ fn a_server_stays_one_with_a_workers_settings() {
 fn the_commands_of_k3s_lead_to_ours() {
     assert!(parse_with(&[], "server").unwrap_err().contains("without a command"));
     assert!(parse_with(&[], "agent").unwrap_err().contains("`rudder token`"));
+    let guide = include_str!("../../../../../docs/rudder/from-k3s-or-kubeadm.md");
+    for command in ["kubectl", "crictl", "ctr", "etcd-snapshot", "secrets-encrypt", "certificate"] {
+        let error = parse_with(&[], &format!("{command} ls")).unwrap_err();
+        assert!(error.starts_with(&format!("there is no command {command}: ")), "{error}");
+        assert!(guide.contains(&format!("`k3s {command}`")), "{command}");
+    }
+}
+
+#[test]
+fn the_command_line_proposes_only_close_spellings() {
+    let error = |arguments: &str| parse_with(&[("c.yaml", b"")], arguments).unwrap_err();
+    for (arguments, proposal) in [
+        ("stauts", "'status'"),
+        ("member lst", "'list'"),
+        ("--datadir /a", "'--data-dir'"),
+        ("--disable metric", "'metrics'"),
+    ] {
+        assert!(error(arguments).contains(&format!("exists: {proposal}")), "{}", error(arguments));
+    }
+    for (arguments, list) in [
+        ("restart", "the commands are "),
+        ("member remote-add", "the commands are list, remove"),
+        ("--cluster-init", "--help"),
+        ("--disable local-storage", "load-balancer"),
+    ] {
+        let error = error(arguments);
+        assert!(!error.contains("similar"), "{error}");
+        assert!(!error.contains("--cluster-domain"), "{error}");
+        assert!(error.contains(list), "{error}");
+    }
+}
+
+#[test]
+fn all_unknown_keys_of_k3s_are_reported_at_once_without_a_proposal() {
+    let keys = "agent-token cluster-dns cluster-init cluster-reset datastore-endpoint default-local-storage-path \
+                disable-agent disable-network-policy docker etcd-arg etcd-s3 etcd-snapshot-dir flannel-backend \
+                https-listen-port node-external-ip private-registry secrets-encryption write-kubeconfig-mode";
+    let text: String = keys.split(' ').flat_map(|key| [key, ": hunter2\n"]).collect();
+    let files = [("c.yaml", text.as_bytes()), ("c.yaml.d/a.yaml", b"disable:\n- traefik\n- servicelb")];
+    let error = parse_with(&files, "check-config").unwrap_err();
+    for (key, line) in keys.split(' ').zip(1..) {
+        assert!(error.contains(&format!("c.yaml:{line}: unknown key \"{key}\"\n")), "{error}");
+    }
+    assert!(
+        error.contains(r#"a.yaml:2: disable: unknown value "traefik"; the valid ones are dns, ingress"#),
+        "{error}"
+    );
+    assert!(error.contains(r#"a.yaml:3: disable: unknown value "servicelb""#), "{error}");
+    assert_eq!(error.matches("the valid keys are apiserver-arg, ").count(), 1, "{error}");
+    assert!(!error.contains("nearest"), "{error}");
+    assert!(!error.contains("hunter2"), "{error}");
+}
+
+#[test]
+fn the_unknown_settings_of_all_parts_are_reported_at_once() {
+    let text = "feature-gates:\n  One: true\n  Two: true\nkubelet-config:\n  three: 1\n  four: 1\n\
+                proxy-arg:\n- five=1\n- six=1\nregistries:\n  mirrors: {a: {rewrite: {}}}\n  configs: {a: {eight: 1}}\nscheduler-arg:\n- nine=1";
+    let error = parse_with(&[("c.yaml", text.as_bytes())], "").unwrap_err();
+    let lines: Vec<&str> = error.lines().filter_map(|line| line.split("c.yaml:").nth(1)?.split(':').next()).collect();
+    assert_eq!(lines, ["2", "3", "5", "6", "8", "9", "11", "12", "14"], "{error}");
+    assert!(!error.contains("nearest"), "{error}");
 }
 
 #[test]
