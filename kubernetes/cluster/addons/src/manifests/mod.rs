@@ -29,6 +29,7 @@ use self::{
 };
 
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
+const SKIP: &str = "skip";
 
 /// One version of a file, and its objects.
 struct Loaded {
@@ -67,7 +68,7 @@ pub fn start(supervisor: &mut Supervisor, client: &Client, directory: &Path, ser
 
 /// The errors that can be found without a cluster.
 pub fn check(directory: &Path) -> Vec<String> {
-    match directory::list(directory, &EXTENSIONS) {
+    match list(directory) {
         Ok((listing, refused)) => {
             let errors = listing.keys().filter_map(|path| parse(path, yaml::read_text(path)).err());
             errors.map(|error| format!("{error:#}")).chain(refused).collect()
@@ -76,14 +77,23 @@ pub fn check(directory: &Path) -> Vec<String> {
     }
 }
 
+/// Like [`directory::list`]. As in k3s, a file `NAME.skip` leaves out the manifests called `NAME`, in any subdirectory.
+fn list(directory: &Path) -> anyhow::Result<(Listing, Vec<String>)> {
+    let (mut listing, refused) = directory::list(directory, &[&EXTENSIONS[..], &[SKIP]].concat())?;
+    let is_skip = |path: &Path| path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case(SKIP));
+    let skips: Vec<PathBuf> = listing.keys().filter(|path| is_skip(path)).cloned().collect();
+    listing.retain(|path, _| !is_skip(path) && skips.iter().all(|skip| skip.file_stem() != path.file_name()));
+    Ok((listing, refused))
+}
+
 async fn run(mut applier: Applier, mut publisher: Publisher, directory: PathBuf) -> anyhow::Result<()> {
     let mut files: BTreeMap<PathBuf, Loaded> = BTreeMap::new();
-    let mut previous = directory::list(&directory, &EXTENSIONS)?.0;
+    let mut previous = list(&directory)?.0;
     let mut ignored = Vec::new();
     let mut still_open = HashSet::new();
     let mut release_at = None;
     loop {
-        let (listing, refused) = directory::list(&directory, &EXTENSIONS)?;
+        let (listing, refused) = list(&directory)?;
         refused.iter().filter(|message| !ignored.contains(*message)).for_each(|message| tracing::error!("{message}"));
         ignored = refused;
         let count = files.len();

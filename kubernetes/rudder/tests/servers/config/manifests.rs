@@ -51,6 +51,10 @@ pub async fn manifests_are_kept_applied(lab: Lab) {
     for name in ["open.yaml", "owned.yaml", "public/a.yaml"] {
         write(name, &settings("{a: untrusted}"));
     }
+    for name in ["left-out.yaml", "c/left-out.yaml"] {
+        write(name, &settings("{a: skipped}"));
+    }
+    write("left-out.yaml.skip", "");
     server.must("cd /etc/rudder/manifests; chmod o+w open.yaml public; chown 1000 owned.yaml");
     server.refused("rudder check-config", "b-broken.yaml:3: ");
     server.refused("rudder check-config", "manifests/public is ignored");
