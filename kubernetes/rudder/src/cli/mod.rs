@@ -14,6 +14,7 @@ mod dev;
 mod doctor;
 mod help;
 mod image;
+mod ingress_migration;
 mod join;
 mod kubeconfig;
 mod member;

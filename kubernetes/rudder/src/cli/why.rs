@@ -2,10 +2,9 @@
 //! The crate `explain` finds the causes.
 
 use std::{
-    collections::BTreeMap,
     env,
     ffi::OsString,
-    fmt::{self, Display},
+    fmt::Display,
     io::{self, Write as _},
     path::Path,
     process::ExitCode,
@@ -16,7 +15,7 @@ use cluster_config::options::DataOptions;
 use explain::{Connection, Scope, Target};
 use serde::Serialize;
 
-use super::caller::KubeconfigOptions;
+use super::{caller::KubeconfigOptions, ingress_migration::Migration};
 
 /// The program name under which kubectl finds the plugin.
 const PLUGIN: &str = "kubectl-why";
@@ -100,10 +99,9 @@ pub fn run(options: &Options) -> ExitCode {
 async fn answer(options: &Options) -> anyhow::Result<ExitCode> {
     let (client, default) = options.kubeconfig.connect(&options.data)?;
     if options.ingress_migration {
-        let warnings = ingress::check_migration(&client).await?;
-        let problems = warnings.values().flatten().count();
-        print(&Migration(warnings.into_iter().map(|(key, all)| (key.to_string(), all)).collect()), options.output)?;
-        return Ok(exit_code(problems == 0, problems));
+        let migration = Migration::check(&client).await?;
+        print(&migration, options.output)?;
+        return Ok(exit_code(migration.problems() == 0, migration.problems()));
     }
     let named = options.namespace.as_deref().filter(|name| !name.is_empty());
     let namespace = named.unwrap_or(&default);
@@ -127,21 +125,6 @@ async fn answer(options: &Options) -> anyhow::Result<ExitCode> {
     };
     print(&report, options.output)?;
     Ok(exit_code(report.explanation.healthy, report.explanation.findings.len()))
-}
-
-/// The warnings of each Ingress.
-#[derive(Serialize)]
-struct Migration(BTreeMap<String, Vec<String>>);
-
-impl Display for Migration {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (name, warnings) in &self.0 {
-            let verdict = if warnings.is_empty() { "would work unchanged." } else { "needs attention:" };
-            writeln!(f, "Ingress {} {verdict}", explain::printable(name))?;
-            warnings.iter().try_for_each(|warning| writeln!(f, "  {}", explain::printable(warning)))?;
-        }
-        writeln!(f, "Not checked: the controller's own configuration, NetworkPolicies, and where external names lead.")
-    }
 }
 
 fn exit_code(is_healthy: bool, problems: usize) -> ExitCode {

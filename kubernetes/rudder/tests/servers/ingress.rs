@@ -212,6 +212,11 @@ pub async fn the_class_is_not_the_default_beside_another_controller(lab: Lab) {
     let printed = check();
     assert!(printed.contains("set ingressClassName to nginx") && printed.contains("exit 1"), "{printed}");
     client.delete(&INGRESS_CLASSES, "", "public", &DeleteOptions::default()).await.unwrap();
+    let of_class = |name: Option<&str>| Patch::Merge(json!({"spec": {"ingressClassName": name}}));
+    client.patch(&INGRESSES, "default", "web", &of_class(Some("traefik"))).await.unwrap();
+    let printed = check();
+    assert!(printed.contains("does not serve the class traefik"), "{printed}");
+    client.patch(&INGRESSES, "default", "web", &of_class(None)).await.unwrap();
 
     let created = schema::time::parse(created.text("/metadata/creationTimestamp")).unwrap();
     until("the Ingress is older than the next start", async || {
