@@ -7,13 +7,14 @@ use api_types::{
 
 use crate::{
     Finding, ObjectRef,
-    events::Events,
+    events::{self, Events},
     reader::{Lookup, Reader},
 };
 
 const NAMESPACE: &str = "kube-system";
 /// The ConfigMaps whose invalid entries get events that stay after the cure.
 const SETTINGS: [&str; 2] = [network::dns::CONFIG_MAP, "rudder-load-balancer"];
+const INVALID: &str = "InvalidSetting";
 /// Has a key for each server that cannot apply all its manifests, with a line for each error.
 const MANIFEST_ERRORS: &str = "rudder-manifest-errors";
 
@@ -45,6 +46,8 @@ pub async fn findings(reader: &mut Reader<'_>) -> Vec<Finding> {
 
 pub async fn invalid_entries(reader: &mut Reader<'_>, map: &ConfigMap) -> Vec<Finding> {
     let events = Events::of(reader, &map.metadata).await;
+    let others = events.current(None).into_iter().filter(|event| event.reason != INVALID);
+    reader.hint(&ObjectRef::of(map), others.map(events::finding));
     let next = format!("Correct it with {}.", ObjectRef::of(map).kubectl("edit"));
     let mut messages: Vec<&str> = events.iter().map(|event| event.message.as_str()).collect();
     messages.retain(|message| has_entry(map, message));

@@ -6,6 +6,8 @@ use api_types::{ApiObject as _, Time, core::Event, meta::ObjectMeta};
 
 use crate::{Finding, reader::Reader, text};
 
+/// The reason of a finding that quotes an event.
+pub const WARNING: &str = "Warning";
 /// Components repeat a warning that still holds within this time, so an older one is about a solved problem.
 const RECENT_SECONDS: i64 = 35 * 60;
 /// A warning that was repeated is current for this long: recorders send at least one event in 5 minutes.
@@ -34,6 +36,14 @@ impl Events {
                 reader.select::<Event>(&object.namespace, "", &fields).await.unwrap_or_default()
             }
         };
+        Self::sort(&mut events);
+        Self(events)
+    }
+
+    /// Like [`Self::of`], for a Node. Its kubelet records events with the node's name as the uid, and others with the real one.
+    pub async fn of_node(reader: &mut Reader<'_>, node: &ObjectMeta) -> Self {
+        let mut events = Self::of(reader, node).await.0;
+        events.extend(Self::of(reader, &ObjectMeta { uid: node.name.clone(), ..node.clone() }).await.0);
         Self::sort(&mut events);
         Self(events)
     }
@@ -80,11 +90,11 @@ impl Events {
         warnings
     }
 
-    /// The warnings that may hold. `settled` is when the object last changed for the better, as does a Normal event.
+    /// The warnings that may hold. `settled` is when the object last changed for the better, as does a later Normal event.
     pub fn current(&self, settled: Option<Time>) -> Vec<&Event> {
-        let normal = self.iter().find(|event| event.type_ == "Normal").and_then(last_seen);
+        let since_normal: Vec<&Event> = self.iter().take_while(|event| event.type_ != "Normal").collect();
         let mut warnings = self.warnings();
-        warnings.retain(|event| is_current(event, settled.max(normal)));
+        warnings.retain(|event| is_current(event, settled) && since_normal.iter().any(|it| std::ptr::eq(*it, *event)));
         warnings
     }
 }
@@ -133,9 +143,9 @@ pub fn is_standing(event: &Event) -> bool {
 /// A warning that no check knows more about. Unless it is standing, it may be over, and is only good for a hint.
 pub fn finding(event: &Event) -> Finding {
     if is_standing(event) {
-        return Finding::new("Warning", format!("{}: {}", event.reason, event.message), "");
+        return Finding::new(WARNING, format!("{}: {}", event.reason, event.message), "");
     }
-    Finding::new("Warning", format!("It got the warning {}.", event.reason), "").with([describe(event)])
+    Finding::new(WARNING, format!("It got the warning {}.", event.reason), "").with([describe(event)])
 }
 
 #[cfg(test)]

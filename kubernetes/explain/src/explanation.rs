@@ -5,7 +5,11 @@ use std::fmt;
 use api_types::{ApiObject, BuiltIn};
 use serde::Serialize;
 
-use crate::text::{printable, shell_word};
+use crate::{
+    events,
+    text::{printable, shell_word},
+    traffic::request,
+};
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -90,6 +94,11 @@ impl Finding {
         self
     }
 
+    /// Whether it quotes a Warning event or a refused request. Even as a hint, that rules out "no problem found".
+    pub(crate) fn is_warning(&self) -> bool {
+        is_warning(self.reason)
+    }
+
     pub(crate) fn printable(mut self) -> Self {
         let names = self.chain.iter_mut().flat_map(|it| [&mut it.kind, &mut it.namespace, &mut it.name]);
         for text in names.chain([&mut self.cause, &mut self.next_step]).chain(&mut self.details) {
@@ -109,6 +118,10 @@ impl Finding {
         self.details.iter().try_for_each(|detail| writeln!(f, "    {detail}"))?;
         if self.next_step.is_empty() { Ok(()) } else { writeln!(f, "  Next step: {}", self.next_step) }
     }
+}
+
+pub fn is_warning(reason: &str) -> bool {
+    [events::WARNING, request::REFUSED].contains(&reason)
 }
 
 /// Puts an object at the start of each chain.

@@ -12,7 +12,7 @@
 //! | `configuration` | manifests and settings that Rudder refuses |
 //! | `deletion`, `namespace` | finalizers, and what keeps a namespace from going away |
 //! | `traffic` | Services, Ingresses, routes, URLs, and connections through NetworkPolicies |
-//! | `workloads` | Deployments, ReplicaSets, StatefulSets, DaemonSets, Jobs and CronJobs; pods that admission refuses |
+//! | `workloads` | Deployments, ReplicaSets, StatefulSets, DaemonSets, Jobs and CronJobs; rollouts; pods that admission refuses |
 //! | `pod` | scheduling, references, images, crashes and probes; groups pods with the same problem |
 //! | `claim`, `node` | PersistentVolumeClaims and Nodes |
 //! | `failing_parts` | what a node keeps retrying, and the pods and Services that it affects |
@@ -22,7 +22,8 @@
 //! Invariants:
 //! - It changes nothing, and reads with the caller's client. A read that fails is listed in `not_checked`, and the
 //!   checks go on with what the status and the events say.
-//! - A finding is a fact that holds now. Anything else goes to `Reader::hint`, which no verdict depends on.
+//! - A finding is a fact that holds now. Anything else goes to `Reader::hint`, which `healthy` does not depend on.
+//! - No summary says "no problem found" while a hint quotes a current Warning event or a refused request.
 //! - A user's program is contacted only for a question about that connection or URL.
 //! - No text of an explanation has control characters, or is taken from a Secret's data.
 //! - The number of requests is bounded, however many pods an object has.

@@ -14,9 +14,10 @@ use crate::{
     explanation::Diagnosis,
     namespace, node, pod,
     reader::Reader,
+    survey,
     traffic::{connection, ingress, route, service},
-    webhook,
-    workloads::{deployment, job, sets},
+    verdict, webhook,
+    workloads::{deployment, job, progress, sets},
 };
 
 pub async fn diagnose(
@@ -25,7 +26,7 @@ pub async fn diagnose(
     this: &ObjectRef,
     object: &Object,
 ) -> Result<Diagnosis, Error> {
-    let mut metadata = decode::<PartialObjectMetadata>(object)?.metadata;
+    let metadata = decode::<PartialObjectMetadata>(object)?.metadata;
     let kind = (&*resource.group, &*resource.kind);
     if metadata.deletion_timestamp.is_some() {
         let findings = match kind {
@@ -60,6 +61,9 @@ pub async fn diagnose(
         }
         _ => conditions::diagnose(reader, this, object),
     };
+    if progress::rolls_out(resource) {
+        progress::allow_for_reaction(object, &mut diagnosis.findings);
+    }
     diagnosis.findings.extend(crate::failing_parts::findings(reader, kind, object).await);
     if kind.0 == "gateway.networking.k8s.io" {
         diagnosis.findings.extend(route::backends(reader, object).await);
@@ -67,16 +71,12 @@ pub async fn diagnose(
     reader.checked("its events");
     // These two checks handle their own warnings.
     if !matches!(kind, ("batch", "CronJob") | ("networking.k8s.io", "Ingress")) {
-        if kind == ("", "Node") {
-            // The kubelet records a node's events with its name as the uid.
-            metadata.uid = metadata.name.clone();
-        }
         add_warnings(reader, this, &metadata, object, &mut diagnosis.findings).await;
     }
     Ok(diagnosis)
 }
 
-fn decode<K: Json + Default>(object: &Object) -> Result<K, Error> {
+pub fn decode<K: Json + Default>(object: &Object) -> Result<K, Error> {
     K::from_json(object).map_err(|error| Error::Api(error.into()))
 }
 
@@ -113,7 +113,7 @@ async fn claim_and_consumers(reader: &mut Reader<'_>, claim: &PersistentVolumeCl
 }
 
 /// Adds the Warning events that the kind's check has not told.
-async fn add_warnings(
+pub async fn add_warnings(
     reader: &mut Reader<'_>,
     this: &ObjectRef,
     metadata: &ObjectMeta,
@@ -122,16 +122,23 @@ async fn add_warnings(
 ) {
     let changes = object.items("/status/conditions").iter().map(|condition| condition.text("/lastTransitionTime"));
     let settled = changes.filter_map(schema::time::parse).map(Time::from).max();
-    let events = Events::of(reader, metadata).await;
+    let events = match this.kind.as_str() {
+        "Node" => Events::of_node(reader, metadata).await,
+        _ => Events::of(reader, metadata).await,
+    };
+    // Findings that end up as hints must not hide a warning.
+    let is_survey = reader.surveyed.is_some();
+    let is_fault = |it: &Finding| if is_survey { survey::is_fault(it) } else { !verdict::IDLE.contains(&it.reason) };
     for event in [events.standing(), events.current(settled)].concat() {
-        if findings.iter().flat_map(|finding| &finding.details).any(|detail| detail.contains(event.message.trim())) {
+        let mut details = findings.iter().filter(|it| is_fault(it)).flat_map(|it| &it.details);
+        if details.any(|detail| detail.contains(event.message.trim())) {
             continue;
         }
         if events::is_standing(event) {
             findings.push(events::finding(event));
-        } else if findings.is_empty() {
+        } else if !findings.iter().any(is_fault) {
             reader.hint(this, [events::finding(event)]);
-        } else if reader.surveyed.is_none() {
+        } else if !is_survey {
             // The survey groups findings, and one object's events do not belong to the group.
             findings[0].details.push(events::describe(event));
         }

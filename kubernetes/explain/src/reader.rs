@@ -38,11 +38,14 @@ pub struct Reader<'a> {
     pub hints: Vec<Finding>,
     /// Whether a program has accepted a connection.
     pub has_connected: bool,
+    /// Whether a pod that is starting has failed its readiness probe for longer than most programs need.
+    pub has_slow_start: bool,
     /// A list has timed out. Each further read would wait as long, so none is made.
     pub has_given_up: bool,
     /// The namespace of a survey, empty for all. Reads within it are served from one list of each kind.
     pub surveyed: Option<String>,
-    /// Whether connections to the ports of Services' pods are tried. Only a question about a connection sets it.
+    /// Whether connections to the ports of Services' pods are tried. Only a question about a connection, or about a
+    /// URL that gets no response from the program, sets it.
     pub tries_ports: bool,
     pub reads_logs: bool,
 }
@@ -96,6 +99,7 @@ impl<'a> Reader<'a> {
             untried: Vec::new(),
             hints: Vec::new(),
             has_connected: false,
+            has_slow_start: false,
             has_given_up: false,
             surveyed: None,
             tries_ports: false,
@@ -119,7 +123,9 @@ impl<'a> Reader<'a> {
     pub fn hint(&mut self, object: &ObjectRef, hints: impl IntoIterator<Item = Finding>) {
         for hint in hints.into_iter().map(|hint| hint.at(object.clone())) {
             let is_new = self.hints.iter().all(|known| known.cause != hint.cause || known.chain != hint.chain);
-            if is_new && self.hints.len() < HINTS_MAX {
+            // Guesses must not crowd out the warnings.
+            let alike = self.hints.iter().filter(|known| known.is_warning() == hint.is_warning()).count();
+            if is_new && alike < HINTS_MAX {
                 self.hints.push(hint);
             }
         }

@@ -12,7 +12,7 @@ use crate::{Explanation, Finding, ObjectRef, printable, reader::Reader, text};
 pub struct Report {
     #[serde(flatten)]
     pub explanation: Explanation,
-    /// What may be a mistake, and may be intended or over. It has no effect on the verdict.
+    /// What may be a mistake, and may be intended or over. It has no effect on `healthy`.
     pub hints: Vec<Finding>,
     pub checked: Vec<String>,
     /// What the verdict says nothing about.

@@ -19,6 +19,8 @@ const KILLED: i32 = 128 + 9;
 const TERMINATED: i32 = 128 + 15;
 /// After a run of this length the kubelet forgets a container's crashes.
 const STABLE_SECONDS: i64 = 600;
+/// A rollout whose pods fail their readiness probe for longer than this is no longer taken to progress.
+const USUAL_START_SECONDS: i64 = 60;
 
 pub async fn findings(reader: &mut Reader<'_>, pod: &Pod, status: &ContainerStatus, events: &Events) -> Vec<Finding> {
     let Some(container) = pod.spec.all_containers().find(|it| it.name == status.name) else { return Vec::new() };
@@ -63,6 +65,10 @@ pub async fn findings(reader: &mut Reader<'_>, pod: &Pod, status: &ContainerStat
             "Check that the probe's port, path or command is right, and that the program listens on all addresses.";
         Finding::new(PROBE_FAILED, cause, next).with(describe_probe(container, kind)).with([events::describe(event)])
     });
+    let delay = container.readiness_probe.as_ref().map_or(0, |probe| i64::from(probe.initial_delay_seconds));
+    let probed = text::seconds_since(status.state.running.as_ref().and_then(|running| running.started_at)) - delay;
+    // A startup probe has a limit of its own, after which the container is restarted.
+    reader.has_slow_start |= failure.is_some() && kind == "Readiness" && probed > USUAL_START_SECONDS;
     match failure {
         Some(finding) => vec![finding.with(reader.log(pod, name, false).await)],
         None => Vec::new(),

@@ -48,7 +48,7 @@ pub async fn add_hints(reader: &mut Reader<'_>, pods: &[Arc<Pod>]) {
     if let Some(pod) = pods.iter().find(|pod| pod.is_ready() && !pod.is_deleted()) {
         super::running::add_hints(reader, pod).await;
     }
-    for pod in pods {
+    for pod in pods.iter().filter(|pod| super::is_fine(pod)) {
         super::add_warnings(reader, pod).await;
     }
 }

@@ -53,9 +53,9 @@ pub async fn diagnose(reader: &mut Reader<'_>, pod: &Pod) -> Diagnosis {
     Diagnosis { state, findings: findings(reader, pod).await }
 }
 
-/// Adds the current warnings of a pod whose status is fine as hints.
+/// Adds the current warnings of a pod that has no fault as hints.
 pub async fn add_warnings(reader: &mut Reader<'_>, pod: &Pod) {
-    if is_fine(pod) && !pod.is_terminal() {
+    if !pod.is_terminal() {
         let events = Events::among_many(reader, &pod.metadata).await;
         reader.hint(&ObjectRef::of(pod), events.current(ready_changed(pod)).into_iter().map(events::finding));
     }
@@ -239,6 +239,12 @@ async fn not_started(reader: &mut Reader<'_>, pod: &Pod, events: &Events) -> Fin
         return Finding::new("PodFailed", "The pod has failed.", "Create it again.").with([&pod.status.message]);
     }
     let age = format!("It is {} old.", text::age(pod.metadata.creation_timestamp));
+    let warnings = events.current(None);
+    if !warnings.is_empty() {
+        let next = "Wait, and ask again. If the warnings repeat, remove their cause.";
+        let finding = Finding::new(STARTING, "The pod is not ready, and gets warnings.", next);
+        return finding.with([age]).with(warnings.into_iter().map(events::describe));
+    }
     let finding = Finding::new(STARTING, "The pod is starting, and no fault has shown so far.", "Wait, and ask again.");
     finding.with([age]).with(events.iter().next().map(events::describe))
 }

@@ -11,7 +11,7 @@ use crate::{Finding, printable, text, webhook};
 /// These only follow from the finding before them, if there is one.
 const CONSEQUENCES: [&str; 4] = ["JobFailed", "NoEndpoints", "NotReady", "RolloutStuck"];
 /// People choose these states, or tools leave them behind, so only a question about the object reports them.
-const CHOSEN: [&str; 5] = ["ClaimWaitsForPod", "MissingSubject", "NoNodes", "Suspended", "VolumeReleased"];
+pub const CHOSEN: [&str; 5] = ["ClaimWaitsForPod", "MissingSubject", "NoNodes", "Suspended", "VolumeReleased"];
 /// Their sentence names who needs the object, but the cause is the same for all.
 const MISSING: [&str; 4] = ["MissingClaim", "MissingConfigMap", "MissingSecret", "MissingService"];
 

@@ -12,15 +12,16 @@ use api_types::core::{Event, Node, Pod};
 use http::Method;
 use schema::{Object, ObjectExt as _};
 
-use self::causes::Causes;
+use self::causes::{CHOSEN, Causes};
 use crate::{
     Error, Finding, ObjectRef, configuration, events,
-    explanation::through,
+    explanation::{is_warning, through},
     kinds, object, pod, printable,
     question::is_name,
     reader::Reader,
     text,
     traffic::{probe, service::SCALED_TO_ZERO},
+    workloads::ROLLING_OUT,
 };
 
 /// The number of pods with different symptoms that are examined.
@@ -28,7 +29,12 @@ const PODS_MAX: usize = 200;
 const CUSTOM_KINDS_MAX: usize = 100;
 /// These answer a question about the object, but a healthy cluster has them too. Here they are hints.
 const ORDINARY: [&str; 7] =
-    ["BudgetBlocks", "MissingRole", "NodeCordoned", "RollingOut", "RunsSkipped", SCALED_TO_ZERO, pod::STARTING];
+    ["BudgetBlocks", "MissingRole", "NodeCordoned", ROLLING_OUT, "RunsSkipped", SCALED_TO_ZERO, pod::STARTING];
+
+/// Whether a survey counts the finding as a problem.
+pub fn is_fault(finding: &Finding) -> bool {
+    !ORDINARY.contains(&finding.reason) && !CHOSEN.contains(&finding.reason)
+}
 
 /// Pods are examined apart. Budgets show at the cordoned nodes that they hold.
 fn built_in_kinds() -> Vec<Resource> {
@@ -120,7 +126,9 @@ pub async fn survey(client: &Client, scope: &Scope) -> Result<Survey, Error> {
     hints.extend(guesses.finish());
     let place = if namespace.is_empty() { "The cluster".to_owned() } else { format!("The namespace {namespace}") };
     let among = only.as_ref().map(|kind| format!(" among its {}", kind.plural)).unwrap_or_default();
+    let warnings = hints.iter().filter(|hint| is_warning(hint.reason)).count();
     let verdict = match (causes.len(), reader.not_checked.is_empty()) {
+        (0, _) if warnings > 0 => format!("{place} has {}{among}.", text::count(warnings, "current warning")),
         (0, true) => format!("{place}: no problem found{among}."),
         (0, false) => format!("{place}: no problem found{among} in what could be read."),
         (number, _) => format!("{place} has {}{among}.", text::count(number, "problem")),
@@ -166,6 +174,9 @@ async fn pods(reader: &mut Reader<'_>, namespace: &str, causes: &mut Causes) -> 
             Some(findings) => findings,
             None => pod::findings(reader, pod).await,
         };
+        if !findings.iter().any(is_fault) {
+            pod::add_warnings(reader, pod).await;
+        }
         causes.add(through(&this, findings.clone()));
         by_symptoms.insert(symptoms, findings);
     }

@@ -20,6 +20,20 @@ const HTTP_NAMES: [&str; 3] = ["http", "metrics", "web"];
 /// Tries `only` this port, or else all. The declared ports give hints where no connection decides. The chains start
 /// below the Service.
 pub async fn findings(reader: &mut Reader<'_>, service: &Service, only: Option<&ServicePort>) -> Vec<Finding> {
+    try_ports(reader, service, only, speaks_http).await
+}
+
+/// Like [`findings`], for a port to which a proxy sends HTTP requests, whatever its name and number.
+pub async fn of_backend(reader: &mut Reader<'_>, service: &Service, port: Option<&ServicePort>) -> Vec<Finding> {
+    try_ports(reader, service, port, |_, _| true).await
+}
+
+async fn try_ports(
+    reader: &mut Reader<'_>,
+    service: &Service,
+    only: Option<&ServicePort>,
+    is_http: fn(&ServicePort, i32) -> bool,
+) -> Vec<Finding> {
     let suspicion = service::wrong_target_ports(reader, service).await;
     let mut mismatches = protocol::mismatches(reader, service, only).await;
     if !reader.tries_ports {
@@ -41,7 +55,7 @@ pub async fn findings(reader: &mut Reader<'_>, service: &Service, only: Option<&
         let pods = service::pods(reader, service).await.unwrap_or_default();
         for endpoint in &endpoints {
             let Some(pod) = pods.iter().find(|pod| endpoint.pod.as_deref() == Some(pod.name())) else { continue };
-            if !speaks_http(port, endpoint.port) {
+            if !is_http(port, endpoint.port) {
                 reader.not_tried("whether programs listen on ports that are not known to speak HTTP");
                 let lost = probe::path(reader, pod).await;
                 let lost = lost.filter(|lost| findings.iter().all(|known| known.cause != lost.cause));

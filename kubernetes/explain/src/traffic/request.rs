@@ -3,17 +3,25 @@
 use std::{net::IpAddr, time::Duration};
 
 use api_client::BoxError;
-use http::header::LOCATION;
+use http::header::{CONTENT_TYPE, LOCATION};
 use reqwest::{Response, Url, redirect::Policy};
 use schema::{Object, ObjectExt as _};
 
 use crate::{Error, Finding, reader::Reader, text::list};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+const QUOTED_CHARS_MAX: usize = 200;
+/// The reason for a response such as 403. A page that wants a login or another method works, so it is only a warning.
+pub const REFUSED: &str = "RequestRefused";
 
 /// A name that does not resolve is tried at the address in `object`'s status, so that a site can be tested before its
-/// DNS record exists.
-pub async fn finding(reader: &mut Reader<'_>, object: &Object, text: &str) -> Result<Option<Finding>, Error> {
+/// DNS record exists. With `connects`, a request that gets no response from the program makes the reader try the ports.
+pub async fn finding(
+    reader: &mut Reader<'_>,
+    object: &Object,
+    text: &str,
+    connects: bool,
+) -> Result<Option<Finding>, Error> {
     let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
     let url = url.ok_or_else(|| Error::Invalid(format!("{text:?} is not a URL with http:// or https://")))?;
     let mut address: Option<IpAddr> = None;
@@ -32,6 +40,7 @@ pub async fn finding(reader: &mut Reader<'_>, object: &Object, text: &str) -> Re
     let response = match get(&url, address).await {
         Ok(response) => response,
         Err(error) => {
+            reader.tries_ports = connects;
             let error: &(dyn std::error::Error + 'static) = &*error;
             let root = std::iter::successors(Some(error), |error| error.source()).last().map(ToString::to_string);
             return Ok(Some(
@@ -46,11 +55,29 @@ pub async fn finding(reader: &mut Reader<'_>, object: &Object, text: &str) -> Re
     if let Some(location) = response.headers().get(LOCATION).and_then(|it| it.to_str().ok()) {
         reader.not_tried(format!("its redirect to {}", location.split('?').next().unwrap_or_default()));
     }
-    // A page that wants a login or another method works.
-    let has_failed = status.is_server_error() || matches!(status.as_u16(), 400 | 404);
-    let next = "The program's log shows whether the request has arrived, and with which path.";
-    Ok(has_failed
-        .then(|| Finding::new("ErrorResponse", format!("{request} is answered with {status}."), next).with(detour)))
+    let (reason, next) = match status.as_u16() {
+        502..=504 => {
+            reader.tries_ports = connects;
+            ("ErrorResponse", "A proxy gives this status when the program does not respond. Check the program's port.")
+        }
+        400 | 404 | 500.. => {
+            ("ErrorResponse", "The program's log shows whether the request has arrived, and with which path.")
+        }
+        401.. => (REFUSED, ""),
+        _ => return Ok(None),
+    };
+    let quoted = first_line(response, &url).await.map(|line| format!("| {line}"));
+    Ok(Some(Finding::new(reason, format!("{request} is answered with {status}."), next).with(quoted).with(detour)))
+}
+
+/// A proxy names the cause of its own error in a line of plain text. A program may echo the URL's secrets there.
+async fn first_line(mut response: Response, url: &Url) -> Option<String> {
+    let is_plain = response.headers().get(CONTENT_TYPE)?.as_bytes().starts_with(b"text/plain");
+    if !is_plain || url.query().is_some() || !url.username().is_empty() || url.password().is_some() {
+        return None;
+    }
+    let start = response.chunk().await.ok()??;
+    Some(String::from_utf8_lossy(&start).lines().next()?.chars().take(QUOTED_CHARS_MAX).collect())
 }
 
 fn addresses(object: &Object) -> Vec<IpAddr> {

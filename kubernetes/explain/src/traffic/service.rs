@@ -91,7 +91,7 @@ pub async fn as_backend(reader: &mut Reader<'_>, service: &Service, port: Option
     if endpoints(reader, service, port).await.is_some_and(|ready| ready.is_empty()) {
         return without_endpoints(reader, service, port).await;
     }
-    let mut findings = listening::findings(reader, service, port).await;
+    let mut findings = listening::of_backend(reader, service, port).await;
     findings.extend(of_pods(reader, service).await);
     findings
 }

@@ -8,7 +8,7 @@ use api_types::{
     meta::ConditionStatus,
 };
 
-use super::{ROLLOUT_STUCK, Replicas, admission, has_fault, sets};
+use super::{ROLLING_OUT, ROLLOUT_STUCK, Replicas, admission, has_fault, sets, waits_for_old_pods};
 use crate::{
     Finding, ObjectRef,
     explanation::{Diagnosis, through},
@@ -37,6 +37,10 @@ pub async fn diagnose(reader: &mut Reader<'_>, deployment: &Deployment) -> Diagn
         findings.extend(through(&ObjectRef::of(&**set), of_set));
     }
     findings.extend(rollout(deployment, is_new_set_faulty));
+    let is_replacing = sets.iter().any(|set| set.status.terminating_replicas.unwrap_or(0) > 0);
+    if findings.is_empty() && is_replacing && status.ready_replicas < wanted {
+        findings.push(waits_for_old_pods());
+    }
     Replicas { wanted, existing: status.replicas, ready: status.ready_replicas }.diagnosis(findings)
 }
 
@@ -70,7 +74,7 @@ fn rollout(deployment: &Deployment, is_new_set_faulty: bool) -> Option<Finding> 
     );
     if !is_new_set_faulty && stalled.is_none() {
         let next = format!("Follow it with {}.", this.kubectl("rollout status"));
-        return Some(Finding::new("RollingOut", format!("Revision {revision} is being rolled out: {progress}."), next));
+        return Some(Finding::new(ROLLING_OUT, format!("Revision {revision} is being rolled out: {progress}."), next));
     }
     let next = format!("Remove the cause above, or go back with {}.", this.kubectl("rollout undo"));
     let finding =

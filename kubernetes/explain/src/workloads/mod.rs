@@ -3,6 +3,7 @@
 mod admission;
 pub mod deployment;
 pub mod job;
+pub mod progress;
 pub mod sets;
 
 use api_types::{ApiObject, core::Pod, meta::LabelSelector};
@@ -12,6 +13,7 @@ use crate::{Finding, events::Events, explanation::Diagnosis, pod, reader::Reader
 /// A pod that is this far past its grace period is stuck, and no longer part of a normal rollout.
 const OVERDUE_SECONDS: i64 = 30;
 const ROLLOUT_STUCK: &str = "RolloutStuck";
+pub const ROLLING_OUT: &str = "RollingOut";
 
 /// The counts in a controller's spec and status.
 #[derive(Clone, Copy)]
@@ -42,6 +44,7 @@ async fn replicated(
     replicas: Replicas,
 ) -> Vec<Finding> {
     let mut pods = reader.owned::<Pod>(owner, selector).await.unwrap_or_default();
+    let is_replacing = pods.iter().any(|pod| pod.is_deleted());
     // Pods that have been replaced, such as evicted ones, stay for a while.
     pods.retain(|pod| match pod.is_deleted() {
         true => text::seconds_since(pod.metadata.deletion_timestamp) > OVERDUE_SECONDS,
@@ -55,6 +58,7 @@ async fn replicated(
     }
     if findings.is_empty() {
         pod::group::add_hints(reader, &pods).await;
+        findings.extend((is_replacing && replicas.ready < replicas.wanted).then(waits_for_old_pods));
     }
     reader.checked("the states and events of its pods");
     findings
@@ -70,14 +74,18 @@ async fn refused(reader: &mut Reader<'_>, owner: &dyn ApiObject) -> Option<Findi
     (!is_over).then(|| admission::finding(owner.namespace(), &event.message))
 }
 
+fn waits_for_old_pods() -> Finding {
+    Finding::new(ROLLING_OUT, "It waits for pods to stop before it replaces them.", "Wait, and ask again.")
+}
+
 /// The finding for an object whose status is about an earlier spec.
 fn not_observed() -> Finding {
     let cause = "The controller has not handled its last change yet.";
-    Finding::new("RollingOut", cause, "Ask again. If this lasts, run `rudder status` on a server.")
+    Finding::new(ROLLING_OUT, cause, "Ask again. If this lasts, run `rudder status` on a server.")
 }
 
 /// Whether any finding is a fault, and not just a pod that needs more time.
 fn has_fault(findings: &[Finding]) -> bool {
-    let harmless = [pod::STARTING, "NotScheduled", "NotReady"];
+    let harmless = [pod::STARTING, ROLLING_OUT, "NotScheduled", "NotReady"];
     findings.iter().any(|finding| !harmless.contains(&finding.reason))
 }

@@ -4,6 +4,7 @@ mod evidence;
 pub mod links;
 mod objects;
 mod refusals;
+mod warnings;
 
 use std::time::{Duration, Instant};
 
@@ -99,6 +100,9 @@ pub async fn each_fault_is_explained(lab: Lab) {
     evidence::the_survey_groups_by_root_cause(&server).await;
     evidence::only_a_named_url_is_requested(&server).await;
     refusals::each_goes_with_its_cure(&server, &client).await;
+    warnings::no_verdict_hides_a_warning(&server, &client).await;
+    warnings::the_closed_port_behind_a_502_is_named(&server).await;
+    warnings::a_rollout_is_no_problem_until_it_stalls(&server, &client).await;
     policies_are_judged_as_the_kernel_does(&server, &client).await;
     a_user_gets_what_their_permissions_show(&server, &client).await;
     kubeconfigs_are_found_as_by_kubectl(&server).await;

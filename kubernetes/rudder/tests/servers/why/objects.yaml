@@ -130,6 +130,7 @@
     - command: [sh, -c, 'httpd -p 9090 -h /; exec httpd -f -p 127.0.0.1:8080 -h /']
       ports: [{containerPort: 8080, hostPort: 8088}]
 - {kind: Service, metadata: {name: shy}, spec: {selector: {app: shy}, ports: [{port: 80, targetPort: 8080}]}}
+- {kind: Ingress, metadata: {name: shy}, spec: {ingressClassName: rudder, rules: [{host: shy.test, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: shy, port: {number: 80}}}}]}}]}}
 - {kind: Service, metadata: {name: undeclared}, spec: {selector: {app: shy}, ports: [{port: 80, targetPort: 9090}]}}
 - {kind: PodDisruptionBudget, metadata: {name: keep}, spec: {minAvailable: 1, selector: {matchLabels: {app: shy}}}}
 
