@@ -5,7 +5,7 @@ import { notice, repeat, replace } from "./dom.js";
 /**
  * @typedef {{kind: string, namespace: string, name: string}} Reference
  * @typedef {{cpu: number, memory: number}} Usage
- * @typedef {Reference & {time: number, health: string, status: string, cells: string[][], about: ?Reference,
+ * @typedef {Reference & {time: number, health: string, status: string, cause: ?string, cells: string[][], about: ?Reference,
  *   allocatable: ?Usage, usage?: ?Usage}} Row
  * @typedef {{user: string, version: string, expires: number, namespace: string, kinds: string[], showsSecrets: boolean,
  *   hasArchive: boolean}} Session

@@ -18,6 +18,16 @@ const REFRESH_FACTOR = 15;
 export const prose = (text) => visible(text).split("`").map((part, i) => (i % 2 === 1 ? el("code", {}, part) : part));
 
 /**
+ * The line below a badge. An explanation without a cause gets none, since its summary would contradict the badge.
+ * @param {Explanation} explanation
+ */
+function firstCause({ findings, hints = [], notChecked = [] }) {
+  if (findings.length > 0) return findings[0].cause;
+  if (hints.length > 0) return `Hint: ${hints[0].cause}`;
+  return notChecked.length > 0 ? `Not checked: ${notChecked[0]}` : "";
+}
+
+/**
  * Returns a function that gives the cause for a row. Causes are fetched one at a time and only for rows on the screen,
  * because each takes several API requests.
  * @param {Element} container holds the rows
@@ -31,19 +41,20 @@ export function causes(container, signal, redraw) {
   const expiry = ({ dataset }) => (known.get(dataset.object)?.status === dataset.status ? known.get(dataset.object).expires : 0);
   const isOnScreen = (node) => node.getBoundingClientRect().top < innerHeight && node.getBoundingClientRect().bottom > 0;
   poll(signal, container, 100, async () => {
-    const due = [...container.querySelectorAll(".cause")].filter((node) => expiry(node) < Date.now() && isOnScreen(node));
+    const due = [...container.querySelectorAll(".cause[data-object]")].filter((node) => expiry(node) < Date.now() && isOnScreen(node));
     const next = due.sort((a, b) => expiry(a) - expiry(b))[0];
     if (!next) return;
     const { object, status } = next.dataset;
     const began = Date.now();
     const { cause } = await get("explanation", JSON.parse(object), signal).then(
-      ({ findings, summary }) => findings[0] ?? { cause: summary },
+      (explanation) => ({ cause: firstCause(explanation) }),
       (error) => ({ cause: `No explanation: ${error.message}` }));
     known.set(object, { expires: Date.now() + Math.max(REFRESH_MS, REFRESH_FACTOR * (Date.now() - began)), status, cause });
     if (!signal.aborted) redraw();
   });
   return (row) => {
     if (!isUnhealthy(row)) return null;
+    if (row.cause) return el("span", { class: "cause" }, prose(row.cause));
     const object = JSON.stringify({ kind: row.kind, namespace: row.namespace, name: row.name });
     return el("span", { class: "cause", "data-object": object, "data-status": row.status }, prose(known.get(object)?.cause ?? "…"));
   };

@@ -1,7 +1,7 @@
 // One object: its status, and tabs for its summary, logs, YAML and history.
 
 import { get, poll, update } from "./api.js";
-import { el } from "./dom.js";
+import { el, table } from "./dom.js";
 import { findings } from "./explanation.js";
 import { address, age, facts, kindAndName, link, pill, shortKind, visible } from "./format.js";
 import { versions } from "./history.js";
@@ -13,7 +13,7 @@ import { plots } from "./usage.js";
  * @typedef {import("./api.js").Reference} Reference
  * @typedef {import("./api.js").View} View
  * @typedef {{row: import("./api.js").Row, labels: Record<string, string>, selector: ?string, owners: Reference[],
- *   containers: string[], yaml: string}} Details
+ *   containers: string[], pod: ?{containers: string[][], volumes: string[][]}, yaml: string}} Details
  */
 
 /** @param {Details} details */
@@ -27,12 +27,24 @@ function heading({ row, labels, owners }) {
   ];
 }
 
+/** @param {Details} details */
+function podTables({ pod }) {
+  const card = (title, headings, rows) => rows.length > 0 && el("section", { class: "card" }, el("h2", {}, title),
+    table("", headings.map((heading) => [heading, "text"]), rows.map((cells) => cells.map(visible))));
+  if (!pod) return [];
+  return [
+    card("Containers", ["Name", "Image", "State", "Restarts", "Ports"], pod.containers),
+    card("Volumes", ["Name", "Source", "Mounted at"], pod.volumes),
+  ];
+}
+
 /**
  * @param {AbortSignal} signal
  * @param {Reference} object
  * @param {Details} details
+ * @param {Element} tables a pod's containers and volumes, which the caller keeps current
  */
-function summary(signal, object, { row, selector }) {
+function summary(signal, object, { row, selector }, tables) {
   const { kind, namespace, name } = row;
   const explanation = el("div");
   poll(signal, explanation, 5000, async () => update(explanation, findings(await get("explanation", object, signal))));
@@ -41,6 +53,7 @@ function summary(signal, object, { row, selector }) {
   const events = { kinds: "Event", namespace: namespace || "default", about: `${shortKind(kind)}/${name}`, sort: "age" };
   return [
     explanation,
+    tables,
     kind === "Node" && [plots(signal, "the node", { nodes: true, name }), pods({ node: name })],
     kind === "Pod" && plots(signal, "the pod", { namespace, name }),
     selector && [plots(signal, "its pods", { namespace, labels: selector }), pods({ labels: selector })],
@@ -57,6 +70,7 @@ export function object(view) {
   const tab = Object.hasOwn(tabs, parameters.get("tab")) ? parameters.get("tab") : "summary";
   const reveal = parameters.has("reveal") && session.showsSecrets;
   const [head, body, yaml] = [el("div"), el("div"), el("pre", { tabindex: 0 })];
+  const tables = el("div");
   /** @type {Details} */
   let details;
 
@@ -64,7 +78,7 @@ export function object(view) {
     ? el("a", { href: address(id, reveal ? { tab } : { tab, reveal: "" }) }, reveal ? "Hide the values" : "Show the values")
     : "The values are hidden. To see them, start rudder console with --show-secrets.");
   const contents = {
-    summary: () => summary(signal, id, details),
+    summary: () => summary(signal, id, details, tables),
     logs: () => logs(signal, id, details.containers),
     yaml: () => [secrecy(), el("section", { class: "card" }, yaml)],
     history: () => [secrecy(), versions(view, { ...id, reveal })],
@@ -72,6 +86,7 @@ export function object(view) {
   poll(signal, head, 2000, async () => {
     details = await get("object", { ...id, reveal }, signal);
     update(head, heading(details));
+    update(tables, podTables(details));
     update(yaml, new Text(visible(details.yaml)));
     if (body.hasChildNodes()) return;
     const links = Object.entries(tabs).map(([other, text]) => el("a", { href: address(id, { tab: other }), "aria-current": other === tab && "page" }, text));

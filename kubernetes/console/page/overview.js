@@ -11,7 +11,7 @@ import { plots } from "./usage.js";
  * @typedef {import("./api.js").Reference} Reference
  * @typedef {Reference & {reason: string, cause: string, details: string[], nextStep: string, origin: ?Reference,
  *   affected: Reference[], affectedTotal: number}} Problem
- * @typedef {{time: number, healthy: boolean, total: number, checked: string[], notChecked: string[]}} Survey
+ * @typedef {{time: number, healthy: boolean, total: number, warnings: number, checked: string[], notChecked: string[]}} Survey
  * @typedef {{failedChecks: string[], counts: Record<string, {total: number, unhealthy: number}>, problems: Problem[],
  *   survey: ?Survey, namespaces: string[], errors: string[]}} Overview
  */
@@ -35,6 +35,7 @@ export function summary(overview) {
   // The counts are newer than the survey.
   const unhealthy = Object.values(counts).reduce((sum, group) => sum + group.unhealthy, 0);
   if (unhealthy > 0) return { health: "warn", status: `${count(unhealthy)} unhealthy` };
+  if (survey.warnings > 0) return { health: "plain", status: many(survey.warnings, "warning") };
   return survey.healthy ? { health: "good", status: "No findings" } : { health: "plain", status: "Partly checked" };
 }
 
@@ -74,7 +75,8 @@ function coverage({ problems, survey, errors }) {
   const note = (text) => el("p", { class: "empty" }, prose(text));
   if (!survey) return [note(errors.length > 0 ? "Not checked." : "Checking…")];
   return [
-    survey.total === 0 && note("None found."),
+    survey.total + survey.warnings === 0 && note("None found."),
+    survey.warnings > 0 && el("p", { class: "empty" }, el("a", { href: "#/events?unhealthy=true" }, many(survey.warnings, "current warning"))),
     survey.total > problems.length && note(`These are the first ${problems.length} of ${count(survey.total)}. Select a namespace, or run \`rudder why\`.`),
     note(`Checked at ${new Date(survey.time * 1000).toLocaleTimeString()}: ${survey.checked.join(", ") || "nothing"}.`),
     ...survey.notChecked.map((what) => note(`Not checked: ${what}`)),

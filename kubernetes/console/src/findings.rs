@@ -36,17 +36,22 @@ pub struct Findings {
     pub problems: Vec<Value>,
     /// The number of all, and what was checked.
     pub survey: Value,
-    /// The reason of each object that a cause names, by kind, and then by namespace and name.
-    reasons: HashMap<String, HashMap<(String, String), &'static str>>,
+    reasons: Reasons,
 }
+
+/// The reason and the cause for each object that a cause names, by kind, and then by namespace and name.
+type Reasons = HashMap<String, HashMap<(String, String), (&'static str, Arc<str>)>>;
 
 impl Findings {
     fn new(survey: &Survey) -> Self {
-        let mut reasons: HashMap<String, HashMap<(String, String), &'static str>> = HashMap::new();
+        let mut reasons = Reasons::new();
         for cause in &survey.causes {
+            let text: Arc<str> = cause.cause.as_str().into();
             for object in iter::once(&cause.object).chain(&cause.affected) {
                 let of_kind = reasons.entry(object.kind.clone()).or_default();
-                of_kind.entry((object.namespace.clone(), object.name.clone())).or_insert(cause.reason);
+                of_kind
+                    .entry((object.namespace.clone(), object.name.clone()))
+                    .or_insert_with(|| (cause.reason, text.clone()));
             }
         }
         Self {
@@ -55,6 +60,7 @@ impl Findings {
                 "time": schema::time::now().unix_timestamp(),
                 "healthy": survey.healthy,
                 "total": survey.causes.len(),
+                "warnings": survey.hints.iter().filter(|hint| hint.reason == "Warning").count(),
                 "checked": survey.checked,
                 "notChecked": survey.not_checked,
             }),
@@ -63,11 +69,13 @@ impl Findings {
     }
 
     /// Marks the rows that a cause names although their own status is fine, such as a Service without endpoints.
+    /// They get the cause too: the object's own explanation may lack it, as when an Ingress names a wrong port.
     pub fn mark(&self, kind: &str, rows: &mut [Arc<Row>]) {
         let Some(reasons) = self.reasons.get(kind) else { return };
         for row in rows.iter_mut().filter(|row| !row.health.is_unhealthy()) {
-            if let Some(&reason) = reasons.get(&(row.id.namespace.clone(), row.id.name.clone())) {
-                *row = Arc::new(Row { health: Health::Warn, status: reason.to_owned(), ..Row::clone(row) });
+            if let Some((reason, cause)) = reasons.get(&(row.id.namespace.clone(), row.id.name.clone())) {
+                let cause = Some(cause.to_string());
+                *row = Arc::new(Row { health: Health::Warn, status: (*reason).to_owned(), cause, ..Row::clone(row) });
             }
         }
     }

@@ -16,6 +16,7 @@
 //! | [`findings`] | the survey of `rudder why`, repeated in the background |
 //! | [`usage`] | five minutes of CPU and memory, sampled from `metrics.k8s.io` |
 //! | [`feeds`] | background tasks that run while the page asks for their data |
+//! | [`pod`] | a pod's containers and volumes, as tables |
 //! | [`changes`] | an object as YAML, and what a version changed |
 
 mod access;
@@ -33,6 +34,7 @@ mod object;
 mod overview;
 mod page;
 mod plot;
+mod pod;
 mod reservation;
 mod response;
 mod row;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::{
     changes,
     error::Error,
-    kinds,
+    kinds, pod,
     row::{Reference, Row},
     state::Console,
 };
@@ -63,6 +63,7 @@ pub async fn object(console: &Console, query: &Query) -> Result<Value, Error> {
         "selector": row.selector.as_ref().map(ToString::to_string),
         "owners": owners.map(|owner| Reference::parse(owner, object.namespace())).collect::<Vec<_>>(),
         "containers": containers.map(|container| container.text("/name")).collect::<Value>(),
+        "pod": (resource == PODS).then(|| pod::summary(&object)),
         "yaml": changes::yaml(&object, None, query.reveal),
     }))
 }

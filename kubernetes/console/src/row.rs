@@ -46,6 +46,8 @@ pub struct Row {
     pub time: i64,
     pub health: Health,
     pub status: String,
+    /// The cause behind `status`, if that is the reason of a survey's finding.
+    pub cause: Option<String>,
     /// The other columns of `kubectl get`, by heading.
     pub cells: Vec<(&'static str, String)>,
     /// The object of an event.
@@ -82,6 +84,7 @@ impl Row {
             time: time.map_or(0, |time| time.unix_timestamp()),
             health,
             status,
+            cause: None,
             cells,
             about: about.map(|about| Reference::parse(about, about.text("/namespace"))),
             allocatable: allocatable.map(Usage::of),
@@ -98,6 +101,7 @@ impl Row {
             time: 0,
             health: Health::Plain,
             status: String::new(),
+            cause: None,
             cells: Vec::new(),
             about: None,
             allocatable: None,

@@ -127,6 +127,10 @@ async fn problems_are_explained(page: &mut Page, console: &Console, client: &Cli
     assert_eq!(page.evaluate("document.querySelectorAll('main img').length").await, 0, "the log stays text");
     let marked = console.json("list?kinds=Ingress&namespace=shop&unhealthy=true").await;
     assert_eq!(marked["rows"][0]["name"], "front", "a finding marks its row");
+    assert!(marked.text("/rows/0/cause").contains("gone"), "{marked}");
+    visit(page, &format!("object?kind=Pod&namespace=shop&name={}", pod.name())).await;
+    page.wait_for_text(pod.text("/spec/containers/0/image")).await;
+    visit(page, "cluster").await;
     click(page, "Deployment/reports").await;
     page.wait_for("/memory/.test(document.querySelector('.finding')?.innerText)").await;
     page.wait_for_text("ScalingReplicaSet").await;
