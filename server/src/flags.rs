@@ -208,7 +208,7 @@ flags! {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FlagError {
-    #[error("--{name} is not a flag of pintle; the nearest is --{nearest} (pintle --help lists them)")]
+    #[error("--{name} is not a flag of pintle{} (pintle --help lists them)", proposal(.name, .nearest))]
     Unknown { name: String, nearest: &'static str },
     #[error("--{name} needs a value")]
     NoValue { name: &'static str },
@@ -390,6 +390,12 @@ fn nearest(name: &str) -> &'static str {
     nearest.expect("there are flags").name
 }
 
+/// Proposes the nearest flag only if the name is a misspelling of it: one edit away, or two from eight letters on.
+fn proposal(name: &str, nearest: &str) -> String {
+    let is_close = distance(&name.replace('_', "-"), nearest) <= (name.len() / 4).clamp(1, 2);
+    if is_close { format!("; the nearest is --{nearest}") } else { String::new() }
+}
+
 /// Edits that make one word the other.
 fn distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
@@ -452,6 +458,8 @@ mod tests {
     fn an_unknown_flag_is_refused_with_the_nearest() {
         let unknown = FlagError::Unknown { name: "hartbeat-intervall".into(), nearest: "heartbeat-interval" };
         assert_eq!(read(&["--hartbeat-intervall=1"]).unwrap_err(), unknown);
+        assert!(unknown.to_string().contains("the nearest is --heartbeat-interval"));
+        assert!(!read(&["--cluster-init=1"]).unwrap_err().to_string().contains("nearest"));
         assert_eq!(read(&["--name"]).unwrap_err(), FlagError::NoValue { name: "name" });
     }
 
