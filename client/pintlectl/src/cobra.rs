@@ -145,14 +145,23 @@ pub fn complaint(error: &clap::Error, program: &str) -> Option<Failure> {
             complaint.trim_start_matches("error: ").to_string()
         }
     };
-    let similar = [ContextKind::SuggestedArg, ContextKind::SuggestedSubcommand]
-        .into_iter()
-        .find_map(|kind| context(error, kind))
-        .map_or_else(String::new, |similar| format!("did you mean {similar}? "));
+    let similar = close_spelling(error).map_or_else(String::new, |similar| format!("did you mean {similar}? "));
     Some(
         Failure::new(crate::failure::ERROR, text)
             .hint(format!("{similar}`--help` after a command tells what it takes")),
     )
+}
+
+/// The closest of clap's suggestions, if the typed word is its beginning or at most two edits away, as cobra requires.
+fn close_spelling(error: &clap::Error) -> Option<&String> {
+    let typed = context(error, ContextKind::InvalidSubcommand).or(context(error, ContextKind::InvalidArg))?;
+    let suggested = match error.get(ContextKind::SuggestedArg).or(error.get(ContextKind::SuggestedSubcommand))? {
+        ContextValue::String(one) => std::slice::from_ref(one),
+        ContextValue::Strings(several) => several,
+        _ => return None,
+    };
+    let edits = |name: &&String| strsim::levenshtein(&typed, name);
+    suggested.iter().filter(|name| edits(name) <= 2 || name.starts_with(&typed)).min_by_key(edits)
 }
 
 /// `--limit <LIMIT>` and `--write-out[=<FORMAT>]` without what stands behind the name.
@@ -176,6 +185,22 @@ fn unknown_flag(argument: &str) -> String {
         None => {
             let letter = argument.trim_start_matches('-').chars().next().unwrap_or('-');
             format!("unknown shorthand flag: '{letter}' in {argument}")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Command;
+
+    use super::*;
+
+    #[test]
+    fn only_a_close_spelling_is_proposed() {
+        let program = Command::new("pintlectl").subcommands(["compaction", "member", "snapshot"].map(Command::new));
+        for (typed, expected) in [("membr", Some("member")), ("compact", Some("compaction")), ("snapper", None)] {
+            let error = program.clone().try_get_matches_from(["pintlectl", typed]).unwrap_err();
+            assert_eq!(close_spelling(&error).map(String::as_str), expected, "{typed}");
         }
     }
 }
