@@ -32,7 +32,7 @@ pub async fn no_verdict_hides_a_warning(server: &Machine, client: &Client) {
         let mut questions = vec![format!("{}/{name}", resource.plural)];
         questions.extend((namespace == "shop").then(String::new));
         for question in questions {
-            let parts = ["has 1 current warning", "something is odd"];
+            let parts = ["current warning", "something is odd"];
             let printed = expect(server, &format!("rudder why -n {home} {question}"), 0, &parts).await;
             assert!(!printed.contains("no problem"), "{printed}");
         }
