@@ -5,7 +5,7 @@
 //! | `node` | [`run_node_network`] | a CNI provider such as flannel | Nodes, Services, this node's pods |
 //! | [`mod@services`] | [`services::run`] | kube-proxy | Services, EndpointSlices, this Node |
 //! | [`mod@dns`] | [`dns::run`] | CoreDNS | Services, EndpointSlices, Namespaces |
-//! | [`mod@policies`] | [`policies::run`] | a network policy agent | NetworkPolicies, pods, Namespaces |
+//! | [`mod@policies`] | [`policies::run`] | a network policy agent | NetworkPolicies, pods, Namespaces, Nodes |
 //! | [`balancer`] | [`balancer::run_with_pool`], [`balancer::announce`] | the cloud provider's service controller, or MetalLB | Services, EndpointSlices, Nodes |
 //!
 //! `node` drives `pod_network` (the CNI configuration and masquerading; alone: [`pods`]), `routes` (to other nodes:

@@ -5,10 +5,10 @@ use std::net::IpAddr;
 
 use api_types::{
     ApiObject, Json as _,
-    core::{ConfigMap, Node, Pod, Protocol, Secret, Service, ServicePort},
+    core::{ConfigMap, Node, Pod, PodIP, Protocol, Secret, Service, ServicePort},
     networking::{Ingress, IngressClass, IngressServiceBackend, IngressTLS, NetworkPolicy, PathType},
 };
-use network::policies::Direction;
+use network::policies::{Direction, ingress_proxy_addresses, ingress_proxy_pod};
 use serde_json::json;
 
 use super::{
@@ -183,9 +183,9 @@ async fn backend_findings(reader: &mut Reader<'_>, ingress: &Ingress, backend: &
                 "Create the Service in the Ingress's namespace, or correct the name.",
             )];
         }
-        Lookup::Found(_) => {
+        Lookup::Found(alias) => {
             reader.not_tried("a connection to the name that an ExternalName Service stands for");
-            return Vec::new();
+            return Vec::from_iter(denied_behind(reader, ingress, backend, &alias).await);
         }
         Lookup::Unknown => return Vec::new(),
     };
@@ -204,7 +204,21 @@ async fn backend_findings(reader: &mut Reader<'_>, ingress: &Ingress, backend: &
     findings
 }
 
-/// Finds a NetworkPolicy that keeps the built-in proxy, whose connections come from the nodes, from an endpoint.
+/// Like [`denied`], for the Service that an ExternalName Service names.
+async fn denied_behind(
+    reader: &mut Reader<'_>,
+    ingress: &Ingress,
+    backend: &IngressServiceBackend,
+    alias: &Service,
+) -> Option<Finding> {
+    let [name, namespace, "svc", ..] = alias.spec.external_name.split('.').collect::<Vec<_>>()[..] else { return None };
+    let Lookup::Found(service) = reader.get::<Service>(namespace, name).await else { return None };
+    let number = ::ingress::backend_port(ingress, &backend.port, alias).map_or(backend.port.number, |it| it.port);
+    let port = service.spec.ports.iter().find(|it| it.port == number)?;
+    denied(reader, ingress, &service, Some(port)).await
+}
+
+/// Finds a NetworkPolicy that keeps the built-in proxy from an endpoint.
 async fn denied(
     reader: &mut Reader<'_>,
     ingress: &Ingress,
@@ -232,7 +246,9 @@ async fn denied(
         let address = endpoint.address;
         let protocol = Protocol::TCP;
         let to = Destination { address, protocol, port: endpoint.port, pod, is_built_in_dns: false };
-        for node in &proxies {
+        // A proxy always reaches its own node's pods for the Ingresses of their namespace.
+        let exempt = to.pod.as_ref().filter(|pod| pod.namespace() == ingress.namespace());
+        for node in proxies.iter().filter(|node| exempt.is_none_or(|pod| pod.spec.node_name != node.name())) {
             // Which address the node uses depends on its route, so only a policy that allows none is a finding.
             let mut outcomes = Vec::new();
             for source in sources(node, address) {
@@ -242,24 +258,25 @@ async fn denied(
                 && let Some(Outcome::Dropped(finding)) = outcomes.into_iter().next()
             {
                 let name = node.name();
-                return Some(
-                    finding.with([format!("The proxy connects from the node {name}, which needs an ipBlock.")]),
-                );
+                return Some(finding.with([format!("The proxy on the node {name} counts as such a pod.")]));
             }
         }
     }
     None
 }
 
-/// The node as a source of packets to `to`: with its own addresses, and with that of its tunnel.
+/// The node's proxy as a source of packets to `to`: with its own addresses, and with that of its tunnel.
 fn sources(node: &Node, to: IpAddr) -> Vec<Pod> {
-    let own = node.status.addresses.iter().filter_map(|it| it.address.parse::<IpAddr>().ok());
-    let tunnel = node.spec.pod_cidrs.iter().filter_map(|range| Some(range.net()?.network()));
     let source = |address: IpAddr| {
-        let spec = json!({"hostNetwork": true, "nodeName": node.name()});
-        Pod::from_json(&json!({"spec": spec, "status": {"podIPs": [{"ip": address.to_string()}]}})).ok()
+        let mut pod = ingress_proxy_pod();
+        pod.status.pod_ips.push(PodIP::from_json(&json!({"ip": address.to_string()})).ok()?);
+        Some(pod)
     };
-    own.chain(tunnel).filter(|address| address.is_ipv4() == to.is_ipv4()).filter_map(source).collect()
+    ingress_proxy_addresses(node)
+        .into_iter()
+        .filter(|address| address.is_ipv4() == to.is_ipv4())
+        .filter_map(source)
+        .collect()
 }
 
 async fn not_served(reader: &mut Reader<'_>, ingress: &Ingress) -> Finding {

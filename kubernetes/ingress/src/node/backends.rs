@@ -1,7 +1,7 @@
 //! The endpoints of a plan's backends. A change of a Service or its EndpointSlices costs only that Service's backends.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -9,6 +9,7 @@ use api_client::Key;
 use api_types::{core::Service, discovery::EndpointSlice};
 use tracing::warn;
 
+use super::policies::LocalPolicies;
 use crate::{
     config::{Backend, Changes},
     plan::backends::Wanted,
@@ -18,12 +19,20 @@ use crate::{
 /// slices again.
 const MAX_ENTRIES: usize = 500_000;
 
-/// Returns a Service and its EndpointSlices.
-pub type Read<'a> = &'a dyn Fn(&Key) -> (Option<Arc<Service>>, Vec<Arc<EndpointSlice>>);
+#[derive(Clone, Copy)]
+pub struct Read<'a> {
+    pub service: &'a dyn Fn(&Key) -> ServiceAndSlices,
+    /// It returns `None` while this node is not known.
+    pub policies: &'a dyn Fn() -> Option<LocalPolicies>,
+}
+
+type ServiceAndSlices = (Option<Arc<Service>>, Vec<Arc<EndpointSlice>>);
 
 #[derive(Default)]
 pub struct Backends {
     pub resolved: BTreeMap<String, Backend>,
+    /// The Services whose backends also depend on [`LocalPolicies`].
+    pub aliased: BTreeSet<Key>,
     /// By Service. Those without one are under the empty key.
     wanted: BTreeMap<Key, Vec<(String, Wanted)>>,
     /// The entries that count for each Service, and for each namespace.
@@ -43,6 +52,7 @@ impl Backends {
         let gone = self.resolved.extract_if(.., |name, _| !backends.contains_key(name));
         let mut changes: Changes<_, _> = gone.map(|(name, _)| (name, None)).collect();
         let earlier = std::mem::take(&mut self.wanted);
+        self.aliased = backends.values().filter(|it| it.is_aliased).filter_map(Wanted::service_key).cloned().collect();
         for (name, wanted) in backends {
             self.wanted.entry(wanted.service_key().cloned().unwrap_or_default()).or_default().push((name, wanted));
         }
@@ -69,7 +79,7 @@ impl Backends {
     /// Returns whether the Service costs less than before.
     fn resolve(&mut self, key: &Key, read: Read<'_>, changes: &mut Changes<String, Backend>) -> bool {
         let wanted = self.wanted.get(key).map_or(&[][..], Vec::as_slice);
-        let (service, slices) = read(key);
+        let (service, slices) = (read.service)(key);
         let cost = wanted.len() * slices.iter().map(|it| 1 + it.endpoints.len() + it.ports.len()).sum::<usize>();
         let before = self.costs.remove(key).unwrap_or(0);
         let others = self.totals.remove(&key.namespace).unwrap_or(0) - before;
@@ -83,8 +93,19 @@ impl Backends {
         self.costs.extend((cost > 0).then(|| (key.clone(), cost)));
         self.totals.extend((others + cost > 0).then(|| (key.namespace.clone(), others + cost)));
         for (name, wanted) in wanted {
-            let backend = fits.then(|| wanted.resolve(service.as_deref(), &slices).ok()).flatten();
+            let mut backend = fits.then(|| wanted.resolve(service.as_deref(), &slices).ok()).flatten();
+            let mut closed = HashSet::new();
+            if let Some(Backend { endpoints, .. }) = backend.as_mut().filter(|_| wanted.is_aliased) {
+                closed = match (read.policies)() {
+                    Some(policies) => policies.closed(&slices, endpoints),
+                    None => endpoints.iter().copied().collect(),
+                };
+                endpoints.retain(|endpoint| !closed.contains(endpoint));
+            }
             if self.resolved.get(name) != backend.as_ref() {
+                if !closed.is_empty() {
+                    warn!(service = %key, ?closed, "an ExternalName skips pods whose policies do not admit the proxy");
+                }
                 self.resolved.remove(name);
                 self.resolved.extend(backend.clone().map(|backend| (name.clone(), backend)));
                 changes.push((name.clone(), backend));
@@ -128,23 +149,49 @@ mod tests {
             let slice = json!({"endpoints": [{"addresses": [address.get()]}], "ports": [{"name": "", "port": 8080}]});
             (service(), vec![decode(&slice)])
         };
+        let read = Read { service: &read, policies: &|| None };
         let mut backends = Backends::default();
-        assert_eq!(names(backends.replace(wanted(&[("n", "a"), ("n", "b")]), &read)), ["+n/a:80", "+n/b:80"]);
-        assert_eq!(names(backends.refresh([Key::new("n", "a")].into(), &read)), [""; 0]);
+        assert_eq!(names(backends.replace(wanted(&[("n", "a"), ("n", "b")]), read)), ["+n/a:80", "+n/b:80"]);
+        assert_eq!(names(backends.refresh([Key::new("n", "a")].into(), read)), [""; 0]);
         address.set("10.0.0.2");
         reads.take();
-        assert_eq!(names(backends.refresh([Key::new("n", "b")].into(), &read)), ["+n/b:80"]);
-        assert_eq!(names(backends.replace(wanted(&[("n", "b"), ("n", "c")]), &read)), ["-n/a:80", "+n/c:80"]);
+        assert_eq!(names(backends.refresh([Key::new("n", "b")].into(), read)), ["+n/b:80"]);
+        assert_eq!(names(backends.replace(wanted(&[("n", "b"), ("n", "c")]), read)), ["-n/a:80", "+n/c:80"]);
         assert_eq!(reads.take(), ["b", "a", "c"]);
+    }
+
+    #[test]
+    fn only_an_alias_loses_the_pods_that_a_policy_closes() {
+        let slice = json!({"endpoints": [{"addresses": ["10.0.0.1"]}], "ports": [{"name": "", "port": 8080}]});
+        let pod = json!({"metadata": {"namespace": "n"}, "status": {"podIPs": [{"ip": "10.0.0.1"}]}});
+        let policies = RefCell::new(vec![decode(&json!({"metadata": {"namespace": "n"}}))]);
+        let local = || {
+            let node = decode(&json!({"spec": {"podCIDRs": ["10.0.0.0/24"]}}));
+            let policies = policies.borrow().clone();
+            Some(LocalPolicies { node, pods: vec![decode(&pod)], policies, proxy_namespace: None })
+        };
+        let read = Read { service: &|_| (service(), vec![decode(&slice)]), policies: &local };
+        let mut plan = Plan::default();
+        let names = [false, true].map(|is_aliased| {
+            plan.backend(Wanted { is_aliased, ..Wanted::service(Key::new("n", "a"), Port::Number(80)) })
+        });
+        let counts = |backends: &Backends| names.each_ref().map(|name| backends.resolved[name].endpoints.len());
+        let mut backends = Backends::default();
+        backends.replace(plan.backends, read);
+        assert_eq!(counts(&backends), [1, 0]);
+        policies.take();
+        backends.refresh(backends.aliased.clone(), read);
+        assert_eq!(counts(&backends), [1, 1]);
     }
 
     #[test]
     fn long_endpoint_lists_cost_only_their_namespace_and_only_while_they_are_used() {
         let slice: Arc<EndpointSlice> = decode(&json!({"endpoints": vec![json!({}); 1000]}));
         let read = |_: &Key| (service(), vec![slice.clone(); 250]);
+        let read = Read { service: &read, policies: &|| None };
         let mut backends = Backends::default();
         let all = [("big", "b"), ("big", "c"), ("small", "a")];
-        assert_eq!(names(backends.replace(wanted(&all), &read)), ["+big/b:80", "+small/a:80"]);
-        assert_eq!(names(backends.replace(wanted(&all[1..]), &read)), ["-big/b:80", "+big/c:80"]);
+        assert_eq!(names(backends.replace(wanted(&all), read)), ["+big/b:80", "+small/a:80"]);
+        assert_eq!(names(backends.replace(wanted(&all[1..]), read)), ["-big/b:80", "+big/c:80"]);
     }
 }

@@ -4,6 +4,7 @@
 mod backends;
 pub(crate) mod claims;
 mod link;
+mod policies;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,8 +21,9 @@ use api_client::{
 };
 use api_types::{
     ApiObject as _, Str,
-    core::{Node, Pod, Service},
+    core::{Namespace, Node, Pod, Service},
     discovery::EndpointSlice,
+    networking::NetworkPolicy,
 };
 use futures::future::BoxFuture;
 use ipnet::IpNet;
@@ -33,8 +35,9 @@ use tokio::{
 use tracing::{info, warn};
 
 use self::{
-    backends::Backends,
+    backends::{Backends, Read},
     link::{Link, State},
+    policies::LocalPolicies,
 };
 use crate::{
     config::Update,
@@ -42,6 +45,7 @@ use crate::{
         NODE_PORTS, NODE_STATE, NODE_VIRTUAL_IP, NODE_YIELDS_TO, Objects, SERVING, Sources, Watched, is_chosen,
         node_port_addresses,
     },
+    plan::settings::NAMESPACE,
     process,
 };
 
@@ -209,15 +213,17 @@ async fn serve_when_needed(own: &mut OwnNode, reader: Option<&Client>, extras: &
 
 /// Returns when no Ingress and no Gateway is left.
 async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, extras: &Extras) {
-    let (mut services, mut slices, mut nodes, mut pods) = tokio::join!(
+    let (mut services, mut slices, mut nodes, mut pods, mut policies, mut namespace) = tokio::join!(
         Watched::<Service>::new(own.client.informer()),
         Watched::<EndpointSlice>::new(own.client.informer()),
         Watched::<Node>::new(own.client.informer()),
         Watched::<Pod>::selected(&own.client, Selection::all().fields(format!("spec.nodeName={}", own.name))),
+        Watched::<NetworkPolicy>::new(own.client.informer()),
+        Watched::<Namespace>::selected(&own.client, Selection::all().fields(format!("metadata.name={NAMESPACE}"))),
     );
     let service_cache = services.cache.clone();
     let slice_cache = slices.cache.clone();
-    let read = |key: &Key| (service_cache.by_key(key), slice_cache.by_index(by_service, &key.to_string()));
+    let read_service = |key: &Key| (service_cache.by_key(key), slice_cache.by_index(by_service, &key.to_string()));
     let (_page, mut scrapes) = register(&extras.pages);
     let mut link = Link::new(own.get().as_ref().and_then(|node| node.annotation(NODE_STATE)));
     let mut backends = Backends::default();
@@ -225,6 +231,15 @@ async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, e
     let mut has_plan = false;
     let mut changed = BTreeSet::new();
     loop {
+        let read_policies = || {
+            Some(LocalPolicies {
+                node: own.get()?,
+                pods: pods.cache.list(""),
+                policies: policies.cache.list(""),
+                proxy_namespace: namespace.cache.get("", NAMESPACE),
+            })
+        };
+        let read = || Read { service: &read_service, policies: &read_policies };
         let mut update = Update::default();
         if std::mem::take(&mut needs_plan) {
             if !objects.is_used() {
@@ -237,11 +252,11 @@ async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, e
                 let node = nodes.cache.get("", &own.name);
                 plan.config.settings.node_port_addresses = node.iter().flat_map(|it| node_port_addresses(it)).collect();
                 update = link.replace(plan.config);
-                update.backends = backends.replace(plan.backends, &read);
+                update.backends = backends.replace(plan.backends, read());
                 has_plan = true;
             }
         }
-        update.backends.extend(backends.refresh(std::mem::take(&mut changed), &read));
+        update.backends.extend(backends.refresh(std::mem::take(&mut changed), read()));
         let mut needs_retry = false;
         if has_plan {
             let claim = own.get().and_then(|node| claims::first(&node, &pods.cache, &service_cache));
@@ -258,14 +273,19 @@ async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, e
                 }
             }
         };
+        let has_aliases = !backends.aliased.is_empty();
         tokio::select! {
             () = objects.changed(false) => needs_plan = true,
             () = sources.changed() => needs_plan = true,
             used = used_slices => changed.extend(used),
             deltas = services.changes() => changed.extend(deltas.iter().map(Delta::key).filter(|key| backends.uses(key))),
-            () = pods.changed_where(|pod| claims::by_pod(pod).is_some()) => {}
+            () = pods.changed_where(|pod| claims::by_pod(pod).is_some() || has_aliases) => {
+                changed.extend(backends.aliased.clone());
+            }
+            () = policies.changed_where(|_| has_aliases) => changed.extend(backends.aliased.clone()),
+            () = namespace.changed() => changed.extend(backends.aliased.clone()),
             () = nodes.changed_unless(|a, b| a.status.addresses == b.status.addresses) => needs_plan = true,
-            () = own.node.changed() => {}
+            () = own.node.changed() => changed.extend(backends.aliased.clone()),
             () = link.ended() => {}
             Some(scrape) = scrapes.recv() => drop(scrape.send(link.metrics().await)),
             // No event says that a port has become free, or that the API server is back.

@@ -29,6 +29,8 @@ pub struct Wanted {
     pub is_opaque: bool,
     /// Whether an ExternalName Service is reached at its `targetPort`, as in ingress-nginx.
     pub uses_target_port: bool,
+    /// Whether another namespace's ExternalName leads here. Only the pods whose policies admit the proxy are used then.
+    pub is_aliased: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -77,6 +79,7 @@ impl Wanted {
             is_http2: None,
             tls: None,
             is_opaque: false,
+            is_aliased: false,
             uses_target_port: false,
         }
     }
@@ -87,6 +90,7 @@ impl Wanted {
             is_http2: None,
             tls: None,
             is_opaque: false,
+            is_aliased: false,
             uses_target_port: false,
         }
     }
@@ -107,6 +111,7 @@ impl Wanted {
         name.push_str(self.is_http2.map_or("", |is_http2| if is_http2 { "+h2" } else { "+h1" }));
         name.push_str(if self.is_opaque { "+opaque" } else { "" });
         name.push_str(if self.uses_target_port { "+target" } else { "" });
+        name.push_str(if self.is_aliased { "+aliased" } else { "" });
         if let Some(tls) = &self.tls {
             let digest = ring::digest::digest(&ring::digest::SHA256, format!("{tls:?}").as_bytes());
             name.push_str("+tls-");
@@ -155,7 +160,7 @@ fn of_service(
     };
     if service.spec.type_ == ServiceType::ExternalName {
         let host = service.spec.external_name.trim_end_matches('.');
-        // The proxy's connections come from the node, so an alias would pass another namespace's NetworkPolicies.
+        // Reached by its name, a Service's pods on this node would not be checked against their NetworkPolicies.
         if host.split('.').skip(2).any(|label| label == "svc") {
             let unless = "unless it is an Ingress's, that Service and port exist, and isolate-namespaces is off";
             return Err(format!("is an alias of {host}, but an ExternalName must be outside the cluster {unless}"));

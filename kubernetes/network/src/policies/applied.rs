@@ -9,6 +9,7 @@ use super::{
     Options, TABLE,
     cluster::Cluster,
     plan::{LOCAL_PODS, Planner, UNKNOWN_DESTINATION},
+    proxy::PROXIES,
     rules::Direction,
 };
 use crate::{
@@ -118,8 +119,8 @@ fn empty_table(family: Family) -> String {
     let address = family.address_type();
     let map =
         |direction: Direction| format!("add map {ip} {TABLE} {} {{ type {address} : verdict; }}\n", direction.name());
-    format!("add table {ip} {TABLE}\nadd set {ip} {TABLE} {LOCAL_PODS} {{ type {address}; }}\n")
-        + &Direction::ALL.map(map).concat()
+    let set = |name: &str| format!("add set {ip} {TABLE} {name} {{ type {address}; }}\n");
+    format!("add table {ip} {TABLE}\n") + &[LOCAL_PODS, PROXIES].map(set).concat() + &Direction::ALL.map(map).concat()
 }
 
 /// Both ends must allow a connection. Each direction has its own base chain, so that an `accept` ends only that

@@ -10,17 +10,17 @@ use std::{
 use api_client::{Delta, Key};
 use api_types::{
     ApiObject, Str,
-    core::{Namespace, Pod},
+    core::{Namespace, Node, Pod},
     networking::NetworkPolicy,
 };
 
 use super::{
-    rules,
+    proxy, rules,
     selector::{Namespaces, PodSelector, SelectorIndex},
 };
 use crate::{budget::Budget, kernel::Family, objects::pod_address};
 
-/// The namespace in which policies see the built-in DNS server.
+/// The namespace in which policies see the built-in DNS server and Ingress proxy.
 pub const DNS_NAMESPACE: &str = "kube-system";
 /// The most that the policies of one namespace may cost, as [`rules::cost`] counts.
 pub const NAMESPACE_LIMIT: usize = 100_000;
@@ -35,6 +35,8 @@ pub struct Cluster {
     /// Pods of this node with the address that the kubelet has just reported. They take precedence over `holders`.
     claims: BTreeMap<IpAddr, Arc<Pod>>,
     namespaces: HashMap<Str, Arc<Namespace>>,
+    /// The source addresses of the Ingress proxies, by node.
+    proxies: BTreeMap<Str, Vec<IpAddr>>,
     policies: BTreeMap<Key, (Arc<NetworkPolicy>, PodSelector)>,
     policy_index: SelectorIndex<Key>,
     pub budget: Budget<NAMESPACE_LIMIT>,
@@ -48,6 +50,8 @@ pub struct Changes {
     pub policies: BTreeSet<Key>,
     /// Whether the labels of [`DNS_NAMESPACE`] have changed.
     pub dns: bool,
+    /// Whether the addresses of the Ingress proxies have changed.
+    pub proxies: bool,
 }
 
 /// The pod that has an address.
@@ -100,6 +104,21 @@ impl Cluster {
             let pods = self.pods.get(&name).into_iter().flat_map(BTreeMap::values);
             self.changes.addresses.extend(pods.flat_map(|pod| addresses(pod)).chain(self.claims.keys().copied()));
         }
+    }
+
+    pub fn update_node(&mut self, delta: Delta<Node>) {
+        let name = delta.object().metadata.name.clone();
+        let new = delta.new.as_deref().filter(|node| proxy::may_run_on(node)).map(proxy::ingress_proxy_addresses);
+        self.changes.proxies |= self.proxies.remove(&name) != new;
+        self.proxies.extend(new.map(|addresses| (name, addresses)));
+    }
+
+    pub fn have_proxies_changed(&self) -> bool {
+        self.changes.proxies
+    }
+
+    pub fn proxy_addresses(&self, family: Family) -> impl Iterator<Item = IpAddr> {
+        self.proxies.values().flatten().copied().filter(move |address| Family::of(*address) == family)
     }
 
     pub fn update_policy(&mut self, delta: Delta<NetworkPolicy>) {

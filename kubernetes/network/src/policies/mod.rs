@@ -9,7 +9,7 @@
 //!
 //! `rules` translates one policy, `selector` finds the policies and sets that concern a pod, and `gate` makes the
 //! kubelet wait until a pod's rules are in the kernel. `verdict` says what the rules do with one packet, for
-//! `rudder why`.
+//! `rudder why`. `proxy` makes the built-in Ingress proxy count as a pod.
 
 mod applied;
 mod blocks;
@@ -17,6 +17,7 @@ mod cluster;
 mod gate;
 mod plan;
 mod ports;
+mod proxy;
 mod rules;
 mod selector;
 #[cfg(test)]
@@ -26,7 +27,11 @@ mod verdict;
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use api_client::{Caches, Client, Delta, EventRecorder, Kind, Subscription};
-use api_types::{ApiObject, core::Namespace, networking::NetworkPolicy};
+use api_types::{
+    ApiObject,
+    core::{Namespace, Node},
+    networking::NetworkPolicy,
+};
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
@@ -37,6 +42,7 @@ use self::{
 };
 pub use self::{
     gate::Gate,
+    proxy::{INGRESS_PROXY_TTL, ingress_proxy_addresses, ingress_proxy_pod},
     rules::{Direction, dns_server_pod},
     verdict::{Packet, Peer, Verdict},
 };
@@ -111,9 +117,10 @@ async fn enforce(client: &Client, options: &Options, gate: &Gate, pod_source: Po
     let informer = client.informer::<NetworkPolicy>();
     let mut policies = informer.subscribe();
     informer.synced().await;
-    // Most clusters have no policy, so pods and namespaces are watched only from the first one on.
+    // Most clusters have no policy, so pods, namespaces and nodes are watched only from the first one on.
     let mut pods = None;
     let mut namespaces = None;
+    let mut nodes = None;
     let mut cluster = Cluster::default();
     let mut applied = AppliedRules::new(options.clone());
     let events = EventRecorder::new(client.clone(), "network-policies", &options.node);
@@ -122,11 +129,13 @@ async fn enforce(client: &Client, options: &Options, gate: &Gate, pod_source: Po
     loop {
         if pods.is_none() && cluster.has_policies() {
             info!("enforcing network policies");
-            let informers = (pod_source.informer(client), client.informer::<Namespace>());
-            tokio::join!(informers.0.synced(), informers.1.synced());
+            let informers = (pod_source.informer(client), client.informer::<Namespace>(), client.informer::<Node>());
+            tokio::join!(informers.0.synced(), informers.1.synced(), informers.2.synced());
+            nodes = Some(informers.2.subscribe());
             (pods, namespaces) = (Some(informers.0.subscribe()), Some(informers.1.subscribe()));
         }
         drain(namespaces.as_mut(), |delta| cluster.update_namespace(delta)).await;
+        drain(nodes.as_mut(), |delta| cluster.update_node(delta)).await;
         drain(pods.as_mut(), |delta| cluster.update_pod(delta)).await;
         let claims = gate.claims(&cluster);
         cluster.set_claims(&claims.pods);
@@ -158,6 +167,12 @@ async fn enforce(client: &Client, options: &Options, gate: &Gate, pod_source: Po
                 () = gate.requested() => {}
                 delta = next(pods.as_mut()) => cluster.update_pod(delta),
                 delta = next(namespaces.as_mut()) => cluster.update_namespace(delta),
+                delta = next(nodes.as_mut()) => {
+                    cluster.update_node(delta);
+                    if !cluster.have_proxies_changed() {
+                        continue;
+                    }
+                }
                 delta = policies.recv() => {
                     cluster.update_policy(delta);
                     let _ = tokio::time::timeout(DEBOUNCE, gate.requested()).await;

@@ -18,6 +18,7 @@ use super::{
     Options, TABLE,
     cluster::{Changes, Cluster, DNS_NAMESPACE, Owner},
     ports,
+    proxy::PROXIES,
     rules::{Context, Direction, PodSet, PolicyRules, pod_chain},
     selector::{PodSelector, SelectorIndex},
 };
@@ -45,7 +46,7 @@ pub struct Planner {
     /// The policies that apply to them.
     policies: BTreeMap<Key, PolicyRules>,
     chains: Chains,
-    /// The elements of `pods`, `ingress` and `egress`.
+    /// The elements of `pods`, `proxies`, `ingress` and `egress`.
     local_elements: BTreeSet<Element>,
     sets: BTreeMap<Arc<str>, PodSet>,
     set_index: SelectorIndex<Arc<str>>,
@@ -61,7 +62,7 @@ struct LocalPod {
 }
 
 impl Planner {
-    /// The planner starts with a table that has only the empty sets `pods`, `ingress` and `egress`.
+    /// The planner starts with a table that has only the empty sets `pods`, `proxies`, `ingress` and `egress`.
     pub fn new(family: Family, options: Options) -> Self {
         Self {
             family,
@@ -103,10 +104,12 @@ impl Planner {
         let has_stale_rules = self.policies.len() < known || self.chains.is_empty();
         let mut removed = Vec::new();
         let mut added = Vec::new();
-        if self.update_local_pods(cluster, changes, &addresses) || has_stale_rules {
+        if self.update_local_pods(cluster, changes, &addresses) || has_stale_rules || changes.proxies {
             self.translate_policies(cluster);
             addresses.extend(self.update_sets(cluster, &mut transaction.commands));
-            let (chains, elements) = self.chains_and_local_elements();
+            let (chains, mut elements) = self.chains_and_local_elements();
+            let proxies = cluster.proxy_addresses(family).map(element::Key::Address);
+            elements.extend(proxies.map(|key| Element { set: PROXIES.into(), key, value: Value::None }));
             self.write_chains(chains, &mut transaction.commands);
             removed.extend(self.local_elements.difference(&elements).cloned());
             added.extend(elements.difference(&self.local_elements).cloned());

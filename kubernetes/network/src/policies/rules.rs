@@ -18,6 +18,7 @@ use super::{
     blocks::Blocks,
     cluster::DNS_NAMESPACE,
     ports::{self, NamedPorts},
+    proxy,
     selector::PodSelector,
 };
 use crate::kernel::Family;
@@ -148,7 +149,7 @@ impl PolicyRules {
                     // The rules above are all that a block allows at these addresses.
                     ranges.remove(context.dns_servers);
                 }
-                rules.extend(translated.translate(&rule, selectors, &ranges, direction, context.family));
+                rules.extend(translated.translate(&rule, selectors, &ranges, direction, context));
             }
             translated.chains.insert(direction, Chain { name: chain_name(policy, direction), rules: rules.into() });
         }
@@ -161,9 +162,9 @@ impl PolicyRules {
         mut selectors: Vec<PodSelector>,
         ranges: &Blocks,
         direction: Direction,
-        family: Family,
+        context: &Context<'_>,
     ) -> Vec<String> {
-        let ip = family.name();
+        let ip = context.family.name();
         let side = if direction == Direction::Ingress { "saddr" } else { "daddr" };
         let numbered = ports::numbered(rule.ports);
         let named = ports::named(rule.ports);
@@ -187,9 +188,13 @@ impl PolicyRules {
         if ports.is_empty() {
             selectors.clear();
         }
+        let proxy_pod = proxy::ingress_proxy_pod();
+        let admits_proxy = direction == Direction::Ingress
+            && selectors.iter().any(|selector| selector.matches(&proxy_pod, context.dns_namespace));
         let sets = selectors.into_iter().map(|selector| self.add_set(selector, false, NamedPorts::new()));
         let mut peers: Vec<String> = sets.map(|set| format!("{ip} {side} @{set} ")).collect();
         peers.extend((!ranges.is_empty()).then(|| format!("{ip} {side} {{ {ranges} }} ")));
+        peers.extend(admits_proxy.then(|| proxy::source(context.family)));
         peers.extend(rule.peers.is_empty().then(String::new));
         for peer in peers {
             rules.extend(ports.iter().map(|port| format!("{peer}{port}accept")));

@@ -11,7 +11,7 @@ use std::{
 use api_client::Delta;
 use api_types::{
     ApiObject, BuiltIn, IntOrString,
-    core::{Namespace, Pod},
+    core::{self, Namespace, Pod},
     meta::LabelSelector,
     networking::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort, PolicyType},
 };
@@ -33,6 +33,7 @@ thread_local! {
 }
 
 const NODE: &str = "here";
+const PROXY_LABEL: &str = "node-role.kubernetes.io/ingress";
 const NAMESPACES: [&str; 3] = ["a", "b", "kube-system"];
 
 /// The IPv4 table. It panics on what the kernel would refuse.
@@ -48,6 +49,8 @@ struct Packet {
     to: IpAddr,
     protocol: Protocol,
     port: u16,
+    /// As the forward hook sees it.
+    ttl: u8,
 }
 
 impl Kernel {
@@ -107,6 +110,7 @@ impl Kernel {
             ["ip", "daddr", ".", "meta", "l4proto", ".", "th", "dport", set, ..] => {
                 (has(set, Key::Port(packet.to, packet.protocol, packet.port)), 9)
             }
+            ["ip", "ttl", ttl, ..] => (ttl.parse() == Ok(packet.ttl), 3),
             ["ip", side, "{", ..] => {
                 let mut ranges = words[3..end].iter().map(|range| range.split_once('-').unwrap_or((range, range)));
                 let contains = |(first, last): (&str, &str)| {
@@ -135,9 +139,24 @@ struct Objects {
     claims: Vec<Arc<Pod>>,
     namespaces: BTreeMap<String, Arc<Namespace>>,
     policies: BTreeMap<String, Arc<NetworkPolicy>>,
+    nodes: BTreeMap<String, Arc<core::Node>>,
 }
 
 impl Objects {
+    /// The pod that the other end of a packet is, or counts as.
+    fn peer(&self, direction: Direction, packet: Packet) -> Option<Pod> {
+        if direction == Direction::Egress {
+            return self.owner(packet.to).map(|(pod, _)| pod.clone());
+        }
+        let is_source = |node: &Arc<core::Node>| {
+            let tunnel = node.spec.pod_cidrs[0].net().unwrap().network();
+            node.label(PROXY_LABEL) == Some("")
+                && [tunnel, node.status.addresses[0].address.parse().unwrap()].contains(&packet.from)
+        };
+        let is_proxy = packet.ttl == 254 && self.nodes.values().any(is_source);
+        self.owner(packet.from).map(|(pod, _)| pod.clone()).or_else(|| is_proxy.then(super::ingress_proxy_pod))
+    }
+
     /// The pod at an address, and whether it is on this node.
     fn owner(&self, address: IpAddr) -> Option<(&Pod, bool)> {
         let has_address = |pod: &&Arc<Pod>| pod_address(pod, Family::V4) == Some(address);
@@ -152,6 +171,7 @@ impl Objects {
         let is_ingress = direction == Direction::Ingress;
         let (own, other) = if is_ingress { (packet.to, packet.from) } else { (packet.from, packet.to) };
         let Some((pod, true)) = self.owner(own) else { return true };
+        let other_pod = self.peer(direction, packet);
         let kind = if is_ingress { PolicyType::Ingress } else { PolicyType::Egress };
         let applies = |policy: &&Arc<NetworkPolicy>| {
             policy.namespace() == pod.namespace()
@@ -165,7 +185,7 @@ impl Objects {
                     // An egress rule's named port resolves against the pods that its selectors select.
                     let has_peer = |with_blocks: bool| {
                         let mut usable = peers.iter().filter(|peer| with_blocks || peer.ip_block.is_none());
-                        peers.is_empty() || usable.any(|peer| self.is_peer(policy, peer, other))
+                        peers.is_empty() || usable.any(|peer| self.is_peer(policy, peer, other, other_pod.as_ref()))
                     };
                     let is_named = |port: &NetworkPolicyPort| matches!(port.port, Some(IntOrString::String(_)));
                     ports.is_empty() && has_peer(true)
@@ -183,24 +203,33 @@ impl Objects {
 
     /// What `rudder why` predicts. It judges the pods of all nodes, the kernel only those of its own.
     fn predicts(&self, direction: Direction, packet: Packet) -> bool {
-        let peer = |address: IpAddr| {
-            let pod = self.owner(address).map(|(pod, _)| pod);
+        let source = self.peer(Direction::Ingress, packet);
+        let peer = |address: IpAddr, is_source: bool| {
+            let pod = if is_source { source.as_ref() } else { self.owner(address).map(|(pod, _)| pod) };
             let namespace = pod.and_then(|pod| self.namespaces.get(&format!("/{}", pod.namespace())));
             super::Peer { address, pod, namespace: namespace.map(|it| &**it) }
         };
         let own = if direction == Direction::Ingress { packet.to } else { packet.from };
+        if self.owner(own).is_none() {
+            return true;
+        }
         let protocol = packet.protocol.name().to_uppercase().as_str().into();
-        let packet = super::Packet { from: peer(packet.from), to: peer(packet.to), protocol, port: packet.port.into() };
+        let packet = super::Packet {
+            from: peer(packet.from, true),
+            to: peer(packet.to, false),
+            protocol,
+            port: packet.port.into(),
+        };
         let verdict = packet.verdict(direction, self.policies.values().map(|it| &**it));
         !matches!((self.owner(own), verdict), (Some((_, true)), super::Verdict::Denied(_)))
     }
 
-    fn is_peer(&self, policy: &NetworkPolicy, peer: &NetworkPolicyPeer, address: IpAddr) -> bool {
+    fn is_peer(&self, policy: &NetworkPolicy, peer: &NetworkPolicyPeer, address: IpAddr, pod: Option<&Pod>) -> bool {
         if let Some(block) = &peer.ip_block {
             let is_excepted = block.except.iter().any(|range| range.net().unwrap().contains(&address));
             return block.cidr.net().unwrap().contains(&address) && !is_excepted;
         }
-        let Some((pod, _)) = self.owner(address) else { return false };
+        let Some(pod) = pod else { return false };
         let in_namespace = match &peer.namespace_selector {
             Some(selector) => {
                 self.namespaces.get(&format!("/{}", pod.namespace())).is_some_and(|it| selects(selector, &**it))
@@ -253,7 +282,7 @@ fn store<K: BuiltIn>(objects: &mut BTreeMap<String, Arc<K>>, object: Json, exist
 impl Node {
     fn new() -> Self {
         let options = Options { dns: vec!["10.96.0.10".parse().unwrap()], ..Options::new(NODE) };
-        let sets = ["pods", "ingress", "egress"].map(|name| (name.to_owned(), BTreeMap::new())).into();
+        let sets = ["pods", "proxies", "ingress", "egress"].map(|name| (name.to_owned(), BTreeMap::new())).into();
         let kernel = Kernel { chains: BTreeMap::new(), sets };
         Self {
             objects: Objects::default(),
@@ -294,6 +323,7 @@ impl Node {
             .namespaces
             .values()
             .for_each(|it| cluster.update_namespace(Delta { old: None, new: Some(it.clone()) }));
+        self.objects.nodes.values().for_each(|it| cluster.update_node(Delta { old: None, new: Some(it.clone()) }));
         cluster.set_claims(&self.objects.claims);
         planner.plan(cluster, &cluster.everything(), &mut transaction);
         kernel.apply(&transaction);
@@ -315,6 +345,24 @@ impl Random {
 
     fn address(&mut self) -> IpAddr {
         [10, 1, 0, self.0.random_range(0..8)].into()
+    }
+
+    /// The address of a pod, of a node or of a node's tunnel.
+    fn source(&mut self) -> IpAddr {
+        let number = self.0.random_range(1..3);
+        let pod = self.address();
+        self.of(&[pod, pod, pod, [192, 0, 2, number].into(), [10, 1, number, 0].into()])
+    }
+
+    fn node(&mut self) -> Json {
+        let labels =
+            self.of(&[json!({}), json!({PROXY_LABEL: ""}), json!({PROXY_LABEL: ""}), json!({PROXY_LABEL: "false"})]);
+        let address = format!("192.0.2.{}", self.of(&[1, 2]));
+        json!({
+            "metadata": {"name": self.of(&["m", "n"]), "labels": labels},
+            "spec": {"podCIDRs": [format!("10.1.{}.0/24", self.of(&[1, 2]))]},
+            "status": {"addresses": [{"type": "InternalIP", "address": address}]},
+        })
     }
 
     fn labels(&mut self) -> Json {
@@ -378,10 +426,11 @@ impl Random {
 
     fn change(&mut self, node: &mut Node) {
         let exists = self.0.random_ratio(4, 5);
-        match self.0.random_range(0..10) {
+        match self.0.random_range(0..11) {
             0..5 => node.pod(self.pod(), exists),
             5..8 => node.policy(self.policy(), exists),
             8 => node.namespace(json!({"metadata": {"name": self.of(&NAMESPACES), "labels": self.labels()}}), exists),
+            9 => node.cluster.update_node(store(&mut node.objects.nodes, self.node(), exists)),
             _ => {
                 node.objects.claims.retain(|_| self.0.random_ratio(1, 2));
                 node.objects.claims.extend(exists.then(|| fixture(self.pod())));
@@ -394,6 +443,7 @@ impl Random {
 #[test]
 fn any_changes_lead_to_the_table_that_is_planned_from_nothing_and_to_the_defined_verdicts() {
     let mut verdicts = BTreeMap::new();
+    let mut admitted_as_proxy = 0;
     for seed in 0..std::env::var("POLICY_SEEDS").map_or(30, |seeds| seeds.parse().unwrap()) {
         let mut random = Random(StdRng::seed_from_u64(seed));
         let mut node = Node::new();
@@ -407,10 +457,11 @@ fn any_changes_lead_to_the_table_that_is_planned_from_nothing_and_to_the_defined
                 BTreeSet::from_iter(local.map(Key::Address)),
                 node.kernel.sets["pods"].keys().copied().collect()
             );
-            for _ in 0..40 {
+            for _ in 0..60 {
                 let protocol = random.of(&[Protocol::Tcp, Protocol::Udp]);
                 let port = random.of(&[80, 81, 82, 83]);
-                let packet = Packet { from: random.address(), to: random.address(), protocol, port };
+                let packet =
+                    Packet { from: random.source(), to: random.address(), protocol, port, ttl: random.of(&[253, 254]) };
                 let direction = random.of(&Direction::ALL);
                 let expected = node.objects.allows(direction, packet);
                 assert_eq!(
@@ -419,6 +470,8 @@ fn any_changes_lead_to_the_table_that_is_planned_from_nothing_and_to_the_defined
                     "seed {seed}, step {step}: {direction:?} {packet:?}"
                 );
                 assert_eq!(node.objects.predicts(direction, packet), expected, "seed {seed}, step {step}: {packet:?}");
+                admitted_as_proxy +=
+                    usize::from(expected && !node.objects.allows(direction, Packet { ttl: 253, ..packet }));
                 let pod = if direction == Direction::Ingress { packet.to } else { packet.from };
                 *verdicts.entry((node.planner.isolates(pod, direction), expected)).or_insert(0) += 1;
             }
@@ -426,6 +479,7 @@ fn any_changes_lead_to_the_table_that_is_planned_from_nothing_and_to_the_defined
     }
     assert!(verdicts[&(true, true)] > 1000 && verdicts[&(true, false)] > 1000, "{verdicts:?}");
     assert!(!verdicts.contains_key(&(false, false)));
+    assert!(admitted_as_proxy > 20, "{admitted_as_proxy}");
 }
 
 #[test]

@@ -272,3 +272,38 @@ fn the_sets_of_an_edited_policy_do_not_pile_up() {
         world.node.eventually(&format!("test $({table} | grep -c 'set peers/') = {sets}"));
     }
 }
+
+#[test]
+fn a_policy_that_admits_kube_system_admits_another_nodes_proxy_but_nothing_that_it_forwards() {
+    let world = World::new();
+    world.pods();
+    world.policies();
+    world.outside.sh("ip route add 10.1.0.0/24 via 192.168.7.1; ip route add fd00:1::/64 via fd00:7::1");
+    let send_with = |ttl: u32| {
+        world.outside.sh(&format!(
+            "echo {ttl} >/proc/sys/net/ipv4/ip_default_ttl; echo {ttl} >/proc/sys/net/ipv6/conf/eth0/hop_limit"
+        ));
+    };
+    let label_node = |value: &str| {
+        let addresses = ["192.168.7.9", "fd00:7::9"].map(|address| json!({"type": "InternalIP", "address": address}));
+        let metadata = json!({"name": "edge", "labels": {"node-role.kubernetes.io/ingress": value}});
+        world.api.put("nodes", json!({"metadata": metadata, "status": {"addresses": addresses}}));
+    };
+    let expect_both = |is_allowed: bool| {
+        expect(&world.outside, "10.1.0.2:8080", if is_allowed { "first 192.168.7.9" } else { "nothing" });
+        expect(&world.outside, "[fd00:1::2]:8080", if is_allowed { "first fd00:7::9" } else { "nothing" });
+    };
+    send_with(policies::INGRESS_PROXY_TTL);
+    label_node("");
+    world.policy("some", json!({"podSelector": {}, "ingress": [{"from": [{"podSelector": {}}]}]}));
+    expect_both(false);
+    let system = json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}}});
+    world.policy("proxy", json!({"podSelector": {}, "ingress": [{"from": [system], "ports": [{"port": "http"}]}]}));
+    expect_both(true);
+    send_with(policies::INGRESS_PROXY_TTL - 1);
+    expect_both(false);
+    send_with(policies::INGRESS_PROXY_TTL);
+    expect_both(true);
+    label_node("false");
+    expect_both(false);
+}

@@ -47,6 +47,8 @@ pub fn alias_target(wanted: &Wanted, settings: &Settings, lookup: &dyn Lookup) -
     {
         host = &host[..end];
     }
-    let target = Wanted::service(settings.service_of(host)?, port);
+    let service = settings.service_of(host)?;
+    let is_aliased = service.namespace != key.namespace;
+    let target = Wanted { is_aliased, ..Wanted::service(service, port) };
     target.check(lookup).is_ok().then_some(target)
 }

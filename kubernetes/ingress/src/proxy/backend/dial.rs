@@ -2,8 +2,12 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
+use network::policies::INGRESS_PROXY_TTL;
 use socket2::SockRef;
-use tokio::{net::TcpStream, time::timeout};
+use tokio::{
+    net::{TcpSocket, TcpStream},
+    time::timeout,
+};
 
 use super::external::Resolver;
 use crate::{
@@ -41,9 +45,10 @@ impl Dialer {
     /// `limit` is for connecting, and again for the TLS handshake.
     pub async fn dial(&self, protocol: Protocol, limit: Option<Duration>) -> io::Result<BackendSocket> {
         let stream = match &self.address {
-            Address::Endpoint(address) => connect(&[*address], limit).await?,
+            Address::Endpoint(address) => in_time(connect_to_endpoint(*address), limit).await?,
             Address::External(name, port, reach) => {
-                connect(&self.resolver.resolve(name, *port, reach).await, limit).await?
+                let addresses = self.resolver.resolve(name, *port, reach).await;
+                in_time(trust::net::connect_to_any(&addresses), limit).await?
             }
         };
         tune(&stream)?;
@@ -58,8 +63,34 @@ impl Dialer {
     }
 }
 
-async fn connect(addresses: &[SocketAddr], limit: Option<Duration>) -> io::Result<TcpStream> {
+/// The NetworkPolicies of other nodes recognize the proxy by its TTL.
+async fn connect_to_endpoint(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if address.is_ipv4() {
+        SockRef::from(&socket).set_ttl_v4(INGRESS_PROXY_TTL)?;
+    } else {
+        SockRef::from(&socket).set_unicast_hops_v6(INGRESS_PROXY_TTL)?;
+    }
+    socket.connect(address).await
+}
+
+async fn in_time(
+    connecting: impl Future<Output = io::Result<TcpStream>>,
+    limit: Option<Duration>,
+) -> io::Result<TcpStream> {
     // An address that drops packets causes no event.
-    let connected = timeout(limit.unwrap_or(CONNECT_TIMEOUT), trust::net::connect_to_any(addresses)).await;
+    let connected = timeout(limit.unwrap_or(CONNECT_TIMEOUT), connecting).await;
     connected.ok().and_then(Result::ok).ok_or_else(|| io::ErrorKind::NotConnected.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_endpoint_gets_the_ttl_that_policies_recognize() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = connect_to_endpoint(listener.local_addr().unwrap()).await.unwrap();
+        assert_eq!(stream.ttl().unwrap(), INGRESS_PROXY_TTL);
+    }
 }

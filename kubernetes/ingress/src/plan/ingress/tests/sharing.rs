@@ -61,7 +61,7 @@ fn an_external_name_leads_to_another_namespaces_service_only_without_isolation()
     let ingresses = [ingress("login", &[]), ingress("site", &["a / Prefix"])];
     let alias = json!({"spec": {"type": "ExternalName", "externalName": "web.login.svc.cluster.local"}});
     for (mut cluster, backend, events) in
-        [(shared(&ingresses), "login/web:80", 0), (cluster(&ingresses), "site/web:80", 1)]
+        [(shared(&ingresses), "login/web:80+aliased", 0), (cluster(&ingresses), "site/web:80", 1)]
     {
         cluster.services.insert(Key::new("site", "web"), decode(&alias));
         let plan = cluster.plan();
