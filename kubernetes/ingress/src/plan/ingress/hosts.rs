@@ -10,7 +10,7 @@ use api_types::{
 
 use super::{
     annotations::{INVALID, NGINX, Reach},
-    describe, nginx,
+    class, describe, nginx,
     paths::{self, Location, Role, Tier},
     policy::Policy,
     service::{alias_target, backend_port, has_external_target_port},
@@ -35,6 +35,8 @@ pub struct Host<'a> {
     pub certificate: Option<(&'a Ingress, String)>,
     /// Whether a TLS entry names it, even one without a usable certificate.
     pub has_tls: bool,
+    /// Whether a rule of the class `nginx` names it. As in ingress-nginx, it then inherits no broader rules.
+    pub stands_alone: bool,
     /// It asks all clients of the host for a certificate.
     pub client: Option<&'a Policy<'a>>,
     /// The namespaces whose paths are closed. If the owner is one, all are.
@@ -84,6 +86,15 @@ pub fn restricted<'a>(restricting: impl Iterator<Item = &'a Ingress>, owners: &O
 fn paths_of<'a>(ingress: &'a Ingress, host: &str) -> impl Iterator<Item = &'a HTTPIngressPath> {
     let rules = ingress.spec.rules.iter().filter(move |rule| rule.host == host);
     rules.filter_map(|rule| rule.http.as_ref()).flat_map(|http| &http.paths)
+}
+
+/// A solver of ACME challenges does not count: it would interrupt a site that a broader rule serves.
+fn stands_alone(ingress: &Ingress, host: &str) -> bool {
+    let mut paths = paths_of(ingress, host).peekable();
+    let is_solver = paths.peek().is_some() && paths.all(|path| paths::is_challenge(paths::text_of(path)));
+    class::name_in(ingress) == Some(class::NGINX)
+        && ingress.spec.rules.iter().any(|rule| rule.host == host)
+        && !is_solver
 }
 
 impl<'a> Collector<'a, '_> {
@@ -229,6 +240,7 @@ impl<'a> Collector<'a, '_> {
         {
             return;
         }
+        host.stands_alone |= is_owner && stands_alone(ingress, name);
         // Some controllers apply the annotations of an Ingress without paths to the other Ingresses of its host.
         let is_bare = || paths_of(ingress, name).next().is_none() && ingress.spec.default_backend.is_none();
         if policy.closes == Some(Reach::Hosts) || (policy.closes.is_some() && is_bare()) {

@@ -66,6 +66,10 @@ pub fn may_be_pattern(text: &str) -> bool {
     text.contains(['*', '(', '[', '{', '|', '$', '^', '+', '?', '\\']) || text.starts_with("/~")
 }
 
+pub fn is_challenge(text: &str) -> bool {
+    !may_be_pattern(text) && text.strip_prefix(CHALLENGES).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
 /// Whether the path makes ingress-nginx read all paths of its host as patterns.
 pub fn needs_patterns(path: &HTTPIngressPath, policy: &Policy<'_>) -> bool {
     let rewrite = policy.nginx().and_then(|nginx| nginx.edits.rewrite.as_ref());
@@ -76,8 +80,7 @@ pub fn needs_patterns(path: &HTTPIngressPath, policy: &Policy<'_>) -> bool {
 pub fn locate(path: &HTTPIngressPath, policy: &Policy<'_>, has_patterns: bool) -> (Vec<Location>, Option<String>) {
     let text = text_of(path);
     let is_odd = may_be_pattern(text);
-    let is_challenge =
-        !is_odd && text.strip_prefix(CHALLENGES).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+    let is_challenge = is_challenge(text);
     let is_pattern = has_patterns && policy.nginx().is_some() && !is_challenge;
     let found = if is_pattern { as_pattern(path) } else { as_literal(path, policy) };
     let (mut locations, error) = found.map_or_else(|cause| (Vec::new(), Some(cause)), |found| (found, None));

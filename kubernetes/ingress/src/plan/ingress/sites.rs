@@ -53,7 +53,9 @@ impl<'a> Builder<'a> {
             client.and_then(|it| it.resolved.client.as_ref()).map(|both| (&both.0, &both.1)).unzip();
 
         // A host's own rules, then those of its wildcard and those without a host as far as its owner accepts them.
-        let sources = [Some(own), original, further, wildcard, any].into_iter().flatten();
+        let stands_alone = own.stands_alone || original.is_some_and(|original| original.stands_alone);
+        let broader = [further, wildcard, any].into_iter().filter(|_| !stands_alone);
+        let sources = [Some(own), original].into_iter().chain(broader).flatten();
         let mut entries: Vec<_> =
             sources.flat_map(|host| host.entries.iter().map(move |entry| (host, entry))).collect();
         entries.retain(|(_, entry)| entry.host == name || inherits(entry, name));

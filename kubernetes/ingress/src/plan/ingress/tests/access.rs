@@ -30,8 +30,9 @@ struct Model {
     namespace: &'static str,
     rules: Vec<Rule>,
     restriction: &'static str,
-    /// A further annotation, or a class without nginx's semantics.
+    /// A further annotation.
     option: &'static str,
+    class: &'static str,
     has_default: bool,
     has_alias: bool,
     is_shared: bool,
@@ -46,13 +47,14 @@ impl Model {
             type_: random.word("Prefix Prefix Exact ImplementationSpecific"),
         };
         let restriction = if random.below(2) == 0 { random.word(RESTRICTIONS) } else { "" };
-        let option = random.word("   plain use-regex=true rewrite-target=/$2 canary=true;canary-weight=100");
+        let option = random.word("    use-regex=true rewrite-target=/$2 canary=true;canary-weight=100");
         let is_canary = option.starts_with("canary");
         Self {
             namespace: random.word("one one one two"),
             rules: (0..=random.below(2)).map(|_| rule(random)).collect(),
             restriction: if is_canary { "" } else { restriction },
             option,
+            class: random.word("nginx rudder rudder"),
             has_default: random.below(3) == 0 && !is_canary,
             has_alias: random.below(3) == 0 && !is_canary,
             is_shared: random.below(4) == 0,
@@ -74,9 +76,7 @@ impl Model {
         let mut ingress = chart(&Vec::from_iter(rules.iter().map(String::as_str)), &annotations);
         ingress["metadata"]["namespace"] = self.namespace.into();
         ingress["metadata"]["name"] = format!("i{index}").into();
-        if self.option == "plain" {
-            ingress["spec"]["ingressClassName"] = "rudder".into();
-        }
+        ingress["spec"]["ingressClassName"] = self.class.into();
         if self.has_default {
             ingress["spec"]["defaultBackend"] =
                 json!({"service": {"name": format!("d{index}"), "port": {"number": 80}}});
@@ -139,14 +139,19 @@ impl World<'_> {
 
     /// The hosts whose rules are tried, in their order.
     fn tried(&self, host: &str) -> Vec<String> {
-        let original = self.original(host);
-        let wildcards = [original.and_then(wildcard_of), wildcard_of(host)];
-        [Some(host.into()), original.map(Into::into)]
-            .into_iter()
-            .chain(wildcards)
-            .flatten()
-            .chain([String::new()])
-            .collect()
+        let site = self.site(host).unwrap_or(host);
+        let original = self.original(site);
+        let mut tried = Vec::from_iter([Some(site), original].into_iter().flatten().map(str::to_owned));
+        let is_nginx_host = |host: &String| {
+            let mut owners = self.served().filter(|it| self.owners.get(&**host) == Some(&it.namespace));
+            owners.any(|it| it.class == "nginx" && it.names(host) && !it.option.starts_with("canary"))
+        };
+        if !tried.iter().any(is_nginx_host) {
+            let wildcards = [original.and_then(wildcard_of), wildcard_of(host)];
+            tried.extend(wildcards.into_iter().flatten().chain([String::new()]));
+        }
+        tried.insert(0, host.into());
+        tried
     }
 
     /// Whether a restriction of the namespace takes the request, and no open rule may come before it.
@@ -188,7 +193,9 @@ impl World<'_> {
                 .rules
                 .iter()
                 .any(|it| is_restricted(it.host) || wildcard_of(it.host).is_some_and(|it| is_restricted(&it)));
+        let is_tried = service.starts_with('d') || self.tried(host).iter().any(|host| model.names(host));
         [
+            (!is_tried, "rules that the host does not inherit"),
             (!model.restriction.is_empty() || model.is_over_limit, "its own restriction"),
             (!self.may_use(model.namespace, host), "another namespace's host"),
             (self.protects(model.namespace, host, path), "a protected path"),

@@ -141,7 +141,7 @@ fn a_guard_without_a_host_holds_with_tls_when_another_namespace_has_the_default_
     first["spec"]["tls"] = json!([{"secretName": "tls"}]);
     let long = format!("b /{} Prefix", "x".repeat(600));
     let refused = chart(&[" /admin Prefix", &long], &["denylist-source-range=::1"]);
-    let plan = planned(&[first, chart(&[" / Prefix", "a /own Prefix"], &[]), refused], "");
+    let plan = planned(&[first, built_in(chart(&[" / Prefix", "a /own Prefix"], &[])), refused], "");
     assert_eq!(site(&plan, 443, "").routes, []);
     for port in [80, 443] {
         let rules = Vec::from_iter(site(&plan, port, "a").routes.iter().map(|route| route.source.rule.as_str()));
@@ -165,7 +165,7 @@ fn passthrough_never_bypasses_a_restriction() {
 fn passthrough_yields_to_restrictions_of_a_wildcard_and_over_a_limit() {
     let restricted = |rules: &[&str]| chart(rules, &["auth-type=basic", "auth-secret=users"]);
     let by_path = chart(&["a.test / Prefix"], &["ssl-passthrough=true"]);
-    let mut by_default = chart(&["a.test /x Prefix"], &["ssl-passthrough=true"]);
+    let mut by_default = built_in(chart(&["a.test /x Prefix"], &["ssl-passthrough=true"]));
     by_default["spec"]["defaultBackend"] = json!({"service": {"name": "web", "port": {"number": 80}}});
     let long = format!("a.test /{} Prefix", "x".repeat(600));
     for (through, other, is_passed) in [
@@ -197,7 +197,7 @@ fn passthrough_yields_wherever_plain_requests_meet_a_restriction() {
     };
     let by_path = chart(&["a.test / Prefix"], &["ssl-passthrough=true"]);
     let by_wildcard = chart(&["*.test / Prefix"], &["ssl-passthrough=true"]);
-    let mut by_default = bare("a.test", &["ssl-passthrough=true", "server-alias=alias"]);
+    let mut by_default = built_in(bare("a.test", &["ssl-passthrough=true", "server-alias=alias"]));
     by_default["spec"]["defaultBackend"] = json!({"service": {"name": "web", "port": {"number": 80}}});
     let open = || chart(&["*.test /admin Prefix"], &[]);
     for (through, others, host, is_passed) in [

@@ -74,7 +74,7 @@ async fn a_client_cannot_send_an_identity_in_another_spelling_or_as_a_trailer() 
 async fn a_hosts_client_certificates_also_hold_for_the_paths_of_its_wildcard() {
     let proxy = Running::new(&[
         chart(&["*.test /shared Prefix"], &["auth-tls-secret=tls", "auth-tls-verify-client=optional"]),
-        chart(&["a.test /own Prefix"], &["auth-tls-secret=tls"]),
+        built_in(chart(&["a.test /own Prefix"], &["auth-tls-secret=tls"])),
     ])
     .await;
     assert_eq!(proxy.ask("b.test/shared", &[]).await.outcome(), "web /shared");
@@ -98,7 +98,7 @@ async fn a_backend_is_offered_any_upgrade_but_one_to_more_http() {
 
 #[tokio::test]
 async fn no_other_host_reaches_the_default_backend_of_a_restricted_one() {
-    let mut site = chart(&["a.test /app Prefix"], &[]);
+    let mut site = built_in(chart(&["a.test /app Prefix"], &[]));
     site["spec"]["defaultBackend"] = json!({"service": {"name": "web", "port": {"number": 80}}});
     let mut found = Vec::new();
     for sibling in [
@@ -108,7 +108,7 @@ async fn no_other_host_reaches_the_default_backend_of_a_restricted_one() {
         chart(&["a.test /admin Prefix"], &["auth-type=basic", "auth-secret=users"]),
         chart(&["*.test /admin Prefix"], &["auth-type=basic", "auth-secret=users"]),
     ] {
-        let proxy = Running::new(&[site.clone(), sibling, chart(&["b /b Prefix"], &[])]).await;
+        let proxy = Running::new(&[site.clone(), sibling, built_in(chart(&["b /b Prefix"], &[]))]).await;
         let mut outcomes = Vec::new();
         for request in ["a.test/admin", "unknown/admin", "b/admin"] {
             outcomes.push(proxy.ask(request, &[]).await.outcome());

@@ -82,6 +82,12 @@ fn chart(rules: &[&str], annotations: &[&str]) -> Value {
     pairs.fold(ingress, |ingress, (name, value)| annotated(ingress, &format!("{}{name}", annotations::NGINX), value))
 }
 
+/// Moves an Ingress to the built-in class, whose hosts inherit broader rules.
+fn built_in(mut ingress: Value) -> Value {
+    ingress["spec"]["ingressClassName"] = class::NAME.into();
+    ingress
+}
+
 /// It is for `*.any.test`. `utf16` is saved as on Windows, and the names of some others say what is wrong.
 fn secret(name: &str) -> Arc<Secret> {
     let mut pem = self_signed("*.any.test").unwrap();

@@ -30,7 +30,8 @@ fn passing(random: &mut Random, host: &str) -> Value {
     annotations.extend((random.below(3) == 0).then_some("whitelist-source-range=10.0.0.0/8"));
     annotations.extend((random.below(3) == 0).then(|| random.word("server-alias=b.test server-alias=c.other")));
     let path = random.word(" /");
-    with_rule(host, path, path.is_empty(), &annotations)
+    let ingress = with_rule(host, path, path.is_empty(), &annotations);
+    if random.below(4) == 0 { ingress } else { built_in(ingress) }
 }
 
 fn neighbour(random: &mut Random, index: usize) -> Value {

@@ -148,3 +148,27 @@ fn a_copy_of_a_wildcard_certificate_claims_no_domain() {
     let plan = planned(&[platform, ingress("bare", &["bare.any.test / Prefix"])], "");
     assert_eq!(certificate(&plan, "bare.any.test"), Some("platform/tls"));
 }
+
+#[tokio::test]
+async fn a_named_host_of_the_class_nginx_serves_only_its_own_paths() {
+    let mut by_default = chart(&[], &[]);
+    by_default["spec"]["defaultBackend"] = json!({"service": {"name": "panel", "port": {"number": 80}}});
+    let hooks = chart(&["hooks.test /incoming Prefix"], &["server-alias=alias.test"]);
+    let solver = chart(&["solved.test /.well-known/acme-challenge/t ImplementationSpecific"], &[]);
+    let other = built_in(chart(&["other.test /incoming Prefix"], &[]));
+    let without_host = chart(&[" / Prefix panel"], &[]);
+    for broad in [built_in(without_host.clone()), without_host, chart(&["*.test / Prefix panel"], &[]), by_default] {
+        let proxy = Running::new(&[hooks.clone(), solver.clone(), other.clone(), broad.clone()]).await;
+        for (request, expected) in [
+            ("hooks.test/incoming", "web /incoming"),
+            ("alias.test/incoming", "web /incoming"),
+            ("hooks.test/", "404"),
+            ("alias.test/", "404"),
+            ("unknown.test/", "panel /"),
+            ("solved.test/", "panel /"),
+            ("other.test/", "panel /"),
+        ] {
+            assert_eq!(proxy.ask(request, &[]).await.outcome(), expected, "{request} beside {broad}");
+        }
+    }
+}
