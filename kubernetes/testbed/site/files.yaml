@@ -16,7 +16,9 @@ endpoints: [{addresses: [10.88.0.2]}]
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
-metadata: {name: files}
+metadata:
+  name: files
+  annotations: {nginx.ingress.kubernetes.io/proxy-body-size: 4g}
 spec:
   rules:
     - host: files.test

@@ -24,7 +24,8 @@ pub struct Route {
     pub retry: Option<Retry>,
     pub affinity: Option<Affinity>,
     /// Whether a body without a length is read to its end before an HTTP/1 backend gets it, with its length. Servers
-    /// that follow CGI, such as WSGI's, take a chunked body for an empty one.
+    /// that follow CGI, such as WSGI's, take a chunked body for an empty one. Without a [`Filter::BodyLimit`], a large
+    /// body is streamed all the same.
     pub buffers_requests: bool,
     /// Overrides [`super::Settings::has_access_log`].
     pub has_access_log: Option<bool>,

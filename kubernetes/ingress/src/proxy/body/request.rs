@@ -30,6 +30,8 @@ use crate::proxy::{
 
 /// How much of a request's body is kept for another attempt.
 const REPLAY_LIMIT: usize = 64 * 1024;
+/// How much of a body is buffered if its route sets no limit. ingress-nginx refuses more than 1 MiB then.
+const DEFAULT_BUFFER_LIMIT: u64 = 4 << 20;
 /// A mirror that falls further behind loses its request, so that it never slows the real one.
 const MIRROR_LIMIT: usize = 256 * 1024;
 /// How long a client may pause within a body.
@@ -69,8 +71,10 @@ pub struct Upload(Option<Arc<Mutex<Source>>>);
 
 struct Source {
     body: Incoming,
-    /// Once all of `body` has been buffered, attempts read this in its place. It comes with its size.
-    buffered: Option<(BoxStream<'static, io::Result<Bytes>>, u64)>,
+    /// What has been buffered of `body`. Attempts read it first.
+    buffered: Option<BoxStream<'static, io::Result<Bytes>>>,
+    /// The size of `buffered`, if that is the whole body.
+    whole_size: Option<u64>,
     /// What has been read, or `None` if that was too much to keep.
     kept: Option<Vec<Bytes>>,
     kept_size: usize,
@@ -110,6 +114,7 @@ impl Upload {
         Self(Some(Arc::new(Mutex::new(Source {
             body,
             buffered: None,
+            whole_size: None,
             kept: Some(Vec::new()),
             kept_size: 0,
             attempt: 0,
@@ -138,26 +143,39 @@ impl Upload {
         }
     }
 
-    /// Reads the body to its end, and returns its size. It must be called before [`Self::mirror`] and the attempts.
-    pub async fn buffer(&self, spool: &Arc<Spool>) -> Result<u64, UploadFault> {
-        let Some(shared) = &self.0 else { return Ok(0) };
+    /// Reads the body ahead, and returns its size if it has ended. Otherwise the rest is streamed. It must be called
+    /// before [`Self::mirror`] and the attempts.
+    ///
+    /// `limit` is the route's, where `u64::MAX` allows any size. Under a real limit a body is buffered whole or fails,
+    /// since its backend may depend on the length.
+    pub async fn buffer(&self, spool: &Arc<Spool>, limit: Option<u64>) -> Result<Option<u64>, UploadFault> {
+        let Some(shared) = &self.0 else { return Ok(Some(0)) };
+        let may_stream = limit.is_none_or(|limit| limit == u64::MAX);
         let (account, buffers) = {
             let mut source = shared.lock();
             source.kept = None;
             (source.account.clone(), source.buffers())
         };
         let mut spooled = Spooled::new(spool.clone(), account.clone());
-        while let Some(frame) = poll_fn(|context| shared.lock().poll_client(context)).await? {
+        let is_whole = loop {
+            let frame = poll_fn(|context| shared.lock().poll_client(context)).await?;
             // An HTTP/1 backend gets no trailers.
-            let Some(data) = frame.data_ref() else { break };
+            let Some(data) = frame.as_ref().and_then(Frame::data_ref) else { break true };
             let _behind = account.charge_waiting(Use::Upload, data.len(), buffers);
-            spooled.append(data).await?;
-        }
+            match spooled.append(data).await.map_err(UploadFault::from) {
+                Err(UploadFault::NoRoom) if may_stream => break false,
+                appended => appended?,
+            }
+            if shared.lock().size > limit.unwrap_or(DEFAULT_BUFFER_LIMIT) {
+                break false;
+            }
+        };
         let mut source = shared.lock();
         let size = std::mem::take(&mut source.size);
-        source.buffered = Some((spooled.into_stream(), size));
+        source.buffered = Some(spooled.into_stream());
+        source.whole_size = is_whole.then_some(size);
         (source.kept, source.kept_size, source.is_complete) = (Some(Vec::new()), 0, size == 0);
-        Ok(size)
+        Ok(source.whole_size)
     }
 
     /// Returns a body that gets what the attempts read. It must be called before the first of them.
@@ -184,9 +202,10 @@ impl Upload {
         let Some(shared) = self.0 else { return };
         {
             let mut source = shared.lock();
-            let has_ended = source.is_complete || source.buffered.is_some();
+            let has_ended = source.is_complete || source.whole_size.is_some();
+            let has_begun = source.size > 0 || source.buffered.is_some();
             // Reading would ask a client that waits for `100 Continue` to begin.
-            if has_ended || source.may_stall || (expects_continue && source.size == 0) {
+            if has_ended || source.may_stall || (expects_continue && !has_begun) {
                 return;
             }
             source.attempt += 1;
@@ -231,13 +250,17 @@ impl Upload {
 
 impl Source {
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, UploadFault>> {
-        let Some((buffered, _)) = &mut self.buffered else { return self.poll_client(context) };
+        let Some(buffered) = &mut self.buffered else { return self.poll_client(context) };
         self.taken_at = None;
         let data = ready!(buffered.poll_next_unpin(context)).transpose()?;
         self.taken_at = Some(Instant::now());
         match &data {
             Some(data) => self.note(data)?,
-            None => self.complete(),
+            None if self.whole_size.is_some() => self.complete(),
+            None => {
+                self.buffered = None;
+                return self.poll_client(context);
+            }
         }
         Poll::Ready(Ok(data.map(Frame::data)))
     }
@@ -298,7 +321,7 @@ impl Source {
     }
 
     fn unread(&self) -> Option<u64> {
-        self.buffered.as_ref().map_or_else(|| self.body.size_hint().exact(), |(_, size)| Some(size - self.size))
+        self.whole_size.map_or_else(|| self.body.size_hint().exact(), |size| Some(size - self.size))
     }
 
     fn buffers(&self) -> usize {

@@ -1,13 +1,16 @@
-//! Holds request bodies until they are complete: small ones in memory, and others in temporary files.
+//! Holds request bodies until they are forwarded: small ones in memory, and others in temporary files.
 //!
 //! A file has no name, so the kernel frees it when its request ends, even if the process is killed.
 
 use std::{
     fs::File,
-    io::{self, Write as _},
+    io,
     os::unix::fs::FileExt as _,
     path::PathBuf,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use bytes::Bytes;
@@ -32,6 +35,8 @@ pub struct Spool {
     directory: PathBuf,
     /// The share of the file system that bodies leave free.
     reserve_percent: u64,
+    /// The size of all bodies' files.
+    used: AtomicU64,
     threads: Arc<Semaphore>,
 }
 
@@ -43,7 +48,7 @@ impl Default for Spool {
 
 impl Spool {
     pub fn new(directory: PathBuf, reserve_percent: u64) -> Self {
-        Self { directory, reserve_percent, threads: Arc::new(Semaphore::new(MAX_THREADS)) }
+        Self { directory, reserve_percent, used: AtomicU64::new(0), threads: Arc::new(Semaphore::new(MAX_THREADS)) }
     }
 
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
@@ -55,8 +60,24 @@ impl Spool {
         running.await?
     }
 
-    fn has_room(&self, free_blocks: u64, blocks: u64) -> bool {
-        free_blocks >= blocks / 100 * self.reserve_percent
+    /// Whether a body with `own` bytes on the disk may add a batch. What stays free beyond the reserve must be as large
+    /// as all bodies, and as this one again. So all take at most half of the room, and one leaves some for the others.
+    fn has_room(&self, own: u64, batch: u64, free: u64, disk_size: u64) -> bool {
+        let spare = free.saturating_sub(disk_size / 100 * self.reserve_percent + batch);
+        spare >= (self.used.load(Relaxed) + batch) + (own + batch)
+    }
+
+    /// Appends a batch to a body's file, which has `own` bytes.
+    fn write(&self, file: &mut Option<Arc<File>>, own: u64, batch: &[u8]) -> io::Result<()> {
+        let file = match file {
+            Some(file) => file,
+            None => file.insert(tempfile::tempfile_in(&self.directory)?.into()),
+        };
+        let disk = rustix::fs::fstatvfs(&**file)?;
+        if !self.has_room(own, batch.len() as u64, disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        file.write_all_at(batch, own)
     }
 }
 
@@ -77,6 +98,7 @@ impl Spooled {
         Self { spool, file: None, file_size: 0, rest: Vec::new(), account, charge }
     }
 
+    /// If the disk has no room, it fails but keeps the data, so the body can still be read.
     pub async fn append(&mut self, data: &[u8]) -> io::Result<()> {
         let capacity = self.rest.capacity();
         self.rest.extend_from_slice(data);
@@ -88,18 +110,14 @@ impl Spooled {
             return Ok(());
         }
         let spool = self.spool.clone();
-        let file = self.file.take();
+        let mut file = self.file.take();
+        let own = self.file_size;
         let batch = std::mem::take(&mut self.rest);
-        let write = move || {
-            let file = file.map_or_else(|| tempfile::tempfile_in(&spool.directory).map(Arc::new), Ok)?;
-            let disk = rustix::fs::fstatvfs(&file)?;
-            if !spool.has_room(disk.f_bavail, disk.f_blocks) {
-                return Err(io::ErrorKind::StorageFull.into());
-            }
-            (&*file).write_all(&batch)?;
-            Ok((Some(file), batch))
-        };
-        (self.file, self.rest) = self.spool.run(write).await?;
+        let write = move || Ok((spool.write(&mut file, own, &batch), file, batch));
+        let written;
+        (written, self.file, self.rest) = self.spool.run(write).await?;
+        written?;
+        self.spool.used.fetch_add(self.rest.len() as u64, Relaxed);
         self.file_size += self.rest.len() as u64;
         self.rest.clear();
         Ok(())
@@ -126,6 +144,7 @@ impl Spooled {
 
 impl Drop for Spooled {
     fn drop(&mut self) {
+        self.spool.used.fetch_sub(self.file_size, Relaxed);
         if let Some(file) = self.file.take() {
             // Closing a large file waits until the file system has freed it.
             spawn_blocking(move || drop(file));
@@ -141,6 +160,35 @@ mod tests {
     #[test]
     fn a_disk_that_the_kubelet_keeps_in_order_has_room() {
         let spool = Spool::default();
-        assert!(spool.has_room(80_000, 1_000_000) && !spool.has_room(50_000, 1_000_000));
+        assert!(spool.has_room(0, 1, 80_000, 1_000_000));
+        assert!(!spool.has_room(0, 1, 50_000, 1_000_000));
+    }
+
+    #[test]
+    fn endless_bodies_take_at_most_half_of_the_room_and_one_leaves_some_for_the_next() {
+        const ROOM: u64 = 30_000;
+        let spool = Spool::new(PathBuf::new(), 0);
+        let fill = || {
+            let mut own = 0;
+            while spool.has_room(own, 1, ROOM - spool.used.load(Relaxed), ROOM) {
+                spool.used.fetch_add(1, Relaxed);
+                own += 1;
+            }
+            own
+        };
+        assert_eq!([fill(), fill()], [ROOM / 3, ROOM / 9]);
+        while fill() > 0 {}
+        assert!(spool.used.load(Relaxed) <= ROOM / 2);
+    }
+
+    #[tokio::test]
+    async fn a_body_counts_until_it_is_dropped() {
+        let directory = tempfile::tempdir().unwrap();
+        let spool = Arc::new(Spool::new(directory.path().into(), 0));
+        let mut body = Spooled::new(spool.clone(), crate::proxy::budget::Budget::new().open());
+        body.append(&[0; BATCH + 1]).await.unwrap();
+        assert_eq!(spool.used.load(Relaxed), BATCH as u64 + 1);
+        drop(body);
+        assert_eq!(spool.used.load(Relaxed), 0);
     }
 }

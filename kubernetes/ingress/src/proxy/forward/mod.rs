@@ -236,9 +236,11 @@ async fn handle(
     // A call with HTTP/2 on both sides may wait for responses before it ends its body.
     if exchange.body_size.is_none() && route.config.buffers_requests && !kind.uses_http2(&backend) {
         // The box keeps the futures of all other requests small.
-        let size = Box::pin(upload.buffer(&exchange.connection.proxy.spool)).await?;
-        exchange.body_size = Some(size);
-        exchange.head.headers.insert(CONTENT_LENGTH, size.into());
+        let buffering = Box::pin(upload.buffer(&exchange.connection.proxy.spool, exchange.notes.body_limit));
+        exchange.body_size = buffering.await?;
+        if let Some(size) = exchange.body_size {
+            exchange.head.headers.insert(CONTENT_LENGTH, size.into());
+        }
         // A backend that was removed in the meantime has outdated endpoints.
         backend = backends.get(name).ok_or_else(missing)?;
     }

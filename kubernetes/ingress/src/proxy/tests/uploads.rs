@@ -8,8 +8,12 @@ const CHUNKED: &str = "Host: a.test\nTransfer-Encoding: chunked\n\n";
 
 /// `a.test` buffers bodies of up to 1 MB in the fixture's directory.
 async fn buffering(backend: SocketAddr, reserve_percent: u64) -> Fixture {
+    with_limit(backend, reserve_percent, Some(1_000_000)).await
+}
+
+async fn with_limit(backend: SocketAddr, reserve_percent: u64, limit: Option<u64>) -> Fixture {
     let fixture = Fixture::with_reserve(&[backend], reserve_percent).await;
-    let filters = vec![Filter::BodyLimit(1_000_000)];
+    let filters = Vec::from_iter(limit.map(Filter::BodyLimit));
     let targets = to_backend("web");
     let routes = vec![Route { filters, targets, buffers_requests: true, ..Route::default() }];
     let sites = vec![site_at(80, "a.test", Site { routes, ..Site::default() })];
@@ -30,6 +34,15 @@ async fn upload(fixture: &Fixture, text: &str) -> String {
     fixture.ask("PUT /", &format!("{CHUNKED}{}0\n\n", chunks(text))).await
 }
 
+/// Returns the head and the body that [`echo`] has got.
+async fn echoed(fixture: &Fixture, text: &str) -> (String, String) {
+    let response = upload(fixture, text).await;
+    // The response is chunked too.
+    let echoed: String = response.split_once("\r\n\r\n").unwrap().1.split("\r\n").skip(1).step_by(2).collect();
+    let (head, body) = echoed.split_once("body=").unwrap();
+    (head.into(), body.into())
+}
+
 fn open_files(directory: &Path) -> usize {
     let targets = fs::read_dir("/proc/self/fd").unwrap().filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
     targets.filter(|target| target.starts_with(directory)).count()
@@ -46,17 +59,61 @@ async fn a_body_without_a_length_arrives_whole_and_with_one() {
     for size in [0, 10, 65_536, 65_537, 70_010, 1_000_000] {
         let text = numbers(size);
         let length = format!("content-length={size}\n");
-        let response = upload(&fixture, &text).await;
-        // The response is chunked too.
-        let echoed: String = response.split_once("\r\n\r\n").unwrap().1.split("\r\n").skip(1).step_by(2).collect();
-        let (head, body) = echoed.split_once("body=").unwrap();
-        check(head, &[&length], &["transfer-encoding"]);
+        let (head, body) = echoed(&fixture, &text).await;
+        check(&head, &[&length], &["transfer-encoding"]);
         assert!(body == text + "\n", "{size}");
     }
     let with_trailer = format!("{CHUNKED}4\ndata\n0\nA: b\n\n");
     check(&fixture.ask("PUT /", &with_trailer).await, &["content-length=4\n", "body=data\n"], &[]);
     check(&post_frames(&fixture, "text/plain", 3).await, &["HTTP/1.1", "content-length=21\n"], &[]);
     leaves_nothing(&fixture).await;
+}
+
+#[tokio::test]
+async fn a_body_is_buffered_up_to_its_routes_limit_and_streams_without_one() {
+    const SMALL: usize = 4 << 20;
+    const FULL: u64 = 101;
+    let text = numbers(SMALL + 200_000);
+    for (limit, reserve_percent, size, is_buffered) in [
+        (None, 0, SMALL, true),
+        (None, 0, SMALL + 1, false),
+        (None, 0, text.len(), false),
+        (None, FULL, 200_000, false),
+        (Some(8 << 20), 0, text.len(), true),
+        (Some(u64::MAX), 0, text.len(), true),
+        (Some(u64::MAX), FULL, 200_000, false),
+    ] {
+        let fixture = with_limit(echo().await, reserve_percent, limit).await;
+        let (head, body) = echoed(&fixture, &text[..size]).await;
+        assert_eq!(head.contains(&format!("content-length={size}\n")), is_buffered, "{limit:?} {size}");
+        assert_eq!(head.contains("transfer-encoding=chunked\n"), !is_buffered, "{limit:?} {size}");
+        assert!(body.strip_suffix('\n') == Some(&text[..size]), "{limit:?} {size}");
+        leaves_nothing(&fixture).await;
+    }
+}
+
+#[tokio::test]
+async fn a_streaming_body_frees_its_file_and_does_not_end_when_it_is_abandoned() {
+    let (listener, address) = listener().await;
+    let fixture = with_limit(address, 0, None).await;
+    let mut client = TcpStream::connect(fixture.http).await.unwrap();
+    let start = format!("PUT / HTTP/1.1\n{CHUNKED}{}3\nend\n", chunks(&numbers(5 << 20))).replace('\n', "\r\n");
+    let receive = async {
+        let mut backend = listener.accept().await.unwrap().0;
+        let mut received = Vec::new();
+        while !received.ends_with(b"d\r\n") || received.len() < 5 << 20 {
+            assert_ne!(backend.read_buf(&mut received).await.unwrap(), 0);
+        }
+        backend
+    };
+    let (sent, mut backend) = tokio::join!(client.write_all(start.as_bytes()), receive);
+    sent.unwrap();
+    until(|| open_files(fixture.directory.path()) == 0).await;
+    drop(client);
+    let mut rest = Vec::new();
+    // The proxy may reset the connection.
+    let _ = backend.read_to_end(&mut rest).await;
+    assert_eq!(rest, b"");
 }
 
 #[tokio::test]

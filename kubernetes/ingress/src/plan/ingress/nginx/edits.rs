@@ -90,7 +90,10 @@ fn body_limit(reader: &mut Reader<'_>) -> Option<Filter> {
         let size = digits.parse::<u64>().map_err(|_| "must be a size such as 8m (the limit is now 1m)")?;
         Ok(size.saturating_mul(1 << shift))
     });
-    Some(limit.unwrap_or(DEFAULT_BODY_LIMIT)).filter(|limit| *limit > 0).map(Filter::BodyLimit)
+    Some(Filter::BodyLimit(match limit.unwrap_or(DEFAULT_BODY_LIMIT) {
+        0 => u64::MAX,
+        limit => limit,
+    }))
 }
 
 fn location_rewrite(reader: &mut Reader<'_>) -> Option<Filter> {
