@@ -1,5 +1,7 @@
 //! Certificates and keys in PEM.
 
+use std::ops::Range;
+
 use api_types::core::Secret;
 use rustls::{
     InconsistentKeys,
@@ -11,18 +13,51 @@ use rustls::{
 
 use crate::config::Pem;
 
+/// ingress-nginx calls a certificate about to expire for as many seconds before its end.
+const LAST_DAYS: i64 = 10 * 24 * 3600;
+
 /// The content of a Secret, checked once: loading an RSA key takes milliseconds.
 pub struct Checked {
     pub pem: Pem,
     /// The first certificate, or the error of [`Pem::load`].
     pub leaf: Result<CertificateDer<'static>, &'static str>,
+    /// The leaf's, in seconds since the Unix epoch. It is empty without one.
+    pub validity: Range<i64>,
 }
 
 impl Checked {
     pub fn new(secret: &Secret) -> Self {
         let field = |name| secret.data.get(name).map_or(&[][..], |bytes| bytes);
         let pem = Pem::new(field("tls.crt"), field("tls.key"));
-        Self { leaf: pem.load().map(|mut loaded| loaded.cert.swap_remove(0)), pem }
+        let leaf = pem.load().map(|mut loaded| loaded.cert.swap_remove(0));
+        let validity = leaf.as_ref().ok().and_then(validity).unwrap_or_default();
+        Self { pem, leaf, validity }
+    }
+
+    pub fn covers(&self, host: &str) -> bool {
+        self.leaf.as_ref().is_ok_and(|leaf| covers(leaf, host))
+    }
+
+    pub fn is_current(&self) -> bool {
+        self.validity.contains(&now())
+    }
+
+    pub fn is_valid_for(&self, host: &str) -> bool {
+        self.is_current() && self.covers(host)
+    }
+
+    pub fn is_running_out(&self) -> bool {
+        now() >= self.runs_out_at()
+    }
+
+    /// A short-lived certificate gets a sixth of its life, since its owner renews it when a third is left.
+    fn runs_out_at(&self) -> i64 {
+        self.validity.end - LAST_DAYS.min((self.validity.end - self.validity.start) / 6)
+    }
+
+    /// The first time after `time` at which the certificate becomes valid, begins to run out or expires.
+    pub fn next_change(&self, time: i64) -> Option<i64> {
+        [self.validity.start, self.runs_out_at(), self.validity.end].into_iter().find(|change| *change > time)
     }
 }
 
@@ -55,8 +90,14 @@ pub fn covers(certificate: &CertificateDer<'_>, host: &str) -> bool {
     ParsedCertificate::try_from(certificate).and_then(|parsed| verify_server_name(&parsed, &name)).is_ok()
 }
 
-pub fn is_current(certificate: &CertificateDer<'_>) -> bool {
-    x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| parsed.validity().is_valid())
+fn validity(certificate: &CertificateDer<'_>) -> Option<Range<i64>> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    Some(parsed.validity().not_before.timestamp()..parsed.validity().not_after.timestamp())
+}
+
+/// Seconds since the Unix epoch.
+pub fn now() -> i64 {
+    jiff::Timestamp::now().as_second()
 }
 
 pub fn self_signed(host: &str) -> Result<Pem, rcgen::Error> {

@@ -33,7 +33,7 @@ use crate::{
 /// The field manager, and the source of events.
 const NAME: &str = "rudder-ingress";
 const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// Events expire after an hour, so a warning that still applies is repeated. Certificates expire too.
+/// Events expire after an hour, so a warning that still applies is repeated.
 const WARN_EVERY: Duration = Duration::from_secs(1800);
 
 /// Runs until it is dropped. `client` needs an administrator's permissions. `started` is the start of this server.
@@ -68,7 +68,7 @@ pub fn run_with(client: Client, started: Time, has_cloud: bool) -> BoxFuture<'st
                 tracing::warn!(%error, "the Ingress controller will try again");
             }
             let wait = if synced.is_ok() { WARN_EVERY } else { RETRY_AFTER };
-            // No event says that a write would succeed now, or that a certificate has expired.
+            // No event says that a write would succeed now.
             let _ = tokio::time::timeout(wait, controller.changed()).await;
             // A burst of changes is handled together, and no event marks its end.
             sleep(Duration::from_millis(50)).await;

@@ -16,7 +16,7 @@ use tokio::{
     runtime::{Handle, RuntimeFlavor},
     sync::Notify,
     task::block_in_place,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 
 use super::{
@@ -24,7 +24,7 @@ use super::{
     references::{self, MAX_PER_NAMESPACE, Notifying, References},
 };
 use crate::{
-    certificate::Checked,
+    certificate::{self, Checked},
     plan::{
         self, Input, Lookup, Plan, Subject,
         ingress::class,
@@ -37,6 +37,9 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long plans wait for one new reference after another, with which a tenant could hold up all changes.
 pub(super) const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The most seconds between two looks at the wall clock.
+const CLOCK_CHECK: i64 = 60;
 
 pub struct Sources {
     client: Client,
@@ -54,6 +57,8 @@ pub struct Sources {
     /// Since when plans wait for something to load. The first plan waits without a limit.
     pub(super) loading_since: Option<Instant>,
     has_planned: bool,
+    /// When the time alone next changes a certificate of the last plan, in seconds since the Unix epoch.
+    certificates_due: Option<i64>,
 }
 
 /// What the last plan has asked for.
@@ -106,6 +111,7 @@ impl Sources {
             copies_due: None,
             loading_since: None,
             has_planned: false,
+            certificates_due: None,
         }
     }
 
@@ -147,6 +153,7 @@ impl Sources {
 
     /// Returns `None` if `plan` has asked for something that is not loaded.
     pub(super) fn with_lookup<T>(&mut self, plan: impl FnOnce(&dyn Lookup) -> T) -> Option<T> {
+        let began = certificate::now();
         let mut asked = std::mem::take(&mut self.asked);
         let earlier = std::mem::take(&mut asked.certificates);
         asked.services.clear();
@@ -163,6 +170,8 @@ impl Sources {
         self.asked = asked.into_inner();
         self.asked.secrets.end_plan();
         self.asked.config_maps.end_plan();
+        let certificates = self.asked.certificates.values().flatten();
+        self.certificates_due = certificates.filter_map(|(_, checked)| checked.next_change(began)).min();
 
         let due = self.copies_due.unwrap_or_else(|| Instant::now() + COPY_TIMEOUT);
         let waits = lacks_copy.get() && Instant::now() < due;
@@ -195,9 +204,17 @@ impl Sources {
             () = self.certificates.changed_where(|it| certificates.contains_key(&Key::from_object(it))) => {}
             () = self.services.changed_where(|it| services.contains(&Key::from_object(it))) => {}
             () = self.notify.notified() => {}
+            () = clock_reaches(self.certificates_due.unwrap_or(i64::MAX)) => {}
             // No event says that the controller makes no copy, because the object is missing.
             () = sleep_until(self.copies_due.unwrap_or_else(Instant::now)), if self.copies_due.is_some() => {}
         }
+    }
+}
+
+async fn clock_reaches(time: i64) {
+    while let left @ 1.. = time.saturating_sub(certificate::now()) {
+        // The wall clock can be set without an event.
+        sleep(Duration::from_secs(left.min(CLOCK_CHECK).unsigned_abs())).await;
     }
 }
 

@@ -75,6 +75,24 @@ async fn a_secret_that_is_not_loaded_is_not_taken_for_missing() {
 }
 
 #[tokio::test]
+async fn a_certificate_that_begins_to_run_out_asks_for_a_new_plan() {
+    let now = crate::certificate::now();
+    // The last sixth of its life begins in three seconds.
+    let mut secret = crate::plan::fixture::tls_secret("a.test", now + 3 - 5000..now + 3 + 1000);
+    secret.metadata = api_types::meta::ObjectMeta::named("a", "tls");
+    let server = Server::default();
+    server.list("/api/v1/secrets", &[api_types::Json::to_json(&secret)]);
+    let mut sources = server.sources(false).await;
+    let key = Key::new("a", "tls");
+    while !sources.with_lookup(|lookup| lookup.certificate(&key).unwrap().is_running_out()).unwrap() {
+        // The limit only ends a test that would hang.
+        tokio::time::timeout(Duration::from_secs(60), sources.changed()).await.unwrap();
+    }
+    assert!(crate::certificate::now() >= now + 3);
+    assert!(sources.changed().now_or_never().is_none());
+}
+
+#[tokio::test]
 async fn an_opaque_secret_is_a_key_pair_that_workers_get_as_a_certificate() {
     let server = Server::default();
     server.list("/api/v1/namespaces/a/secrets", &[json!({"metadata": {"namespace": "a", "name": "client"}})]);

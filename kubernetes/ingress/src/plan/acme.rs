@@ -1,5 +1,5 @@
-//! Gives sites without a usable certificate one from ACME, answers their pending challenges, and lists what the
-//! controller is to order.
+//! Gives sites without a lasting certificate of their own one from ACME, answers their pending challenges, and lists
+//! what the controller is to order.
 //!
 //! A certificate belongs to a name and a namespace. Its key stays in `kube-system`, and its challenge is answered only
 //! on that namespace's sites.
@@ -7,7 +7,10 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+};
 
 use api_client::Key;
 use api_types::{
@@ -20,7 +23,8 @@ use api_types::{
 pub use super::settings::{Acme as Authority, NAMESPACE};
 use super::{Input, Plan, Subject, gateway::Gateway, ingress::further_hosts, owners::Owners, settings::Settings};
 use crate::{
-    PORTS, certificate,
+    PORTS,
+    certificate::Checked,
     config::{ANY_HOST, Filter, PathMatch, Route, Site, SiteKey, Source, wildcard_of},
 };
 
@@ -50,6 +54,8 @@ pub(super) const PRIVATE_DOMAINS: [&str; 14] = [
 pub struct Outcome {
     /// Filled by `gateway::add`, by the value of `Tls::listener` in their sites.
     pub listeners: HashMap<String, Listener>,
+    /// Filled by `ingress::add`: the sites that present another namespace's wildcard or default certificate.
+    pub borrowing: HashSet<SiteKey>,
     /// Absent while nothing may be ordered.
     pub authority: Option<Authority>,
     pub wanted: Vec<Wanted>,
@@ -130,22 +136,15 @@ fn is_covered(host: &str, domains: &[String]) -> bool {
         && if domains.is_empty() { !PRIVATE_DOMAINS.contains(&top) } else { domains.iter().any(is_below) }
 }
 
-/// Whether a host with these certificates of its own gets an issued one.
-fn needs_certificate(input: &Input<'_>, host: &str, certificates: &[String]) -> bool {
-    let is_usable = |name: &String| {
-        let own = name.split_once('/').and_then(|(space, name)| input.lookup.key_pair(&Key::new(space, name)));
-        let suits = |leaf| certificate::covers(leaf, host) && certificate::is_current(leaf);
-        own.as_ref().and_then(|own| own.leaf.as_ref().ok()).is_some_and(suits)
-    };
-    // While the settings are invalid, the domains are unknown, and each stored certificate stays in use.
-    input.settings.acme.as_ref().is_none_or(|acme| is_covered(host, &acme.domains))
-        && !certificates.iter().any(is_usable)
+/// While the settings are invalid, the domains are unknown, and each stored certificate stays in use.
+fn is_eligible(input: &Input<'_>, host: &str) -> bool {
+    is_on(input) && input.settings.acme.as_ref().is_none_or(|acme| is_covered(host, &acme.domains))
 }
 
-/// Whether [`add`] will give a namespace's host an issued certificate in place of these.
-pub fn is_issued(input: &Input<'_>, namespace: &str, host: &str, certificates: &[String]) -> bool {
+/// Whether a namespace's host has an issued certificate that [`add`] may give it.
+pub fn is_issued(input: &Input<'_>, namespace: &str, host: &str) -> bool {
     let stored = || input.lookup.certificate(&Key::new(NAMESPACE, secret_name(namespace, host)));
-    is_on(input) && needs_certificate(input, host, certificates) && stored().is_some_and(|stored| stored.leaf.is_ok())
+    is_eligible(input, host) && stored().is_some_and(|stored| stored.leaf.is_ok())
 }
 
 /// Returns the Secret that has the automatic certificate of an Ingress's host once it is issued, or `None` if none is
@@ -164,6 +163,19 @@ struct Need {
     http_port: Option<u16>,
     /// Nothing is ordered, but an issued certificate bridges the time until the site has its own.
     is_declined: bool,
+    /// The valid certificates that it has so far. They are borrowed, or running out.
+    present: Vec<Arc<Checked>>,
+    is_borrowing: bool,
+}
+
+impl Need {
+    fn prefers(&self, issued: &Checked) -> bool {
+        if issued.is_current() {
+            self.is_borrowing || self.present.iter().all(|own| own.validity.end < issued.validity.end)
+        } else {
+            self.present.is_empty()
+        }
+    }
 }
 
 pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
@@ -172,10 +184,12 @@ pub fn add(input: &Input<'_>, owners: &Owners, plan: &mut Plan) {
     }
     let challenges = input.lookup.config_map(&Key::new(NAMESPACE, CHALLENGES));
     let mut all = BTreeMap::new();
-    for Need { site, subject, namespace, http_port, is_declined } in needs(input, owners, plan) {
-        let key = Key::new(NAMESPACE, secret_name(&namespace, &site.host));
+    for need in needs(input, owners, plan) {
+        let key = Key::new(NAMESPACE, secret_name(&need.namespace, &need.site.host));
         let stored = input.lookup.certificate(&key).filter(|stored| stored.leaf.is_ok());
-        if let Some(stored) = &stored {
+        let preferred = stored.as_ref().filter(|stored| need.prefers(stored));
+        let Need { site, subject, namespace, http_port, is_declined, .. } = need;
+        if let Some(stored) = preferred {
             let name = plan.certificate(&key, stored);
             if let Some(tls) = plan.config.sites.get_mut(&site).and_then(|site| site.tls.as_mut()) {
                 tls.certificates = vec![name];
@@ -226,8 +240,11 @@ fn needs(input: &Input<'_>, owners: &Owners, plan: &Plan) -> Vec<Need> {
     }
     let need = |(key, site): (&SiteKey, &Site)| {
         let host = key.host.as_str();
-        let tls = site.tls.as_ref()?;
-        if !needs_certificate(input, host, &tls.certificates) {
+        let tls = site.tls.as_ref().filter(|_| is_eligible(input, host))?;
+        let present = tls.certificates.iter().filter_map(|name| input.certificate(name));
+        let present = Vec::from_iter(present.filter(|certificate| certificate.is_valid_for(host)));
+        let is_borrowing = plan.acme.borrowing.contains(key);
+        if !is_borrowing && present.iter().any(|own| !own.is_running_out()) {
             return None;
         }
         let (subject, namespace, http_port) = if let Some(id) = &tls.listener {
@@ -238,7 +255,7 @@ fn needs(input: &Input<'_>, owners: &Owners, plan: &Plan) -> Vec<Need> {
             (ingress.into(), owners.of(host)?.into(), Some(PORTS[0]))
         };
         let is_declined = tls.listener.is_none() && declined.contains(host);
-        Some(Need { site: key.clone(), subject, namespace, http_port, is_declined })
+        Some(Need { site: key.clone(), subject, namespace, http_port, is_declined, present, is_borrowing })
     };
     plan.config.sites.iter().filter_map(need).collect()
 }

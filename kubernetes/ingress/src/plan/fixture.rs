@@ -1,6 +1,6 @@
 //! A cluster's objects in memory, for the planners' tests.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use api_client::Key;
 use api_types::{
@@ -15,6 +15,17 @@ use crate::certificate::Checked;
 
 pub fn decode<K: Json + Default>(json: &Value) -> Arc<K> {
     Arc::new(K::from_json(json).unwrap())
+}
+
+/// `validity` is in seconds since the Unix epoch.
+pub fn tls_secret(host: &str, validity: Range<i64>) -> Secret {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut parameters = rcgen::CertificateParams::new([host.to_owned()]).unwrap();
+    parameters.not_before = time::OffsetDateTime::from_unix_timestamp(validity.start).unwrap();
+    parameters.not_after = time::OffsetDateTime::from_unix_timestamp(validity.end).unwrap();
+    let chain = parameters.self_signed(&key).unwrap().pem();
+    let key = key.serialize_pem();
+    Secret { data: [("tls.crt", chain.as_str()), ("tls.key", key.as_str())].into(), ..Secret::default() }
 }
 
 #[derive(Default)]

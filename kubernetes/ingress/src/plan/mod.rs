@@ -73,6 +73,12 @@ pub struct Input<'a> {
 }
 
 impl Input<'_> {
+    /// Looks up a certificate by the name that [`Plan::certificate`] has given it.
+    pub fn certificate(&self, name: &str) -> Option<Arc<Checked>> {
+        let (namespace, name) = name.split_once('/')?;
+        self.lookup.key_pair(&Key::new(namespace, name))
+    }
+
     /// Whether load balancers get addresses of their own, from the pool or a cloud.
     pub fn has_balancer_addresses(&self) -> bool {
         let pool = || self.lookup.config_map(&Key::new(settings::NAMESPACE, POOL));

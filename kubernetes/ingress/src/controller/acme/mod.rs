@@ -13,7 +13,7 @@ use std::{
     collections::{HashMap, HashSet},
     net::{IpAddr, SocketAddr},
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use api_client::{Client, Error, EventRecorder, Informer, Kind, Selection};
@@ -25,6 +25,7 @@ use tokio::{sync::watch, task::JoinSet};
 
 use super::{NAME, delete, warnings::Warning};
 use crate::{
+    certificate::now,
     objects::{NODE_STATE, SERVING, is_chosen},
     plan::{
         Plan,
@@ -123,11 +124,6 @@ fn address_of(node: &Node) -> Option<(IpAddr, bool)> {
     let entry = of_type(NodeAddressType::InternalIP).or_else(|| of_type(NodeAddressType::ExternalIP))?;
     let is_up = is_chosen(node) && node.status.conditions.is_true(NodeConditionType::Ready);
     is_up.then_some((entry.address.parse().ok()?, state == SERVING))
-}
-
-/// Seconds since the Unix epoch.
-fn now() -> i64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64)
 }
 
 fn format_time(seconds: i64) -> String {

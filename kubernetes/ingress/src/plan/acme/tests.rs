@@ -1,18 +1,20 @@
 use std::sync::Arc;
 
-use api_types::core::Secret;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::{
+    certificate,
     config::Tls,
     plan::{
-        fixture::{Cluster, decode},
+        fixture::{Cluster, decode, tls_secret},
         gateway::{CONTROLLER, Kind},
     },
 };
 
 const HOST: &str = "web.example.com";
+const WILDCARD: &str = "*.example.com";
+const DAY: i64 = 24 * 3600;
 
 fn cluster() -> Cluster {
     let mut cluster = Cluster::default();
@@ -31,9 +33,13 @@ fn ingress(namespace: &str, host: &str, annotations: Value) -> Arc<Ingress> {
 }
 
 fn store(cluster: &mut Cluster, key: Key, host: &str) -> String {
-    let pem = certificate::self_signed(host).unwrap();
-    let data = [("tls.crt", pem.chain.as_str()), ("tls.key", pem.key.as_str())].into();
-    cluster.secrets.insert(key.clone(), Arc::new(Secret { data, ..Secret::default() }));
+    store_with(cluster, key, host, 89)
+}
+
+/// The certificate is for 90 days.
+fn store_with(cluster: &mut Cluster, key: Key, host: &str, days_left: i64) -> String {
+    let end = certificate::now() + days_left * DAY;
+    cluster.secrets.insert(key.clone(), Arc::new(tls_secret(host, end - 90 * DAY..end)));
     key.to_string()
 }
 
@@ -104,6 +110,78 @@ fn a_usable_certificate_of_its_own_comes_first_and_invalid_settings_keep_the_iss
     assert_eq!((presented(&cluster.plan(), 443), cluster.plan().acme.wanted.len()), (vec![issued.clone()], 1));
     (cluster.settings.acme, cluster.settings.is_acme_paused) = (None, true);
     assert_eq!((presented(&cluster.plan(), 443), cluster.plan().acme.authority), (vec![issued], None));
+}
+
+/// The ways in which the namespace `lender` can have a certificate for [`HOST`], each with whether hosts are shared.
+fn lenders() -> [(Arc<Ingress>, bool); 4] {
+    let lender = |host: &str, tls_hosts: &[&str], annotations: Value| {
+        let mut lender = Arc::unwrap_or_clone(ingress("lender", host, annotations));
+        lender.spec.tls = vec![Arc::unwrap_or_clone(decode(&json!({"hosts": tls_hosts, "secretName": "own"})))].into();
+        Arc::new(lender)
+    };
+    [
+        (lender("blog.example.com", &[WILDCARD], json!({})), true),
+        (lender(WILDCARD, &[WILDCARD], json!({})), true),
+        (lender("", &[], json!({})), true),
+        (lender(WILDCARD, &[WILDCARD], json!({"rudder.io/shared-with": "*"})), false),
+    ]
+}
+
+#[test]
+fn a_host_prefers_its_own_certificate_then_an_issued_one_and_then_a_borrowed_one() {
+    // The days that its own and the issued certificate have left, the one presented, and whether one is kept issued.
+    let cases = [
+        (Some(11), Some(89), "a", false),
+        (Some(9), Some(89), NAMESPACE, true),
+        (Some(9), None, "a", true),
+        (Some(9), Some(2), "a", true),
+        (Some(9), Some(-1), "a", true),
+        (Some(-1), Some(2), NAMESPACE, true),
+        (Some(-1), None, "lender", true),
+        (None, Some(2), NAMESPACE, true),
+        (None, Some(-1), "lender", true),
+        (None, None, "lender", true),
+    ];
+    for (index, (lender, shares_hosts)) in lenders().into_iter().enumerate() {
+        for case @ (own, issued, expected, is_wanted) in cases {
+            let mut cluster = Cluster { ingresses: vec![lender.clone(), ingress("a", HOST, json!({}))], ..cluster() };
+            cluster.settings.proxy.shares_hosts = shares_hosts;
+            store(&mut cluster, Key::new("lender", "own"), WILDCARD);
+            for (key, days) in [(Key::new("a", "own"), own), (Key::new(NAMESPACE, secret_name("a", HOST)), issued)] {
+                if let Some(days) = days {
+                    store_with(&mut cluster, key, HOST, days);
+                }
+            }
+            let plan = cluster.plan();
+            assert_eq!(presented(&plan, 443)[0].split('/').next(), Some(expected), "{index} {case:?}");
+            assert_eq!(wanted(&plan), Vec::from_iter(is_wanted.then_some("a web.example.com 80")), "{index} {case:?}");
+        }
+    }
+}
+
+#[test]
+fn a_redirect_is_the_same_with_a_borrowed_and_an_issued_certificate() {
+    let redirects = |cluster: &Cluster| {
+        cluster.plan().config.sites[&key(80, HOST)].routes[0].filters.contains(&Filter::RequireHttps { status: 308 })
+    };
+    for (lender, shares_hosts) in lenders() {
+        for (annotations, is_asked) in [
+            (json!({"nginx.ingress.kubernetes.io/ssl-redirect": "true"}), true),
+            (json!({"nginx.ingress.kubernetes.io/auth-url": "https://$host/auth"}), true),
+            (json!({"nginx.ingress.kubernetes.io/ssl-redirect": "false"}), false),
+            (json!({}), false),
+        ] {
+            let mut plain = Arc::unwrap_or_clone(ingress("a", HOST, annotations.clone()));
+            plain.spec.tls = Default::default();
+            let mut cluster = Cluster { ingresses: vec![lender.clone(), plain.into()], ..cluster() };
+            cluster.settings.proxy.shares_hosts = shares_hosts;
+            assert!(!redirects(&cluster), "{annotations}");
+            store(&mut cluster, Key::new("lender", "own"), WILDCARD);
+            assert_eq!(redirects(&cluster), is_asked, "{annotations}");
+            issue(&mut cluster, "a");
+            assert_eq!(redirects(&cluster), is_asked, "{annotations}");
+        }
+    }
 }
 
 #[test]

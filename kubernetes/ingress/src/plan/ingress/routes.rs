@@ -17,8 +17,8 @@ const HSTS: &str = "max-age=31536000; includeSubDomains";
 pub struct Context<'a> {
     pub is_tls: bool,
     pub has_tls_entry: bool,
-    /// Whether the host has a certificate from ACME.
-    pub is_issued: bool,
+    /// Whether any certificate is for the host: its own, an issued one or a borrowed one.
+    pub has_certificate: bool,
     /// The checks of client certificates: the site's, and that of the host that the path is from.
     pub clients: [Option<&'a Filter>; 2],
 }
@@ -104,7 +104,7 @@ fn filters(entry: &Entry<'_>, context: &Context<'_>) -> Vec<Filter> {
     // An authority asks for its challenge without TLS, a certificate or a password.
     if !is_challenge {
         let prefers_https = nginx.filter(|nginx| nginx.edits.redirect.is_none()).is_some_and(|nginx| {
-            (nginx.prefers_https && context.has_tls_entry) || (nginx.asks_for_https && context.is_issued)
+            (nginx.prefers_https && context.has_tls_entry) || (nginx.asks_for_https && context.has_certificate)
         });
         if !context.is_tls && (policy.options.requires_https || prefers_https) {
             filters.push(Filter::RequireHttps { status: 308 });

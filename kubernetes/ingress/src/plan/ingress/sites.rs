@@ -1,6 +1,6 @@
 //! The two sites of a host, on ports 80 and 443.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
     hosts::{Action, Entry, Host, Hosts},
@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     PORTS,
+    certificate::Checked,
     config::{ANY_HOST, PathMatch, Route, Site, SiteKey, Source, Stream, Tls, wildcard_of},
     plan::{
         Input, Plan, acme,
@@ -47,7 +48,7 @@ impl<'a> Builder<'a> {
             let namespace = entry.policy.namespace();
             users.contains(namespace) || self.owners.check_isolated(namespace, host).is_ok()
         };
-        let (certificate, has_tls_entry) = self.certificate(name, &users, [Some(own), original, wildcard, any]);
+        let (certificates, has_tls_entry) = self.certificates(name, &users, [Some(own), original, wildcard, any]);
         let client = original.unwrap_or(own).client;
         let (client_auth, client_filter) =
             client.and_then(|it| it.resolved.client.as_ref()).map(|both| (&both.0, &both.1)).unzip();
@@ -72,8 +73,10 @@ impl<'a> Builder<'a> {
         entries.retain(|(_, entry)| !is_closed || (entry.location.is_challenge() && entry.host == name));
 
         // A worker waits for the copy of each certificate that is looked up.
-        let is_issued = entries.iter().any(|(_, entry)| entry.policy.nginx().is_some_and(|nginx| nginx.asks_for_https))
-            && owner.is_some_and(|owner| acme::is_issued(self.input, owner, name, certificate.as_slice()));
+        let has_certificate =
+            entries.iter().any(|(_, entry)| entry.policy.nginx().is_some_and(|nginx| nginx.asks_for_https))
+                && (certificates.iter().any(|it| it.checked.covers(name))
+                    || owner.is_some_and(|owner| acme::is_issued(self.input, owner, name)));
         let mut routes = [Vec::new(), Vec::new()];
         for (host, entry) in &entries {
             let namespace = entry.policy.namespace();
@@ -90,7 +93,7 @@ impl<'a> Builder<'a> {
             for (is_tls, routes) in [false, true].into_iter().zip(&mut routes).take(2 - usize::from(is_plain_only)) {
                 if is_open {
                     let clients = [client_filter, inherited];
-                    routes::add(entry, &Context { is_tls, has_tls_entry, is_issued, clients }, routes);
+                    routes::add(entry, &Context { is_tls, has_tls_entry, has_certificate, clients }, routes);
                 } else {
                     routes.push(routes::closed(routes::source(entry), entry.location.path.clone()));
                 }
@@ -103,7 +106,12 @@ impl<'a> Builder<'a> {
         }
 
         let [plain, secure]: [Vec<Route>; 2] = routes;
-        let tls = Tls { certificates: Vec::from_iter(certificate), client_auth: client_auth.cloned(), listener: None };
+        let certificate = certificates.into_iter().next();
+        if certificate.as_ref().is_some_and(|it| it.is_borrowed) {
+            plan.acme.borrowing.insert(SiteKey { port: PORTS[1], host: name.into() });
+        }
+        let certificates = Vec::from_iter(certificate.map(|it| it.name));
+        let tls = Tls { certificates, client_auth: client_auth.cloned(), listener: None };
         let stream = stream(original.unwrap_or(own), self.owners, plan).filter(|_| !is_closed);
         let secure = Site { routes: secure, tls: Some(tls), stream, ..Site::default() };
         for (port, site) in PORTS.into_iter().zip([Site { routes: plain, ..Site::default() }, secure]) {
@@ -111,13 +119,14 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Returns the host's certificate, and whether a TLS entry stands for the host.
-    fn certificate(
+    /// Returns the certificates that the host may present, the preferred one first, and whether a TLS entry stands for
+    /// the host.
+    fn certificates(
         &self,
         name: &str,
         users: &BTreeSet<&str>,
         [own, original, wildcard, any]: [Option<&Host<'_>>; 4],
-    ) -> (Option<String>, bool) {
+    ) -> (Vec<Candidate>, bool) {
         let of = |host: Option<&Host<'_>>| Some(host?.certificate.as_ref()?.1.clone());
         let shared = |host: Option<&Host<'_>>| {
             let (ingress, certificate) = host?.certificate.as_ref()?;
@@ -125,12 +134,33 @@ impl<'a> Builder<'a> {
         };
         let below = |user| self.wildcards.get(&(user, wildcard_of(name)?)).cloned();
         let unclaimed = users.iter().find_map(|user| below(Some(*user)));
-        let named = of(own).or(unclaimed).or_else(|| shared(wildcard)).or_else(|| of(original));
-        let has_entry = name != ANY_HOST && (named.is_some() || original.or(own).is_some_and(|host| host.has_tls));
-        // Another namespace's certificate must not turn on redirects, which loop behind a load balancer that ends TLS.
-        let foreign = || of(wildcard).or_else(|| below(None)).or_else(|| of(any));
-        (named.or_else(|| if self.owners.are_shared { foreign() } else { shared(any) }), has_entry)
+        let named = [of(own), unclaimed, shared(wildcard), of(original)];
+        let has_tls = original.or(own).is_some_and(|host| host.has_tls);
+        let has_entry = name != ANY_HOST && (named.iter().any(Option::is_some) || has_tls);
+        let unnamed = if self.owners.are_shared { vec![of(wildcard), below(None), of(any)] } else { vec![shared(any)] };
+        let candidate = |name: String| {
+            let is_of_user = name.split_once('/').is_some_and(|(namespace, _)| users.contains(namespace));
+            let is_borrowed = !is_of_user && of(own).as_ref() != Some(&name);
+            Some(Candidate { checked: self.input.certificate(&name)?, name, is_borrowed })
+        };
+        let mut candidates = Vec::from_iter(named.into_iter().chain(unnamed).flatten().filter_map(candidate));
+        // Without a valid one, the most specific one is presented.
+        if candidates.len() > 1 {
+            candidates.sort_by_cached_key(|it| {
+                let is_valid = it.checked.is_valid_for(name);
+                (!is_valid, is_valid.then(|| (it.is_borrowed, it.checked.is_running_out())))
+            });
+        }
+        (candidates, has_entry)
     }
+}
+
+/// A certificate that a host may present.
+struct Candidate {
+    name: String,
+    checked: Arc<Checked>,
+    /// Whether it is another namespace's wildcard or default certificate. An issued one comes before those.
+    is_borrowed: bool,
 }
 
 /// Whether the entry is closed with all paths of its namespace in `host`, which it is from.

@@ -60,7 +60,7 @@ pub fn add<'a>(
                 continue;
             }
         };
-        if !certificate::is_current(leaf) {
+        if !secret.is_current() {
             plan.warn(ingress, REASON, format!("the certificate in the Secret {name} has expired or is not valid yet"));
         }
         for host in names {

@@ -60,7 +60,7 @@ pub struct Nginx<'a> {
     pub streams_requests: bool,
     /// Whether HTTP is redirected on a host with a TLS entry.
     pub prefers_https: bool,
-    /// The same on a host with a certificate from ACME. The class alone does not ask for it: a site without a TLS entry
+    /// The same on a host with any certificate. The class alone does not ask for it: a site without a TLS entry
     /// may be behind a load balancer that ends TLS.
     pub asks_for_https: bool,
     pub requires_https: bool,
