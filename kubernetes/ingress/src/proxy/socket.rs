@@ -215,7 +215,11 @@ impl AsyncRead for BackendSocket {
         }
         let room = buffer.remaining();
         let mut limited = tokio::io::AsyncReadExt::take(&mut self.inner, MAX_BACKEND_READ as u64);
-        ready!(Pin::new(&mut limited).poll_read(context, buffer))?;
+        match ready!(Pin::new(&mut limited).poll_read(context, buffer)) {
+            // Many servers end TLS without close_notify, which nginx accepts. A length or chunks still show a cut.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
+            read => read?,
+        }
         self.has_read = true;
         // The kernel reports a reset only once, and the data before it may be incomplete.
         if buffer.remaining() == room && matches!(self.failure, Some((io::ErrorKind::ConnectionReset, _))) {

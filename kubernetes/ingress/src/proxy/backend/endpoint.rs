@@ -39,6 +39,8 @@ use crate::{
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an endpoint that accepted no connection is taken only if there is no other.
 const AVOID_FOR: Duration = Duration::from_secs(3);
+/// nginx limits only their size. About this many cookies fit its buffer of 16k, which charts often set.
+const MAX_RESPONSE_HEADERS: usize = 1024;
 const STREAM_WINDOW: u32 = 128 * 1024;
 /// The most streams on one connection, if the server allows them.
 const MAX_STREAMS: usize = 1000;
@@ -174,7 +176,11 @@ impl Endpoint {
     async fn connect_http1(&self, limit: Option<Duration>) -> Result<Exclusive, Failure> {
         let socket = TokioIo::new(self.connect(Protocol::Http1, limit).await?);
         let mut builder = http1::Builder::new();
-        builder.max_buf_size(BUFFER).preserve_header_case(true).title_case_headers(true);
+        builder
+            .max_buf_size(BUFFER)
+            .max_headers(MAX_RESPONSE_HEADERS)
+            .preserve_header_case(true)
+            .title_case_headers(true);
         let (sender, connection) = builder.handshake(socket).await.or(Err(Failure::NotProcessed))?;
         Ok(Exclusive { sender, task: Some(host::task::spawn(connection.with_upgrades()).abort_handle()) })
     }

@@ -295,6 +295,10 @@ fn pass_on(
         confirmed.as_bytes().eq_ignore_ascii_case(offered.as_bytes()).then_some((client, confirmed))
     });
     headers::remove_hop_by_hop(response.headers_mut());
+    // A 204 has no body, and clients with HTTP/2 refuse one that announces any.
+    if response.status() == StatusCode::NO_CONTENT {
+        response.headers_mut().remove(CONTENT_LENGTH);
+    }
     // A backend with HTTP/1.0 must not end the client's connection.
     *response.version_mut() = Version::HTTP_11;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {

@@ -1,6 +1,7 @@
 //! Responses that end early, or come before their request has ended.
 
 use super::*;
+use crate::config::{BackendTls, Trust};
 
 #[tokio::test]
 async fn a_response_that_is_reset_without_an_error_code_is_not_whole() {
@@ -78,5 +79,46 @@ async fn a_connection_does_not_reach_the_next_user_of_its_port() {
         let mut response = String::new();
         client.read_to_string(&mut response).await.unwrap();
         assert_eq!(&response[9..12], "421");
+    }
+}
+
+#[tokio::test]
+async fn untidy_heads_reach_a_client_with_http2() {
+    let cookies = format!("HTTP/1.1 200 \r\n{}Content-Length: 0\r\n\r\n", "Set-Cookie: a=\r\n".repeat(120));
+    for (response, name, count) in
+        [("HTTP/1.1 204 \r\nContent-Length: 2\r\n\r\n{}", "content-length", 0), (&*cookies.leak(), "set-cookie", 120)]
+    {
+        let fixture = Fixture::new(&[scripted(response.as_bytes()).await]).await;
+        let pem = certificate::self_signed("a.test").unwrap();
+        fixture.set_routing(Some(&pem), &[]);
+        let request = Request::get("https://a.test/app").body(Full::default()).unwrap();
+        let passed = fixture.connect_http2(&pem).await.unwrap().send_request(request).await.unwrap();
+        assert_eq!(passed.status().as_str(), &response[9..12]);
+        assert_eq!(passed.headers().get_all(name).iter().count(), count);
+    }
+}
+
+#[tokio::test]
+async fn tls_without_close_notify_ends_a_body_unless_its_framing_shows_a_cut() {
+    let key = certificate::self_signed("web").unwrap().load().unwrap();
+    let resolver = Arc::new(rustls::sign::SingleCertAndKey::from(key));
+    let config = rustls::ServerConfig::builder().with_no_client_auth().with_cert_resolver(resolver);
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+    for (rest, is_whole) in [("\r\nok", true), ("Transfer-Encoding: chunked\r\n\r\n2\r\nok\r\n", false)] {
+        let (listener, address) = listener().await;
+        let fixture = Fixture::new(&[]).await;
+        let tls = Some(BackendTls { trust: Trust::Unverified, ..BackendTls::default() });
+        fixture.set_backend("web", Backend { endpoints: vec![address], tls, ..Backend::default() });
+        let backend = async {
+            let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
+            let mut request = Vec::new();
+            while !request.ends_with(b"\r\n\r\n") {
+                request.push(stream.read_u8().await.unwrap());
+            }
+            stream.write_all(format!("HTTP/1.1 200 \r\n{rest}").as_bytes()).await.unwrap();
+            stream.flush().await.unwrap();
+        };
+        let ((), response) = tokio::join!(backend, fixture.ask("GET /app", "Host: a.test\n\n"));
+        assert_eq!(response.ends_with("ok\r\n0\r\n\r\n"), is_whole, "{response}");
     }
 }
