@@ -157,7 +157,7 @@ pub fn remove_spellings(headers: &mut HeaderMap, names: &[HeaderName]) {
 /// passed on the client's other spellings.
 fn is_forged(name: &str, is_trusted: bool) -> bool {
     let starts_with = |start: &str| name.len() >= start.len() && folded(name).take(start.len()).eq(start.bytes());
-    let is_known = ["x-forwarded-", "ssl-client-"].into_iter().any(starts_with)
+    let is_known = ["x-forwarded-", "x-original-forwarded-", "ssl-client-"].into_iter().any(starts_with)
         || ["forwarded", "x-real-ip"].into_iter().any(|known| name.len() == known.len() && starts_with(known));
     is_known && !(is_trusted && folded(name).eq(name.bytes()))
 }
@@ -206,6 +206,8 @@ pub fn rewrite(headers: &mut HeaderMap, authority: &HeaderValue, connection: &Co
     // Servers believe the first address of a list, which the client itself may have written.
     if let Some(list) = headers.insert(FORWARDED_FOR, client.clone()) {
         headers.insert(ORIGINAL_FORWARDED_FOR, list);
+    } else if is_trusted {
+        headers.remove(ORIGINAL_FORWARDED_FOR);
     }
     headers.insert(REAL_IP, client);
     headers.entry(FORWARDED_HOST).or_insert_with(|| authority.clone());

@@ -229,6 +229,7 @@ async fn requests_are_routed_or_refused() {
 async fn headers_and_framing_are_rewritten() {
     let fixture = Fixture::new(&[echo().await]).await;
     let forged = "Host: a.test\nX-Forwarded-For: 192.0.2.1\nX_Real_IP: 192.0.2.1\nX-Forwarded-Proto: https\n\
+                  X-Original-Forwarded-For: 192.0.2.1\nX_Original_Forwarded_For: 192.0.2.1\n\
                   Connection: hop, host, content-length, x-real-ip, upgrade\nHop: 1\nUpgrade: h2c\nProxy: 1\n\
                   Content-Length: 4\n\ndata";
     let present = ["POST /app//a%2Fb?q HTTP/1.1\n", "\nhost=a.test\n", "for=127.0.0.1\n", "real-ip=127.0.0.1\n"];
