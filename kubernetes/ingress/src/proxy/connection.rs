@@ -64,6 +64,8 @@ pub struct Connection {
     pub port: u16,
     pub frontend: Frontend,
     pub is_tls: bool,
+    /// Whether a PROXY header names port 443 on a plain connection. As in ingress-nginx, the balancer has ended TLS then.
+    pub is_behind_tls: bool,
     /// The name that the client gave in the TLS handshake, in lower case.
     pub server_name: Option<String>,
     /// Present if the handshake asked for a client certificate.
@@ -83,11 +85,15 @@ pub async fn serve(
 ) -> io::Result<()> {
     let mut client = client.ip().to_canonical();
     let local = stream.local_addr()?;
+    let mut is_behind_tls = false;
     if proxy.table().settings.proxy_protocol.iter().any(|network| network.contains(&client)) {
         // A peer that stops within the header causes no event.
         let reading = timeout(HANDSHAKE_TIMEOUT, proxy_protocol::read_client(&mut stream));
         let Some(named) = Box::pin(account.unless_shed(reading)).await else { return Ok(()) };
-        client = named??.unwrap_or(client).to_canonical();
+        if let Some(named) = named?? {
+            client = named.address.to_canonical();
+            is_behind_tls = named.server_port == 443 && frontend.transport == Transport::Http;
+        }
     }
     let socket = ClientSocket::new(stream, account.clone())?;
     let connection = Connection {
@@ -98,6 +104,7 @@ pub async fn serve(
         port,
         frontend,
         is_tls: frontend.transport == Transport::Tls,
+        is_behind_tls,
         server_name: None,
         client_certificate: None,
         account: account.clone(),

@@ -213,8 +213,10 @@ pub fn rewrite(headers: &mut HeaderMap, authority: &HeaderValue, connection: &Co
     headers.entry(FORWARDED_HOST).or_insert_with(|| authority.clone());
     // A trusted proxy's scheme would not fit our port.
     if !headers.contains_key(FORWARDED_PROTO) {
-        headers.insert(FORWARDED_PROTO, HeaderValue::from_static(if connection.is_tls { "https" } else { "http" }));
-        headers.entry(FORWARDED_PORT).or_insert_with(|| match connection.frontend.public_port {
+        let is_https = connection.is_tls || connection.is_behind_tls;
+        headers.insert(FORWARDED_PROTO, HeaderValue::from_static(if is_https { "https" } else { "http" }));
+        let port = if connection.is_behind_tls { 443 } else { connection.frontend.public_port };
+        headers.entry(FORWARDED_PORT).or_insert_with(|| match port {
             80 => HeaderValue::from_static("80"),
             443 => HeaderValue::from_static("443"),
             port => port.into(),

@@ -154,3 +154,17 @@ async fn only_a_listed_load_balancer_names_the_client_by_the_proxy_protocol() {
         assert_eq!(String::from_utf8_lossy(&status[9..]), expected, "{range} {client}");
     }
 }
+
+#[tokio::test]
+async fn a_proxy_header_that_names_port_443_counts_as_tls() {
+    let mut cluster = cluster(&[chart(&["a / Prefix"], &["force-ssl-redirect=true"])]);
+    cluster.settings = Settings::parse(Some(&decode(&json!({"data": {"proxy-protocol": "127.0.0.1"}}))), None);
+    let proxy = Running::of(cluster.plan()).await;
+    for (port, expected) in [(443, ["web /", "https", "443"]), (80, ["308 https://a/", "", ""])] {
+        let mut stream = TcpStream::connect(proxy.address).await.unwrap();
+        stream.write_all(format!("PROXY TCP4 192.0.2.1 192.0.2.2 443 {port}\r\n").as_bytes()).await.unwrap();
+        let answer = ask(stream, "a/", &[]).await;
+        let forwarded = |name: &str| answer.header(&format!("got-x-forwarded-{name}"));
+        assert_eq!([&answer.outcome(), forwarded("proto"), forwarded("port")], expected);
+    }
+}
