@@ -591,7 +591,8 @@ fn the_budget_bounds_what_nft_is_given_whatever_the_policies_are_like() {
             let rules: usize = node.kernel.chains.values().map(Vec::len).sum();
             assert!(rules.max(elements).max(node.kernel.chains.len()) < RULES_MAX + 10, "{peers} peers");
             let [from, to] = [[10, 1, 0, 1], [192, 0, 2, 1]].map(IpAddr::from);
-            assert!(!node.kernel.allows(Direction::Egress, Packet { from, to, protocol: Protocol::Tcp, port: 80 }));
+            let packet = Packet { from, to, protocol: Protocol::Tcp, port: 80, ttl: 63 };
+            assert!(!node.kernel.allows(Direction::Egress, packet));
         }
     }
 }
