@@ -18,7 +18,8 @@ pub enum Command {
     Create { password: String },
     Unlock { password: String },
     Open { key: MasterKey, operation: Operation },
-    // These two follow `Operation::Backup`.
+    // These three follow `Operation::Backup`.
+    Compare,
     Capture { limit: Duration },
     Finish { is_captured: bool, tags: Vec<String> },
 }

@@ -151,10 +151,19 @@ pub struct Backup {
 }
 
 impl Backup {
+    /// Whether nothing has changed since the first pass read it. The writers may run meanwhile. If so, the first pass is
+    /// the directory's state at the start of this call, and needs no [`capture`](Self::capture).
+    ///
+    /// What had changed within two seconds before the first pass counts as changed, as does everything on a file system
+    /// whose timestamps are not trusted.
+    pub async fn is_unchanged(&mut self) -> Result<bool, Error> {
+        self.process.call(&Command::Compare).await
+    }
+
     /// Pins the directory's present state. The caller keeps all writers still until this returns, which it does within
     /// `limit`. It does not use the storage.
     ///
-    /// It lists the directory, and clones each file that changed since the first pass. Without reflinks it reads those
+    /// It calls `stat` on each entry, and clones each file that changed since the first pass. Without reflinks it reads those
     /// files, and copies their changed blocks to the staging directory, of whose free space it takes half at most.
     ///
     /// After an error or a cancellation it can be repeated, or [`finish`](Self::finish) gives the first pass.

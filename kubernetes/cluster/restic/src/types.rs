@@ -33,7 +33,7 @@ impl Eq for MasterKey {}
 pub struct Snapshot {
     /// The name of its file of the kind [`FileKind::Snapshot`](crate::FileKind::Snapshot).
     pub id: Id,
-    /// The moment of the capture, or else the start of the backup.
+    /// The moment of the capture or of a comparison that found no change, or else the start of the backup.
     pub time: SystemTime,
     /// Sorted.
     pub tags: Vec<String>,

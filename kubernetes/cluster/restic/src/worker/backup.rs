@@ -2,7 +2,6 @@
 //! over the capture, with the first as its parent. Only the last one's snapshot is stored.
 
 use std::{
-    collections::HashSet,
     io::{self, Read},
     os::fd::OwnedFd,
     path::{Path, PathBuf},
@@ -13,17 +12,20 @@ use std::{
 use parking_lot::Mutex;
 use rustic_core::{
     BackupOptions, ParentOptions, ReadSource, ReadSourceEntry, ReadSourceOpen, RusticResult,
+    jiff::Zoned,
     repofile::{Node, SnapshotFile},
 };
 
 use super::{
     backend::{Backend, damaged},
-    capture::{self, Capture, Captured, Fingerprint},
+    capture::Capture,
     files::{self, ROOT_NAME, failed},
     index::{self, Indexed},
+    listing::Listing,
     maintenance::summarize,
+    merge::Merge,
     parent,
-    walk::Walk,
+    walk::{Change, Walk},
 };
 use crate::{
     error::Error,
@@ -42,7 +44,7 @@ pub struct Backup {
 
 struct FirstPass {
     snapshot: SnapshotFile,
-    entries: HashSet<Fingerprint>,
+    entries: Arc<Listing>,
     /// The index after it, which has all of the snapshot, and the files that it was read from.
     repository: Arc<Indexed>,
     index_files: Vec<(Id, u64)>,
@@ -76,9 +78,18 @@ impl Backup {
         Ok(())
     }
 
+    pub fn is_unchanged(&mut self) -> Result<bool, Error> {
+        let start = Zoned::now();
+        let is_unchanged = Walk::new(&self.directory, self.first.entries.clone())?.next().transpose()?.is_none();
+        if is_unchanged {
+            self.first.snapshot.time = start;
+        }
+        Ok(is_unchanged)
+    }
+
     pub fn finish(&mut self, is_captured: bool, tags: Vec<String>) -> Result<Snapshot, Error> {
         let mut snapshot = self.first.snapshot.clone();
-        self.first.entries = HashSet::new();
+        self.first.entries = Arc::default();
         if let Some(capture) = self.capture.take().filter(|_| is_captured) {
             snapshot.time = capture.time.clone();
             if capture.has_changes {
@@ -99,10 +110,10 @@ impl Backup {
         let unreadable = |error| Error::Failed(format!("cannot read from the staging directory: {error}"));
         let capture = Arc::new(capture);
         let directory = self.directory.clone();
-        let entries = capture.entries().map_err(unreadable)?.map(move |entry| {
-            let Captured { path, node, content } = entry.map_err(unreadable)?;
+        let changes = capture.changes().map_err(unreadable)?.map(move |change| change.map_err(unreadable));
+        let entries = Merge::new(self.first.repository.clone(), snapshot.tree, changes)?.map(move |entry| {
+            let (path, node, content) = entry?;
             let capture = capture.clone();
-            let path = PathBuf::from(path);
             let size = node.meta.size;
             Ok(source_entry(&directory, &path.clone(), node, move || capture.open(path, size, content)))
         });
@@ -120,12 +131,17 @@ impl FirstPass {
         snapshot: SnapshotFile,
         parent: ParentOptions,
     ) -> Result<Self, Error> {
-        let fingerprints = Arc::new(Mutex::new(HashSet::new()));
-        let listed = fingerprints.clone();
+        let listing = Arc::new(Mutex::new(Listing::default()));
+        let listed = listing.clone();
         let root = directory.to_owned();
-        let entries = Walk::new(directory)?.map(move |entry| {
+        let present = Walk::new(directory, Arc::default())?.filter_map(|change| match change {
+            Ok(Change::Present(entry)) => Some(Ok(entry)),
+            Ok(Change::Removed(_)) => None,
+            Err(error) => Some(Err(error)),
+        });
+        let entries = present.map(move |entry| {
             let entry = entry?;
-            listed.lock().insert(capture::fingerprint(&entry));
+            listed.lock().add(&entry.path, entry.stamp);
             let path = entry.path.clone();
             let node = entry.node.clone();
             Ok(source_entry(&root, &path, node, move || Ok(Box::new(entry.open_settled()?))))
@@ -137,7 +153,7 @@ impl FirstPass {
             (repository, index_files) = index::load(backend, key)?;
         }
         index::require_complete(&repository, snapshot.tree)?;
-        let entries = std::mem::take(&mut *fingerprints.lock());
+        let entries = Arc::new(std::mem::take(&mut *listing.lock()));
         Ok(Self { snapshot, entries, repository: Arc::new(repository), index_files })
     }
 }

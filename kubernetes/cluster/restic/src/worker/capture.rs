@@ -1,12 +1,12 @@
 //! Pins the state of a directory while its writers are held still, in as little time and space as can be.
 //!
-//! The listing goes to a file in the staging directory. A file that the first pass listed alike needs nothing more.
-//! Another one is cloned if the file system has reflinks. Else its blocks are hashed, and those that the repository lacks
+//! The list of what has changed since the first pass goes to a file in the staging directory. A changed file
+//! is cloned if the file system has reflinks. Else its blocks are hashed, and those that the repository lacks
 //! are copied. The second pass needs the other blocks too: it takes each from the live file if its hash still fits, and
 //! else from the repository.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashMap,
     ffi::OsString,
     fs::File,
     io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write},
@@ -29,15 +29,15 @@ use rustix::{
     io::Errno,
 };
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use super::{
     backend::describe,
     files::{self, failed},
     index::Indexed,
     keys::BLOCK_BYTES,
+    listing::Listing,
     parent,
-    walk::{Entry, Walk},
+    walk::{Change, Entry, Walk},
 };
 use crate::{error::Error, storage::Id};
 
@@ -48,20 +48,12 @@ static ZEROS: LazyLock<(Id, Bytes)> = LazyLock::new(|| {
     (Id::of(&zeros), zeros)
 });
 
-/// Stands for an entry's path and all its attributes.
-pub type Fingerprint = [u8; 16];
-
-pub fn fingerprint(entry: &Entry) -> Fingerprint {
-    let json = serde_json::to_vec(&entry.node).expect("a node has only strings as keys");
-    let hash = Sha256::new().chain_update(json).chain_update(entry.path.as_os_str().as_encoded_bytes()).finalize();
-    std::array::from_fn(|position| hash[position])
-}
-
-/// A line of the listing.
+/// A line of the list of changes.
 #[derive(Serialize, Deserialize)]
 pub struct Captured {
     pub path: OsString,
-    pub node: Node,
+    /// `None` if it was removed.
+    pub node: Option<Node>,
     pub content: Content,
 }
 
@@ -80,7 +72,7 @@ pub struct Capture {
     pub has_changes: bool,
     repository: Arc<Indexed>,
     root: OwnedFd,
-    listing: File,
+    changes: File,
     clones: Vec<File>,
     blocks: Blocks,
 }
@@ -98,36 +90,35 @@ impl Capture {
         repository: &Arc<Indexed>,
         directory: &Path,
         staging: &OwnedFd,
-        first_pass: &HashSet<Fingerprint>,
+        first_pass: &Arc<Listing>,
         limit: Duration,
     ) -> Result<Self, Error> {
         let start = Instant::now();
         let is_late = || start.elapsed() >= limit || parent::has_moved_on();
         let staging_failed = |error| Error::Failed(format!("cannot write to the staging directory: {error}"));
         let mut capture = Self::new(repository, files::open_root(directory)?, staging).map_err(staging_failed)?;
-        let mut listing = BufWriter::new(capture.listing.try_clone().map_err(staging_failed)?);
-        let mut entries = 0;
-        for entry in Walk::new(directory)? {
-            let mut entry = entry?;
-            let is_changed = !first_pass.contains(&fingerprint(&entry));
-            let mut content = Ok(Content::NotNeeded);
-            if is_changed && entry.node.is_file() {
-                // Settling it would take a write to the disk.
-                entry.unsettle();
-                content = capture.pin(&entry, staging, &is_late);
-            }
+        let mut changes = BufWriter::new(capture.changes.try_clone().map_err(staging_failed)?);
+        for change in Walk::new(directory, first_pass.clone())? {
+            let (path, node, content) = match change? {
+                Change::Removed(path) => (path, None, Ok(Content::NotNeeded)),
+                Change::Present(mut entry) if entry.node.is_file() => {
+                    // Settling it would take a write to the disk.
+                    entry.unsettle();
+                    let content = capture.pin(&entry, staging, &is_late);
+                    (entry.path, Some(entry.node), content)
+                }
+                Change::Present(entry) => (entry.path, Some(entry.node), Ok(Content::NotNeeded)),
+            };
             if is_late() {
                 return Err(Error::CaptureTimedOut(limit));
             }
-            let content = content.map_err(|error| failed("capture", &directory.join(&entry.path), error))?;
-            let line = Captured { path: entry.path.into(), node: entry.node, content };
-            serde_json::to_writer(&mut listing, &line).map_err(|error| staging_failed(error.into()))?;
-            listing.write_all(b"\n").map_err(staging_failed)?;
-            capture.has_changes |= is_changed;
-            entries += 1;
+            let content = content.map_err(|error| failed("capture", &directory.join(&path), error))?;
+            let line = Captured { path: path.into(), node, content };
+            serde_json::to_writer(&mut changes, &line).map_err(|error| staging_failed(error.into()))?;
+            changes.write_all(b"\n").map_err(staging_failed)?;
+            capture.has_changes = true;
         }
-        listing.flush().and_then(|()| capture.listing.rewind()).map_err(staging_failed)?;
-        capture.has_changes |= entries != first_pass.len();
+        changes.flush().and_then(|()| capture.changes.rewind()).map_err(staging_failed)?;
         Ok(capture)
     }
 
@@ -139,7 +130,7 @@ impl Capture {
             has_changes: false,
             repository: repository.clone(),
             root,
-            listing: nameless_file(staging)?,
+            changes: nameless_file(staging)?,
             clones: Vec::new(),
             blocks: Blocks { file: nameless_file(staging)?, places: Mutex::default(), bytes_max },
         })
@@ -174,9 +165,9 @@ impl Capture {
         (0..count).into_par_iter().map(pin_block).collect::<io::Result<_>>().map(Content::Blocks)
     }
 
-    /// The listing, which can be read once.
-    pub fn entries(&self) -> io::Result<impl Iterator<Item = io::Result<Captured>> + use<>> {
-        Ok(BufReader::new(self.listing.try_clone()?).lines().map(|line| Ok(serde_json::from_str(&line?)?)))
+    /// The list of changes, which can be read once.
+    pub fn changes(&self) -> io::Result<impl Iterator<Item = io::Result<Captured>> + use<>> {
+        Ok(BufReader::new(self.changes.try_clone()?).lines().map(|line| Ok(serde_json::from_str(&line?)?)))
     }
 
     /// A file's content at the time of the capture.

@@ -9,6 +9,7 @@
 //! | `index` | loading the index, and whether it has all of a snapshot |
 //! | `backup` | the two passes of a backup |
 //! | `walk`, `capture` | what each of them reads |
+//! | `listing`, `merge` | what the first has seen; its snapshot with the captured changes |
 //! | `restore` | writing a snapshot into a directory |
 //! | `files`, `metadata` | access to files that follows no link; their attributes in restic's terms |
 
@@ -18,7 +19,9 @@ mod capture;
 mod files;
 mod index;
 mod keys;
+mod listing;
 mod maintenance;
+mod merge;
 mod metadata;
 mod parent;
 mod restore;
@@ -59,6 +62,7 @@ pub fn worker_main() -> ! {
             (Command::Create { password }, _) => keys::create(&backend, password).and_then(json),
             (Command::Unlock { password }, _) => keys::unlock(&backend, password).and_then(json),
             (Command::Open { key, operation }, backup) => run(&backend, key, operation, backup),
+            (Command::Compare, Some(backup)) => backup.is_unchanged().and_then(json),
             (Command::Capture { limit }, Some(backup)) => backup.capture(limit).and_then(json),
             (Command::Finish { is_captured, tags }, Some(backup)) => backup.finish(is_captured, tags).and_then(json),
             (_, None) => Err(Error::Worker("no backup has begun".to_owned())),

@@ -2,7 +2,11 @@
 
 use std::{
     fs::{self, File},
-    os::{fd::AsRawFd, unix::fs::FileExt},
+    os::{
+        fd::AsRawFd,
+        unix::fs::{FileExt, PermissionsExt, symlink},
+    },
+    path::Path,
     sync::Arc,
     time::Duration,
 };
@@ -133,6 +137,90 @@ async fn a_capture_stages_only_changed_blocks_and_leaves_space_for_the_writer() 
     let error = refused.capture(NO_LIMIT).await.unwrap_err();
     assert!(error.to_string().contains("free space"), "{error}");
     assert_same(&fixture.restore(&refused.finish().await.unwrap()).await, &first);
+}
+
+/// The names sort differently by themselves and in a path, since `-` is less than `/`.
+fn random_path(random: &mut StdRng) -> String {
+    let parts: Vec<&str> =
+        (0..random.random_range(1..4)).map(|_| ["a", "a-", "b\\\n"][random.random_range(0..3)]).collect();
+    parts.join("/")
+}
+
+/// It may fail, as for a file below a file.
+fn change_at_random(root: &Path, random: &mut StdRng) -> std::io::Result<()> {
+    let path = root.join(random_path(random));
+    let other = root.join(random_path(random));
+    match random.random_range(0..10) {
+        0..3 => fs::create_dir_all(path),
+        3..5 => fs::write(path, random.random::<[u8; 16]>()),
+        5 => fs::remove_dir_all(&path).or_else(|_| fs::remove_file(&path)),
+        6 => fs::rename(path, other),
+        7 => fs::hard_link(path, other),
+        8 => symlink("/no/such/file", path),
+        _ => fs::set_permissions(path, fs::Permissions::from_mode(random.random_range(0o700..=0o777))),
+    }
+}
+
+#[tokio::test]
+async fn any_change_after_the_first_pass_is_noticed_and_captured() {
+    let fixture = Fixture::new();
+    let mut random = StdRng::seed_from_u64(0);
+    let roots: Vec<_> = (0..40).map(|number| fixture.volume.join(number.to_string())).collect();
+    for root in &roots {
+        fs::create_dir(root).unwrap();
+        (0..30).for_each(|_| drop(change_at_random(root, &mut random)));
+    }
+    settle().await;
+    let mut backup = fixture.begin().await;
+    assert!(backup.is_unchanged().await.unwrap());
+    for (number, root) in roots.iter().enumerate() {
+        (0..number).for_each(|_| drop(change_at_random(root, &mut random)));
+    }
+    assert!(!backup.is_unchanged().await.unwrap());
+    backup.capture(NO_LIMIT).await.unwrap();
+    let expected = describe(&fixture.volume);
+    roots.iter().for_each(|root| fs::remove_dir_all(root).unwrap());
+    let snapshot = backup.finish().await.unwrap();
+    assert_same(&fixture.restore(&snapshot).await, &expected);
+    fixture.restic(&["check"]);
+}
+
+#[tokio::test]
+async fn a_single_change_of_any_kind_is_noticed() {
+    let fixture = Fixture::new();
+    let changes: [fn(&Path, &Mapping); 6] = [
+        |_, mapping| mapping.set(2),
+        |file, _| fs::write(file, "other").unwrap(),
+        |file, _| fs::remove_file(file).unwrap(),
+        |file, _| fs::write(file.with_extension("new"), "").unwrap(),
+        |file, _| fs::set_permissions(file, fs::Permissions::from_mode(0o400)).unwrap(),
+        |file, _| rustix::fs::setxattr(file, "user.a", b"b", rustix::fs::XattrFlags::empty()).unwrap(),
+    ];
+    let mut mappings = Vec::new();
+    for number in 0..changes.len() {
+        let name = format!("{number}/directory/file");
+        fs::create_dir_all(fixture.volume.join(&name).parent().unwrap()).unwrap();
+        fixture.write(&name, "first");
+        let mapping = Mapping::new(&open(&fixture, &name));
+        mapping.set(1);
+        mappings.push(mapping);
+    }
+    settle().await;
+    for (number, (change, mapping)) in changes.into_iter().zip(&mappings).enumerate() {
+        let root = fixture.volume.join(number.to_string());
+        let mut backup = fixture.repository().begin_backup(&root, &fixture.disk, &[]).await.unwrap();
+        assert!(backup.is_unchanged().await.unwrap(), "before change {number}");
+        change(&root.join("directory/file"), mapping);
+        assert!(!backup.is_unchanged().await.unwrap(), "after change {number}");
+    }
+}
+
+#[tokio::test]
+async fn nothing_counts_as_unchanged_where_mappings_change_no_timestamps() {
+    let fixture = Fixture::on_tmpfs("1m");
+    fixture.write("file", "content");
+    settle().await;
+    assert!(!fixture.begin().await.is_unchanged().await.unwrap());
 }
 
 #[tokio::test]
