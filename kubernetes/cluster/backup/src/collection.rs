@@ -7,12 +7,16 @@ use std::{
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use cluster_config::options::s3_location::Location;
-use offline::backup::{
-    Time,
-    base::shared_path,
-    catalog::{Catalog, Chain, Choice, Goal, Member, Span},
-    choose::{Chooser, lost_end},
-    room,
+use offline::{
+    backup::{
+        Time,
+        base::shared_path,
+        catalog::{Catalog, Chain, Choice, Goal, Member, Span},
+        choose::{Chooser, lost_end},
+        room,
+        verify::Verified,
+    },
+    import::Progress,
 };
 use proto::etcdserverpb::RangeRequest;
 
@@ -21,6 +25,7 @@ use crate::{
     s3::{
         Bucket, Objects as _,
         uploaded::{self, UploadedSeries},
+        verify,
     },
     scratch::Scratch,
     series::{self, Info},
@@ -85,10 +90,20 @@ impl Coverage<'_> {
 impl Collection {
     /// Reads `--from`, or else the backup directory and, if `with_s3`, the configured bucket.
     pub async fn open(options: &SourceOptions, with_s3: bool) -> anyhow::Result<Self> {
+        Self::read(options, with_s3, true).await
+    }
+
+    /// Like [`Self::open`], but it keeps only the manifests of a bucket's series on the disk. That is too little for
+    /// anything but a list and [`Series::verify`].
+    pub async fn open_manifests(options: &SourceOptions) -> anyhow::Result<Self> {
+        Self::read(options, true, false).await
+    }
+
+    async fn read(options: &SourceOptions, with_s3: bool, keeps_logs: bool) -> anyhow::Result<Self> {
         let mut all = Self { series: Vec::new(), places: Vec::new(), downloads: None };
         for place in &options.from {
             if place.starts_with("s3://") {
-                all.add_bucket(&place.parse().map_err(|why| anyhow!("--from: {why}"))?, options).await?;
+                all.add_bucket(&place.parse().map_err(|why| anyhow!("--from: {why}"))?, options, keeps_logs).await?;
             } else {
                 ensure!(Path::new(place).is_dir(), "--from {place}: no such directory");
                 all.add_directory(&std::path::absolute(place)?)?;
@@ -100,7 +115,9 @@ impl Collection {
                 all.add_stand_ins(&options.data_dir().backups())?;
             }
             if let Some(location) = options.storage.backup_s3.as_ref().filter(|_| with_s3) {
-                all.add_bucket(location, options).await.context("--backup-s3 (--from DIRECTORY does without it)")?;
+                all.add_bucket(location, options, keeps_logs)
+                    .await
+                    .context("--backup-s3 (--from DIRECTORY does without it)")?;
             }
         }
         if let Some(name) = &options.from_server {
@@ -134,7 +151,12 @@ impl Collection {
         Ok(())
     }
 
-    async fn add_bucket(&mut self, location: &Location, options: &SourceOptions) -> anyhow::Result<()> {
+    async fn add_bucket(
+        &mut self,
+        location: &Location,
+        options: &SourceOptions,
+        keeps_logs: bool,
+    ) -> anyhow::Result<()> {
         self.places.push(location.to_string());
         // The URL may be that of one series, as `rudder backup list` prints it.
         let mut location = location.clone();
@@ -160,7 +182,11 @@ impl Collection {
             let dir = downloads.join(name);
             let fetched = stored.fetch_index(&bucket, &dir).await;
             fetched.with_context(|| format!("{location} (--from-server reads fewer series)"))?;
-            self.series.push(Series::read(format!("{location}/{name}"), dir, Some((bucket.clone(), stored))));
+            let series = Series::read(format!("{location}/{name}"), dir, Some((bucket.clone(), stored)));
+            if !keeps_logs && let Some(catalog) = &series.catalog {
+                verify::remove_logs(catalog)?;
+            }
+            self.series.push(series);
         }
         Ok(())
     }
@@ -368,6 +394,15 @@ impl Series {
     pub async fn fetch(&self, is_wanted: impl Fn(&Path) -> bool) -> anyhow::Result<()> {
         let Some((bucket, stored)) = &self.remote else { return Ok(()) };
         stored.fetch(bucket, &self.dir, is_wanted).await.with_context(|| self.place.clone())
+    }
+
+    /// Reads and checks all files. `None` if there is no catalog. It blocks.
+    pub fn verify(&self, progress: &Progress) -> anyhow::Result<Option<Verified>> {
+        let Some(catalog) = &self.catalog else { return Ok(None) };
+        Ok(Some(match &self.remote {
+            Some((bucket, stored)) => verify::run(bucket, stored, catalog, progress).context(self.place.clone())?,
+            None => offline::backup::verify::verify(&self.dir, progress)?,
+        }))
     }
 
     /// The message with URLs in place of the paths of downloaded files.

@@ -7,7 +7,7 @@ use api_client::{Client, Selection};
 use api_types::core::PersistentVolume;
 use clap::Subcommand;
 use cluster_config::options::backup::StorageOptions;
-use offline::{backup::verify, import::Progress};
+use offline::import::Progress;
 use terminal::{output::print, progress};
 use tokio::{task::block_in_place, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -40,14 +40,14 @@ impl Command {
             Self::Promote(options) => return promotion::run(options, stop).await,
         };
         let options = &options.or_recorded()?;
-        let all = Collection::open(options, true).await?;
+        let all = Collection::open_manifests(options).await?;
         all.require_any()?;
         let mut count = 0;
         for series in &all.series {
             let mut problems = series.problems.clone();
             let mut text = describe(series, &mut problems)?;
             if verifies {
-                text += &check(series, options, stop, &mut problems).await?;
+                text += &check(series, options, stop, &mut problems)?;
             }
             problems.sort();
             problems.dedup();
@@ -148,7 +148,7 @@ fn describe(series: &Series, problems: &mut Vec<String>) -> anyhow::Result<Strin
     Ok(text)
 }
 
-async fn check(
+fn check(
     series: &Series,
     options: &SourceOptions,
     stop: &CancellationToken,
@@ -163,10 +163,8 @@ async fn check(
             problems.push(series.explain(&error));
         }
     }
-    if series.catalog.is_some() {
-        series.fetch(|_| true).await?;
-        progress::line(&format!("Verifying {}", series.place));
-        let found = block_in_place(|| verify::verify(&series.dir, &Progress::on_terminal(stop.clone())))?;
+    progress::line(&format!("Verifying {}", series.place));
+    if let Some(found) = block_in_place(|| series.verify(&Progress::on_terminal(stop.clone())))? {
         problems.extend(found.problems.iter().map(|problem| series.explain(problem)));
         writeln!(text, "  checked {} full backups and {} log entries", found.bases, found.entries)?;
     }

@@ -32,6 +32,7 @@ pub struct Verified {
 
 struct Verifier<'a> {
     progress: &'a Progress,
+    fetch: &'a mut dyn FnMut(&Path) -> Result<(), BackupError>,
     found: Verified,
     /// Shared files that were read, by their names.
     read: HashMap<String, bool>,
@@ -40,10 +41,22 @@ struct Verifier<'a> {
 /// # Errors
 /// When there is no backup to look at, or the work was interrupted. What is wrong with a backup is in the answer.
 pub fn verify(dir: &Path, progress: &Progress) -> Result<Verified, BackupError> {
-    let catalog = Catalog::read(dir)?;
-    let mut verifier = Verifier { progress, found: Verified::default(), read: HashMap::new() };
+    verify_fetching(&Catalog::read(dir)?, progress, &mut |_| Ok(()))
+}
+
+/// Like [`verify`], for backups whose files are elsewhere. It calls `fetch` with a file's path before it reads that
+/// file, and needs no earlier one from then on.
+///
+/// # Errors
+/// When `fetch` fails, or the work was interrupted.
+pub fn verify_fetching(
+    catalog: &Catalog,
+    progress: &Progress,
+    fetch: &mut dyn FnMut(&Path) -> Result<(), BackupError>,
+) -> Result<Verified, BackupError> {
+    let mut verifier = Verifier { progress, fetch, found: Verified::default(), read: HashMap::new() };
     verifier.found.problems.extend(catalog.problems.iter().map(BackupError::to_string));
-    progress.begin("verifying", bytes(&catalog));
+    progress.begin("verifying", bytes(catalog));
     for member in &catalog.members {
         // Files are shared within a member only.
         verifier.read.clear();
@@ -82,6 +95,7 @@ impl Verifier<'_> {
             if file.is_shared && self.read.contains_key(&file.sha256) {
                 continue;
             }
+            (self.fetch)(&path)?;
             let checked = read_file(&path, file, |block| self.advance(block.len() as u64));
             if file.is_shared {
                 self.read.insert(file.sha256.clone(), checked.is_ok());
@@ -102,6 +116,7 @@ impl Verifier<'_> {
                 self.found.problems.push(format!("{path}: before it, entries {from} to {to} are missing"));
             }
             end = Some(manifest.last_index);
+            (self.fetch)(&segment.path)?;
             let checked = self.segment(chain, segment);
             self.note(checked)?;
         }

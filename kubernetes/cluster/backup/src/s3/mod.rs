@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`uploaded`] | how a series is stored in a bucket, and its download |
+//! | [`verify`] | reads all of a series in little disk space |
 //! | [`mirror`] | the upload, which only adds |
 //! | [`expiry`] | what is old enough to be deleted |
 //! | [`files`] | what the repositories of volumes need besides |
@@ -14,6 +15,7 @@ mod expiry;
 mod files;
 pub(crate) mod mirror;
 pub(crate) mod uploaded;
+pub(crate) mod verify;
 
 use std::{sync::Arc, time::Duration};
 

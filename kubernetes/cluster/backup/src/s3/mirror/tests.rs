@@ -1,6 +1,9 @@
 //! A server with real backup files, against a bucket in memory whose clock the tests set.
 
-use std::{cell::RefCell, fs};
+use std::{
+    cell::{Cell, RefCell},
+    fs,
+};
 
 use anyhow::ensure;
 use offline::backup::{
@@ -16,7 +19,12 @@ use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use tempfile::TempDir;
 
 use super::*;
-use crate::{keys::Keys, read_back, s3::Listed, series::Info};
+use crate::{
+    keys::Keys,
+    read_back,
+    s3::{Listed, verify},
+    series::Info,
+};
 
 const NAME: &str = "20260101T000000Z-a-00000000";
 const DAY: i64 = 86_400;
@@ -246,6 +254,61 @@ impl Download {
             member.chains.iter().flat_map(|chain| chain.bases.iter().map(move |base| Choice { member, chain, base }));
         bases.flat_map(Self::replay).collect()
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_verification_finds_all_problems_with_one_file_on_the_disk() {
+    /// Notes the most bytes that were in a directory at the start of a download.
+    struct Measured<'a>(&'a Memory, &'a Path, Cell<u64>);
+    impl Objects for Measured<'_> {
+        async fn put(&self, name: &str, bytes: Bytes) -> anyhow::Result<()> {
+            self.0.put(name, bytes).await
+        }
+        async fn create(&self, name: &str, bytes: Bytes) -> anyhow::Result<bool> {
+            self.0.create(name, bytes).await
+        }
+        async fn get(&self, name: &str) -> anyhow::Result<Bytes> {
+            self.2.set(self.2.get().max(offline::backup::room::size(self.1)));
+            self.0.get(name).await
+        }
+        async fn delete(&self, name: &str) -> anyhow::Result<()> {
+            self.0.delete(name).await
+        }
+        async fn list(&self) -> anyhow::Result<Vec<Listed>> {
+            self.0.list().await
+        }
+    }
+    let bucket = Memory::default();
+    let mut server = Server::new();
+    let noise = |_| format!("{:x}", rand::random::<u128>());
+    for index in 2..8 {
+        server.archive.complete().unwrap();
+        let command = Some((0..20_000).map(noise).collect::<String>().into());
+        let entry = Entry { index, term: 1, revision: index as i64, time: server.clock, command };
+        server.archive.append(&[entry]).unwrap().unwrap();
+    }
+    server.upload(&bucket).await.unwrap();
+    let scratch = scratch();
+    let dir = scratch.path().join(NAME);
+    let listing = bucket.list().await.unwrap();
+    let stored = group(&listing).remove(NAME).unwrap();
+    stored.fetch_index(&bucket, &dir).await.unwrap();
+    let catalog = Catalog::read(&dir).unwrap();
+    verify::remove_logs(&catalog).unwrap();
+    let progress = offline::import::Progress::hidden();
+    let measured = Measured(&bucket, &dir, Cell::new(0));
+    let run = || tokio::task::block_in_place(|| verify::run(&measured, &stored, &catalog, &progress));
+
+    // The commands and the full backup of this model are not valid, so each file has a problem.
+    let found = run().unwrap();
+    let local = offline::backup::verify::verify(&server.mirror.dir, &progress).unwrap();
+    let relative = |problems: &[String], dir: &Path| problems.join("\n").replace(dir.to_str().unwrap(), "");
+    assert_eq!(relative(&found.problems, &dir), relative(&local.problems, &server.mirror.dir));
+    assert_eq!(found.entries, 6);
+    assert!(measured.2.get() < stored.bytes() / 12, "{} of {} bytes", measured.2.get(), stored.bytes());
+
+    bucket.0.borrow_mut().fails_from = Some(0);
+    assert!(run().unwrap_err().to_string().contains("the bucket is down"));
 }
 
 #[tokio::test]
