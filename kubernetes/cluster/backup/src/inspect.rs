@@ -17,7 +17,12 @@ use crate::{
     keys::{self, Keys},
     promotion, recorded_target,
     source::SourceOptions,
-    volumes::{choice, copies::Copies, read_back, state::Volume},
+    volumes::{
+        choice,
+        copies::{Copies, Problem},
+        read_back,
+        state::Volume,
+    },
 };
 
 const API_TIMEOUT: Duration = Duration::from_secs(30);
@@ -71,8 +76,8 @@ impl Command {
 }
 
 /// A repository that is gone leaves no trace in the target, so this asks the cluster which copies there should be.
-/// Returns how many are missing. It also has the servers read back the volumes in `failed`.
-async fn check_claims(options: &SourceOptions, copies: &Copies, failed: &[String]) -> anyhow::Result<usize> {
+/// Returns how many are missing. It records what is wrong in the volumes, and has the servers read back `failed`.
+async fn check_claims(options: &SourceOptions, copies: &Copies, failed: &[Problem]) -> anyhow::Result<usize> {
     let not_checked = |why: &str| -> anyhow::Result<usize> {
         print(&format!("Not checked that each claim has its last copy: {why}.\n"))?;
         Ok(0)
@@ -101,8 +106,8 @@ async fn check_claims(options: &SourceOptions, copies: &Copies, failed: &[String
     for volume in stored.iter().filter_map(|stored| Volume::read(stored).ok()).filter(|volume| volume.is_bound) {
         let namespace = &volume.namespace;
         let claim = &volume.claim;
-        if failed.contains(&volume.name) {
-            timeout(API_TIMEOUT, read_back::request(&client, &volume.name)).await??;
+        if let Some(problem) = failed.iter().find(|problem| problem.volume == volume.name) {
+            timeout(API_TIMEOUT, read_back::request(&client, &volume.name, problem.damage.as_deref())).await??;
             print(&format!(
                 "{namespace}/{claim}\n  the servers begin to read its copies back within an hour; a copy that is made \
                  before that may be damaged too\n"
@@ -115,6 +120,7 @@ async fn check_claims(options: &SourceOptions, copies: &Copies, failed: &[String
                 "{namespace}/{claim}\n  PROBLEM: its last copy is gone; `rudder volume backup -n {namespace} {claim}` \
                  makes a new one\n"
             ))?;
+            timeout(API_TIMEOUT, read_back::outdate(&client, &volume.name, "its last copy is gone")).await??;
             missing += 1;
         }
     }

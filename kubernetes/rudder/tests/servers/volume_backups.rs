@@ -61,7 +61,10 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     client.delete(&POD_DISRUPTION_BUDGETS, "default", "all", &DeleteOptions::default()).await.unwrap();
 
     // The target gets every line that the source has ever had.
-    server.must(&move_command);
+    server.must(&format!("mkdir -p {VOLUMES}/{volume}; echo unknown >{log}"));
+    let printed = server.must(&move_command);
+    assert!(printed.contains(&format!("stays in {VOLUMES}/{volume}.before-restore-")), "{printed}");
+    assert_eq!(server.must(&format!("cat {VOLUMES}/{volume}.before-restore-*/log")), "unknown");
     until("the former directory is in the trash", async || !worker.path(&log).exists()).await;
     let last_on_worker = worker.must(&format!("cat {VOLUMES}/.trash/{volume}.*/log"));
     assert!(last_on_worker.starts_with(&copied));
@@ -124,8 +127,12 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
         new.must("rudder volume list").contains(&cure)
     })
     .await;
+    // An earlier drill has left a directory of the claim's name.
+    new.must(&format!("mkdir -p {VOLUMES}/{volume}; echo drill >{VOLUMES}/{volume}/drill"));
     client.delete(&NODES, "", server.name(), &DeleteOptions::default()).await.unwrap();
     let restored = grown(&new, &log, &written).await;
+    let aside = new.must(&format!("test ! -e {VOLUMES}/{volume}/drill && dirname {VOLUMES}/{volume}.*/drill"));
+    until("the list names the drill's directory", async || new.must("rudder volume list 2>&1").contains(&aside)).await;
     grown(&new, &log, &restored).await;
     until("no restorer is left on the lost node", async || {
         let restorer = client.get(&PODS, "kube-system", &format!("restore-{volume}")).await;
@@ -151,19 +158,29 @@ pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
     let server = lab.machine();
     let flags = format!("--backup-dir {SHARED}/backups");
     server.must(&format!("mkdir {SHARED}/backups"));
+    // On tmpfs, every file counts as changed.
+    server.must(&format!(
+        "cd /run; truncate -s 1G disk; mkfs.ext4 -q disk; mkdir -p {VOLUMES}; mount -o loop disk {VOLUMES}"
+    ));
     server.start(&format!("{flags} --backup-volumes-interval 0")).await;
     let client = server.client();
     let volume = start_writer(&client).await;
     grown(&server, &format!("{VOLUMES}/{volume}/log"), "").await;
     let repository = format!("{SHARED}/backups/volumes/{volume}");
     let dry_run = "rudder restore --dry-run";
+    let state = || server.must("rudder volume list");
+    assert!(state().ends_with("it has no copy"), "{}", state());
+    backed_up(&server, &client, &flags, 1).await;
+    server.refused(dry_run, "NO copy");
     server.must("timeout 300 rudder volume backup data");
+    assert!(state().ends_with(" ok"), "{}", state());
     backed_up(&server, &client, &flags, 1).await;
     // The commands have none of the server's flags.
     assert!(server.must("rudder backup verify").contains("checked all data"));
 
     server.must(&format!("rm -r {repository}/data"));
     server.refused("rudder backup verify", "the repository is damaged");
+    assert!(state().contains("damaged until the next copy"), "{}", state());
     server.refused("rudder backup verify", "the servers begin to read its copies back");
     server.refused(dry_run, "this copy cannot be restored");
     server.must("timeout 300 rudder volume backup data");
@@ -182,6 +199,8 @@ pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
     server.must(&format!("dd if=/dev/zero of=$(ls -S {repository}/data/*/* | head -1) seek=1500 count=1 conv=notrunc"));
     server.refused("timeout 300 rudder volume restore data --yes", "incomplete: noise (1 in all)");
     server.must(&format!("test -s {VOLUMES}/{volume}/log"));
+
+    an_idle_volume_is_not_frozen(&server).await;
 
     // The store's backups follow a disk that is mounted after the start.
     server.must(&format!("mount -t tmpfs tmpfs {SHARED}/backups"));
@@ -230,6 +249,21 @@ async fn an_overrun_leaves_a_marked_copy(server: &Machine, directory: &str) {
     server.must(&format!("mv {directory} {VOLUMES}/lost"));
     let printed = server.must(&format!("{restore} && test -s {directory}/log && test ! -e {directory}/dump"));
     assert!(printed.contains("--allow-inconsistent` takes it"), "{printed}");
+}
+
+/// No freeze fits into the pod's limit, so a consistent copy shows that there was none.
+async fn an_idle_volume_is_not_frozen(server: &Machine) {
+    let client = server.client();
+    let mut pod = workloads::pod("idle", "echo >/data/file; exec sleep 9999");
+    pod["metadata"]["annotations"] = json!({"rudder.io/backup-freeze": "1ns"});
+    pod["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "idle"}}]);
+    pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+    client.create(&PERSISTENT_VOLUME_CLAIMS, &claim("idle")).await.unwrap();
+    client.create(&PODS, &pod).await.unwrap();
+    until("the file has settled, and is copied without a freeze", async || {
+        server.run("timeout 300 rudder volume backup idle").1.contains("consistency: frozen")
+    })
+    .await;
 }
 
 /// Returns the name of its volume.

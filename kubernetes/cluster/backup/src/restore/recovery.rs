@@ -164,6 +164,9 @@ impl Recovery {
             Some(Ok(all)) if all.is_empty() && choice::recorded(volume).is_some() => {
                 Some("WARNING: it was copied, but these backups have none of its copies".into())
             }
+            Some(Ok(all)) if all.is_empty() && volume.has_directory && !volume.backups.is_excluded => {
+                Some("WARNING: its data is lost unless that node still has it".into())
+            }
             _ => None,
         };
         let has_problem = problem.is_some();
@@ -220,7 +223,8 @@ impl Recovery {
                 Grace::Forever => "The claims of a lost node wait for `rudder volume restore --node`".into(),
             };
             println!(
-                "A copy is used only where the data is missing. {lost}.\n\
+                "A copy is used only if the claim's own node lacks the data. {lost}.\n\
+                 Another node renames a directory that it has of the claim to pvc-UID.before-restore-TIME.\n\
                  Start the server with the --backup-dir or --backup-s3 that has the copies, and their passphrase."
             );
         }
@@ -341,6 +345,9 @@ mod tests {
 
         let (volume, line) = decide(Ok(vec![(200, "a")]));
         assert!(volume.transfer.is_none() && line.contains("NO copy; it has a later one"), "{line}");
+
+        let (_, line) = decide(Ok(Vec::new()));
+        assert!(line.contains("NO copy; WARNING: its data is lost unless"), "{line}");
 
         let (_, line) = decide(Err(anyhow::anyhow!("wrong passphrase")));
         assert!(line.contains("WARNING: its copies cannot be read: wrong passphrase"), "{line}");

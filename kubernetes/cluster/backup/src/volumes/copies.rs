@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context as _, anyhow, ensure};
 use control_plane::membership::state::State;
 use lifecycle::lineage::Lineage;
-use node_agent::volumes::protocol::{INCONSISTENT_TAG, MOMENT_TAG};
+use node_agent::volumes::protocol::{Failure, INCONSISTENT_TAG, MOMENT_TAG};
 use parking_lot::Mutex;
 use restic::{FileKind, Repository};
 use schema::time::{Time, format};
@@ -56,6 +56,14 @@ pub struct VolumeCopy {
     /// What it has in common with the copies of other volumes that show the same moment.
     pub moment: Option<String>,
     pub may_be_inconsistent: bool,
+}
+
+/// A repository that has failed an inspection.
+#[derive(Debug)]
+pub struct Problem {
+    pub volume: String,
+    /// `None` if the cause may be the command's own, as a wrong passphrase is.
+    pub damage: Option<String>,
 }
 
 /// The id of a trial that begins now.
@@ -208,15 +216,16 @@ impl Copies {
         Ok(all)
     }
 
-    /// For `rudder backup list` and `verify`: prints each repository, and returns the volumes with a problem.
-    pub async fn inspect(&self, verifies: bool) -> anyhow::Result<Vec<String>> {
+    /// For `rudder backup list` and `verify`: prints each repository, and returns those that have a problem.
+    pub async fn inspect(&self, verifies: bool) -> anyhow::Result<Vec<Problem>> {
         let mut problems = Vec::new();
         for (target, _) in &self.targets {
             let (mut volumes, _) = target.children("").await.with_context(|| target.place.to_string())?;
             volumes.sort();
             for volume in volumes {
                 let text = self.describe(target, &volume, verifies).await.unwrap_or_else(|error| {
-                    problems.push(volume.clone());
+                    let damage = (Failure::of(&error) == Failure::Damage).then(|| format!("{error:#}"));
+                    problems.push(Problem { volume: volume.clone(), damage });
                     format!("  PROBLEM: {error:#}\n")
                 });
                 print(&format!("{}/{volume}\n{text}", target.place))?;
@@ -232,7 +241,7 @@ impl Copies {
         let (Some(first), Some(last)) = (stored.iter().min(), stored.iter().max()) else {
             return Ok("  volume without a copy yet\n".into());
         };
-        ensure!(files.config().await?.is_some(), "the file `config` is missing");
+        ensure!(files.config().await?.is_some(), restic::Error::Damaged("the file `config` is missing".into()));
         let mebibytes = files.listed(FileKind::Pack).await?.iter().map(|(_, file)| file.bytes).sum::<u64>() as f64
             / f64::from(1 << 20);
         let first = format(Time::from_unix_timestamp(*first)?);
@@ -258,7 +267,7 @@ impl Copies {
         let (id, key, _) = repositories::unlock(target, volume, passphrase.as_deref()).await?;
         let repository = Repository::new(&worker(), files.storage(), key);
         let snapshots = repository.snapshots().await?;
-        ensure!(!snapshots.is_empty(), "all files in snapshots/ are damaged");
+        ensure!(!snapshots.is_empty(), restic::Error::Damaged("all files in snapshots/ are damaged".into()));
         for id in stored.keys().filter(|id| snapshots.iter().all(|snapshot| snapshot.id != **id)) {
             eprintln!("WARNING: the copy {id:.8} in {} cannot be read, and is left out", files.place());
         }

@@ -12,10 +12,9 @@ use prometheus::{
     proto::MetricFamily,
 };
 
-use super::{server::Server, state::Volume};
+use super::{health, server::Server, state::Volume};
 
-/// A copy is overdue after two intervals and this time, which lets a short interval have a long backup.
-const GRACE: Duration = Duration::from_secs(600);
+pub const INTERVAL: &str = "rudder_volume_backup_interval_seconds";
 
 #[derive(Clone)]
 pub struct Metrics {
@@ -26,6 +25,7 @@ pub struct Metrics {
 #[derive(Clone)]
 struct Gauges {
     interval: IntGauge,
+    info: IntGaugeVec,
     last_success: IntGaugeVec,
     overdue: IntGaugeVec,
     separate: IntGaugeVec,
@@ -38,9 +38,10 @@ impl Gauges {
     fn new() -> prometheus::Result<Self> {
         let by_claim = |name: &str, help: &str| IntGaugeVec::new(Opts::new(name, help), &["claim"]);
         Ok(Self {
-            interval: IntGauge::new(
-                "rudder_volume_backup_interval_seconds",
-                "The time between copies; 0 if none are made.",
+            interval: IntGauge::new(INTERVAL, "The time between copies; 0 if none are made.")?,
+            info: IntGaugeVec::new(
+                Opts::new("rudder_volume_info", "1 for each claim that has data, with the node that it is on."),
+                &["claim", "node"],
             )?,
             last_success: by_claim(
                 "rudder_volume_backup_last_success_timestamp_seconds",
@@ -66,19 +67,22 @@ impl Gauges {
         })
     }
 
-    fn all(&self) -> [&dyn Collector; 7] {
-        let Self { interval, last_success, overdue, separate, inconsistent, read_back, damaged } = self;
-        [interval, last_success, overdue, separate, inconsistent, read_back, damaged]
+    fn all(&self) -> [&dyn Collector; 8] {
+        let Self { interval, info, last_success, overdue, separate, inconsistent, read_back, damaged } = self;
+        [interval, info, last_success, overdue, separate, inconsistent, read_back, damaged]
     }
 
     fn add(&self, object: &PersistentVolume, interval: Option<Duration>, now: i64) {
-        let is_copied = |volume: &Volume| volume.is_bound && volume.has_directory && !volume.backups.is_excluded;
-        let Some(volume) = Volume::read(object).ok().filter(is_copied) else {
+        let Some(volume) = Volume::read(object).ok().filter(|volume| volume.is_bound && volume.has_directory) else {
             return;
         };
+        let claim = format!("{}/{}", volume.namespace, volume.claim);
+        self.info.with_label_values(&[&claim, &volume.home.node]).set(1);
+        if volume.backups.is_excluded {
+            return;
+        }
         let is_separate = volume.backups.last.as_ref().is_some_and(|last| last.is_separate);
         let has_doubt = volume.backups.last.as_ref().is_some_and(|last| last.doubt.is_some());
-        let claim = format!("{}/{}", volume.namespace, volume.claim);
         let last = volume.backups.last.map(|last| last.time);
         self.last_success.with_label_values(&[&claim]).set(last.unwrap_or(0));
         let read_back = &volume.backups.read_back;
@@ -95,8 +99,7 @@ impl Gauges {
             self.separate.with_label_values(&[&claim]).set(1);
         }
         let created = object.metadata.creation_timestamp.map_or(0, |time| time.datetime().unix_timestamp());
-        let is_old =
-            |interval: Duration| now.saturating_sub(last.unwrap_or(created)) > (2 * interval + GRACE).as_secs() as i64;
+        let is_old = |interval| !health::is_recent(now.saturating_sub(last.unwrap_or(created)), interval);
         if interval.is_some_and(|interval| is_old(interval) || (last.is_none() && volume.backups.error.is_some())) {
             self.overdue.with_label_values(&[&claim]).set(1);
         }

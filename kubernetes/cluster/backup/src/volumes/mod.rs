@@ -18,7 +18,7 @@
 //! | [`endpoint`] | what nodes may ask of a server |
 //! | [`expiry`], [`retention`] | removes old snapshots, and the repositories of deleted volumes |
 //! | [`read_back`] | finds damage in the repositories |
-//! | [`metrics`] | which claims have no recent copy |
+//! | [`health`], [`metrics`] | whether a claim is "ok"; which claims have no recent copy |
 //! | [`service`], [`server`] | starts the parts of a server; what they share |
 //! | [`state`] | a volume's annotations, and a node's task, access and report |
 //! | [`controller`], [`plan`], [`placement`] | schedules backups, and takes moves and restores from step to step |
@@ -32,6 +32,7 @@ pub(crate) mod copies;
 mod directory;
 mod endpoint;
 mod expiry;
+mod health;
 mod key_cache;
 mod metrics;
 pub(crate) mod placement;

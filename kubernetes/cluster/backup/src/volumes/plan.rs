@@ -361,11 +361,6 @@ impl Step<'_> {
             .sort_by_cached_key(|node| cluster.volumes.values().filter(|other| destination(other) == *node).count());
         let mut obstacle = None;
         for node in candidates {
-            if group.iter().any(|member| member.backups.stale_nodes.contains(node)) {
-                let cure = format!("`rudder volume restore --node {node}` replaces it");
-                obstacle = obstacle.or(Some(format!(": node {node} may have a former directory; {cure}")));
-                continue;
-            }
             let check =
                 |member: &Volume| cluster.check_apart(member, node).and(cluster.check_target(member, node, is_waiting));
             match group.iter().try_for_each(|member| check(member).map(drop)).and(check(self.volume)) {

@@ -39,8 +39,17 @@ pub async fn run(server: &Server, now: i64) -> Vec<anyhow::Error> {
 }
 
 /// Makes the next pass read all of a volume's repository. New copies build on a damaged pack until a pass has read it.
-pub async fn request(client: &Client, name: &str) -> anyhow::Result<()> {
-    change_volume(client, name, |volume: &mut Volume| volume.backups.read_back.request()).await.map(drop)
+pub async fn request(client: &Client, name: &str, damage: Option<&str>) -> anyhow::Result<()> {
+    change_volume(client, name, |volume: &mut Volume| volume.backups.read_back.request(damage)).await.map(drop)
+}
+
+/// Records damage that the next copy does not share, and makes that copy due.
+pub async fn outdate(client: &Client, name: &str, damage: &str) -> anyhow::Result<()> {
+    let record = |volume: &mut Volume| {
+        volume.backups.read_back.damage = Some(printable(damage));
+        volume.backups.is_outdated = true;
+    };
+    change_volume(client, name, record).await.map(drop)
 }
 
 fn is_due(volume: &Volume, now: i64) -> bool {
@@ -143,11 +152,7 @@ async fn record_damage(server: &Server, name: &str, damage: &str) -> anyhow::Res
     let damage = printable(damage);
     tracing::error!(volume = name, "a volume's copies are damaged: {damage}");
     server.warn(name, "VolumeBackupDamaged", &damage);
-    let record = |volume: &mut Volume| {
-        volume.backups.read_back.damage = Some(damage.clone());
-        volume.backups.is_outdated = true;
-    };
-    server.change(name, record).await.map(drop)
+    outdate(&server.client, name, &damage).await
 }
 
 #[cfg(test)]

@@ -20,10 +20,7 @@
 //! A task other than a backup must come from a PersistentVolume that was just read from the API server: a cache that is
 //! behind could repeat a restore or a discard that has been overtaken.
 
-use std::{
-    collections::BTreeSet,
-    path::{Component, Path},
-};
+use std::path::{Component, Path};
 
 use api_types::{
     ApiObject, Json as _,
@@ -32,7 +29,7 @@ use api_types::{
         PersistentVolumePhase, VolumeNodeAffinity,
     },
 };
-use node_agent::volumes::protocol::{Action, Consistency, Existing, HOLD_ANNOTATION, Outcome};
+use node_agent::volumes::protocol::{Action, Consistency, Existing, Failure, HOLD_ANNOTATION, Outcome};
 use schema::Object;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -50,6 +47,10 @@ const RESTORE_FROM_TRASH: &str = "rudder.io/restore-from-trash";
 pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// How much of a node's error is kept.
 const ERROR_CHARS_MAX: usize = 1000;
+/// How many of a node's paths are kept.
+const SET_ASIDE_MAX: usize = 8;
+/// The end of the refusal of a full target. Older nodes report nothing else about it.
+pub const FULL: &str = "is nearly full; free space, or lower --backup-keep";
 
 /// Why a PersistentVolume has no [`Volume`]. Neither says that its repository is unused.
 #[derive(Debug, thiserror::Error)]
@@ -123,9 +124,9 @@ pub struct Backups {
     /// Whether a restore has replaced the data, or damage was found, since the latest backup was requested.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_outdated: bool,
-    /// The nodes on which a recovery has left a former directory. A later recovery would adopt it.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub stale_nodes: BTreeSet<String>,
+    /// What the node of the last backup or restore has reported.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub set_aside: Option<SetAside>,
     /// Whether the claim has opted out of the schedule. The controller copies that from its annotation.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_excluded: bool,
@@ -152,8 +153,32 @@ pub struct ReadBack {
 }
 
 impl ReadBack {
-    pub fn request(&mut self) {
+    /// Asks for a pass over the whole repository. `damage` is what is known to be wrong already.
+    pub fn request(&mut self, damage: Option<&str>) {
         (self.is_requested, self.tried) = (true, 0);
+        self.damage = damage.map(printable).or(self.damage.take());
+    }
+}
+
+/// Directories that had the volume's name when it came to their node. Only the user removes them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetAside {
+    pub node: String,
+    pub paths: Vec<String>,
+}
+
+impl SetAside {
+    /// `None` without paths. The last ones are the newest.
+    pub fn new(node: &str, paths: &[String]) -> Option<Self> {
+        let paths: Vec<String> = paths.iter().rev().take(SET_ASIDE_MAX).map(|path| printable(path)).collect();
+        (!paths.is_empty()).then(|| Self { node: node.to_owned(), paths })
+    }
+}
+
+impl std::fmt::Display for SetAside {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let paths = self.paths.join(", ");
+        write!(f, "node {} had other data of this claim, which stays in {paths} until you remove it", self.node)
     }
 }
 
@@ -469,8 +494,10 @@ impl Volume {
             Phase::FirstCopy if has_turn => due(transfer.request("first"), Action::Backup { is_final: false }),
             Phase::FinalCopy if is_home => due(transfer.request("final"), Action::Backup { is_final: true }),
             Phase::Awaiting | Phase::Returned if is_home => restore(Existing::Keep),
-            Phase::Restoring if node == transfer.to.node && transfer.is_recovery() => restore(Existing::Adopt),
-            Phase::Restoring if node == transfer.to.node => restore(Existing::Replace { trash_seconds }),
+            Phase::Restoring if node != transfer.to.node => None,
+            Phase::Restoring if is_home && !transfer.is_recovery() => restore(Existing::Replace { trash_seconds }),
+            // A directory of this name may be a drill's, or may have writes that no copy has.
+            Phase::Restoring => restore(Existing::SetAside),
             _ => None,
         }
     }
@@ -528,16 +555,10 @@ impl Volume {
                 }
             }
             (Action::Restore { .. }, Outcome::Restored)
-            | (Action::Restore { existing: Existing::Keep | Existing::Adopt, .. }, Outcome::Present) => {
+            | (Action::Restore { existing: Existing::Keep, .. }, Outcome::Present) => {
                 self.backups.is_outdated |= matches!(outcome, Outcome::Restored);
                 match &mut self.transfer {
-                    Some(transfer) if transfer.to.node != self.home.node => {
-                        // A directory that was present may be the very same one, in a root that both nodes share.
-                        if transfer.is_recovery() && matches!(outcome, Outcome::Restored) {
-                            self.backups.stale_nodes.insert(self.home.node.clone());
-                        }
-                        transfer.enter(Phase::Restored);
-                    }
+                    Some(transfer) if transfer.to.node != self.home.node => transfer.enter(Phase::Restored),
                     // The node wakes the pods that wait there when this report is recorded.
                     _ => self.commit(),
                 }
@@ -545,26 +566,27 @@ impl Volume {
             (Action::Backup { is_final: false }, Outcome::Uploaded { .. }) if self.transfer.is_some() => {
                 self.transfer.iter_mut().for_each(|transfer| transfer.enter(Phase::Copied));
             }
-            (Action::Backup { .. } | Action::Fetch { .. } | Action::Restore { .. }, Outcome::Failed { error })
-            | (Action::Backup { .. }, Outcome::Uploaded { error, .. }) => {
-                let error = Some(format!("node {node}: {}", printable(error)));
-                match &mut self.transfer {
-                    Some(transfer) => {
-                        (transfer.error, transfer.failures) = (error, transfer.failures.saturating_add(1))
-                    }
-                    None => (self.backups.error, self.backups.request) = (error, None),
-                }
-            }
+            (Action::Backup { .. } | Action::Fetch { .. } | Action::Restore { .. }, Outcome::Failed { error, .. })
+            | (Action::Backup { .. }, Outcome::Uploaded { error, .. }) => self.fail(node, error),
+            // An older node has got the task from an older server. The next attempt is a new task.
+            (Action::Restore { .. }, Outcome::Present) => self.fail(node, "it has kept a directory of that name"),
             // The node repeats a discard that has failed.
             _ => return false,
         }
         if is_download && shows_damage(outcome) {
-            self.backups.read_back.request();
-            self.backups.read_back.damage = Some("a restore could not read all of its copy".to_owned());
+            self.backups.read_back.request(Some("a restore could not read all of its copy"));
         }
-        self.backups.has_stalled =
-            self.backups.error.is_some() && matches!(outcome, Outcome::Uploaded { has_stalled: true, .. });
+        self.backups.has_stalled = failure(outcome) == Some(Failure::TargetFull)
+            || (self.backups.error.is_some() && matches!(outcome, Outcome::Uploaded { has_stalled: true, .. }));
         true
+    }
+
+    fn fail(&mut self, node: &str, error: &str) {
+        let error = Some(format!("node {node}: {}", printable(error)));
+        match &mut self.transfer {
+            Some(transfer) => (transfer.error, transfer.failures) = (error, transfer.failures.saturating_add(1)),
+            None => (self.backups.error, self.backups.request) = (error, None),
+        }
     }
 
     pub fn request_backup(&mut self, request: String, is_scheduled: bool, now: i64) {
@@ -585,7 +607,6 @@ impl Volume {
         if former.node != self.home.node && !transfer.is_recovery() {
             self.leave(former.node, &transfer);
         }
-        self.backups.stale_nodes.remove(&self.home.node);
         self.trash_request = None;
         self.backups.incomplete = if let Some(Fetch::Done { lost }) = transfer.fetch { lost } else { None };
     }
@@ -593,7 +614,8 @@ impl Volume {
     /// Ends the transfer with the volume where it was.
     pub fn abandon(&mut self, reason: String) {
         let Some(transfer) = self.transfer.take() else { return };
-        if transfer.phase >= Phase::Restoring && transfer.to.node != self.home.node && !transfer.is_recovery() {
+        // Until the target has reported, its directory may be one that it has yet to set aside.
+        if transfer.phase == Phase::Restored && transfer.to.node != self.home.node && !transfer.is_recovery() {
             self.leave(transfer.to.node.clone(), &transfer);
         }
         self.failure = Some(reason);
@@ -630,13 +652,20 @@ pub fn edit<T>(stored: &mut Object, change: impl FnOnce(&mut Volume) -> T) -> Op
     Some(result)
 }
 
+/// The kind of a failed task. That of an older node shows only in its text.
+pub fn failure(outcome: &Outcome) -> Option<Failure> {
+    let Outcome::Failed { error, kind } = outcome else { return None };
+    let damaged = restic::Error::Damaged(String::new()).to_string();
+    Some(match kind {
+        Some(kind) => *kind,
+        None if error.contains(&damaged) => Failure::Damage,
+        None if error.contains(FULL) => Failure::TargetFull,
+        None => Failure::Other,
+    })
+}
+
 fn shows_damage(outcome: &Outcome) -> bool {
-    match outcome {
-        Outcome::Fetched { lost } => lost.is_some(),
-        // Nodes report an error only as text.
-        Outcome::Failed { error } => error.contains(&restic::Error::Damaged(String::new()).to_string()),
-        _ => false,
-    }
+    matches!(outcome, Outcome::Fetched { lost: Some(_) }) || failure(outcome) == Some(Failure::Damage)
 }
 
 fn parse<T: DeserializeOwned + Default>(volume: &PersistentVolume, name: &'static str) -> Result<T, Unusable> {

@@ -117,6 +117,9 @@ pub async fn read(data_dir: &DataDir, options: &Options, version: &'static str) 
     #[cfg(feature = "embedded-store")]
     let (backups, volumes) = {
         let backups = backups::read(&machine, metrics.as_deref(), options, &mut findings).await;
+        if let (Some(metrics), Some(Ok(nodes))) = (&metrics, &cluster.nodes) {
+            findings.extend(volumes::without_node(metrics, |name| nodes.items.iter().any(|node| node.name == name)));
+        }
         (backups, metrics.and_then(|metrics| volumes::read(&metrics, &mut findings)))
     };
     #[cfg(not(feature = "embedded-store"))]

@@ -1,4 +1,4 @@
-//! Which claims have no recent or no consistent copy, from the server's metrics.
+//! Which claims have no node, or no recent or no consistent copy, from the server's metrics.
 
 use time::OffsetDateTime;
 
@@ -61,6 +61,22 @@ pub(super) fn read(metrics: &str, findings: &mut Vec<Finding>) -> Option<Volumes
     })
 }
 
+/// Names the claims whose Node does not exist.
+pub(super) fn without_node(metrics: &str, exists: impl Fn(&str) -> bool) -> Option<Finding> {
+    let lost = metrics.lines().filter_map(|line| {
+        let (claim, node) = line.strip_prefix("rudder_volume_info{claim=\"")?.split_once("\",node=\"")?;
+        (!exists(node.split_once('"')?.0)).then(|| claim.to_owned())
+    });
+    let lost: Vec<String> = lost.collect();
+    (!lost.is_empty()).then(|| {
+        Finding::warning(
+            format!("claims whose node does not exist: {}", names(&lost)),
+            "join that machine again, or take the copy with `rudder volume restore -n NAMESPACE CLAIM --node NODE`. \
+             `rudder volume list` shows whether there is one",
+        )
+    })
+}
+
 fn names(claims: &[String]) -> String {
     let shown = claims[..claims.len().min(NAMES_MAX)].join(", ");
     if claims.len() > NAMES_MAX { format!("{shown} and {} more", claims.len() - NAMES_MAX) } else { shown }
@@ -93,6 +109,15 @@ rudder_volume_backup_damaged{claim=\"shop/web\"} 1
         assert!(volumes.read_back == 1 && volumes.read_back_age_seconds.is_some());
         assert!(findings[1].render("").contains("damaged: shop/web"));
         assert!(read("", &mut findings).is_none());
+    }
+
+    #[test]
+    fn a_claim_whose_node_was_deleted_is_named() {
+        let metrics = "rudder_volume_info{claim=\"shop/db\",node=\"a\"} 1
+rudder_volume_info{claim=\"shop/web\",node=\"b\"} 1
+";
+        assert!(without_node(metrics, |_| true).is_none());
+        assert!(without_node(metrics, |node| node == "a").unwrap().render("").contains("does not exist: shop/web"));
     }
 
     #[test]

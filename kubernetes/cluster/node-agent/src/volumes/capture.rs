@@ -1,10 +1,11 @@
-//! Pins the moment of a backup, and does without the freeze where that would exceed its limit.
+//! Pins the moment of a backup, and does without the freeze where nothing has changed, or it would exceed its limit.
 //!
 //! After an overrun, the changes are pinned while the pods run. That *rehearsal* gives a copy, with what a pre hook has
 //! written, and shows whether a freeze would fit again.
 
 use std::time::Duration;
 
+use api_types::{ApiObject as _, core::Pod};
 use futures::future::try_join_all;
 use kubelet::{LocalVolume, Protection, VolumeError};
 use restic::Backup;
@@ -15,6 +16,8 @@ use super::protocol::Consistency;
 const OVERRUN: &str = "pinning the changes takes longer than the pods may be frozen; raise the pod annotation \
                        rudder.io/backup-freeze, or have pre.hook.backup.velero.io/command write a directory, as with \
                        pg_basebackup, and name that in rudder.io/backup-from";
+
+const HOOKS: [&str; 2] = ["pre.hook.backup.velero.io/command", "post.hook.backup.velero.io/command"];
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Captured {
@@ -33,6 +36,31 @@ impl Captured {
         };
         Self { consistency, doubt }
     }
+}
+
+/// Whether a backup of the claim runs a hook in this pod.
+pub fn has_hook(pod: &Pod, claim: &str) -> bool {
+    let mut claims = pod.spec.volumes.iter().filter_map(|volume| volume.persistent_volume_claim.as_ref());
+    claims.any(|own| own.claim_name == claim) && HOOKS.iter().any(|hook| pod.annotation(hook).is_some())
+}
+
+/// `Some` if no volume has changed since its first pass. All were then as they were read at the end of the last pass,
+/// so a freeze would add nothing. Do not call it for pods with hooks: [`run`] would run those again.
+pub async fn unchanged(volumes: &[LocalVolume], backups: &mut [Backup]) -> Option<Captured> {
+    let others = Vec::from_iter(&volumes[1..]);
+    let compared = volumes[0].unfrozen_with(&others, move |_, _| are_unchanged(backups));
+    // An error is left for `run` to meet and report.
+    let Ok((protection, Some(Ok(true)))) = compared.await else { return None };
+    Some(Captured::new(protection.min(Protection::Frozen), None))
+}
+
+async fn are_unchanged(backups: &mut [Backup]) -> Result<bool, restic::Error> {
+    for backup in backups {
+        if !backup.is_unchanged().await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Captures the `backups` of `volumes` in one pause. With `rehearses` the pods are frozen only after a quick rehearsal.

@@ -10,14 +10,15 @@
 //! | `PUT repositories/VOLUME/REPOSITORY/KIND/ID` | the bytes | 2xx, also if the file is there already |
 //!
 //! `KIND` is `config` or the name of one of restic's directories. The `ID` of `config` is 64 zeros. An error is a
-//! Status or plain text. A node repeats a request after 429, 5xx or a broken connection, for a limited time.
+//! Status or plain text, and [`TARGET_FULL`] refuses a file that does not fit. A node repeats a request after 429, 5xx or a broken connection, for a limited time.
 //!
 //! The response to a poll is the node's whole list. A task stays in it, with the same `request`, until its report is
 //! recorded; the node cancels a task that leaves it. A task that is still listed [`REPEAT_DELAY`] after its report runs
 //! again. A node without any task still polls, so a server that has nothing to do holds the request too.
 
-use std::{path::PathBuf, time::Duration};
+use std::{io, path::PathBuf, time::Duration};
 
+use http::StatusCode;
 use restic::MasterKey;
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +32,7 @@ pub const INCONSISTENT_TAG: &str = "inconsistent";
 /// The tag of a snapshot that only the schedule has asked for. Such ones are thinned with age.
 pub const SCHEDULED_TAG: &str = "scheduled";
 pub const REPEAT_DELAY: Duration = Duration::from_secs(30);
+pub const TARGET_FULL: StatusCode = StatusCode::CONFLICT;
 
 /// While a PersistentVolume has this annotation, no kubelet sets it up for a pod that has not started yet. The value
 /// is the reason, for the pod's `FailedMount` event. Without it the target of a move would start a pod on a leftover
@@ -87,6 +89,9 @@ pub struct Poll {
     /// Whether the node knows [`Action::Fetch`]. Older ones could not read a list that has it.
     #[serde(default)]
     pub fetches: bool,
+    /// The same for [`Existing::SetAside`].
+    #[serde(default)]
+    pub sets_aside: bool,
 }
 
 impl Poll {
@@ -158,8 +163,9 @@ pub enum Existing {
     /// It stays, and the outcome is [`Outcome::Present`]. The same goes for a deleted claim's directory in the trash,
     /// which comes back, but not for one that a move or a restore has put there.
     Keep,
-    /// Like `Keep`, but nothing comes back from the trash, which may have what an earlier move has left.
-    Adopt,
+    /// It gets another name for good, once no pod has it. Older servers ask for `adopt` in its place.
+    #[serde(alias = "adopt")]
+    SetAside,
     /// It goes to the trash, once no pod has it.
     Replace { trash_seconds: u64 },
 }
@@ -169,6 +175,8 @@ pub struct Report {
     pub volume: String,
     pub request: String,
     pub outcome: Outcome,
+    /// The paths of the volume's directories that the node has [set aside](Existing::SetAside), if it has looked.
+    pub set_aside: Option<Vec<String>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -205,7 +213,31 @@ pub enum Outcome {
     Discarded,
     Failed {
         error: String,
+        /// `None` from an older node.
+        kind: Option<Failure>,
     },
+}
+
+/// The causes of a failure that a server acts on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Failure {
+    /// The repository lacks something, or has a file that cannot be decoded.
+    Damage,
+    TargetFull,
+    /// Also a kind that only a later release knows.
+    #[serde(other)]
+    Other,
+}
+
+impl Failure {
+    pub fn of(error: &anyhow::Error) -> Self {
+        match error.downcast_ref() {
+            Some(restic::Error::Damaged(_) | restic::Error::NoSnapshot(_)) => Self::Damage,
+            Some(restic::Error::Storage(error)) if error.kind() == io::ErrorKind::StorageFull => Self::TargetFull,
+            _ => Self::Other,
+        }
+    }
 }
 
 /// Why a copy shows the files as they were at one moment.
@@ -214,7 +246,7 @@ pub enum Outcome {
 pub enum Consistency {
     /// No container used the volume at that moment.
     Unused,
-    /// The containers that use it were frozen.
+    /// The containers that use it were frozen, or changed nothing during the backup.
     Frozen,
     /// A pod was not frozen, but its hooks ran before and after.
     Hooks,
@@ -243,7 +275,36 @@ pub struct File {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
+
+    #[test]
+    fn the_messages_of_other_releases_are_understood() {
+        assert_eq!(from_value::<Existing>(json!({"type": "adopt"})).unwrap(), Existing::SetAside);
+        assert!(!from_value::<Poll>(json!({"known": [], "fetches": true})).unwrap().sets_aside);
+        for (outcome, kind) in [
+            (json!({"type": "failed", "error": "e"}), None),
+            (json!({"type": "failed", "error": "e", "kind": "damage"}), Some(Failure::Damage)),
+            (json!({"type": "failed", "error": "e", "kind": "unknown"}), Some(Failure::Other)),
+        ] {
+            let report: Report = from_value(json!({"volume": "v", "request": "r", "outcome": outcome})).unwrap();
+            assert_eq!(report.outcome, Outcome::Failed { error: "e".into(), kind });
+        }
+    }
+
+    #[test]
+    fn the_kind_of_a_failure_does_not_depend_on_its_text() {
+        let damaged = restic::Error::Damaged("a pack".into());
+        for (error, kind) in [
+            (restic::Error::Failed(format!("cannot write the file `{damaged}`")), Failure::Other),
+            (damaged, Failure::Damage),
+            (restic::Error::Storage(io::ErrorKind::StorageFull.into()), Failure::TargetFull),
+            (restic::Error::Storage(io::ErrorKind::TimedOut.into()), Failure::Other),
+        ] {
+            assert_eq!(Failure::of(&error.into()), kind);
+        }
+    }
 
     #[test]
     fn a_route_is_parsed_from_its_own_path_and_from_no_longer_one() {

@@ -2,7 +2,8 @@
 
 use std::{io, ops::Range, sync::Arc, time::Duration};
 
-use api_client::{Client, Error, body};
+use api_client::{Client, Error, Selection, body};
+use api_types::core::Pod;
 use futures::future::BoxFuture;
 use http::{Method, Request};
 use http_body_util::{BodyExt as _, Limited};
@@ -13,7 +14,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::protocol::{File, POLL_TIME, Poll, Report, Route, Tasks};
+use super::protocol::{File, POLL_TIME, Poll, Report, Route, TARGET_FULL, Tasks};
 
 /// The limit of a poll or a report.
 const CALL_TIMEOUT: Duration = POLL_TIME.saturating_add(Duration::from_secs(30));
@@ -55,6 +56,11 @@ impl Server {
     pub async fn report(&self, report: &Report) -> Result<(), Error> {
         let report = serde_json::to_vec(report).map_err(transport)?;
         self.send(Method::POST, &Route::Reports.path(), report.into(), CALL_TIMEOUT).await.map(drop)
+    }
+
+    pub async fn pods(&self, node: &str, namespace: &str) -> Result<Vec<Pod>, Error> {
+        let selection = Selection::all().namespace(namespace).fields(format!("spec.nodeName={node}"));
+        timeout(CALL_TIMEOUT, self.client.api::<Pod>().list(&selection)).await.map_err(transport)?
     }
 
     pub fn repository(&self, volume: &str, id: &str) -> Files {
@@ -109,6 +115,9 @@ impl Files {
                 // A server that serves other nodes first is working.
                 Err(error) if error.code() == Some(429) => {}
                 Err(error) if error.code() == Some(404) => return Err(io::Error::new(io::ErrorKind::NotFound, error)),
+                Err(error) if error.code() == Some(TARGET_FULL.as_u16()) => {
+                    return Err(io::Error::new(io::ErrorKind::StorageFull, error));
+                }
                 Err(error) => {
                     if !is_temporary(&error) || first_failure.get_or_insert_with(Instant::now).elapsed() >= RETRY_TIME {
                         return Err(io::Error::other(error));
@@ -189,6 +198,7 @@ pub mod tests {
         };
         assert_eq!(read(&[503, 429, 200]).await, (Ok("text".into()), 3));
         assert_eq!(read(&[404]).await, (Err((io::ErrorKind::NotFound, true)), 1));
+        assert_eq!(read(&[409]).await, (Err((io::ErrorKind::StorageFull, true)), 1));
         assert_eq!(read(&[403]).await, (Err((io::ErrorKind::Other, true)), 1));
         assert_eq!(read(&[500]).await, (Err((io::ErrorKind::Other, true)), 13));
     }

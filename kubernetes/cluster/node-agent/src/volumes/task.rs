@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use futures::{
     FutureExt as _,
     future::{BoxFuture, WeakShared},
@@ -26,10 +26,11 @@ use super::{
     dump::{self, Dump},
     fetched::Fetched,
     protocol::{
-        Action, Consistency, Existing, INCONSISTENT_TAG, MOMENT_TAG, Outcome, REPEAT_DELAY, Report, SCHEDULED_TAG, Task,
+        Action, Consistency, Existing, Failure, INCONSISTENT_TAG, MOMENT_TAG, Outcome, REPEAT_DELAY, Report,
+        SCHEDULED_TAG, Task,
     },
     server::Server,
-    worker,
+    set_aside, worker,
 };
 
 /// How many workers run at a time for one parent directory of volumes: for the schedule, and as many for commands.
@@ -107,7 +108,7 @@ fn uploaded(error: VolumeError) -> Outcome {
 }
 
 fn failed(error: &anyhow::Error) -> Outcome {
-    Outcome::Failed { error: describe(error) }
+    Outcome::Failed { error: describe(error), kind: Some(Failure::of(error)) }
 }
 
 async fn finish(backup: Backup, captured: Captured, moment: Option<String>) -> anyhow::Result<Outcome> {
@@ -151,13 +152,17 @@ impl Runner {
             let outcome = outcome.unwrap_or_else(|error| failed(&error));
             match &outcome {
                 _ if last.as_ref() == Some(&outcome) => {}
-                Outcome::Failed { error } | Outcome::Uploaded { error, .. } => {
+                Outcome::Failed { error, .. } | Outcome::Uploaded { error, .. } => {
                     warn!(volume, claim, action = ?task.action, error, "a volume's task failed")
                 }
                 _ if task.is_scheduled => debug!(volume, claim, ?outcome, "a volume's task is done"),
                 _ => info!(volume, claim, ?outcome, "a volume's task is done"),
             }
-            let report = Report { volume: volume.clone(), request: task.request.clone(), outcome };
+            let set_aside = match outcome {
+                Outcome::BackedUp { .. } | Outcome::Restored => set_aside::list(task.directory.clone()).await.ok(),
+                _ => None,
+            };
+            let report = Report { volume: volume.clone(), request: task.request.clone(), outcome, set_aside };
             while let Err(error) = self.server.report(&report).await {
                 debug!(%error, volume, "cannot report a volume's task");
                 // A delay: nothing announces that the server has recovered.
@@ -275,6 +280,10 @@ impl Runner {
             Ok(Captured { consistency: Consistency::Unused, doubt: None })
         } else if matches!(dumps, Ok(Some(_))) {
             Ok(Captured { consistency: Consistency::Hooks, doubt: None })
+        } else if !self.may_run_hooks(volumes[0].node(), tasks).await
+            && let Some(captured) = capture::unchanged(&volumes, &mut backups).await
+        {
+            Ok(captured)
         } else {
             let rehearses = tasks.iter().any(|task| task.rehearses);
             capture::run(&volumes, &mut backups, rehearses).await.map_err(uploaded)
@@ -307,6 +316,12 @@ impl Runner {
             outcomes.insert(name, if splits { separate(outcome) } else { outcome });
         }
         outcomes
+    }
+
+    /// A hook may write, so a comparison before it says nothing. The claims of a set are of one namespace.
+    async fn may_run_hooks(&self, node: &str, tasks: &[Task]) -> bool {
+        let Ok(pods) = self.server.pods(node, &tasks[0].namespace).await else { return true };
+        pods.iter().any(|pod| tasks.iter().any(|task| capture::has_hook(pod, &task.claim)))
     }
 
     /// Volumes that are captured together share one `turn`, since each waits for the others.
@@ -374,16 +389,24 @@ impl Runner {
         if existing == Existing::Keep && volume.recover().await? {
             return Ok(Outcome::Present);
         }
-        // A fetch may lack files, which only `rudder volume restore` accepts and reports.
+        // A fetch may lack files, which only `rudder volume restore` accepts and reports. It is kept for no other task.
         let scratch = match (self.fetched.take(&task.volume, id), existing) {
-            (Some(scratch), Existing::Replace { .. }) => scratch,
+            (Some(scratch), Existing::Replace { .. } | Existing::SetAside) => scratch,
             _ => self.download(task, volume, id, OnDamage::Fail).await?.0,
         };
         let replace = match existing {
-            Existing::Keep | Existing::Adopt => None,
+            Existing::Keep => None,
+            Existing::SetAside => {
+                set_aside::put(volume.directory(), volume.unused().await?).await?;
+                None
+            }
             Existing::Replace { trash_seconds } => Some((volume.unused().await?, Duration::from_secs(trash_seconds))),
         };
-        Ok(if volume.install(scratch, &task.request, replace).await? { Outcome::Restored } else { Outcome::Present })
+        if volume.install(scratch, &task.request, replace).await? {
+            return Ok(Outcome::Restored);
+        }
+        ensure!(existing == Existing::Keep, "{} was created during the restore", volume.directory().display());
+        Ok(Outcome::Present)
     }
 }
 

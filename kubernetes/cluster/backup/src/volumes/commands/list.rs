@@ -1,14 +1,25 @@
 //! `rudder volume list`.
 
-use api_client::Selection;
-use api_types::{ApiObject as _, core::PersistentVolume};
+use std::{sync::Arc, time::Duration};
+
+use anyhow::Context as _;
+use api_client::{Client, Selection};
+use api_types::{
+    ApiObject as _,
+    core::{Node, PersistentVolume},
+};
 use clap::Args;
 use cluster_config::options::DataOptions;
+use http::Method;
 use schema::time::{self, human_duration};
 use terminal::table;
 
 use super::{connect, progress};
-use crate::volumes::state::{Unusable, Volume};
+use crate::volumes::{
+    health, metrics,
+    placement::Cluster,
+    state::{Unusable, Volume},
+};
 
 #[derive(Debug, Args)]
 #[group(skip)]
@@ -32,20 +43,41 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         options.namespace.as_ref().is_none_or(|namespace| *namespace == volume.namespace)
             && options.node.as_ref().is_none_or(|node| *node == volume.home.node)
     };
-    let mut rows = Vec::new();
+    let interval = read_interval(&client).await.context("cannot ask the server for its interval of backups")?;
+    let nodes = client.api::<Node>().list(&Selection::all()).await?;
+    let cluster = Cluster::new(&[], nodes.into_iter().map(Arc::new).collect());
+    let mut volumes = Vec::new();
     for stored in client.api::<PersistentVolume>().list(&Selection::all()).await? {
         match Volume::read(&stored) {
-            Ok(volume) => rows.extend(is_wanted(&volume).then(|| row(&volume, now))),
+            Ok(volume) => volumes.extend(is_wanted(&volume).then_some(volume)),
             Err(Unusable::Foreign) => {}
             Err(error) => eprintln!("The volume {} is left out: {error}", stored.name()),
         }
     }
+    let mut rows: Vec<_> = volumes.iter().map(|volume| row(volume, &cluster, interval, now)).collect();
     rows.sort();
     table::print(["NAMESPACE", "CLAIM", "VOLUME", "NODE", "LAST COPY", "SIZE", "CONSISTENCY", "STATE"], &rows);
+    for volume in &volumes {
+        if let Some(set_aside) = &volume.backups.set_aside {
+            eprintln!("{}/{}: {set_aside}.", volume.namespace, volume.claim);
+        }
+    }
     Ok(())
 }
 
-fn row(volume: &Volume, now: i64) -> [String; 8] {
+/// `None` if the server schedules no backups.
+async fn read_interval(client: &Client) -> anyhow::Result<Option<Duration>> {
+    let text = client.request_bytes(Method::GET, "/metrics", None).await?;
+    let text = String::from_utf8_lossy(&text);
+    let seconds = text.lines().find_map(|line| line.strip_prefix(metrics::INTERVAL)?.trim().parse().ok());
+    Ok(seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs))
+}
+
+fn row(volume: &Volume, cluster: &Cluster, interval: Option<Duration>, now: i64) -> [String; 8] {
+    let state = match health::check(volume, cluster, interval, now) {
+        Ok(_) => "ok".into(),
+        Err(concern) => progress::describe(volume).unwrap_or_else(|| concern.to_string()),
+    };
     let last = volume.backups.last.as_ref();
     [
         volume.namespace.clone(),
@@ -55,38 +87,8 @@ fn row(volume: &Volume, now: i64) -> [String; 8] {
         last.map_or("none".into(), |last| format!("{} ago", human_duration(now.saturating_sub(last.time)))),
         last.map_or("-".into(), |last| size(last.bytes)),
         last.map_or("-", |last| last.consistency.as_str()).into(),
-        state(volume),
+        state,
     ]
-}
-
-fn state(volume: &Volume) -> String {
-    if let Some(state) = progress::describe(volume) {
-        state
-    } else if !volume.is_bound {
-        "not bound".into()
-    } else if let Some(error) = &volume.backups.error
-        && !(volume.backups.is_excluded && volume.backups.is_scheduled)
-    {
-        format!("the last backup failed: {error}")
-    } else if let Some(damage) = &volume.backups.read_back.damage {
-        format!("damaged until the next copy: {damage}")
-    } else if volume.backups.is_queued {
-        "a backup waits until no other replica is being copied".into()
-    } else if volume.backups.request.is_some() {
-        "a backup is due".into()
-    } else if let Some(leftover) = volume.leftovers.first() {
-        format!("node {} still has a former directory", leftover.node)
-    } else if let Some(failure) = &volume.failure {
-        format!("the last move or restore was abandoned: {failure}")
-    } else if volume.backups.is_excluded {
-        "excluded from scheduled backups".into()
-    } else if let Some(doubt) = volume.backups.last.as_ref().and_then(|last| last.doubt.as_ref()) {
-        format!("the last copy may be inconsistent: {doubt}")
-    } else if let Some(files) = &volume.backups.incomplete {
-        format!("the last restore left files incomplete: {files}")
-    } else {
-        "ok".into()
-    }
 }
 
 pub fn size(bytes: u64) -> String {

@@ -64,6 +64,9 @@ pub async fn finish(client: &Client, volumes: Vec<Volume>, done: &str) -> anyhow
             continue;
         }
         println!("{} is {done}, and on node {} now.", volume.claim, volume.home.node);
+        if let Some(set_aside) = &volume.backups.set_aside {
+            println!("WARNING: {set_aside}.");
+        }
         failures.extend(volume.backups.incomplete.as_ref().map(|files| {
             format!(
                 "the copy of {} is damaged, so these files are incomplete: {files}. The node's log names each; --to \

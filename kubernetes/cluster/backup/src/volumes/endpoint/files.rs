@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use api_client::Body;
 use bytes::Bytes;
 use http::{Method, StatusCode, request::Parts};
-use node_agent::volumes::protocol::File;
+use node_agent::volumes::protocol::{File, TARGET_FULL};
 use restic::{FileKind, Id, MAX_FILE_BYTES};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -18,7 +18,7 @@ use crate::{
     s3::TooLarge,
     volumes::{
         repositories::not_shared,
-        state::{Access, Volume},
+        state::{Access, FULL, Volume},
         storage::RepositoryFiles,
         target::Target,
     },
@@ -31,9 +31,6 @@ pub const NODE_BYTES: usize = 32 << 20;
 const REQUEST_BYTES: usize = 1 << 20;
 /// What a list or a file of unknown size counts as at first.
 const USUAL_BYTES: usize = 8 << 20;
-
-/// The end of the refusal of a full target. Nodes quote it in their reports.
-pub const FULL: &str = "is nearly full; free space, or lower --backup-keep";
 
 pub struct Memory {
     shared: Arc<Semaphore>,
@@ -130,7 +127,7 @@ impl Endpoint {
         // A backup must not succeed in a repository that has vanished meanwhile.
         let is_last = matches!(call, Call::Add(FileKind::Snapshot, _));
         if !repositories.has(volume, id, is_last).await.with_context(|| files.place())? {
-            return Err(Refusal(StatusCode::CONFLICT, not_shared(target, volume)));
+            return Err(Refusal(StatusCode::PRECONDITION_FAILED, not_shared(target, volume)));
         }
         match call {
             Call::List(kind) => {
@@ -163,7 +160,7 @@ impl Endpoint {
                 }
                 if !target.has_room(bytes.len() as u64).await.with_context(|| files.place())? {
                     let why = format!("the disk of {} {FULL}", target.place);
-                    return Err(Refusal(StatusCode::CONFLICT, why));
+                    return Err(Refusal(TARGET_FULL, why));
                 }
                 target.add_by_hash(&files.name(kind, id), bytes).await.with_context(|| files.place())?;
                 Ok(Bytes::new())

@@ -7,26 +7,30 @@ use std::{collections::HashMap, sync::Arc};
 
 use anyhow::ensure;
 use api_types::{ApiObject as _, Str, core::PersistentVolume};
-use node_agent::volumes::protocol::{Action, Outcome, POLL_TIME, Poll, Report, Repository, Task, Tasks};
+use node_agent::volumes::protocol::{
+    Action, Existing, Failure, Outcome, POLL_TIME, Poll, Report, Repository, Task, Tasks,
+};
 use parking_lot::Mutex;
 use tokio::{
     sync::Semaphore,
     time::{Instant, timeout_at},
 };
 
-use super::{Endpoint, Node, files::FULL};
+use super::{Endpoint, Node};
 use crate::{
     pause::{PAUSED, PAUSED_CURE},
     volumes::{
         expiry,
         repositories::Wanted,
         sets,
-        state::{Due, Fetch, Kind, Volume, printable},
+        state::{Due, Fetch, Kind, SetAside, Volume, failure, printable},
     },
 };
 
 /// How many tasks a node gets at a time.
 const TASKS_MAX: usize = 256;
+/// For how long an older node's trash keeps what it cannot set aside: in effect, until its disk is short of space.
+const SET_ASIDE_SECONDS: u64 = 100 * 365 * 86_400;
 
 /// The repositories of the tasks that are due.
 pub struct Preparations {
@@ -113,7 +117,12 @@ impl Endpoint {
         // The requests of sets that are not complete yet.
         let mut incomplete = Vec::new();
         let listed: Vec<String> = all.iter().map(|(_, volume)| volume.name.clone()).collect();
-        for (due, volume) in all {
+        for (mut due, volume) in all {
+            if let Action::Restore { existing: existing @ Existing::SetAside, .. } = &mut due.action
+                && !poll.sets_aside
+            {
+                *existing = Existing::Replace { trash_seconds: SET_ASIDE_SECONDS };
+            }
             // A partner may have got the request since the index was read.
             let is_awaited = |partner: Volume| {
                 sets::is_awaited(&partner, &volume)
@@ -175,8 +184,8 @@ impl Endpoint {
         let repository = match self.open(&node, &volume, &due).await {
             Ok(repository) => repository,
             Err(error) => {
-                let outcome = Outcome::Failed { error: format!("{error:#}") };
-                let report = Report { volume: volume.clone(), request: due.request.clone(), outcome };
+                let outcome = Outcome::Failed { error: format!("{error:#}"), kind: Some(Failure::of(&error)) };
+                let report = Report { volume: volume.clone(), request: due.request.clone(), outcome, set_aside: None };
                 if let Err(unrecorded) = self.report(&node, &report).await {
                     tracing::warn!(volume, "a task failed ({error:#}), and that was not recorded: {unrecorded:#}");
                 }
@@ -260,28 +269,35 @@ impl Endpoint {
     }
 
     pub(super) async fn report(&self, node: &str, report: &Report) -> anyhow::Result<()> {
-        let Report { volume: name, request, outcome } = report;
+        let Report { volume: name, request, outcome, set_aside } = report;
         // Another node's report causes no request to the store.
         if !self.server.cached(name).is_some_and(|volume| volume.nodes().any(|other| other == node)) {
             return Ok(());
         }
         // A volume that does not fit must leave room for the others.
-        let is_full = matches!(outcome, Outcome::Failed { error } if error.contains(FULL));
+        let is_full = failure(outcome) == Some(Failure::TargetFull);
         if is_full && let Err(error) = expiry::discard_first_upload(&self.server, name, node, request).await {
             tracing::warn!(volume = name, "an unfinished copy stays in the full target: {error:#}");
         }
         let now = schema::time::now().unix_timestamp();
         let record = |volume: &mut Volume| {
             let due = volume.due(node, 0).filter(|due| due.request == *request);
-            volume.report(node, request, outcome, now);
-            volume.backups.has_stalled |= is_full && due.is_some();
+            if volume.report(node, request, outcome, now)
+                && let Some(paths) = set_aside
+            {
+                volume.backups.set_aside = SetAside::new(node, paths);
+            }
             due
         };
         let Some(Some(due)) = self.server.change(name, record).await? else { return Ok(()) };
-        if let Outcome::BackedUp { doubt: Some(doubt), .. } = outcome {
+        if let (Outcome::Restored, Some(paths)) = (outcome, set_aside)
+            && let Some(set_aside) = SetAside::new(node, paths)
+        {
+            self.server.warn(name, "VolumeDirectorySetAside", &set_aside.to_string());
+        } else if let Outcome::BackedUp { doubt: Some(doubt), .. } = outcome {
             let message = format!("the copy may be inconsistent: {}", printable(doubt));
             self.server.warn(name, "VolumeBackupInconsistent", &message);
-        } else if let Outcome::Failed { error } | Outcome::Uploaded { error, .. } = outcome {
+        } else if let Outcome::Failed { error, .. } | Outcome::Uploaded { error, .. } = outcome {
             let reason = match due.action {
                 Action::Backup { .. } => "VolumeBackupFailed",
                 Action::Fetch { .. } | Action::Restore { .. } => "VolumeRestoreFailed",

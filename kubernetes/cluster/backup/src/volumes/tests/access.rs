@@ -35,7 +35,7 @@ async fn a_node_reaches_only_the_repository_of_its_own_task() {
         }
     }
     assert!(one.poll("b", vec![Default::default()]).await.is_empty());
-    let failure = || Outcome::Failed { error: "no disk".into() };
+    let failure = || Outcome::Failed { error: "no disk".into(), kind: None };
     one.report("b", &task, failure()).await;
     assert_eq!(one.state().await.backups.request.as_ref(), Some(&task.request));
 
@@ -91,7 +91,7 @@ async fn a_waiting_poll_ends_when_its_task_does() {
     let task = one.task().await.unwrap();
     let mut poll = std::pin::pin!(one.poll("a", vec![(task.volume.clone(), task.request.clone())]));
     assert!(futures::poll!(&mut poll).is_pending());
-    one.report("a", &task, Outcome::Failed { error: "no disk".into() }).await;
+    one.report("a", &task, Outcome::Failed { error: "no disk".into(), kind: None }).await;
     assert!(poll.await.is_empty());
 }
 
@@ -100,7 +100,8 @@ async fn a_node_without_a_task_learns_whether_its_download_is_still_needed() {
     let cluster = Cluster::new().await;
     let one = cluster.start("one", 1, &[cluster.directory("backups")]);
     let restoring = async |node: &str| {
-        let poll = serde_json::to_vec(&Poll { known: vec![Default::default()], fetches: true }).unwrap();
+        let poll =
+            serde_json::to_vec(&Poll { known: vec![Default::default()], fetches: true, sets_aside: true }).unwrap();
         let (_, response) = one.ask(node, Method::POST, &Route::Tasks.path(), &poll).await;
         serde_json::from_slice::<Tasks>(&response).unwrap().restoring.unwrap()
     };

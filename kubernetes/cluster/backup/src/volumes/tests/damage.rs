@@ -72,7 +72,7 @@ async fn a_requested_read_back_does_not_wait_for_its_turn() {
 
     // A pack above the size limit makes the pass fail, and the request outlasts that.
     fs::File::create(&path).unwrap().set_len(restic::MAX_FILE_BYTES as u64 + 1).unwrap();
-    read_back::request(&one.server.client, VOLUME).await.unwrap();
+    read_back::request(&one.server.client, VOLUME, None).await.unwrap();
     one.state().await;
     assert_eq!(read_back::run(&one.server, DAY).await.len(), 1);
     assert!(one.state().await.backups.read_back.is_requested);
@@ -89,8 +89,13 @@ async fn damage_that_a_restore_finds_is_shown_until_a_copy_follows_the_read_back
     let one = cluster.start("one", 1, &[cluster.directory("target")]);
     one.back_up("text").await;
     for (outcome, is_damage) in [
-        (Outcome::Failed { error: "the disk is full".into() }, false),
-        (Outcome::Failed { error: restic::Error::Damaged("a pack".into()).to_string() }, true),
+        (Outcome::Failed { error: "the disk is full".into(), kind: None }, false),
+        (Outcome::Failed { error: restic::Error::Damaged("a pack".into()).to_string(), kind: None }, true),
+        (Outcome::Failed { error: "any text".into(), kind: Some(Failure::Damage) }, true),
+        (
+            Outcome::Failed { error: "cannot write `the repository is damaged: `".into(), kind: Some(Failure::Other) },
+            false,
+        ),
         (Outcome::Fetched { lost: Some("table".into()) }, true),
     ] {
         let restore = |volume: &mut Volume| {

@@ -129,7 +129,9 @@ async fn verify_finds_a_damaged_pack_and_an_old_copy_is_overdue() {
         *bytes = vec![0; bytes.len()].into();
     }
     assert_eq!(copies(&one.flags).inspect(false).await.unwrap().len(), 0);
-    assert_eq!(copies(&one.flags).inspect(true).await.unwrap(), [VOLUME]);
+    let problems = copies(&one.flags).inspect(true).await.unwrap();
+    assert_eq!(problems[0].volume, VOLUME);
+    assert!(problems[0].damage.is_some(), "{problems:?}");
 
     let metrics = || {
         let mut families = Metrics::new(&one.server).unwrap().collect();
@@ -194,7 +196,7 @@ async fn what_a_failed_backup_has_uploaded_is_removed() {
     let stays = async |content: &[u8], error: &str| {
         let task = one.task().await.unwrap();
         assert_eq!(one.put("a", &task, FileKind::Pack, content).await, 200);
-        one.report("a", &task, Outcome::Failed { error: error.into() }).await;
+        one.report("a", &task, Outcome::Failed { error: error.into(), kind: None }).await;
         path(FileKind::Pack, Id::of(content)).exists()
     };
     let full = "the disk of /b is nearly full; free space, or lower --backup-keep";

@@ -3,6 +3,7 @@
 mod access;
 mod damage;
 mod keeping;
+mod set_aside;
 mod targets;
 mod trials;
 mod week;
@@ -22,7 +23,7 @@ use futures::FutureExt as _;
 use http::{Method, Request};
 use http_body_util::BodyExt as _;
 use lifecycle::lineage::Lineage;
-use node_agent::volumes::protocol::{Consistency, Outcome, Poll, Report, Route, Task, Tasks};
+use node_agent::volumes::protocol::{Consistency, Failure, Outcome, Poll, Report, Route, Task, Tasks};
 use restic::{FileKind, Id, Repository, Worker};
 use serde_json::json;
 use tempfile::TempDir;
@@ -156,14 +157,14 @@ impl Running {
     }
 
     async fn poll(&self, node: &str, known: Vec<(String, String)>) -> Vec<Task> {
-        let poll = serde_json::to_vec(&Poll { known, fetches: true }).unwrap();
+        let poll = serde_json::to_vec(&Poll { known, fetches: true, sets_aside: true }).unwrap();
         let (code, response) = self.ask(node, Method::POST, &Route::Tasks.path(), &poll).await;
         assert_eq!(code, 200, "{response:?}");
         serde_json::from_slice::<Tasks>(&response).unwrap().tasks
     }
 
     async fn report(&self, node: &str, task: &Task, outcome: Outcome) {
-        let report = Report { volume: task.volume.clone(), request: task.request.clone(), outcome };
+        let report = Report { volume: task.volume.clone(), request: task.request.clone(), outcome, set_aside: None };
         let report = serde_json::to_vec(&report).unwrap();
         assert_eq!(self.ask(node, Method::POST, &Route::Reports.path(), &report).await.0, 200);
     }

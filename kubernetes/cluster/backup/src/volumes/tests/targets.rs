@@ -40,7 +40,7 @@ async fn a_failing_bucket_keeps_its_repository_and_an_emptied_one_gets_a_new_one
 
     s3.lock().objects.clear();
     assert_eq!(one.put("a", &task, FileKind::Pack, b"orphan").await, 200);
-    assert_eq!(one.put("a", &task, FileKind::Snapshot, b"orphan").await, 409);
+    assert_eq!(one.put("a", &task, FileKind::Snapshot, b"orphan").await, 412);
     one.back_up("text").await;
     assert_ne!(one.state().await.backups.repository.unwrap(), first);
 
@@ -94,7 +94,7 @@ async fn a_server_with_another_target_refuses_until_the_cure_is_run() {
     let one = cluster.start("one", 2, &[cluster.directory("first")]);
     let two = cluster.start("two", 2, &[cluster.directory("second")]);
     let task = one.task().await.unwrap();
-    assert_eq!(two.put("a", &task, FileKind::Pack, b"text").await, 409);
+    assert_eq!(two.put("a", &task, FileKind::Pack, b"text").await, 412);
     assert!(two.repository_id().await.unwrap_err().contains("`kubectl annotate pv pvc-1 rudder.io/backups-`"));
     assert_eq!(fs::read_dir(cluster.path("second")).unwrap().count(), 0);
 

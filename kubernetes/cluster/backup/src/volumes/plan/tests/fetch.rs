@@ -25,7 +25,7 @@ fn evicts(outcome: Option<Outcome>, allows_incomplete: bool) -> bool {
 
 #[test]
 fn a_restore_whose_download_fails_stops_no_pod() {
-    assert!(!evicts(Some(Outcome::Failed { error: "the disk is full".into() }), false));
+    assert!(!evicts(Some(Outcome::Failed { error: "the disk is full".into(), kind: None }), false));
     assert!(evicts(Some(Outcome::Fetched { lost: None }), false));
 }
 
@@ -73,7 +73,7 @@ fn a_restore_of_several_claims_stops_the_pod_only_after_all_downloads() {
     for (second, goes_on) in [
         (Outcome::Fetched { lost: None }, true),
         (Outcome::Fetched { lost: Some("table".into()) }, false),
-        (Outcome::Failed { error: "the disk is full".into() }, false),
+        (Outcome::Failed { error: "the disk is full".into(), kind: None }, false),
     ] {
         let mut world = restore_together("running");
         answer(&mut world, VOLUMES[0], &Outcome::Fetched { lost: None });

@@ -1,6 +1,7 @@
 //! The decisions of the controller and of the state, on a model of three nodes and two volumes that the same pods use.
 
 mod fetch;
+mod health;
 mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,6 +57,8 @@ fn pod(uid: &str, node: &str) -> Arc<Pod> {
 
 /// A directory's contents: the number of the last write in it.
 type Data = u64;
+/// The contents of a directory that something else has left, such as a drill.
+const FOREIGN: Data = u64::MAX;
 
 #[derive(Default)]
 struct Machine {
@@ -64,6 +67,7 @@ struct Machine {
     /// What the last poll gave. It may no longer be due.
     tasks: BTreeMap<&'static str, Due>,
     restored: BTreeSet<String>,
+    set_aside: Vec<Data>,
 }
 
 struct World {
@@ -201,14 +205,14 @@ impl World {
         let Some(due) = self.machine(node).tasks.remove(name) else { return };
         let is_used = self.running.values().any(|on| *on == node);
         let data = self.machines[node].directories.get(name).copied();
-        let failed = Outcome::Failed { error: "the disk is full".into() };
+        let failed = Outcome::Failed { error: "the disk is full".into(), kind: None };
         let is_done = self.machines[node].restored.contains(&due.request);
         let fails = self.fault(0.15);
         let outcome = match (&due.action, data) {
             (Action::Restore { .. }, _) if is_done => Outcome::Restored,
             _ if fails => failed,
             (Action::Fetch { .. }, _) => Outcome::Fetched { lost: None },
-            (Action::Restore { existing: Existing::Keep | Existing::Adopt, .. }, Some(_)) => Outcome::Present,
+            (Action::Restore { existing: Existing::Keep, .. }, Some(_)) => Outcome::Present,
             (Action::Backup { is_final: true } | Action::Restore { .. } | Action::Discard { .. }, _) if is_used => {
                 return;
             }
@@ -225,7 +229,7 @@ impl World {
                     doubt: None,
                 }
             }
-            (Action::Restore { snapshot, .. }, _) => {
+            (Action::Restore { snapshot, existing }, _) => {
                 let volume = &self.cluster.volumes[name];
                 let copied = self.snapshots[snapshot];
                 if volume.home.node == node && data.is_some() {
@@ -233,11 +237,17 @@ impl World {
                     assert!(asked, "{name} is replaced on its own node {node}");
                     self.acknowledged.insert(name, copied);
                 }
+                if *existing == Existing::SetAside {
+                    self.machine(node).set_aside.extend(data);
+                } else {
+                    assert_ne!(data, Some(FOREIGN), "{node} loses a directory that the cluster never had");
+                }
                 self.machine(node).directories.insert(name, copied);
                 self.machine(node).restored.insert(due.request.clone());
                 Outcome::Restored
             }
             (Action::Discard { .. }, _) => {
+                assert_ne!(data, Some(FOREIGN), "{node} discards a directory that the cluster never had");
                 self.machine(node).directories.remove(name);
                 Outcome::Discarded
             }
@@ -289,6 +299,13 @@ impl World {
         self.change(name, |volume| volume.begin(transfer));
     }
 
+    fn leave_foreign_directory(&mut self, node: &'static str, name: &'static str) {
+        let is_involved = self.cluster.volumes[name].nodes().any(|other| other == node);
+        if !is_involved && !self.machines[node].tasks.contains_key(name) {
+            self.machine(node).directories.entry(name).or_insert(FOREIGN);
+        }
+    }
+
     fn set_power(&mut self, name: &'static str, is_on: bool) {
         self.machine(name).is_off = !is_on;
         self.cluster.nodes.insert(name.to_owned(), node(name, is_on));
@@ -337,7 +354,8 @@ impl World {
             200..450 => self.poll(node, name),
             450..700 => self.work(node, name),
             700..830 => self.run_pods(node),
-            830..900 => self.schedule(node),
+            830..890 => self.schedule(node),
+            890..900 => self.leave_foreign_directory(node, name),
             900..930 if !self.sent.is_empty() => {
                 let (node, name, request, outcome) = self.sent[self.random.random_range(0..self.sent.len())].clone();
                 self.report(node, name, &request, &outcome);
@@ -434,13 +452,36 @@ fn the_volumes_of_a_lost_node_go_to_one_other_node_after_the_grace_period() {
     world.schedule("b");
     world.run_pods("b");
     assert_eq!(world.running.values().collect::<Vec<_>>(), [&"b"]);
+}
 
-    // A second recovery avoids the first node, which may still have the former directories.
-    world.lose_all();
-    world.set_power("a", true);
-    assert_eq!(target(&world, HOUR), "b");
-    world.set_power("c", true);
-    assert_eq!(target(&world, HOUR), "c");
+#[test]
+fn a_directory_on_another_node_is_neither_used_nor_lost() {
+    let begins: [fn(&mut World); 3] = [
+        |world| world.start_move("b"),
+        |world| VOLUMES.into_iter().for_each(|name| world.start_restore(name, "b")),
+        |world| {
+            world.lose_all();
+            world.set_power("b", true);
+            (0..10).for_each(|_| VOLUMES.into_iter().for_each(|name| world.control(name)));
+        },
+    ];
+    for begin in begins {
+        let mut world = World::new(0);
+        world.settle();
+        begin(&mut world);
+        world.machine("b").directories = VOLUMES.map(|name| (name, FOREIGN)).into();
+        world.settle();
+        assert_eq!(world.running.values().next(), Some(&"b"));
+        assert_eq!(world.machines["b"].set_aside, [FOREIGN; 2]);
+    }
+}
+
+#[test]
+fn a_record_with_the_stale_nodes_of_an_earlier_release_opens() {
+    let mut stored = stored(VOLUMES[0]);
+    let record = r#"{"repository":"r","isScheduled":true,"requestedAt":5,"staleNodes":["b"]}"#;
+    stored.metadata.annotations.insert("rudder.io/backups", record);
+    assert_eq!(Volume::read(&stored).unwrap().backups.repository.as_deref(), Some("r"));
 }
 
 #[test]
@@ -534,7 +575,7 @@ fn a_restore_in_place_is_followed_by_one_copy() {
     assert!(volume.report("a", &request, &Outcome::Restored, now));
     assert!(volume.transfer.is_none() && is_backup_due(&volume, &world.cluster, HOUR, now));
     volume.request_backup("request".into(), true, now);
-    assert!(volume.report("a", "request", &Outcome::Failed { error: "the disk is full".into() }, now));
+    assert!(volume.report("a", "request", &Outcome::Failed { error: "the disk is full".into(), kind: None }, now));
     assert!(!is_backup_due(&volume, &world.cluster, HOUR, now));
 }
 
@@ -646,7 +687,7 @@ fn the_volumes_of_one_pod_get_one_request_also_after_two_commands() {
     assert_eq!(settle(&mut cluster), ["y"; 2]);
 
     // A volume that is done does not take the request again from one that is not.
-    let failed = Outcome::Failed { error: "no".into() };
+    let failed = Outcome::Failed { error: "no".into(), kind: None };
     assert!(cluster.volumes.get_mut(VOLUMES[0]).unwrap().report("a", "y", &failed, 100));
     assert_eq!(settle(&mut cluster), ["", "y"]);
 
