@@ -2,7 +2,6 @@
 //! reports on all of it. A failure is logged and counted, and never stops or slows the cluster.
 
 use std::{
-    io,
     path::{Path, PathBuf, absolute},
     sync::{
         Arc, LazyLock,
@@ -142,8 +141,8 @@ pub fn prepare(settings: &Settings) -> anyhow::Result<()> {
     ensure!(!data_dir.restore_marker().exists(), "`rudder restore` was interrupted: run it again");
     match check(&settings.backup, settings.has_embedded_store) {
         // The files are read again for each save and upload, whose failures raise the alerts.
-        Err(error) if data_dir.has_store() && error.root_cause().is::<io::Error>() => {
-            tracing::error!("backups fail until this file can be read: {error:#}");
+        Err(error) if data_dir.has_store() && settings.has_embedded_store => {
+            tracing::error!("backups fail until this is corrected: {error:#}");
         }
         checked => checked?,
     }
