@@ -11,6 +11,7 @@
 //! |---|---|
 //! | [`restore`], [`inspect`] | `rudder restore`; `rudder backup list` and `verify` |
 //! | [`replacement`], [`promotion`] | the statement that a restored cluster has replaced its original; `rudder backup promote` |
+//! | [`place`], [`activity`] | where that is stated; whether the original's backups there still grow |
 //! | [`on_disk`] | the backups on this machine, for `rudder status` and `rudder reset` |
 //! | [`keeper`], [`pause`] | what a running server does besides its store; the messages of a possible clone |
 //! | [`read_back`] | its daily check for damage |
@@ -24,6 +25,7 @@
 //! | [`series`], [`keys`] | the backups of one store on one server; the saved `pki` directory |
 //! | [`scratch`] | temporary directories |
 
+mod activity;
 mod collection;
 mod destination;
 pub mod export;
@@ -34,6 +36,7 @@ pub mod keys;
 mod moment;
 pub mod on_disk;
 pub mod pause;
+mod place;
 mod promotion;
 mod read_back;
 mod recorded_target;

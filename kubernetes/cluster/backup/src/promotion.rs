@@ -8,17 +8,18 @@ use clap::Args;
 use client::{Client, Get, Put, Watch};
 use cluster_config::options::{DataOptions, backup::StorageOptions};
 use control_plane::membership::{self, identity};
+use lifecycle::plan;
 use offline::backup::Time;
 use terminal::confirm;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    history,
+    activity, history,
+    place::{self, Place},
     replacement::Statement,
     s3::{self, Bucket},
     series::{self, Info},
     source::SourceOptions,
-    volumes::copies,
 };
 
 const INFO_BYTES_MAX: u64 = 64 << 10;
@@ -26,6 +27,10 @@ const INFO_BYTES_MAX: u64 = 64 << 10;
 #[derive(Debug, Args)]
 #[group(skip)]
 pub struct Options {
+    /// Stops the original although its backups still grow.
+    #[arg(long)]
+    force: bool,
+
     /// Does not ask for confirmation.
     #[arg(long, short)]
     yes: bool,
@@ -35,22 +40,34 @@ pub struct Options {
 
     #[command(flatten)]
     storage: StorageOptions,
+
+    #[command(flatten)]
+    activity: activity::Options,
 }
 
 pub(crate) async fn run(options: Options, stop: &CancellationToken) -> anyhow::Result<()> {
-    let Options { yes, data, storage } = options;
+    let Options { force, yes, data, storage, activity } = options;
     let source = SourceOptions { data, storage, from: Vec::new(), from_server: None };
     let store = membership::connect(&source.data_dir())?;
     let lineage = identity::lineage(&store).await?;
     let trial = lineage.branch().context("this cluster is no trial")?;
-    let mut targets: Vec<_> = lineage.inherited().flat_map(|branch| copies::configured(&source, branch)).collect();
+    let flags = &source.storage;
+    let places = Place::all(&source)?;
+    let mut targets: Vec<_> = lineage.inherited().flat_map(|branch| place::targets(&places, flags, branch)).collect();
     ensure!(!targets.is_empty(), "give the --backup-dir or --backup-s3 that the original cluster has used");
     let found = store.get(Get::key(history::CLUSTER_KEY)).await.context("store")?;
     let cluster = found.kvs.first().and_then(|pair| history::uid(&pair.value)).context("the cluster has no id")?;
-    check_places(&source.storage, &cluster).await?;
+    check_places(flags, &cluster).await?;
+    if !force {
+        let own_store = found.header.map(|header| header.cluster_id);
+        let watch = activity::Watch { options: &activity, flags, cluster: &cluster, own_store };
+        for seen in watch.all(&places, stop).await? {
+            plan::promote(&seen, force)?;
+        }
+    }
     // They come first, because the new statement overwrites the one that names them.
     for other in Statement::promoted(&targets, &cluster, &lineage).await? {
-        targets = [copies::configured(&source, Some(other.as_str())), targets].concat();
+        targets = [place::targets(&places, flags, Some(&other)), targets].concat();
     }
     let epoch = Statement::next_epoch(&targets, &cluster).await?;
     let places = targets.iter().map(|target| &*target.place).collect::<Vec<_>>().join(", ");

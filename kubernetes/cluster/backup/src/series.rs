@@ -108,6 +108,13 @@ pub fn is_name(name: &str) -> bool {
         && !name.contains('/')
 }
 
+/// The directory or the prefix that `place` is in, if it names one series.
+pub fn place_of(place: &str) -> &str {
+    let trimmed = place.trim_end_matches('/');
+    let (parent, name) = trimmed.rsplit_once('/').unwrap_or((".", trimmed));
+    if is_name(name) && !parent.is_empty() { parent } else { place }
+}
+
 pub fn name(series: &Path) -> &str {
     series.file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
@@ -170,6 +177,17 @@ pub fn expire(own: &Path, info: &Info, retention: Option<Duration>, limit: u64) 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_name_of_a_series_is_taken_off_a_place() {
+        let name = "20260101T000000Z-a-00000000";
+        for parent in ["/mnt/backups", "s3://bucket", "s3://bucket/prefix"] {
+            assert_eq!(place_of(parent), parent);
+            assert_eq!(place_of(&format!("{parent}/{name}")), parent);
+            assert_eq!(place_of(&format!("{parent}/{name}/")), parent);
+        }
+        assert_eq!(place_of(name), ".");
+    }
 
     #[test]
     fn only_ended_series_of_the_same_cluster_expire() {

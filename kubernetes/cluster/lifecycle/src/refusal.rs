@@ -24,7 +24,10 @@ pub enum Cure {
     RemoveDeadServer,
     RecoverElsewhere,
     StopOthers,
+    ChooseOwnBackups,
     Force,
+    ForceReplacement,
+    ForcePromotion,
     Restore,
     Reset,
 }
@@ -50,7 +53,10 @@ impl Cure {
             Self::RemoveDeadServer => "take out a dead server with `rudder member remove`",
             Self::RecoverElsewhere => "recover from another server",
             Self::StopOthers => "stop rudder there first",
+            Self::ChooseOwnBackups => "choose a series of this cluster with --from-server",
             Self::Force => "give --force, which may leave two clusters with the same keys",
+            Self::ForceReplacement => "give --replace and --force, which stop it for good",
+            Self::ForcePromotion => "give --force, which stops it for good",
             Self::Restore => "bring the cluster back from its backups with `rudder restore`",
             Self::Reset => "remove this machine's pods and cluster data with `rudder reset`",
         }

@@ -52,6 +52,29 @@ pub async fn a_server_that_was_not_saved_is_asked_all_the_same(lab: Lab) {
     former.must("test -d /var/lib/rudder/store/former && test ! -e /var/lib/rudder/store/recovery");
 }
 
+pub async fn a_rollback_without_flags_leaves_one_cluster(lab: Lab) {
+    let [a, b, c] = lab.servers("").await;
+    backed_up(&a, &a.client(), "", 1).await;
+    a.stop().await;
+
+    // The others may go on serving behind a partition, so nothing is planned that would stop them.
+    a.cut_off();
+    let printed = a.must("rudder restore --dry-run");
+    assert!(printed.contains("most of whose servers cannot be reached"), "{printed}");
+    a.heal();
+
+    tokio::join!(b.stop(), c.stop());
+    let printed = a.must("rudder restore");
+    assert!(printed.contains("Its other servers stop for good"), "{printed}");
+    // They have a majority, and serve before the restored server starts.
+    tokio::join!(b.start(""), c.start(""));
+    a.start("").await;
+    for server in [&b, &c] {
+        server.exited().await;
+        assert!(server.log().contains("was replaced by a restore"), "{}", server.log());
+    }
+}
+
 pub async fn only_a_replacement_stops_a_serving_majority(lab: Lab) {
     let [a, b, c] = lab.servers("").await;
     c.stop().await;

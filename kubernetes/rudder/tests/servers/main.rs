@@ -85,6 +85,7 @@ fn main() -> ExitCode {
             automation::two_servers_swap_addresses_while_the_third_has_the_newest_log,
             membership::a_lost_majority_is_recovered,
             former_servers::only_a_replacement_stops_a_serving_majority,
+            former_servers::a_rollback_without_flags_leaves_one_cluster,
             former_servers::a_server_that_was_not_saved_is_asked_all_the_same,
             membership::servers_share_an_external_store,
             identity::copies_and_removed_servers_leave_the_cluster_alone,

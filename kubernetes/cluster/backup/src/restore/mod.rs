@@ -22,7 +22,6 @@ use control_plane::membership::{self, state::State, survey};
 use credentials::{certificates, encryption::Decryptor, key_files};
 use host::files;
 use lifecycle::plan::{Intent, Purpose};
-use node_agent::machine;
 use offline::{
     backup::{
         BackupError, Time,
@@ -41,6 +40,7 @@ use self::{
     succession::{Request, Succession},
 };
 use crate::{
+    activity,
     collection::{Collection, Coverage, Series},
     keys::{self, Keys},
     moment,
@@ -78,11 +78,11 @@ pub struct Options {
     dry_run: bool,
 
     /// Replaces the original cluster: its servers stop for good, and its backups are continued. Without it, a restore
-    /// anywhere but on the cluster's only server is a trial, which leaves the original and its backups alone.
+    /// anywhere but on one of the cluster's servers is a trial, which leaves the original and its backups alone.
     #[arg(long)]
     replace: bool,
 
-    /// Restores although the cluster still runs on other servers.
+    /// Restores although the cluster still runs on other servers. Without --replace, the restore is a trial.
     #[arg(long)]
     force: bool,
 
@@ -92,6 +92,9 @@ pub struct Options {
 
     #[command(flatten)]
     source: SourceOptions,
+
+    #[command(flatten)]
+    activity: activity::Options,
 }
 
 pub(crate) fn set_aside(data_dir: &DataDir) -> Vec<PathBuf> {
@@ -109,8 +112,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     let mut backups = Collection::open(&options.source, true).await?;
     backups.select_cluster(options.cluster.as_deref().unwrap_or_default())?;
     let cluster = backups.series.iter().find_map(|series| Some(series.info.as_ref()?.cluster.clone()));
-    // A restore in place would end the pause of a clone's backups, and give it the original's.
-    let intent = Intent { replaces: options.replace, is_forced: options.force || machine::may_be_clone(&data_dir) };
+    let intent = Intent { replaces: options.replace, is_forced: options.force };
     let request = Request::new(&options.source, intent, cluster.unwrap_or_default()).await;
     // A dry run may go on beside the server.
     let _lock = (!options.dry_run).then(|| data_dir.lock()).transpose()?;
@@ -120,7 +122,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     let pki = new_keys.join("pki");
     let store = new_store.join("store");
     let built = build(options, &backups, &request, &pki, &store, stop).await;
-    let (restored, Prepared { summary, recovery, succession }) =
+    let (restored, Prepared { summary, recovery, mut succession }) =
         built.map_err(|error| anyhow!("{error:#}\nNothing was changed."))?;
     println!(
         "The backup holds the cluster as of {} (revision {}): {} objects, {} nodes.",
@@ -142,6 +144,8 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     let servers: BTreeSet<String> = summary.servers.into_iter().chain(others).collect();
     let checked = survey::check_restore(&data_dir, servers, fs::read(pki.join("ca.crt"))?, options.force).await;
     checked.map_err(|error| anyhow!("{error:#}\nNothing was changed."))?;
+    let checked = request.check_activity(&mut succession, &options.activity, stop).await;
+    checked.map_err(|error| anyhow!("{error:#}\nNothing was changed."))?;
     if !options.yes {
         let consequences = "The cluster goes back to that moment: pods that were created later are stopped.\n\
                             Volumes that still have their data keep it as it is.";
@@ -151,7 +155,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         println!("What was here before is in {}.", dir.display());
     }
     request.record(&succession).await?;
-    if succession.purpose == Purpose::Trial {
+    if succession.plan.purpose == Purpose::Trial {
         println!(
             "The trial is restored, with this machine as its only server.\n\
              Start it: `systemctl enable --now rudder`, or `rudder` with your flags. Workers that have no server follow\n\
@@ -186,7 +190,7 @@ fn prepare(
     let succession = request.decide(store)?;
     let copies = Copies::of_lineage(request.source, &succession.former)?;
     let recovery = Recovery { copies, goal: options.to, grace: options.wait_for_nodes.unwrap_or(Grace::UntilDeleted) };
-    let summary = state::prepare(store, decryptor, &recovery, &succession.lineage)?;
+    let summary = state::prepare(store, decryptor, &recovery, &succession.plan.lineage)?;
     Ok(Prepared { summary, recovery, succession })
 }
 
@@ -322,7 +326,7 @@ fn install(data_dir: &DataDir, pki: &Path, store: &Path, succession: &Succession
     }
     move_into(pki, data_dir.path())?;
     series::entries(store)?.iter().try_for_each(|entry| move_into(entry, &data_dir.store()))?;
-    membership::begin_alone(data_dir, Some((succession.cluster.clone(), succession.lineage.clone())))?;
+    membership::begin_alone(data_dir, Some((succession.cluster.clone(), succession.plan.lineage.clone())))?;
     files::remove(&data_dir.restore_marker())?;
     Ok([aside, on_store_disk].into_iter().filter(|dir| dir.exists()).collect())
 }

@@ -15,7 +15,7 @@ use crate::{
 /// The backups that are read, with those beside them and in the data directory. None if that adds nothing. An error is
 /// only a warning, since the flags are also the way around series that cannot be read.
 pub async fn all_backups(source: &SourceOptions) -> Option<Collection> {
-    let mut from: Vec<String> = source.from.iter().map(|place| without_series(place).to_owned()).collect();
+    let mut from: Vec<String> = source.from.iter().map(|place| series::place_of(place).to_owned()).collect();
     let own = source.data_dir().backups();
     if !from.is_empty() && own.is_dir() {
         from.push(own.display().to_string());
@@ -25,13 +25,6 @@ pub async fn all_backups(source: &SourceOptions) -> Option<Collection> {
     }
     let all = Collection::open(&SourceOptions { from, from_server: None, ..source.clone() }, true).await;
     all.inspect_err(|error| println!("WARNING: a later rotation of the keys may be undone: {error:#}")).ok()
-}
-
-/// The directory or the prefix that `place` is in, if it names one series.
-fn without_series(place: &str) -> &str {
-    let trimmed = place.trim_end_matches('/');
-    let (parent, name) = trimmed.rsplit_once('/').unwrap_or((".", trimmed));
-    if series::is_name(name) && !parent.is_empty() { parent } else { place }
 }
 
 /// The series in `all` that are of the same cluster as `own`.
@@ -68,20 +61,4 @@ pub fn check_is_kept(file: &Path, pki: &Path, others: &[&Series], passphrase: Op
         series::name(&path),
         series::name(file)
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_name_of_a_series_is_taken_off_a_place() {
-        let name = "20260101T000000Z-a-00000000";
-        for parent in ["/mnt/backups", "s3://bucket", "s3://bucket/prefix"] {
-            assert_eq!(without_series(parent), parent);
-            assert_eq!(without_series(&format!("{parent}/{name}")), parent);
-            assert_eq!(without_series(&format!("{parent}/{name}/")), parent);
-        }
-        assert_eq!(without_series(name), ".");
-    }
 }

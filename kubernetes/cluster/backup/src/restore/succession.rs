@@ -1,48 +1,70 @@
 //! Whether the restored cluster is a trial or replaces its original, and what the command says and records about that.
 
+use std::{collections::BTreeSet, time::Duration};
+
 use anyhow::Context as _;
-use control_plane::membership::identity::{self, CLUSTER_KEY, LINEAGE_KEY};
+use control_plane::membership::{
+    identity::{self, CLUSTER_KEY, LINEAGE_KEY},
+    survey,
+};
 use lifecycle::{
     disk::Disk,
     lineage::Lineage,
-    plan::{self, Intent, Purpose},
+    machine::Owner,
+    plan::{self, Activity, Intent, Others, Purpose},
 };
+use node_agent::machine;
 use offline::backup::Time;
 use storage::Store;
-use tokio::runtime::Handle;
+use tokio::{runtime::Handle, time::timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
+    activity::{self, Watch},
     collection::each_key,
+    place::{self, Place},
     replacement::Statement,
     source::SourceOptions,
-    volumes::{copies, target::Target},
+    volumes::copies,
 };
+
+/// How long a place that does not answer delays a restore.
+const PLACE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What is known before the store is built.
 pub struct Request<'a> {
     pub source: &'a SourceOptions,
     intent: Intent,
     disk: Disk,
+    others: Others,
     /// The id that the cluster's series have.
     series_cluster: String,
 }
 
 pub struct Succession {
-    pub purpose: Purpose,
+    pub plan: plan::Succession,
     /// The id in the restored store.
     pub cluster: Option<String>,
-    /// That of the backup, and that of the restored cluster.
+    /// The lineage of the backup.
     pub former: Lineage,
-    pub lineage: Lineage,
+    /// Whether this machine's cluster has further servers.
+    has_others: bool,
     /// Where a replacement is stated.
-    targets: Vec<Target>,
+    places: Vec<Place>,
+    /// The promoted trials that it replaces too.
+    promoted: BTreeSet<String>,
 }
 
 impl<'a> Request<'a> {
     pub async fn new(source: &'a SourceOptions, intent: Intent, series_cluster: String) -> Self {
+        let data_dir = source.data_dir();
         // A machine whose record is damaged is not known to be the original.
-        let disk = identity::observe(&source.data_dir()).await.unwrap_or_default();
-        Self { source, intent, disk, series_cluster }
+        let mut disk = identity::observe(&data_dir).await.unwrap_or_default();
+        // A restore in place would end the pause of a clone's backups, and give it the original's.
+        if machine::may_be_clone(&data_dir) {
+            disk.owner = Owner::Another(vec!["hardware id", "MAC address"]);
+        }
+        Self { source, intent, disk, others: survey::count_others(&data_dir).await, series_cluster }
     }
 
     /// It blocks.
@@ -57,60 +79,134 @@ impl<'a> Request<'a> {
             former = serde_json::from_slice(value).context(LINEAGE_KEY)?;
             Ok(())
         })?;
-        let mut targets = Vec::new();
-        if self.intent.replaces {
-            targets = copies::configured(self.source, former.branch());
-            targets.extend(copies::named(self.source, former.branch())?);
-            // They come first, because the new statement overwrites the one that names them.
-            for trial in Handle::current().block_on(Statement::promoted(&targets, &self.series_cluster, &former))? {
-                let branch = Some(trial.as_str());
-                targets =
-                    [copies::configured(self.source, branch), copies::named(self.source, branch)?, targets].concat();
+        let backup = (cluster.as_deref(), &former);
+        let plan = plan::succession(&self.disk, self.others, self.intent, backup, copies::new_trial())?;
+        let has_others = self.others.known > 0;
+        let mut succession =
+            Succession { plan, cluster, former, has_others, places: Vec::new(), promoted: BTreeSet::new() };
+        if succession.plan.purpose == Purpose::Replacement {
+            Handle::current().block_on(self.read_places(&mut succession))?;
+        }
+        Ok(succession)
+    }
+
+    /// Adds the places that can be read, and raises the epoch above their statements.
+    async fn read_places(&self, succession: &mut Succession) -> anyhow::Result<()> {
+        let mut epoch = Time::now().unix_ms.max(succession.plan.lineage.epoch);
+        for place in Place::all(self.source)? {
+            let read = timeout(PLACE_TIMEOUT, self.read_statements(&place, &succession.plan.lineage)).await;
+            match read.with_context(|| format!("the replacement needs {place}, which does not answer")).flatten() {
+                Ok((next, promoted)) => {
+                    epoch = epoch.max(next);
+                    succession.promoted.extend(promoted);
+                    succession.places.push(place);
+                }
+                Err(error) => _ = self.uses(&succession.plan, &Activity::Unreadable(format!("{error:#}")))?,
             }
         }
-        let epoch = Handle::current().block_on(Statement::next_epoch(&targets, &self.series_cluster))?;
-        let (purpose, lineage) =
-            plan::succession(&self.disk, self.intent, (cluster.as_deref(), &former), (copies::new_trial(), epoch));
-        Ok(Succession { purpose, cluster, former, lineage, targets })
+        succession.plan.lineage.epoch = epoch;
+        Ok(())
+    }
+
+    /// The epoch for a new statement in this place, and the trials that were promoted there.
+    async fn read_statements(&self, place: &Place, lineage: &Lineage) -> anyhow::Result<(i64, BTreeSet<String>)> {
+        let flags = &self.source.storage;
+        let mut targets = vec![place.target(flags, lineage.branch())];
+        let promoted = Statement::promoted(&targets, &self.series_cluster, lineage).await?;
+        targets.extend(promoted.iter().map(|trial| place.target(flags, Some(trial))));
+        Ok((Statement::next_epoch(&targets, &self.series_cluster).await?, promoted))
+    }
+
+    /// Refuses to replace a cluster whose backups still grow.
+    pub async fn check_activity(
+        &self,
+        succession: &mut Succession,
+        options: &activity::Options,
+        stop: &CancellationToken,
+    ) -> anyhow::Result<()> {
+        if self.intent.is_forced {
+            return Ok(());
+        }
+        let watch = Watch { options, flags: &self.source.storage, cluster: &self.series_cluster, own_store: None };
+        let seen = watch.all(&succession.places, stop).await?;
+        for (place, activity) in std::mem::take(&mut succession.places).into_iter().zip(seen) {
+            if self.uses(&succession.plan, &activity)? {
+                succession.places.push(place);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the replacement is stated in a place that has shown this activity. It warns if not.
+    fn uses(&self, succession: &plan::Succession, activity: &Activity) -> anyhow::Result<bool> {
+        let is_used = plan::replace(succession, activity, self.intent.is_forced)?;
+        if let Activity::Unreadable(error) = activity {
+            warn_untold(error);
+        }
+        Ok(is_used)
     }
 
     /// Call it last, so that no cluster is stopped for a restore that fails.
     pub async fn record(&self, succession: &Succession) -> anyhow::Result<()> {
+        let lineage = &succession.plan.lineage;
         let server = self.source.data_dir().node_name(None)?;
-        let statement =
-            Statement { epoch: succession.lineage.epoch, server, time: Time::now().to_string(), trial: None };
+        let statement = Statement { epoch: lineage.epoch, server, time: Time::now().to_string(), trial: None };
+        // The promoted trials come first, because the new statement overwrites the one that names them.
+        let branches = succession.promoted.iter().map(|trial| Some(trial.as_str())).chain([lineage.branch()]);
+        let targets: Vec<_> =
+            branches.flat_map(|branch| place::targets(&succession.places, &self.source.storage, branch)).collect();
         let mut result = Ok(());
-        for target in &succession.targets {
-            let written = statement.write(target, &self.series_cluster).await.with_context(|| {
-                format!(
+        for target in targets {
+            let Err(error) = statement.write(&target, &self.series_cluster).await else { continue };
+            if succession.plan.is_own {
+                warn_untold(&format!("{}: {error:#}", target.place));
+            } else {
+                result = result.and(Err(error.context(format!(
                     "the cluster is restored and can be started, but its former servers are not told through {}: keep \
                      them off, or repeat the command",
                     target.place
-                )
-            });
-            result = result.and(written);
+                ))));
+            }
         }
         result
     }
 }
 
+fn warn_untold(error: &str) {
+    println!("WARNING: {error}\nThe restore goes on without it. The former servers stop when they reach this one.");
+}
+
 impl Succession {
     pub fn describe(&self) -> String {
-        let original = self.former.branch().map_or("the original cluster".into(), |id| format!("the trial {id}"));
-        let places: Vec<&str> = self.targets.iter().map(|target| &*target.place).collect();
-        match self.purpose {
+        let name = |lineage: &Lineage| {
+            lineage.branch().map_or_else(|| "the original cluster".to_owned(), |id| format!("the trial {id}"))
+        };
+        let replaced = name(&self.plan.lineage);
+        let places: Vec<String> = self.places.iter().map(Place::to_string).collect();
+        match self.plan.purpose {
+            Purpose::InPlace if self.has_others => {
+                "This restore REPLACES the cluster of this machine, most of whose servers cannot be reached. If they \
+                 still serve, they go on as a second cluster. With --replace they stop for good."
+                    .into()
+            }
             Purpose::InPlace => "This restore REPLACES the cluster of this machine, which is its only server.".into(),
-            Purpose::Replacement if places.is_empty() => format!(
-                "This restore REPLACES {original}. Without --backup-s3 or --backup-dir its servers are not told."
-            ),
-            Purpose::Replacement => format!(
-                "This restore REPLACES {original}. Its servers stop for good if they back up to where that is recorded: {}.",
+            Purpose::Replacement if !places.is_empty() => format!(
+                "This restore REPLACES {replaced}. Its servers stop for good if they back up to where that is recorded: {}.",
                 places.join(", ")
             ),
+            Purpose::Replacement if self.plan.is_own => {
+                format!("This restore REPLACES {replaced}. Its other servers stop for good when they reach this one.")
+            }
+            Purpose::Replacement => {
+                format!(
+                    "This restore REPLACES {replaced}. Without --backup-s3 or --backup-dir its servers are not told."
+                )
+            }
             Purpose::Trial => format!(
-                "This restore is a TRIAL: it does not stop {original}, only reads its backups, and makes its own.\n\
+                "This restore is a TRIAL: it does not stop {}, only reads its backups, and makes its own.\n\
                  If that cluster is lost or given up, restore with --replace instead: its servers then cannot come back \
-                 as a second cluster, and its backups are continued and expire."
+                 as a second cluster, and its backups are continued and expire.",
+                name(&self.former)
             ),
         }
     }

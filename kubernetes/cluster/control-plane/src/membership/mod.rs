@@ -72,7 +72,8 @@ pub fn begin_alone(
     // After a restore on a new machine the former generation is unknown, but the time is larger.
     let generation = time::OffsetDateTime::now_utc().unix_timestamp().max(former.generation + 1);
     node_agent::machine::claim(data_dir)?;
-    let (cluster, lineage) = restored.map_or((None, former.lineage), |(cluster, lineage)| (cluster, Some(lineage)));
+    let (cluster, lineage) =
+        restored.map_or((former.cluster, former.lineage), |(cluster, lineage)| (cluster, Some(lineage)));
     let has_had_others = former.has_had_others;
     let token = former.token;
     let address = former.address;

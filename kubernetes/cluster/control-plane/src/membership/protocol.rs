@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use api_client::{ClientConfig, Error, Token};
 use cluster_config::data_dir::DataDir;
 use http::Method;
-use lifecycle::lineage::Lineage;
+use lifecycle::lineage::{Descent, Lineage, Relation};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::timeout;
 
@@ -112,28 +112,13 @@ pub struct Status {
     pub stalled: Vec<String>,
 }
 
-/// What a server with the same keys is to this one.
-#[derive(Debug, PartialEq)]
-pub(crate) enum Relation {
-    Peer,
-    /// A trial, the original of this trial, or a former server.
-    Separate,
-    /// It was recovered without this server, at this Unix time.
-    Recovered {
-        at: i64,
-    },
-    /// It comes from `rudder restore --replace` or `rudder backup promote`.
-    Replacement,
-}
-
 impl Status {
     pub(crate) fn new(state: &State, version: &str, stalled: Vec<String>) -> Self {
-        let lineage = state.lineage.clone().unwrap_or_default();
-        let generation = if lineage.branch().is_some() && !state.is_promoted { 0 } else { state.generation };
+        let descent = state.descent();
         Self {
-            generation,
-            descent: Some((state.generation, lineage)),
-            is_promoted: state.is_promoted,
+            generation: if descent.is_trial() { 0 } else { descent.generation },
+            descent: Some((descent.generation, descent.lineage)),
+            is_promoted: descent.is_promoted,
             version: version.to_owned(),
             stalled,
         }
@@ -141,32 +126,19 @@ impl Status {
 
     /// Whether one of the two servers was recovered or restored to take the other's place, which a trial is not.
     pub fn is_rival_of(&self, state: &State) -> bool {
-        let own = state.lineage.clone().unwrap_or_default();
-        match self.relation_to(state) {
-            Relation::Peer => false,
-            Relation::Recovered { .. } | Relation::Replacement => true,
-            Relation::Separate => {
-                let trials = self.descent.as_ref().map_or(&[][..], |(_, lineage)| &lineage.trials);
-                own.trials == trials || state.is_promoted && own.trials.starts_with(trials)
-            }
-        }
+        let own = state.descent();
+        self.descent_beside(&own).is_rival_of(&own)
     }
 
     pub(crate) fn relation_to(&self, state: &State) -> Relation {
-        let own = state.lineage.clone().unwrap_or_default();
-        let (generation, lineage) = self.descent.clone().unwrap_or((self.generation, own.clone()));
-        let is_descendant = lineage.trials.len() > own.trials.len() && lineage.trials.starts_with(&own.trials);
-        if generation == state.generation {
-            Relation::Peer
-        } else if generation > state.generation && self.is_promoted && is_descendant {
-            Relation::Replacement
-        } else if generation < state.generation || lineage.branch() != own.branch() {
-            Relation::Separate
-        } else if own.is_replaced_by(lineage.epoch) {
-            Relation::Replacement
-        } else {
-            Relation::Recovered { at: generation }
-        }
+        let own = state.descent();
+        self.descent_beside(&own).relation_to(&own)
+    }
+
+    /// A server of an earlier release counts as one of the same lineage.
+    fn descent_beside(&self, own: &Descent) -> Descent {
+        let (generation, lineage) = self.descent.clone().unwrap_or((self.generation, own.lineage.clone()));
+        Descent { generation, lineage, is_promoted: self.is_promoted }
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
 use anyhow::Context as _;
 use cluster_config::{data_dir::DataDir, options::StoreOptions};
 use host::files;
-use lifecycle::lineage::Lineage;
+use lifecycle::lineage::{Descent, Lineage};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -122,6 +122,11 @@ impl State {
     /// A join and earlier releases record only the peer address.
     pub fn recorded_address(&self) -> Option<IpAddr> {
         self.address.or(self.peer.map(|peer| peer.ip()))
+    }
+
+    pub(crate) fn descent(&self) -> Descent {
+        let lineage = self.lineage.clone().unwrap_or_default();
+        Descent { generation: self.generation, lineage, is_promoted: self.is_promoted }
     }
 
     pub fn is_joining(&self) -> bool {

@@ -8,13 +8,10 @@ use std::time::Duration;
 use client::Get;
 use futures::future::join_all;
 use host::files;
+use lifecycle::lineage::Relation;
 use time::OffsetDateTime;
 
-use super::{
-    identity::CLUSTER_KEY,
-    local::LocalMember,
-    protocol::{self, Relation},
-};
+use super::{identity::CLUSTER_KEY, local::LocalMember, protocol};
 use crate::halt::Removed;
 
 const NOTE_INTERVAL: Duration = Duration::from_secs(60);
@@ -31,11 +28,11 @@ impl LocalMember {
                 Some(Relation::Replacement) => {
                     return Err(Removed(format!("this cluster was replaced by a restore on {url}")));
                 }
-                Some(Relation::Recovered { at }) => {
+                Some(relation @ Relation::Recovered { at }) => {
                     // Former servers that merely boot faster than the recovered one have a majority too.
                     let ran_before = self.registered_at().is_some_and(|registered| registered <= at);
-                    let has_served_since =
-                        self.last_served() > Some(at) || (ran_before && self.note_if_serving(now().max(at + 1)).await);
+                    let has_served_since = !relation.displaces(self.last_served())
+                        || (ran_before && self.note_if_serving(now().max(at + 1)).await);
                     if !has_served_since {
                         return Err(Removed(format!("the cluster was recovered at {url} without this server")));
                     }

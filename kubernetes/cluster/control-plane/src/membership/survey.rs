@@ -1,18 +1,21 @@
 //! Asks whether the cluster still serves elsewhere, before a recovery or a restore makes this machine its only server.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use api_client::{Client, Error, Trust};
 use cluster_config::data_dir::DataDir;
 use futures::future::join_all;
 use http::Method;
-use lifecycle::plan::{self, Answer};
+use lifecycle::{
+    lineage::Relation,
+    plan::{self, Answer, Others},
+};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{
     changes::NO_MAJORITY,
     identity,
-    protocol::{self, Relation, Remote},
+    protocol::{self, Remote},
     servers::Roster,
     state::State,
 };
@@ -81,10 +84,25 @@ pub async fn check_restore(
     Ok(plan::restore(&identity::read_disk(data_dir).unwrap_or_default(), &answers, is_forced)?)
 }
 
+/// Counts the other servers in this machine's record. A machine whose server is stopped refuses the connection.
+pub async fn count_others(data_dir: &DataDir) -> Others {
+    // A damaged record names none.
+    let urls = State::read(data_dir).ok().flatten().unwrap_or_default().others;
+    let connections = join_all(urls.iter().map(|url| connect(url))).await;
+    let errors = connections.into_iter().filter_map(Result::err);
+    Others {
+        known: urls.len(),
+        unreachable: errors.filter(|error| error.kind() != io::ErrorKind::ConnectionRefused).count(),
+    }
+}
+
+async fn connect(url: &str) -> io::Result<()> {
+    timeout(CONNECT_TIMEOUT, TcpStream::connect(url.trim_start_matches("https://"))).await?.map(drop)
+}
+
 /// `question` succeeds if the server has a majority. Only the server's own word counts as a no.
 async fn ask<T>(url: &str, question: impl Future<Output = Result<T, Error>>) -> Answer {
-    let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(url.trim_start_matches("https://"))).await;
-    if !connected.is_ok_and(|stream| stream.is_ok()) {
+    if connect(url).await.is_err() {
         return Answer::Silent;
     }
     match timeout(ANSWER_TIMEOUT, question).await {

@@ -3,11 +3,13 @@
 mod join;
 mod rebuild;
 mod start;
+mod succession;
 
 pub use self::{
     join::{Join, Reply, Token, has_new_token, join_server, join_worker, keeps_store},
-    rebuild::{Answer, Intent, Purpose, recover, restore, succession},
+    rebuild::{Answer, recover, restore},
     start::{Start, Stored, open_store, start},
+    succession::{Activity, Intent, Others, Purpose, Succession, promote, replace, succession},
 };
 use crate::{
     disk::{Disk, Role, Stage},

@@ -4,8 +4,6 @@
 use super::{check_owner, start::interrupted_restore};
 use crate::{
     disk::{Disk, Role, Stage, StoreKind},
-    lineage::Lineage,
-    machine::Owner,
     refusal::{Cure, Refusal},
 };
 
@@ -81,48 +79,6 @@ pub fn restore(disk: &Disk, answers: &[(String, Answer)], is_forced: bool) -> Re
         return Err(Refusal::new(cause, &[Cure::StopOthers, Cure::Force]));
     }
     Ok(())
-}
-
-/// What a restored cluster is to the one whose backup it has.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
-    /// It neither stops that cluster nor changes its files.
-    Trial,
-    /// It states in the backup target that that cluster is replaced, and takes over its files.
-    Replacement,
-    /// This machine was that cluster's only server, so there is no other to stop.
-    InPlace,
-}
-
-/// What the command line of a restore asks for.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Intent {
-    pub replaces: bool,
-    pub is_forced: bool,
-}
-
-/// Decides what a restore of this `cluster` and `lineage` is. Only the operator can know that a cluster is gone, so
-/// nothing is replaced unasked. `trial` is a new id, and `epoch` is above those that the target has.
-pub fn succession(
-    disk: &Disk,
-    intent: Intent,
-    (cluster, lineage): (Option<&str>, &Lineage),
-    (trial, epoch): (String, i64),
-) -> (Purpose, Lineage) {
-    if intent.replaces {
-        let known = disk.record().map_or(0, |record| record.lineage.epoch).max(lineage.epoch);
-        return (Purpose::Replacement, Lineage { epoch: epoch.max(known + 1), ..lineage.clone() });
-    }
-    let own = disk.record().filter(|record| {
-        let is_same = cluster.is_some() && record.cluster.as_deref() == cluster;
-        let is_only_server = record.stage == Stage::Member && !record.has_others && disk.owner == Owner::ThisMachine;
-        is_same && is_only_server && record.lineage.trials.starts_with(&lineage.trials)
-    });
-    match own.filter(|_| !intent.is_forced) {
-        // It keeps its epoch: a moment before its own succession must not stop it, nor may it undo its replacement.
-        Some(record) => (Purpose::InPlace, record.lineage.clone()),
-        None => (Purpose::Trial, Lineage { trials: [&lineage.trials[..], &[trial]].concat(), epoch: 0 }),
-    }
 }
 
 fn unclear(url: &str, error: &str) -> String {

@@ -4,7 +4,6 @@
 //! identity. Each cure that a refusal names must end that refusal, and the cures alone bring the cluster back.
 
 mod commands;
-mod successions;
 mod world;
 
 use lifecycle::{
@@ -256,6 +255,7 @@ impl World {
             Cure::Repeat | Cure::StopOthers | Cure::Reset => true,
             Cure::AdoptStore | Cure::Force | Cure::GiveToken | Cure::RunServer | Cure::RunWorker => false,
             Cure::RemoveDeadServer | Cure::RecoverElsewhere => false,
+            Cure::ChooseOwnBackups | Cure::ForceReplacement | Cure::ForcePromotion => false,
         }
     }
 

@@ -149,7 +149,7 @@ pub const EXAMPLES: &[(&str, &str)] = &[
         "  # Check the backups beside the running cluster
   rudder restore --dry-run
   # With rudder stopped on all servers
-  rudder restore --replace --to 2026-11-21T18:00:00Z
+  rudder restore --to 2026-11-21T18:00:00Z
   # On a new machine
   rudder restore --replace --from s3://bucket/prefix --backup-passphrase-file FILE",
     ),

@@ -7,6 +7,7 @@ use tokio::net::TcpListener;
 
 use super::{backed_up, s3_mock};
 
+const GROWS: &str = "the cluster still runs on a server that adds to";
 const REPLACED: &str = "this cluster was replaced by a restore on";
 
 pub async fn only_a_replacement_stops_the_former_server(lab: Lab) {
@@ -22,6 +23,11 @@ pub async fn only_a_replacement_stops_the_former_server(lab: Lab) {
 
     assert!(new.must(&format!("rudder restore {target}")).contains("is a TRIAL"));
     old.start(&flags).await;
+
+    // A rehearsal on a separate network sees the original only by its backups.
+    new.must(&format!("ip route add unreachable {}", old.address()));
+    new.refused(&format!("rudder restore {target} --replace"), GROWS);
+    new.must(&format!("ip route delete unreachable {}; test ! -e {SHARED}/backups/volumes/replaced-*", old.address()));
 
     // A running server stops, and stays out without the target.
     assert!(new.must(&format!("rudder restore {target} --replace --force")).contains("REPLACES the original"));
@@ -49,6 +55,9 @@ pub async fn only_a_replacement_stops_the_former_server(lab: Lab) {
     new.start(&flags).await;
     new.refused(&format!("rudder backup promote {target}-typo"), "has no backups of this cluster");
     new.must(&format!("test ! -e {SHARED}/backups-typo"));
+    old.start(&flags).await;
+    new.refused(&format!("rudder backup promote {target}"), GROWS);
+    old.stop().await;
     new.must(&format!("rudder backup promote {target}"));
     old.refused(&format!("timeout 100 rudder {target}"), REPLACED);
     assert!(new.is_running());
@@ -74,7 +83,25 @@ pub async fn a_hung_directory_hides_no_replacement_in_the_bucket(lab: Lab) {
     old.must(&format!("cd /var/lib/rudder/backups; mkdir -p volumes; mkfifo volumes/replaced-{}", system.uid()));
     old.start(&flags).await;
     backed_up(&new, &old.client(), &s3, 1).await;
+    new.must(&format!("ip route add unreachable {}", old.address()));
+    new.refused(&format!("rudder restore {flags} --replace"), GROWS);
     new.must(&format!("rudder restore {s3} --replace --force"));
     until("the former server stops", async || !old.is_running()).await;
     assert!(old.log().contains(REPLACED), "{}", old.log());
+
+    // Only a server of the cluster can replace it while the bucket is away.
+    new.start(&flags).await;
+    backed_up(&new, &new.client(), "--from /var/lib/rudder/backups", 1).await;
+    new.stop().await;
+    let away = s3.replace(":8333", ":8334");
+    let restore = format!("rudder restore {away} --replace --force --from {SHARED}/copy");
+    new.must(&format!("cp -r /var/lib/rudder/backups {SHARED}/copy"));
+    old.refused(&restore, "the replacement needs s3://bucket/site");
+    let printed = new.must(&restore);
+    assert!(printed.contains("WARNING: the replacement needs s3://bucket/site"), "{printed}");
+
+    // Emptied files fail the backups, and do not stop a server that has its store.
+    new.must(&format!("cd {SHARED}; : >credentials; : >passphrase"));
+    new.start(&format!("{flags} --backup-passphrase-file {SHARED}/passphrase")).await;
+    assert!(new.log().contains("backups fail until this is corrected: --backup-passphrase-file"), "{}", new.log());
 }

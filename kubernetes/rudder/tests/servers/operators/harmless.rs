@@ -29,7 +29,7 @@ impl Cluster {
         join_all(self.servers.iter().map(Machine::stop)).await;
         self.servers.iter().for_each(|server| clock::install(server, program));
         let (restored, others) = self.servers.split_last().unwrap();
-        self.operate(restored, "rudder restore --replace --yes", None).await.unwrap();
+        self.operate(restored, "rudder restore --yes", None).await.unwrap();
         restored.start("").await;
         clock::an_hour_passes().await;
         for server in others {

@@ -1,0 +1,128 @@
+//! What a restored cluster is to its original, and whether a replacement may stop that.
+
+use crate::{
+    disk::{Disk, Record, Stage},
+    lineage::Lineage,
+    machine::Owner,
+    refusal::{Cure, Refusal},
+};
+
+/// What a restored cluster is to the one whose backup it has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// It neither stops that cluster nor changes its files.
+    Trial,
+    /// It states in the backup target that that cluster is replaced, and takes over its files.
+    Replacement,
+    /// It goes on as this machine's cluster, like a recovery: former servers stop for it unless they have served since.
+    InPlace,
+}
+
+/// What the command line of a restore asks for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Intent {
+    pub replaces: bool,
+    pub is_forced: bool,
+}
+
+/// The other servers in this machine's record.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Others {
+    pub known: usize,
+    /// Those whose machines neither accept nor refuse a connection.
+    pub unreachable: usize,
+}
+
+impl Others {
+    fn may_serve_unseen(self) -> bool {
+        self.unreachable * 2 > self.known + 1
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Succession {
+    pub purpose: Purpose,
+    /// The restored cluster's. The caller raises a replacement's epoch above those that the target has.
+    pub lineage: Lineage,
+    /// Whether this machine is a server of the cluster that it replaces. The others then know its address, and learn
+    /// of the replacement without the target.
+    pub is_own: bool,
+}
+
+/// Decides what a restore of this `cluster` and `lineage` is. `trial` is a new id.
+pub fn succession(
+    disk: &Disk,
+    others: Others,
+    intent: Intent,
+    (cluster, lineage): (Option<&str>, &Lineage),
+    trial: String,
+) -> Result<Succession, Refusal> {
+    let own = own_record(disk, cluster);
+    let is_own_past = |record: &&Record| record.lineage.trials.starts_with(&lineage.trials);
+    if !intent.is_forced && own.is_some_and(|record| record.has_others && !is_own_past(&record)) {
+        let cause = "this backup is of a trial, which would run beside the other servers of this machine's cluster";
+        return Err(Refusal::new(cause, &[Cure::ChooseOwnBackups, Cure::Force]));
+    }
+    let replacement = |replaced: &Lineage| {
+        let known = disk.record().map_or(0, |record| record.lineage.epoch).max(lineage.epoch);
+        Succession {
+            purpose: Purpose::Replacement,
+            lineage: Lineage { trials: replaced.trials.clone(), epoch: known + 1 },
+            is_own: own.is_some_and(|record| record.lineage.trials == replaced.trials),
+        }
+    };
+    if intent.replaces {
+        return Ok(replacement(lineage));
+    }
+    Ok(match own.filter(is_own_past).filter(|_| !intent.is_forced) {
+        Some(record) if record.has_others && !others.may_serve_unseen() => replacement(&record.lineage),
+        // It keeps its epoch: a moment before its own succession must not stop it, nor may it undo its replacement.
+        Some(record) => Succession { purpose: Purpose::InPlace, lineage: record.lineage.clone(), is_own: true },
+        None => {
+            let lineage = Lineage { trials: [&lineage.trials[..], &[trial]].concat(), epoch: 0 };
+            Succession { purpose: Purpose::Trial, lineage, is_own: false }
+        }
+    })
+}
+
+/// The record, if this machine is a server of `cluster` or of one of its trials.
+fn own_record<'a>(disk: &'a Disk, cluster: Option<&str>) -> Option<&'a Record> {
+    disk.record().filter(|record| {
+        let is_same = cluster.is_some() && record.cluster.as_deref() == cluster;
+        is_same && !matches!(record.stage, Stage::Removed(_)) && disk.owner == Owner::ThisMachine
+    })
+}
+
+/// What a command has seen in a directory or bucket in which it would state a replacement.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Activity {
+    Quiet,
+    /// A server has added to this series meanwhile.
+    Grows(String),
+    /// With the error.
+    Unreadable(String),
+}
+
+/// Decides whether a restore states its replacement in a place. If not, it goes on without that place.
+pub fn replace(succession: &Succession, activity: &Activity, is_forced: bool) -> Result<bool, Refusal> {
+    if succession.is_own && matches!(activity, Activity::Unreadable(_)) {
+        return Ok(false);
+    }
+    check_activity(activity, is_forced, Cure::ForceReplacement).map(|()| true)
+}
+
+/// `rudder backup promote`
+pub fn promote(activity: &Activity, is_forced: bool) -> Result<(), Refusal> {
+    check_activity(activity, is_forced, Cure::ForcePromotion)
+}
+
+fn check_activity(activity: &Activity, is_forced: bool, force: Cure) -> Result<(), Refusal> {
+    match activity {
+        Activity::Grows(series) if !is_forced => {
+            let cause = format!("the cluster still runs on a server that adds to {series}");
+            Err(Refusal::new(cause, &[Cure::StopOthers, force]))
+        }
+        Activity::Unreadable(error) => Err(Refusal::new(error, &[])),
+        Activity::Quiet | Activity::Grows(_) => Ok(()),
+    }
+}
