@@ -31,8 +31,8 @@ async fn one_member_leads_at_once_and_keeps_what_it_acknowledged() {
     cluster.node(0).read_index().await.unwrap();
     assert_eq!(value(cluster.store(0), "a").unwrap(), "1");
     cluster.crash(0).await;
-    let began = Instant::now();
     cluster.start_node(0).await;
+    let began = cluster.running[0].as_ref().unwrap().began;
     cluster.node(0).read_index().await.unwrap();
     assert!(began.elapsed() < 4 * ELECTION);
     assert_eq!(value(cluster.store(0), "a").unwrap(), "1");

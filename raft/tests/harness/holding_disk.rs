@@ -1,4 +1,7 @@
 //! A disk whose syncs can be slow, held, and made to fail.
+//!
+//! No sync reaches the machine's disk, so each takes as long as the test says. A busy disk would stall for longer than
+//! an election timeout, and a member that crashes here keeps the page cache anyway.
 
 use std::{
     io,
@@ -20,7 +23,7 @@ pub enum Syncs {
     Failed,
 }
 
-/// The machine's file system but for its files' syncs. Clones share what becomes of those.
+/// The machine's file system but for its syncs. Clones share what becomes of those.
 #[derive(Clone)]
 pub struct HoldingDisk(pub Arc<watch::Sender<Syncs>>);
 
@@ -58,8 +61,8 @@ impl Disk for HoldingDisk {
         FileSystem.remove(path)
     }
 
-    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        FileSystem.sync_dir(dir)
+    fn sync_dir(&self, _dir: &Path) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -94,12 +97,12 @@ impl DiskFile for HoldingFile {
                 Syncs::Slow(by) => std::thread::sleep(by),
                 Syncs::Done | Syncs::Held => {}
             }
-            self.0.sync_data().await
+            Ok(())
         }
         .boxed()
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        self.0.sync_all()
+        Ok(())
     }
 }

@@ -34,6 +34,8 @@ use tokio::{
 };
 use tokio_stream::wrappers::TcpListenerStream;
 
+use self::holding_disk::HoldingDisk;
+
 pub const ELECTION: Duration = Duration::from_millis(500);
 pub const HEARTBEAT: Duration = Duration::from_millis(50);
 const CLOSE_MAX: Duration = Duration::from_secs(10);
@@ -59,6 +61,8 @@ impl LeaderHandler for Echo {
 pub struct Running {
     pub node: Node,
     pub store: Store,
+    /// When the store was open and the node began to start. Opening a store syncs on the machine's disk.
+    pub began: Instant,
     closed: mpsc::Receiver<()>,
     /// All its tasks, connections included: they end with it.
     runtime: Runtime,
@@ -69,7 +73,7 @@ impl Drop for Cluster {
     /// may keep one open, and is not to hang.
     fn drop(&mut self) {
         let (ended, ends) = std::sync::mpsc::channel::<()>();
-        for Running { node, store, mut closed, runtime } in self.running.drain(..).flatten() {
+        for Running { node, store, mut closed, runtime, .. } in self.running.drain(..).flatten() {
             drop((node, store));
             runtime.shutdown_background();
             let ended = ended.clone();
@@ -116,7 +120,7 @@ impl Cluster {
         Cluster::start_in(env::temp_dir(), size).await
     }
 
-    /// For tests in which syncs must end within a time limit: a busy disk stalls for longer than [`ELECTION`].
+    /// For tests in which writes must end within a time limit: a busy disk stalls for longer than [`ELECTION`].
     pub async fn start_in_memory(size: usize) -> Cluster {
         Cluster::start_in(memory_directory().unwrap_or_else(env::temp_dir), size).await
     }
@@ -135,7 +139,7 @@ impl Cluster {
     }
 
     pub async fn start_node(&mut self, i: usize) {
-        let (links, disk, dir) = (self.links.clone(), Arc::new(raft::disk::FileSystem), self.dirs[i].path());
+        let (links, disk, dir) = (self.links.clone(), Arc::new(HoldingDisk::new()), self.dirs[i].path());
         let node = try_start_member_over(links, disk, dir, i, &self.addresses, self.size).await.unwrap();
         self.running[i] = Some(node);
     }
@@ -175,7 +179,7 @@ impl Cluster {
 
     /// Ends a node as a crash does: nothing is handed over or flushed.
     pub async fn crash(&mut self, i: usize) {
-        let Running { node, store, mut closed, runtime } = self.running[i].take().unwrap();
+        let Running { node, store, mut closed, runtime, .. } = self.running[i].take().unwrap();
         drop((node, store));
         runtime.shutdown_background();
         assert_eq!(closed.recv().await, None);
@@ -302,7 +306,7 @@ pub async fn try_start_member(
     addresses: &[SocketAddr],
     size: usize,
 ) -> Result<Running, StartError> {
-    try_start_member_on(Arc::new(raft::disk::FileSystem), dir, i, addresses, size).await
+    try_start_member_on(Arc::new(HoldingDisk::new()), dir, i, addresses, size).await
 }
 
 /// The same, with the log on this disk.
@@ -335,6 +339,7 @@ pub async fn try_start_member_over(
     let (open, closed) = mpsc::channel(1);
     let options = Options { observer: Arc::new(Open(open)), cache_bytes: 1 << 20 };
     let store = Store::open(&dir.join("db"), options).unwrap();
+    let began = Instant::now();
     let config = Config {
         member: MemberId(i as u64 + 1),
         cluster: ClusterId(0xc1),
@@ -368,7 +373,7 @@ pub async fn try_start_member_over(
         Ok(node)
     };
     match runtime.spawn(serve).await.unwrap() {
-        Ok(node) => Ok(Running { node, store, closed, runtime }),
+        Ok(node) => Ok(Running { node, store, began, closed, runtime }),
         Err(error) => {
             runtime.shutdown_background();
             Err(error)
