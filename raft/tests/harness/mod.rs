@@ -22,7 +22,7 @@ use proto::{
     command::{Command, command::Op, outcome},
     etcdserverpb::{PutRequest, RangeRequest},
 };
-use raft::{Config, Connect, LeaderHandler, Member, Node, PeerStream, Reach, StartError, disk::Disk};
+use raft::{Config, Connect, LeaderHandler, Member, Node, PeerStream, RaftError, Reach, StartError, disk::Disk};
 use storage::{Change, Observer, Options, Store};
 use tempfile::TempDir;
 use tokio::{
@@ -134,6 +134,15 @@ impl Cluster {
         cluster.running.resize_with(size, || None);
         for i in 0..size {
             cluster.start_node(i).await;
+        }
+        // A member whose store was slow to open may still campaign, or not have been reached by the leader.
+        for i in 0..size {
+            let caught_up = async {
+                while let Err(error) = cluster.node(i).read_index().await {
+                    assert!(!matches!(error, RaftError::Fatal(_) | RaftError::Stopped), "{error}");
+                }
+            };
+            tokio::time::timeout(60 * ELECTION, caught_up).await.expect("no leader was elected");
         }
         cluster
     }
