@@ -59,8 +59,7 @@ fn configure(pod: &Pod, options: &Options) {
 /// Plans and reports the pod while it starts, runs, has exited and is deleted.
 fn plan(mut pod: Pod) {
     let mut observed = Observed::default();
-    let mut state = WorkerState::default();
-    state.volumes = VolumeState::Mounted;
+    let state = WorkerState { volumes: VolumeState::Mounted, ..WorkerState::default() };
     let step = |pod: &mut Pod, observed: &Observed| {
         pod.status = status::generate(pod, observed, &state, &[], NOW);
         plan::next(pod, observed, &state, NOW)
