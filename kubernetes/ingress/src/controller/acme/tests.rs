@@ -8,6 +8,7 @@ use std::{
     net::Ipv4Addr,
     process::Stdio,
     sync::atomic::{AtomicUsize, Ordering},
+    time::SystemTime,
 };
 
 use api_client::BoxError;
