@@ -108,7 +108,10 @@ pub fn replace(succession: &Succession, activity: &Activity, is_forced: bool) ->
     if succession.is_own && matches!(activity, Activity::Unreadable(_)) {
         return Ok(false);
     }
-    check_activity(activity, is_forced, Cure::ForceReplacement).map(|()| true)
+    // A trial may be rolled back from the original's backups, and --replace would then stop the original.
+    let is_own_trial = succession.is_own && !succession.lineage.trials.is_empty();
+    let force = if is_own_trial { Cure::Force } else { Cure::ForceReplacement };
+    check_activity(activity, is_forced, force).map(|()| true)
 }
 
 /// `rudder backup promote`
@@ -124,5 +127,21 @@ fn check_activity(activity: &Activity, is_forced: bool, force: Cure) -> Result<(
         }
         Activity::Unreadable(error) => Err(Refusal::new(error, &[])),
         Activity::Quiet | Activity::Grows(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rollback_of_a_trial_is_not_told_to_replace_the_original() {
+        let refusal = |trials: Vec<String>| {
+            let plan =
+                Succession { purpose: Purpose::Replacement, lineage: Lineage { trials, epoch: 1 }, is_own: true };
+            replace(&plan, &Activity::Grows("series".into()), false).unwrap_err().to_string()
+        };
+        assert!(refusal(Vec::new()).contains("--replace"));
+        assert!(!refusal(vec!["trial".into()]).contains("--replace"));
     }
 }
