@@ -3,9 +3,11 @@
 use std::{
     collections::HashMap,
     hash::{BuildHasher as _, RandomState},
+    path::PathBuf,
+    sync::OnceLock,
 };
 
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use cluster_config::{data_dir::DataDir, options::backup::StorageOptions};
 use lifecycle::lineage::Lineage;
 use restic::{FileKind, Id, MasterKey, Repository};
@@ -31,8 +33,9 @@ pub struct Repositories {
     /// In a trial, those of the clusters that it descends from. They are only read.
     inherited: Vec<Self>,
     cache: KeyCache,
-    /// As of the start. One that cannot be read is not taken for none.
-    passphrase: Result<Option<String>, String>,
+    passphrase_file: Option<PathBuf>,
+    /// As it was first read. A file that cannot be read is not taken for none, and is tried again at the next use.
+    passphrase: OnceLock<Option<String>>,
     /// A key derivation takes 128 MiB, so one runs at a time.
     deriving: Mutex<()>,
     /// The hash of a volume's name selects the lock for changes to its repository and its cached keys.
@@ -99,7 +102,8 @@ impl Repositories {
             target: Target::of_server(flags, data_dir, branch),
             inherited: Vec::new(),
             cache: KeyCache(data_dir.volume_keys()),
-            passphrase: passphrase.map_err(|error| format!("{error:#}")),
+            passphrase_file: flags.backup_passphrase_file.clone(),
+            passphrase: passphrase.map(OnceLock::from).unwrap_or_default(),
             deriving: Mutex::default(),
             locks: (std::array::from_fn(|_| Mutex::default()), RandomState::new()),
             found: parking_lot::Mutex::default(),
@@ -160,7 +164,11 @@ impl Repositories {
     }
 
     fn passphrase(&self) -> anyhow::Result<Option<&str>> {
-        self.passphrase.as_ref().map(Option::as_deref).map_err(|error| anyhow!("{error}"))
+        if let Some(passphrase) = self.passphrase.get() {
+            return Ok(passphrase.as_deref());
+        }
+        let read = keys::read_passphrase(self.passphrase_file.as_deref())?;
+        Ok(self.passphrase.get_or_init(|| read).as_deref())
     }
 
     /// The password that repositories should have. Without a passphrase the target gets one, if it has none.

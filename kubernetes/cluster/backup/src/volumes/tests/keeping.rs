@@ -48,6 +48,9 @@ async fn repositories_follow_the_passphrase_and_the_plain_password_goes() {
     let behind = start("two", "sesame");
     assert_eq!(follow_password(&behind).await, 0);
     assert!(!password.exists());
+    // The corrected file is used without a restart.
+    std::fs::write(cluster.path("none"), "sesame").unwrap();
+    assert_eq!(follow_password(&unreadable).await, 0);
     assert!(format!("{:#}", copies(&plain.flags).of(VOLUME).await.unwrap_err()).contains("it is sealed"));
 
     // The server that has no passphrase yet makes a new password. No repository may be left with that alone.
