@@ -132,8 +132,10 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     recovery.print(&summary.volumes.copies, restored.time);
     println!("{}", succession.describe());
     if options.dry_run {
+        // A rollback on one of the cluster's own servers keeps the volumes, so it needs no copies.
+        let needs_copies = !succession.plan.is_own;
         ensure!(
-            !summary.volumes.copies.iter().any(|finding| finding.has_problem),
+            !summary.volumes.copies.iter().any(|finding| finding.has_problem || (needs_copies && finding.is_uncopied)),
             "the objects can be restored, but not the data of every claim: see the warnings above\nNothing was changed."
         );
         println!("It can be restored. Nothing was changed.");

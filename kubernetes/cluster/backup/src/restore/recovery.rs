@@ -56,6 +56,8 @@ pub struct Finding {
     notes: Vec<String>,
     /// Whether it should have a copy that is missing, damaged or unreadable.
     pub has_problem: bool,
+    /// Whether it has data that was never copied.
+    pub is_uncopied: bool,
 }
 
 /// Decrypts and decodes a stored value, given its key.
@@ -164,13 +166,13 @@ impl Recovery {
             Some(Ok(all)) if all.is_empty() && choice::recorded(volume).is_some() => {
                 Some("WARNING: it was copied, but these backups have none of its copies".into())
             }
-            Some(Ok(all)) if all.is_empty() && volume.has_directory && !volume.backups.is_excluded => {
-                Some("WARNING: its data is lost unless that node still has it".into())
-            }
             _ => None,
         };
         let has_problem = problem.is_some();
         notes.extend(problem);
+        let has_no_copies = matches!(&listed, Some(Ok(all)) if all.is_empty());
+        let is_uncopied = has_no_copies && !has_problem && volume.has_directory && !volume.backups.is_excluded;
+        notes.extend(is_uncopied.then(|| "WARNING: its data is lost unless that node still has it".into()));
         notes.extend(copy.as_ref().and_then(|copy| self.copies.warning(&volume.name, copy, moment)));
         match &listed {
             None if copy.is_some() => notes.push("not checked, since no place with copies of volumes was given".into()),
@@ -203,7 +205,7 @@ impl Recovery {
             volume.begin(transfer);
         }
         let claim = format!("{}/{}", volume.namespace, volume.claim);
-        Some(Finding { claim, node: volume.home.node.clone(), copy, notes, has_problem })
+        Some(Finding { claim, node: volume.home.node.clone(), copy, notes, has_problem, is_uncopied })
     }
 
     pub fn print(&self, findings: &[Finding], moment: Time) {
