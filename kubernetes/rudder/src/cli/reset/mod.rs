@@ -91,7 +91,7 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
     }
     if !has_node && to_delete.is_empty() && (backups.is_empty() || !options.backups) {
         println!("nothing to remove: {shown} holds no cluster");
-        print_unknown(&volumes);
+        print_undeletable(&volumes);
         return Ok(());
     }
     let kubelet = parts::kubelet_options(node, Vec::new())?;
@@ -145,15 +145,18 @@ fn print_kept(volumes: &Volumes) {
     if !volumes.trash.is_empty() {
         println!("kept the data of deleted claims in {VOLUMES}/.trash; `rudder reset --volumes` deletes it");
     }
-    print_unknown(volumes);
+    print_undeletable(volumes);
 }
 
-fn print_unknown(volumes: &Volumes) {
+fn print_undeletable(volumes: &Volumes) {
     if !volumes.unknown.is_empty() {
         println!(
             "kept these directories, since nothing shows that Rudder has created them; delete yours with `rm -r`:{}",
             lines(&volumes.unknown)
         );
+    }
+    if !volumes.set_aside.is_empty() {
+        println!("kept what restores have set aside; delete it with `rm -r`:{}", lines(&volumes.set_aside));
     }
 }
 

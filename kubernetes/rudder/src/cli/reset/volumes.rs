@@ -17,6 +17,8 @@ pub struct Volumes {
     pub trash: Vec<PathBuf>,
     /// They are named like Rudder's, but nothing shows that they are.
     pub unknown: Vec<PathBuf>,
+    /// Directories that were in the way of a restore. Only the user removes them.
+    pub set_aside: Vec<PathBuf>,
 }
 
 impl Volumes {
@@ -31,6 +33,7 @@ impl Volumes {
                 volumes.unknown.push(path);
             }
         }
+        volumes.set_aside = entries(root)?.into_iter().filter(|path| is_set_aside_name(name(path))).collect();
         volumes.trash = matching(&root.join(TRASH), is_trash_name)?;
         Ok(volumes)
     }
@@ -75,6 +78,11 @@ fn matching(directory: &Path, is_wanted: fn(&str) -> bool) -> anyhow::Result<Vec
 fn is_volume_name(name: &str) -> bool {
     name.strip_prefix("pvc-")
         .is_some_and(|uid| uid.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && uid.split('-').all(is_hex))
+}
+
+/// `pvc-UID.before-restore-TIME`.
+fn is_set_aside_name(name: &str) -> bool {
+    name.split_once(".before-restore-").is_some_and(|(volume, _)| is_volume_name(volume))
 }
 
 /// `pvc-UID.TIME.SECONDS`, with a prefix or a suffix for its state.
@@ -124,10 +132,12 @@ mod tests {
         kubelet::mark_volume(&renamed);
         let copy = root.join(volume(5));
         fs::rename(renamed, &copy).unwrap();
+        let set_aside = create(&root, [format!("{}.before-restore-20270102T120000Z", volume(1))]);
 
         let found = Volumes::find(&root, std::slice::from_ref(&earlier)).unwrap();
         assert_eq!(found.own, [marked, earlier]);
         assert_eq!(found.unknown, [foreign, copy]);
+        assert_eq!(found.set_aside, set_aside);
     }
 
     #[test]
