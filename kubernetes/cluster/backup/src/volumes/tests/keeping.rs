@@ -146,7 +146,9 @@ async fn verify_finds_a_damaged_pack_and_an_old_copy_is_overdue() {
     one.change(|volume| volume.backups.last.as_mut().unwrap().time -= 3 * 3600).await;
     assert!(metrics().contains("rudder_volume_backup_overdue{claim=\"default/of-pvc-1\"} 1"));
     one.change(|volume| volume.backups.is_excluded = true).await;
-    assert!(!metrics().contains("of-pvc-1"));
+    let metrics = metrics();
+    let about_claim: Vec<&str> = metrics.lines().filter(|line| line.contains("of-pvc-1")).collect();
+    assert!(matches!(about_claim[..], [line] if line.starts_with("rudder_volume_info{")), "{about_claim:?}");
 }
 
 #[tokio::test]
