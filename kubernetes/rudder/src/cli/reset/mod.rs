@@ -4,7 +4,7 @@ mod volumes;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::ensure;
+use anyhow::bail;
 use clap::{Arg, Args};
 use cluster_config::{
     data_dir::{
@@ -64,10 +64,14 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
         if data_dir.external_store_marker().exists() {
             kept.extend([data_dir.external_store_marker(), data_dir.pki()]);
         }
-        let is_unused = entries(data_dir.path())?
-            .iter()
-            .all(|entry| kept.contains(entry) || backups.iter().any(|path| path.starts_with(entry)));
-        ensure!(is_unused, "--data-dir {shown} is not a data directory of Rudder; nothing was removed");
+        let is_known = |entry: &PathBuf| kept.contains(entry) || backups.iter().any(|path| path.starts_with(entry));
+        if let Some(foreign) = entries(data_dir.path())?.into_iter().find(|entry| !is_known(entry)) {
+            bail!(
+                "--data-dir {shown} is not a data directory of Rudder: it has no cluster, and has {}. Nothing was \
+                 removed. If it is one, move that entry away and run this again",
+                foreign.display()
+            );
+        }
     }
     // Without a trace of Rudder the pods on this machine belong to another installation.
     let has_node = is_rudders || has_pod_network;
