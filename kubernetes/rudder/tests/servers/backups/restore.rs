@@ -236,7 +236,7 @@ pub async fn a_lost_cluster_returns_from_s3_and_its_worker_follows(lab: Lab) {
     })
     .await;
 
-    assert!(new.must(&format!("rudder backup verify {s3} 2>&1")).contains("Downloading the backup ("));
+    assert!(new.must(&format!("rudder backup verify {s3} 2>&1")).contains("Verifying s3://bucket/site/"));
     let list = new.must(&format!("rudder backup list {s3} --from-server {}", second.name()));
     let url = list.lines().next().unwrap();
     assert_eq!(new.must(&format!("rudder backup list {s3} --from {url}")).matches("s3://").count(), 1);
