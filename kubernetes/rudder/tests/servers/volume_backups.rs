@@ -171,7 +171,9 @@ pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
     let state = || server.must("rudder volume list");
     assert!(state().ends_with("it has no copy"), "{}", state());
     backed_up(&server, &client, &flags, 1).await;
-    server.refused(dry_run, "NO copy");
+    // A rollback keeps the volume, and a trial would not have it.
+    assert!(server.must(dry_run).contains("NO copy; WARNING"));
+    server.refused(&format!("{dry_run} --force"), "NO copy");
     server.must("timeout 300 rudder volume backup data");
     assert!(state().ends_with(" ok"), "{}", state());
     backed_up(&server, &client, &flags, 1).await;
