@@ -4,10 +4,8 @@ use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
 use api_types::{ApiObject as _, Time, core::Event, meta::ObjectMeta};
 
-use crate::{Finding, reader::Reader, text};
+use crate::{Finding, explanation::WARNING, reader::Reader, text};
 
-/// The reason of a finding that quotes an event.
-pub const WARNING: &str = "Warning";
 /// Components repeat a warning that still holds within this time, so an older one is about a solved problem.
 const RECENT_SECONDS: i64 = 35 * 60;
 /// A warning that was repeated is current for this long: recorders send at least one event in 5 minutes.

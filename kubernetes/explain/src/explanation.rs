@@ -5,11 +5,12 @@ use std::fmt;
 use api_types::{ApiObject, BuiltIn};
 use serde::Serialize;
 
-use crate::{
-    events,
-    text::{printable, shell_word},
-    traffic::request,
-};
+use crate::text::{printable, shell_word};
+
+/// The reason of a finding that quotes an event.
+pub const WARNING: &str = "Warning";
+/// The reason for a response such as 403. A page that wants a login or another method works, so it is only a warning.
+pub const REQUEST_REFUSED: &str = "RequestRefused";
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -121,7 +122,7 @@ impl Finding {
 }
 
 pub fn is_warning(reason: &str) -> bool {
-    [events::WARNING, request::REFUSED].contains(&reason)
+    [WARNING, REQUEST_REFUSED].contains(&reason)
 }
 
 /// Puts an object at the start of each chain.

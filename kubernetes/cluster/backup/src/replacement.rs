@@ -13,10 +13,11 @@ use offline::backup::Time;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use crate::{history, volumes::target::Target};
+use crate::{
+    history,
+    volumes::{STATEMENT_PREFIX, target::Target},
+};
 
-/// The name of a statement in its target, before the id of the replaced cluster.
-pub(crate) const PREFIX: &str = "replaced-";
 /// How long a target that does not answer delays a start.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -71,7 +72,7 @@ impl Statement {
 }
 
 fn name(cluster: &str) -> String {
-    format!("{PREFIX}{cluster}")
+    format!("{STATEMENT_PREFIX}{cluster}")
 }
 
 /// A server's lookout for the statement. A target that cannot be read stops nothing.

@@ -7,12 +7,10 @@ use http::header::{CONTENT_TYPE, LOCATION};
 use reqwest::{Response, Url, redirect::Policy};
 use schema::{Object, ObjectExt as _};
 
-use crate::{Error, Finding, reader::Reader, text::list};
+use crate::{Error, Finding, explanation::REQUEST_REFUSED, reader::Reader, text::list};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const QUOTED_CHARS_MAX: usize = 200;
-/// The reason for a response such as 403. A page that wants a login or another method works, so it is only a warning.
-pub const REFUSED: &str = "RequestRefused";
 
 /// A name that does not resolve is tried at the address in `object`'s status, so that a site can be tested before its
 /// DNS record exists. With `connects`, a request that gets no response from the program makes the reader try the ports.
@@ -63,7 +61,7 @@ pub async fn finding(
         400 | 404 | 500.. => {
             ("ErrorResponse", "The program's log shows whether the request has arrived, and with which path.")
         }
-        401.. => (REFUSED, ""),
+        401.. => (REQUEST_REFUSED, ""),
         _ => return Ok(None),
     };
     let quoted = first_line(response, &url).await.map(|line| format!("| {line}"));

@@ -18,13 +18,14 @@ use super::{
     repositories::{CLUSTER, PASSWORD},
 };
 use crate::{
-    replacement,
     s3::{Listed, TooLarge},
     series,
 };
 
 /// How the name of a file begins while it is written.
 pub const PARTIAL: &str = ".partial-";
+/// How the name of a replacement's statement begins. The id of the replaced cluster follows.
+pub const STATEMENT_PREFIX: &str = "replaced-";
 /// What the directory of a repository may have.
 const ENTRIES: [&str; 9] = ["config", "keys", "snapshots", "index", "data", "locks", "cluster", "pruned", "deleted"];
 /// Twice what the store's backups leave free at most, so that those go on.
@@ -51,7 +52,7 @@ pub fn own_entries(root: &Path) -> anyhow::Result<Vec<PathBuf>> {
         name.starts_with(PARTIAL) || name.starts_with("pvc-") && is_repository(path)
     };
     let (mut own, others): (Vec<PathBuf>, Vec<PathBuf>) = series::entries(root)?.into_iter().partition(is_own);
-    let is_own_file = |name: &str| [CLOCK, PASSWORD].contains(&name) || name.starts_with(replacement::PREFIX);
+    let is_own_file = |name: &str| [CLOCK, PASSWORD].contains(&name) || name.starts_with(STATEMENT_PREFIX);
     if others.iter().all(|path| path.is_file() && is_own_file(series::name(path))) {
         own.extend(others);
     }

@@ -53,6 +53,6 @@ mod tests;
 #[cfg(not(test))]
 use node_agent::volumes::worker::command as worker;
 
-pub(crate) use self::directory::own_entries;
+pub(crate) use self::directory::{STATEMENT_PREFIX, own_entries};
 #[cfg(test)]
 use self::tests::worker;
