@@ -1,5 +1,5 @@
 # Prints a Markdown row for each metric that Rust files declare: a string that begins with one of `prefixes`.
-# Its meaning is the sentence that follows it, or the variable `help`.
+# Its meaning is the sentence that follows it, the variable `help`, or a constant that ends with `_HELP`.
 FNR == 1 { in_tests = 0 }
 /^mod tests [{]/ { in_tests = 1 }
 !in_tests && !/^ *\/\// { sub(/^ +/, ""); source[FILENAME] = source[FILENAME] " " $0 }
@@ -25,6 +25,10 @@ function scan(file,    rest, name, help, meaning) {
     }
     rest = substr(rest, RSTART + RLENGTH)
     meaning = rest ~ /^, help/ ? help : match(rest, /^, "[A-Z0-9][^"]*/) ? substr(rest, 4, RLENGTH - 3) : ""
+    if (match(rest, /^; (let help|const [A-Z_]+_HELP: &str) = "/)) {
+      meaning = substr(rest, RLENGTH + 1)
+      sub(/".*/, "", meaning)
+    }
     name = beginning(file) substr(name, 2)
     if (name !~ "^(" prefixes ")_.") continue
     # Without a meaning, a string of two words is a label.

@@ -15,6 +15,7 @@ use prometheus::{
 use super::{health, server::Server, state::Volume};
 
 pub const INTERVAL: &str = "rudder_volume_backup_interval_seconds";
+const INTERVAL_HELP: &str = "The time between copies; 0 if none are made.";
 
 #[derive(Clone)]
 pub struct Metrics {
@@ -38,7 +39,7 @@ impl Gauges {
     fn new() -> prometheus::Result<Self> {
         let by_claim = |name: &str, help: &str| IntGaugeVec::new(Opts::new(name, help), &["claim"]);
         Ok(Self {
-            interval: IntGauge::new(INTERVAL, "The time between copies; 0 if none are made.")?,
+            interval: IntGauge::new(INTERVAL, INTERVAL_HELP)?,
             info: IntGaugeVec::new(
                 Opts::new("rudder_volume_info", "1 for each claim that has data, with the node that it is on."),
                 &["claim", "node"],
