@@ -22,7 +22,7 @@ use self::{
     options::{Options, Tiers},
     queue::{Job, Queue},
     report::Report,
-    slow::SLOW,
+    slow::{NOT_IN_CI, NOT_QUICK},
 };
 use crate::{
     command::{self, setup, target_directory, test_build},
@@ -74,13 +74,16 @@ pub fn run(arguments: &[String]) -> Result<()> {
         tiers => jobs::system(&packages, &quick, tiers == Tiers::Ci)?,
     };
     if options.tiers == Tiers::System {
-        quick = slow::only(SLOW, quick)?;
+        quick = slow::only(NOT_QUICK, quick)?;
     }
-    let mut selected: Vec<Job> = quick.into_iter().chain(system).collect();
-    let left_out = left_out(options.tiers, &packages, &selected);
-    if matches!(options.tiers, Tiers::Quick | Tiers::Ci) {
-        selected = slow::without(SLOW, selected)?;
-    }
+    let too_slow = match options.tiers {
+        Tiers::Quick => NOT_QUICK,
+        Tiers::Ci => NOT_IN_CI,
+        Tiers::System | Tiers::Both => &[],
+    };
+    let selected: Vec<Job> = quick.into_iter().chain(system).collect();
+    let left_out = left_out(options.tiers, &packages, slow::describe(too_slow, &selected));
+    let selected = slow::without(too_slow, selected)?;
 
     let logs = target_directory()?.join("test-logs");
     fs::create_dir_all(&logs).with_context(|| format!("cannot create {}", logs.display()))?;
@@ -142,8 +145,8 @@ fn run_selection(options: &Options, packages: &[Value]) -> Result<()> {
     command::run(&mut test)
 }
 
-/// What a run of these jobs does not test.
-fn left_out(tiers: Tiers, packages: &[Value], jobs: &[Job]) -> String {
+/// What a run does not test. `slow` has the lines about its slow tests.
+fn left_out(tiers: Tiers, packages: &[Value], slow: Vec<String>) -> String {
     const LONG_RUNS: &str = "conformance, soaks and benchmarks are separate commands: see docs/development/testing.md.";
     let mixed = packages.iter().filter(|package| jobs::mixed_targets(package).is_some());
     let mut mixed: Vec<&str> = mixed.map(workspace::name).collect();
@@ -166,7 +169,7 @@ fn left_out(tiers: Tiers, packages: &[Value], jobs: &[Job]) -> String {
         }
     };
     lines.push(format!("the tests behind the feature system-tests in {}", mixed.join(", ")));
-    lines.extend(slow::describe(SLOW, jobs));
+    lines.extend(slow);
     format!("Left out (`script/test --all` adds them):\n  {}\nAlso, {LONG_RUNS}", lines.join("\n  "))
 }
 

@@ -5,7 +5,7 @@ pub const HELP: &str = "Usage: script/test [--all | --ci | --rest] [--show-outpu
 Without options it runs the quick tier, which needs neither root nor other programs.
 
   --all          adds the system tier: tests that need root, etcd, containers or a browser, the slow ones, and the lint
-  --ci           adds the system tier without its slow tests and its optimized build
+  --ci           adds the system tier without its longest tests and its optimized build
   --rest         runs only the system tier
   --show-output  also prints the output of tests that pass
 

@@ -1,4 +1,4 @@
-//! The tests that take too long for `script/test` and `script/test --ci`. `--all` runs them.
+//! The tests that take too long for `script/test`, or for `script/test --ci`. `--all` runs them.
 
 use std::process::Command;
 
@@ -10,10 +10,48 @@ use crate::command;
 /// A test program, and parts of the names of its slow tests. An empty part stands for all of its tests.
 type Table = [(&'static str, &'static [&'static str])];
 
-pub const SLOW: &Table = &[(
-    "jepsen:jepsen",
-    &["damage::", "disks::", "images::", "probe::", "reconfigure::", "simulation::", "etcd_passes", "etcd_holds"],
-)];
+/// Tests in the quick tier's programs that `script/test` leaves out. CI runs them.
+pub const NOT_QUICK: &Table = &[
+    (
+        "kubernetes/apiserver:lib-apiserver",
+        &["secretbox_decrypts_values_of_any_length", "generated_objects_and_their_summaries"],
+    ),
+    ("kubernetes/cel:language", &["values_that_grow_stop_at_the_limit"]),
+    ("kubernetes/cel:malformed", &[""]),
+    ("kubernetes/cluster/backup:lib-rudder_backup", &["volumes::tests::", "no_uploaded_moment_is_lost"]),
+    (
+        "kubernetes/ingress:lib-ingress",
+        &["no_request_without_credentials_reaches", "a_connection_is_passed_through_only_if"],
+    ),
+    ("kubernetes/kubelet:lib-kubelet", &["generated_pods_are_planned"]),
+    ("kubernetes/network:lib-network", &["any_changes_lead_to_the_table_that_is_planned"]),
+    ("kubernetes/schema:garbage", &["yaml_alias_expansion_is_limited"]),
+    ("raft:cluster", &["a_snapshot", "no_snapshot_is_made"]),
+    ("server/offline:lib-offline", &["backup::retention::"]),
+    ("server:pintle", &["backup::", "footprint::"]),
+    ("storage:model", &[""]),
+];
+
+/// Tests of the system tier that `script/test --ci` leaves out. Most of `jepsen`'s need the optimized build.
+pub const NOT_IN_CI: &Table = &[
+    (
+        "jepsen:jepsen",
+        &["damage::", "disks::", "images::", "probe::", "reconfigure::", "simulation::", "etcd_passes", "etcd_holds"],
+    ),
+    (
+        "kubernetes/rudder:servers",
+        &[
+            "automation::",
+            "backups::guides::",
+            "console::",
+            "credentials::rotation::",
+            "dev::twenty_run",
+            "membership::a_lost_majority",
+            "upgrade::",
+            "why::",
+        ],
+    ),
+];
 
 /// Takes the slow tests out of the jobs.
 pub fn without(table: &Table, jobs: Vec<Job>) -> Result<Vec<Job>> {
