@@ -7,6 +7,7 @@ use cluster_config::options::CONTAINERD_SOCKET;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use tokio::{io::AsyncWriteExt as _, process::Command};
+use tokio_util::sync::CancellationToken;
 
 use super::hosts;
 
@@ -15,9 +16,13 @@ const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
 const NAMESPACE: &str = "k8s.io";
 
 /// Imports the image under the name that containerd is configured with, unless an image of that name exists.
-pub async fn ensure() -> anyhow::Result<()> {
+///
+/// `stop` ends only the wait for containerd. An import that has begun is finished, so that the next start has the image.
+pub async fn ensure(stop: &CancellationToken) -> anyhow::Result<()> {
     // The configuration has the name only once the CRI plugin is enabled.
-    kubelet::runtime_settings(&format!("unix://{CONTAINERD_SOCKET}")).await?;
+    let endpoint = format!("unix://{CONTAINERD_SOCKET}");
+    let Some(settings) = stop.run_until_cancelled(kubelet::runtime_settings(&endpoint)).await else { return Ok(()) };
+    settings?;
     let config = tokio::task::spawn_blocking(hosts::dump).await??;
     let Some(name) = sandbox_image(&config) else { return Ok(()) };
     import(name).await.with_context(|| format!("{name} is not imported, so containerd must pull it"))

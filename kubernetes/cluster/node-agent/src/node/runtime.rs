@@ -21,10 +21,7 @@ pub fn start(supervisor: &mut Supervisor, options: &NodeOptions, ranges: &Ranges
         let no_proxy = proxy::exemptions(ranges);
         supervisor.spawn("containerd", move |stop| containerd::run(no_proxy.clone(), stop));
         supervisor.spawn("pause image", move |stop| async move {
-            stop.run_until_cancelled(pause_image::ensure())
-                .await
-                .unwrap_or(Ok(()))
-                .map_err(|error| format!("{error:#}"))
+            pause_image::ensure(&stop).await.map_err(|error| format!("{error:#}"))
         });
     }
     let endpoint = options.runtime_endpoint();
