@@ -7,6 +7,7 @@
 //! | module | job |
 //! |---|---|
 //! | `verdict`, `survey` | the answer for one object; that for all objects, grouped by root cause |
+//! | `severity` | which findings are problems, and which are hints |
 //! | `object`, `conditions` | selects the check for a kind, and adds Warning events; the check of all other kinds |
 //! | `webhook`, `binding`, `budget` | admission webhooks, role bindings and disruption budgets |
 //! | `configuration` | manifests and settings that Rudder refuses |
@@ -48,6 +49,7 @@ mod pod;
 mod question;
 mod reader;
 mod report;
+mod severity;
 mod survey;
 mod text;
 mod traffic;

@@ -14,9 +14,9 @@ use crate::{
     explanation::Diagnosis,
     namespace, node, pod,
     reader::Reader,
-    survey,
+    severity,
     traffic::{connection, ingress, route, service},
-    verdict, webhook,
+    webhook,
     workloads::{deployment, job, progress, sets},
 };
 
@@ -128,7 +128,7 @@ pub async fn add_warnings(
     };
     // Findings that end up as hints must not hide a warning.
     let is_survey = reader.surveyed.is_some();
-    let is_fault = |it: &Finding| if is_survey { survey::is_fault(it) } else { !verdict::IDLE.contains(&it.reason) };
+    let is_fault = |it: &Finding| if is_survey { severity::is_fault(it) } else { !severity::IDLE.contains(&it.reason) };
     for event in [events.standing(), events.current(settled)].concat() {
         let mut details = findings.iter().filter(|it| is_fault(it)).flat_map(|it| &it.details);
         if details.any(|detail| detail.contains(event.message.trim())) {

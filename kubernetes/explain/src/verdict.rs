@@ -5,19 +5,17 @@ use api_types::{core::Node, meta::PartialObjectMetadata};
 use schema::{Object, ObjectExt as _};
 
 use crate::{
-    Error, Finding, ObjectRef, Report, RootCause, Target, claim,
+    Error, Finding, ObjectRef, Report, RootCause, Target,
     explanation::{Diagnosis, through},
     kinds, object,
     question::is_name,
     reader::Reader,
+    severity::IDLE,
     survey::{self, Scope},
     text,
     traffic::{probe, request},
     workloads::progress,
 };
-
-/// These say why an object does nothing, but somebody has chosen that, so they are hints.
-pub const IDLE: [&str; 4] = ["NoNodes", "NodeCordoned", "Suspended", claim::WAITING_FOR_POD];
 
 /// `connects` says whether connections to a Node, or to the pods behind a URL that fails, are tried.
 pub async fn explain(client: &Client, target: &Target, connects: bool, url: Option<&str>) -> Result<Report, Error> {

@@ -6,12 +6,10 @@ use std::{
 };
 
 use super::RootCause;
-use crate::{Finding, printable, text, webhook};
+use crate::{Finding, printable, severity::CHOSEN, text, webhook};
 
 /// These only follow from the finding before them, if there is one.
 const CONSEQUENCES: [&str; 4] = ["JobFailed", "NoEndpoints", "NotReady", "RolloutStuck"];
-/// People choose these states, or tools leave them behind, so only a question about the object reports them.
-pub const CHOSEN: [&str; 5] = ["ClaimWaitsForPod", "MissingSubject", "NoNodes", "Suspended", "VolumeReleased"];
 /// Their sentence names who needs the object, but the cause is the same for all.
 const MISSING: [&str; 4] = ["MissingClaim", "MissingConfigMap", "MissingSecret", "MissingService"];
 

@@ -12,29 +12,21 @@ use api_types::core::{Event, Node, Pod};
 use http::Method;
 use schema::{Object, ObjectExt as _};
 
-use self::causes::{CHOSEN, Causes};
+use self::causes::Causes;
 use crate::{
     Error, Finding, ObjectRef, configuration, events,
     explanation::{is_warning, through},
     kinds, object, pod, printable,
     question::is_name,
     reader::Reader,
+    severity::{ORDINARY, is_fault},
     text,
-    traffic::{probe, service::SCALED_TO_ZERO},
-    workloads::ROLLING_OUT,
+    traffic::probe,
 };
 
 /// The number of pods with different symptoms that are examined.
 const PODS_MAX: usize = 200;
 const CUSTOM_KINDS_MAX: usize = 100;
-/// These answer a question about the object, but a healthy cluster has them too. Here they are hints.
-const ORDINARY: [&str; 7] =
-    ["BudgetBlocks", "MissingRole", "NodeCordoned", ROLLING_OUT, "RunsSkipped", SCALED_TO_ZERO, pod::STARTING];
-
-/// Whether a survey counts the finding as a problem.
-pub fn is_fault(finding: &Finding) -> bool {
-    !ORDINARY.contains(&finding.reason) && !CHOSEN.contains(&finding.reason)
-}
 
 /// Pods are examined apart. Budgets show at the cordoned nodes that they hold.
 fn built_in_kinds() -> Vec<Resource> {
