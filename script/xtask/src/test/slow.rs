@@ -36,7 +36,17 @@ pub const NOT_QUICK: &Table = &[
 pub const NOT_IN_CI: &Table = &[
     (
         "jepsen:jepsen",
-        &["damage::", "disks::", "images::", "probe::", "reconfigure::", "simulation::", "etcd_passes", "etcd_holds"],
+        &[
+            "damage::",
+            "disks::",
+            "images::",
+            "kill::",
+            "probe::",
+            "reconfigure::",
+            "simulation::",
+            "etcd_passes",
+            "etcd_holds",
+        ],
     ),
     (
         "kubernetes/rudder:servers",
