@@ -34,6 +34,7 @@ pub const NOT_QUICK: &Table = &[
 
 /// Tests of the system tier that `script/test --ci` leaves out. Most of `jepsen`'s need the optimized build.
 pub const NOT_IN_CI: &Table = &[
+    ("jepsen:lib-jepsen", &["ten_thousand_operations_of_ten_clients"]),
     (
         "jepsen:jepsen",
         &[
