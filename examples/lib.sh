@@ -2,15 +2,8 @@
 set -euo pipefail
 
 fail() { echo "$*" >&2; exit 1; }
-
-# within SECONDS COMMAND…: repeats the command until it succeeds.
-within() {
-  local end=$((SECONDS + $1)) output; shift
-  until output=$("$@" 2>&1); do
-    [ $SECONDS -lt $end ] || fail "timed out: $*: $output"
-    sleep 2
-  done
-}
+. "$(dirname "${BASH_SOURCE[0]}")/../kubernetes/testbed/wait.sh"
+poll_seconds=2
 
 # prints TEXT COMMAND…: whether the command's output contains the text.
 prints() {

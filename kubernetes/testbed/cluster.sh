@@ -2,6 +2,8 @@
 # `start_cluster HOSTS`. RUDDER names the program to test; by default it is built. Logs are left in NAME below the build
 # directory. FAMILIES is the cluster's: ipv4 (the default), ipv6, ipv4,ipv6 or ipv6,ipv4.
 testbed=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+# shellcheck source=wait.sh
+. "$testbed/wait.sh"
 hosts() { "$testbed/hosts" "$@"; }
 # Runs a command in the host `admin_host`, with PROGRAMS on the PATH and an administrator's kubeconfig.
 admin_host=1
@@ -36,20 +38,7 @@ save_logs() {
   done
 }
 
-# eventually COMMAND…: repeats it until it succeeds, for at most `patience` seconds. Its last output is in $out/attempt.
-eventually() {
-  local end=$((SECONDS + ${patience:-180}))
-  # Poll: the commands ask other programs, which announce nothing.
-  until "$@" >"$out/attempt" 2>&1; do [ $SECONDS -lt $end ] || fail "not in time: $*: $(tail -n 5 "$out/attempt")"; sleep 1; done
-}
-
-await_node() {
-  local end=$((SECONDS + 180))
-  until admin kubectl wait --for=condition=Ready "node/h$1" >/dev/null 2>&1; do
-    [ $SECONDS -lt $end ] || fail "h$1 is not Ready: see its logs in $out"
-    sleep 0.2
-  done
-}
+await_node() { poll_seconds=0.2 within 180 admin kubectl wait --for=condition=Ready "node/h$1"; }
 
 # prepare_host I [--seed]: configures containerd in a host, and serves the images there.
 prepare_host() {

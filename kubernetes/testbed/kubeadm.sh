@@ -15,13 +15,8 @@ finish() {
 }
 trap finish EXIT
 kubectl() { hosts run 1 "$programs/kubectl" --kubeconfig /etc/kubernetes/admin.conf --cache-dir /run/kubectl --request-timeout 20s "$@"; }
-await() {
-  local end=$((SECONDS + 300))
-  until "$@" >"$out/last.log" 2>&1; do
-    [ $SECONDS -lt $end ] || fail "timed out: $*: $(tail -n 5 "$out/last.log"); see $out"
-    sleep 1
-  done
-}
+. "$testbed/wait.sh"
+patience=300
 kubeadm() { local host=$1; shift; hosts run "$host" env PATH="$programs:$PATH" kubeadm "$@"; }
 image_of() { printf '%s\n' "${names[@]}" | grep "/$1:"; }
 
@@ -83,7 +78,7 @@ END
 END
     "$testbed/images" seed "$(hosts disk $i)/containerd"
     hosts start $i containerd containerd
-    await hosts run $i ctr version
+    eventually hosts run $i ctr version
     start_kubelet $i "$programs/kubelet"
   done
 }

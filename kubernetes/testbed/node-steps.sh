@@ -5,7 +5,9 @@
 set -euo pipefail
 [[ -d /run/hosts && $(hostname) = "h${I:-}" ]] || { echo "run script/test-node instead" >&2; exit 2; }
 export PATH=/run/bin:/usr/sbin:/usr/bin HOME=/run/suite KUBECONFIG=/run/suite/kubeconfig
-await() { timeout 180 sh -c 'until "$@" >/dev/null 2>&1; do sleep 1; done' - "$@" || { echo "timed out: $*"; exit 1; }; }
+fail() { echo "$*"; exit 1; }
+# shellcheck source=wait.sh
+. "$(dirname "$0")/wait.sh"
 # start NAME COMMAND…: the specs restart the kubelet through systemd, and find its unit also after it has exited.
 start() { systemd-run --unit "$1" --remain-after-exit --same-dir -p "StandardOutput=append:/run/out/$1.log" "${@:2}"; }
 
@@ -24,7 +26,7 @@ procs=$(head -n 20 /run/out/specs | wc -l)
 ! grep -qF '[Serial]' /run/out/specs || procs=1
 echo 4G >/sys/fs/cgroup/memory/memory.limit_in_bytes
 echo 4000 >/sys/fs/cgroup/pids/pids.max
-await systemctl is-active containerd
+eventually systemctl is-active containerd
 systemctl stop containerd
 truncate -s 6G /var/lib/etcd/disk
 mkfs.ext4 -q -m 0 -O ^has_journal /var/lib/etcd/disk
@@ -35,7 +37,7 @@ for dir in /var/lib/{containerd,kubelet} /var/log/pods; do
   mount --make-shared "$dir"
 done
 # Specs use fixed names in /tmp.
-await curl -f http://127.0.0.1:5001/v2/
+eventually curl -f http://127.0.0.1:5001/v2/
 mount -t tmpfs tmpfs /tmp
 
 cat >/etc/cni/net.d/pods.conflist <<END
@@ -68,12 +70,12 @@ contexts: [{name: test, context: {cluster: test, user: test}}]
 current-context: test
 END
 start etcd etcd --data-dir /run/etcd --heartbeat-interval 500 --election-timeout 2500
-await curl -f http://127.0.0.1:2379/health
+eventually curl -f http://127.0.0.1:2379/health
 start apiserver rudder apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address "10.88.0.$I" --cert-dir /run/suite \
   --service-cluster-ip-range 10.0.0.0/24 --authorization-mode AlwaysAllow --token-auth-file tokens --allow-privileged \
   --service-account-issuer https://kubernetes.default.svc --service-account-{,signing-}key-file=key \
   --disable-admission-plugins ServiceAccount,TaintNodesByCondition --kubelet-preferred-address-types InternalIP
-await kubectl get --raw /readyz
+eventually kubectl get --raw /readyz
 start controllers rudder controller-manager --kubeconfig kubeconfig --controllers namespace --leader-elect=false
 
 # Specs read statistics over plain HTTP, from port 10255 or from the address in /configz, which is 0.0.0.0:0.
@@ -98,7 +100,7 @@ kubelet=(rudder kubelet) proxy=false socket=/run/containerd/containerd.sock
 ! grep -q CriProxy /run/out/specs || proxy=true socket='/tmp/kubelet_remote_proxy_*.sock'
 # The suite creates the proxy's socket, and then waits for the node.
 {
-  await sh -c "test -S $socket"
+  eventually sh -c "test -S $socket"
   start kubelet-e2e "${kubelet[@]}" --kubeconfig kubeconfig --config kubelet-config --config-dir kubelet.conf.d \
     --container-runtime-endpoint "unix://$(compgen -G "$socket")"
 } &
