@@ -198,12 +198,7 @@ impl Load {
         self.stop.cancel();
         let rounds = self.task.await.unwrap();
         let failures = self.failures.lock().unwrap();
-        eprintln!("failed in {rounds} rounds: {failures:?}");
-        // An overloaded machine may stall the store, whatever the keys are. A fault in the rotations' twelve steps would
-        // do so more often.
-        let is_stall = |error: &str| error.contains("etcdserver") || error.contains("cannot reach a majority");
-        assert!(failures.iter().all(|(_, error)| is_stall(error)));
-        assert!(failures.chunk_by(|one, next| next.0 == one.0 + 1).count() <= 3);
+        assert!(failures.is_empty(), "failed in {rounds} rounds: {failures:?}");
         assert!(rounds > 5);
     }
 }
