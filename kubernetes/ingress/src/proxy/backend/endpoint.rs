@@ -2,46 +2,41 @@
 
 use std::{
     error::Error as _,
+    future::poll_fn,
     net::SocketAddr,
     pin::{Pin, pin},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicUsize, Ordering::Relaxed},
     },
+    task::{Context, Poll},
     time::Duration,
 };
 
 use http::{Request, Response, StatusCode, Version};
-use hyper::client::conn::{TrySendError, http1, http2};
+use hyper::client::conn::{TrySendError, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
-use tokio::{
-    task::AbortHandle,
-    time::{Instant, timeout},
-};
+use tokio::time::{Instant, timeout};
 
 use super::{
     dial::{Address, Dialer},
     hash,
-    heads::Repairing,
+    http1::Connection,
+    pool::Pool,
 };
 use crate::{
     config::Timeouts,
     proxy::{
         body::{Content, RequestBody, Upload, UploadFault},
         connection::SEND_BUFFER,
-        socket::{BUFFER, BackendSocket},
+        socket::BackendSocket,
         tls::Protocol,
     },
 };
 
-/// An HTTP/1 connection is not used again after this time. It is below the 2 to 5 s after which common servers close
-/// theirs, since a POST that crosses such a close cannot be repeated.
-pub const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an endpoint that accepted no connection is taken only if there is no other.
 const AVOID_FOR: Duration = Duration::from_secs(3);
-/// nginx limits only their size. About this many cookies fit its buffer of 16k, which charts often set.
-const MAX_RESPONSE_HEADERS: usize = 1024;
 const STREAM_WINDOW: u32 = 128 * 1024;
 /// The most streams on one connection, if the server allows them.
 const MAX_STREAMS: usize = 1000;
@@ -52,27 +47,12 @@ pub struct Endpoint {
     /// It is the same on all nodes.
     pub id: u64,
     dialer: Dialer,
-    /// HTTP/1 connections, the most recently used one last.
-    idle: Mutex<Vec<(Exclusive, Instant)>>,
+    pool: Arc<Pool>,
     /// HTTP/2 connections. Each further reference to one is a stream on it.
     shared: Mutex<Vec<Arc<Shared>>>,
     /// Held while an HTTP/2 connection is being opened.
     opening: tokio::sync::Mutex<()>,
     failed_at: Mutex<Option<Instant>>,
-}
-
-/// An HTTP/1 connection, which ends when this is dropped. hyper alone would first wait for the backend to read an upload.
-struct Exclusive {
-    sender: http1::SendRequest<RequestBody>,
-    /// It tells the socket that a response's head comes next.
-    awaits_head: Arc<AtomicBool>,
-    task: Option<AbortHandle>,
-}
-
-impl Drop for Exclusive {
-    fn drop(&mut self) {
-        self.task.iter().for_each(AbortHandle::abort);
-    }
 }
 
 struct Shared {
@@ -96,7 +76,7 @@ impl Endpoint {
         Arc::new(Self {
             id: hash(&dialer.address),
             dialer,
-            idle: Mutex::default(),
+            pool: Pool::new(),
             shared: Mutex::default(),
             opening: tokio::sync::Mutex::default(),
             failed_at: Mutex::default(),
@@ -120,7 +100,7 @@ impl Endpoint {
     }
 
     pub(super) fn close_idle_connections(&self) {
-        self.idle.lock().retain(|(_, since)| since.elapsed() < IDLE_TIMEOUT);
+        self.pool.sweep();
         let mut is_first = true;
         self.shared
             .lock()
@@ -135,11 +115,7 @@ impl Endpoint {
 
     /// Sends a request in the version of HTTP that it has. Of the timeouts, `connect`, `send` and `read` apply, the
     /// last also to the response's body.
-    pub async fn send(
-        self: Arc<Self>,
-        request: Request<RequestBody>,
-        timeouts: &Timeouts,
-    ) -> Result<Response<Content>, Failure> {
+    pub async fn send(&self, request: Request<RequestBody>, timeouts: &Timeouts) -> Result<Response<Content>, Failure> {
         let upload = request.body().upload();
         let is_http2 = request.version() == Version::HTTP_2;
         let (response, lease) = if is_http2 {
@@ -154,40 +130,27 @@ impl Endpoint {
             }
             (response, Lease { http1: None, _stream: Some(shared) })
         } else {
-            let mut connection = match self.take_idle() {
+            let mut connection = match self.pool.take() {
                 Some(connection) => connection,
                 None => Box::pin(self.connect_http1(timeouts.connect)).await?,
             };
-            connection.awaits_head.store(true, Relaxed);
-            let response = in_time(pin!(connection.sender.try_send_request(request)), &upload, timeouts).await?;
-            // The task has yet to hand over the socket of a WebSocket.
-            connection
-                .task
-                .take_if(|_| response.as_ref().is_ok_and(|it| it.status() == StatusCode::SWITCHING_PROTOCOLS));
-            let http1 = response.is_ok().then_some((connection, self));
-            (response, Lease { http1, _stream: None })
+            let mut sending = pin!(connection.send(request));
+            let driving = poll_fn(|context| connection.drive(context, |context| sending.as_mut().poll(context)));
+            let response = in_time(pin!(driving), &upload, timeouts).await?;
+            let mut lease = Lease { http1: response.is_ok().then(|| (connection, self.pool.clone())), _stream: None };
+            // An upload must go on while the client reads nothing, and a WebSocket has no body that would be polled.
+            if !upload.is_complete() || response.as_ref().is_ok_and(|it| it.status() == StatusCode::SWITCHING_PROTOCOLS)
+            {
+                lease.release();
+            }
+            (response, lease)
         };
         let response = response.map_err(|error| upload.fault().map_or_else(|| error.into(), Failure::Upload))?;
         Ok(response.map(|body| Content::of_backend(body, is_http2, lease, timeouts.read)))
     }
 
-    fn take_idle(&self) -> Option<Exclusive> {
-        let mut idle = self.idle.lock();
-        let mut latest_first = std::iter::from_fn(|| idle.pop());
-        latest_first.find(|(it, since)| it.sender.is_ready() && since.elapsed() < IDLE_TIMEOUT).map(|found| found.0)
-    }
-
-    async fn connect_http1(&self, limit: Option<Duration>) -> Result<Exclusive, Failure> {
-        let awaits_head = Arc::<AtomicBool>::default();
-        let socket = TokioIo::new(Repairing::new(self.connect(Protocol::Http1, limit).await?, awaits_head.clone()));
-        let mut builder = http1::Builder::new();
-        builder
-            .max_buf_size(BUFFER)
-            .max_headers(MAX_RESPONSE_HEADERS)
-            .preserve_header_case(true)
-            .title_case_headers(true);
-        let (sender, connection) = builder.handshake(socket).await.or(Err(Failure::NotProcessed))?;
-        Ok(Exclusive { sender, awaits_head, task: Some(host::task::spawn(connection.with_upgrades()).abort_handle()) })
+    async fn connect_http1(&self, limit: Option<Duration>) -> Result<Connection, Failure> {
+        Connection::new(self.connect(Protocol::Http1, limit).await?).await.or(Err(Failure::NotProcessed))
     }
 
     /// A server limits the streams of each connection (RFC 9113, section 5.1.2), and further ones would wait.
@@ -219,7 +182,7 @@ impl Endpoint {
         let _ = timeout(SETTINGS_WAIT, settings).await;
         let max_streams = Arc::new(AtomicUsize::new(connection.current_max_send_streams()));
         let shared = Arc::new(Shared { sender, max_streams: max_streams.clone() });
-        host::task::spawn(std::future::poll_fn(move |context| {
+        host::task::spawn(poll_fn(move |context| {
             max_streams.store(connection.current_max_send_streams(), Relaxed);
             Pin::new(&mut connection).poll(context)
         }));
@@ -263,23 +226,35 @@ impl From<TrySendError<Request<RequestBody>>> for Failure {
     }
 }
 
-/// A connection or stream in use. An HTTP/1 connection goes back to its endpoint once both bodies have been transferred.
+/// A connection or stream in use.
 pub struct Lease {
-    http1: Option<(Exclusive, Arc<Endpoint>)>,
+    http1: Option<(Connection, Arc<Pool>)>,
     _stream: Option<Arc<Shared>>,
+}
+
+impl Lease {
+    /// Calls `poll`, which waits for the response's body, and drives the connection unless that has a task.
+    pub fn drive<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
+    ) -> Poll<T> {
+        match &mut self.http1 {
+            Some((connection, _)) => connection.drive(context, poll),
+            None => poll(context),
+        }
+    }
+
+    /// Leaves the rest of both bodies of an HTTP/1 connection to its pool.
+    fn release(&mut self) {
+        if let Some((connection, pool)) = self.http1.take() {
+            pool.release(connection);
+        }
+    }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let Some((mut connection, endpoint)) = self.http1.take() else { return };
-        if connection.sender.is_ready() {
-            endpoint.idle.lock().push((connection, Instant::now()));
-        } else if !connection.sender.is_closed() {
-            host::task::spawn(async move {
-                if connection.sender.ready().await.is_ok() {
-                    endpoint.idle.lock().push((connection, Instant::now()));
-                }
-            });
-        }
+        self.release();
     }
 }

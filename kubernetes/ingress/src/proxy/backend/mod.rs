@@ -4,6 +4,8 @@ mod dial;
 mod endpoint;
 mod external;
 mod heads;
+mod http1;
+mod pool;
 
 use std::{
     collections::HashMap,
@@ -19,8 +21,9 @@ use parking_lot::RwLock;
 
 use self::dial::{Address, Dialer};
 pub use self::{
-    endpoint::{Endpoint, Failure, IDLE_TIMEOUT, Lease},
+    endpoint::{Endpoint, Failure, Lease},
     external::is_allowed,
+    pool::IDLE_TIMEOUT,
 };
 use super::{
     removed,

@@ -241,6 +241,11 @@ impl Upload {
         self.0.as_ref()?.lock().fault
     }
 
+    /// Whether nothing is left to read from the client or the disk.
+    pub fn is_complete(&self) -> bool {
+        self.0.as_ref().is_none_or(|shared| shared.lock().is_complete)
+    }
+
     /// Returns since when the proxy waits for the backend, at the earliest `start`, and whether the body has been sent.
     pub fn waiting_since(&self, start: Instant) -> (Instant, bool) {
         let Some(source) = self.0.as_ref().map(|shared| shared.lock()) else { return (start, true) };

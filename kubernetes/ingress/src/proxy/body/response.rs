@@ -49,12 +49,14 @@ pub struct Download {
     read_timeout: Option<Duration>,
     /// It exists while the body waits for the backend under a limit.
     timer: Option<Pin<Box<Sleep>>>,
-    _lease: Lease,
+    /// The error that the next poll returns.
+    failure: Option<hyper::Error>,
+    lease: Lease,
 }
 
 impl Content {
     pub fn of_backend(body: Incoming, is_http2: bool, lease: Lease, read_timeout: Option<Duration>) -> Self {
-        Self::Backend(Download { body, is_http2, deadline: None, read_timeout, timer: None, _lease: lease })
+        Self::Backend(Download { body, is_http2, deadline: None, read_timeout, timer: None, failure: None, lease })
     }
 
     /// The body fails if it has not ended by then.
@@ -66,9 +68,25 @@ impl Content {
 }
 
 impl Download {
+    /// An error is held back for one poll. hyper writes what it has only when the body waits, and drops it on an error,
+    /// so the client of a response that is cut would not even get the head.
+    fn poll_backend(&mut self, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        if let Some(error) = self.failure.take() {
+            return Poll::Ready(Some(Err(error)));
+        }
+        match ready!(self.lease.drive(context, |context| Pin::new(&mut self.body).poll_frame(context))) {
+            Some(Err(error)) => {
+                self.failure = Some(error);
+                context.waker().wake_by_ref();
+                Poll::Pending
+            }
+            frame => Poll::Ready(frame),
+        }
+    }
+
     fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         if self.deadline.is_none_or(|deadline| Instant::now() < deadline) {
-            if let Poll::Ready(mut frame) = Pin::new(&mut self.body).poll_frame(context) {
+            if let Poll::Ready(mut frame) = self.poll_backend(context) {
                 self.timer = None;
                 // hyper reports a stream that was reset without an error code as ended.
                 if frame.is_none() && self.is_http2 && !self.body.is_end_stream() {

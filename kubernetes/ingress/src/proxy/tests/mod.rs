@@ -1,5 +1,6 @@
 //! The proxy between real sockets on the loopback interface.
 
+mod connections;
 mod endings;
 mod load;
 mod loops;
