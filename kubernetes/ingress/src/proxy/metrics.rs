@@ -13,6 +13,7 @@ use std::{
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
 
 use super::budget::Usage;
 use crate::config::Source;
@@ -78,6 +79,7 @@ impl Drop for Counters {
 pub struct Snapshot {
     pub usage: Usage,
     pub lost_log_lines: u64,
+    tasks: u64,
     /// Those that have had a request.
     pub routes: Vec<RouteSnapshot>,
 }
@@ -102,7 +104,8 @@ impl Snapshot {
             microseconds: route.microseconds.load(Relaxed),
             bytes: route.bytes.load(Relaxed),
         });
-        Self { usage, lost_log_lines, routes: routes.collect() }
+        let tasks = Handle::try_current().map_or(0, |runtime| runtime.metrics().num_alive_tasks() as u64);
+        Self { usage, lost_log_lines, tasks, routes: routes.collect() }
     }
 }
 
@@ -126,6 +129,7 @@ impl Display for Snapshot {
             ("budget_bytes", "gauge", "Memory that connections may use.", self.usage.limit),
             ("shed_connections_total", "counter", "Connections closed to stay within limits.", self.usage.shed),
             ("access_log_lost_lines_total", "counter", "Lines that could not be written.", self.lost_log_lines),
+            ("tasks", "gauge", "Tasks in the proxy's runtime.", self.tasks),
         ] {
             let name = family(out, name, type_, help)?;
             writeln!(out, "{name} {value}")?;
