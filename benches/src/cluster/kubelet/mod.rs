@@ -63,7 +63,7 @@ impl Kubelet {
     pub async fn start(load: Rc<Load>, number: u32) -> anyhow::Result<()> {
         let name = format!("node-{number}");
         let tls = load.authority.client(&format!("system:node:{name}"), "system:nodes")?;
-        let client = Rc::new(Client::new(tls, "kubelet/v1.36.2", load.recorder.clone()));
+        let client = Rc::new(Client::new(tls, "kubelet/v1.37.3", load.recorder.clone()));
         let kubelet = Rc::new(Kubelet {
             events: (!load.has_quiet_nodes).then(|| events::Events::start(client.clone(), &name)),
             name,

@@ -58,7 +58,7 @@ pub fn node(name: &str, number: u32, address: Ipv4Addr) -> Value {
             "nodeInfo": {
                 "machineID": id[..32], "systemUUID": id[32..], "bootID": id[16..48], "kernelVersion": "6.12.0",
                 "osImage": "Debian GNU/Linux 13", "containerRuntimeVersion": "containerd://2.1.0",
-                "kubeletVersion": "v1.36.2", "operatingSystem": "linux", "architecture": "amd64",
+                "kubeletVersion": "v1.37.3", "operatingSystem": "linux", "architecture": "amd64",
             },
         },
     })
