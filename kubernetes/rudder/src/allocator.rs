@@ -8,6 +8,8 @@ use std::{
 
 use mimalloc::MiMalloc;
 
+use crate::heap::{self, Source};
+
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
@@ -30,12 +32,26 @@ unsafe extern "C" {
 /// mimalloc also leaves a block as it is when it shrinks by up to a half, so `shrink_to_fit` would rarely free anything.
 struct Allocator;
 
+#[inline]
+fn source(size: usize) -> Source {
+    if size > SMALL_BYTES_MAX { Source::Glibc } else { Source::Mimalloc }
+}
+
+/// Counts a block that has changed from `before` to `size` bytes within one allocator, unless that has failed.
+#[inline]
+fn counted(block: *mut u8, before: usize, size: usize) -> *mut u8 {
+    if !block.is_null() {
+        heap::count(source(size), size.cast_signed() - before.cast_signed());
+    }
+    block
+}
+
 // SAFETY: the size in a block's layout tells which allocator it belongs to, and the block has the layout's alignment.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller's guarantees are those of `System` and `MiMalloc`, and `mi_malloc` takes any size.
-        unsafe {
+        let block = unsafe {
             if layout.size() > SMALL_BYTES_MAX {
                 System.alloc(layout)
             } else if layout.align() <= NATURAL_ALIGNMENT {
@@ -43,13 +59,14 @@ unsafe impl GlobalAlloc for Allocator {
             } else {
                 MiMalloc.alloc(layout)
             }
-        }
+        };
+        counted(block, 0, layout.size())
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as in `alloc`.
-        unsafe {
+        let block = unsafe {
             if layout.size() > SMALL_BYTES_MAX {
                 System.alloc_zeroed(layout)
             } else if layout.align() <= NATURAL_ALIGNMENT {
@@ -57,11 +74,13 @@ unsafe impl GlobalAlloc for Allocator {
             } else {
                 MiMalloc.alloc_zeroed(layout)
             }
-        }
+        };
+        counted(block, 0, layout.size())
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        heap::count(source(layout.size()), -layout.size().cast_signed());
         // SAFETY: the layout is the block's, and mimalloc frees the blocks of all its functions alike.
         unsafe {
             if layout.size() > SMALL_BYTES_MAX {
@@ -76,12 +95,12 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         if layout.size().min(size) > SMALL_BYTES_MAX {
             // SAFETY: as in `dealloc`.
-            return unsafe { System.realloc(block, layout, size) };
+            return counted(unsafe { System.realloc(block, layout, size) }, layout.size(), size);
         }
         let stays_small = layout.size().max(size) <= SMALL_BYTES_MAX;
         if stays_small && (size >= layout.size() || mi_good_size(size) == mi_good_size(layout.size())) {
             // SAFETY: as in `dealloc`. For a natural alignment mimalloc takes the plain path by itself.
-            return unsafe { MiMalloc.realloc(block, layout, size) };
+            return counted(unsafe { MiMalloc.realloc(block, layout, size) }, layout.size(), size);
         }
         // SAFETY: the caller guarantees that the size is valid for this alignment, and both blocks hold what is copied.
         unsafe {

@@ -8,6 +8,7 @@
 //! | [`process`], [`stalls`] | wrap every command with logging, the async runtime and signal handling |
 //! | [`kubectl`] | the command that installs kubectl, for a machine without it |
 //! | [`allocator`], [`memory`], [`version`] | what only a program can set |
+//! | [`heap`], [`metrics`] | what only a program can measure |
 //!
 //! Under the names `rudder-dns` and `rudder-ingress` the program is one of the processes that outlive `rudder`. As
 //! `rudder volume-worker` it is the child that reads and writes the backups of volumes. As `rudder-dev-cleaner` it
@@ -15,8 +16,10 @@
 
 mod allocator;
 mod cli;
+mod heap;
 mod kubectl;
 mod memory;
+mod metrics;
 mod process;
 mod server;
 mod stalls;

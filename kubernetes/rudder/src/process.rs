@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
-use crate::{memory, stalls};
+use crate::{memory, metrics, stalls};
 
 /// How long the remaining tasks may take to finish after the command has returned.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -83,6 +83,7 @@ pub fn run_with_own_signals<T: Into<Ending>>(log: &str, command: impl Future<Out
             return ExitCode::FAILURE;
         }
     };
+    metrics::register(runtime.metrics());
     let result = runtime.block_on(async {
         host::task::spawn(memory::return_freed_memory());
         host::task::spawn(stalls::log());

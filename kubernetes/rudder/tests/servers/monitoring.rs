@@ -24,6 +24,9 @@ const SERVER_PAGES: [(&str, &[&str]); 4] = [
             r#"rudder_certificate_expiration_timestamp_seconds{file="pki/ca.crt"}"#,
             r#"rudder_certificate_expiration_timestamp_seconds{file="admin.conf"}"#,
             r#"rudder_backup_last_success_timestamp_seconds{target="directory"}"#,
+            "rudder_heap_bytes",
+            "rudder_native_heap_bytes",
+            "rudder_tasks",
         ],
     ),
     (
