@@ -12,7 +12,7 @@
 //! | [`compare`], [`restart`], [`scale`] | Pintle beside etcd |
 //! | [`clients`] | the same under load from ordinary client libraries |
 //! | [`api_server`] | Rudder's API server beside kube-apiserver |
-//! | [`cluster`] | a whole Rudder server beside upstream's control plane, with simulated nodes |
+//! | [`cluster`] | whole Rudder servers beside upstream's control plane, with simulated nodes or objects of production size |
 //! | [`table`], [`report`] | comparisons as Markdown |
 //!
 //! ```text
@@ -71,6 +71,8 @@ enum Command {
     ApiServer(api_server::Options),
     /// Fills a whole cluster with simulated nodes and pods, on Rudder and on upstream's parts. Needs root.
     Cluster(cluster::Options),
+    /// Measures the CPU for operations on objects of production size, on Rudder and on upstream's parts. Needs root.
+    Production(cluster::ProductionOptions),
     /// Measures what gRPC alone and the disk alone can do.
     Ceilings(ceilings::Options),
     /// Serves KV, Lease and Watch with answers made up, to see what gRPC alone takes.
@@ -169,8 +171,10 @@ pub fn positive(text: &str) -> Result<f64, String> {
 
 fn main() -> anyhow::Result<()> {
     let cli = Cli::parse();
-    if let Command::Cluster(options) = &cli.command {
-        return cluster::run(options);
+    match &cli.command {
+        Command::Cluster(options) => return cluster::run(options),
+        Command::Production(options) => return cluster::run_production(options),
+        _ => {}
     }
     // The load has a thread of its own. What runs here prepares it and idles meanwhile, or is the echo server, which
     // has as many threads as Pintle.
@@ -205,7 +209,7 @@ async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Compare(options) => compare::run(options).await,
         Command::Clients(options) => clients::run(options).await,
         Command::ApiServer(options) => api_server::run(options).await,
-        Command::Cluster(_) => unreachable!("it runs before there are threads"),
+        Command::Cluster(_) | Command::Production(_) => unreachable!("they run before there are threads"),
         Command::Ceilings(options) => ceilings::run(options).await,
         Command::Echo(options) => echo::run(options).await,
         Command::Scale(options) => scale::run(options).await,

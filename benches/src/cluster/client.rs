@@ -3,6 +3,7 @@
 use std::{
     cell::Cell,
     fmt, io,
+    net::Ipv4Addr,
     rc::Rc,
     sync::Arc,
     time::{Duration, Instant},
@@ -23,10 +24,13 @@ use tokio_rustls::TlsConnector;
 use super::{
     message::Object,
     slo::{Operation, Recorder},
+    turns::Turns,
 };
 
 pub const PORT: u16 = 6443;
+pub const JSON: &str = "application/json";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+const ACCEPT: &str = "application/vnd.kubernetes.protobuf,application/json";
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a response with `Retry-After` is followed.
 const RETRIES: u32 = 10;
@@ -61,18 +65,32 @@ impl fmt::Display for Error {
 impl std::error::Error for Error {}
 
 /// A request without its path.
-pub struct Verb(Method, Option<(&'static str, Bytes)>);
+pub struct Verb {
+    method: Method,
+    /// The body, and its media type.
+    content: Option<(&'static str, Bytes)>,
+    accept: &'static str,
+}
 
 impl Verb {
-    pub const GET: Verb = Verb(Method::GET, None);
+    pub const GET: Verb = Verb { method: Method::GET, content: None, accept: ACCEPT };
 
     pub fn json(method: Method, body: impl fmt::Display) -> Verb {
-        let media = if method == Method::PATCH { "application/strategic-merge-patch+json" } else { "application/json" };
-        Verb(method, Some((media, body.to_string().into())))
+        let media = if method == Method::PATCH { "application/strategic-merge-patch+json" } else { JSON };
+        Verb { method, content: Some((media, body.to_string().into())), accept: ACCEPT }
+    }
+
+    pub fn patch(media: &'static str, body: impl fmt::Display) -> Verb {
+        Verb { method: Method::PATCH, content: Some((media, body.to_string().into())), accept: ACCEPT }
     }
 
     pub fn protobuf(method: Method, body: Vec<u8>) -> Verb {
-        Verb(method, Some((PROTOBUF, body.into())))
+        Verb { method, content: Some((PROTOBUF, body.into())), accept: ACCEPT }
+    }
+
+    /// Asks for this media type instead of protobuf.
+    pub fn accept(self, accept: &'static str) -> Verb {
+        Verb { accept, ..self }
     }
 }
 
@@ -107,6 +125,8 @@ struct Connection {
 
 pub struct Client {
     tls: Arc<ClientConfig>,
+    /// The next server has its turn when one cannot be reached.
+    servers: Turns<Ipv4Addr>,
     user_agent: &'static str,
     connections: Mutex<Vec<Connection>>,
     recorder: Rc<Recorder>,
@@ -114,8 +134,13 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn new(tls: Arc<ClientConfig>, user_agent: &'static str, recorder: Rc<Recorder>) -> Client {
-        Client { tls, user_agent, connections: Mutex::default(), recorder, retries: Cell::new(RETRIES) }
+    pub fn new(
+        tls: Arc<ClientConfig>,
+        servers: Turns<Ipv4Addr>,
+        user_agent: &'static str,
+        recorder: Rc<Recorder>,
+    ) -> Client {
+        Client { tls, servers, user_agent, connections: Mutex::default(), recorder, retries: Cell::new(RETRIES) }
     }
 
     /// From now on, a response with `Retry-After` is an error.
@@ -171,7 +196,7 @@ impl Client {
     }
 
     /// Sends a request, and returns the body of a successful response.
-    pub async fn open(&self, Verb(method, content): &Verb, path: &str) -> Result<Body, Error> {
+    pub async fn open(&self, Verb { method, content, accept }: &Verb, path: &str) -> Result<Body, Error> {
         let mut retries = 0;
         loop {
             let Connection { mut sender, streams } = self.connection().await?;
@@ -179,7 +204,7 @@ impl Client {
                 .method(method)
                 .uri(format!("https://localhost:{PORT}{path}"))
                 .header(header::USER_AGENT, self.user_agent)
-                .header(header::ACCEPT, "application/vnd.kubernetes.protobuf,application/json");
+                .header(header::ACCEPT, *accept);
             if let Some((media, body)) = content {
                 request = request.header(header::CONTENT_TYPE, *media).header(header::CONTENT_LENGTH, body.len());
             }
@@ -225,7 +250,8 @@ impl Client {
     }
 
     async fn connect(&self) -> Result<Connection, Error> {
-        let stream = TcpStream::connect(("127.0.0.1", PORT)).await.map_err(|error| match error.kind() {
+        let stream = TcpStream::connect((*self.servers.current(), PORT)).await;
+        let stream = stream.inspect_err(|_| _ = self.servers.advance()).map_err(|error| match error.kind() {
             io::ErrorKind::ConnectionRefused => Error::Refused,
             _ => Error::transport(error),
         })?;

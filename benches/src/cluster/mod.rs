@@ -1,12 +1,15 @@
-//! A whole control plane under simulated nodes: one `rudder` beside upstream's parts on etcd.
+//! A whole control plane under load: `rudder` beside upstream's parts on etcd.
 //!
 //! | module | holds |
 //! |---|---|
-//! | [`scenario`] | fill, churn, restart, idle watches and overload |
+//! | [`systems`] | the run of each system, and the report |
+//! | [`scenario`] | fill, churn, restart, idle watches, overload and leak; the production load |
 //! | [`kubelet`], [`workload`], [`template`] | a simulated node; the objects that fill the cluster |
 //! | [`ledger`], [`slo`] | what became of pods and nodes; latencies and their objectives |
-//! | [`reflector`], [`client`], [`message`] | an API client that behaves like client-go |
-//! | [`control_plane`], [`authority`], [`sandbox`] | the servers, their keys, and the test machine that they run in |
+//! | [`reflector`], [`client`], [`message`], [`metrics`] | an API client that behaves like client-go |
+//! | [`control_plane`], [`authority`] | the servers and their keys |
+//! | [`turns`] | how clients are spread over the servers |
+//! | [`sandbox`], [`network`] | the test machine that they run in |
 //!
 //! The whole load runs on one thread, and decodes only the fields that it needs.
 
@@ -16,49 +19,39 @@ mod control_plane;
 mod kubelet;
 mod ledger;
 mod message;
+mod metrics;
+mod network;
 mod reflector;
 mod sandbox;
 mod scenario;
 mod slo;
+mod systems;
 mod template;
+mod turns;
 mod workload;
 
-use std::{
-    cell::RefCell,
-    fs,
-    path::{Path, PathBuf},
-    rc::Rc,
-    time::Duration,
-};
+use std::{cell::RefCell, net::Ipv4Addr, rc::Rc, time::Duration};
 
-use anyhow::{Context as _, anyhow, ensure};
-use clap::{ArgGroup, Args, ValueEnum};
-use tokio::{
-    runtime::Runtime,
-    task::LocalSet,
-    time::{Instant, sleep_until, timeout_at},
-};
+use anyhow::ensure;
+use clap::{Args, ValueEnum};
 
 use self::{
-    control_plane::ControlPlane,
-    scenario::{Cluster, Figures, Offer},
+    client::Client,
+    control_plane::Settings,
+    scenario::{Cluster, Offer, leak, production},
+    systems::{Plan, Systems},
+    turns::Turns,
     workload::Size,
 };
-use crate::{positive, report, seconds};
+use crate::{positive, seconds};
+
+const TIMEOUT: Duration = Duration::from_secs(900);
+const DAY: Duration = Duration::from_secs(86_400);
 
 #[derive(Args)]
-#[command(group(ArgGroup::new("systems").required(true).multiple(true).args(["rudder", "upstream"])))]
 pub struct Options {
-    #[arg(long, value_parser = existing)]
-    rudder: Option<PathBuf>,
-    /// A further argument for `rudder`. May be repeated.
-    #[arg(long, allow_hyphen_values = true)]
-    rudder_arg: Vec<String>,
-    /// A directory with kube-apiserver, kube-controller-manager and kube-scheduler.
-    #[arg(long, requires = "etcd", value_parser = existing)]
-    upstream: Option<PathBuf>,
-    #[arg(long, value_parser = existing)]
-    etcd: Option<PathBuf>,
+    #[command(flatten)]
+    systems: Systems,
     #[command(flatten)]
     size: workload::SizeOptions,
     /// What follows the fill, in this order.
@@ -84,18 +77,21 @@ pub struct Options {
     /// What the clients create in overload.
     #[arg(long, default_value = "pods")]
     offer: Offer,
-    /// The time after which a system's run fails, seconds.
-    #[arg(long, default_value = "900", value_parser = period)]
-    timeout: Duration,
-    /// Where the directory for the servers' data and logs is made.
-    #[arg(long, default_value = "target/bench")]
-    dir: PathBuf,
-    /// Does not remove that directory.
-    #[arg(long)]
-    keep: bool,
-    /// That directory, in the process that runs in the sandbox.
-    #[arg(long, hide = true)]
-    inside: Option<PathBuf>,
+    /// Pods that are deleted and replaced in leak.
+    #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u32).range(i64::from(leak::LIVES_MIN)..))]
+    lives: u32,
+    /// The least rest before each sample of leak, seconds. The server keeps events for watches for 60 s.
+    #[arg(long, default_value = "70", value_parser = period)]
+    leak_rest: Duration,
+}
+
+#[derive(Args)]
+pub struct ProductionOptions {
+    #[command(flatten)]
+    systems: Systems,
+    /// Deployments of 10 pods. For each there are 4 Jobs, 5 Secrets and a custom resource.
+    #[arg(long, default_value_t = 150, value_parser = clap::value_parser!(u32).range(1..=i64::from(production::APPS_MAX)))]
+    apps: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -104,88 +100,40 @@ enum Scenario {
     Restart,
     Watches,
     Overload,
-}
-
-fn existing(path: &str) -> std::io::Result<PathBuf> {
-    fs::canonicalize(path)
+    Leak,
 }
 
 fn period(text: &str) -> Result<Duration, String> {
-    let range = Duration::from_secs(1)..=Duration::from_secs(86_400);
+    let range = Duration::from_secs(1)..=DAY;
     Some(seconds(text)?).filter(|period| range.contains(period)).ok_or("1 to 86400 seconds are possible".into())
 }
 
 /// What the simulated nodes and the scenarios share.
 struct Load {
     authority: authority::Authority,
+    /// The addresses of the API servers.
+    servers: Turns<Ipv4Addr>,
     recorder: Rc<slo::Recorder>,
     reflectors: Rc<reflector::Reflectors>,
     ledger: RefCell<ledger::Ledger>,
     has_quiet_nodes: bool,
 }
 
-fn runtime() -> std::io::Result<Runtime> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()
+impl Load {
+    /// A client that stays with one server until that fails, as a worker does. Workers choose at random. Here the
+    /// servers take turns, so that their shares are the same in every run.
+    fn client(&self, user: &str, group: &str, user_agent: &'static str) -> anyhow::Result<Rc<Client>> {
+        let servers = self.servers.clone();
+        self.servers.advance();
+        Ok(Rc::new(Client::new(self.authority.client(user, group)?, servers, user_agent, self.recorder.clone())))
+    }
 }
 
 /// Must be called while the process has one thread.
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let size = options.size.size()?;
-    let needs_pods = options.scenarios.iter().any(|scenario| *scenario != Scenario::Watches);
-    ensure!(size.pods > 0 || !needs_pods, "--scenarios: churn, restart and overload need pods");
-    let is_overload_last = !options.scenarios.iter().rev().skip(1).any(|scenario| *scenario == Scenario::Overload);
-    ensure!(is_overload_last, "--scenarios: overload must be the last, because its pods go on starting");
-    if let Some(work) = &options.inside {
-        return sandbox::enter(work, || compare(options, size, work));
-    }
-    fs::create_dir_all(&options.dir).with_context(|| format!("--dir {}", options.dir.display()))?;
-    let parent = fs::canonicalize(&options.dir)?;
-    let work = tempfile::Builder::new().prefix("cluster-").disable_cleanup(options.keep).tempdir_in(parent)?;
-    eprintln!("data and logs: {}", work.path().display());
-    runtime()?.block_on(sandbox::run_again(work.path()))
-}
-
-/// Prints what was measured, also of a run that has failed.
-fn compare(options: &Options, size: Size, work: &Path) -> anyhow::Result<()> {
-    let directory = |name: &str| fs::create_dir(work.join(name)).map(|()| work.join(name));
-    let mut systems = Vec::new();
-    if let Some(rudder) = &options.rudder {
-        systems.push(("Rudder", ControlPlane::rudder(&directory("rudder")?, rudder, &options.rudder_arg)?));
-    }
-    if let (Some(binaries), Some(etcd)) = (&options.upstream, &options.etcd) {
-        systems.push(("upstream", ControlPlane::upstream(&directory("upstream")?, binaries, etcd)?));
-    }
-    let mut columns = Vec::new();
-    let mut result = Ok(());
-    for (name, servers) in systems {
-        eprintln!("{name}:");
-        let mut figures = Figures::new();
-        // The nodes end with the set of their tasks.
-        let measured = LocalSet::new().block_on(&runtime()?, measure(options, size, servers, &mut figures));
-        result = result.and(measured.context(name));
-        columns.push((name, figures));
-    }
-    let Size { nodes, pods, deployments, services, namespaces, .. } = size;
-    let objects = if size.has_small_objects { "small pods" } else { "pods of production size" };
-    let quiet = if options.quiet_nodes { " quiet" } else { "" };
-    println!(
-        "### Cluster, {}\n\n{}- load: {nodes}{quiet} nodes, {pods} {objects}, {deployments} Deployments, \
-         {services} Services, {namespaces} namespaces; on the same machine\n\n{}",
-        report::today(),
-        report::machine(work),
-        table(&columns),
-    );
-    result
-}
-
-async fn measure(options: &Options, size: Size, servers: ControlPlane, figures: &mut Figures) -> anyhow::Result<()> {
-    let deadline = Instant::now() + options.timeout;
-    let late = || anyhow!("not finished after --timeout {} s", options.timeout.as_secs());
-    let cluster = Cluster::start(servers, size, !options.no_watch_list, options.quiet_nodes);
-    let cluster = timeout_at(deadline, cluster).await.map_err(|_| late())??;
-    let scenarios = async {
-        cluster.finish_start().await?;
-        if size.pods > 0 {
+    let plan = plan(options)?;
+    options.systems.run(&plan, async |cluster: &Cluster| {
+        if plan.size.pods > 0 {
             cluster.fill(options.rest).await?;
         }
         for scenario in &options.scenarios {
@@ -194,54 +142,81 @@ async fn measure(options: &Options, size: Size, servers: ControlPlane, figures: 
                 Scenario::Restart => cluster.restart(options.churn, options.duration).await?,
                 Scenario::Watches => cluster.idle_watches(options.watches, options.duration).await?,
                 Scenario::Overload => cluster.overload(options.offer, options.duration).await?,
+                Scenario::Leak => cluster.leak(options.lives, options.leak_rest).await?,
             }
         }
         Ok(())
-    };
-    let result = tokio::select! {
-        result = scenarios => result,
-        result = cluster.monitor() => result,
-        () = sleep_until(deadline) => Err(late()),
-    };
-    cluster.print_errors();
-    *figures = cluster.figures.take();
-    result
+    })
 }
 
-/// A column for each system, and with two of them the ratio of the first to the second.
-fn table(columns: &[(&str, Figures)]) -> String {
-    let mut header: Vec<&str> = columns.iter().map(|(system, _)| *system).collect();
-    header.extend((columns.len() == 2).then_some("ratio"));
-    let mut text = format!("| | {} |\n|---|{}\n", header.join(" | "), "---:|".repeat(header.len()));
-    let mut names: Vec<&str> = Vec::new();
-    for (name, _) in columns.iter().flat_map(|(_, figures)| figures) {
-        if !names.contains(&name.as_str()) {
-            names.push(name);
-        }
+fn plan(options: &Options) -> anyhow::Result<Plan> {
+    let size = options.size.size()?;
+    let Size { nodes, pods, deployments, services, namespaces, .. } = size;
+    let needs_pods = options.scenarios.iter().any(|scenario| *scenario != Scenario::Watches);
+    ensure!(pods > 0 || !needs_pods, "--scenarios: churn, restart, overload and leak need pods");
+    let is_overload_last = !options.scenarios.iter().rev().skip(1).any(|scenario| *scenario == Scenario::Overload);
+    ensure!(is_overload_last, "--scenarios: overload must be the last, because its pods go on starting");
+    let has_leak = options.scenarios.contains(&Scenario::Leak);
+    if has_leak {
+        let lives = options.lives;
+        ensure!(options.systems.upstream.is_none(), "--scenarios: leak reads metrics that upstream does not have");
+        ensure!(lives / 5 >= pods, "--lives {lives}: the first fifth must be at least the cluster's {pods} pods");
     }
-    for name in names {
-        let value = |(_, figures): &(&str, Figures)| figures.iter().find(|row| row.0 == name).map(|row| row.1);
-        let mut values: Vec<Option<f64>> = columns.iter().map(value).collect();
-        if let [ours, theirs] = values[..] {
-            values.push(ours.zip(theirs.filter(|theirs| theirs.is_normal())).map(|(ours, theirs)| ours / theirs));
-        }
-        let cells: Vec<String> = values.iter().map(|value| value.map(report::number).unwrap_or_default()).collect();
-        text += &format!("| {name} | {} |\n", cells.join(" | "));
-    }
-    text
+    let objects = if size.has_small_objects { "small pods" } else { "pods of production size" };
+    let quiet = if options.quiet_nodes { " quiet" } else { "" };
+    Ok(Plan {
+        settings: if has_leak { leak::SETTINGS } else { Settings::default() },
+        size,
+        uses_watch_list: !options.no_watch_list,
+        has_quiet_nodes: options.quiet_nodes,
+        timeout: if has_leak { DAY } else { TIMEOUT },
+        title: "Cluster",
+        load: format!(
+            "{nodes}{quiet} nodes, {pods} {objects}, {deployments} Deployments, {services} Services, \
+             {namespaces} namespaces"
+        ),
+    })
+}
+
+/// Must be called while the process has one thread.
+pub fn run_production(options: &ProductionOptions) -> anyhow::Result<()> {
+    let plan = Plan {
+        settings: production::SETTINGS,
+        timeout: TIMEOUT,
+        title: "Objects of production size",
+        load: format!("{} Deployments with their Jobs, Secrets and custom resources", options.apps),
+        ..Plan::default()
+    };
+    options.systems.run(&plan, async |cluster: &Cluster| cluster.production(options.apps).await)
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser as _;
+
     use super::*;
+    use crate::{Cli, Command};
+
+    fn plan_of(flags: &str) -> anyhow::Result<Plan> {
+        let line = format!("pintle-bench cluster --rudder / {flags}");
+        let Command::Cluster(options) = Cli::try_parse_from(line.split_whitespace())?.command else { unreachable!() };
+        plan(&options)
+    }
 
     #[test]
-    fn a_ratio_needs_both_figures() {
-        let figures = |rows: &[(&str, f64)]| rows.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect();
-        let columns =
-            [("a", figures(&[("rate", 300.0), ("lost", 0.0)])), ("b", figures(&[("rate", 100.0), ("etcd", 2.0)]))];
-        let expected = "| | a | b | ratio |\n|---|---:|---:|---:|\n| rate | 300 | 100 | 3.00 |\n\
-                        | lost | 0.000 |  |  |\n| etcd |  | 2.00 |  |\n";
-        assert_eq!(table(&columns), expected);
+    fn only_leak_changes_the_servers_settings_and_the_timeout() {
+        let summary = |flags| plan_of(flags).map(|plan| (plan.settings.api_server.len(), plan.timeout)).unwrap();
+        assert_eq!(summary("--servers 3 --scenarios churn"), (0, TIMEOUT));
+        assert_eq!(summary("--scenarios leak"), (2, DAY));
+    }
+
+    #[test]
+    fn a_leak_run_that_could_show_nothing_is_refused() {
+        for (flags, cause) in
+            [("--lives 14999", "3000 pods"), ("--nodes 0", "need pods"), ("--upstream / --etcd /", "upstream")]
+        {
+            let error = plan_of(&format!("--scenarios leak {flags}")).err().expect(flags);
+            assert!(error.to_string().contains(cause), "{error}");
+        }
     }
 }

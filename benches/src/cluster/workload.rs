@@ -37,7 +37,7 @@ pub struct SizeOptions {
     small_objects: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
     pub nodes: u32,
     pub pods: u32,

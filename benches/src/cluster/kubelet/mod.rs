@@ -62,8 +62,7 @@ impl Kubelet {
     /// Registers a node, which then runs for as long as the runtime.
     pub async fn start(load: Rc<Load>, number: u32) -> anyhow::Result<()> {
         let name = format!("node-{number}");
-        let tls = load.authority.client(&format!("system:node:{name}"), "system:nodes")?;
-        let client = Rc::new(Client::new(tls, "kubelet/v1.37.3", load.recorder.clone()));
+        let client = load.client(&format!("system:node:{name}"), "system:nodes", "kubelet/v1.37.3")?;
         let kubelet = Rc::new(Kubelet {
             events: (!load.has_quiet_nodes).then(|| events::Events::start(client.clone(), &name)),
             name,

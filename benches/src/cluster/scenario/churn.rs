@@ -21,8 +21,8 @@ use crate::{
     schedule::Schedule,
 };
 
-const DELETE: Operation = Operation(Slo::Write, "delete pod");
-const POD_START: Operation = Operation(Slo::PodStart, "pod start");
+pub const DELETE: Operation = Operation(Slo::Write, "delete pod");
+pub const POD_START: Operation = Operation(Slo::PodStart, "pod start");
 const LIST_NAMESPACE: Operation = Operation(Slo::List, "list a namespace's pods");
 const LIST_PODS: Operation = Operation(Slo::List, "list all pods");
 const LIST_NODES: Operation = Operation(Slo::List, "list nodes");
@@ -64,6 +64,7 @@ impl Cluster {
         }
         self.figure("churn: CPU, % of a core", spent.cpu_percent());
         self.figure("churn: CPU of the load, % of a core", spent.own / spent.wall * 100.0);
+        self.server_figures("churn", &spent).await?;
         self.memory_figures("churn")
     }
 
@@ -75,6 +76,7 @@ impl Cluster {
         let killed = Instant::now();
         self.servers.borrow_mut().kill();
         self.servers.borrow_mut().start(false)?;
+        let start = self.stopwatch()?;
         let recover = async {
             let reflectors = &self.load.reflectors;
             until(|| reflectors.missing_watches() > 0).await;
@@ -98,6 +100,7 @@ impl Cluster {
         self.figure("restart: nodes marked not ready", (harm().1 - before.1) as f64);
         self.figure("restart: CPU, s", crate::node::cpu_time(&self.servers.borrow().pids())?.as_secs_f64());
         self.figure("restart: CPU of the load, s", (crate::node::own_cpu_time() - own).as_secs_f64());
+        self.server_figures("restart", &self.spent(&start)?).await?;
         self.memory_figures("restart")
     }
 
@@ -110,7 +113,7 @@ impl Cluster {
             let mut schedule = Schedule::new(start, end, rate);
             while let Some(due) = schedule.take(end) {
                 sleep_until(due.into()).await;
-                spawn_local(replace_pod(self.load.clone(), self.admin.clone(), due));
+                spawn_local(replace_pod(self.load.clone(), self.admin().clone(), due));
             }
             recorder.is_on.set(false);
             // Pods that are still missing count with their age.
@@ -133,7 +136,7 @@ impl Cluster {
                 _ => (LIST_NAMESPACE, format!("/api/v1/namespaces/{}/pods", self.size.namespace(turn))),
             };
             // The client records a failure.
-            let _ = self.admin.read_and_discard(operation, &path).await;
+            let _ = self.admin().read_and_discard(operation, &path).await;
             if Instant::now() + LIST_PAUSE >= end {
                 return;
             }

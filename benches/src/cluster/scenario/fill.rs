@@ -34,7 +34,9 @@ impl Cluster {
         let start = self.stopwatch()?;
         // What the servers do meanwhile is what is measured.
         sleep(rest).await;
-        self.figure("fill: CPU at rest, % of a core", self.spent(&start)?.cpu_percent());
+        let spent = self.spent(&start)?;
+        self.figure("fill: CPU at rest, % of a core", spent.cpu_percent());
+        self.server_figures("fill, at rest", &spent).await?;
         self.memory_figures("fill")?;
         self.figure("fill: open watches", self.load.reflectors.open_watches() as f64);
         self.figure("fill: nodes marked not ready", self.load.ledger.borrow().lost_nodes as f64);
@@ -66,7 +68,7 @@ impl Cluster {
     async fn start_pods(&self) -> anyhow::Result<()> {
         let load = self.load.clone();
         let pods = self.size.pods as usize;
-        let _unbound = self.load.reflectors.start(&self.admin, ("/api/v1/pods", "spec.nodeName="), 30, move |event| {
+        let _unbound = self.load.reflectors.start(self.admin(), ("/api/v1/pods", "spec.nodeName="), 30, move |event| {
             if let Event::Changed(pod) = event {
                 load.ledger.borrow_mut().pod_exists(pod_path(pod));
             }
@@ -96,7 +98,7 @@ impl Cluster {
         }
         self.figure("fill: CPU for a pod, ms", spent.cpu() * 1e3 / pods as f64);
         self.figure("fill: CPU of the load for a pod, ms", spent.own * 1e3 / pods as f64);
-        Ok(())
+        self.server_figures("fill", &spent).await
     }
 
     /// Waits until `count`, summed over the workload's objects at `path`, reaches `goal`.
@@ -104,7 +106,7 @@ impl Cluster {
         let sum = Rc::new(Cell::new(0));
         let total = sum.clone();
         let mut counts = HashMap::<String, usize>::new();
-        let _objects = self.load.reflectors.start(&self.admin, (path, ""), 30, move |event| {
+        let _objects = self.load.reflectors.start(self.admin(), (path, ""), 30, move |event| {
             let (object, new) = match event {
                 Event::Changed(object) => (object, count(object)),
                 Event::Deleted(object) => (object, 0),

@@ -2,7 +2,10 @@
 
 mod churn;
 mod fill;
+pub mod leak;
 mod overload;
+pub mod production;
+mod servers;
 mod watches;
 
 use std::{
@@ -24,6 +27,7 @@ use super::{
     control_plane::ControlPlane,
     reflector::Reflectors,
     slo::{Operation, Slo},
+    turns::Turns,
     workload::{Creation, Size},
 };
 use crate::{
@@ -42,7 +46,8 @@ pub type Figures = Vec<(String, f64)>;
 pub struct Cluster {
     servers: RefCell<ControlPlane>,
     load: Rc<Load>,
-    admin: Rc<Client>,
+    /// An administrator for each server, in the servers' order. None of them moves to another.
+    admins: Turns<Rc<Client>>,
     size: Size,
     pub figures: RefCell<Figures>,
 }
@@ -77,8 +82,14 @@ async fn until(holds: impl Fn() -> bool) {
     }
 }
 
+async fn until_answered(client: &Client, path: &str) {
+    while client.open(&Verb::GET, path).await.is_err() {
+        sleep(5 * POLL).await;
+    }
+}
+
 impl Cluster {
-    /// Returns when the API server listens.
+    /// Returns when the first API server listens.
     pub async fn start(
         mut servers: ControlPlane,
         size: Size,
@@ -86,25 +97,41 @@ impl Cluster {
         has_quiet_nodes: bool,
     ) -> anyhow::Result<Cluster> {
         servers.start(false)?;
-        while TcpStream::connect(("127.0.0.1", PORT)).await.is_err() {
+        while TcpStream::connect((servers.addresses[0], PORT)).await.is_err() {
             servers.check_running()?;
             sleep(POLL).await;
         }
         let load = Rc::new(Load {
             authority: Authority::open(&servers.pki())?,
+            servers: Turns::new(servers.addresses.clone()),
             recorder: Rc::default(),
             reflectors: Reflectors::new(uses_watch_list),
             ledger: RefCell::default(),
             has_quiet_nodes,
         });
-        let admin = Client::new(load.authority.client("bench", "system:masters")?, "bench", load.recorder.clone());
-        Ok(Cluster { servers: servers.into(), load, admin: Rc::new(admin), size, figures: RefCell::default() })
+        let tls = load.authority.client("bench", "system:masters")?;
+        let admin =
+            |server| Rc::new(Client::new(tls.clone(), Turns::new(vec![server]), "bench", load.recorder.clone()));
+        let admins = Turns::new(servers.addresses.iter().copied().map(admin).collect());
+        Ok(Cluster { servers: servers.into(), load, admins, size, figures: RefCell::default() })
     }
 
-    /// Waits until the API server is ready, and starts the programs that need it.
+    /// Waits until the API servers are ready, and starts the programs that need them. New servers join one by one.
     pub async fn finish_start(&self) -> anyhow::Result<()> {
-        self.until_found("/readyz").await;
+        for admin in self.admins.all() {
+            until_answered(admin, "/readyz").await;
+            self.servers.borrow_mut().join_next()?;
+        }
         self.servers.borrow_mut().start(true)
+    }
+
+    /// The servers take turns.
+    fn admin(&self) -> &Rc<Client> {
+        self.admins.advance()
+    }
+
+    fn started(&self) -> usize {
+        self.load.ledger.borrow().started
     }
 
     /// Reports progress, and returns when a server has ended.
@@ -169,14 +196,14 @@ impl Cluster {
     }
 
     async fn until_found(&self, path: &str) {
-        while self.admin.open(&Verb::GET, path).await.is_err() {
-            sleep(5 * POLL).await;
+        for admin in self.admins.all() {
+            until_answered(admin, path).await;
         }
     }
 
     async fn create(&self, objects: impl Iterator<Item = Creation>) -> anyhow::Result<()> {
         let create = async |(path, object): Creation| {
-            let created = self.admin.call(CREATE, Verb::json(Method::POST, object), &path).await;
+            let created = self.admin().call(CREATE, Verb::json(Method::POST, object), &path).await;
             created.map(drop).with_context(|| format!("create in {path}"))
         };
         stream::iter(objects).map(Ok).try_for_each_concurrent(CONCURRENCY, create).await

@@ -119,8 +119,7 @@ impl Cluster {
         let mut clients = self.clients(offer).await?;
         let map = workload::config_map(&self.size.namespace(0), "administrator");
         self.create([map, workload::grant("cluster-admin", ADMIN_GROUP)].into_iter()).await?;
-        let tls = self.load.authority.client("administrator", ADMIN_GROUP)?;
-        let admin = Rc::new(Client::new(tls, "bench", self.load.recorder.clone()));
+        let admin = self.load.client("administrator", ADMIN_GROUP, "bench")?;
         while admin.open(&Verb::GET, "/api/v1/nodes/node-0").await.is_err() {
             // The authorizer does not report when it has seen the binding.
             sleep(POLL).await;
@@ -156,11 +155,8 @@ impl Cluster {
         self.figure("overload: CPU, % of a core", spent.cpu_percent());
         self.figure("overload: CPU of the load, % of a core", spent.own / spent.wall * 100.0);
         self.figure("overload: longest delay in the load's own thread, ms", millis(lag));
+        self.server_figures("overload", &spent).await?;
         self.memory_figures("overload")
-    }
-
-    fn started(&self) -> usize {
-        self.load.ledger.borrow().started
     }
 
     /// A full cluster would look like a slow one.
@@ -175,10 +171,7 @@ impl Cluster {
         let rule =
             json!({"apiGroups": ["", "apps"], "resources": ["pods", "deployments"], "verbs": ["create", "list"]});
         self.create([workload::cluster_role(GROUP, rule), workload::grant(GROUP, GROUP)].into_iter()).await?;
-        let client = |number| {
-            let tls = self.load.authority.client(&format!("client-{number}"), GROUP)?;
-            anyhow::Ok(Rc::new(Client::new(tls, "bench", self.load.recorder.clone())))
-        };
+        let client = |number| self.load.client(&format!("client-{number}"), GROUP, "bench");
         let clients = (0..CLIENTS).map(client).collect::<Result<Vec<_>, _>>()?;
         while clients[0].open(&Verb::GET, "/api/v1/namespaces/default/pods").await.is_err() {
             // The authorizer does not report when it has seen the binding.

@@ -40,7 +40,7 @@ impl Cluster {
         let others = reflectors.open_watches();
         let mut watches = Vec::new();
         for batch in names.chunks(BATCH) {
-            let watch = |name| reflectors.start(&self.admin, (&path, &format!("metadata.name={name}")), 30, |_| {});
+            let watch = |name| reflectors.start(self.admin(), (&path, &format!("metadata.name={name}")), 30, |_| {});
             watches.extend(batch.iter().map(watch));
             until(|| reflectors.open_watches() >= others + watches.len()).await;
         }
@@ -68,7 +68,7 @@ impl Cluster {
         while let Some(due) = schedule.take(now + duration) {
             sleep_until(due.into()).await;
             let patch = json!({"data": {"turn": rand::random::<u64>().to_string()}});
-            self.admin.call(CHANGE, Verb::json(Method::PATCH, patch), &path).await?;
+            self.admin().call(CHANGE, Verb::json(Method::PATCH, patch), &path).await?;
         }
         Ok(())
     }
