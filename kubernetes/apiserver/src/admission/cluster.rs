@@ -51,6 +51,18 @@ impl Cluster {
         }
     }
 
+    pub fn has_synced(&self) -> bool {
+        let cluster_scoped = [
+            &self.namespaces,
+            &self.priority_classes,
+            &self.storage_classes,
+            &self.ingress_classes,
+            &self.runtime_classes,
+        ];
+        let namespaced = [&self.service_accounts, &self.limit_ranges, &self.quotas];
+        cluster_scoped.iter().all(|cache| cache.has_synced()) && namespaced.iter().all(|cache| cache.has_synced())
+    }
+
     /// Reads an object through the loopback client. `None` if it does not exist.
     pub async fn get(
         &self,

@@ -123,6 +123,11 @@ impl Admission {
         })
     }
 
+    /// Whether all informer caches are filled. Until then, the requests that need them wait.
+    pub(crate) fn has_synced(&self) -> bool {
+        self.cluster.has_synced() && self.policies.has_synced() && self.webhooks.has_synced()
+    }
+
     /// Reloads the static manifests whenever they change. `server_id` identifies this API server in metrics.
     pub(crate) async fn follow(&self, server_id: &str) {
         self.cluster.settings.manifests.follow(server_id).await;

@@ -88,6 +88,11 @@ impl Authorizer {
         }
     }
 
+    /// Whether the informer caches of roles and bindings are filled. Until then, the requests that need them wait.
+    pub(crate) fn has_synced(&self) -> bool {
+        self.rbac.has_synced()
+    }
+
     /// Uses these modes, in order.
     pub fn with(self, modes: &[AuthorizationMode]) -> Result<Self, String> {
         self.replace(&Vec::from_iter(modes.iter().map(|mode| (DEFAULT_WEBHOOK_NAME.to_owned(), mode.clone()))))?;

@@ -73,7 +73,9 @@ fn checks(server: &Server, path: &str) -> Vec<(&'static str, Check)> {
     let mut checks =
         vec![("ping", Check::Fixed(true)), ("log", Check::Fixed(true)), ("etcd", Check::Store(limits.health_check))];
     if path == "readyz" {
-        checks.extend([("etcd-readiness", Check::Store(limits.ready_check)), ("informer-sync", started)]);
+        let has_synced = server.guard.admission.has_synced() && server.guard.authorizer.has_synced();
+        checks.push(("etcd-readiness", Check::Store(limits.ready_check)));
+        checks.push(("informer-sync", Check::Fixed(server.is_bootstrapped() && has_synced)));
     }
     // KMS is not a liveness check: restarting the server does not repair a KMS plugin.
     if registry.config.encryption.is_some() && path != "livez" {

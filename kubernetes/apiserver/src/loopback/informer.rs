@@ -94,9 +94,14 @@ impl<K: Indexer> InformerCache<K> {
         Self { store, synced, changes: seen, task: task.abort_handle() }
     }
 
+    /// Whether the initial list is complete.
+    pub fn has_synced(&self) -> bool {
+        *self.synced.borrow()
+    }
+
     /// Waits until the initial list is complete.
     pub async fn synced(&self) {
-        if !*self.synced.borrow() {
+        if !self.has_synced() {
             // An error means that the watch has ended, which happens only at shutdown.
             let _ = self.synced.clone().wait_for(|synced| *synced).await;
         }

@@ -54,6 +54,38 @@ async fn a_corrupt_object_is_deleted_only_with_the_option_and_its_verb() {
     assert_eq!(server.as_tenant(Method::DELETE, ONE, &json!({OPTION: true})).await, 200);
 }
 
+/// Starts a server on a store that has an undecryptable value at `key`.
+async fn start_with_undecryptable(key: &str) -> (crate::common::Store, Server) {
+    let process = crate::common::Store::start().await;
+    Store(Client::connect([process.url()]).unwrap()).put(key, UNDECRYPTABLE.to_owned()).await;
+    let server = Server::start(|config| config.store = vec![process.url()]).await;
+    (process, server)
+}
+
+#[tokio::test]
+async fn a_limit_that_cannot_be_decrypted_at_the_start_blocks_only_its_namespace() {
+    for plural in ["resourcequotas", "limitranges"] {
+        let key = format!("{plural}/default/a");
+        let (_store, server) = start_with_undecryptable(&key).await;
+        let (code, status) = server.post(PODS, &pod("a")).await;
+        assert!(code == 500 && status.text("/message").contains(&key), "{status}");
+        server.create(&PODS.replace("default", "kube-public"), &pod("a")).await;
+        soon(async || server.get("/readyz").await.0 == 200).await;
+        assert_eq!(server.delete_unsafely(&format!("/api/v1/namespaces/default/{plural}/a")).await.0, 200);
+        soon(async || server.post(PODS, &pod("a")).await.0 == 201).await;
+    }
+}
+
+#[tokio::test]
+async fn a_server_is_not_ready_while_it_cannot_fill_a_cache_that_requests_wait_for() {
+    let (_store, server) = start_with_undecryptable("validatingwebhookconfigurations/a").await;
+    let (code, text) = server.get("/readyz").await;
+    assert!(code == 500 && text.text("").contains("[-]informer-sync failed"), "{text}");
+    let path = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations/a";
+    assert_eq!(server.delete_unsafely(path).await.0, 200);
+    soon(async || server.get("/readyz").await.0 == 200).await;
+}
+
 #[tokio::test]
 async fn a_readable_object_is_never_deleted_unsafely() {
     let (store, server) = Store::with_server().await;

@@ -94,6 +94,10 @@ impl Engine {
         };
         Self { mutating: of("mutating"), validating: of("validating") }
     }
+
+    pub fn has_synced(&self) -> bool {
+        [&self.mutating, &self.validating].iter().all(|kind| kind.policies.has_synced() && kind.bindings.has_synced())
+    }
 }
 
 /// Pairs policies with their bindings. A policy without a binding has no effect.

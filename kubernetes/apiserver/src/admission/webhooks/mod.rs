@@ -76,6 +76,10 @@ impl Webhooks {
         }
     }
 
+    pub fn has_synced(&self) -> bool {
+        self.mutating.has_synced() && self.validating.has_synced()
+    }
+
     pub fn has_mutating(&self, cluster: &Cluster) -> bool {
         let manifests = cluster.settings.manifests.mutating_webhooks.loaded();
         manifests.is_some_and(|loaded| !loaded.hooks.is_empty()) || self.mutating.read().list("").next().is_some()

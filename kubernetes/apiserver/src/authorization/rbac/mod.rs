@@ -97,6 +97,13 @@ impl Rbac {
         rules.ok_or_else(|| RoleError::NotFound { kind: kind.to_lowercase(), name: name.to_owned() })
     }
 
+    pub fn has_synced(&self) -> bool {
+        self.roles.has_synced()
+            && self.cluster_roles.has_synced()
+            && self.bindings.has_synced()
+            && self.cluster_bindings.has_synced()
+    }
+
     async fn synced(&self) {
         self.roles.synced().await;
         self.cluster_roles.synced().await;

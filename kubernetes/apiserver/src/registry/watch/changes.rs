@@ -2,6 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use futures::{
     StreamExt,
     stream::{BoxStream, unfold},
@@ -15,10 +16,12 @@ use crate::{
     loopback::Change,
     metrics::steps,
     registry::{Registry, unreadable::at_key},
-    storage::{At, Cursor, Projection, Stored},
+    storage::{At, Cursor, Projection, Raw, Stored, after, next_key},
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How often a resource is listed while one of its values cannot be decrypted, which also ends every watch.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An election in the store causes fewer failures than this. A value that cannot be decrypted causes more.
 const FAILURES_UNTIL_WARNING: u32 = 25;
 /// Tokio gives a task 128 units for each turn. One informer must keep up with hundreds of writing tasks, each of which
@@ -52,6 +55,10 @@ enum Source {
     Unstarted,
     List(Cursor),
     Watch(WatchReader),
+    /// A list that goes past values that cannot be decrypted. It has the rest of a page, and the next page's first key.
+    Poll(std::vec::IntoIter<Raw>, Bytes),
+    /// Such a list is complete.
+    Polled,
 }
 
 struct Undecoded {
@@ -77,6 +84,10 @@ impl Changes {
                     if self.failures == FAILURES_UNTIL_WARNING {
                         warn!(%status, resource = %self.resource.plural, "cannot list and watch, retrying");
                     }
+                    if self.can_poll_after(&status) {
+                        self.source = Source::Poll(Vec::new().into_iter(), self.resource.prefix("").into());
+                        return Change::Reset;
+                    }
                     self.source = Source::Unstarted;
                     if status.code != 410 {
                         // There is no event for the store's recovery, so retry after a delay.
@@ -85,6 +96,13 @@ impl Changes {
                 }
             }
         }
+    }
+
+    /// One quota or limit range that cannot be decrypted must block only its own namespace. Admission refuses requests
+    /// there. The users of other informers would take such an object for a deleted one.
+    fn can_poll_after(&self, status: &Status) -> bool {
+        let is_limit = self.resource.is("", "resourcequotas") || self.resource.is("", "limitranges");
+        is_limit && status.reason == "InternalError" && !matches!(self.source, Source::Poll(..))
     }
 
     fn decode(&self, Undecoded { is_deleted, stored }: Undecoded) -> Change {
@@ -123,6 +141,31 @@ impl Changes {
                 return Ok(Some(Change::Synced));
             }
             Source::List(cursor) => (cursor.next().await?, None),
+            Source::Poll(page, start) => {
+                let Some(Raw { key, revision, value, .. }) = page.next() else {
+                    let end = after(&resource.prefix("")).into();
+                    let next = registry.storage_for(resource).page_raw(start.clone(), end).await?;
+                    let Some(last) = next.last() else {
+                        self.source = Source::Polled;
+                        return Ok(Some(Change::Synced));
+                    };
+                    *start = next_key(&last.key);
+                    *page = next.into_iter();
+                    return Ok(None);
+                };
+                match value {
+                    Ok(value) => (vec![Stored::new(key, value, revision)], None),
+                    Err(why) => {
+                        let status = at_key(Status::internal(&why), &key);
+                        return Ok(Some(Change::unreadable(resource.named_by(&key), &status)));
+                    }
+                }
+            }
+            Source::Polled => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                self.source = Source::Unstarted;
+                return Ok(None);
+            }
             Source::Watch(follower) => {
                 for event in follower.next().await? {
                     let Some(value) = event.new.clone().or_else(|| event.old.clone()) else { continue };
