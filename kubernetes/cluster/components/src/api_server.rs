@@ -101,7 +101,9 @@ pub fn declarations() -> Vec<Declaration> {
 
 pub async fn run(flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
     let config = config(&flags)?;
-    let server = apiserver::start(config.clone()).await?;
+    // The start waits for a store that is down. Its steps can be repeated, so it may end at any point.
+    let Some(started) = stop.run_until_cancelled(apiserver::start(config.clone())).await else { return Ok(()) };
+    let server = started?;
     stop.run_until_cancelled(certificates::reload_periodically(&flags, config, &server)).await;
     server.stop().await;
     Ok(())

@@ -100,3 +100,27 @@ fn an_existing_certificate_in_the_directory_is_served() {
     std::fs::write(directory.path().join("apiserver.crt"), "replaced").unwrap();
     assert_eq!(certificates::self_signed(directory.path(), address).unwrap().certificates, b"replaced");
 }
+
+#[tokio::test]
+async fn a_stop_ends_a_start_that_waits_for_the_store() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let arguments = [
+        format!("--etcd-servers=http://{}", store.local_addr().unwrap()),
+        format!("--cert-dir={}", directory.path().display()),
+        "--bind-address=127.0.0.1".to_owned(),
+        "--secure-port=0".to_owned(),
+    ];
+    let stop = CancellationToken::new();
+    let running = run(Flags::parse(&declarations(), arguments.into_iter()).unwrap(), stop.clone());
+    let stopping = async {
+        // The connection stays open and gets no response.
+        let _connection = store.accept().await.unwrap();
+        stop.cancel();
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    };
+    tokio::select! {
+        result = running => result.unwrap(),
+        () = stopping => panic!("the start ignores the stop"),
+    }
+}
