@@ -1,7 +1,7 @@
 //! `/healthz`, `/livez` and `/readyz`. Only the requested checks run: `/livez?exclude=etcd` responds immediately while
 //! the store is unavailable.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::{FutureExt as _, future::join_all};
 use http::Response;
@@ -50,19 +50,26 @@ enum Check {
     Fixed(bool),
     /// Passes if the store responds within this timeout.
     Store(Duration),
+    /// Passes if the last probes of all KMS plugins have succeeded.
+    Kms,
 }
 
 impl Check {
-    async fn passes(self, server: &Server, name: &str, path: &str) -> bool {
-        let has_passed = match self {
-            Check::Fixed(is_healthy) => is_healthy,
-            Check::Store(_) if server.registry.presence.is_cut_off() => false,
-            Check::Store(time) => {
-                matches!(tokio::time::timeout(time, server.registry.storage.revision()).await, Ok(Ok(_)))
-            }
+    /// The error says why the check has failed. Only the check's own path shows it, because that path is not public.
+    async fn run(self, server: &Server, name: &str, path: &str) -> Result<(), String> {
+        let storage = &server.registry.storage;
+        let result = match self {
+            Check::Fixed(true) => Ok(()),
+            Check::Fixed(false) => Err("not ready".to_owned()),
+            Check::Store(_) if server.registry.presence.is_cut_off() => Err("cut off from the store".to_owned()),
+            Check::Store(time) => match tokio::time::timeout(time, storage.revision()).await {
+                Ok(revision) => revision.map(drop).map_err(|status| status.to_string()),
+                Err(_) => Err(format!("the store did not respond within {time:?}")),
+            },
+            Check::Kms => storage.encryption().health(),
         };
-        server.metrics.health.checked(name, path, has_passed);
-        has_passed
+        server.metrics.health.checked(name, path, result.is_ok());
+        result
     }
 }
 
@@ -79,9 +86,12 @@ fn checks(server: &Server, path: &str) -> Vec<(&'static str, Check)> {
     }
     // KMS is not a liveness check: restarting the server does not repair a KMS plugin.
     if registry.config.encryption.is_some() && path != "livez" {
-        checks.push(("kms-providers", Check::Fixed(registry.storage.encryption().health().is_ok())));
+        checks.push(("kms-providers", Check::Kms));
     }
     checks.extend(POST_START_HOOKS.map(|name| (name, started)));
+    if matches!(registry.config.encryption, Some((_, true))) {
+        checks.push(("poststarthook/start-encryption-provider-config-automatic-reload", started));
+    }
     if path == "readyz" {
         checks.push(("shutdown", Check::Fixed(!registry.shutting_down.is_cancelled())));
     }
@@ -91,7 +101,7 @@ fn checks(server: &Server, path: &str) -> Vec<(&'static str, Check)> {
 /// The check `etcd` is left out, because `etcd-readiness` makes the same request to the store.
 async fn is_ready(server: Arc<Server>) -> bool {
     for (name, check) in checks(&server, "readyz") {
-        if name != "etcd" && !check.passes(&server, name, "readyz").await {
+        if name != "etcd" && check.run(&server, name, "readyz").await.is_err() {
             return false;
         }
     }
@@ -110,6 +120,16 @@ async fn follow(server: Arc<Server>) -> Response<Body> {
     }
 }
 
+/// A line that names the excluded checks that do not exist, or nothing.
+fn unknown_exclusions(context: &RequestContext, checks: &[(&str, Check)]) -> String {
+    let unknown = context.query.all("exclude").filter(|excluded| checks.iter().all(|(name, _)| name != excluded));
+    let unknown: BTreeSet<String> = unknown.map(|name| format!("{name:?}")).collect();
+    if unknown.is_empty() {
+        return String::new();
+    }
+    format!("warn: some health checks cannot be excluded: no matches for {}\n", Vec::from_iter(unknown).join(","))
+}
+
 pub async fn serve(server: &Arc<Server>, context: &RequestContext, parts: &[&str]) -> Response<Body> {
     if readiness_stream::is_requested(&context.target, &context.query, &context.user) {
         return follow(server.clone()).await;
@@ -120,18 +140,19 @@ pub async fn serve(server: &Arc<Server>, context: &RequestContext, parts: &[&str
     if parts.len() > 1 {
         let wanted = parts[1..].join("/");
         let Some((_, check)) = checks.iter().find(|(name, _)| *name == wanted) else { return page_not_found() };
-        return match check.passes(server, &wanted, path).await {
-            true => body::response(200, text, "ok"),
-            false => body::response(500, text, "internal server error: not ready\n"),
+        return match check.run(server, &wanted, path).await {
+            Ok(()) => body::response(200, text, "ok"),
+            Err(why) => body::response(500, text, format!("internal server error: {why}\n")),
         };
     }
+    let warning = unknown_exclusions(context, &checks);
     let mut lines = Vec::new();
     for (name, check) in checks {
         let is_excluded = context.query.all("exclude").any(|excluded| excluded == name);
         lines.push(async move {
             if is_excluded {
                 format!("[+]{name} excluded: ok\n")
-            } else if check.passes(server, name, path).await {
+            } else if check.run(server, name, path).await.is_ok() {
                 format!("[+]{name} ok\n")
             } else {
                 format!("[-]{name} failed: reason withheld\n")
@@ -140,10 +161,10 @@ pub async fn serve(server: &Arc<Server>, context: &RequestContext, parts: &[&str
     }
     let lines = join_all(lines).await.concat();
     if lines.contains("[-]") {
-        return body::response(500, text, format!("{lines}{path} check failed\n"));
+        return body::response(500, text, format!("{lines}{warning}{path} check failed\n"));
     }
     match context.query.find("verbose") {
-        Some(_) => body::response(200, text, format!("{lines}{path} check passed\n")),
+        Some(_) => body::response(200, text, format!("{lines}{warning}{path} check passed\n")),
         None => body::response(200, text, "ok"),
     }
 }

@@ -17,8 +17,12 @@ async fn without_its_store_a_server_is_alive_and_not_ready() {
     let server = Server::start(|config| config.store = vec![store.url()]).await;
     assert_eq!(server.get("/healthz/poststarthook/crd-informer-synced").await.0, 200);
     assert_eq!(server.get("/api/v1/componentstatuses/etcd-0").await.1.text("/conditions/0/status"), "True");
+    let (_, text) = server.get("/livez?verbose&exclude=log&exclude=ectd").await;
+    assert!(text.text("").contains("cannot be excluded: no matches for \"ectd\"\n"), "{text}");
     drop(store);
     assert_eq!(server.get("/livez?exclude=etcd&timeout=10s").await.0, 200);
+    let (code, text) = server.get("/livez/etcd?timeout=10s").await;
+    assert!(code == 500 && !text.text("").ends_with("not ready"), "{text}");
     let (code, text) = server.get("/readyz?timeout=10s").await;
     assert!(code == 500 && text.text("").contains("[-]etcd failed"), "{text}");
     assert_eq!(server.get(&format!("{MAPS}?timeout=10ms")).await.0, 504);
