@@ -97,5 +97,31 @@ async fn run_controllers(options: &Settings, stop: CancellationToken) {
             client,
         });
     }
+    // Without this wait the manager would exit, and whatever supervises it would restart it for ever.
+    if instances.is_empty() {
+        return stop.cancelled().await;
+    }
     runner::run(instances, &options.client, options.clock, stop).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use api_client::{Body, BoxError, Client, Service};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_manager_without_controllers_runs_until_it_is_stopped() {
+        let silent = tower::service_fn(|_| std::future::pending::<Result<http::Response<Body>, BoxError>>());
+        let client = Client::over(Service::new(silent));
+        let account = client.clone();
+        let options = Options { controllers: Vec::new(), ..Options::new(client, move |_: &str| account.clone()) };
+        let stop = CancellationToken::new();
+        let mut running = run(options, stop.clone());
+        assert!(tokio::time::timeout(Duration::from_secs(60), &mut running).await.is_err());
+        stop.cancel();
+        running.await.unwrap();
+    }
 }
