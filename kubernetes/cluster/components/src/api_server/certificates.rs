@@ -46,7 +46,8 @@ flags::declare! {
     }
 }
 
-const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+/// Short, because a client may rely on a new certificate or authority as soon as the file is written.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 pub fn apply(flags: &Flags, config: &mut Config) -> anyhow::Result<()> {
     config.serving = serving::key_pair(flags)?.or(config.serving.take());
