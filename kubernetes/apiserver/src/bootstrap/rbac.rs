@@ -165,6 +165,13 @@ mod tests {
         assert_eq!(named("edit")["metadata"]["labels"]["rbac.authorization.k8s.io/aggregate-to-admin"], "true");
     }
 
+    /// Only OpenShift checks this permission, but upstream's role has it too.
+    #[test]
+    fn the_endpoints_controller_may_create_restricted_endpoints() {
+        let rule = json!({"verbs": ["create"], "apiGroups": [""], "resources": ["endpoints/restricted"]});
+        assert!(named("system:controller:endpoint-controller").items("/rules").contains(&rule));
+    }
+
     #[tokio::test]
     async fn a_retired_binding_grants_nothing_after_an_upgrade() {
         let memory = crate::testing::FakeView::new();
