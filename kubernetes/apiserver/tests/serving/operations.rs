@@ -159,6 +159,32 @@ async fn a_no_op_write_migrates_an_object_to_the_new_storage_version() {
 }
 
 #[tokio::test]
+async fn all_versions_show_the_storage_versions_hash_with_a_conversion_webhook() {
+    let server = Server::start(|_| {}).await;
+    let versions = |stored: &str| {
+        let schema = json!({"openAPIV3Schema": {"type": "object"}});
+        ["v1", "v2"].map(|name| json!({"name": name, "served": true, "storage": name == stored, "schema": schema}))
+    };
+    let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    // Without objects, the webhook is never called.
+    let service = json!({"namespace": "default", "name": "converter"});
+    let webhook = json!({"clientConfig": {"service": service}, "conversionReviewVersions": ["v1"]});
+    let spec = json!({
+        "group": "a.example", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"},
+        "versions": versions("v1"), "conversion": {"strategy": "Webhook", "webhook": webhook},
+    });
+    server.create(definitions, &json!({"metadata": {"name": "things.a.example"}, "spec": spec})).await;
+    let hash = async |path: &str| server.get(path).await.1.text("/resources/0/storageVersionHash").to_owned();
+    crate::soon(async || !hash("/apis/a.example/v1").await.is_empty()).await;
+    let before = hash("/apis/a.example/v1").await;
+    assert_eq!(hash("/apis/a.example/v2").await, before);
+
+    server.merge(&format!("{definitions}/things.a.example"), &json!({"spec": {"versions": versions("v2")}})).await;
+    crate::soon(async || hash("/apis/a.example/v1").await != before).await;
+    assert_eq!(hash("/apis/a.example/v2").await, hash("/apis/a.example/v1").await);
+}
+
+#[tokio::test]
 async fn events_can_have_a_store_of_their_own() {
     let store = Store::start().await;
     let server = Server::start(|config| config.store_overrides = vec![("/events".into(), vec![store.url()])]).await;

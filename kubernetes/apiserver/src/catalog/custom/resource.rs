@@ -171,7 +171,7 @@ fn resource(
         propagation: Text::Borrowed("Background"),
         field_selectors: selectable.collect(),
         resets: if has_status { vec![Text::Borrowed("status")] } else { Vec::new() },
-        storage_hash: BASE64_STANDARD.encode(&Sha256::digest(format!("{group}/{written}/{kind}"))[..8]).into(),
+        storage_hash: BASE64_STANDARD.encode(&Sha256::digest(format!("{group}/{stored}/{kind}"))[..8]).into(),
         deprecation: deprecation(definition, version).into(),
         built_in: None,
         custom: Some(Custom {
