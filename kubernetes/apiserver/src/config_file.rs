@@ -68,12 +68,19 @@ const POLL_INTERVAL: Duration = Duration::from_secs(60);
 pub struct ReloadableFile {
     pub path: PathBuf,
     text: Vec<u8>,
+    observer: Box<dyn Fn(&'static str) + Send + Sync>,
 }
 
 impl ReloadableFile {
     /// `text` is the file's current content.
     pub fn new(path: &Path, text: Vec<u8>) -> ReloadableFile {
-        ReloadableFile { path: path.to_owned(), text }
+        ReloadableFile { path: path.to_owned(), text, observer: Box::new(|_| {}) }
+    }
+
+    /// Calls `observer` after each reload, with `success` or `failure`.
+    #[must_use]
+    pub fn observed_by(self, observer: impl Fn(&'static str) + Send + Sync + 'static) -> ReloadableFile {
+        ReloadableFile { observer: Box::new(observer), ..self }
     }
 
     /// Waits for different content. The same content is returned again until [`take`](Self::take) accepts it.
@@ -93,10 +100,12 @@ impl ReloadableFile {
 
     pub fn take(&mut self, text: Vec<u8>) {
         self.text = text;
+        (self.observer)("success");
         tracing::info!(path = %self.path.display(), "reloaded the configuration file");
     }
 
     pub fn refuse(&self, why: &impl Display) {
+        (self.observer)("failure");
         tracing::warn!(path = %self.path.display(), %why, "reload failed; keeping the previous configuration");
     }
 }

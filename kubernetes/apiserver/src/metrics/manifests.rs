@@ -10,7 +10,7 @@ use prometheus::{
 };
 
 /// Written in parts, because the generator of the manual would take the whole for the name of a metric.
-const SERVER_LABEL: &str = concat!("apiserver", "_id_hash");
+pub(super) const SERVER_LABEL: &str = concat!("apiserver", "_id_hash");
 
 struct Manifests {
     reloads: IntCounterVec,

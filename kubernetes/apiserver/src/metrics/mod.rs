@@ -4,6 +4,7 @@ pub mod admission;
 pub mod alerts;
 pub mod authentication;
 pub mod authorization;
+pub mod encryption;
 mod health;
 pub mod manifests;
 mod refusals;

@@ -25,12 +25,13 @@ use tower::util::BoxCloneSyncService;
 use tracing::{info, warn};
 
 use crate::{
-    admission::Admission,
+    admission::{Admission, manifests::files::sha256},
     audit::Auditor,
     authentication::Authenticator,
     authorization::Authorizer,
     budget::{Pool, connections::Connections},
     config::Config,
+    config_file::ReloadableFile,
     flow_control::{self, FlowController},
     http::{
         answer,
@@ -127,7 +128,7 @@ pub fn start_with_quota(
         let mut encryption = None;
         if let Some((path, reloads)) = &config.encryption {
             let (rules, file) = Encryption::load(path).await.map_err(Error::Encryption)?;
-            encryption = reloads.then(|| rules.clone().follow(file));
+            encryption = reloads.then(|| (rules.clone(), file));
             storage = storage.with_encryption(rules);
         }
         let memory = space::memory_limit().unwrap_or(ASSUMED_MEMORY_BYTES);
@@ -199,20 +200,18 @@ pub fn start_with_quota(
 }
 
 /// Reloads the encryption, authentication, authorization and admission files when they change.
-fn reload_files(
-    server: &Arc<Server>,
-    encryption: Option<impl Future<Output = ()> + Send + 'static>,
-    tasks: &TaskTracker,
-) {
+fn reload_files(server: &Arc<Server>, encryption: Option<(Arc<Encryption>, ReloadableFile)>, tasks: &TaskTracker) {
     let stopping = server.registry.stopping.clone();
     let server = server.clone();
     tasks.spawn_boxed(async move {
-        let encryption = async {
-            if let Some(follow) = encryption {
-                follow.await;
+        let id = post_start::identity::Identity::new(&server.registry).name;
+        let server_hash = sha256(id.as_bytes());
+        let encryption = async move {
+            if let Some((rules, file)) = encryption {
+                let count = move |status: &'static str| crate::metrics::encryption::reloaded(status, &server_hash);
+                rules.follow(file.observed_by(count)).await;
             }
         };
-        let id = post_start::identity::Identity::new(&server.registry).name;
         let AccessControl { authorizer, admission } = &server.guard;
         let all = async {
             tokio::join!(encryption, server.authenticator.follow(), authorizer.follow(), admission.follow(&id))

@@ -4,7 +4,7 @@
 //! they also apply to the admission objects themselves. Invalid files stop the start. Later they leave the last valid
 //! ones in force.
 
-mod files;
+pub(crate) mod files;
 mod objects;
 #[cfg(test)]
 mod tests;

@@ -63,3 +63,26 @@ async fn configuration_errors_match_upstream() {
         assert_eq!(found.unwrap().to_string(), format!("error while parsing file: {fault}"));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_reload_is_reported_when_its_key_is_in_use() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("encryption.yaml");
+    let with_key = |name: &str| file(&format!("  - aescbc: {{keys: [{{name: {name}, secret: {KEY}}}]}}\n"));
+    std::fs::write(&path, with_key("a")).unwrap();
+    let (encryption, followed) = Encryption::load(&path).await.unwrap();
+    let (sender, mut statuses) = tokio::sync::mpsc::unbounded_channel();
+    let followed = followed.observed_by(move |status| sender.send(status).unwrap());
+    let rotation = async {
+        for (text, status, key) in [("broken".to_owned(), "failure", "a"), (with_key("b"), "success", "b")] {
+            std::fs::write(&path, text).unwrap();
+            assert_eq!(statuses.recv().await, Some(status));
+            let sealed = encryption.encrypt(SECRETS, &Bytes::from_static(b"{}"), STORE_KEY).unwrap();
+            assert!(sealed.starts_with(format!("k8s:enc:aescbc:v1:{key}:").as_bytes()));
+        }
+    };
+    tokio::select! {
+        () = encryption.clone().follow(followed) => unreachable!("the file is followed forever"),
+        () = rotation => {}
+    }
+}
