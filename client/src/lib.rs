@@ -1,5 +1,11 @@
 //! A client for Pintle, and for anything else that speaks etcd's v3 API.
 //!
+//! This program is `examples/put_get.rs`. It needs a server, so `tests/etcd/examples.rs` runs it, and rustdoc does not.
+//!
+//! ```no_run
+#![doc = include_str!("../examples/put_get.rs")]
+//! ```
+//!
 //! | module | holds |
 //! |---|---|
 //! | [`connection`](Client) | [`Client`], [`Options`]; how a request is sent, and sent again |
@@ -14,33 +20,6 @@
 //! | [`session`](Session), [`lock`](Lock), [`election`](Leadership), [`stm`](Stm) | what several processes agree on |
 //! | [`mirror`] | a store kept in step with another |
 //! | [`maintenance`](Client::status), [`cluster`](Client::member_list), [`auth`](Client::auth_enable) | members, users and roles |
-//!
-//! ```no_run
-//! use client::{Client, Compare, Get, Op, Put, Txn, Watch};
-//!
-//! # async fn example() -> Result<(), client::Error> {
-//! let client = Client::connect(["http://127.0.0.1:2379", "http://127.0.0.1:22379"])?;
-//! let put = client.put(Put::new("greeting", "hello")).await?;
-//! let answer = client.get(Get::prefix("greet").limit(10)).await?;
-//! assert_eq!(answer.kvs[0].value, "hello");
-//!
-//! // Create a key unless it is there, else read it.
-//! let txn = Txn::new()
-//!     .when(Compare::create_revision("lock").equals(0))
-//!     .then(Op::put(Put::new("lock", "mine")))
-//!     .otherwise(Op::get(Get::key("lock")));
-//! println!("taken: {}", client.txn(txn).await?.succeeded);
-//!
-//! // Everything from that put on, whatever happens to connections and members meanwhile.
-//! let from = put.header.map_or(0, |header| header.revision);
-//! let mut watcher = client.watch(Watch::prefix("greet").from_revision(from)).await?;
-//! loop {
-//!     for event in watcher.next().await?.events {
-//!         println!("{event:?}");
-//!     }
-//! }
-//! # }
-//! ```
 //!
 //! Invariants:
 //! - A write is sent twice only where the first sending certainly did not reach the log ([`retry`]).

@@ -1,5 +1,12 @@
 //! A client of the Kubernetes API for controllers, scheduler, kubelet and network.
 //!
+//! This program is `examples/config_map.rs`. It needs a server, so `tests/client/example.rs` runs it, and rustdoc does
+//! not.
+//!
+//! ```no_run
+#![doc = include_str!("../examples/config_map.rs")]
+//! ```
+//!
 //! | need | built-in kinds, typed by `api-types` | any resource, as JSON |
 //! |---|---|---|
 //! | requests | [`Client::api`] | the methods of [`Client`], with a [`Resource`] |

@@ -1,7 +1,8 @@
-//! The client against mock servers.
+//! The client against mock servers, and its example against the real API server.
 
 mod caches;
 mod connections;
+mod example;
 mod kubeconfigs;
 mod leases;
 
