@@ -66,6 +66,24 @@ pub enum JsonPatchOutcome {
 
 /// Like [`apply_json_patch`], but a failed `test` operation is not an error.
 pub fn try_json_patch(object: &mut Object, patch: &Value) -> Result<JsonPatchOutcome, PatchError> {
+    apply_operations(object, patch, Source::Document)
+}
+
+/// Like [`try_json_patch`], for the patch of a mutating admission policy. As upstream, a `test` with the value `null`
+/// matches only an empty object or list there. A `test` without a value still matches a missing or null field.
+pub fn try_policy_patch(object: &mut Object, patch: &Value) -> Result<JsonPatchOutcome, PatchError> {
+    apply_operations(object, patch, Source::Policy)
+}
+
+/// Where a patch comes from.
+#[derive(Clone, Copy)]
+enum Source {
+    /// The JSON of a request or of a webhook's response.
+    Document,
+    Policy,
+}
+
+fn apply_operations(object: &mut Object, patch: &Value, source: Source) -> Result<JsonPatchOutcome, PatchError> {
     let of_type = |value: &Value, what: &str, wanted: &str| {
         let text =
             format!("error decoding patch: json: cannot unmarshal {} into Go {what} of type {wanted}", go_kind(value));
@@ -100,7 +118,7 @@ pub fn try_json_patch(object: &mut Object, patch: &Value) -> Result<JsonPatchOut
     for operation in operations {
         // An operation on a long list moves all its items.
         check_interrupt()?;
-        match apply_operation(object, operation, &mut copied) {
+        match apply_operation(object, operation, source, &mut copied) {
             Ok(()) => {}
             Err(OperationError::TestFailed(path)) => return Ok(JsonPatchOutcome::TestFailed { path }),
             Err(error) => return Err(PatchError::DoesNotApply { why: error.to_string() }),
@@ -145,7 +163,12 @@ pub fn unknown_patch_fields(patch: &Value) -> Vec<String> {
     unknown
 }
 
-fn apply_operation(document: &mut Value, operation: &Value, copied: &mut Copied) -> Result<(), OperationError> {
+fn apply_operation(
+    document: &mut Value,
+    operation: &Value,
+    source: Source,
+    copied: &mut Copied,
+) -> Result<(), OperationError> {
     let text = |name: &str| operation.get(name).and_then(Value::as_str);
     let path = || text("path").ok_or(OperationError::MissingPathField);
     let from = || text("from").ok_or(OperationError::MissingFromField);
@@ -183,28 +206,41 @@ fn apply_operation(document: &mut Value, operation: &Value, copied: &mut Copied)
         }
         "copy" => {
             let (container, key) = find(document, from()?)?;
-            let source = get(container, &key)?.cloned().unwrap_or_default();
-            let text = serde_json::to_vec(&source)?;
+            let original = get(container, &key)?.cloned().unwrap_or_default();
+            let text = serde_json::to_vec(&original)?;
             copied.bytes += text.len();
             copied.footprint += footprint::of_json(&text);
             if copied.bytes > COPIED_BYTES_MAX || copied.footprint > footprint::MAX {
                 return Err(OperationError::CopyLimit(copied.bytes));
             }
             let (container, key) = find(document, path()?)?;
-            add(container, &key, source)
+            add(container, &key, original)
         }
         "test" => {
             let path = path()?;
-            let expected = operation.get("value").unwrap_or(&Value::Null);
+            let expected = operation.get("value");
             let is_equal = if path.is_empty() {
-                document == expected
+                passes_test(document, expected, source)
             } else {
                 let (container, key) = find(document, path)?;
-                get(container, &key)?.unwrap_or(&Value::Null) == expected
+                passes_test(get(container, &key)?.unwrap_or(&Value::Null), expected, source)
             };
             if is_equal { Ok(()) } else { Err(OperationError::TestFailed(path.to_owned())) }
         }
         other => Err(OperationError::UnknownOperation(other.to_owned())),
+    }
+}
+
+/// Whether a `test` operation with the value `expected` accepts `found`, which is null for a missing field.
+fn passes_test(found: &Value, expected: Option<&Value>, source: Source) -> bool {
+    match (expected, source) {
+        (Some(Value::Null), Source::Policy) => match found {
+            Value::Object(fields) => fields.is_empty(),
+            Value::Array(items) => items.is_empty(),
+            _ => false,
+        },
+        (Some(expected), _) => found == expected,
+        (None, _) => found.is_null(),
     }
 }
 
@@ -298,6 +334,7 @@ mod tests {
             {"op": "copy", "from": "/b/~0", "path": "/a/0"},
             {"op": "replace", "path": "/new", "value": true},
             {"op": "test", "path": "/absent"},
+            {"op": "test", "path": "/absent", "value": null},
             {"op": "test", "path": "/b", "value": {"~": 2}},
         ]);
         assert_eq!(patched(object, patch), Some(json!({"a": [2, 1, 9, 2], "b": {"~": 2}, "e": 1, "new": true})));

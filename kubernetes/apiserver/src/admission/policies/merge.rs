@@ -4,7 +4,7 @@ use cel_rules::Mutation;
 use schema::{
     DecodeError, Encoding, Object, ObjectExt, Shape, Strictness, TypeRef,
     apply::{ApplyError, Write, apply, custom_atomic_paths},
-    patch::{JsonPatchOutcome, PatchError, try_json_patch},
+    patch::{JsonPatchOutcome, PatchError, try_policy_patch},
     time,
 };
 use serde_json::Value;
@@ -33,7 +33,7 @@ pub fn changed(object: &Object, mutation: Mutation, of: &TypeRef) -> Result<Obje
         Mutation::Apply(applied) => decode_patched(merge(object, applied, of)?, of)?,
         Mutation::Patch(patch) => {
             let mut patched = object.clone();
-            match try_json_patch(&mut patched, &patch) {
+            match try_policy_patch(&mut patched, &patch) {
                 Ok(JsonPatchOutcome::Applied) => decode_patched(patched, of)?,
                 // A failed `test` operation means that the patch is skipped.
                 Ok(JsonPatchOutcome::TestFailed { .. }) => return Ok(object.clone()),
@@ -164,6 +164,22 @@ mod tests {
         let patch = json!([{"op": "add", "path": "/data/a", "value": "1"}]);
         let error = changed(&map, Mutation::Patch(patch), &of).unwrap_err();
         assert!(error.to_string().contains("/data/a"), "{error}");
+    }
+
+    #[test]
+    fn a_test_for_null_matches_only_an_empty_object_or_list() {
+        let of = schema::builtin("core/v1.Pod").unwrap();
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"},
+            "spec": {"securityContext": {}, "containers": [], "nodeName": "a"}});
+        let is_applied = |test: Value| {
+            let patch = json!([test, {"op": "add", "path": "/spec/hostname", "value": "b"}]);
+            changed(&pod, Mutation::Patch(patch), &of).unwrap() != pod
+        };
+        let paths = ["/spec/securityContext", "/spec/containers", "/spec/nodeName", "/spec/affinity", "/metadata"];
+        let with_null = paths.map(|path| is_applied(json!({"op": "test", "path": path, "value": null})));
+        assert_eq!(with_null, [true, true, false, false, false]);
+        let without_value = paths.map(|path| is_applied(json!({"op": "test", "path": path})));
+        assert_eq!(without_value, [false, false, false, true, false]);
     }
 
     #[test]
