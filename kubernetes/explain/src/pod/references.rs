@@ -30,9 +30,13 @@ struct Reference<'a> {
 
 pub async fn claims(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
     let mut findings = Vec::new();
+    // A protected claim stays usable for the pods that have a node already.
+    let is_kept = |claim: &PersistentVolumeClaim| {
+        !pod.spec.node_name.is_empty() && claim.has_finalizer("kubernetes.io/pvc-protection")
+    };
     for name in claim::names(pod) {
         let found = match reader.get::<PersistentVolumeClaim>(pod.namespace(), &name).await {
-            Lookup::Found(claim) if claim.is_deleted() => {
+            Lookup::Found(claim) if claim.is_deleted() && !is_kept(&claim) => {
                 let cause = format!("The pod uses the claim {name}, which is being deleted.");
                 vec![Finding::new("MissingClaim", cause, "Create the claim again when it is gone.")]
             }

@@ -66,6 +66,7 @@ async fn run() {
         removal::an_earlier_release_is_taken_over,
         pods::a_local_volume_is_set_up_and_survives_its_pod,
         pods::a_local_volume_is_expanded,
+        pods::a_deleted_claim_is_mounted_only_while_it_is_protected,
         pods::a_read_only_claim_cannot_be_written,
         pods::a_lost_directory_is_not_created_again,
         pods::a_failed_fs_group_is_retried,

@@ -89,6 +89,22 @@ pub async fn a_local_volume_is_expanded(api: &Api) {
     pod.delete().await;
 }
 
+pub async fn a_deleted_claim_is_mounted_only_while_it_is_protected(api: &Api) {
+    let start = |name: &str, finalizer: &str| {
+        let path = format!("/run/data/{name}");
+        sh(&format!("mkdir {path}"));
+        let volume = claim(api, name, json!({}), json!({"local": {"path": path}}));
+        let metadata = json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [finalizer]});
+        api.merge("persistentvolumeclaims", name, json!({"metadata": metadata}));
+        Pod::new(api, name, "echo runs", vec![volume]).create()
+    };
+    let protected = start("protected", "kubernetes.io/pvc-protection");
+    let unprotected = start("unprotected", "example.com/other");
+    assert_eq!(protected.output().await, "runs");
+    unprotected.is_held_up_by("PVC default/unprotected is being deleted").await;
+    tokio::join!(protected.delete(), unprotected.delete());
+}
+
 pub async fn a_read_only_claim_cannot_be_written(api: &Api) {
     sh("cd /run/data; mkdir -p ro-claim ro-option ro-paths/pvc-1");
     let mut volumes = vec![

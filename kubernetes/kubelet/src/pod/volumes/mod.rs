@@ -66,6 +66,7 @@ use tokens::Tokens;
 
 /// How long one attempt waits for the pod's CSI volumes. Their tasks continue after that.
 const CSI_WAIT: Duration = Duration::from_secs(10);
+const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 
 /// By namespace. A volume's files are in memory while it is set up, so such volumes take turns. A lock for the whole
 /// node would let one namespace delay the others.
@@ -471,7 +472,8 @@ impl PodVolumes {
         if bound_name.is_empty() || claim.status.phase != PersistentVolumeClaimPhase::Bound {
             return Err(SetUpError::ClaimNotBound(full_name));
         }
-        if first_use && claim.is_deleted() {
+        // The finalizer keeps the claim for as long as this pod exists, so waiting would never end.
+        if first_use && claim.is_deleted() && !claim.has_finalizer(CLAIM_PROTECTION) {
             return Err(SetUpError::ClaimDeleted(full_name));
         }
         let bound = host.client.api::<PersistentVolume>().get("", bound_name).await?;
