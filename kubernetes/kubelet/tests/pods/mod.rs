@@ -60,6 +60,7 @@ pub async fn run() {
         an_evicted_pod_fails_last_and_leaves_nothing(&api),
         an_eviction_shortens_a_running_grace_period(&api),
         readiness_is_reported_during_a_hook(&api),
+        a_probe_waits_for_the_start_of_later_containers(&api),
         a_log_is_rotated_during_a_hook(&api),
         readiness_follows_the_condition_of_a_gate(&api),
         a_rule_restarts_all_containers_with_a_new_env_file(&api),
@@ -204,6 +205,32 @@ async fn a_pod_comes_back_after_a_power_cut(api: &Api, options: Options) {
     resources::the_resize_is_still_deferred(api).await;
     stop.cancel();
     running.await.unwrap().unwrap();
+}
+
+async fn a_probe_waits_for_the_start_of_later_containers(api: &Api) {
+    let mounts = json!([{"name": "shared", "mountPath": "/shared"}]);
+    let check = json!({"command": ["test", "-e", "/shared/up"]});
+    let probe = json!({"exec": check, "periodSeconds": 1, "timeoutSeconds": 100, "failureThreshold": 1});
+    // The hook stands for a slow pull, and outlasts several periods of the probes.
+    let hook = json!({"postStart": {"exec": {"command": ["sh", "-c", "sleep 5; touch /shared/up"]}}});
+    let containers = json!([
+        {"name": "liveness", "volumeMounts": mounts, "livenessProbe": probe},
+        {"name": "startup", "volumeMounts": mounts, "startupProbe": probe},
+        {"name": "slow", "volumeMounts": mounts, "lifecycle": hook},
+    ]);
+    create(api, "dependent", json!({"containers": containers, "volumes": [{"name": "shared", "emptyDir": {}}]}));
+    pod(api, "dependent", |pod| pod.is_condition_true("Ready")).await;
+    assert!(!api.has_event("dependent", "Unhealthy"), "{:?}", api.events("dependent"));
+    api.delete("pods", "dependent");
+
+    // A container that cannot start does not hold the probes back.
+    let containers = json!([
+        {"name": "liveness", "livenessProbe": probe},
+        {"name": "absent", "image": "absent:test", "imagePullPolicy": "Never"},
+    ]);
+    create(api, "incomplete", json!({"containers": containers}));
+    until("the probe fails", || api.has_event("incomplete", "Unhealthy")).await;
+    api.delete("pods", "incomplete");
 }
 
 async fn a_dead_sandbox_gives_back_its_address(api: &Api) {

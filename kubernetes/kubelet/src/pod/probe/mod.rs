@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub use check::exec_output;
 
-use super::state::ProbeResults;
+use super::state::{ProbeResults, WorkerState};
 use crate::{
     host::Host,
     runtime::observed::{Observed, RuntimeContainer, RuntimeState},
@@ -84,19 +84,26 @@ impl Probes {
     }
 
     /// Starts and stops probes according to which containers are running.
-    pub fn sync(&mut self, host: &Arc<Host>, pod: &Pod, observed: &Observed) {
+    pub fn sync(&mut self, host: &Arc<Host>, pod: &Pod, observed: &Observed, state: &WorkerState) {
         // A pod whose sandbox has died has no address. Its probes must not go to the node's instead.
         let node_address = host.node_addresses.first().map(String::as_str);
         let address = if pod.spec.host_network { node_address } else { observed.pod_address() };
+        // A probe may depend on a later container, whose image is still being pulled. As upstream, it cannot stop a
+        // regular container before each of them has had an attempt to start.
+        let all_tried = pod.spec.containers.iter().all(|container| {
+            observed.latest(&container.name).is_some() || state.container_errors.contains_key(container.name.as_str())
+        });
         let mut active = HashSet::new();
         for container in pod.spec.init_containers.iter().chain(&pod.spec.containers) {
             let running = observed.latest(&container.name).filter(|latest| latest.state == RuntimeState::Running);
             let Some(running) = running else { continue };
             let started = self.is_started(host, pod, container, running);
+            let is_init = pod.spec.init_containers.iter().any(|init| init.name == container.name);
+            let may_stop = !pod.is_deleted() && (all_tried || is_init);
             for type_ in ProbeType::ALL {
                 let due = match type_ {
-                    ProbeType::Startup => !started && !pod.is_deleted(),
-                    ProbeType::Liveness => started && !pod.is_deleted(),
+                    ProbeType::Startup => !started && may_stop,
+                    ProbeType::Liveness => started && may_stop,
                     ProbeType::Readiness => started,
                 };
                 let Some(probe) = type_.spec(container).filter(|_| due) else { continue };

@@ -70,7 +70,7 @@ impl Monitor {
 
     /// Starts and stops probes, and computes the status with their results.
     pub fn status(&mut self, pod: &Pod, observed: &Observed, state: &mut WorkerState, now: Time) -> PodStatus {
-        self.probes.sync(&self.host, pod, observed);
+        self.probes.sync(&self.host, pod, observed, state);
         state.probes = self.probes.results();
         let mut status = generate(pod, observed, state, &self.host.node_addresses, now);
         device_health::add(&self.host, pod, &mut status);
