@@ -108,6 +108,23 @@ start_cluster() {
   for i in $(seq 2 "$1"); do await_node "$i"; done
 }
 
+# serve_ssh I…: lets Kubernetes' specs log in to these hosts, with a new key and `ssh-shell` as their shell.
+serve_ssh() {
+  local i
+  export KUBE_SSH_USER=e2e KUBE_SSH_KEY_PATH=$TESTBED/0/ssh-key
+  ssh-keygen -q -t ed25519 -N '' -f "$KUBE_SSH_KEY_PATH"
+  for i; do
+    hosts run "$i" install -D -m 600 "$KUBE_SSH_KEY_PATH.pub" /run/ssh/.ssh/authorized_keys
+    hosts run "$i" sh -c 'cat "/proc/$(cat /run/hosts/rudder.pid)/cmdline" >/run/ssh/arguments'
+    hosts run "$i" ln -s "$(hosts log "$i" rudder)" /run/ssh/log
+    hosts run "$i" tee -a /etc/passwd >/dev/null <<<"$KUBE_SSH_USER:*:0:0::/run/ssh:$testbed/ssh-shell"
+    hosts run "$i" tee -a /etc/shells >/dev/null <<<"$testbed/ssh-shell"
+    # Dropbear 2022.83 offers RSA even if it has no such key, and then fails.
+    hosts run "$i" dropbearkey -t rsa -f /run/ssh/host-key >/dev/null 2>&1
+    hosts start "$i" ssh dropbear -F -E -s -r /run/ssh/host-key
+  done
+}
+
 # Boots a further host for a kubelet alone: with containerd, the images, a bridge for pods, and /etc/kubelet.yaml.
 # OCI_RUNTIME names a program to use instead of runc.
 prepare_kubelet_host() {
