@@ -79,6 +79,7 @@ impl Drop for Counters {
 pub struct Snapshot {
     pub usage: Usage,
     pub lost_log_lines: u64,
+    #[serde(default)]
     tasks: u64,
     /// Those that have had a request.
     pub routes: Vec<RouteSnapshot>,
