@@ -62,7 +62,9 @@ pub fn parse<T: DeserializeOwned>(bytes: &[u8], kind: &str, versions: &[&str]) -
 }
 
 /// The polling interval for files that are reloaded.
-const POLL_INTERVAL: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Content may be refused for a passing reason, such as a KMS plugin that is down.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A file that is reloaded when it changes.
 pub struct ReloadableFile {
@@ -76,17 +78,29 @@ impl ReloadableFile {
         ReloadableFile { path: path.to_owned(), text }
     }
 
-    /// Waits for different content. The same content is returned again until [`take`](Self::take) accepts it.
+    /// Waits for different content. Content that [`take`](Self::take) has not accepted is returned again after a minute.
     pub async fn changed(&self) -> Vec<u8> {
+        let began = tokio::time::Instant::now();
+        let first = tokio::fs::read(&self.path).await.ok();
+        let mut previous = first.clone();
         loop {
             // Poll, because a volume update replaces the file, and a watch on the old file would miss that.
             tokio::time::sleep(POLL_INTERVAL).await;
             match tokio::fs::read(&self.path).await {
-                Ok(text) if text != self.text => return text,
-                Ok(_) => {}
-                Err(error) => {
-                    tracing::warn!(path = %self.path.display(), %error, "failed to read the configuration file")
+                Ok(text) => {
+                    // A file that is written in place may be incomplete, so its content must last for two polls.
+                    let is_stable = previous.as_ref() == Some(&text);
+                    let is_due = first.as_ref() != Some(&text) || began.elapsed() >= RETRY_INTERVAL;
+                    if text != self.text && is_stable && is_due {
+                        return text;
+                    }
+                    previous = Some(text);
                 }
+                Err(error) if previous.is_some() => {
+                    tracing::warn!(path = %self.path.display(), %error, "failed to read the configuration file");
+                    previous = None;
+                }
+                Err(_) => {}
             }
         }
     }
@@ -148,6 +162,23 @@ pub fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_is_seen_within_seconds_and_offered_again_after_a_minute() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        std::fs::write(&path, "old").unwrap();
+        let file = ReloadableFile::new(&path, b"old".to_vec());
+        let began = tokio::time::Instant::now();
+        let edit = async {
+            tokio::time::sleep(Duration::from_millis(2500)).await;
+            std::fs::write(&path, "new").unwrap();
+        };
+        assert_eq!(tokio::join!(file.changed(), edit).0, b"new");
+        assert!(began.elapsed() < Duration::from_secs(5));
+        assert_eq!(file.changed().await, b"new");
+        assert!(began.elapsed() > RETRY_INTERVAL);
+    }
 
     #[test]
     fn a_file_may_be_in_utf_16() {
