@@ -5,7 +5,7 @@ mkdir -p "$out"
 export XDG_CACHE_HOME=$out
 TESTBED=$(mktemp -d -p /var/tmp kubeadm.XXXXXX)
 export TESTBED
-hosts() { "$testbed/hosts" "$@"; }
+hosts() { "$testbed/machines/hosts" "$@"; }
 finish() {
   for i in 1 2; do
     cp "$(hosts log $i kubelet)" "$out/kubelet-h$i.log" || true
@@ -15,7 +15,7 @@ finish() {
 }
 trap finish EXIT
 kubectl() { hosts run 1 "$programs/kubectl" --kubeconfig /etc/kubernetes/admin.conf --cache-dir /run/kubectl --request-timeout 20s "$@"; }
-. "$testbed/wait.sh"
+. "$testbed/machines/wait.sh"
 patience=300
 kubeadm() { local host=$1; shift; hosts run "$host" env PATH="$programs:$PATH" kubeadm "$@"; }
 image_of() { printf '%s\n' "${names[@]}" | grep "/$1:"; }
@@ -76,7 +76,7 @@ END
 {"cniVersion": "0.4.0", "name": "pods", "plugins": [{"type": "bridge", "isDefaultGateway": true, "hairpinMode": true,
   "ipam": {"type": "host-local", "subnet": "10.89.$i.0/24"}}]}
 END
-    "$testbed/images" seed "$(hosts disk $i)/containerd"
+    "$testbed/images/manage" seed "$(hosts disk $i)/containerd"
     hosts start $i containerd containerd
     eventually hosts run $i ctr version
     start_kubelet $i "$programs/kubelet"

@@ -4,14 +4,14 @@
 
 logs_images() {
   mkdir -p "$out/empty" &&
-    "$testbed/images" build pause busybox &&
-    "$testbed/images" tree "$out/empty" "rsyslog rsyslog-kubernetes libgcc-s1" \
+    "$testbed/images/manage" build pause busybox &&
+    "$testbed/images/manage" tree "$out/empty" "rsyslog rsyslog-kubernetes libgcc-s1" \
       '{"Entrypoint": ["rsyslogd", "-n", "-iNONE"]}' docker.io/library/rsyslog:test
 }
 
 logs_install() {
-  admin kubectl apply -f "$testbed/platform/logs.yaml" &&
+  admin kubectl apply -f "$testbed/runs/platform/logs.yaml" &&
     admin kubectl -n logs rollout status deployment,daemonset --timeout 5m
 }
 
-logs_check() { admin /usr/bin/python3 -B "$testbed/platform/logs.py"; }
+logs_check() { admin /usr/bin/python3 -B "$testbed/runs/platform/logs.py"; }

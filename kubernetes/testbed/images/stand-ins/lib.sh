@@ -31,7 +31,7 @@ add_python_packages() {
 # links to it.
 make_python_image() {
   local python="python3-minimal python3.11-minimal libpython3.11-minimal libpython3.11-stdlib"
-  "$stand_ins/../images" tree "$root" "bash libc6 $python $2" "$3" "$1"
+  "$stand_ins/../manage" tree "$root" "bash libc6 $python $2" "$3" "$1"
 }
 
 # make_image NAME PACKAGES CONFIG: the same with Java, for an image of Docker Hub's library.

@@ -6,11 +6,11 @@ flux_images() {
   for name in source-controller helm-controller; do
     rm -rf "$root"
     install -D "$programs/$name" "$root/$name"
-    "$testbed/images" tree "$root" '' "{\"Entrypoint\": [\"/$name\"], \"User\": \"65534:65534\"}" \
+    "$testbed/images/manage" tree "$root" '' "{\"Entrypoint\": [\"/$name\"], \"User\": \"65534:65534\"}" \
       "$(grep -om1 "ghcr.io/fluxcd/$name:.*" "$programs/flux.yaml")"
   done
   rm -r "${root:?}"/*
-  "$testbed/images" tree "$root" curl '{}' docker.io/curlimages/curl:8
+  "$testbed/images/manage" tree "$root" curl '{}' docker.io/curlimages/curl:8
 }
 
 site_git() { hosts run 5 git -C /var/lib/site -c user.name=test -c user.email=test@example.com "$@"; }
@@ -20,7 +20,7 @@ site_shows() {
 
 flux_install() {
   hosts run 5 mkdir -p /var/lib/site /run/www/cgi-bin
-  hosts run 5 cp -r "$testbed/platform/chart" /var/lib/site
+  hosts run 5 cp -r "$testbed/runs/platform/chart" /var/lib/site
   site_git init -q -b main
   site_git add .
   site_git commit -qm 'Add the chart'
@@ -28,7 +28,7 @@ flux_install() {
   hosts start 5 git env GIT_PROJECT_ROOT=/var/lib GIT_HTTP_EXPORT_ALL=1 busybox httpd -f -p 8080 -h /run/www
   admin kubectl apply --server-side -f "$programs/flux.yaml"
   admin kubectl -n flux-system wait --for=condition=Available deployment --all --timeout 10m
-  admin kubectl apply -f "$testbed/platform/flux.yaml"
+  admin kubectl apply -f "$testbed/runs/platform/flux.yaml"
   admin kubectl -n shop wait --for=condition=Ready helmrelease/site --timeout 10m
   eventually site_shows first
 }

@@ -1,10 +1,10 @@
 # Sourced by scripts that need a cluster in test hosts. They call `prepare PROGRAMS NAME`, build their images, and call
 # `start_cluster HOSTS`. RUDDER names the program to test; by default it is built. Logs are left in NAME below the build
 # directory. FAMILIES is the cluster's: ipv4 (the default), ipv6, ipv4,ipv6 or ipv6,ipv4.
-testbed=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+testbed=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 # shellcheck source=wait.sh
-. "$testbed/wait.sh"
-hosts() { "$testbed/hosts" "$@"; }
+. "$testbed/machines/wait.sh"
+hosts() { "$testbed/machines/hosts" "$@"; }
 # Runs a command in the host `admin_host`, with PROGRAMS on the PATH and an administrator's kubeconfig.
 admin_host=1
 admin() { hosts run "$admin_host" env "PATH=$programs:$PATH" KUBECONFIG=/var/lib/rudder/admin.conf "$@"; }
@@ -69,8 +69,8 @@ version = 2
     runtime_type = "io.containerd.runc.v2"
 END
   [[ $FAMILIES == *ipv4* ]] || hosts run "$i" ip -4 address flush dev eth0
-  [ "${2:-}" != --seed ] || "$testbed/images" seed "$(hosts disk "$i")/containerd"
-  hosts start "$i" registry "$testbed/images" serve 127.0.0.1 5001
+  [ "${2:-}" != --seed ] || "$testbed/images/manage" seed "$(hosts disk "$i")/containerd"
+  hosts start "$i" registry "$testbed/images/manage" serve 127.0.0.1 5001
 }
 
 # The first SERVERS hosts (by default one) are servers, and the others are workers. Each pulls its images from the test
@@ -106,8 +106,8 @@ serve_ssh() {
     hosts run "$i" install -D -m 600 "$KUBE_SSH_KEY_PATH.pub" /run/ssh/.ssh/authorized_keys
     hosts run "$i" sh -c 'cat "/proc/$(cat /run/hosts/rudder.pid)/cmdline" >/run/ssh/arguments'
     hosts run "$i" ln -s "$(hosts log "$i" rudder)" /run/ssh/log
-    hosts run "$i" tee -a /etc/passwd >/dev/null <<<"$KUBE_SSH_USER:*:0:0::/run/ssh:$testbed/ssh-shell"
-    hosts run "$i" tee -a /etc/shells >/dev/null <<<"$testbed/ssh-shell"
+    hosts run "$i" tee -a /etc/passwd >/dev/null <<<"$KUBE_SSH_USER:*:0:0::/run/ssh:$testbed/machines/ssh-shell"
+    hosts run "$i" tee -a /etc/shells >/dev/null <<<"$testbed/machines/ssh-shell"
     # Dropbear 2022.83 offers RSA even if it has no such key, and then fails.
     hosts run "$i" dropbearkey -t rsa -f /run/ssh/host-key >/dev/null 2>&1
     hosts start "$i" ssh dropbear -F -E -s -r /run/ssh/host-key
@@ -151,7 +151,7 @@ kubeAPIBurst: 10000
 eventRecordQPS: 10000
 eventBurst: 10000
 END
-  "$testbed/images" seed "$(hosts disk "$host")/containerd"
+  "$testbed/images/manage" seed "$(hosts disk "$host")/containerd"
   hosts start "$host" containerd containerd
   # The ctr of containerd 2 does not wait for a missing socket.
   hosts run "$host" timeout 60 sh -c 'until [ -S /run/containerd/containerd.sock ]; do sleep 0.1; done'

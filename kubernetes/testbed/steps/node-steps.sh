@@ -6,8 +6,8 @@ set -euo pipefail
 [[ -d /run/hosts && $(hostname) = "h${I:-}" ]] || { echo "run script/test-node instead" >&2; exit 2; }
 export PATH=/run/bin:/usr/sbin:/usr/bin HOME=/run/suite KUBECONFIG=/run/suite/kubeconfig
 fail() { echo "$*"; exit 1; }
-# shellcheck source=wait.sh
-. "$(dirname "$0")/wait.sh"
+# shellcheck source=../machines/wait.sh
+. "$(dirname "$0")/../machines/wait.sh"
 # start NAME COMMAND…: the specs restart the kubelet through systemd, and find its unit also after it has exited.
 start() { systemd-run --unit "$1" --remain-after-exit --same-dir -p "StandardOutput=append:/run/out/$1.log" "${@:2}"; }
 

@@ -6,10 +6,10 @@ velero_images() {
   rm -rf "$root"
   install -D "$programs/velero" "$root/velero"
   install -D "$programs/velero-restore-helper" "$root/velero-restore-helper"
-  "$testbed/images" tree "$root" libc6 '{}' docker.io/velero/velero:test
+  "$testbed/images/manage" tree "$root" libc6 '{}' docker.io/velero/velero:test
   rm -r "$root"
   install -D "$programs/velero-plugin-for-aws" "$root/velero-plugin-for-aws"
-  "$testbed/images" tree "$root" '' '{"Entrypoint": ["cp", "/velero-plugin-for-aws", "/target"]}' \
+  "$testbed/images/manage" tree "$root" '' '{"Entrypoint": ["cp", "/velero-plugin-for-aws", "/target"]}' \
     docker.io/velero/velero-plugin-for-aws:test
 }
 
@@ -19,7 +19,7 @@ velero_install() {
     --backup-location-config region=us-east-1,s3ForcePathStyle=true,s3Url=http://10.88.0.5:9000 \
     --use-node-agent --default-volumes-to-fs-backup \
     --velero-pod-cpu-request 100m --velero-pod-cpu-limit 0 >"$out/velero.log"
-  admin kubectl apply -f "$testbed/platform/notes.yaml"
+  admin kubectl apply -f "$testbed/runs/platform/notes.yaml"
 }
 
 notes() { admin kubectl -n notes exec notes-0 -c notes -- "$@"; }

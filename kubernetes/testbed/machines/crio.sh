@@ -54,7 +54,7 @@ kubelet-config:
   imageMinimumGCAge: 1s
   imageMaximumGCAge: 2s
 END
-  hosts start 1 registry "$testbed/images" serve 127.0.0.1 5001
+  hosts start 1 registry "$testbed/images/manage" serve 127.0.0.1 5001
 }
 
 create_shop() {

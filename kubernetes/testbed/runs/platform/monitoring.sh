@@ -4,19 +4,19 @@
 : "${testbed:?}" "${programs:?}" "${out:?}"
 
 monitoring_images() {
-  "$testbed/images" build pause busybox &&
-    "$testbed/images" mixed "$programs/prometheus" "" quay.io/prometheus/prometheus:test &&
-    "$testbed/images" mixed "$programs/prometheus-node-exporter" "" quay.io/prometheus/node-exporter:test &&
-    "$testbed/images" mixed "$programs/kube-state-metrics" "" registry.k8s.io/kube-state-metrics/kube-state-metrics:test
+  "$testbed/images/manage" build pause busybox &&
+    "$testbed/images/manage" mixed "$programs/prometheus" "" quay.io/prometheus/prometheus:test &&
+    "$testbed/images/manage" mixed "$programs/prometheus-node-exporter" "" quay.io/prometheus/node-exporter:test &&
+    "$testbed/images/manage" mixed "$programs/kube-state-metrics" "" registry.k8s.io/kube-state-metrics/kube-state-metrics:test
 }
 
 monitoring_install() {
   admin helm template stack "$programs/kube-prometheus-stack" -n monitoring --kube-version 1.36.2 \
     -f "$testbed/../rudder/packaging/monitoring/kube-prometheus-stack.yaml" \
-    -f "$testbed/platform/monitoring-values.yaml" >"$out/monitoring-chart.yaml" &&
-    admin kubectl apply -f "$testbed/platform/monitoring.yaml" &&
-    admin /usr/bin/python3 -B "$testbed/monitoring/pods.py" install "$out/monitoring-chart.yaml" &&
-    admin kubectl -n monitored apply -f "$testbed/monitoring/workload.yaml" &&
+    -f "$testbed/runs/platform/monitoring-values.yaml" >"$out/monitoring-chart.yaml" &&
+    admin kubectl apply -f "$testbed/runs/platform/monitoring.yaml" &&
+    admin /usr/bin/python3 -B "$testbed/runs/monitoring/pods.py" install "$out/monitoring-chart.yaml" &&
+    admin kubectl -n monitored apply -f "$testbed/runs/monitoring/workload.yaml" &&
     admin kubectl -n monitored rollout status deployment --timeout 5m &&
     admin kubectl -n monitoring rollout status statefulset,daemonset,deployment --timeout 5m
 }
@@ -25,7 +25,7 @@ ask_prometheus() {
   local address
   address=$(admin kubectl -n monitoring get service stack-prometheus -o 'jsonpath={.spec.clusterIP}') || return
   [[ $address != *:* ]] || address="[$address]"
-  admin env "PROMETHEUS=$address:9090" NAMESPACE=monitored /usr/bin/python3 -B "$testbed/monitoring/pods.py" "$@"
+  admin env "PROMETHEUS=$address:9090" NAMESPACE=monitored /usr/bin/python3 -B "$testbed/runs/monitoring/pods.py" "$@"
 }
 
 # Leaves the table of panels in monitoring.md.

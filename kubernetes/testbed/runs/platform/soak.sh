@@ -17,8 +17,8 @@ site_pods_succeeded() {
 # soak MINUTES
 soak() {
   local i round=0 began=$SECONDS seconds=$(($1 * 60)) is_upgraded='' pause
-  for i in 1 2 3 4; do hosts start "$i" samples /usr/bin/python3 "$testbed/platform/sample.py"; done
-  hosts start 5 visitor /usr/bin/python3 "$testbed/platform/visit.py" "$out/root.pem" "$virtual_ip" 10.88.0.{1,2,3}
+  for i in 1 2 3 4; do hosts start "$i" samples /usr/bin/python3 "$testbed/runs/platform/sample.py"; done
+  hosts start 5 visitor /usr/bin/python3 "$testbed/runs/platform/visit.py" "$out/root.pem" "$virtual_ip" 10.88.0.{1,2,3}
   while [ $((SECONDS - began)) -lt $seconds ]; do
     if [[ -n $PREVIOUS && -z $is_upgraded && $((SECONDS - began)) -ge $((seconds / 2)) ]]; then
       step upgrade
@@ -37,5 +37,5 @@ soak() {
   step visits_succeeded
   step site_pods_succeeded
   step monitoring_alerts
-  step /usr/bin/python3 "$testbed/platform/curves.py" "$out/curves.svg" "$out"/h[1-4]-samples.log
+  step /usr/bin/python3 "$testbed/runs/platform/curves.py" "$out/curves.svg" "$out"/h[1-4]-samples.log
 }
