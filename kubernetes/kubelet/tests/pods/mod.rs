@@ -209,10 +209,10 @@ async fn a_pod_comes_back_after_a_power_cut(api: &Api, options: Options) {
 
 async fn a_probe_waits_for_the_start_of_later_containers(api: &Api) {
     let mounts = json!([{"name": "shared", "mountPath": "/shared"}]);
-    let check = json!({"command": ["test", "-e", "/shared/up"]});
+    let check = json!({"command": ["cat", "/shared/up"]});
     let probe = json!({"exec": check, "periodSeconds": 1, "timeoutSeconds": 100, "failureThreshold": 1});
     // The hook stands for a slow pull, and outlasts several periods of the probes.
-    let hook = json!({"postStart": {"exec": {"command": ["sh", "-c", "sleep 5; touch /shared/up"]}}});
+    let hook = json!({"postStart": {"exec": {"command": ["sh", "-c", "sleep 5; echo >/shared/up"]}}});
     let containers = json!([
         {"name": "liveness", "volumeMounts": mounts, "livenessProbe": probe},
         {"name": "startup", "volumeMounts": mounts, "startupProbe": probe},
