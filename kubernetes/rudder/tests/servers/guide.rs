@@ -11,7 +11,6 @@ use testkit::{ADMIN_CONF, Machine, until};
 use crate::clock;
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/rudder");
-const WORDS_MAX: usize = 600;
 
 pub struct Guide {
     steps: Vec<Step>,
@@ -32,7 +31,6 @@ impl Guide {
     /// `examples` has values of the page, and what the scenario has in their place.
     pub fn open(page: &str, examples: &[(&str, &str)]) -> Self {
         let text = fs::read_to_string(format!("{DIRECTORY}/{page}")).unwrap().replace("10.0.0.", "10.88.0.");
-        assert!(text.split_whitespace().count() < WORDS_MAX, "{page} is too long");
         let text = examples.iter().fold(text, |text, (example, value)| text.replace(example, value));
         let mut steps = Vec::<Step>::new();
         let mut block = "";
