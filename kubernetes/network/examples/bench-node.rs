@@ -21,7 +21,7 @@ async fn main() -> Result<(), BoxError> {
     let [kubeconfig, part] = &arguments[..] else { return Err("usage: bench-node KUBECONFIG packets|dns".into()) };
     // It rewrites the tables of a running node.
     if std::env::var_os("NETWORK_SCALE").is_none() {
-        return Err("only kubernetes/testbed/comparisons/network-scale runs this program, in a network namespace of its own".into());
+        return Err("only the testbed's network-scale runs this program, in a network namespace of its own".into());
     }
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let client = ClientConfig::from_kubeconfig(Path::new(kubeconfig))?.connect()?;

@@ -2,7 +2,7 @@
 # `start_cluster HOSTS`. RUDDER names the program to test; by default it is built. Logs are left in NAME below the build
 # directory. FAMILIES is the cluster's: ipv4 (the default), ipv6, ipv4,ipv6 or ipv6,ipv4.
 testbed=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-# shellcheck source=wait.sh
+# shellcheck source=kubernetes/testbed/machines/wait.sh
 . "$testbed/machines/wait.sh"
 hosts() { "$testbed/machines/hosts" "$@"; }
 # Runs a command in the host `admin_host`, with PROGRAMS on the PATH and an administrator's kubeconfig.
