@@ -147,7 +147,7 @@ pub async fn explain_list(
     let more = if found.len() > 1 { format!(" (and {} more)", found.len() - 1) } else { String::new() };
     let plural = qualified(&resource.group, &resource.plural);
     let message = format!("failed to read one or more {plural} from the storage: {first}{more}");
-    let mut status = Status::new(500, "StoreReadError", message);
+    let mut status = Status::new(500, "StorageReadError", message);
     status.details = json!({"name": "list", "kind": resource.plural});
     if !resource.group.is_empty() {
         status.details["group"] = resource.group.as_ref().into();

@@ -191,7 +191,7 @@ async fn a_list_names_its_corrupt_objects_and_works_again_without_them() {
     store.put("configmaps/other/b", "noise".to_owned()).await;
     let named_by = async |query: &str| {
         let (_, status) = server.get(&format!("{MAPS}?{query}")).await;
-        assert_eq!(status["reason"], "StoreReadError", "{status}");
+        assert_eq!(status["reason"], "StorageReadError", "{status}");
         Vec::from_iter(status.items("/details/causes").iter().map(|cause| cause.text("/field").to_owned()))
     };
     assert_eq!(named_by("limit=1").await, ["/registry/configmaps/default/a", "/registry/configmaps/default/z"]);
