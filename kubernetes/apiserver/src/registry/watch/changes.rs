@@ -162,6 +162,7 @@ impl Changes {
                 }
             }
             Source::Polled => {
+                // No watch can report the repair, because each ends at the value that cannot be decrypted.
                 tokio::time::sleep(POLL_INTERVAL).await;
                 self.source = Source::Unstarted;
                 return Ok(None);

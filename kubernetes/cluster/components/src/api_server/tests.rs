@@ -117,6 +117,7 @@ async fn a_stop_ends_a_start_that_waits_for_the_store() {
         // The connection stays open and gets no response.
         let _connection = store.accept().await.unwrap();
         stop.cancel();
+        // This is the deadline of a failure. A start that honours the stop does not wait for it.
         tokio::time::sleep(Duration::from_secs(10)).await;
     };
     tokio::select! {
