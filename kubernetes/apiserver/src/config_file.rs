@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use schema::{Encoding, ObjectExt, Strictness, codec::decode_untyped, validate::quote};
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 
@@ -70,13 +71,15 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 pub struct ReloadableFile {
     pub path: PathBuf,
     text: Vec<u8>,
+    /// What [`changed`](Self::changed) has returned last, until it is accepted.
+    offered: Mutex<Option<Vec<u8>>>,
     observer: Box<dyn Fn(&'static str) + Send + Sync>,
 }
 
 impl ReloadableFile {
     /// `text` is the file's current content.
     pub fn new(path: &Path, text: Vec<u8>) -> ReloadableFile {
-        ReloadableFile { path: path.to_owned(), text, observer: Box::new(|_| {}) }
+        ReloadableFile { path: path.to_owned(), text, offered: Mutex::default(), observer: Box::new(|_| {}) }
     }
 
     /// Calls `observer` after each reload, with `success` or `failure`.
@@ -88,8 +91,7 @@ impl ReloadableFile {
     /// Waits for different content. Content that [`take`](Self::take) has not accepted is returned again after a minute.
     pub async fn changed(&self) -> Vec<u8> {
         let began = tokio::time::Instant::now();
-        let first = tokio::fs::read(&self.path).await.ok();
-        let mut previous = first.clone();
+        let mut previous = tokio::fs::read(&self.path).await.ok();
         loop {
             // Poll, because a volume update replaces the file, and a watch on the old file would miss that.
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -97,8 +99,9 @@ impl ReloadableFile {
                 Ok(text) => {
                     // A file that is written in place may be incomplete, so its content must last for two polls.
                     let is_stable = previous.as_ref() == Some(&text);
-                    let is_due = first.as_ref() != Some(&text) || began.elapsed() >= RETRY_INTERVAL;
+                    let is_due = self.offered.lock().as_ref() != Some(&text) || began.elapsed() >= RETRY_INTERVAL;
                     if text != self.text && is_stable && is_due {
+                        *self.offered.lock() = Some(text.clone());
                         return text;
                     }
                     previous = Some(text);
@@ -114,6 +117,7 @@ impl ReloadableFile {
 
     pub fn take(&mut self, text: Vec<u8>) {
         self.text = text;
+        *self.offered.get_mut() = None;
         (self.observer)("success");
         tracing::info!(path = %self.path.display(), "reloaded the configuration file");
     }
@@ -187,6 +191,19 @@ mod tests {
         assert!(began.elapsed() < Duration::from_secs(5));
         assert_eq!(file.changed().await, b"new");
         assert!(began.elapsed() > RETRY_INTERVAL);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_before_the_wait_is_seen_within_seconds() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        let file = ReloadableFile::new(&path, b"old".to_vec());
+        for content in ["refused", "corrected"] {
+            std::fs::write(&path, content).unwrap();
+            let began = tokio::time::Instant::now();
+            assert_eq!(file.changed().await, content.as_bytes());
+            assert!(began.elapsed() < Duration::from_secs(5));
+        }
     }
 
     #[test]
