@@ -8,7 +8,7 @@ use x509_parser::{
     nom,
 };
 
-use super::{claims::ClaimError, signer::SignerError};
+use super::{claims::ClaimError, signer::SignerError, verifier::VerifyError};
 use crate::{config_file::FileError, outbound::WebhookError};
 
 /// Why the authenticators cannot be set up.
@@ -29,6 +29,8 @@ pub enum ConfigError {
     IssuerSyntax(#[from] serde_json::Error),
     #[error("issuer {url}: {source}")]
     Issuer { url: String, source: ClaimError },
+    #[error("cannot fetch the keys of the issuer {url}: {source}")]
+    IssuerKeys { url: String, source: VerifyError },
     #[error("the token file must have at least 3 columns (token, user name, user uid), found {found}")]
     TokenFileColumns { found: usize },
     #[error(transparent)]

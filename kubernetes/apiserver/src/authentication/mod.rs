@@ -152,12 +152,16 @@ impl Authenticator {
         let Some(mut file) = self.configuration.lock().take() else { return };
         loop {
             let text = file.changed().await;
-            let read = Configuration::read(&text, &self.service_account_issuers);
-            match read.and_then(|configured| self.tokens.replace_issuers(&configured)) {
+            match self.reload(&text).await {
                 Ok(()) => file.take(text),
                 Err(why) => file.refuse(&why),
             }
         }
+    }
+
+    async fn reload(&self, text: &[u8]) -> Result<(), ConfigError> {
+        let configured = Configuration::read(text, &self.service_account_issuers)?;
+        self.tokens.replace_issuers(&configured).await
     }
 
     /// Fails with 401 for an invalid credential, and with 503 for a token that cannot be verified at the moment.

@@ -81,6 +81,12 @@ impl JwtIssuer {
         })
     }
 
+    /// Fetches the issuer's keys, which shows that its URL and CA are right.
+    pub async fn fetch_keys(&self) -> Result<(), ConfigError> {
+        let unreachable = |source| ConfigError::IssuerKeys { url: self.verifier.url.clone(), source };
+        self.verifier.fetch(&self.requirements.remote).await.map(drop).map_err(unreachable)
+    }
+
     /// Returns `None` if the token is not from this issuer.
     pub async fn authenticate(&self, text: &str, now: Time) -> Result<Option<User>, OidcError> {
         let Some(token) = Token::parse(text) else { return Ok(None) };

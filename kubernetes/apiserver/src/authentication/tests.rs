@@ -267,6 +267,15 @@ async fn oidc_claims_are_mapped_to_a_user() {
         assert_eq!(authenticate(wrong).await.unwrap_err().code, 401);
     }
     assert_eq!(server.requests.lock().len(), 2, "discovery and keys are fetched once");
+
+    // The mock speaks plain HTTP, so an issuer at its address with HTTPS cannot be reached.
+    let mistyped = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "jwt": [{
+        "issuer": {"url": server.url().replace("http:", "https:"), "audiences": ["cluster"]},
+        "claimMappings": {"username": {"claim": "email", "prefix": ""}},
+    }]});
+    let refused = authenticator.reload(mistyped.to_string().as_bytes()).await;
+    assert!(matches!(refused, Err(ConfigError::IssuerKeys { .. })), "{refused:?}");
+    assert_eq!(authenticate(json!({"email": "b@example.org"})).await.unwrap().name, "oidc:b@example.org");
 }
 
 #[tokio::test]

@@ -80,9 +80,12 @@ impl Tokens {
         })
     }
 
-    /// Replaces the JWT authenticators and clears the cache.
-    pub fn replace_issuers(&self, configured: &Configuration) -> Result<(), ConfigError> {
-        *self.issuers.write() = Arc::new(issuers(configured, &self.view)?);
+    /// Replaces the JWT authenticators and clears the cache. As upstream, it fails unless every issuer answers, so that
+    /// a wrong URL or CA does not lock out the users.
+    pub async fn replace_issuers(&self, configured: &Configuration) -> Result<(), ConfigError> {
+        let issuers = issuers(configured, &self.view)?;
+        futures::future::try_join_all(issuers.iter().map(JwtIssuer::fetch_keys)).await?;
+        *self.issuers.write() = Arc::new(issuers);
         self.cache.write().clear();
         Ok(())
     }

@@ -95,7 +95,8 @@ impl Verifier {
         keys
     }
 
-    async fn fetch(&self, remote: &WebhookClient) -> Result<Arc<Vec<PublicKey>>, VerifyError> {
+    /// Fetches the discovery document and the JWKS.
+    pub async fn fetch(&self, remote: &WebhookClient) -> Result<Arc<Vec<PublicKey>>, VerifyError> {
         let configuration = remote.get(&self.discovery, TIMEOUT).await?;
         if configuration.text("/issuer") != self.url {
             let issuer = configuration.text("/issuer");
