@@ -6,6 +6,7 @@ use bytes::Bytes;
 use schema::{Encoding, Object, ObjectExt, Strictness, codec};
 use serde_json::json;
 
+use super::Projection;
 use crate::api::type_of;
 
 /// A built-in resource, or an internal record such as an allocator's bitmap.
@@ -44,12 +45,17 @@ pub fn resource(path: &str) -> (&str, &str) {
     (parts.next().unwrap_or(""), parts.next().unwrap_or(""))
 }
 
-/// Converts a stored value to JSON. Upstream stores most resources as protobuf. A value last written by an older
-/// release has that release's version and lacks later defaults, so they are applied here.
+/// Converts a stored value to JSON. Upstream stores most resources as protobuf, unless `--storage-media-type` says JSON.
+/// A value last written by an older release has that release's version and lacks later defaults, so they are applied
+/// here.
 pub fn as_json(value: Bytes) -> Bytes {
     let read = || {
-        let of = type_of(&codec::protobuf_kind(&value)?)?;
-        let mut object = schema::decode(&value, &of, Encoding::Protobuf, Strictness::Ignore).ok()?.object;
+        let (kind, encoding) = match super::value::is_json(&value) {
+            true => (kind_of_upstream_json(&value)?, Encoding::Json),
+            false => (codec::protobuf_kind(&value)?, Encoding::Protobuf),
+        };
+        let of = type_of(&kind)?;
+        let mut object = schema::decode(&value, &of, encoding, Strictness::Ignore).ok()?.object;
         schema::defaults::apply(&mut object, &of, schema::time::now());
         match of.name.as_ref() {
             "core/v1.Service" => add_families(&mut object),
@@ -58,7 +64,17 @@ pub fn as_json(value: Bytes) -> Bytes {
         }
         Some(Bytes::from(schema::encode_json(&object, &of)))
     };
-    if super::value::is_json(&value) { value } else { read().unwrap_or(value) }
+    read().unwrap_or(value)
+}
+
+/// The kind and API version of a built-in object that upstream has stored as JSON. Only upstream ends a value with a
+/// newline, and it begins a custom resource with `apiVersion`.
+fn kind_of_upstream_json(value: &[u8]) -> Option<Object> {
+    if !value.ends_with(b"\n") || !value.starts_with(br#"{"kind":"#) {
+        return None;
+    }
+    // A definition is always stored as JSON, and has a conversion of its own.
+    Projection::of(["/kind", "/apiVersion"]).read(value).filter(|kind| kind["kind"] != "CustomResourceDefinition")
 }
 
 /// Services stored before Kubernetes 1.20 have `clusterIP` but no `clusterIPs` or IP families.
@@ -105,6 +121,15 @@ mod tests {
         assert_eq!([&spec["clusterIPs"][0], &spec["ipFamilies"][0]], ["10.0.0.10", "IPv4"]);
         let spec = read("PersistentVolumeClaim", json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "a"}}));
         assert_eq!(spec["dataSourceRef"]["name"], "a");
+    }
+
+    #[test]
+    fn upstreams_json_is_completed_like_its_protobuf_and_our_own_is_unchanged() {
+        let own = r#"{"kind":"Service","apiVersion":"v1","metadata":{},"spec":{"clusterIP":"10.0.0.10"}}"#;
+        let old: Object = serde_json::from_str(own).unwrap();
+        let protobuf = codec::encode_protobuf(&old, &type_of(&old).unwrap());
+        assert_eq!(as_json(format!("{own}\n").into()), as_json(protobuf.into()));
+        assert_eq!(as_json(own.into()), own);
     }
 
     #[test]
