@@ -172,6 +172,26 @@ async fn warnings(server: &Server, method: &str, path: &str, object: &Value) -> 
 }
 
 #[tokio::test]
+async fn a_token_request_is_checked_for_its_namespace_and_warned_of_a_shorter_life() {
+    let server = Server::start(|config| {
+        config.service_accounts = Some(apiserver::ServiceAccounts {
+            issuers: vec!["https://issuer.example".to_owned()],
+            signing_key: rcgen::KeyPair::generate().unwrap().serialize_pem().into_bytes(),
+            longest: Some(std::time::Duration::from_secs(7200)),
+            ..Default::default()
+        });
+    })
+    .await;
+    server.create("/api/v1/namespaces/default/serviceaccounts", &named("a")).await;
+    let path = "/api/v1/namespaces/default/serviceaccounts/a/token";
+    assert_eq!(server.post(path, &json!({"metadata": {"namespace": "other"}, "spec": {}})).await.0, 400);
+    let lasting = |seconds: u32| json!({"spec": {"expirationSeconds": seconds}});
+    assert_eq!(warnings(&server, "POST", path, &lasting(7200)).await, [""; 0]);
+    let found = warnings(&server, "POST", path, &lasting(7800)).await;
+    assert_eq!(found, [r#"299 - "requested expiration of 7800 seconds shortened to 7200 seconds""#]);
+}
+
+#[tokio::test]
 async fn static_names_are_reserved_and_rules_for_reviews_get_a_warning() {
     let mut urls = Vec::new();
     let before = Server::start(|config| {

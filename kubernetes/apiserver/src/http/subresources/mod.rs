@@ -91,7 +91,9 @@ async fn token(request: &Request<'_>, body: Body) -> Result<Response<Body>, Stat
     const TOKEN_REQUEST: &str = "authentication.k8s.io/v1.TokenRequest";
     let encoder = request.encoder(false)?;
     let bytes = body::read(body).await?;
-    let object = decode::named(request.context, &bytes, TOKEN_REQUEST).await?;
+    let mut object = decode::named(request.context, &bytes, TOKEN_REQUEST).await?;
+    crate::registry::metadata::place(&mut object, request.namespace())?;
+    let requested = object.int("/spec/expirationSeconds");
     let options = request.options("CreateOptions", false)?;
     // NodeRestriction admission limits a node to tokens for its own pods.
     let mut object = request.call(&options).admit_create(object).await?;
@@ -101,5 +103,13 @@ async fn token(request: &Request<'_>, body: Body) -> Result<Response<Body>, Stat
     }
     let name = &request.context.target.info.name;
     let response = request.server.authenticator.token(request.namespace(), name, object).await?;
+    if let Some((requested, granted)) = requested.zip(response.int("/spec/expirationSeconds"))
+        && granted < requested
+    {
+        request
+            .context
+            .notes
+            .warn(format!("requested expiration of {requested} seconds shortened to {granted} seconds"));
+    }
     request.answer(201, &encoder, document(&encoder.accepted, &response)?)
 }
