@@ -38,6 +38,13 @@ static ADMISSION: LazyLock<Admission> = LazyLock::new(|| {
         let labels = [&["request_operation", "resource", "subresource"], more].concat();
         register_int_counter_vec!(name, help, &labels).expect(new)
     };
+    let exemptions = pod_security("pod_security_exemptions_total", "Requests that are exempt.", &[]);
+    // As upstream, the usual series start at zero, so that a query sees the first exemption as an increase.
+    for operation in ["create", "update"] {
+        for resource in ["pod", "controller"] {
+            exemptions.with_label_values(&[operation, resource, ""]);
+        }
+    }
     Admission {
         plugin_seconds: register_histogram_vec!(
             "apiserver_admission_controller_admission_duration_seconds",
@@ -53,7 +60,7 @@ static ADMISSION: LazyLock<Admission> = LazyLock::new(|| {
             "Evaluations of a Pod Security Standard.",
             &["decision", "mode", "policy_level", "policy_version"],
         ),
-        pod_security_exemptions: pod_security("pod_security_exemptions_total", "Requests that are exempt.", &[]),
+        pod_security_exemptions: exemptions,
         pod_security_errors: pod_security("pod_security_errors_total", "Errors that hindered evaluation.", &["fatal"]),
     }
 });

@@ -107,6 +107,8 @@ async fn pod_security_has_defaults_and_exemptions() {
     let (code, denial) = server.post(PODS, &pod("a")).await;
     assert!(code == 403 && denial.text("/message").contains("restricted:v1.30"), "{denial}");
     server.create("/api/v1/namespaces/kube-system/pods", &pod("a")).await;
+    let unused = r#"pod_security_exemptions_total{request_operation="update",resource="controller",subresource=""}"#;
+    assert!(server.get("/metrics").await.1.text("").contains(unused));
 }
 
 #[tokio::test]
