@@ -9,8 +9,10 @@ use tokio::time::Instant;
 
 use super::Stored;
 
-/// The size limit of each of the two generations. With 5,000 nodes, one lasts until the next renewal of their Leases.
+/// The size limit of each of the two generations of large values.
 const BYTES_MAX: usize = 5 << 20;
+/// The same for small values. With 15,000 nodes, a generation lasts until the next renewal of their Leases.
+const SMALL_GENERATION_BYTES_MAX: usize = 16 << 20;
 /// The memory of an entry in addition to its key and value.
 const ENTRY_BYTES: usize = size_of::<(Bytes, Stored)>();
 /// The age limit of a generation, which keeps the cache of a quiet cluster small.
@@ -20,8 +22,8 @@ const SMALL_BYTES: usize = 1024;
 
 #[derive(Debug, Default)]
 pub struct LastWritten {
-    small: Generations,
-    large: Generations,
+    small: Generations<SMALL_GENERATION_BYTES_MAX>,
+    large: Generations<BYTES_MAX>,
 }
 
 impl LastWritten {
@@ -41,7 +43,7 @@ impl LastWritten {
 }
 
 #[derive(Debug, Default)]
-struct Generations {
+struct Generations<const LIMIT: usize> {
     newer: HashMap<Bytes, Stored>,
     older: HashMap<Bytes, Stored>,
     /// The bytes inserted into `newer`, including entries removed since.
@@ -50,7 +52,7 @@ struct Generations {
     began: Option<Instant>,
 }
 
-impl Generations {
+impl<const LIMIT: usize> Generations<LIMIT> {
     fn insert(&mut self, stored: Stored) {
         self.rotate_if_due();
         self.bytes += ENTRY_BYTES + stored.key.len() + stored.value.len();
@@ -59,7 +61,7 @@ impl Generations {
 
     fn rotate_if_due(&mut self) {
         let now = Instant::now();
-        if self.bytes > BYTES_MAX || self.began.is_none_or(|began| now > began + AGE_MAX) {
+        if self.bytes > LIMIT || self.began.is_none_or(|began| now > began + AGE_MAX) {
             (self.older, self.bytes, self.began) = (std::mem::take(&mut self.newer), 0, Some(now));
         }
     }
@@ -83,10 +85,23 @@ mod tests {
     }
 
     #[test]
+    fn the_leases_of_ten_thousand_nodes_last_until_their_next_renewal() {
+        let key = |node: usize| format!("/registry/leases/kube-node-lease/node-{node}");
+        let mut cache = LastWritten::default();
+        for round in 0..3 {
+            for node in 0..10_000 {
+                assert_eq!(cache.take(key(node).as_bytes()).is_some(), round > 0);
+                cache.insert(Stored::new(key(node).into(), vec![0; 900].into(), 1));
+            }
+        }
+    }
+
+    #[test]
     fn tiny_values_count_with_their_keys() {
         let mut cache = LastWritten::default();
         let key = |number: usize| format!("{number:01000}");
-        (0..3 * BYTES_MAX / 1000).for_each(|number| cache.insert(Stored::new(key(number).into(), "{}".into(), 1)));
+        (0..3 * SMALL_GENERATION_BYTES_MAX / 1000)
+            .for_each(|number| cache.insert(Stored::new(key(number).into(), "{}".into(), 1)));
         assert!(cache.take(key(0).as_bytes()).is_none());
     }
 

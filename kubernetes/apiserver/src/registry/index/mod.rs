@@ -50,7 +50,9 @@ use crate::{
     storage::{At, after},
 };
 
-/// The memory for the entries of pods, and again for those of all other resources. Kubelets depend on the former.
+/// The memory for the entries of pods, which holds about a million. Without them, each kubelet's list reads all pods.
+const POD_ENTRIES_BYTES_MAX: usize = 512 << 20;
+/// The memory for the entries of all other resources.
 const ENTRIES_BYTES_MAX: usize = 128 << 20;
 /// Reading fewer objects and bytes than this costs less than waiting for the index.
 const FEW_OBJECTS: usize = 32;
@@ -75,7 +77,7 @@ pub struct Indexes {
 
 impl Indexes {
     pub fn new(cache_bytes: usize) -> Indexes {
-        let [pod_entries, other_entries, copies] = [ENTRIES_BYTES_MAX, ENTRIES_BYTES_MAX, cache_bytes]
+        let [pod_entries, other_entries, copies] = [POD_ENTRIES_BYTES_MAX, ENTRIES_BYTES_MAX, cache_bytes]
             .map(|bytes| Arc::new(Semaphore::new(bytes.min(Semaphore::MAX_PERMITS))));
         Indexes {
             by_prefix: Mutex::default(),
