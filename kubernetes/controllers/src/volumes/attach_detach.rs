@@ -382,6 +382,13 @@ mod tests {
     }
 
     #[test]
+    fn a_cluster_without_disks_reads_no_nodes_for_them() {
+        let view = View::fixed().with(Node::from_json(&json!({"metadata": {"name": "a"}})).unwrap());
+        AttachDetach::new(true).plan(&scsi_disks::key(), &view, OffsetDateTime::UNIX_EPOCH).unwrap();
+        assert_eq!(view.cost(), 0);
+    }
+
+    #[test]
     fn an_unready_node_loses_a_mounted_volume_only_if_the_timeout_is_on() {
         let csi = unique_name("driver", "handle");
         let disk = "kubernetes.io/fc/disk";

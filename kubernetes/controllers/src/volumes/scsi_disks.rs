@@ -84,6 +84,10 @@ pub fn plan(view: &View, unmount_timeout_seconds: i64, now: i64) -> Planned {
     let desired = desired_disks(view);
     let mut plan = Plan::none();
     let mut holders = view.state::<BTreeMap<Str, Holder>>().cloned().unwrap_or_default();
+    // Each new node causes a sync, and most clusters have no such disks.
+    if desired.is_empty() && holders.is_empty() && view.count_by_index(nodes_with_disks, WITH_DISK) == 0 {
+        return Ok(plan);
+    }
     let nodes = view.list::<Node>("");
     for node in &nodes {
         let holder = holders.entry(node.metadata.name.clone()).or_default();
@@ -211,6 +215,11 @@ fn is_bound_to_disk(claim: &PersistentVolumeClaim, view: &View) -> bool {
 #[inline(never)]
 fn pods_with_disks(pod: &Pod) -> Vec<Str> {
     pod.spec.volumes.iter().find_map(inline_name).map(|_| WITH_DISK.into()).into_iter().collect()
+}
+
+#[inline(never)]
+fn nodes_with_disks(node: &Node) -> Vec<Str> {
+    attached(node).next().map(|_| WITH_DISK.into()).into_iter().collect()
 }
 
 #[inline(never)]
