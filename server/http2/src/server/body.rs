@@ -12,9 +12,6 @@ use futures::task::AtomicWaker;
 use hyper::body::{Body as HttpBody, Frame};
 use parking_lot::Mutex;
 
-/// Bytes that were read of a stream, from which on the client is told that there is room again.
-const CREDIT: usize = 256 << 10;
-
 /// The client has given the request up, or the connection has ended.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("the request was given up by the client")]
@@ -58,8 +55,6 @@ struct State {
     /// Nothing more comes.
     end: Option<Result<(), GivenUp>>,
     reader: Option<Waker>,
-    /// Read, and not told to the client yet.
-    read: usize,
     /// Nobody reads any more.
     is_closed: bool,
 }
@@ -109,11 +104,9 @@ impl HttpBody for Body {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, GivenUp>>> {
         let mut state = self.0.state.lock();
         if let Some(bytes) = state.come.pop_front() {
-            state.read += bytes.len();
-            // Once all has come, nobody waits for room on this stream.
-            let told = if state.read >= CREDIT || state.end.is_some() { std::mem::take(&mut state.read) } else { 0 };
             drop(state);
-            self.0.credits.add(self.0.stream, told);
+            // At once: what the bodies of many streams held back could add up to the connection's whole window.
+            self.0.credits.add(self.0.stream, bytes.len());
             return Poll::Ready(Some(Ok(Frame::data(bytes))));
         }
         match state.end {
@@ -137,9 +130,8 @@ impl Drop for Body {
         let mut state = self.0.state.lock();
         state.is_closed = true;
         let unread: usize = state.come.drain(..).map(|bytes| bytes.len()).sum();
-        let told = unread + std::mem::take(&mut state.read);
         drop(state);
-        self.0.credits.add(self.0.stream, told);
+        self.0.credits.add(self.0.stream, unread);
     }
 }
 
@@ -160,16 +152,13 @@ mod tests {
             }
             (sizes, body.is_end_stream())
         });
-        for size in [10, CREDIT, 5] {
+        for size in [10, 300_000, 5] {
             sender.send(vec![0; size].into());
             tokio::task::yield_now().await;
         }
         sender.end(Ok(()));
-        assert_eq!(reading.await.unwrap(), (vec![10, CREDIT, 5], true));
-        assert_eq!(
-            credits.take().iter().map(|(stream, bytes)| stream / 3 * *bytes as u32).sum::<u32>(),
-            CREDIT as u32 + 15
-        );
+        assert_eq!(reading.await.unwrap(), (vec![10, 300_000, 5], true));
+        assert_eq!(credits.take(), [(3, 10), (3, 300_000), (3, 5)]);
     }
 
     #[tokio::test]

@@ -143,6 +143,31 @@ async fn bodies_of_any_size_come_back_whatever_the_windows() {
     }
 }
 
+/// Each body is small, but together they are larger than the connection's window.
+#[tokio::test(start_paused = true)]
+async fn unfinished_bodies_that_were_read_leave_the_connections_window_open() {
+    for (bodies, bytes) in [(16, 200_000), (400, 10_000)] {
+        let (io, _stop) = start(Echo::default(), SETTINGS_OF_TESTS);
+        let client = connect(io, 1 << 20).await;
+        let send_a_part = async |_| {
+            let mut client = client.clone();
+            let part = futures::stream::iter([Ok::<_, BoxError>(Bytes::from(vec![0; bytes]))]);
+            let body = AnyBody::from_stream(futures::StreamExt::chain(part, futures::stream::pending()));
+            client.ready().await.unwrap();
+            let mut answer = client.send_request(post("/stream", body)).await.unwrap().into_body();
+            let mut echoed = 0;
+            while echoed < bytes {
+                echoed += answer.frame().await.unwrap().unwrap().into_data().unwrap().len();
+            }
+            // Dropping the response would reset the stream, and free its part of the window.
+            answer
+        };
+        let calls = futures::future::join_all((0..bodies).map(send_a_part));
+        let answered = tokio::time::timeout(Duration::from_secs(60), calls).await;
+        assert!(answered.is_ok(), "{bodies} bodies of {bytes} bytes have stalled");
+    }
+}
+
 /// As tonic sends it: a stream of unknown length, which ends with an empty frame.
 #[tokio::test]
 async fn a_message_whose_end_comes_separately_takes_the_direct_path() {
