@@ -18,7 +18,7 @@ pub struct Configuration {
     pub anonymous: Option<Anonymous>,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Anonymous {
     pub enabled: bool,
@@ -26,7 +26,7 @@ pub struct Anonymous {
     pub conditions: Vec<Condition>,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Condition {
     pub path: String,

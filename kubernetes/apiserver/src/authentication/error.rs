@@ -25,12 +25,14 @@ pub enum ConfigError {
          authentication configuration file"
     )]
     AnonymousConflict,
+    #[error("anonymous: Forbidden: changed from initial configuration file")]
+    AnonymousChanged,
     #[error(transparent)]
     IssuerSyntax(#[from] serde_json::Error),
     #[error("issuer {url}: {source}")]
     Issuer { url: String, source: ClaimError },
-    #[error("cannot fetch the keys of the issuer {url}: {source}")]
-    IssuerKeys { url: String, source: VerifyError },
+    #[error("cannot discover the issuer {url}: {source}")]
+    IssuerDiscovery { url: String, source: VerifyError },
     #[error("the token file must have at least 3 columns (token, user name, user uid), found {found}")]
     TokenFileColumns { found: usize },
     #[error(transparent)]

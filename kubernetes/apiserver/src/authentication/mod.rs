@@ -64,6 +64,8 @@ pub struct Authenticator {
     anonymous: Arc<User>,
     /// Whether, and for which paths, anonymous requests are allowed.
     anonymous_config: Anonymous,
+    /// The field `anonymous` that the configuration file had at the start.
+    anonymous_in_file: Option<Anonymous>,
     configuration: Mutex<Option<ReloadableFile>>,
     /// The service account issuers.
     service_account_issuers: Vec<String>,
@@ -100,6 +102,7 @@ impl Authenticator {
             tokens,
             anonymous: Arc::new(User { name, groups, ..User::default() }),
             anonymous_config,
+            anonymous_in_file: configured.anonymous,
             configuration: Mutex::new(followed),
             service_account_issuers,
         };
@@ -161,6 +164,9 @@ impl Authenticator {
 
     async fn reload(&self, text: &[u8]) -> Result<(), ConfigError> {
         let configured = Configuration::read(text, &self.service_account_issuers)?;
+        if configured.anonymous != self.anonymous_in_file {
+            return Err(ConfigError::AnonymousChanged);
+        }
         self.tokens.replace_issuers(&configured).await
     }
 

@@ -81,10 +81,10 @@ impl JwtIssuer {
         })
     }
 
-    /// Fetches the issuer's keys, which shows that its URL and CA are right.
-    pub async fn fetch_keys(&self) -> Result<(), ConfigError> {
-        let unreachable = |source| ConfigError::IssuerKeys { url: self.verifier.url.clone(), source };
-        self.verifier.fetch(&self.requirements.remote).await.map(drop).map_err(unreachable)
+    /// Fetches the issuer's discovery document, which shows that its URL and CA are right.
+    pub async fn discover(&self) -> Result<(), ConfigError> {
+        let unreachable = |source| ConfigError::IssuerDiscovery { url: self.verifier.url.clone(), source };
+        self.verifier.discover(&self.requirements.remote).await.map(drop).map_err(unreachable)
     }
 
     /// Returns `None` if the token is not from this issuer.

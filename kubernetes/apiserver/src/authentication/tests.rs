@@ -274,8 +274,18 @@ async fn oidc_claims_are_mapped_to_a_user() {
         "claimMappings": {"username": {"claim": "email", "prefix": ""}},
     }]});
     let refused = authenticator.reload(mistyped.to_string().as_bytes()).await;
-    assert!(matches!(refused, Err(ConfigError::IssuerKeys { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(ConfigError::IssuerDiscovery { .. })), "{refused:?}");
     assert_eq!(authenticate(json!({"email": "b@example.org"})).await.unwrap().name, "oidc:b@example.org");
+}
+
+#[tokio::test]
+async fn a_reload_that_changes_anonymous_access_is_refused() {
+    let authenticator = Authenticator::new(&Config::default(), FakeView::new()).unwrap();
+    let mut file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration"});
+    authenticator.reload(file.to_string().as_bytes()).await.unwrap();
+    file["anonymous"] = json!({"enabled": false});
+    let refused = authenticator.reload(file.to_string().as_bytes()).await;
+    assert!(matches!(refused, Err(ConfigError::AnonymousChanged)), "{refused:?}");
 }
 
 #[tokio::test]

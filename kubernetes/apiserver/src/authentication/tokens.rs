@@ -84,7 +84,7 @@ impl Tokens {
     /// a wrong URL or CA does not lock out the users.
     pub async fn replace_issuers(&self, configured: &Configuration) -> Result<(), ConfigError> {
         let issuers = issuers(configured, &self.view)?;
-        futures::future::try_join_all(issuers.iter().map(JwtIssuer::fetch_keys)).await?;
+        futures::future::try_join_all(issuers.iter().map(JwtIssuer::discover)).await?;
         *self.issuers.write() = Arc::new(issuers);
         self.cache.write().clear();
         Ok(())

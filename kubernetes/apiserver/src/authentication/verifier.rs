@@ -95,13 +95,18 @@ impl Verifier {
         keys
     }
 
-    /// Fetches the discovery document and the JWKS.
-    pub async fn fetch(&self, remote: &WebhookClient) -> Result<Arc<Vec<PublicKey>>, VerifyError> {
+    /// Fetches the discovery document.
+    pub async fn discover(&self, remote: &WebhookClient) -> Result<Value, VerifyError> {
         let configuration = remote.get(&self.discovery, TIMEOUT).await?;
         if configuration.text("/issuer") != self.url {
             let issuer = configuration.text("/issuer");
             return Err(VerifyError::IssuerMismatch(issuer.to_owned()));
         }
+        Ok(configuration)
+    }
+
+    async fn fetch(&self, remote: &WebhookClient) -> Result<Arc<Vec<PublicKey>>, VerifyError> {
+        let configuration = self.discover(remote).await?;
         let keys = remote.get(configuration.text("/jwks_uri"), TIMEOUT).await?;
         let keys: Arc<Vec<PublicKey>> = Arc::new(keys.items("/keys").iter().filter_map(PublicKey::from_jwk).collect());
         *self.keys.write() = keys.clone();
