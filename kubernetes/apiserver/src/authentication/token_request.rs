@@ -18,6 +18,7 @@ const GROUP: &str = "authentication.k8s.io";
 /// What a token needs of its service account, its bound object and a bound pod's node.
 const FIELDS: &[&str] = &["/metadata/name", "/metadata/uid", "/spec/serviceAccountName", "/spec/nodeName"];
 const KIND: &str = "TokenRequest";
+const DEFAULT_SECONDS: i64 = 3600;
 /// The expiration that kubelets request for projected tokens. Legacy clients may never reload the token, so it is
 /// extended to a year and carries a `warnafter` claim with the requested expiration.
 const WARN_ONLY_SECONDS: i64 = 3607;
@@ -42,15 +43,33 @@ fn invalid(name: &str, field: &str, value: impl Into<Value>, detail: &str) -> St
 impl Authenticator {
     /// Handles a `TokenRequest` for the service account `name`.
     pub async fn token(&self, namespace: &str, name: &str, request: Object) -> Result<Object, Status> {
-        match self.tokens.service_accounts() {
-            Some(accounts) => accounts.issue(namespace, name, request, time::now()).await,
-            None => Err(Status::new(404, "NotFound", "the server could not find the requested resource")),
-        }
+        let request = self.complete_token_request(namespace, name, request).await?;
+        self.sign_token(namespace, name, request).await
+    }
+
+    /// Validates a `TokenRequest`, and fills in its audiences and the account's name and UID.
+    pub(crate) async fn complete_token_request(
+        &self,
+        namespace: &str,
+        name: &str,
+        request: Object,
+    ) -> Result<Object, Status> {
+        self.token_issuer()?.complete(namespace, name, request).await
+    }
+
+    /// Answers a `TokenRequest` that [`Self::complete_token_request`] has returned.
+    pub(crate) async fn sign_token(&self, namespace: &str, name: &str, request: Object) -> Result<Object, Status> {
+        self.token_issuer()?.issue(namespace, name, request, time::now()).await
+    }
+
+    fn token_issuer(&self) -> Result<&ServiceAccounts, Status> {
+        let not_served = || Status::new(404, "NotFound", "the server could not find the requested resource");
+        self.tokens.service_accounts().ok_or_else(not_served)
     }
 }
 
 impl ServiceAccounts {
-    async fn issue(&self, namespace: &str, name: &str, mut request: Object, now: Time) -> Result<Object, Status> {
+    async fn complete(&self, namespace: &str, name: &str, mut request: Object) -> Result<Object, Status> {
         for (own, given, what) in [(name, request.name(), "name"), (namespace, request.namespace(), "namespace")] {
             if !given.is_empty() && given != own {
                 let detail = format!("must match the service account {what} if specified");
@@ -69,7 +88,7 @@ impl ServiceAccounts {
         if request.items("/spec/audiences").is_empty() {
             request["spec"]["audiences"] = json!(self.audiences);
         }
-        let seconds = request.int("/spec/expirationSeconds").unwrap_or(3600);
+        let seconds = request.int("/spec/expirationSeconds").unwrap_or(DEFAULT_SECONDS);
         for (is_invalid, detail) in [
             (seconds < MIN_EXPIRATION_SECONDS, "may not specify a duration less than 10 minutes"),
             (seconds > 1 << 32, "may not specify a duration larger than 2^32 seconds"),
@@ -78,8 +97,15 @@ impl ServiceAccounts {
                 return Err(invalid("", "spec.expirationSeconds", seconds, detail));
             }
         }
+        for (field, text) in [("name", name), ("namespace", namespace), ("uid", account.uid())] {
+            request["metadata"][field] = text.into();
+        }
+        Ok(request)
+    }
+
+    async fn issue(&self, namespace: &str, name: &str, mut request: Object, now: Time) -> Result<Object, Status> {
         let (max_seconds, extended) = self.max_expirations();
-        let seconds = seconds.min(max_seconds);
+        let seconds = request.int("/spec/expirationSeconds").unwrap_or(DEFAULT_SECONDS).min(max_seconds);
         let bound = self.bound(namespace, name, &request["spec"]["boundObjectRef"]).await?;
 
         let audiences = request.items("/spec/audiences");
@@ -88,7 +114,7 @@ impl ServiceAccounts {
         let is_extended = self.extends_expiration && bound.is_pod && seconds == WARN_ONLY_SECONDS && is_for_api_server;
         let issued = now.unix_timestamp();
         let lifetime = if is_extended { extended } else { seconds };
-        let mut own = json!({"namespace": namespace, "serviceaccount": {"name": name, "uid": account.uid()}});
+        let mut own = json!({"namespace": namespace, "serviceaccount": {"name": name, "uid": request.uid()}});
         for (field, reference) in bound.claims {
             own[field] = reference;
         }
@@ -105,9 +131,6 @@ impl ServiceAccounts {
 
         request["apiVersion"] = "authentication.k8s.io/v1".into();
         request["kind"] = KIND.into();
-        for (field, text) in [("name", name), ("namespace", namespace), ("uid", account.uid())] {
-            request["metadata"][field] = text.into();
-        }
         request["metadata"]["creationTimestamp"] = time::format(now).into();
         request["spec"]["expirationSeconds"] = seconds.into();
         let expires = now + std::time::Duration::from_secs(seconds.unsigned_abs());

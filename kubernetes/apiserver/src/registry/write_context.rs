@@ -175,7 +175,7 @@ impl WriteContext<'_> {
     }
 
     /// Runs mutating admission.
-    pub(super) async fn mutate(
+    pub(crate) async fn mutate(
         &self,
         operation: Operation,
         object: Object,
@@ -202,7 +202,7 @@ impl WriteContext<'_> {
     }
 
     /// Runs validating admission.
-    pub(super) async fn validate(
+    pub(crate) async fn validate(
         &self,
         operation: Operation,
         object: Object,

@@ -172,7 +172,7 @@ async fn warnings(server: &Server, method: &str, path: &str, object: &Value) -> 
 }
 
 #[tokio::test]
-async fn a_token_request_is_checked_for_its_namespace_and_warned_of_a_shorter_life() {
+async fn a_token_request_is_checked_and_completed_before_validating_admission() {
     let server = Server::start(|config| {
         config.service_accounts = Some(apiserver::ServiceAccounts {
             issuers: vec!["https://issuer.example".to_owned()],
@@ -189,6 +189,19 @@ async fn a_token_request_is_checked_for_its_namespace_and_warned_of_a_shorter_li
     assert_eq!(warnings(&server, "POST", path, &lasting(7200)).await, [""; 0]);
     let found = warnings(&server, "POST", path, &lasting(7800)).await;
     assert_eq!(found, [r#"299 - "requested expiration of 7800 seconds shortened to 7200 seconds""#]);
+
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["serviceaccounts/token"]});
+    let expression = "object.spec.audiences == ['https://issuer.example'] && object.metadata.name == 'a' \
+                      && has(object.metadata.uid)";
+    let policy = json!({"metadata": {"name": "audiences"}, "spec": {
+        "matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": expression}],
+    }});
+    server.create("/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies", &policy).await;
+    let spec = json!({"policyName": "audiences", "validationActions": ["Deny"]});
+    let binding = json!({"metadata": {"name": "audiences"}, "spec": spec});
+    server.create("/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings", &binding).await;
+    soon(async || server.post(path, &json!({"spec": {"audiences": ["other"]}})).await.0 == 422).await;
+    server.create(path, &json!({"spec": {}})).await;
 }
 
 #[tokio::test]

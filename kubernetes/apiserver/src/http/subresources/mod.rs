@@ -17,7 +17,7 @@ use super::{
     resources::Request,
 };
 use crate::{
-    api::{Status, Verb},
+    api::{Operation, Status, Verb},
     catalog::Subresource,
     registry::{self, Change, WriteContext},
     storage::At,
@@ -95,14 +95,19 @@ async fn token(request: &Request<'_>, body: Body) -> Result<Response<Body>, Stat
     crate::registry::metadata::place(&mut object, request.namespace())?;
     let requested = object.int("/spec/expirationSeconds");
     let options = request.options("CreateOptions", false)?;
+    let call = request.call(&options);
     // NodeRestriction admission limits a node to tokens for its own pods.
-    let mut object = request.call(&options).admit_create(object).await?;
+    let mut object = call.mutate(Operation::Create, object, None).await?;
     if let Some(of) = schema::builtin(TOKEN_REQUEST) {
-        let config = &request.call(&options).registry.config;
+        let config = &call.registry.config;
         schema::gates::drop_disabled_fields(&of, &schema::Object::Null, &mut object, |gate| config.has_feature(gate));
     }
     let name = &request.context.target.info.name;
-    let response = request.server.authenticator.token(request.namespace(), name, object).await?;
+    let authenticator = &request.server.authenticator;
+    // Validating admission must see the audiences that the token gets.
+    let object = authenticator.complete_token_request(request.namespace(), name, object).await?;
+    let object = call.validate(Operation::Create, object, None).await?;
+    let response = authenticator.sign_token(request.namespace(), name, object).await?;
     if let Some((requested, granted)) = requested.zip(response.int("/spec/expirationSeconds"))
         && granted < requested
     {
