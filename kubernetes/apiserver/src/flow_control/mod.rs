@@ -10,6 +10,7 @@ mod backpressure;
 mod borrowing;
 #[cfg(test)]
 mod overload_tests;
+mod renewals;
 mod rules;
 mod seats;
 mod volume_watches;
@@ -29,6 +30,7 @@ use borrowing::Borrowing;
 use futures::StreamExt;
 use host::task::SpawnTracked as _;
 use parking_lot::{Mutex, RwLock};
+use renewals::Renewals;
 use rules::FlowSchema;
 use schema::{Object, ObjectExt, time};
 pub use seats::Rejection;
@@ -81,6 +83,7 @@ pub struct FlowController {
     backpressure: Arc<Backpressure>,
     borrowing: Mutex<Borrowing>,
     pub volume_watches: VolumeWatches,
+    pub renewals: Renewals,
 }
 
 /// The seat of an executing request, released on drop.
@@ -120,6 +123,7 @@ impl FlowController {
             borrowing: Mutex::new(Borrowing::new(seats)),
             state: RwLock::default(),
             seats: Arc::new(Seats::new(seats)),
+            renewals: Renewals::default(),
             volume_watches: VolumeWatches::new(
                 std::thread::available_parallelism().map_or(1, |cpus| cpus.get() as u32),
             ),

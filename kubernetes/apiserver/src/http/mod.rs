@@ -198,6 +198,10 @@ pub async fn serve(
         Ok(permit) => permit,
         Err(retry_after) => return reject(Refusal::Priority, retry_after),
     };
+    // Before the request takes a seat, which it would leave idle.
+    if target.info.verb == Verb::Update && renews_lease(&target) && node_name(&user).is_some() {
+        server.flow.renewals.join_group().await;
+    }
     // This precedes authorization, because on the first start the bootstrap roles are not all written yet.
     starting::check(server, &target)?;
     if let Some(other) = server.guard.authorizer.impersonate(&user, &target.info, &parts.headers).await? {
