@@ -22,6 +22,7 @@ PANELS: dict[str, dict[str, str]] = {
         "Rudder: CPU for a pod": "CPU for each pod",
         "Pintle: memory, a million keys": "memory after the load",
         "Pintle: latency of one client's put": "put, 1 client: p50",
+        "Pintle: disk writes for values of 1 MB": "bytes written to disk for each byte",
     },
 }
 
