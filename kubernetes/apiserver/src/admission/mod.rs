@@ -1,6 +1,7 @@
 //! Admission control: mutating plugins run first (`mutate`), then validating plugins (`validate`).
 //!
-//! The plugins and their order are upstream's. Each file's header names the plugins that it implements.
+//! The plugins and their order are upstream's, except for PodSecurityByAuthor. Each file's header names the plugins
+//! that it implements.
 
 mod certificates;
 mod cluster;
@@ -102,6 +103,10 @@ impl Admission {
         let mut enabled = Plugins::new(&config.plugins)?;
         if config.node_restriction {
             enabled.set(Plugin::NodeRestriction, true);
+        }
+        // PodSecurityByAuthor relies on PodSecurity in namespaces with a label.
+        if !enabled.has(Plugin::PodSecurity) {
+            enabled.set(Plugin::PodSecurityByAuthor, false);
         }
         let settings = config.admission_file.as_deref().map(|path| configuration::read(path, config, &view));
         let settings = settings.transpose()?.unwrap_or_default();
@@ -209,6 +214,11 @@ impl Admission {
             step,
             PodSecurity,
             pod_security::validate(&cluster.settings.pod_security, cluster, attributes).await
+        );
+        run_plugin!(
+            step,
+            PodSecurityByAuthor,
+            Box::pin(pod_security::by_author::validate(&cluster.settings.pod_security, cluster, attributes)).await
         );
         run_plugin!(step, Priority, priority::validate(cluster, attributes).await);
         run_plugin!(

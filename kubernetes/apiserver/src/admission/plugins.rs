@@ -17,6 +17,7 @@ pub enum Plugin {
     AlwaysPullImages,
     ImagePolicyWebhook,
     PodSecurity,
+    PodSecurityByAuthor,
     PodNodeSelector,
     Priority,
     DefaultTolerationSeconds,
@@ -49,7 +50,7 @@ pub enum Plugin {
 use Plugin as P;
 
 /// Each plugin, its name, and whether it is enabled by default.
-const ALL: [(Plugin, &str, bool); 39] = [
+const ALL: [(Plugin, &str, bool); 40] = [
     (P::AlwaysAdmit, "AlwaysAdmit", false),
     (P::NamespaceAutoProvision, "NamespaceAutoProvision", false),
     (P::NamespaceLifecycle, "NamespaceLifecycle", true),
@@ -62,6 +63,7 @@ const ALL: [(Plugin, &str, bool); 39] = [
     (P::AlwaysPullImages, "AlwaysPullImages", false),
     (P::ImagePolicyWebhook, "ImagePolicyWebhook", false),
     (P::PodSecurity, "PodSecurity", true),
+    (P::PodSecurityByAuthor, "PodSecurityByAuthor", false),
     (P::PodNodeSelector, "PodNodeSelector", false),
     (P::Priority, "Priority", true),
     (P::DefaultTolerationSeconds, "DefaultTolerationSeconds", true),

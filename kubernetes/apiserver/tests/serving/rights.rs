@@ -104,3 +104,39 @@ async fn a_policy_gets_only_parameters_that_its_author_may_read() {
         assert_eq!(create(resource, spec).await, 201);
     }
 }
+
+#[tokio::test]
+async fn an_editor_operates_a_privileged_workload_but_does_not_change_it() {
+    const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
+    let server = Server::start(|config| config.plugins.push(("PodSecurityByAuthor".to_owned(), true))).await;
+    let binding = json!({
+        "metadata": {"name": "tenant"}, "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "User", "name": "tenant"}],
+    });
+    server.create("/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings", &binding).await;
+    soon(async || server.as_tenant(Method::GET, DEPLOYMENTS, &json!({})).await == 200).await;
+    let labels = json!({"app": "a"});
+    let spec = json!({"hostPID": true, "containers": [{"name": "c", "image": "i"}]});
+    let spec = json!({"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": spec}});
+    let deployment = json!({"metadata": {"name": "a"}, "spec": spec});
+    for query in ["", "?dryRun=All"] {
+        assert_eq!(server.as_tenant(Method::POST, &format!("{DEPLOYMENTS}{query}"), &deployment).await, 403);
+    }
+    server.create(DEPLOYMENTS, &deployment).await;
+    let path = format!("{DEPLOYMENTS}/a");
+    let template = |template: Value| json!({"spec": {"template": template}});
+    for (subresource, patch, code) in [
+        ("/scale", json!({"spec": {"replicas": 2}}), 200),
+        ("", json!({"metadata": {"labels": labels, "finalizers": ["example.com/a"]}, "spec": {"replicas": 3}}), 200),
+        ("", template(json!({"metadata": {"annotations": {"kubectl.kubernetes.io/restartedAt": "now"}}})), 200),
+        ("", template(json!({"spec": {"containers": [{"name": "c", "image": "other"}]}})), 403),
+        ("", template(json!({"spec": {"hostPID": false, "containers": [{"name": "c", "image": "other"}]}})), 200),
+        ("", template(json!({"spec": {"hostPID": true}})), 403),
+    ] {
+        assert_eq!(server.as_tenant(Method::PATCH, &format!("{path}{subresource}"), &patch).await, code, "{patch}");
+    }
+    let label = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "privileged"}}});
+    assert_eq!(server.as_tenant(Method::PATCH, "/api/v1/namespaces/default", &label).await, 403);
+    assert_eq!(server.merge("/api/v1/namespaces/default", &label).await.0, 200);
+    soon(async || server.as_tenant(Method::PUT, &path, &deployment).await == 200).await;
+}

@@ -254,6 +254,13 @@ fn host_path_volumes(pod: &Pod, _: u32) -> Option<Violation> {
     (!volumes.is_empty()).then(|| violation("hostPath volumes", named("volume", &volumes)))?
 }
 
+/// Not part of `baseline`. An inline volume of these types can name any disk of the node, and the kubelet mounts it.
+pub fn inline_disks(pod: &Pod) -> Option<Violation> {
+    let volumes = pod.0.spec.volumes.iter().filter(|volume| volume.fc.is_some() || volume.iscsi.is_some());
+    let volumes: Vec<String> = volumes.map(|volume| volume.name.to_string()).collect();
+    (!volumes.is_empty()).then(|| violation("inline fc or iscsi volumes", named("volume", &volumes)))?
+}
+
 fn host_ports(pod: &Pod, _: u32) -> Option<Violation> {
     let mut ports: BTreeSet<String> = BTreeSet::new();
     let containers = pod.containers(|container| {

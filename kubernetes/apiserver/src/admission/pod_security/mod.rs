@@ -1,5 +1,6 @@
 //! The PodSecurity plugin: enforces the Pod Security Standards that a namespace's labels select.
 
+pub mod by_author;
 mod checks;
 mod policy;
 mod settings;

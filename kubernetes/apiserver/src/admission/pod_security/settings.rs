@@ -11,6 +11,8 @@ use crate::config_file;
 #[derive(Default)]
 pub struct Settings {
     pub defaults: Policy,
+    /// Whether the file sets the default enforce level, even to `privileged`.
+    pub has_default_level: bool,
     pub exemptions: Exemptions,
 }
 
@@ -48,7 +50,8 @@ impl Settings {
                 None => mode.level = level(value).map_err(invalid)?,
             }
         }
-        Ok(Settings { defaults, exemptions: written.exemptions })
+        let has_default_level = written.defaults.iter().any(|(key, level)| key == "enforce" && !level.is_empty());
+        Ok(Settings { defaults, has_default_level, exemptions: written.exemptions })
     }
 }
 

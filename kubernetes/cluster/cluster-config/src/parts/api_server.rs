@@ -91,6 +91,8 @@ fn read(options: &ClusterOptions, check: impl Fn(&Flags, &Config) -> anyhow::Res
     API_SERVER.read(&api_server::declarations(), &defaults, given, |flags| {
         let mut config = api_server::tunable(flags, options.port)?;
         config.features.splice(..0, gates.clone());
+        // It comes first, so that `disable-admission-plugins` overrides it.
+        config.plugins.insert(0, ("PodSecurityByAuthor".to_owned(), true));
         if feature_gates::has_pod_groups(&options.node.parts.feature_gates) {
             let versions = ["v1alpha2", "v1alpha3", "v1beta1"].map(|name| (format!("scheduling.k8s.io/{name}"), true));
             config.versions.splice(..0, versions);

@@ -208,7 +208,8 @@ node-taint: ['dedicated=db:NoSchedule']",
     );
     let server = parts::api_server_config(&options).unwrap();
     assert_eq!(server.jwt_issuers[0]["issuer"]["audiences"][0], "my client");
-    assert_eq!((server.plugins.len(), server.features), (2, vec![("MutatingAdmissionPolicy".into(), true)]));
+    assert_eq!((server.plugins.len(), server.features), (3, vec![("MutatingAdmissionPolicy".into(), true)]));
+    assert_eq!(server.plugins[0], ("PodSecurityByAuthor".into(), true));
     assert!(server.node_restriction && server.bootstrap_tokens && server.allow_privileged);
     assert!(parts::proxy_options(&options.node.parts.proxy_arg, "a").unwrap().masquerade_all);
     let kubelet = parts::kubelet_options(&options.node, Vec::new()).unwrap();
