@@ -20,6 +20,9 @@ pub use messages::{Framing, as_messages};
 pub use meter::MessageMemory;
 pub use websocket::{is_requested as wants_websocket, protocols as websocket_protocols};
 
+/// The header in which the API server tells the kubelet the UID of a stream's pod. Other kubelets ignore it.
+pub const POD_UID_HEADER: &str = "rudder-pod-uid";
+
 /// The streams of an exec or attach request.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Streams {

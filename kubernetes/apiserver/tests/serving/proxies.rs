@@ -4,6 +4,7 @@ use std::{convert::Infallible, sync::Arc};
 
 use apiserver::{Config, Egress, Identity};
 use http::{Method, Request, Response};
+use http_body_util::BodyExt;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use rcgen::{CertificateParams, DnType, KeyPair};
@@ -43,6 +44,10 @@ async fn respond(stream: impl AsyncRead + AsyncWrite + Unpin, client: &'static s
         let response = Response::builder();
         let response = match request.uri().path() {
             "/client" => response.body(client.to_owned()),
+            "/exec/default/uid/c" => {
+                let uid = request.headers()[streams::POD_UID_HEADER].to_str().unwrap();
+                response.status(404).body(uid.to_owned())
+            }
             "/" => {
                 let response = response.header("content-type", "text/html; charset=utf-8");
                 response.body(r#"<a href="/rewriteme">test</a>"#.to_owned())
@@ -121,6 +126,46 @@ async fn the_client_certificate_is_sent_only_to_the_nodes_own_kubelet() {
     for (node, code) in [("thief", 503), ("local", 400), ("local:80", 400), ("named:80", 400)] {
         assert_eq!(client(node).await.0, code, "{node}");
     }
+    // A pod on the host's network has the node's address.
+    let status = json!({"status": {"podIP": "192.0.2.1", "podIPs": [{"ip": "192.0.2.1"}]}});
+    assert_eq!(server.merge(&format!("{PODS}/web/status"), &status).await.0, 200);
+    assert_eq!(server.get(&format!("{PODS}/https:web:10250/proxy/client")).await, (200, "anonymous".into()));
+}
+
+#[tokio::test]
+async fn an_upgrade_through_the_node_proxy_needs_create() {
+    let (server, _directory) = start().await;
+    let upgrade = async |path: &str, protocol: &str| {
+        let request = Request::get(format!("/api/v1/nodes/{path}")).header("impersonate-user", "tenant");
+        let request = request.header("connection", "Upgrade").header("upgrade", protocol);
+        server.send(request.body(api_client::body("")).unwrap()).await.status()
+    };
+    server.grant("get", "nodes/proxy").await;
+    assert_eq!(server.as_tenant(Method::GET, "/api/v1/nodes/a/proxy/client", &json!({})).await, 200);
+    assert_eq!(server.as_tenant(Method::POST, "/api/v1/nodes/a/proxy/run/default/web/c", &json!({})).await, 403);
+    for node in ["a", "a:10250", "https:a:10250"] {
+        for path in ["exec/default/web/c", "/%65xec/default/web/c", "metrics/../attach/default/web/c", "cri/exec/t"] {
+            for protocol in ["websocket", "SPDY/3.1"] {
+                assert_eq!(upgrade(&format!("{node}/proxy/{path}"), protocol).await, 403, "{node} {path} {protocol}");
+            }
+        }
+    }
+    server.grant("create", "nodes/proxy").await;
+    // The request reaches the mock, which does not upgrade.
+    assert_eq!(upgrade("a/proxy/exec/default/web/c", "websocket").await, 502);
+}
+
+#[tokio::test]
+async fn the_kubelet_is_told_which_pod_was_admitted() {
+    let (server, _directory) = start().await;
+    let mut pod = pod("uid");
+    pod["spec"]["nodeName"] = "a".into();
+    let pod = server.create(PODS, &pod).await;
+    let request =
+        Request::post(format!("{PODS}/uid/exec?command=ls&stdout=1")).header(streams::POD_UID_HEADER, "other");
+    let request = request.header("connection", "Upgrade").header("upgrade", "SPDY/3.1");
+    let response = server.send(request.body(api_client::body("")).unwrap()).await;
+    assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), pod["metadata"]["uid"].as_str().unwrap());
 }
 
 #[tokio::test]

@@ -45,6 +45,12 @@ impl Target<'_> {
     }
 }
 
+/// Refuses a pod that only has the name of the one for which the API server has admitted the request.
+fn check_uid(request: &Request<Body>, pod: &Pod) -> Result<(), HttpError> {
+    let is_other = request.headers().get(streams::POD_UID_HEADER).is_some_and(|uid| uid != pod.uid());
+    if is_other { Err(HttpError::not_found("pod not found")) } else { Ok(()) }
+}
+
 fn runtime_error(status: &Status) -> HttpError {
     let code = match status.code() {
         tonic::Code::NotFound => StatusCode::NOT_FOUND,
@@ -85,6 +91,7 @@ pub async fn open(
         return Err(HttpError::bad_request("you must specify at least 1 of stdin, stdout, stderr"));
     }
     let pod = target.pod(host)?;
+    check_uid(&request, &pod)?;
     let id = target.container(host, &pod).await?;
     let mut session = Session::begin(target.namespace, &request, 0)?;
     session.container = Some(id.clone());
@@ -111,6 +118,7 @@ pub async fn forward_ports(
     request: Request<Body>,
 ) -> Result<Response<Body>, HttpError> {
     let pod = target.pod(host)?;
+    check_uid(&request, &pod)?;
     let sandboxes = host.runtime.sandboxes(Some(pod.uid())).await.map_err(|status| runtime_error(&status))?;
     let ready = sandboxes.into_iter().find(|sandbox| sandbox.state() == PodSandboxState::SandboxReady);
     let ready = ready.ok_or_else(|| {
@@ -191,6 +199,15 @@ pub async fn run(host: &Host, target: Target<'_>, request: Request<Body>) -> Res
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stream_is_not_opened_to_another_pod_of_the_same_name() {
+        let pod = spec::fixture(serde_json::json!({"metadata": {"name": "p", "uid": "old"}}));
+        let naming = |uid: &str| Request::builder().header(streams::POD_UID_HEADER, uid).body(body("")).unwrap();
+        assert_eq!(check_uid(&naming("new"), &pod).unwrap_err().0, StatusCode::NOT_FOUND);
+        check_uid(&naming("old"), &pod).unwrap();
+        check_uid(&Request::new(body("")), &pod).unwrap();
+    }
 
     #[test]
     fn the_runtime_gets_only_the_handshake() {

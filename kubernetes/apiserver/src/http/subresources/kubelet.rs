@@ -233,9 +233,8 @@ fn stream_query(query: &Query, kind: &str, streams: Streams) -> (String, Object)
     (kubelet_query.finish(), object)
 }
 
-/// Handles `exec`, `attach` and `portforward`.
-pub async fn stream(request: &Request<'_>, kind: &str, body: Body) -> Result<Response<Body>, Status> {
-    // A WebSocket upgrade is a GET, which read-only users may send, so also require `create`.
+/// Requires `create` for a stream. A WebSocket upgrade is a GET, which read-only users may send.
+pub async fn authorize_stream(request: &Request<'_>) -> Result<(), Status> {
     let user = &request.context.user;
     let info = &request.context.target.info;
     if info.verb != Verb::Create {
@@ -245,6 +244,12 @@ pub async fn stream(request: &Request<'_>, kind: &str, body: Body) -> Result<Res
             return Err(action.forbidden(user, &decision.reason));
         }
     }
+    Ok(())
+}
+
+/// Handles `exec`, `attach` and `portforward`.
+pub async fn stream(request: &Request<'_>, kind: &str, body: Body) -> Result<Response<Body>, Status> {
+    authorize_stream(request).await?;
     let query = &request.context.query;
     let flag = |name: &str| query.flag(name).unwrap_or(false);
     let streams = Streams { stdin: flag("stdin"), stdout: flag("stdout"), stderr: flag("stderr"), tty: flag("tty") };
@@ -266,7 +271,13 @@ pub async fn stream(request: &Request<'_>, kind: &str, body: Body) -> Result<Res
         return Err(Status::bad_request("Upgrade request required"));
     }
     let (connection, host) = dial_kubelet(request, node).await?;
-    let context = backend_request(request, &format!("{path}?{kubelet_query}"), &host, body)?;
+    let mut context = backend_request(request, &format!("{path}?{kubelet_query}"), &host, body)?;
+    // Admission has checked this pod, but the node may still run a deleted one of the same name. A mirror pod's UID is
+    // not that of its static pod.
+    if pod.annotation("kubernetes.io/config.mirror").is_none() {
+        let uid = HeaderValue::from_str(pod.uid()).map_err(|error| Status::internal(&error.to_string()))?;
+        context.headers_mut().insert(streams::POD_UID_HEADER, uid);
+    }
     let streams = (kind != "portforward").then_some(streams);
     upgraded(forward(context, connection, streams).await.map_err(|error| unreachable(&*error))?)
 }

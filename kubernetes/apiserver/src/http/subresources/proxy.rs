@@ -9,7 +9,7 @@ use serde_json::json;
 use streams::forward;
 
 use super::{
-    kubelet::{Kubelet, authority, backend_request, unreachable, upgraded},
+    kubelet::{Kubelet, authority, authorize_stream, backend_request, unreachable, upgraded},
     links::Links,
 };
 use crate::{
@@ -55,6 +55,10 @@ fn is_allowed(address: IpAddr) -> bool {
 pub async fn serve(request: &Request<'_>, body: Body) -> Result<Response<Body>, Status> {
     let context = request.context;
     let info = &request.context.target.info;
+    // The kubelet sees this server's identity. It runs commands only for a POST or an upgrade, whatever the path.
+    if request.resource.is("", "nodes") && context.parts.headers.contains_key(header::UPGRADE) {
+        authorize_stream(request).await?;
+    }
     let rest = &context.target.rest;
     let raw_path = context.parts.uri.path();
     if rest.is_empty() && matches!(context.parts.method, Method::GET | Method::HEAD) {
