@@ -43,6 +43,8 @@ pub struct Settings {
     pub shares_hosts: bool,
     /// The node's InternalIPs. Like other node ports, those of Gateways are served only there.
     pub node_port_addresses: Vec<IpAddr>,
+    /// If present, only these networks, the nodes and the pods may connect to ports 80 and 443.
+    pub source_ranges: Option<Vec<IpNet>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use api_client::{Client, Error, Selection};
+use api_client::{Client, Error, Patch, Selection};
 use api_types::{
     ApiObject as _,
-    core::{Node, Service},
+    core::{Node, Service, ServiceExternalTrafficPolicy},
     discovery::EndpointSlice,
 };
 use serde_json::{Value, json};
@@ -49,6 +49,10 @@ impl Writer {
             let service = json!({"metadata": {"labels": {SERVICE_MANAGER: NAME}}, "spec": spec});
             return apply::<Service>(client, NAMESPACE, NAME, service).await;
         };
+        if is_ours(&service) && hides_clients(&service) {
+            let patch = Patch::Merge(json!({"spec": {"externalTrafficPolicy": "Local"}}));
+            client.api::<Service>().patch(NAMESPACE, NAME, &patch).await?;
+        }
         let slices = slices(&service, NAME, &ports, nodes, is_serving);
         if is_ours(&service) && slices != self.written {
             for slice in &slices {
@@ -68,6 +72,12 @@ fn by_name() -> Selection {
 /// An administrator may have written a Service of this name.
 fn is_ours(service: &Service) -> bool {
     service.label(SERVICE_MANAGER) == Some(NAME)
+}
+
+/// Whether an administrator has exposed the Service so that a node masquerades its clients. They would all pass an
+/// allow-list for the nodes' network. Only an exposed Service has an external traffic policy.
+fn hides_clients(service: &Service) -> bool {
+    service.spec.external_traffic_policy == ServiceExternalTrafficPolicy::Cluster
 }
 
 pub async fn remove(client: &Client) -> Result<(), Error> {

@@ -126,10 +126,9 @@ impl Sources {
         let has_cloud = recorded(CLOUD_KEY).is_some();
         let classes = &objects.ingresses.classes.cache;
         let settings = self.settings.cache.get(settings::NAMESPACE, settings::NAME);
-        let is_set = settings.as_ref().is_some_and(|map| map.data.get_str(settings::ISOLATE).is_some());
         let mut settings = Settings::parse(settings.as_deref(), classes.get("", class::NAME).as_deref());
         settings.cluster_domain.clone_from(&self.cluster_domain);
-        settings.proxy.shares_hosts |= !is_set && recorded(SHARED_KEY).is_some();
+        settings.proxy.shares_hosts |= !settings.has_isolation_key && recorded(SHARED_KEY).is_some();
         let plan = self.with_lookup(|lookup| {
             plan::plan(&Input {
                 ingresses: &objects.ingresses.ours(),

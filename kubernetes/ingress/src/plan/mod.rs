@@ -20,6 +20,7 @@ pub mod ingress;
 mod limits;
 pub mod owners;
 pub mod settings;
+mod source_ranges;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,7 +38,7 @@ use self::{backends::Wanted, owners::Owners, settings::Settings};
 use crate::{
     PORTS,
     certificate::Checked,
-    config::{Config, Frontend, Transport},
+    config::{Config, Filter, Frontend, Transport},
 };
 
 /// The ConfigMap in `kube-system` with the load balancers' addresses.
@@ -181,14 +182,34 @@ pub fn plan(input: &Input<'_>) -> Plan {
     limits::guard(&admitted, &refused, &mut plan);
     ingress::settle_passthrough(&admitted, &mut plan);
     gateway::add(input, attached, &owners, &mut plan);
+    if let Some(key) = &input.settings.unknown_restriction {
+        close_all(input, key, &mut plan);
+    }
     acme::add(input, &owners, &mut plan);
     external::warn(input, &mut plan);
     crate::pattern::end_plan();
 
     if !admitted.is_empty() || plan.config.sites.keys().any(|site| PORTS.contains(&site.port)) {
+        plan.config.settings.source_ranges = source_ranges::of_proxy(input);
         for (port, transport) in PORTS.into_iter().zip([Transport::Http, Transport::Tls]) {
             plan.config.frontends.insert(port, Frontend { transport, public_port: port, gateway: 0 });
         }
     }
     plan
+}
+
+/// Refuses everything but ACME challenges, because the settings have this unknown restriction.
+fn close_all(input: &Input<'_>, key: &str, plan: &mut Plan) {
+    for site in plan.config.sites.values_mut() {
+        site.script = None;
+        site.stream = None;
+        for route in site.routes.iter_mut().filter(|route| !route.is_challenge) {
+            route.filters = vec![Filter::Respond { status: 503, body: "Service Unavailable\n".into() }];
+        }
+    }
+    let map = Key::new(settings::NAMESPACE, settings::NAME);
+    let message = format!("requests get 503: {key} in the ConfigMap {map} is not a setting and may restrict access");
+    for ingress in input.ingresses {
+        plan.warn(&**ingress, "InvalidSetting", message.clone());
+    }
 }

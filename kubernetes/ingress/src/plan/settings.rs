@@ -6,7 +6,7 @@ use api_client::Key;
 use api_types::{ApiObject as _, core::ConfigMap, networking::IngressClass};
 use ipnet::IpNet;
 
-use super::{Problem, Subject};
+use super::{Problem, Subject, ingress::restrictions};
 use crate::config;
 
 pub const NAMESPACE: &str = "kube-system";
@@ -29,6 +29,10 @@ pub struct Settings {
     pub is_acme_paused: bool,
     /// The domain of the Services' names. Only nodes know it, so it must not decide a status.
     pub cluster_domain: String,
+    /// Whether the ConfigMap says if namespaces are isolated.
+    pub has_isolation_key: bool,
+    /// An unknown key that may be meant to restrict access to all sites, such as ingress-nginx's `global-auth-url`.
+    pub unknown_restriction: Option<String>,
     pub problems: Vec<Problem>,
 }
 
@@ -103,6 +107,7 @@ impl Settings {
                 require(self.proxy.memory_limit.is_some(), "a size such as 256Mi, and at least 64Mi")
             }
             ISOLATE => {
+                self.has_isolation_key = true;
                 self.proxy.shares_hosts = value == "false";
                 require(matches!(value, "true" | "false"), "\"true\" or \"false\"")
             }
@@ -136,6 +141,14 @@ impl Settings {
                 acme.domains = words(value).map(str::to_ascii_lowercase).collect();
                 let is_valid = !acme.domains.is_empty() && acme.domains.iter().all(|domain| is_domain(domain));
                 require(is_valid, "a list of domains such as example.com, without wildcards")
+            }
+            _ if restrictions::typos(key, ISOLATE).is_some() && value != "false" => {
+                self.has_isolation_key = true;
+                Err(format!("is not a setting, and is taken for {ISOLATE}"))
+            }
+            _ if !key.starts_with("acme") && restrictions::of_setting(key, value).is_some() => {
+                self.unknown_restriction = Some(key.to_owned());
+                Err("is not a setting and may restrict access, so all sites get 503".into())
             }
             _ => Err("is not a setting".into()),
         }

@@ -104,7 +104,7 @@ impl Proxy {
         loop {
             match listener.accept().await {
                 Ok((stream, client)) => {
-                    let Some(frontend) = self.table().frontend(port, &stream) else { continue };
+                    let Some(frontend) = self.table().frontend(port, &stream, client.ip()) else { continue };
                     let account = self.budget.open();
                     host::task::spawn(connection::serve(self.clone(), stream, client, port, frontend, account));
                     if self.budget.is_tight() {

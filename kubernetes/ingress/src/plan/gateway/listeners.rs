@@ -18,7 +18,12 @@ use super::{
 use crate::{
     PORTS,
     config::Transport,
-    plan::{Input, owners::SHARED_WITH},
+    plan::{
+        Input,
+        ingress::misplaced_restriction,
+        owners::SHARED_WITH,
+        source_ranges::{self, GATEWAY_RANGES_MAX},
+    },
 };
 
 pub struct Entry<'a> {
@@ -132,12 +137,17 @@ fn entry<'a>(
     sets: Vec<&'a Arc<Gateway>>,
     usage: &mut Usage<'a>,
 ) -> Entry<'a> {
-    let checked = check(input, gateway);
     let is_shared = gateway.spec.addresses.is_empty()
         && match gateway.spec.infrastructure.annotations.get(ADDRESSES) {
             Some(request) => request.trim() == "nodes",
             None => !input.has_balancer_addresses(),
         };
+    let checked = match source_ranges::of_gateway(gateway) {
+        Some(ranges) if is_shared && ranges.len() > GATEWAY_RANGES_MAX => {
+            Err(Fault::new("LimitExceeded", format!("it may have {GATEWAY_RANGES_MAX} source ranges")))
+        }
+        _ => check(input, gateway),
+    };
     let mut entry = Entry {
         parents: Vec::new(),
         is_shared,
@@ -156,7 +166,9 @@ fn entry<'a>(
             Some(first) if first.rejected.is_some() => {
                 Some(Fault::new("ParentNotAccepted", "the Gateway is not accepted"))
             }
-            Some(_) => object.unreadable.as_ref().map(|cause| Fault::new("Invalid", cause)),
+            Some(_) => {
+                object.unreadable.as_ref().or(object.restriction.as_ref()).map(|cause| Fault::new("Invalid", cause))
+            }
         };
         let rejected = rejected.or_else(|| usage.take(namespace, Limit::Listeners, object.spec.listeners.len()).err());
         let specs = if rejected.is_none() { &object.spec.listeners[..] } else { &[] };
@@ -190,8 +202,14 @@ fn entry<'a>(
 
 /// Returns the addresses that an acceptable Gateway requests.
 fn check(input: &Input<'_>, gateway: &Gateway) -> Result<Vec<IpAddr>, Fault> {
-    if let Some(cause) = &gateway.unreadable {
+    if let Some(cause) = gateway.unreadable.as_ref().or(gateway.restriction.as_ref()) {
         return Err(Fault::new("Invalid", cause));
+    }
+    // These annotations go to the Gateway's Service, where a cloud may understand more than the source ranges.
+    let unknown = gateway.spec.infrastructure.annotations.iter();
+    let mut unknown = unknown.filter(|(key, _)| !input.has_cloud && *key != source_ranges::ANNOTATION);
+    if let Some(cause) = unknown.find_map(|(key, value)| misplaced_restriction(key, value)) {
+        return Err(Fault::new("Invalid", format!("{cause}: only {} is", source_ranges::ANNOTATION)));
     }
     if gateway.metadata.annotations.get_str(SHARED_WITH).is_some_and(|guests| guests.len() > 8192) {
         return Err(Fault::new("LimitExceeded", format!("{SHARED_WITH} may have 8192 bytes")));

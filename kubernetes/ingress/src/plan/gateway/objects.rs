@@ -15,7 +15,10 @@ use super::{
     references::Grants,
     types::{ClassSpec, GatewaySpec, GrantSpec, PolicySpec, RouteSpec},
 };
-use crate::{config::Source, plan::Subject};
+use crate::{
+    config::Source,
+    plan::{Subject, ingress::misplaced_restriction},
+};
 
 pub const GROUP: &str = "gateway.networking.k8s.io";
 pub const CONTROLLER: &str = "rudder.io/gateway";
@@ -88,6 +91,8 @@ pub struct Object<S> {
     pub spec: S,
     /// Why the spec could not be decoded. It then has only the fields that say what the object applies to.
     pub unreadable: Option<String>,
+    /// Why it is not served: it has an annotation that may restrict access, as one copied from an Ingress may.
+    pub restriction: Option<String>,
     /// What a route counts for each of its hosts against its namespace's limit.
     pub bytes: usize,
 }
@@ -103,7 +108,17 @@ impl<S: DeserializeOwned + Default> Object<S> {
                 (S::deserialize(Value::from_iter(scope)).unwrap_or_default(), Some(format!("its spec: {error}")))
             }
         };
-        Self { kind, key: Key::of(json), metadata, spec, unreadable, bytes: limits::bytes_of(&json["spec"]) }
+        let restriction =
+            (&metadata.annotations).into_iter().find_map(|(key, value)| misplaced_restriction(key, value));
+        Self {
+            kind,
+            key: Key::of(json),
+            metadata,
+            spec,
+            unreadable,
+            restriction,
+            bytes: limits::bytes_of(&json["spec"]),
+        }
     }
 }
 

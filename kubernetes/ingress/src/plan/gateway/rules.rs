@@ -39,10 +39,12 @@ pub fn compile(route: &Route, via: Option<Via<'_>>, backends: &mut Backends<'_>,
     for (index, rule) in route.spec.rules.iter().enumerate() {
         let source = route.source(rule.name.clone().unwrap_or_else(|| index.to_string()));
         let action = action(rule, &mut backend).map(|action| config::Route { buffers_requests, ..action });
+        let action = route.restriction.clone().map_or(action, Err);
         if let Kind::TlsRoute | Kind::TcpRoute = route.kind {
             let stream = compiled.stream.get_or_insert(Stream { source, filters: Vec::new(), targets: Vec::new() });
             stream.targets.extend(action.into_iter().flat_map(|action| action.targets));
-            compiled.has_valid_rule = true;
+            compiled.invalid.clone_from(&route.restriction);
+            compiled.has_valid_rule = route.restriction.is_none();
         } else if let Err(cause) = add_matches(rule, source, action, &mut compiled.routes) {
             compiled.invalid.get_or_insert(format!("Dropped Rule {index}: {cause}"));
         } else {

@@ -20,8 +20,8 @@ use super::{
 };
 use crate::{
     PORTS,
-    config::{ANY_HOST, Frontend, Route, Site, SiteKey},
-    plan::{Input, Plan},
+    config::{ANY_HOST, Filter, Frontend, Route, Site, SiteKey},
+    plan::{Input, Plan, source_ranges},
 };
 
 struct Draft {
@@ -37,6 +37,8 @@ struct Hosts<'a> {
     sites: BTreeMap<&'a str, Result<Draft, String>>,
     is_closed: bool,
     is_http: bool,
+    /// The Gateway's source ranges, on a shared port.
+    addresses: Option<Filter>,
 }
 
 pub struct Sites<'a> {
@@ -55,6 +57,8 @@ impl<'a> Sites<'a> {
         let service = (!entry.ports.is_empty()).then(|| input.lookup.service(&service_key(&gateway.key))).flatten();
         let service = service.filter(|service| owns(gateway, service));
         let id = BuildHasherDefault::<DefaultHasher>::new().hash_one(&*gateway.metadata.uid);
+        let ranges = source_ranges::of_gateway(gateway);
+        let addresses = ranges.map(|ranges| Filter::Addresses { allow: Some(ranges), deny: Vec::new() });
         let own_port = |port| node_port(service.as_ref()?, port);
         // A cloud takes minutes to give an address, and an ACME order before that would fail.
         let has_address = service.as_ref().is_some_and(|it| !it.status.load_balancer.ingress.is_empty());
@@ -106,7 +110,9 @@ impl<'a> Sites<'a> {
                     outcome.rejected = Some(Fault::new("HostnameConflict", message));
                 }
                 let is_http = spec.protocol.starts_with("HTTP");
-                self.listeners.insert((index, parent_index, listener_index), Hosts { port, sites, is_closed, is_http });
+                let addresses = addresses.clone().filter(|_| listener.is_shared);
+                let hosts = Hosts { port, sites, is_closed, is_http, addresses };
+                self.listeners.insert((index, parent_index, listener_index), hosts);
             }
         }
     }
@@ -143,11 +149,16 @@ impl<'a> Sites<'a> {
         let mut listeners: Vec<_> = self.listeners.into_iter().collect();
         // Of two Gateways that were given the site of unknown hosts, the earlier had no use for it.
         listeners.sort_by_key(|(id, _)| *id);
-        for (_, Hosts { port, sites, is_http, .. }) in listeners {
+        for (_, Hosts { port, sites, is_http, addresses, .. }) in listeners {
             let served: HashSet<_> = sites.iter().filter(|(_, it)| it.is_ok()).map(|(host, _)| *host).collect();
             for (host, draft) in sites {
                 let Ok(Draft { mut site, mut routes }) = draft else { continue };
                 let key = SiteKey { port, host: host.to_owned() };
+                if let Some(addresses) = &addresses {
+                    let of_routes = routes.iter_mut().map(|(_, route)| &mut route.filters);
+                    let of_stream = site.stream.as_mut().map(|stream| &mut stream.filters);
+                    of_routes.chain(of_stream).for_each(|filters| filters.insert(0, addresses.clone()));
+                }
                 if is_http {
                     let replaced = plan.config.sites.remove(&key).unwrap_or_default();
                     routes.sort_by_cached_key(|(rank, _)| *rank);

@@ -670,3 +670,44 @@ fn uploads_are_buffered_unless_the_route_opts_out() {
         assert_eq!(site(&cluster.plan(), 80, "a.test").routes[0].buffers_requests, expected);
     }
 }
+
+#[test]
+fn source_ranges_hold_on_the_shared_ports() {
+    let planned = |key: &str| {
+        let mut cluster = cluster();
+        let infrastructure = json!({"annotations": {key: "192.0.2.0/24, office"}});
+        let listeners = [listener("HTTP", 80, "")];
+        let spec = json!({"gatewayClassName": "rudder", "listeners": listeners, "infrastructure": infrastructure});
+        put(&mut cluster, Kind::Gateway, "a/g", spec);
+        route(&mut cluster, "a/r", "a/g", &["a.test"]);
+        cluster.plan()
+    };
+    let plan = planned("service.beta.kubernetes.io/load-balancer-source-ranges");
+    let expected = Filter::Addresses { allow: Some(vec!["192.0.2.0/24".parse().unwrap()]), deny: Vec::new() };
+    assert_eq!(site(&plan, 80, "a.test").routes[0].filters, [expected]);
+    assert_eq!(tried(&planned("service.beta.kubernetes.io/load-balancer-source-range"), 80, "a.test"), [""; 0]);
+}
+
+#[test]
+fn an_ingresss_restriction_on_a_route_or_a_gateway_closes_it() {
+    let planned = |kind: Kind, name: &str| {
+        let mut cluster = cluster();
+        gateway(&mut cluster, "a/g", &[listener("HTTP", 80, "")]);
+        route(&mut cluster, "a/r", "a/g", &["a.test"]);
+        let rules = json!([{"backendRefs": [{"name": "web", "port": 80}]}]);
+        let mut annotated = match kind {
+            Kind::Gateway => {
+                object("a/g", json!({"gatewayClassName": "rudder", "listeners": [listener("HTTP", 80, "")]}))
+            }
+            _ => object("a/r", json!({"parentRefs": [{"name": "g"}], "hostnames": ["a.test"], "rules": rules})),
+        };
+        annotated["metadata"]["annotations"] = json!({format!("nginx.ingress.kubernetes.io/{name}"): "192.0.2.1"});
+        cluster.gateways.set(kind, Key::of(&annotated), Some(&annotated));
+        cluster.plan()
+    };
+    let is_served = |plan: Plan| plan.config.sites.values().flat_map(|it| &it.routes).any(|it| !it.targets.is_empty());
+    for kind in [Kind::Gateway, Kind::HttpRoute] {
+        assert!(is_served(planned(kind, "upstream-vhost")), "{kind:?}");
+        assert!(!is_served(planned(kind, "whitelist-source-range")), "{kind:?}");
+    }
+}

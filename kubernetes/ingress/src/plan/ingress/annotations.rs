@@ -1,8 +1,9 @@
 //! Reads the annotations of an Ingress. Each one that no parser takes is reported, so none is dropped in silence.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use api_types::networking::Ingress;
+use ipnet::IpNet;
 
 pub const NGINX: &str = "nginx.ingress.kubernetes.io/";
 pub const INVALID: &str = "InvalidAnnotation";
@@ -46,6 +47,8 @@ pub type Parsed<T> = Result<T, String>;
 /// The annotations of ingress-nginx, by their names without the prefix.
 pub struct Reader<'a> {
     pub unread: BTreeMap<&'a str, &'a str>,
+    /// Those that count as absent because they are empty.
+    pub empty: BTreeMap<&'a str, &'a str>,
     pub notes: Vec<Note>,
 }
 
@@ -53,8 +56,8 @@ impl<'a> Reader<'a> {
     pub fn new(ingress: &'a Ingress) -> Self {
         let all = (&ingress.metadata.annotations).into_iter();
         let unread = all.filter_map(|(key, value)| Some((key.as_str().strip_prefix(NGINX)?, value.as_str().trim())));
-        let unread = unread.filter(|(name, value)| !value.is_empty() || ALLOWING.contains(name));
-        Self { unread: unread.collect(), notes: Vec::new() }
+        let (unread, empty) = unread.partition(|(name, value)| !value.is_empty() || ALLOWING.contains(name));
+        Self { unread, empty, notes: Vec::new() }
     }
 
     pub fn note(&mut self, reason: &'static str, name: &str, cause: &str, closes: Option<Reach>) {
@@ -83,6 +86,12 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// Whether the Ingress has the same value under this name of ingress-nginx's. Charts repeat annotations under
+/// several spellings, and the right one decides.
+pub fn has_twin(ingress: &Ingress, name: &str, value: &str) -> bool {
+    ingress.metadata.annotations.get_str(&format!("{NGINX}{name}")).is_some_and(|it| it.trim() == value.trim())
+}
+
 /// Accepts the spellings of Go's `strconv.ParseBool`, and nginx's.
 pub fn boolean(value: &str) -> Parsed<bool> {
     match value {
@@ -105,6 +114,14 @@ pub fn one_of<T: Copy>(value: &str, choices: &[(&str, T)]) -> Parsed<T> {
 
 pub fn list(value: &str) -> impl Iterator<Item = &str> {
     value.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+pub fn networks(value: &str) -> Parsed<Vec<IpNet>> {
+    let network = |item: &str| {
+        let parsed = item.parse::<IpNet>().or_else(|_| item.parse::<IpAddr>().map(Into::into));
+        parsed.map(|network| network.trunc()).map_err(|_| format!("has \"{item:.60}\", which is no address or network"))
+    };
+    list(value).map(network).collect()
 }
 
 /// The name of a header, a cookie or a method.

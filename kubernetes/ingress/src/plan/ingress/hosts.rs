@@ -306,12 +306,16 @@ impl<'a> Collector<'a, '_> {
 
     fn add_canary(&mut self, name: &str, host: &mut Host<'a>, canary: &'a Policy<'a>) {
         let ingress = canary.ingress;
+        let is_restricted = canary.nginx().and_then(|nginx| nginx.canary.as_ref()).is_some_and(|it| it.is_restricted);
         let paths = paths_of(ingress, name).map(|path| (Some(path), &path.backend));
         for (path, backend) in paths.chain(ingress.spec.default_backend.as_deref().map(|backend| (None, backend))) {
             let identity = |path: Option<&'a HTTPIngressPath>| path.map(|path| (paths::text_of(path), &path.path_type));
             let mut is_attached = false;
+            let mut cause = "no Ingress serves the same path and type, or that one has a canary already";
             for entry in host.entries.iter_mut().filter(|entry| identity(entry.path) == identity(path)) {
-                if let Action::Forward(_, slot @ None) = &mut entry.action
+                if is_restricted && !entry.policy.is_restricted {
+                    cause = "it asks for a restriction, but only the main Ingress's apply, and that has none";
+                } else if let Action::Forward(_, slot @ None) = &mut entry.action
                     && (self.owners.are_shared || owners::shares(entry.policy.ingress, canary.namespace()))
                 {
                     *slot = self.backends(entry.policy, ingress, backend).map(|backends| (canary, backends));
@@ -321,7 +325,6 @@ impl<'a> Collector<'a, '_> {
             if is_attached {
                 self.plan.served.insert(Key::from_object(ingress));
             } else if let Some(path) = path {
-                let cause = "no Ingress serves the same path and type, or that one has a canary already";
                 let message = format!("the canary for {name}{} is not served: {cause}", paths::text_of(path));
                 self.plan.warn(ingress, "PathConflict", message);
             }

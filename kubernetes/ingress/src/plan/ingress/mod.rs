@@ -2,7 +2,7 @@
 //!
 //! | step | modules | result |
 //! |---|---|---|
-//! | annotations | `options`, `annotations`, `nginx`, `foreign` | what an Ingress asks for, and what is not honoured |
+//! | annotations | `options`, `annotations`, `nginx`, `foreign`, `restrictions` | what an Ingress asks for, and what is not honoured |
 //! | Secrets and ConfigMaps | `policy`, `tls` | its filters and certificates |
 //! | rules | `hosts`, `paths`, `service` | each host's paths, in the order in which they are tried |
 //! | snippets | `locations` | the `location` blocks of a host's snippet among those paths |
@@ -19,6 +19,7 @@ mod options;
 mod passthrough;
 mod paths;
 mod policy;
+pub mod restrictions;
 mod routes;
 mod service;
 mod sites;
@@ -42,7 +43,12 @@ use self::{
     policy::{Budget, Policy},
     tls::Wildcards,
 };
-pub use self::{options::unhonoured_annotations, passthrough::settle_passthrough, service::backend_port};
+pub use self::{
+    annotations::networks,
+    options::{misplaced_restriction, unhonoured_annotations},
+    passthrough::settle_passthrough,
+    service::backend_port,
+};
 use super::{
     Input, Plan,
     owners::{Claim, DEFAULT_CERTIFICATE, Owners, SHARED_WITH},

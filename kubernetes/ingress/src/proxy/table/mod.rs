@@ -105,11 +105,21 @@ impl Table {
         table
     }
 
-    /// Returns the frontend for a new connection, unless it is not served at that address. The listeners have all
+    /// Returns the frontend for a new connection, unless it is not served at that address or to that client. The listeners have all
     /// addresses, so that they outlast a change of the node's and can be taken over from any release.
-    pub fn frontend(&self, port: u16, stream: &TcpStream) -> Option<Frontend> {
+    pub fn frontend(&self, port: u16, stream: &TcpStream, client: IpAddr) -> Option<Frontend> {
         let is_internal = |local: SocketAddr| self.settings.node_port_addresses.contains(&local.ip().to_canonical());
-        self.frontends.get(&port).copied().filter(|it| it.gateway == 0 || stream.local_addr().is_ok_and(is_internal))
+        self.frontends.get(&port).copied().filter(|frontend| match frontend.gateway {
+            0 => self.is_in_source_ranges(client.to_canonical()),
+            _ => stream.local_addr().is_ok_and(is_internal),
+        })
+    }
+
+    /// As with any Service, source ranges do not apply within the cluster.
+    fn is_in_source_ranges(&self, client: IpAddr) -> bool {
+        let Some(ranges) = &self.settings.source_ranges else { return true };
+        let reach = &self.settings.reach;
+        reach.nodes.contains(&client) || ranges.iter().chain(&reach.cluster).any(|range| range.contains(&client))
     }
 
     /// Returns the site for a request's host or a handshake's server name, which may be empty.

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 
 use super::{
     super::annotations::{
-        Parsed, Reach, Reader, boolean, is_dns_name, line, list, local_name, number, one_of, pattern, token, tokens,
+        Parsed, Reach, Reader, boolean, is_dns_name, line, local_name, networks, number, one_of, pattern, token, tokens,
     },
     snippet, template,
 };
@@ -72,14 +72,6 @@ impl<'a> Access<'a> {
 pub fn has_all_addresses(networks: &[IpNet]) -> bool {
     let has_all = |is_ipv4: bool| networks.iter().any(|it| it.prefix_len() == 0 && it.addr().is_ipv4() == is_ipv4);
     has_all(true) && has_all(false)
-}
-
-fn networks(value: &str) -> Parsed<Vec<IpNet>> {
-    let network = |item: &str| {
-        let parsed = item.parse::<IpNet>().or_else(|_| item.parse::<IpAddr>().map(Into::into));
-        parsed.map(|network| network.trunc()).map_err(|_| format!("has \"{item:.60}\", which is no address or network"))
-    };
-    list(value).map(network).collect()
 }
 
 fn basic<'a>(reader: &mut Reader<'a>, namespace: &str) -> Option<Basic<'a>> {

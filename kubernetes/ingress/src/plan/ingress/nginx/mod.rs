@@ -16,8 +16,8 @@ use self::{
     upstream::{Canary, Upstream},
 };
 use super::{
-    annotations::{NGINX, Parsed, Reach, Reader, UNSUPPORTED, boolean, is_dns_name, list},
-    class,
+    annotations::{INVALID, NGINX, Parsed, Reach, Reader, UNSUPPORTED, boolean, has_twin, is_dns_name, list},
+    class, restrictions,
 };
 
 pub const ALIAS: &str = "server-alias";
@@ -73,12 +73,14 @@ impl<'a> Nginx<'a> {
     pub fn read(reader: &mut Reader<'a>, ingress: &Ingress) -> Self {
         // A canary that is taken for an ordinary Ingress could get all requests, without the other's restrictions.
         if reader.restriction("canary", Reach::Paths, boolean) == Some(true) {
-            let canary = Some(Canary::read(reader));
+            let mut canary = Canary::read(reader);
+            canary.is_restricted =
+                reader.unread.iter().any(|(name, value)| restrictions::of_name(name, value, false).is_some());
             reader.unread.retain(|name, value| !has(HARMLESS, name) && !DEFAULTS.contains(&(*name, *value)));
             for name in std::mem::take(&mut reader.unread).into_keys() {
                 reader.note(UNSUPPORTED, name, "is on a canary, which has the main Ingress's annotations", None);
             }
-            return Self { canary, ..Self::default() };
+            return Self { canary: Some(canary), ..Self::default() };
         }
         // A redirect loops behind a load balancer that ends TLS, so a site of another class gets none unasked. A
         // password must not travel in plain text, though.
@@ -106,10 +108,8 @@ impl<'a> Nginx<'a> {
         if nginx.access.allow.is_some() && !nginx.snippets.own.addresses.is_empty() {
             reader.note(UNSUPPORTED, snippet::CONFIGURATION, "has an allow or deny that follows the allow-list", None);
         }
-        for (name, value) in std::mem::take(&mut reader.unread) {
-            if let Some((cause, closes)) = unhonoured(name, value) {
-                reader.note(UNSUPPORTED, name, cause, closes);
-            }
+        for (name, value) in std::mem::take(&mut reader.unread).into_iter().chain(std::mem::take(&mut reader.empty)) {
+            note_unread(reader, ingress, name, value, nginx.access.has_authentication());
         }
         nginx
     }
@@ -128,18 +128,33 @@ fn has(names: &str, name: &str) -> bool {
 }
 
 /// Judges an annotation that no parser has taken.
-fn unhonoured(name: &str, value: &str) -> Option<(&'static str, Option<Reach>)> {
-    if has(HARMLESS, name) || DEFAULTS.contains(&(name, value)) || value.is_empty() || value == "false" {
-        return None;
+fn note_unread(reader: &mut Reader<'_>, ingress: &Ingress, name: &str, value: &str, has_login: bool) {
+    if has(HARMLESS, name) || DEFAULTS.contains(&(name, value)) || value == "false" {
+        return;
     }
-    Some(match name {
-        _ if has(MISSING, name) => ("is not supported", None),
-        "modsecurity-snippet" | "enable-modsecurity" | "enable-owasp-core-rules" | "enable-global-auth" => {
-            ("asks for a protection that Rudder lacks", Some(Reach::Paths))
+    let verification = ingress.annotation(&format!("{NGINX}auth-tls-verify-client")).map(str::trim);
+    let is_turned_off = name.starts_with("auth-tls-") && verification.is_some_and(|it| it.eq_ignore_ascii_case("off"));
+    let suspect = restrictions::of_name(name, value, has_login).filter(|suspect| {
+        !is_turned_off
+            && !suspect.intended.is_some_and(|known| known.name != name && has_twin(ingress, known.name, value))
+    });
+    match (name, suspect) {
+        (_, None) if value.is_empty() => {}
+        _ if has(MISSING, name) => reader.note(UNSUPPORTED, name, "is not supported", None),
+        ("modsecurity-snippet" | "enable-modsecurity" | "enable-owasp-core-rules" | "enable-global-auth", _) => {
+            reader.note(UNSUPPORTED, name, "asks for a protection that Rudder lacks", Some(Reach::Paths));
+        }
+        (_, Some(suspect)) => {
+            let (reason, cause) = match suspect.intended.filter(|known| known.name == name).map(|known| known.needs) {
+                Some(Some(needed)) if !value.is_empty() => (INVALID, format!("needs a valid {NGINX}{needed}")),
+                Some(_) => (INVALID, "is empty".into()),
+                None => (UNSUPPORTED, suspect.cause()),
+            };
+            reader.note(reason, name, &cause, Some(suspect.reach));
         }
         // ingress-nginx ignores these too.
-        _ => ("is unknown, or lacks the annotation that it belongs to", None),
-    })
+        (_, None) => reader.note(UNSUPPORTED, name, "is unknown, or lacks the annotation that it belongs to", None),
+    }
 }
 
 fn aliases(value: &str) -> Parsed<Vec<&str>> {

@@ -129,6 +129,8 @@ pub struct Canary {
     pub rules: Vec<(Condition, bool)>,
     pub weight: u32,
     pub total: u32,
+    /// Whether it has restrictions of its own. Only those of the main Ingress apply.
+    pub is_restricted: bool,
 }
 
 impl Canary {
@@ -152,6 +154,6 @@ impl Canary {
             rules.extend(words().map(|(value, takes)| (Condition::Cookie(name.clone(), value), takes)));
         }
         let total = reader.get("canary-weight-total", number).unwrap_or(100).max(100);
-        Self { rules, weight: reader.get("canary-weight", number).unwrap_or(0).min(total), total }
+        Self { rules, weight: reader.get("canary-weight", number).unwrap_or(0).min(total), total, is_restricted: false }
     }
 }

@@ -17,13 +17,11 @@ fn a_backend_may_name_the_target_port_unless_the_service_has_that_port() {
 }
 
 #[test]
-fn an_annotation_that_ingress_nginx_ignores_closes_nothing() {
+fn an_ignored_annotation_that_restricts_nothing_closes_nothing() {
     for (annotations, events) in [
         ("rate-limit=100;rate-limit-window=1m", 2),
         ("location-snippet=x", 1),
-        ("auth-secret=users", 1),
-        ("auth-url=;auth-signin=https://login.test;auth-response-headers=X-User", 2),
-        ("auth-type=;auth-tls-secret=;backend-protocol=;limit-rps=;canary=", 0),
+        ("backend-protocol=;limit-rps=;canary=", 0),
     ] {
         let plan = planned(&[chart(&["a / Prefix"], &Vec::from_iter(annotations.split(';')))], "");
         assert_eq!((target(&plan, "a", "/"), plan.problems.len()), ("site", events), "{annotations}");

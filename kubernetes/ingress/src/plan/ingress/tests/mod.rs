@@ -4,6 +4,7 @@ mod against_nginx;
 mod closing;
 mod evasion;
 mod migration;
+mod misspelt;
 mod passthrough;
 mod rules;
 mod served;

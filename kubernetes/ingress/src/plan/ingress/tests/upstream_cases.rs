@@ -33,7 +33,7 @@ async fn an_auth_snippet_sets_headers_for_the_login_server_if_there_is_one() {
     let snippet = "auth-snippet=proxy_set_header Realm $host;";
     let proxy = serving(&[snippet, "auth-url=http://auth.tools.svc/", "auth-response-headers=Got-Realm"]).await;
     assert_eq!(proxy.ask("a/", &["Realm: forged"]).await.header("got-got-realm"), "a");
-    assert_eq!(serving(&["auth-snippet=deny all;"]).await.ask("a/", &[]).await.outcome(), "web /");
+    assert_eq!(serving(&["auth-snippet=deny all;"]).await.ask("a/", &[]).await.outcome(), "503");
 }
 
 #[tokio::test]
