@@ -3,14 +3,21 @@
 //! The holder has a key in the store, under a lease that it renews while its `/readyz` passes. Renewals write nothing
 //! to disk. Each one extends the address's lifetime in the kernel to less than the lease's, so the address is gone
 //! before another server can get the key, even if the holder is killed or frozen.
+//!
+//! Sites may be published at the address too, so it prefers a server that runs the Ingress proxy. Such a server names
+//! itself the successor of a holder that does not, and the holder then releases the address. The holder never acts on
+//! Nodes alone, which still show a dead server as ready, so the API keeps its address when no proxy runs.
 
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use anyhow::{Context as _, anyhow, ensure};
+use api_client::{Informer, Selection};
+use api_types::core;
 use client::{Compare, Delete, EtcdError, Get, LeaseId, Op, Put, Txn, Watch};
 use cluster_config::options::virtual_ip::VirtualIp;
 use host::supervisor::Supervisor;
 use http::Method;
+use ingress::node::ProxyState;
 use network::floating::FloatingAddress;
 use node_agent::node::Node;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
@@ -106,6 +113,11 @@ fn holder_key(address: IpAddr) -> String {
     format!("{HOLDER_PREFIX}{address}")
 }
 
+/// Its value is a node name. It is below [`HOLDER_PREFIX`] so that a restore deletes it.
+fn successor_key(address: IpAddr) -> String {
+    format!("{HOLDER_PREFIX}{address}/successor")
+}
+
 fn usable(address: IpAddr, node: &Node) -> anyhow::Result<FloatingAddress> {
     ensure!(
         node.addresses.iter().any(|own| own.is_ipv4() == address.is_ipv4()),
@@ -120,7 +132,8 @@ fn usable(address: IpAddr, node: &Node) -> anyhow::Result<FloatingAddress> {
 /// Competes for the node's virtual IP, if it has one. `api` is a client of this server's own API server.
 pub fn start(supervisor: &mut Supervisor, node: &Node, store: client::Client, api: &api_client::Client) {
     let Some(address) = node.virtual_ip else { return };
-    let candidate = Candidate { address, name: node.name.clone(), store, api: api.clone() };
+    let servers = Informer::start(api.clone(), Selection::all().labels("node-role.kubernetes.io/control-plane"));
+    let candidate = Candidate { address, name: node.name.clone(), store, api: api.clone(), servers };
     supervisor.spawn("virtual IP", move |stop| candidate.clone().run(stop));
 }
 
@@ -130,6 +143,7 @@ struct Candidate {
     name: String,
     store: client::Client,
     api: api_client::Client,
+    servers: Informer<core::Node>,
 }
 
 impl Candidate {
@@ -141,6 +155,7 @@ impl Candidate {
             let held = tokio::select! {
                 held = self.hold(&floating, lease) => held,
                 () = self.unready() => Ok(()),
+                () = self.has_successor() => Ok(()),
                 () = stop.cancelled() => Ok(()),
             };
             floating.release()?;
@@ -169,6 +184,41 @@ impl Candidate {
         }
     }
 
+    /// Whether the first server's proxy is a reason to move the address there from the second.
+    fn is_preferred(&self, server: &[u8], other: &[u8]) -> bool {
+        let state = |name| Some(ProxyState::of(&*self.servers.get("", str::from_utf8(name).ok()?)?));
+        state(server).zip(state(other)).is_some_and(|(server, other)| server.is_better_than(other))
+    }
+
+    /// Whether any server is preferred to this one, even if that server is dead.
+    fn is_second_choice(&self) -> bool {
+        let name = self.name.as_bytes();
+        self.servers.list("").iter().any(|server| self.is_preferred(server.metadata.name.as_bytes(), name))
+    }
+
+    /// Returns when a preferred server has asked for the address.
+    async fn has_successor(&self) {
+        loop {
+            if self.is_second_choice()
+                && let Ok(found) = self.store.get(Get::key(successor_key(self.address)).serializable()).await
+                && found.kvs.iter().any(|successor| self.is_preferred(&successor.value, self.name.as_bytes()))
+            {
+                info!(address = %self.address, "a server that runs the Ingress proxy takes over the virtual IP");
+                return;
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    /// Asks the holder for the address. The request expires with its lease, in case this server fails meanwhile.
+    async fn ask_to_succeed(&self) -> client::Result<()> {
+        let key = successor_key(self.address);
+        let lease = LeaseId(self.store.lease_grant(LEASE_SECONDS.into(), LeaseId(0)).await?.id);
+        let is_first = Compare::mod_revision(key.clone()).equals(0);
+        let ask = Txn::new().when(is_first).then(Op::put(Put::new(key, self.name.clone()).lease(lease)));
+        self.store.txn(ask).await.map(drop)
+    }
+
     async fn acquire(&self) -> LeaseId {
         loop {
             match timeout(LEASE, self.try_acquire()).await {
@@ -180,12 +230,28 @@ impl Candidate {
         }
     }
 
-    /// Takes the key if it is free, or if an earlier process of this server has left it.
+    /// Takes the key if it is free and promised to no other server, or if an earlier process of this server has left it.
     async fn try_acquire(&self) -> client::Result<Option<LeaseId>> {
         let key = holder_key(self.address);
         let holder = self.store.get(Get::key(key.clone()).serializable()).await?.kvs.pop();
-        if holder.as_ref().is_some_and(|holder| holder.value != self.name) || !self.is_ready().await {
+        let other = holder.as_ref().filter(|holder| holder.value != self.name);
+        if other.is_some_and(|other| !self.is_preferred(self.name.as_bytes(), &other.value)) || !self.is_ready().await {
             return Ok(None);
+        }
+        let successor = self.store.get(Get::key(successor_key(self.address)).serializable()).await?.kvs.pop();
+        if other.is_some() {
+            // A server that could not hold the address must not take it from one that does.
+            if successor.is_none() && FloatingAddress::new(self.address).is_ok() {
+                self.ask_to_succeed().await?;
+            }
+            return Ok(None);
+        }
+        if successor.is_some_and(|successor| successor.value != self.name) {
+            return Ok(None);
+        }
+        if holder.is_none() && self.is_second_choice() {
+            // A preferred server that is alive takes the key in this time, so that the address moves only once.
+            sleep(2 * INTERVAL).await;
         }
         let lease = LeaseId(self.store.lease_grant(LEASE_SECONDS.into(), LeaseId(0)).await?.id);
         let unchanged = Compare::mod_revision(key.clone()).equals(holder.map_or(0, |holder| holder.mod_revision));

@@ -5,6 +5,7 @@ mod backends;
 pub(crate) mod claims;
 mod link;
 mod policies;
+mod state;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,6 +35,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
+pub use self::state::ProxyState;
 use self::{
     backends::{Backends, Read},
     link::{Link, State},

@@ -10,6 +10,8 @@ use schema::ObjectExt as _;
 use serde_json::{Value, json};
 use testkit::{Lab, Machine, eventually, until, workloads};
 
+use super::sites;
+
 async fn configure(client: &Client, name: &str, data: Value) {
     let map = json!({"metadata": {"namespace": "kube-system", "name": name}, "data": data});
     client.create(&CONFIG_MAPS, &map).await.unwrap();
@@ -28,8 +30,12 @@ async fn create_balancer(client: &Client, name: &str, requested: &str) {
 }
 
 async fn pool_address(client: &Client, name: &str) -> String {
+    pool_address_in(client, "default", name).await
+}
+
+pub(super) async fn pool_address_in(client: &Client, namespace: &str, name: &str) -> String {
     eventually(&format!("{name} has an address from the pool"), async || {
-        let service = client.get(&SERVICES, "default", name).await.ok()?;
+        let service = client.get(&SERVICES, namespace, name).await.ok()?;
         let is_from_pool = service.is_condition_true(network::balancer::POOL_CONDITION);
         is_from_pool.then(|| service.text("/status/loadBalancer/ingress/0/ip").to_owned())
     })
@@ -52,7 +58,7 @@ async fn fetch(address: &str) {
     until(&format!("{address} answers"), async || get() == b"page\n").await;
 }
 
-fn holds(machine: &Machine, address: &str) -> bool {
+pub(super) fn holds(machine: &Machine, address: &str) -> bool {
     !machine.must(&format!("ip -o address show to {address}")).is_empty()
 }
 
@@ -136,6 +142,9 @@ pub async fn the_pool_skips_the_virtual_ip_and_survives_its_leader(lab: Lab) {
     third.join_server(first, "").await;
     create_balancer(&client, "b", "").await;
     assert_eq!(pool_address(&client, "b").await, "10.88.0.202");
+
+    sites::the_virtual_ip_follows_the_proxy(&client, "10.88.0.201", [second, third]).await;
+    sites::a_pool_address_shows_the_proxy_its_clients(&client).await;
 
     // The leader dies around its writes for the next Services. Its successor must go on from the statuses.
     let lease = client.get(&LEASES, "kube-system", "rudder-controllers").await.unwrap();

@@ -2,6 +2,7 @@
 
 pub mod addresses;
 pub mod load;
+mod sites;
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
