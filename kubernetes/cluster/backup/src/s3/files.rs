@@ -38,11 +38,22 @@ impl Bucket {
             Err(error @ object_store::Error::NotFound { .. }) if !error.to_string().contains("NoSuchBucket") => {
                 return Ok(None);
             }
+            // Older releases of Ceph deny a missing key, and so does Amazon if the right to list is limited to a prefix.
+            Err(error @ object_store::Error::PermissionDenied { .. }) => {
+                let is_missing = self.is_listed(name).await.is_ok_and(|is_listed| !is_listed);
+                return if is_missing { Ok(None) } else { Err(self.explain(error)) };
+            }
             response => response.map_err(|error| self.explain(error))?,
         };
         let length = response.range.end - response.range.start;
         ensure!(length <= limit, TooLarge { name: name.to_owned(), length });
         Ok(Some(response.bytes().await.map_err(|error| self.explain(error))?))
+    }
+
+    async fn is_listed(&self, name: &str) -> anyhow::Result<bool> {
+        let dir = name.rfind('/').map_or("", |slash| &name[..=slash]);
+        let (_, objects) = self.children(dir).await?;
+        Ok(objects.iter().any(|object| object.name == name))
     }
 
     /// Like [`Objects::create`], also on a server that refuses conditional writes.

@@ -114,6 +114,21 @@ async fn a_busy_server_is_asked_again_and_an_error_quotes_only_its_code() {
 }
 
 #[tokio::test]
+async fn a_denied_object_is_missing_only_if_a_listing_says_so() {
+    for (location, name) in [("s3://bucket", "name"), ("s3://bucket/p", "name"), ("s3://bucket/p", "a/b/name")] {
+        let (bucket, server) = serve(location).await;
+        let read_with_denials = async |count| {
+            server.lock().errors = vec![(403, "AccessDenied"); count];
+            bucket.read(name, None, 10).await.map_err(|error| error.to_string().contains("AccessDenied"))
+        };
+        assert_eq!(read_with_denials(1).await, Ok(None));
+        assert_eq!(read_with_denials(2).await, Err(true));
+        bucket.put(name, "text".into()).await.unwrap();
+        assert_eq!(read_with_denials(1).await, Err(true));
+    }
+}
+
+#[tokio::test]
 async fn a_private_authority_is_trusted() {
     let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = rustls::pki_types::PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());

@@ -26,6 +26,8 @@ pub struct State {
     pub errors: Vec<(u16, &'static str)>,
     pub omits_etag: bool,
     pub refuses_conditions: bool,
+    /// Whether a missing object gives 403, as in older releases of Ceph.
+    pub denies_missing_keys: bool,
     /// Those of the last request.
     pub headers: http::HeaderMap,
     /// The objects that are listed, but cannot be read.
@@ -90,6 +92,7 @@ impl State {
             Method::DELETE => drop(self.objects.remove(name)),
             _ if name.is_empty() => return (200, self.list(head.uri.query().unwrap_or_default()).into()),
             _ if self.archived.iter().any(|archived| archived == name) => return error(403, "InvalidObjectState"),
+            _ if self.denies_missing_keys && !self.objects.contains_key(name) => return error(403, "AccessDenied"),
             _ => return self.objects.get(name).map_or(error(404, "NoSuchKey"), |(bytes, _)| (200, bytes.clone())),
         }
         (200, Bytes::new())
