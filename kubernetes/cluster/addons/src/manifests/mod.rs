@@ -29,6 +29,8 @@ use self::{
 };
 
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// The size limit of a file. An operator's CustomResourceDefinitions can take over 10 MiB.
+const MAX_MEBIBYTES: u64 = 64;
 const SKIP: &str = "skip";
 
 /// One version of a file, and its objects.
@@ -70,7 +72,8 @@ pub fn start(supervisor: &mut Supervisor, client: &Client, directory: &Path, ser
 pub fn check(directory: &Path) -> Vec<String> {
     match list(directory) {
         Ok((listing, refused)) => {
-            let errors = listing.keys().filter_map(|path| parse(path, yaml::read_text(path)).err());
+            let errors =
+                listing.keys().filter_map(|path| parse(path, yaml::read_text_up_to(path, MAX_MEBIBYTES)).err());
             errors.map(|error| format!("{error:#}")).chain(refused).collect()
         }
         Err(error) => vec![format!("--manifests-dir {error:#}")],
@@ -105,7 +108,7 @@ async fn run(mut applier: Applier, mut publisher: Publisher, directory: PathBuf)
             if files.get(path).is_some_and(|known| known.version == *version) {
                 continue;
             }
-            if let Some(text) = writers::unless_written(path, || yaml::read_text(path)) {
+            if let Some(text) = writers::unless_written(path, || yaml::read_text_up_to(path, MAX_MEBIBYTES)) {
                 files.insert(path.clone(), load(parse(path, text), *version));
                 still_open.remove(path);
                 has_changed = true;

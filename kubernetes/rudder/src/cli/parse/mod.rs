@@ -88,6 +88,21 @@ fn parse_from(arguments: Vec<OsString>) -> anyhow::Result<(CommandLine, Files)> 
             line.options.first_server = Some(address);
             Ok((line, files))
         }
+        // Whether a machine needs its token file depends on the machine, so `check-config` asks what a start would do.
+        Some(Command::CheckConfig(options))
+            if parsed.1.settings.contains_key("server") || env::var_os("RUDDER_SERVER").is_some() =>
+        {
+            let mut plain = arguments;
+            if let Some(command) = plain.iter().position(|argument| argument == "check-config") {
+                plain.remove(command);
+            }
+            let (start, _) = parse_from(plain)?;
+            options.first_server = start.options.first_server;
+            if let Some(Command::Join(join)) = start.command.filter(|_| !parsed.1.settings.contains_key("token")) {
+                control_plane::join::check_arguments(None, join.token.as_deref())?;
+            }
+            Ok(parsed)
+        }
         _ => Ok(parsed),
     }
 }

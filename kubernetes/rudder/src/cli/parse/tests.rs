@@ -190,6 +190,21 @@ fn a_server_in_the_file_makes_the_machine_join() {
 }
 
 #[test]
+fn check_config_needs_the_token_file_until_the_machine_has_joined() {
+    let config: (&str, &[u8]) = ("c.yaml", b"server: https://a:1\ntoken-file: DIR/token\ndata-dir: DIR");
+    let error = parse_with(&[config], "check-config").unwrap_err();
+    assert!(error.starts_with("token-file: token: No such file"), "{error}");
+    assert!(parse_with(&[config, ("token", b"")], "check-config").unwrap_err().contains("token"));
+    parse_with(&[config, ("node.conf", b"")], "check-config").unwrap();
+}
+
+#[test]
+fn a_file_of_settings_has_a_size_limit() {
+    let error = parse_with(&[("c.yaml", &vec![b'\n'; 11 << 20])], "check-config").unwrap_err();
+    assert_eq!(error, "c.yaml: the file is larger than 10 MiB");
+}
+
+#[test]
 fn settings_reach_the_parts() {
     let options = options(
         "feature-gates: {MutatingAdmissionPolicy: true}
