@@ -15,7 +15,10 @@ use cluster_config::data_dir::DataDir;
 use host::files;
 use parking_lot::Mutex;
 
-use crate::series;
+use crate::{
+    exposure::{Policy, Verdict},
+    series,
+};
 
 /// A call that the start has stopped waiting for may still be running.
 static FOLLOWING: Mutex<()> = Mutex::new(());
@@ -26,6 +29,9 @@ pub struct Destination {
     /// The backup directory, as an absolute path.
     pub dir: PathBuf,
     pub server: String,
+    pub policy: Policy,
+    /// The cluster's id, once the store has it.
+    pub cluster: Option<String>,
 }
 
 impl Destination {
@@ -82,12 +88,18 @@ impl Destination {
         }
     }
 
+    /// Fails if `dir` must not get the keys. It blocks.
+    pub fn check(&self, dir: &Path) -> anyhow::Result<Verdict> {
+        self.policy.check_directory(dir, self.cluster.as_deref())
+    }
+
     fn is_in(&self, dir: &Path) -> anyhow::Result<bool> {
         let series = self.series()?;
         Ok(series.parent() == Some(dir) && series.try_exists().with_context(|| dir.display().to_string())?)
     }
 
     fn begin_in(&self, dir: &Path) -> anyhow::Result<()> {
+        self.check(dir)?;
         let is_own = |name: &str| series::is_name(name) && series::is_named_after(name, &self.server);
         for former in series::entries(dir)?.iter().filter(|path| is_own(series::name(path))) {
             // This removes only the empty ones, which failed starts have left.
@@ -127,7 +139,9 @@ mod tests {
 
     /// A server that has written to its series. In these tests a rename stands in for a mount.
     fn started(root: &Path) -> (Destination, PathBuf) {
-        let to = Destination { data_dir: DataDir::at(&root.join("data")), dir: root.join("nas"), server: "a".into() };
+        let data_dir = DataDir::at(&root.join("data"));
+        let policy = Policy::new(&crate::s3::tests::server_flags(""), &data_dir);
+        let to = Destination { data_dir, dir: root.join("nas"), server: "a".into(), policy, cluster: None };
         to.link().unwrap();
         assert!(!to.dir.exists());
         to.follow().unwrap();

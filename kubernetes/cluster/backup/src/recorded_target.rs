@@ -21,6 +21,8 @@ use serde::{Deserialize, Serialize};
 pub struct Record {
     pub dir: Option<PathBuf>,
     pub passphrase_file: Option<PathBuf>,
+    #[serde(default)]
+    pub without_passphrase: bool,
     pub s3: Option<String>,
     pub s3_endpoint: Option<String>,
     pub s3_virtual_host: bool,
@@ -67,6 +69,7 @@ impl Record {
         Ok(Self {
             dir: storage.backup_dir.clone(),
             passphrase_file: file(&storage.backup_passphrase_file)?,
+            without_passphrase: flags.backup_without_passphrase,
             s3: storage.backup_s3.as_ref().map(ToString::to_string),
             s3_endpoint: storage.backup_s3_endpoint.clone(),
             s3_virtual_host: storage.backup_s3_virtual_host,
@@ -123,6 +126,7 @@ impl Record {
                 default.volumes_interval,
                 recorded.volumes_interval,
             ),
+            backup_without_passphrase: given.backup_without_passphrase || self.without_passphrase,
             storage: self.complete_storage(&given.storage)?,
             ..given.clone()
         })
@@ -183,7 +187,7 @@ mod tests {
     #[test]
     fn a_server_takes_each_recorded_setting_that_it_was_not_given() {
         let recorded = "--backup-dir=/b --backup-keep=30 --backup-max-size=1Gi --backup-s3-interval=5s \
-                        --backup-volumes-interval=0 --backup-passphrase-file=/old";
+                        --backup-volumes-interval=0 --backup-passphrase-file=/old --backup-without-passphrase";
         let record = Record::of(&server_flags(recorded)).unwrap();
         let used = |given: &str| format!("{:?}", record.complete(&server_flags(given)).unwrap());
         let expected = |text: &str| format!("{:?}", server_flags(text));

@@ -158,7 +158,9 @@ pub fn remove(series: &Path) -> anyhow::Result<()> {
 /// Removes the series of the same cluster that ended longer than `retention` ago, if that is given, and this server's
 /// earlier ones as far as they exceed the size limit. Those of other clusters stay.
 pub fn expire(own: &Path, info: &Info, retention: Option<Duration>, limit: u64) -> anyhow::Result<()> {
-    let Some(dir) = own.parent().filter(|_| last_write(own).is_some()) else { return Ok(()) };
+    let Some((dir, own_write)) = own.parent().zip(last_write(own)) else { return Ok(()) };
+    // A share dates its files by its own clock. If that is behind, the series of running servers would look ended.
+    let now = own_write.min(SystemTime::now());
     for path in entries(dir)?.iter().filter(|path| name(path).strip_suffix(REMOVING).is_some_and(is_name)) {
         fs::remove_dir_all(path).with_context(|| path.display().to_string())?;
     }
@@ -166,7 +168,7 @@ pub fn expire(own: &Path, info: &Info, retention: Option<Duration>, limit: u64) 
     for series in list(dir)?.iter().rev().filter(|series| *series != own) {
         let Some(other) = Info::read(series).ok().filter(|other| other.cluster == info.cluster) else { continue };
         let written = last_write(series).or_else(|| series.metadata().ok()?.modified().ok());
-        let age = written.and_then(|time| time.elapsed().ok()).unwrap_or_default();
+        let age = written.and_then(|time| now.duration_since(time).ok()).unwrap_or_default();
         let is_earlier = other.server == info.server && age > ACTIVE;
         used += if is_earlier { room::size(series) } else { 0 };
         if retention.is_some_and(|retention| age > retention) || (is_earlier && used > limit) {
@@ -214,6 +216,12 @@ mod tests {
         assert!(dead.exists());
         expire(&own, &Info::read(&own).unwrap(), Some(7 * DAY), 2500).unwrap();
         assert_eq!(entries(dir.path()).unwrap(), [foreign, earlier, peer, own]);
+
+        // The clock of a share falls behind by a month.
+        let running = make(5, "ours", "b", 30 * DAY);
+        let own = make(6, "ours", "a", 30 * DAY);
+        expire(&own, &Info::read(&own).unwrap(), Some(7 * DAY), 2500).unwrap();
+        assert!(running.exists());
     }
 
     #[test]

@@ -34,12 +34,25 @@ pub fn run(options: &ClusterOptions) -> anyhow::Result<()> {
     }
     parts::check_server(options)?;
     #[cfg(feature = "embedded-store")]
-    backup::keeper::check(&options.backup, options.store.is_embedded())?;
+    check_backups(options)?;
     hosts::check(&Registries::of(node)?)?;
     warn_about_permissions();
     let errors = manifests::check(&options.parts.manifests_dir);
     ensure!(errors.is_empty(), "{}", errors.join("\nrudder: "));
     config_file::paths().for_each(|path| println!("read {}", path.display()));
     println!("the configuration is valid");
+    Ok(())
+}
+
+#[cfg(feature = "embedded-store")]
+fn check_backups(options: &ClusterOptions) -> anyhow::Result<()> {
+    use backup::exposure::{CURE, settings};
+
+    backup::keeper::check(&options.backup, options.store.is_embedded())?;
+    let data_dir = DataDir::at(&options.node.data.data_dir);
+    let joins = config_file::value("server").is_some() && options.first_server.is_none();
+    for warning in settings::check(&options.backup, &data_dir, !joins && settings::has_no_cluster(&data_dir))? {
+        eprintln!("rudder: warning: {warning}; {CURE}");
+    }
     Ok(())
 }

@@ -145,7 +145,8 @@ pub enum Command {
     /// Checks this machine, before or after the start, and names the cure for each finding.
     ///
     /// Give it the flags of `rudder`, or the address and flags of `rudder join`. It changes nothing, and contacts only
-    /// the container runtime, the cluster's servers and store, and a closed port of some pods on other nodes.
+    /// the container runtime, the cluster's servers and store, a closed port of some pods on other nodes, and a backup
+    /// target that has no passphrase.
     ///
     /// Exit status: 0 without findings, 3 with only warnings, 4 with an error, 1 if it could not run.
     #[command(mut_args = doctor::adapt_join_flag)]

@@ -60,7 +60,7 @@ pub async fn status_shows_failing_backups_and_a_full_store(lab: Lab) {
     server.write("/run/s3", "aws_access_key_id=a\naws_secret_access_key=b\n");
     // Nothing listens on this port of the test machine.
     let s3 = "--backup-s3 s3://bucket --backup-s3-endpoint http://127.0.0.1:9000 --backup-s3-credentials-file /run/s3";
-    server.start(&format!("{s3} --store-arg quota-backend-bytes=8000000")).await;
+    server.start(&format!("{s3} --backup-without-passphrase --store-arg quota-backend-bytes=8000000")).await;
     status_until(&server, WARNING, &["s3 none since the start", "backups to S3 fail", "of 7.6 MiB"]).await;
 
     let client = server.client();

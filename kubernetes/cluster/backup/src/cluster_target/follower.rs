@@ -21,7 +21,7 @@ use super::{
     plan::{self, Source, Step, Stored},
     use_own,
 };
-use crate::{original_target, recorded_target::Record, source::has_target};
+use crate::{exposure::Policy, history, original_target, recorded_target::Record, source::has_target};
 
 const KEY: &str = "/rudder/backup-target";
 /// The backoff while the store has no majority or is full.
@@ -138,7 +138,7 @@ impl Follower {
         let mut recorded = self.recorded.lock().await;
         let is_current = |last: &Recorded| stored.is_some_and(|stored| stored.version == last.version);
         let is_new = recorded.as_ref().is_none_or(|last| is_current(last) && last.secrets != secrets);
-        if plan::step(Source::Flags { is_new }, stored, false) == Step::Record {
+        if plan::step(Source::Flags { is_new }, stored, false) == Step::Record && self.may_get_keys().await? {
             let version = Time::now().unix_ms.max(stored.map_or(0, |stored| stored.version.saturating_add(1)));
             let record = Record { version: Some(version), ..Record::of(&self.own)? };
             // The file comes first, since the other servers ask for it as soon as they see the entry.
@@ -147,6 +147,20 @@ impl Follower {
             *recorded = Some(Recorded { version, secrets });
         }
         Ok(())
+    }
+
+    /// Whether the places in the flags may get the keys. Otherwise the other servers would give up a target that works,
+    /// and those of an earlier release would write their keys to the new one.
+    async fn may_get_keys(&self) -> anyhow::Result<bool> {
+        let system = self.store.get(Get::key(history::CLUSTER_KEY)).await?;
+        let cluster = system.kvs.first().and_then(|pair| history::uid(&pair.value));
+        let policy = Policy::new(&original_target::for_store(self.own.clone(), &self.data_dir), &self.data_dir);
+        for place in policy.places() {
+            if policy.check(&place, cluster.as_deref()).await.is_err() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     async fn act_without(&self, found: Found) -> anyhow::Result<()> {

@@ -1,6 +1,7 @@
 //! What a server does for its backups besides the store: it saves the keys, removes ended series, uploads to S3, and
 //! reports on all of it. A failure is logged and counted, and never stops or slows the cluster.
 
+mod progress;
 mod report;
 #[cfg(test)]
 mod tests;
@@ -30,13 +31,18 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::report::{LAST_SUCCESS, READ_BACK, Report, SIZE};
+use self::{
+    progress::Progress,
+    report::{LAST_SUCCESS, READ_BACK, Report, SIZE},
+};
 use crate::{
     destination::Destination,
+    exposure::{self, Policy, Refused},
     history,
     keys::{self, Keys},
     original_target,
     pause::{PAUSED, PAUSED_CURE, WITHHELD, WITHHELD_FIX},
+    place::Place,
     promotion, read_back,
     s3::{
         Bucket, Retention,
@@ -86,18 +92,13 @@ impl Settings {
     }
 }
 
-/// Checks the settings, and warns about those that leave the cluster or its keys unprotected.
+/// Checks the settings, and warns if they leave the cluster without backups.
 pub fn check(flags: &Options, has_embedded_store: bool) -> anyhow::Result<()> {
     let storage = &flags.storage;
     if flags.backup && has_embedded_store {
-        let passphrase = keys::read_passphrase(storage.backup_passphrase_file.as_deref())?;
+        keys::read_passphrase(storage.backup_passphrase_file.as_deref())?;
         if let Some(location) = &storage.backup_s3 {
             Bucket::new(location, storage)?;
-            if passphrase.is_none() {
-                tracing::warn!(
-                    "whoever can read {location} gets the cluster's keys; --backup-passphrase-file seals them"
-                );
-            }
         }
     } else if flags.backup {
         ensure!(
@@ -141,6 +142,10 @@ pub fn prepare(settings: &mut Settings) -> anyhow::Result<()> {
         }
         checked => checked?,
     }
+    if settings.is_on() && exposure::settings::has_no_cluster(data_dir) {
+        // The backups report a place without a verdict.
+        exposure::settings::check(&settings.backup, data_dir, true)?;
+    }
     scratch::remove_abandoned(data_dir.path());
     scratch::remove_abandoned(&data_dir.store());
     if !data_dir.has_store() {
@@ -155,7 +160,9 @@ fn destination(settings: &Settings, check: fn(&Destination) -> anyhow::Result<()
     let open = || {
         let data_dir = settings.data_dir.clone();
         let server = data_dir.node_name(settings.node_name.as_deref())?;
-        let destination = Destination { dir: absolute(settings.backup.storage.dir(&data_dir))?, data_dir, server };
+        let dir = absolute(settings.backup.storage.dir(&data_dir))?;
+        let policy = Policy::new(&settings.backup, &data_dir);
+        let destination = Destination { data_dir, dir, server, policy, cluster: None };
         check(&destination).map(|()| destination)
     };
     settings.is_on().then(open)?.inspect_err(|error| tracing::error!("no backups are made: {error:#}")).ok()
@@ -208,6 +215,7 @@ impl Keeper {
                 settings.backup = original_target::for_store(changes.borrow_and_update().clone(), &settings.data_dir);
                 let dir = settings.backup.storage.dir(&settings.data_dir);
                 destination.dir = absolute(&dir).unwrap_or(dir);
+                destination.policy = Policy::new(&settings.backup, &settings.data_dir);
             }
         });
         Self { stop, first_save, task: Some(task) }
@@ -254,8 +262,9 @@ async fn run(settings: Settings, destination: Destination, first_save: Cancellat
     info.is_trial = original_target::is_trial(&data_dir);
     let work = Arc::new(Work {
         settings,
-        destination,
+        destination: Destination { cluster: Some(info.cluster.clone()), ..destination },
         info,
+        progress: Progress::default(),
         changed: Notify::new(),
         is_current: false.into(),
         is_promoted: false.into(),
@@ -308,6 +317,7 @@ struct Work {
     settings: Settings,
     destination: Destination,
     info: Info,
+    progress: Progress,
     /// Something was saved that should not wait for the next regular upload.
     changed: Notify,
     /// Whether the store has reached a majority since the start, and so has all that the other servers' backups have.
@@ -374,11 +384,19 @@ impl Work {
 
     /// `seen` is when the backup directory was last there. It fails while that is away, wherever it has saved.
     fn follow_and_save(&self, state: &mut Directory, seen: &mut Instant) -> anyhow::Result<Option<SystemTime>> {
-        let Err(error) = self.destination.follow() else {
-            *seen = Instant::now();
-            return self.save(state);
+        let error = match self.destination.follow() {
+            Err(error) => error,
+            Ok(()) => {
+                *seen = Instant::now();
+                match self.save(state) {
+                    // The passphrase was removed, so that series would lack the keys of the next rotation.
+                    Err(error) if error.is::<Refused>() => error,
+                    saved => return saved,
+                }
+            }
         };
-        if seen.elapsed() >= PATIENCE && self.destination.fall_back().with_context(|| format!("{error:#}"))? {
+        let is_lasting = seen.elapsed() >= PATIENCE || error.is::<Refused>();
+        if is_lasting && self.destination.fall_back().with_context(|| format!("{error:#}"))? {
             self.save(state).with_context(|| format!("{error:#}"))?;
         }
         Err(error)
@@ -398,11 +416,12 @@ impl Work {
         }
         let keys = Keys::read_pki(&self.settings.data_dir.pki())?;
         if state.saved.as_ref() != Some(&keys) {
+            Report::note_verdict("directory", self.destination.check(series.parent().unwrap_or(series))?);
             keys.save(series, keys::read_passphrase(backup.storage.backup_passphrase_file.as_deref())?.as_deref())?;
             state.saved = Some(keys);
             self.changed.notify_one();
         }
-        let written = series::last_write(series);
+        let written = self.progress.last_write(series);
         if !std::mem::replace(&mut state.has_store, written.is_some()) && written.is_some() {
             self.changed.notify_one();
         }
@@ -434,6 +453,8 @@ impl Work {
         let Some(location) = &backup.storage.backup_s3 else { return Report::remove("s3") };
         let mut report = Report::new("s3");
         let mut mirror = Mirror::new(PathBuf::new());
+        let place = Place::Bucket(location.clone());
+        let mut is_allowed = false;
         loop {
             stop.run_until_cancelled(timeout(backup.backup_s3_interval, self.changed.notified())).await;
             let is_last = stop.is_cancelled();
@@ -441,18 +462,24 @@ impl Work {
                 return;
             }
             let upload = async {
+                if !is_allowed {
+                    Report::note_verdict("s3", self.destination.policy.check(&place, Some(&self.info.cluster)).await?);
+                    is_allowed = true;
+                }
                 let work = self.clone();
                 let series = self.destination.series()?;
                 if mirror.dir != series {
                     mirror = Mirror::new(series.clone());
                 }
-                spawn_blocking(move || work.check_is_sealed(&series)).await??;
+                let look = move || work.check_is_sealed(&series).map(|()| work.progress.last_write(&series));
+                let written = spawn_blocking(look).await??;
                 // The credentials are read each time, so they can be replaced without a restart.
                 let bucket = Bucket::new(location, &backup.storage)?;
                 let may_expire = self.is_current.load(Ordering::Relaxed) && self.may_expire_shared();
                 let cluster = may_expire.then_some(&*self.info.cluster);
                 let retention = Retention { age: DAY * u32::from(backup.backup_keep), cluster };
-                mirror.update(&bucket, &retention).await.with_context(|| location.to_string())
+                let complete = mirror.update(&bucket, &retention).await.with_context(|| location.to_string())?;
+                Ok(complete.and(written))
             };
             if is_last {
                 return report.note(upload.await);

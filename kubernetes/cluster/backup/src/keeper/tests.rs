@@ -8,6 +8,10 @@ use offline::backup::{
 };
 
 use super::*;
+use crate::{
+    exposure::tests::{SHARE, add_series, bucket, upload},
+    s3::tests::server_flags,
+};
 
 fn settings(data_dir: &Path, flag: &str, path: &Path) -> Settings {
     let backup = ClusterOptions::parse([flag, path.to_str().unwrap()]).unwrap().backup;
@@ -16,12 +20,14 @@ fn settings(data_dir: &Path, flag: &str, path: &Path) -> Settings {
 
 fn work(settings: Settings) -> Work {
     let destination = destination(&settings, Destination::link).unwrap();
-    destination.follow().unwrap();
+    // As before the store's start.
+    let _ = destination.follow();
     let info = Info::new("ours".into(), "a".into());
     Work {
         settings,
-        destination,
+        destination: Destination { cluster: Some("ours".into()), ..destination },
         info,
+        progress: Progress::default(),
         changed: Notify::new(),
         is_current: false.into(),
         is_promoted: false.into(),
@@ -140,4 +146,91 @@ fn backups_go_on_in_the_data_directory_once_their_own_has_stayed_away() {
     assert_eq!(save(Instant::now() - PATIENCE), (false, false, 1));
     fs::remove_file(&share).unwrap();
     assert_eq!(save(Instant::now()), (true, true, 1));
+}
+
+fn with_flags(data_dir: &Path, flags: &str) -> Settings {
+    for name in ["ca.crt", "ca.key", "sa.key"] {
+        files::write(&DataDir::at(data_dir).pki().join(name), name, 0o600).unwrap();
+    }
+    Settings { backup: server_flags(flags), ..settings(data_dir, "--backup-dir", data_dir) }
+}
+
+#[tokio::test]
+async fn a_target_that_needs_a_passphrase_stops_only_the_start_that_creates_the_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let (bucket, s3) = bucket(dir.path()).await;
+    for target in [bucket, format!("--backup-dir={}", dir.path().join(SHARE).display())] {
+        let data = tempfile::tempdir().unwrap();
+        let mut settings = with_flags(data.path(), &target);
+        assert!(prepare(&mut settings).unwrap_err().is::<Refused>());
+        prepare(&mut with_flags(data.path(), &format!("{target} --backup-without-passphrase"))).unwrap();
+        State::default().write(&settings.data_dir).unwrap();
+        prepare(&mut settings).unwrap();
+    }
+    assert_eq!(s3.lock().requests, 0);
+}
+
+#[tokio::test]
+async fn a_bucket_gets_nothing_without_a_passphrase_unless_it_has_the_keys_already() {
+    let dir = tempfile::tempdir().unwrap();
+    let (flags, s3) = bucket(dir.path()).await;
+    let work = Arc::new(work(with_flags(dir.path(), &flags)));
+    work.save(&mut Directory::default()).unwrap();
+    let stop = CancellationToken::new();
+    stop.cancel();
+    let objects_after_an_upload = async || {
+        work.keep_bucket(&stop).await;
+        s3.lock().objects.len()
+    };
+    assert_eq!(objects_after_an_upload().await, 0);
+    upload(&add_series(&dir.path().join("earlier"), "ours", None), &s3);
+    s3.lock().errors = vec![(403, "AccessDenied")];
+    assert_eq!(objects_after_an_upload().await, 2);
+    assert_eq!(objects_after_an_upload().await, 4);
+}
+
+#[test]
+fn a_share_gets_nothing_without_a_passphrase_unless_it_has_the_keys_already() {
+    let dir = tempfile::tempdir().unwrap();
+    let share = dir.path().join(SHARE);
+    let passphrase = dir.path().join("passphrase");
+    fs::write(&passphrase, "sesame").unwrap();
+    // Whether the save is refused, whether the series is on the share, and whether its keys are sealed.
+    let start = |flags: &str| {
+        let work = work(with_flags(dir.path(), &format!("--backup-dir={} {flags}", share.display())));
+        let saved = work.follow_and_save(&mut Directory::default(), &mut Instant::now());
+        let series = work.destination.series().unwrap();
+        let is_sealed = keys::is_sealed(&keys::versions(&series).unwrap().pop().unwrap()).unwrap();
+        (saved.is_err_and(|error| error.is::<Refused>()), series.starts_with(&share), is_sealed)
+    };
+    assert_eq!(start(""), (true, false, false));
+    assert!(!share.exists());
+    assert_eq!(start("--backup-without-passphrase"), (false, true, false));
+    assert_eq!(start(""), (false, true, false));
+    assert_eq!(start(&format!("--backup-passphrase-file={}", passphrase.display())), (false, true, true));
+    assert_eq!(start(""), (true, false, false));
+    let on_share = keys::versions(&series::list(&share).unwrap()[0]).unwrap();
+    assert!(on_share.iter().all(|file| keys::is_sealed(file).unwrap()));
+}
+
+#[test]
+fn the_clock_of_a_share_does_not_date_the_backups() {
+    let skew = Duration::from_secs(300);
+    for share_time in [SystemTime::now() - skew, SystemTime::now() + skew] {
+        let dir = tempfile::tempdir().unwrap();
+        let work = work(with_flags(dir.path(), ""));
+        let base = work.destination.series().unwrap().join("a/b/chain-0000000001/base-1");
+        fs::create_dir_all(&base).unwrap();
+        let write = |time| fs::File::open(&base).unwrap().set_modified(time).unwrap();
+        let mut state = Directory::default();
+        write(share_time);
+        work.save(&mut state).unwrap();
+
+        state.began = Some(SystemTime::now() - STALE);
+        let before = SystemTime::now();
+        write(share_time + LOG_INTERVAL);
+        let complete = work.save(&mut state).unwrap().unwrap();
+        assert!((before..=SystemTime::now()).contains(&complete));
+        assert_eq!(work.save(&mut state).unwrap(), Some(complete), "the store has added nothing");
+    }
 }

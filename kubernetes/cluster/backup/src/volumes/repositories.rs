@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
-use cluster_config::{data_dir::DataDir, options::backup::StorageOptions};
+use cluster_config::{data_dir::DataDir, options::backup::Options};
 use lifecycle::lineage::Lineage;
 use restic::{FileKind, Id, MasterKey, Repository};
 use tokio::sync::{Mutex, MutexGuard};
@@ -19,7 +19,7 @@ use super::{
     target::Target,
     worker,
 };
-use crate::{keys, source::has_target};
+use crate::{exposure::Policy, keys, source::has_target};
 
 /// The file in the target with the password of all repositories, unless there is a passphrase.
 pub const PASSWORD: &str = "password";
@@ -33,6 +33,7 @@ pub struct Repositories {
     /// In a trial, those of the clusters that it descends from. They are only read.
     inherited: Vec<Self>,
     cache: KeyCache,
+    policy: Policy,
     passphrase_file: Option<PathBuf>,
     /// As it was first read. A file that cannot be read is not taken for none, and is tried again at the next use.
     passphrase: OnceLock<Option<String>>,
@@ -90,18 +91,20 @@ pub fn not_shared(target: &Target, volume: &str) -> String {
 }
 
 impl Repositories {
-    pub fn new(flags: &StorageOptions, data_dir: &DataDir, lineage: &Lineage) -> Self {
-        let inherited = lineage.inherited().filter(|_| has_target(flags));
+    pub fn new(flags: &Options, data_dir: &DataDir, lineage: &Lineage) -> Self {
+        let inherited = lineage.inherited().filter(|_| has_target(&flags.storage));
         let inherited = inherited.map(|branch| Self::of_branch(flags, data_dir, branch)).collect();
         Self { inherited, ..Self::of_branch(flags, data_dir, lineage.branch()) }
     }
 
-    fn of_branch(flags: &StorageOptions, data_dir: &DataDir, branch: Option<&str>) -> Self {
+    fn of_branch(options: &Options, data_dir: &DataDir, branch: Option<&str>) -> Self {
+        let flags = &options.storage;
         let passphrase = keys::read_passphrase(flags.backup_passphrase_file.as_deref());
         Self {
             target: Target::of_server(flags, data_dir, branch),
             inherited: Vec::new(),
             cache: KeyCache(data_dir.volume_keys()),
+            policy: Policy::new(options, data_dir),
             passphrase_file: flags.backup_passphrase_file.clone(),
             passphrase: passphrase.map(OnceLock::from).unwrap_or_default(),
             deriving: Mutex::default(),
@@ -172,9 +175,13 @@ impl Repositories {
     }
 
     /// The password that repositories should have. Without a passphrase the target gets one, if it has none.
-    async fn password(&self) -> anyhow::Result<String> {
+    async fn password(&self, cluster: &str) -> anyhow::Result<String> {
         if let Some(passphrase) = self.passphrase()? {
             return Ok(passphrase.to_owned());
+        }
+        // The first place is the one that has the volumes.
+        if let Some(place) = self.policy.places().next() {
+            self.policy.check(&place, Some(cluster)).await?;
         }
         if self.target.read_text(PASSWORD).await?.is_none() {
             self.target.add(PASSWORD, format!("{}\n", Id::of(&rand::random::<[u8; 32]>())).into()).await?;
@@ -205,7 +212,7 @@ impl Locked<'_> {
         }
         let open = async {
             self.claim(wanted.cluster).await?;
-            if let Some(found) = found { Ok(found) } else { self.create().await }
+            if let Some(found) = found { Ok(found) } else { self.create(wanted.cluster).await }
         };
         open.await.context(place)
     }
@@ -260,7 +267,7 @@ impl Locked<'_> {
         Ok(())
     }
 
-    async fn create(&self) -> anyhow::Result<Opened> {
+    async fn create(&self, cluster: &str) -> anyhow::Result<Opened> {
         let all = self.all;
         let files = &self.files;
         // A backup that was running while the target was emptied leaves files that no key can read.
@@ -274,7 +281,7 @@ impl Locked<'_> {
                 all.target.remove(&file.name).await?;
             }
         }
-        let password = all.password().await?;
+        let password = all.password(cluster).await?;
         let (id, key) = {
             let _deriving = all.deriving.lock().await;
             restic::create(&worker(), files.storage(), &password).await?
@@ -294,7 +301,7 @@ impl Locked<'_> {
             return Ok(self.files.config().await?.is_none());
         }
         let Some(opened) = self.find().await? else { return Ok(true) };
-        let password = self.all.password().await?;
+        let password = self.all.password(cluster).await?;
         let current = fingerprint(opened.id, &password);
         let mut keys: Vec<Id> = self.files.listed(FileKind::Key).await?.iter().map(|(id, _)| *id).collect();
         keys.sort_unstable();

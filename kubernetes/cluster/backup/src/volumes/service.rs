@@ -50,7 +50,7 @@ impl Service {
     pub fn new(options: &ClusterOptions, client: &Client, store: &client::Client, lineage: &Lineage) -> Self {
         let flags = &options.backup;
         let store = store.clone();
-        let repositories = Repositories::new(&flags.storage, &DataDir::at(&options.node.data.data_dir), lineage);
+        let repositories = Repositories::new(flags, &DataDir::at(&options.node.data.data_dir), lineage);
         let count_servers: CountServers = Box::new(move || {
             let store = store.clone();
             async move { servers::list(&store).await.map(|servers| servers.len()) }.boxed()

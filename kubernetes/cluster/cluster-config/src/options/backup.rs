@@ -46,6 +46,14 @@ pub struct Options {
     #[arg(long, env = "RUDDER_BACKUP_VOLUMES_INTERVAL", default_value = "1h", value_parser = volumes_interval)]
     pub backup_volumes_interval: Duration,
 
+    /// Backs up without a passphrase to a bucket, or to a directory whose permissions do not take effect. Whoever can
+    /// read it gets the cluster's keys.
+    #[arg(
+        long, env = "RUDDER_BACKUP_WITHOUT_PASSPHRASE", default_value = "false", value_name = "BOOL", action = ArgAction::Set,
+        num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new()
+    )]
+    pub backup_without_passphrase: bool,
+
     #[command(flatten)]
     pub storage: StorageOptions,
 }
@@ -58,7 +66,7 @@ pub struct StorageOptions {
     #[arg(long, env = "RUDDER_BACKUP_DIR", value_parser = |path: &str| std::path::absolute(path))]
     pub backup_dir: Option<PathBuf>,
 
-    /// A file with the passphrase that seals the keys in the backups.
+    /// A file with the passphrase that seals the keys in the backups. A bucket or an SMB share needs one.
     #[arg(long, env = "RUDDER_BACKUP_PASSPHRASE_FILE")]
     pub backup_passphrase_file: Option<PathBuf>,
 

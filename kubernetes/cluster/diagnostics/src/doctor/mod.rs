@@ -1,4 +1,5 @@
-//! `rudder doctor`: checks a machine before or after the start. It changes nothing, and contacts only the cluster.
+//! `rudder doctor`: checks a machine before or after the start. It changes nothing, and contacts only the cluster,
+//! and a backup target that has no passphrase.
 //!
 //! [`setup`] works out what `rudder` or `rudder join` would run with. Then the checks of [`CHECKS`] run side by side.
 //!

@@ -254,5 +254,24 @@ pub fn check(setup: &Setup) -> anyhow::Result<Outcome> {
     let refusal = |message: &String| Finding::error(format!("a start would be refused: {message}"), cure);
     let ignored =
         setup.ignored.iter().map(|message| Finding::warning(format!("a setting is ignored: {message}"), cure));
-    Ok(Outcome::new(summary, setup.refusals.iter().map(refusal).chain(ignored).collect()))
+    let findings = setup.refusals.iter().map(refusal).chain(ignored);
+    #[cfg(feature = "embedded-store")]
+    let findings = findings.chain(check_passphrase(setup));
+    Ok(Outcome::new(summary, findings.collect()))
+}
+
+/// Finds the backup targets that need a passphrase, and have none.
+#[cfg(feature = "embedded-store")]
+fn check_passphrase(setup: &Setup) -> Vec<Finding> {
+    if !setup.has_embedded_store() {
+        return Vec::new();
+    }
+    let is_new = setup.machine.is_none() && setup.servers.is_empty();
+    let flags = backup::cluster_target::in_use(&setup.options.backup, &setup.data_dir);
+    let cure = backup::exposure::CURE;
+    match backup::exposure::settings::check(&flags, &setup.data_dir, is_new) {
+        Ok(warnings) => warnings.into_iter().map(|warning| Finding::warning(warning, cure)).collect(),
+        Err(refused) if is_new => vec![Finding::error(format!("a start would be refused: {}", refused.0), cure)],
+        Err(refused) => vec![Finding::error(format!("backups fail: {}", refused.0), cure)],
+    }
 }

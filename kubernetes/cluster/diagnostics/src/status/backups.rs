@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use backup::original_target;
+use backup::{exposure, original_target};
 use time::OffsetDateTime;
 use tokio::{task::spawn_blocking, time::timeout};
 
@@ -42,11 +42,18 @@ pub(super) async fn read(
         let complete = (seconds > 0).then(|| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds));
         let has_failed = sample(metrics, "rudder_backup_failures_total", target).is_some_and(|failures| failures > 0);
         let limit = backup::keeper::STALE.saturating_add(interval.saturating_mul(2));
-        if has_failed && complete.is_none_or(|time| time.elapsed().unwrap_or_default() > limit) {
-            let (place, cure) = match target {
-                "s3" => ("S3", "check the bucket, its endpoint and the credentials"),
-                _ => ("the directory", "check that --backup-dir exists and has room"),
-            };
+        let (place, cure) = match target {
+            "s3" => ("S3", "check the bucket, its endpoint and the credentials"),
+            _ => ("the directory", "check that --backup-dir exists and has room"),
+        };
+        if sample(metrics, "rudder_backup_keys_exposed", target) == Some(1) {
+            let problem =
+                format!("backups to {place} have no passphrase: whoever can read them gets the cluster's keys");
+            findings.push(Finding::warning(problem, exposure::CURE));
+        }
+        if sample(metrics, "rudder_backup_needs_passphrase", target) == Some(1) {
+            findings.push(Finding::warning(format!("backups to {place} fail: they need a passphrase"), exposure::CURE));
+        } else if has_failed && complete.is_none_or(|time| time.elapsed().unwrap_or_default() > limit) {
             findings.push(Finding::warning(
                 format!("backups to {place} fail"),
                 format!("{cure}; `journalctl -u rudder -g 'backups fail'` shows the cause"),

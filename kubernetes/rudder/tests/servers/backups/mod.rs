@@ -3,6 +3,7 @@
 mod after_restore;
 pub mod guides;
 mod history;
+mod passphrase;
 pub mod replacement;
 mod restore;
 #[allow(dead_code, reason = "the unit tests of the S3 client use the rest")]

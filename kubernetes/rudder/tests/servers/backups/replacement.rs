@@ -5,7 +5,7 @@ use schema::ObjectExt as _;
 use testkit::{Lab, lan::SHARED, until};
 use tokio::net::TcpListener;
 
-use super::{backed_up, s3_mock};
+use super::{backed_up, passphrase, s3_mock};
 
 const GROWS: &str = "the cluster still runs on a server that adds to";
 const REPLACED: &str = "this cluster was replaced by a restore on";
@@ -70,12 +70,15 @@ pub async fn only_a_replacement_stops_the_former_server(lab: Lab) {
 
 pub async fn a_hung_directory_hides_no_replacement_in_the_bucket(lab: Lab) {
     let [old, new] = lab.machines();
-    let _s3 = s3_mock::serve(TcpListener::bind("10.88.0.254:8333").await.unwrap());
+    let bucket = s3_mock::serve(TcpListener::bind("10.88.0.254:8333").await.unwrap());
     old.must(&format!("printf 'aws_access_key_id = a\\naws_secret_access_key = b\\n' >{SHARED}/credentials"));
     let endpoint = "--backup-s3-endpoint http://10.88.0.254:8333";
     let s3 = format!("--backup-s3 s3://bucket/site {endpoint} --backup-s3-credentials-file {SHARED}/credentials");
     let flags = format!("{s3} --backup-s3-interval 1s");
-    old.start(&flags).await;
+    passphrase::a_new_cluster_needs_one(&old, &flags);
+    // The later starts do without this flag, as after an upgrade from a release that needed none.
+    old.start(&format!("{flags} --backup-without-passphrase")).await;
+    backed_up(&new, &old.client(), &s3, 1).await;
     let system = old.client().get(&NAMESPACES, "", "kube-system").await.unwrap();
     old.stop().await;
 
@@ -99,6 +102,8 @@ pub async fn a_hung_directory_hides_no_replacement_in_the_bucket(lab: Lab) {
     old.refused(&restore, "the replacement needs s3://bucket/site");
     let printed = new.must(&restore);
     assert!(printed.contains("WARNING: the replacement needs s3://bucket/site"), "{printed}");
+
+    passphrase::an_existing_cluster_is_told_to_add_one(&new, &flags, &bucket).await;
 
     // Emptied files fail the backups, and do not stop a server that has its store.
     new.must(&format!("cd {SHARED}; : >credentials; : >passphrase"));

@@ -263,6 +263,7 @@ pub fn use_bucket(machine: &Machine) {
         "backup-s3-endpoint": format!("http://{TEST_ADDRESS}:{S3_PORT}"),
         "backup-s3-credentials-file": "/etc/rudder/credentials",
         "backup-s3-interval": "1s",
+        "backup-without-passphrase": true,
     });
     machine.write("/etc/rudder/config.yaml", config.to_string());
 }

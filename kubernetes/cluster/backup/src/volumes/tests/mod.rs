@@ -2,6 +2,7 @@
 
 mod access;
 mod damage;
+mod exposure;
 mod keeping;
 mod set_aside;
 mod targets;
@@ -120,7 +121,7 @@ impl Cluster {
 
     fn start_with(&self, lineage: &Lineage, name: &str, servers: usize, options: Options) -> Running {
         fs::create_dir_all(self.path(name)).unwrap();
-        let repositories = Repositories::new(&options.storage, &DataDir::at(&self.path(name)), lineage);
+        let repositories = Repositories::new(&options, &DataDir::at(&self.path(name)), lineage);
         let count: CountServers = Box::new(move || std::future::ready(Ok(servers)).boxed());
         let server = Server::new(self.api.client(), repositories, Settings::new(&options), Duration::ZERO, count);
         let endpoint = Endpoint::new(server.clone());

@@ -18,6 +18,7 @@ pub(super) async fn bucket(cluster: &Cluster) -> (Vec<String>, Arc<Mutex<s3_mock
     fs::write(cluster.path("credentials"), "aws_access_key_id=a\naws_secret_access_key=b").unwrap();
     let flags = vec![
         "--backup-s3=s3://bucket/prefix".to_owned(),
+        "--backup-without-passphrase".to_owned(),
         format!("--backup-s3-endpoint=http://{}", listener.local_addr().unwrap()),
         format!("--backup-s3-credentials-file={}", cluster.path("credentials").display()),
     ];
