@@ -4,13 +4,17 @@ use std::path::{Path, PathBuf};
 
 use tonic::{Code, Status};
 
-pub use crate::disk::{Disk, disk};
 use crate::{
     Error, Options, RuntimeSettings,
     cgroup::Cgroups,
     node::{RuntimeState, preflight, resolver},
     options::eviction::Signal,
     runtime::{Runtime, crio},
+};
+pub use crate::{
+    disk::{Disk, disk},
+    eviction::claims::{ClaimDisks, PART as CLAIM_DISK_PART, claim_disks},
+    volume::trash::DEFAULT_ROOT as DEFAULT_VOLUMES,
 };
 
 /// A container runtime that answers.

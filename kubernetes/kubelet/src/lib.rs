@@ -12,7 +12,7 @@
 //! |---|---|
 //! | `standalone`, `run`, `reset` | entry points: bootstrap TLS, start all parts, remove all pods |
 //! | [`inspect`] | the runtime, disks and resolver as the kubelet would see them, for `rudder doctor` |
-//! | `server`, `eviction` | the kubelet's API on port 10250; the eviction manager and image garbage collection |
+//! | `server`, `eviction` | the kubelet's API on port 10250; the eviction manager, claims that fill a disk, and image garbage collection |
 //! | `local_volumes` | what the embedding program needs to back up and restore local-path volumes |
 //! | `pod` | the pod manager and the pod workers |
 //! | `shutdown`, `stats`, `log` | graceful node shutdown, resource usage, container logs |
@@ -81,6 +81,7 @@ mod volume;
 
 pub use certificate::convert_client_key;
 pub use error::Error;
+pub use eviction::claims::stop_overfull_claims;
 pub use images::Images;
 pub use local_volumes::{LocalVolume, LocalVolumes, Protection, Unused, VolumeError};
 pub use network_gate::NetworkGate;

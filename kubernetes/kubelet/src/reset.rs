@@ -20,7 +20,7 @@ const RUNTIME_START: Duration = Duration::from_secs(30);
 
 /// The name prefixes of the kubelet's own files in the root directory. The rest there is the user's, such as
 /// `config.json` and `seccomp`, or another program's, such as `plugins`.
-const OWN: [&str; 2] = ["image-pulls.json", volume::trash::ROOTS_FILE];
+const OWN: [&str; 3] = ["image-pulls.json", volume::ledger::FILE, volume::trash::ROOTS_FILE];
 /// The name prefixes of the kubelet's files in the certificate directory.
 const CERTIFICATES: [&str; 2] = ["kubelet-client-", "kubelet-server-"];
 
@@ -85,6 +85,7 @@ pub fn remove_all(options: &Options) -> BoxFuture<'_, Result<(), Error>> {
         remove_logs(options, &uids)?;
         remove_files(&options.cert_dir, &CERTIFICATES)?;
         remove_files(&options.root_dir, &OWN)?;
+        let _ = fs::remove_file(volume::ledger::RUN_FILE);
         crate::devices::remove_files(&options.root_dir);
         let _ = fs::remove_file(crate::paths::pods_api_socket(options));
         for directory in ["pods", "pods-api", "pki"].map(|name| options.root_dir.join(name)) {

@@ -170,6 +170,7 @@ async fn run_parts(
         devices: devices.clone(),
     };
     let csi = volume::csi::Csi::new(&options, client.clone(), events.clone(), node::reference(&options.node_name));
+    let ledger = volume::ledger::Ledger::open(&options).await;
     let selection = Selection::all().fields(format!("spec.nodeName={}", options.node_name));
     let host = Arc::new(host::Host {
         allocatable: node::allocatable(&options, &machine),
@@ -197,6 +198,7 @@ async fn run_parts(
         volumes: volume::manager::VolumeManager::default(),
         exclusive_volumes: host::ExclusiveVolumes::default(),
         metered_volumes: volume::usage::MeteredVolumes::default(),
+        ledger,
         csi: Arc::new(csi),
         disks: volume::scsi::Disks::new(options.root_dir.clone()),
         selinux: volume::selinux::SeLinux::of_machine(&options, Path::new("/"))?,

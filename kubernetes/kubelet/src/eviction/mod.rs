@@ -2,17 +2,26 @@
 //!
 //! Every ten seconds, and at once when memory is nearly exhausted, it observes the signals and compares them with the
 //! thresholds. Under pressure it first reclaims unused containers and images and the trash of volumes, and then evicts
-//! one pod.
+//! one pod. The space of claims is not freed that way, so [`claims`] stops those that fill a disk.
 
+pub mod claims;
 mod file_systems;
 mod image_gc;
 mod observe;
 mod plan;
 
-use std::{collections::HashSet, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, HashSet},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use api_client::Kind;
-use api_types::{ApiObject, Map, Str, core::NodeConditionType};
+use api_types::{
+    ApiObject, Map, Str,
+    core::{NodeConditionType, Pod},
+};
 use futures::future::join_all;
 use procfs::{Current, Meminfo};
 use tokio::{sync::watch, time::Instant};
@@ -24,15 +33,16 @@ use crate::{
     node,
     options::eviction::{Signal, Threshold},
     pod::gc,
-    stats::{PodUsage, StatsProvider},
+    stats::{PodUsage, Snapshot, StatsProvider},
     termination::Termination,
     time::Time,
-    volume::trash,
+    volume::{ledger::Resource, trash},
 };
+use claims::{Blame, Guard};
 use file_systems::Directories;
 use image_gc::ImageGc;
 use observe::{allocatable_memory, exited_containers, observe};
-use plan::{FullDisk, State};
+use plan::{FullDisk, Observations, State};
 
 const MONITORING_PERIOD: Duration = Duration::from_secs(10);
 /// Memory can run out within one monitoring period, so it is polled more often.
@@ -47,11 +57,22 @@ const TRASH_WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// Publishes the pressure conditions and evicts pods, until the caller drops the future.
 pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::Sender<Vec<NodeConditionType>>) {
+    let guard = Guard::new(&host);
+    tokio::join!(guard.run(), relieve_pressure(host.clone(), stats, &guard, conditions));
+}
+
+async fn relieve_pressure(
+    host: Arc<Host>,
+    stats: Arc<StatsProvider>,
+    guard: &Guard<'_>,
+    conditions: watch::Sender<Vec<NodeConditionType>>,
+) {
     let split_thresholds = host.options.pressure.for_split_image_fs();
     let mut state = State::default();
     let mut images = ImageGc::default();
     let mut next_image_gc = Instant::now() + IMAGE_GC_PERIOD;
     let mut disk_pressure_since = None;
+    let mut were_claims_short = false;
     let mut over_limit = HashSet::new();
     loop {
         tokio::join!(images.detect(&host.runtime), wait_for_next_round(&host));
@@ -64,7 +85,24 @@ pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::
         let directories = Directories::of(&host).await;
         let thresholds = if directories.is_split() { &split_thresholds } else { &host.options.pressure };
         let observations = observe(&host, &directories, &snapshot);
-        let (current, met) = state.next(thresholds, &observations, snapshot.time);
+        let blames = blames(guard, &directories, &observations).await;
+        if !blames.is_empty() {
+            stats.invalidate_volumes();
+        }
+        if !std::mem::replace(&mut were_claims_short, !blames.is_empty()) && were_claims_short {
+            // Unused images may be all that keeps a claim stopped.
+            next_image_gc = Instant::now();
+        }
+        let excused = without_claims(&host, &directories, &snapshot, &observations, &blames).await;
+        let (mut current, met) = state.next(thresholds, &excused, snapshot.time);
+        // This has no transition period: a server frees its reserve at once, and new pods can start then.
+        let is_exhausted = |(signal, blame): (&Signal, &Blame)| {
+            blame.is_exhausted
+                && observations[signal].available < thresholds.hard(*signal, observations[signal].capacity)
+        };
+        if blames.iter().any(is_exhausted) && !current.contains(&NodeConditionType::DiskPressure) {
+            current.push(NodeConditionType::DiskPressure);
+        }
         conditions.send_if_modified(|known| std::mem::replace(known, current.clone()) != current);
         if enforce_storage_limits(&host, &snapshot.pods, &mut over_limit).await {
             // What those pods have freed may end the pressure.
@@ -84,7 +122,8 @@ pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::
             "EvictionThresholdMet",
             message,
         );
-        let mut disk = FullDisk { contents: directories.contents(threshold.signal), ..FullDisk::default() };
+        let least_gain = blames.get(&threshold.signal).map(|blame| blame.least_gain);
+        let mut disk = FullDisk { contents: directories.contents(threshold.signal), least_gain, ..FullDisk::default() };
         if on_disk {
             if disk.contents.layers || disk.contents.logs {
                 gc::reclaim(&host).await;
@@ -123,6 +162,40 @@ pub async fn run(host: Arc<Host>, stats: Arc<StatsProvider>, conditions: watch::
             None => warn!(resource, "no pod can be evicted"),
         }
     }
+}
+
+/// For each signal whose file system is short and has claims, what those have to do with it.
+async fn blames(guard: &Guard<'_>, directories: &Directories, observations: &Observations) -> BTreeMap<Signal, Blame> {
+    let (shortages, _) = guard.round().await;
+    let mut blames = BTreeMap::new();
+    for &signal in observations.keys() {
+        if let Some((directory, resource)) = directories.of_signal(signal).zip(Resource::of(signal)) {
+            blames.extend(claims::blame(&shortages, directory, resource).await.map(|blame| (signal, blame)));
+        }
+    }
+    blames
+}
+
+/// Counts what claims have beyond their requests as available, unless a pod's eviction would help. Those claims cannot
+/// take more, and pressure for their sake would keep new pods off the node without an end.
+async fn without_claims(
+    host: &Host,
+    directories: &Directories,
+    snapshot: &Snapshot,
+    observations: &Observations,
+    blames: &BTreeMap<Signal, Blame>,
+) -> Observations {
+    let mut observations = observations.clone();
+    for (&signal, blame) in blames {
+        let exited = exited_containers(host, snapshot).await;
+        let disk = FullDisk { contents: directories.contents(signal), exited, least_gain: Some(blame.least_gain) };
+        if plan::select_victim(signal, &snapshot.pods, &disk).is_none() {
+            observations
+                .entry(signal)
+                .and_modify(|found| found.available = found.available.saturating_add(blame.excess));
+        }
+    }
+    observations
 }
 
 /// Empties the trash on the file system of `full` until the threshold and its minimum reclaim are cleared.
@@ -173,8 +246,14 @@ async fn wait_for_next_round(host: &Host) {
     }
 }
 
-async fn evict(host: &Host, usage: &PodUsage, termination: Termination, annotations: Map<Str>, signal: &str) {
-    let pod = &*usage.pod;
+/// Returns whether the pod manager has the request.
+async fn request_eviction(
+    host: &Host,
+    pod: &Pod,
+    termination: Termination,
+    annotations: Map<Str>,
+    signal: &str,
+) -> bool {
     info!(pod = pod.name(), namespace = pod.namespace(), why = termination.message, "evicting a pod");
     host.events.record_annotated(
         pod.object_reference(),
@@ -184,7 +263,12 @@ async fn evict(host: &Host, usage: &PodUsage, termination: Termination, annotati
         termination.message.clone(),
     );
     host.metrics.record_eviction(signal);
-    if host.terminations.send((pod.uid().to_owned(), termination)).await.is_ok() {
+    host.terminations.send((pod.uid().to_owned(), termination)).await.is_ok()
+}
+
+async fn evict(host: &Host, usage: &PodUsage, termination: Termination, annotations: Map<Str>, signal: &str) {
+    let pod = &*usage.pod;
+    if request_eviction(host, pod, termination, annotations, signal).await {
         // The sandbox of an evicted pod is removed last, after its volumes, logs and containers.
         let cleaned_up = async {
             while !host.runtime.sandboxes(Some(pod.uid())).await.is_ok_and(|sandboxes| sandboxes.is_empty()) {

@@ -75,6 +75,9 @@ pub struct FullDisk {
     pub contents: Contents,
     /// The writable layers of exited containers, by pod uid.
     pub exited: HashMap<String, DiskUsage>,
+    /// If claims share the file system, a pod is evicted only if it exceeds its request by more than this. No eviction
+    /// frees their space, so all pods would go in turn otherwise.
+    pub least_gain: Option<i64>,
 }
 
 impl FullDisk {
@@ -110,7 +113,11 @@ fn usage_and_request(signal: Signal, usage: &PodUsage, disk: &FullDisk) -> (i64,
 pub fn select_victim<'a>(signal: Signal, pods: &'a [PodUsage], disk: &FullDisk) -> Option<&'a PodUsage> {
     // A terminating pod counts: it may use anything for the whole of a long grace period.
     let is_evictable = |usage: &&PodUsage| !spec::is_critical(&usage.pod) && !usage.pod.is_terminal();
-    pods.iter().filter(is_evictable).min_by_key(|usage| {
+    let would_help = |usage: &&PodUsage| {
+        let (used, request) = usage_and_request(signal, usage, disk);
+        disk.least_gain.is_none_or(|least| used - request > least)
+    };
+    pods.iter().filter(is_evictable).filter(would_help).min_by_key(|usage| {
         let (used, request) = usage_and_request(signal, usage, disk);
         (used <= request, usage.pod.priority(), Reverse(used - request))
     })
@@ -350,8 +357,21 @@ mod tests {
         let mut pods = [pod("idle", 0, "0", 0), pod("crashed", 0, "0", 0)];
         pods[0].containers[0].root.bytes = 4096;
         let exited = HashMap::from([("crashed".to_owned(), DiskUsage { bytes: 1 << 30, files: 1 })]);
-        let disk = FullDisk { contents: Contents { layers: true, ..Contents::default() }, exited };
+        let disk = FullDisk { contents: Contents { layers: true, ..Contents::default() }, exited, least_gain: None };
         assert_eq!(select_victim(Signal::NodeFsAvailable, &pods, &disk).unwrap().pod.name(), "crashed");
+    }
+
+    #[test]
+    fn beside_claims_only_a_pod_that_frees_enough_is_evicted() {
+        let mut pods = [pod("small", 0, "0", 0), pod("large", 100, "0", 0)];
+        pods[0].containers[0].root.bytes = 4096;
+        pods[1].containers[0].root.bytes = 1 << 30;
+        let victim = |least_gain| {
+            let contents = Contents { layers: true, ..Contents::default() };
+            let disk = FullDisk { contents, least_gain, ..FullDisk::default() };
+            select_victim(Signal::NodeFsAvailable, &pods, &disk).map(|usage| usage.pod.name())
+        };
+        assert_eq!([None, Some(1 << 20), Some(1 << 30)].map(victim), [Some("small"), Some("large"), None]);
     }
 
     #[test]

@@ -34,7 +34,7 @@ use crate::{
     status_cache::StatusCache,
     termination::TerminationRequest,
     time::Time,
-    volume::{csi::Csi, manager::VolumeManager, scsi::Disks, selinux::SeLinux, usage::MeteredVolumes},
+    volume::{csi::Csi, ledger::Ledger, manager::VolumeManager, scsi::Disks, selinux::SeLinux, usage::MeteredVolumes},
 };
 
 pub use admitted::AdmittedPods;
@@ -73,6 +73,7 @@ pub struct Host {
     pub volumes: VolumeManager,
     pub exclusive_volumes: ExclusiveVolumes,
     pub metered_volumes: MeteredVolumes,
+    pub ledger: Ledger,
     pub csi: Arc<Csi>,
     pub disks: Disks,
     pub selinux: Option<SeLinux>,

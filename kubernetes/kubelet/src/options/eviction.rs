@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use api_types::core::NodeConditionType;
 use flags::duration;
 use schema::ObjectExt;
+use serde::{Deserialize, Serialize};
 
 use super::{BadOption, Settings};
 use crate::spec::resources;
@@ -72,7 +73,7 @@ impl Signal {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Amount {
     Quantity(i64),
     /// A fraction of the capacity, from 0 to 1.

@@ -28,7 +28,7 @@ mod orphans;
 mod preemption;
 mod probe;
 mod restart_all;
-mod source;
+pub mod source;
 mod state;
 mod status;
 mod support;

@@ -26,7 +26,7 @@ use crate::{
 pub const WAIT: Duration = Duration::from_secs(1);
 /// The pause after a claim's files were counted as a multiple of the time that took, so that a huge directory does not
 /// keep the disk busy.
-const PAUSE_FACTOR: u32 = 100;
+pub const PAUSE_FACTOR: u32 = 100;
 
 /// The latest measurement. If the next is due, it is started and awaited until `deadline`. One that takes longer or
 /// hangs continues, and no later call waits for it.

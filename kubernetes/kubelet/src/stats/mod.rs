@@ -11,7 +11,7 @@ pub mod resource;
 mod snapshot;
 mod summary;
 
-pub use disk::DiskUsage;
+pub use disk::{DiskUsage, disk_usage};
 pub use provider::StatsProvider;
 pub use snapshot::{PodUsage, Snapshot};
 pub use summary::summary;

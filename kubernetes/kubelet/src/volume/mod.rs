@@ -8,6 +8,7 @@
 //! | `certificates` | the files of pod certificates and trust bundles in a projected volume |
 //! | `empty_dir`, `host_path`, `local`, `nfs` | the types that are a directory or a mount |
 //! | `local_path`, `trash` | creates the directories of the default class's volumes; keeps those of deleted ones for a time |
+//! | `ledger` | the requests and writers of those volumes' claims, and which of them are stopped |
 //! | `mark` | tells such a directory from another provisioner's |
 //! | `origin` | tells it from one that a drill or a returning disk has brought |
 //! | `workspace`, `gate` | restores such a directory; holds back starts and probes during a copy |
@@ -42,6 +43,7 @@ pub mod gate;
 mod host_path;
 pub mod image;
 pub mod in_use;
+pub mod ledger;
 mod local;
 mod local_device;
 mod local_path;

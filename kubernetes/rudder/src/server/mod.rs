@@ -89,6 +89,7 @@ async fn start_and_serve(options: &ClusterOptions, stop: &CancellationToken) -> 
     }
     data_dir.check_is_free()?;
     let _lock = data_dir.lock()?;
+    kubelet::stop_overfull_claims().await;
     reserve::release(&data_dir);
     preflight::port_is_free("--port", options.port)?;
     // The kubelet does that too, but a start that is refused or waits for a majority never gets to it.

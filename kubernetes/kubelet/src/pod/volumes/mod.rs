@@ -497,6 +497,7 @@ impl PodVolumes {
         if first_use {
             orphaned_users::check(host, pod, &persistent, &mut self.orphan_found).await?;
         }
+        host.ledger.enter(pod.uid(), !first_use, &claim, &persistent).map_err(SetUpError::Held)?;
         if persistent.is_read_write_once_pod() {
             match host.exclusive_volumes.acquire(bound_name, pod.uid()) {
                 None if first_use => return Err(SetUpError::InUse),
