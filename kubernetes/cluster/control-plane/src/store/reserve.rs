@@ -1,7 +1,8 @@
-//! Disk space that is set aside for a start on a full disk.
+//! Disk space that is set aside for a full disk.
 //!
 //! The store cannot open without some free space, and without the store the kubelet cannot evict the pod that has filled
 //! the disk. Each start on a full disk frees only a part of the reserve, because that pod may take what is freed.
+//! A running server frees up to half of it, so that the store and its backups go on once such a pod is stopped.
 
 use std::{
     fs::{self, File},
@@ -19,19 +20,26 @@ use tokio::{task::spawn_blocking, time::timeout};
 /// Enough for a new segment of the Raft log, and for the files that RocksDB writes when it opens.
 const RESERVE_BYTES: u64 = 96 << 20;
 const PART_BYTES: u64 = 16 << 20;
-const REFILL_INTERVAL: Duration = Duration::from_secs(60);
+/// A running server frees a part while the disk has less than this free.
+const LOW_BYTES: u64 = 3 * PART_BYTES;
+/// It leaves the kubelet the time to stop a claim's pods before the next part is freed.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Frees a part of the reserve if the disk is nearly full. Call it before a start writes anything.
 pub fn release(data_dir: &DataDir) {
     let path = data_dir.disk_reserve();
-    match free_bytes(data_dir.path()).and_then(|free| shrink(&path, free)) {
+    report(&path, free_bytes(data_dir.path()).and_then(|free| shrink(&path, free)));
+}
+
+fn report(path: &Path, freed: io::Result<bool>) {
+    match freed {
         Ok(false) => {}
         Ok(true) => tracing::warn!(path = %path.display(), "the disk is nearly full: a part of the reserve is freed"),
         Err(error) => tracing::warn!(path = %path.display(), %error, "cannot free the reserved disk space"),
     }
 }
 
-/// Makes the reserve whole whenever the disk has room for it.
+/// Frees parts of the reserve when the disk is full, and makes it whole whenever the disk has room for it.
 pub fn keep_filled(supervisor: &mut Supervisor, data_dir: &DataDir) {
     let data_dir = data_dir.clone();
     supervisor.spawn("disk reserve", move |stop| {
@@ -40,14 +48,14 @@ pub fn keep_filled(supervisor: &mut Supervisor, data_dir: &DataDir) {
             loop {
                 let directory: PathBuf = data_dir.path().into();
                 let path = data_dir.disk_reserve();
-                match spawn_blocking(move || fill(&path, free_bytes(&directory)?)).await? {
+                match spawn_blocking(move || adjust(&path, free_bytes(&directory)?)).await? {
                     Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                         tracing::info!("the data directory's file system cannot reserve space for a full disk");
                         return anyhow::Ok(());
                     }
                     filled => filled?,
                 }
-                if timeout(REFILL_INTERVAL, stop.cancelled()).await.is_ok() {
+                if timeout(CHECK_INTERVAL, stop.cancelled()).await.is_ok() {
                     return Ok(());
                 }
             }
@@ -74,6 +82,13 @@ fn shrink(path: &Path, free: u64) -> io::Result<bool> {
     // Journaling file systems reuse freed blocks only after a commit.
     file.sync_all()?;
     Ok(length > 0)
+}
+
+fn adjust(path: &Path, free: u64) -> io::Result<()> {
+    if free < LOW_BYTES && fs::metadata(path).is_ok_and(|found| found.len() > RESERVE_BYTES / 2) {
+        report(path, shrink(path, free));
+    }
+    fill(path, free)
 }
 
 fn fill(path: &Path, free: u64) -> io::Result<()> {
@@ -108,5 +123,16 @@ mod tests {
         File::create(&path).unwrap().set_len(RESERVE_BYTES).unwrap();
         fill(&path, u64::MAX).unwrap();
         assert_eq!(taken(), 6);
+    }
+
+    #[test]
+    fn a_running_server_leaves_half_for_its_next_start() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("reserve");
+        let parts_after = |free| {
+            adjust(&path, free).unwrap();
+            fs::metadata(&path).unwrap().len() / PART_BYTES
+        };
+        assert_eq!([u64::MAX, LOW_BYTES, 0, 0, 0, 0, u64::MAX].map(parts_after), [6, 6, 5, 4, 3, 3, 6]);
     }
 }
