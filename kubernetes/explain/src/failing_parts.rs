@@ -10,7 +10,7 @@ use api_types::{
 };
 use schema::{Object, ObjectExt as _};
 
-use crate::{Finding, ObjectRef, reader::Reader};
+use crate::{Finding, ObjectRef, disk, reader::Reader};
 
 const CONDITION: &str = "PartsFailing";
 /// The parts that the pods of a node depend on.
@@ -18,7 +18,7 @@ const OF_PODS: [&str; 6] = ["container runtime", "dns", "kubelet", "network poli
 /// A Service's clients may be on any node.
 const OF_SERVICES: [&str; 1] = ["services"];
 
-/// The failures of a Node, or those that affect a pod or a Service. `kind` is the object's group and kind.
+/// The failures of a Node, or those that affect a pod, a Service or a claim. `kind` is the object's group and kind.
 pub async fn findings(reader: &mut Reader<'_>, kind: (&str, &str), object: &Object) -> Vec<Finding> {
     let has_ended = matches!(object.text("/status/phase"), "Succeeded" | "Failed");
     let is_proxied = !matches!(object.text("/spec/clusterIP"), "" | "None");
@@ -26,14 +26,18 @@ pub async fn findings(reader: &mut Reader<'_>, kind: (&str, &str), object: &Obje
         ("", "Node") => (Some(object.name()), &[]),
         ("", "Pod") if !has_ended => (Some(object.text("/spec/nodeName")), &OF_PODS),
         ("", "Service") if is_proxied => (None, &OF_SERVICES),
+        ("", "PersistentVolumeClaim") => (None, &[]),
         _ => return Vec::new(),
     };
     let mut findings = Vec::new();
     for failing in failing_nodes(reader).await.iter().filter(|it| node.is_none_or(|name| it.name() == name)) {
         for (names, message) in failures(failing) {
+            let fills_disk = kind.1 == "PersistentVolumeClaim"
+                && names == disk::PART
+                && disk::names_claim(message, object.text("/metadata/namespace"), object.name());
             if kind.1 == "Node" {
                 findings.push(finding(failing, names, message));
-            } else if names.split(", ").any(|name| parts.contains(&name)) {
+            } else if fills_disk || names.split(", ").any(|name| parts.contains(&name)) {
                 findings.push(finding(failing, names, message).at(ObjectRef::of(failing)));
             }
         }
@@ -43,6 +47,9 @@ pub async fn findings(reader: &mut Reader<'_>, kind: (&str, &str), object: &Obje
 
 fn finding(node: &Node, parts: &str, message: &str) -> Finding {
     let name = node.name();
+    if parts == disk::PART {
+        return disk::on_node(name, message);
+    }
     let next = format!("Remove that cause; the node keeps trying. `rudder doctor` on {name} may name a cure.");
     Finding::new("NodePartFailing", format!("On the node {name}, this keeps failing: {parts}: {message}"), next)
 }

@@ -16,6 +16,7 @@
 //! | `workloads` | Deployments, ReplicaSets, StatefulSets, DaemonSets, Jobs and CronJobs; rollouts; pods that admission refuses |
 //! | `pod` | scheduling, references, images, crashes and probes; groups pods with the same problem |
 //! | `claim`, `node` | PersistentVolumeClaims and Nodes |
+//! | `disk` | full disks, and the claims that fill them |
 //! | `failing_parts` | what a node keeps retrying, and the pods and Services that it affects |
 //! | `reader`, `kinds`, `events` | cached reads; kubectl's names of kinds; an object's events |
 //! | `question`, `explanation`, `report`, `text` | the input, the output, and the wording that checks share |
@@ -38,6 +39,7 @@ mod claim;
 mod conditions;
 mod configuration;
 mod deletion;
+mod disk;
 mod events;
 mod explanation;
 mod failing_parts;

@@ -20,7 +20,7 @@ pub async fn diagnose(reader: &mut Reader<'_>, node: &Node) -> Diagnosis {
             NodeConditionType::DiskPressure => (
                 "NodePressure",
                 "Its disk is nearly full, so the kubelet evicts pods and takes no new ones.",
-                "Free space or inodes on the file systems of /var/lib/kubelet and of the container runtime.",
+                "Free space or inodes there. `rudder doctor` on the node names the disk.",
             ),
             NodeConditionType::MemoryPressure => (
                 "NodePressure",

@@ -14,4 +14,5 @@ pub mod config_check;
 pub mod doctor;
 mod failures;
 pub mod findings;
+mod full_disks;
 pub mod status;

@@ -26,7 +26,7 @@ use api_types::{
 };
 
 use crate::{
-    Finding, ObjectRef, deletion,
+    Finding, ObjectRef, deletion, disk,
     events::{self, Events},
     explanation::Diagnosis,
     node,
@@ -118,7 +118,7 @@ pub async fn findings(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
     }
     let mistake = mistakes::memory_unit(pod).filter(|_| !findings.is_empty());
     let hinted = findings.into_iter().map(|finding| mistakes::with_volume(pod, mistakes::with_hint(finding)));
-    mistake.into_iter().chain(hinted).collect()
+    mistake.into_iter().chain(hinted.map(|finding| disk::with_cause(&pod.spec.node_name, finding))).collect()
 }
 
 /// Ephemeral containers do not count towards a pod's health.
@@ -170,6 +170,11 @@ async fn terminating(reader: &mut Reader<'_>, pod: &Pod, on_node: Option<Finding
 fn ended_by_kubelet(pod: &Pod) -> Option<Finding> {
     let reason = pod.status.reason.non_empty().filter(|_| pod.status.phase == PodPhase::Failed)?;
     let finding = match reason {
+        "Evicted" if pod.status.message.contains(disk::CLAIM_STOPPED) => Finding::new(
+            "Evicted",
+            "The kubelet has evicted the pod, because its claim filled a disk.",
+            "Free space on that disk, or raise the claim's request. This pod is not restarted: replace or delete it.",
+        ),
         "Evicted" => Finding::new(
             "Evicted",
             "The kubelet has evicted the pod.",
@@ -208,6 +213,9 @@ async fn not_started(reader: &mut Reader<'_>, pod: &Pod, events: &Events) -> Fin
     let has_started = statuses(pod).any(|status| status.state.waiting.is_none());
     for event in events.warnings().into_iter().filter(|_| !has_started).collect::<Vec<_>>() {
         if let Some(finding) = references::from_message(reader, pod, &event.message).await {
+            return finding;
+        }
+        if let Some(finding) = disk::stopped_claim(&pod.spec.node_name, &event.message) {
             return finding;
         }
         let (reason, cause, next) = match event.reason.as_str() {

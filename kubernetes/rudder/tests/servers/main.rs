@@ -99,6 +99,7 @@ fn main() -> ExitCode {
             ingress::an_ingress_is_served_through_updates_and_restarts,
             console::the_console_shows_a_cluster_within_the_users_permissions,
             config::disable::built_ins_are_turned_off_and_on,
+            volumes::a_claim_that_fills_the_disk_stops_only_its_own_pods,
             volumes::the_trash_is_emptied_before_a_pod_is_evicted,
             config::file::files_describe_a_server_and_a_worker,
             config::http_proxy::only_pulls_from_outside_use_the_proxy,

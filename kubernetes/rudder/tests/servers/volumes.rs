@@ -1,16 +1,90 @@
-//! The trash of the default class's volumes, on a disk that fills up; and their reset on a disk with other files.
+//! The default class's volumes and their trash, on a disk that fills up; and their reset on a disk with other files.
 
 use api_client::{
     DeleteOptions, Selection,
-    resource::{PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS},
+    resource::{DEPLOYMENTS, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS},
 };
 use schema::ObjectExt as _;
 use serde_json::json;
-use testkit::{Lab, until, workloads};
+use testkit::{Lab, eventually, until, workloads};
 
 use crate::cluster::{claim, fill_volume};
 
 const TRASH: &str = "/var/lib/rudder/volumes/.trash";
+
+pub async fn a_claim_that_fills_the_disk_stops_only_its_own_pods(lab: Lab) {
+    const NAMED: &str = "the claim default/logs uses";
+    let server = lab.machine();
+    server.must(
+        "cd /var/lib; mkdir -p disk kubelet rudder; mount -t tmpfs -o size=500m tmpfs disk; \
+         for name in kubelet rudder; do mkdir disk/$name; mount --bind disk/$name $name; done",
+    );
+    // As on a large disk, the server's reserve cannot lift the free space above the threshold.
+    let threshold = "'--kubelet-arg=eviction-hard=nodefs.available<25%'";
+    server.start(threshold).await;
+    let client = server.client();
+    server.run_pod(&client, "bystander", "sleep 1000").await;
+    client.create(&PERSISTENT_VOLUME_CLAIMS, &claim("logs")).await.unwrap();
+    // Once it is told to, it takes every byte that becomes free, as fast as it can.
+    let script = "until rm /data/go; do touch /data/waits; sleep 0.1; done 2>/dev/null; rm /data/waits; \
+                  while :; do busybox dd if=/dev/zero bs=1M >>/data/log; sleep 0.1; done 2>/dev/null";
+    let mut writer = workloads::deployment("writer", "");
+    let mut spec = workloads::pod("writer", script)["spec"].take();
+    spec["priorityClassName"] = "system-cluster-critical".into();
+    spec["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "logs"}}]);
+    spec["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+    writer["spec"]["template"]["spec"] = spec;
+    writer["spec"]["replicas"] = 1.into();
+    client.create(&DEPLOYMENTS, &writer).await.unwrap();
+    let writer_waits = async || server.run("ls /var/lib/rudder/volumes/pvc-*/waits 2>/dev/null").1.contains("pvc-");
+    let fill = || server.must("cd /var/lib/rudder/volumes/pvc-*; touch go");
+    let check = async |new_pod: &str, evictions: usize| {
+        until("the writer is evicted, and its replacement waits", async || {
+            let Ok(pods) = client.list(&PODS, &Selection::all().labels("app=writer")).await else { return false };
+            let evicted = pods.items.iter().filter(|pod| pod.text("/status/message").contains(NAMED));
+            evicted.count() == evictions && pods.items.len() == evictions + 1
+        })
+        .await;
+        // The node lists a failure after 10 s, by when the eviction manager has seen the disk too.
+        for object in ["deployment/writer", "pvc/logs", "nodes"] {
+            until("`why` names the claim", async || {
+                let printed = server.run(&format!("rudder why {object}")).1;
+                printed.split_whitespace().collect::<Vec<_>>().join(" ").contains(NAMED)
+            })
+            .await;
+        }
+        server.run_pod(&client, new_pod, "sleep 1000").await;
+        assert_eq!(client.get(&PODS, "default", "bystander").await.unwrap().text("/status/phase"), "Running");
+        assert!(!server.log().contains("an eviction threshold is met"));
+        assert!(!writer_waits().await);
+    };
+
+    until("the writer runs", &writer_waits).await;
+    until("the server has its reserve", async || server.path("/var/lib/rudder/disk-reserve").exists()).await;
+    fill();
+    check("first", 1).await;
+    server.must("mount -o remount,size=800m /var/lib/disk");
+    until("the writer runs again", &writer_waits).await;
+
+    // The disk fills up while no kubelet watches it.
+    until("the saved record has the claim as running", async || {
+        !server.must("cat /run/rudder-local-path-claims.json").contains(NAMED)
+    })
+    .await;
+    server.stop().await;
+    fill();
+    let status = eventually("the disk is full", async || {
+        Some(server.run("rudder status").1).filter(|printed| printed.contains("/var/lib/rudder is full"))
+    })
+    .await;
+    assert!(!status.contains("systemctl start"), "{status}");
+    for printed in [status, server.run("rudder doctor").1] {
+        assert!(printed.contains("the disk of /var/lib/rudder/volumes has less than"), "{printed}");
+        assert!(printed.contains(NAMED), "{printed}");
+    }
+    server.start(threshold).await;
+    check("second", 2).await;
+}
 
 pub async fn the_trash_is_emptied_before_a_pod_is_evicted(lab: Lab) {
     let server = lab.machine();

@@ -9,10 +9,13 @@ use std::{
 };
 
 use anyhow::Context as _;
-use kubelet::inspect::{disk, eviction_thresholds};
+use kubelet::inspect::{DEFAULT_VOLUMES, claim_disks, disk, eviction_thresholds};
 
-use super::{Outcome, kernel::is_writable, runtime::Runtime, setup::Setup};
-use crate::findings::{Finding, Severity, size};
+use super::{Outcome, kernel::is_writable, runtime::Runtime, setup::Setup, wait};
+use crate::{
+    findings::{Finding, Severity, size},
+    full_disks,
+};
 
 /// The store's log grows in files of this size.
 const BYTES_MIN: i64 = 64 << 20;
@@ -40,7 +43,11 @@ pub fn check(setup: &Setup) -> anyhow::Result<Outcome> {
     ];
     #[cfg(feature = "embedded-store")]
     places.extend(setup.options.backup.storage.backup_dir.clone().map(|dir| (dir, None)));
-    let mut findings = Vec::new();
+    let claims = wait(claim_disks());
+    let mut roots = Vec::from_iter(Some(PathBuf::from(DEFAULT_VOLUMES)).filter(|root| root.exists()));
+    roots.extend(claims.iter().flat_map(|disks| disks.roots.clone()));
+    places.extend(roots.iter().map(|root| (root.clone(), None)));
+    let mut findings = full_disks::of_claims(&claims);
     let mut reported = Vec::new();
     for (path, holds_images) in places {
         let device = existing(&path).metadata().with_context(|| path.display().to_string())?.dev();
@@ -52,6 +59,14 @@ pub fn check(setup: &Setup) -> anyhow::Result<Outcome> {
     let store = setup.data_dir.store();
     let mut summary =
         format!("{} free in {}", size(disk(existing(&store))?.available), setup.data_dir.path().display());
+    let mut listed = vec![existing(&store).metadata()?.dev()];
+    for root in &roots {
+        let device = existing(root).metadata()?.dev();
+        if !listed.contains(&device) {
+            summary += &format!(", {} in {}", size(disk(existing(root))?.available), root.display());
+            listed.push(device);
+        }
+    }
     // A file system that is full or read-only has its finding above, and not all support files without a name.
     if let Some(Ok(latency)) = setup.has_embedded_store().then(|| sync_latency(existing(&store))) {
         let takes = format!("a sync takes {:.1} ms", latency.as_secs_f64() * 1000.0);

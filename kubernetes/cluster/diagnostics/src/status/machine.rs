@@ -17,7 +17,9 @@ use host::files;
 use node_agent::balancer;
 use serde::Serialize;
 
-use crate::findings::Finding;
+use crate::{findings::Finding, full_disks};
+
+const START_CURE: &str = "`systemctl start rudder`. If it stops again, see `journalctl -u rudder` and `rudder doctor`";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -94,8 +96,17 @@ impl Machine {
         config.connect()
     }
 
-    /// Why `rudder` does not run.
-    pub fn finding(&self) -> Option<Finding> {
+    /// A full disk, and why `rudder` does not run.
+    pub fn findings(&self) -> Vec<Finding> {
+        let full = full_disks::of_data_dir(&self.data_dir);
+        let mut stopped = self.why_stopped();
+        if let Some(stopped) = stopped.as_mut().filter(|it| full.is_some() && it.cure == START_CURE) {
+            stopped.cure = "make room on its disk first".into();
+        }
+        full.into_iter().chain(stopped).collect()
+    }
+
+    fn why_stopped(&self) -> Option<Finding> {
         if self.process.is_some() {
             return None;
         }
@@ -111,7 +122,7 @@ impl Machine {
             ),
             Stage::Member => Finding::error(
                 "rudder is not running on this machine; its containers keep running, but no new ones start",
-                "`systemctl start rudder`. If it stops again, see `journalctl -u rudder` and `rudder doctor`",
+                START_CURE,
             ),
         })
     }

@@ -39,6 +39,7 @@ use self::{
 use crate::{
     failures,
     findings::{Finding, Severity},
+    full_disks,
 };
 
 pub struct Options {
@@ -109,7 +110,8 @@ pub async fn read(data_dir: &DataDir, options: &Options, version: &'static str) 
         format!("--data-dir {path} holds no cluster; `rudder doctor` checks a machine before its first start")
     })?;
     let cluster = Cluster::read(&machine, options.timeout).await;
-    let mut findings = Vec::from_iter(machine.finding());
+    let mut findings = full_disks::of_claims(&kubelet::inspect::claim_disks().await);
+    findings.extend(machine.findings());
     findings.extend(cluster.findings(&machine));
     let metrics = metrics(&cluster, options.timeout).await;
     let refusals = metrics.as_ref().map(|metrics| refusals::read(metrics, OffsetDateTime::now_utc().unix_timestamp()));
