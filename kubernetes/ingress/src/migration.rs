@@ -15,17 +15,24 @@ use api_types::{
 
 use crate::{
     certificate::Checked,
-    plan::{self, Input, Lookup, gateway, ingress::class, settings::Settings},
+    plan::{
+        self, Input, Lookup, gateway,
+        ingress::{class, restrictions},
+        settings::Settings,
+    },
 };
 
 const INGRESS_NGINX: &str = "k8s.io/ingress-nginx";
+/// The label of the ConfigMap in ingress-nginx's chart and manifests.
+const INGRESS_NGINX_LABEL: &str = "app.kubernetes.io/name=ingress-nginx";
 const NOT_NAMED_NGINX: &str =
     "set ingressClassName to nginx: only that class has all of ingress-nginx's defaults, such as HSTS";
 
 /// Returns the warnings that each Ingress would get in a new cluster of Rudder that serves its class alone.
 /// If they name several classes, each also gets a warning that these would share their addresses.
 ///
-/// It reads all IngressClasses and Ingresses and the objects that they name, and fails if one cannot be read.
+/// It reads all IngressClasses and Ingresses, the objects that they name and ingress-nginx's ConfigMaps, and fails if
+/// one cannot be read.
 pub async fn check_migration(client: &Client) -> Result<BTreeMap<Key, Vec<String>>, Error> {
     let mut all = client.api::<Ingress>().list(&Selection::all()).await?;
     all.sort_by_key(|ingress| ingress.metadata.creation_timestamp);
@@ -48,6 +55,9 @@ pub async fn check_migration(client: &Client) -> Result<BTreeMap<Key, Vec<String
         let message =
             format!("Rudder serves all its classes ({classes}) at the same addresses, including internal ones");
         warnings.values_mut().for_each(|messages| messages.push(message.clone()));
+    }
+    for map in client.api::<ConfigMap>().list(&Selection::all().labels(INGRESS_NGINX_LABEL)).await? {
+        warnings.values_mut().for_each(|messages| messages.extend(global_restrictions(&map)));
     }
     for ingresses in by_class.values() {
         let problems = loop {
@@ -72,6 +82,13 @@ pub async fn check_migration(client: &Client) -> Result<BTreeMap<Key, Vec<String
         }
     }
     Ok(warnings)
+}
+
+/// The warnings for the restrictions that ingress-nginx puts on all sites, and that would be lost with it.
+fn global_restrictions(map: &ConfigMap) -> impl Iterator<Item = String> {
+    let restricting = (&map.data).into_iter().filter(|(key, value)| restrictions::of_setting(key, value).is_some());
+    let name = Key::from_object(map);
+    restricting.map(move |(key, _)| format!("Rudder does not read {key} in the ConfigMap {name}: use an annotation"))
 }
 
 /// Whether ingress-nginx serves it under another class name than [`class::NGINX`], or without one.

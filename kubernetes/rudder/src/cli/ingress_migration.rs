@@ -51,7 +51,10 @@ impl Display for Migration {
             writeln!(f, "Ingress {} {verdict}", explain::printable(name))?;
             warnings.iter().try_for_each(|warning| writeln!(f, "  {}", explain::printable(warning)))?;
         }
-        writeln!(f, "Not checked: the controller's own configuration, NetworkPolicies, and where external names lead.")
+        writeln!(
+            f,
+            "Not checked: the controller's settings other than restrictions, NetworkPolicies, and where external names lead."
+        )
     }
 }
 

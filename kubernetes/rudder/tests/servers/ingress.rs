@@ -206,6 +206,13 @@ pub async fn the_class_is_not_the_default_beside_another_controller(lab: Lab) {
     write_certificate(&client).await;
     let printed = check();
     assert!(printed.contains("default/web would work unchanged") && printed.contains("exit 0"), "{printed}");
+    let labels = json!({"app.kubernetes.io/name": "ingress-nginx"});
+    let metadata = json!({"namespace": "default", "name": "nginx", "labels": labels});
+    let data = json!({"whitelist-source-range": "192.0.2.0/24", "use-gzip": "true"});
+    client.create(&CONFIG_MAPS, &json!({"metadata": metadata, "data": data})).await.unwrap();
+    let printed = check();
+    assert!(printed.contains("does not read whitelist-source-range") && !printed.contains("use-gzip"), "{printed}");
+    client.delete(&CONFIG_MAPS, "default", "nginx", &DeleteOptions::default()).await.unwrap();
     let metadata = json!({"name": "public", "annotations": {DEFAULT: "true"}});
     let public = json!({"metadata": metadata, "spec": {"controller": "k8s.io/ingress-nginx"}});
     client.create(&INGRESS_CLASSES, &public).await.unwrap();
