@@ -1,22 +1,17 @@
 //! Connections to an API server: TCP, an optional proxy, TLS, and the detection of dead connections.
 
-use std::{io, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
-use base64::{Engine, prelude::BASE64_STANDARD};
-use http::{HeaderMap, HeaderValue, Request, Uri};
+use http::{HeaderMap, Request, Uri};
 use http_body_util::BodyExt;
-use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder, MaybeHttpsStream};
+use http_client::{Connection, Proxy, host_and_port};
+use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder};
 use hyper_util::{
-    client::legacy::{
-        Client as HttpClient,
-        connect::proxy::{SocksV5, Tunnel},
-    },
+    client::legacy::Client as HttpClient,
     rt::{TokioExecutor, TokioIo, TokioTimer},
 };
-use percent_encoding::percent_decode_str;
 use rustls_pki_types::ServerName;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpStream;
 use tower::{ServiceExt, util::BoxCloneSyncService};
 
 use crate::{
@@ -35,7 +30,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 const CONNECTION_WINDOW: u32 = 1 << 30;
 
 /// Opens a byte stream to the server, directly or through a proxy.
-type Dialer = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>;
+type Dialer = BoxCloneSyncService<Uri, TokioIo<Connection>, io::Error>;
 
 /// Why a [`ClientConfig`] is unusable.
 #[derive(Debug, thiserror::Error)]
@@ -82,18 +77,38 @@ impl ClientConfig {
         Self { trust, token: None, headers: HeaderMap::new(), ..self.clone() }
     }
 
+    /// The settings for a server that is no API server, such as a webhook. They have no `token` and no `headers`.
+    pub fn http_settings(&self) -> Result<http_client::Settings, Error> {
+        let mut settings = http_client::Settings::new(self.tls()?);
+        settings.server_name = self.server_name()?;
+        if let Some(url) = &self.proxy_url {
+            settings.proxies = http_client::Proxies::always(url.parse().map_err(|_| ConnectError::ProxyUrl)?);
+        }
+        Ok(settings)
+    }
+
+    fn tls(&self) -> Result<rustls::ClientConfig, ConnectError> {
+        Ok(tls::config(&self.trust, self.insecure_skip_tls_verify)?)
+    }
+
+    fn server_name(&self) -> Result<Option<ServerName<'static>>, ConnectError> {
+        let parse =
+            |name: &String| ServerName::try_from(name.clone()).map_err(|_| ConnectError::ServerName(name.clone()));
+        self.tls_server_name.as_ref().map(parse).transpose()
+    }
+
     pub(crate) fn service(&self) -> Result<Service, ConnectError> {
-        let mut builder = HttpsConnectorBuilder::new()
-            .with_tls_config(tls::config(&self.trust, self.insecure_skip_tls_verify)?)
-            .https_or_http();
-        if let Some(name) = &self.tls_server_name {
-            let name = ServerName::try_from(name.clone()).map_err(|_| ConnectError::ServerName(name.clone()))?;
+        let mut builder = HttpsConnectorBuilder::new().with_tls_config(self.tls()?).https_or_http();
+        if let Some(name) = self.server_name()? {
             builder = builder.with_server_name_resolver(FixedServerNameResolver::new(name));
         }
-        let dialer = match &self.proxy_url {
-            Some(url) => through_proxy(url)?,
-            None => Dialer::new(tcp().map_response(MaybeHttpsStream::Http).map_err(BoxError::from)),
-        };
+        let dialer =
+            match &self.proxy_url {
+                Some(url) => through_proxy(url)?,
+                None => Dialer::new(tower::service_fn(|url: Uri| async move {
+                    dial(host_and_port(&url)).await.map(TokioIo::new)
+                })),
+            };
         let connector = builder.enable_all_versions().wrap_connector(dialer).map_future(|connecting| {
             Box::pin(async move {
                 let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
@@ -115,15 +130,9 @@ impl ClientConfig {
     }
 }
 
-fn tcp() -> BoxCloneSyncService<Uri, TokioIo<TcpStream>, io::Error> {
-    BoxCloneSyncService::new(tower::service_fn(dial))
-}
-
 /// HTTP/1 has no pings, so TCP probes too. The user timeout covers data that is never acknowledged, as after this
 /// machine's address has changed.
-async fn dial(url: Uri) -> io::Result<TokioIo<TcpStream>> {
-    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
-    let port = url.port_u16().unwrap_or(if url.scheme_str() == Some("https") { 443 } else { 80 });
+async fn dial((host, port): (&str, u16)) -> io::Result<Connection> {
     let connected = tokio::time::timeout(CONNECT_TIMEOUT / 2, trust::net::connect(host, port)).await;
     let stream = connected.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "timed out while connecting"))??;
     stream.set_nodelay(true)?;
@@ -131,55 +140,17 @@ async fn dial(url: Uri) -> io::Result<TokioIo<TcpStream>> {
     SockRef::from(&stream).set_tcp_keepalive(&probes)?;
     #[cfg(target_os = "linux")]
     SockRef::from(&stream).set_tcp_user_timeout(Some(PROBE_INTERVAL + PROBE_TIMEOUT))?;
-    Ok(TokioIo::new(stream))
+    Ok(Box::new(stream))
 }
 
 fn through_proxy(url: &str) -> Result<Dialer, ConnectError> {
-    let invalid = || ConnectError::ProxyUrl;
-    let url: Uri = url.parse().map_err(|_| invalid())?;
-    let scheme = url.scheme_str().unwrap_or("").to_ascii_lowercase();
-    let (transport, default_port) = match scheme.as_str() {
-        "http" => ("http", 80),
-        "https" => ("https", 443),
-        "socks5" => ("http", 1080),
-        _ => return Err(invalid()),
-    };
-    let host = url.host().filter(|host| !host.is_empty() && has_valid_port(&url)).ok_or_else(invalid)?;
-    let proxy = format!("{transport}://{host}:{}", url.port_u16().unwrap_or(default_port));
-    let proxy: Uri = proxy.parse().map_err(|_| invalid())?;
-    let login = url.authority().and_then(|authority| authority.as_str().rsplit_once('@')).map(|(login, _)| {
-        let (user, password) = login.split_once(':').unwrap_or((login, ""));
-        [user, password].map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned())
-    });
-
-    let tls = tls::config(&Trust::default(), false)?;
-    let to_proxy = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
-    let to_proxy = to_proxy.wrap_connector(tcp());
-    let dialer = if scheme == "socks5" {
-        let mut socks = SocksV5::new(proxy, to_proxy);
-        if let Some([user, password]) = login {
-            socks = socks.with_auth(user, password);
-        }
-        Dialer::new(socks.map_err(BoxError::from))
-    } else {
-        let mut tunnel = Tunnel::new(proxy, to_proxy);
-        if let Some([user, password]) = login {
-            tunnel = tunnel.with_auth(basic_auth(&user, &password));
-        }
-        Dialer::new(tunnel.map_err(BoxError::from))
-    };
-    // Both connectors take a missing port for 443, whatever the scheme.
-    Ok(Dialer::new(dialer.map_request(|server: Uri| match (server.scheme_str(), server.host(), server.port()) {
-        (Some("http"), Some(host), None) => format!("http://{host}:80").parse().unwrap_or_else(|_| server.clone()),
-        _ => server.clone(),
+    let proxy: Proxy = url.parse().map_err(|_| ConnectError::ProxyUrl)?;
+    let tls = Arc::new(tls::config(&Trust::default(), false)?);
+    Ok(Dialer::new(tower::service_fn(move |server: Uri| {
+        let proxy = proxy.clone();
+        let tls = tls.clone();
+        async move { proxy.tunnel(dial(proxy.address()).await?, &tls, host_and_port(&server)).await.map(TokioIo::new) }
     })))
-}
-
-pub(crate) fn basic_auth(user: &str, password: &str) -> HeaderValue {
-    let value = format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{password}")));
-    let mut value = HeaderValue::try_from(value).expect("base64 is valid in a header");
-    value.set_sensitive(true);
-    value
 }
 
 /// The URL to which request paths are appended: without query, fragment and trailing slash.

@@ -56,7 +56,7 @@ impl Token {
     }
 
     /// The value of `Authorization`.
-    pub(crate) fn header(&self) -> Result<HeaderValue, Error> {
+    pub fn header(&self) -> Result<HeaderValue, Error> {
         let mut value = HeaderValue::try_from(format!("Bearer {}", self.text()?))
             .map_err(|_| Error::Config("the token contains a line break or a control character".into()))?;
         value.set_sensitive(true);

@@ -2,12 +2,14 @@
 
 use std::{collections::HashSet, io, path::PathBuf, sync::Arc, time::Duration};
 
-use api_client::{Client, Trust};
+use api_client::{BoxError, ClientConfig, Trust};
 use api_types::{
     ApiObject, Json,
     core::{Node, Pod},
 };
-use http::Method;
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use http::{Request, StatusCode, header};
+use http_client::{Client, parse_url, read_body, without_password};
 use schema::{Object, ObjectExt};
 use serde_json::{Value, json};
 
@@ -16,6 +18,8 @@ use crate::framework::MAX_NODE_SCORE;
 /// The highest score that an extender gives.
 const MAX_EXTENDER_PRIORITY: i64 = 10;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many bytes a response may have, beyond twice the size of its request. A filter may return all nodes.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone)]
 pub struct Extender {
@@ -42,8 +46,10 @@ pub enum ExtenderConfigError {
     ReadFile { field: &'static str, path: PathBuf, source: io::Error },
     #[error("extenders: preemptVerb is not supported")]
     PreemptVerb,
-    #[error("extenders: tlsConfig.{0} is not supported; use caFile, certFile and keyFile")]
-    UnsupportedTlsField(&'static str),
+    #[error("extenders: tlsConfig.{0} is not valid base64")]
+    InlineData(&'static str),
+    #[error("extenders: urlPrefix: {0}")]
+    Url(#[from] http_client::Error),
     #[error("extenders: {0}")]
     Connect(#[from] api_client::Error),
 }
@@ -55,8 +61,8 @@ pub enum ExtenderError {
     /// The `Error` field of the extender's response.
     #[error("{0}")]
     Reported(String),
-    #[error("failed {verb} with extender at URL {url}/{verb}, {}", code_or_message(source))]
-    Request { url: String, verb: String, source: api_client::Error },
+    #[error("failed {verb} with extender at URL {url}/{verb}, {source}")]
+    Request { url: String, verb: String, source: BoxError },
     #[error("extender at URL {url}/{verb} did not answer in time")]
     Timeout { url: String, verb: String },
 }
@@ -70,32 +76,38 @@ fn lowercase_fields(response: Value) -> Value {
     }
 }
 
-fn code_or_message(error: &api_client::Error) -> String {
-    error.code().map_or_else(|| error.to_string(), |code| format!("code {code}"))
+/// Builds the HTTP client from an extender's `tlsConfig`.
+fn client(config: &Value) -> Result<Client, ExtenderConfigError> {
+    let tls = &config["tlsConfig"];
+    let text = |field: &str| tls[field].as_str().filter(|text| !text.is_empty());
+    let read = |data: &'static str, field: &'static str| {
+        if let Some(encoded) = text(data) {
+            return BASE64_STANDARD.decode(encoded).map(Some).map_err(|_| ExtenderConfigError::InlineData(data));
+        }
+        let Some(path) = text(field) else { return Ok(None) };
+        let error = |source| ExtenderConfigError::ReadFile { field, path: path.into(), source };
+        std::fs::read(path).map(Some).map_err(error)
+    };
+    let authorities = read("caData", "caFile")?;
+    let identity = read("certData", "certFile")?.zip(read("keyData", "keyFile")?);
+    let mut connection = ClientConfig::default();
+    connection.trust = Trust { authorities, identity };
+    connection.insecure_skip_tls_verify = tls.flag("/insecure");
+    connection.tls_server_name = text("serverName").map(str::to_owned);
+    Ok(Client::new(connection.http_settings()?))
 }
 
 impl Extender {
     /// Builds an extender from an entry of `extenders` in a `KubeSchedulerConfiguration`.
     pub fn from_config(config: &Value) -> Result<Self, ExtenderConfigError> {
         let url = config.text("/urlPrefix").trim_end_matches('/').to_owned();
-        let tls = &config["tlsConfig"];
-        let read = |field: &'static str| {
-            let Some(path) = tls[field].as_str().filter(|path| !path.is_empty()) else { return Ok(None) };
-            let error = |source| ExtenderConfigError::ReadFile { field, path: path.into(), source };
-            std::fs::read(path).map(Some).map_err(error)
-        };
-        let trust = Trust { authorities: read("caFile")?, identity: read("certFile")?.zip(read("keyFile")?) };
+        parse_url(&url)?;
         if !config.text("/preemptVerb").is_empty() {
             return Err(ExtenderConfigError::PreemptVerb);
         }
-        let is_set = |field: &&str| tls[*field] == true || tls[*field].as_str().is_some_and(|text| !text.is_empty());
-        let unsupported = ["insecure", "serverName", "certData", "keyData", "caData"].into_iter().find(is_set);
-        if let Some(field) = unsupported.filter(|_| url.starts_with("https:")) {
-            return Err(ExtenderConfigError::UnsupportedTlsField(field));
-        }
         let resources = config.items("/managedResources").iter().map(|resource| resource.text("/name").to_owned());
         Ok(Self {
-            client: Client::connect(&url, &trust, None)?,
+            client: client(config)?,
             filter_verb: config.text("/filterVerb").to_owned(),
             prioritize_verb: config.text("/prioritizeVerb").to_owned(),
             bind_verb: config.text("/bindVerb").to_owned(),
@@ -172,15 +184,31 @@ impl Extender {
     }
 
     async fn send(&self, verb: &str, arguments: &Value) -> Result<Value, ExtenderError> {
-        let path = format!("/{verb}");
-        match tokio::time::timeout(self.timeout, self.client.ask(Method::POST, &path, Some(arguments))).await {
+        let url = || without_password(&self.url);
+        match tokio::time::timeout(self.timeout, self.post(verb, arguments)).await {
             Ok(Ok(response)) => match lowercase_fields(response) {
                 response if response.text("/error").is_empty() => Ok(response),
                 response => Err(ExtenderError::Reported(response.text("/error").to_owned())),
             },
-            Ok(Err(source)) => Err(ExtenderError::Request { url: self.url.clone(), verb: verb.into(), source }),
-            Err(_) => Err(ExtenderError::Timeout { url: self.url.clone(), verb: verb.into() }),
+            Ok(Err(source)) => Err(ExtenderError::Request { url: url(), verb: verb.into(), source }),
+            Err(_) => Err(ExtenderError::Timeout { url: url(), verb: verb.into() }),
         }
+    }
+
+    async fn post(&self, verb: &str, arguments: &Value) -> Result<Value, BoxError> {
+        let body = arguments.to_string();
+        let bytes_max = RESPONSE_BYTES_MAX + 2 * body.len();
+        let request = Request::post(parse_url(&format!("{}/{verb}", self.url))?);
+        let request = request.header(header::CONTENT_TYPE, "application/json").body(body.into())?;
+        let response = read_body(self.client.send(request).await?, bytes_max).await?;
+        if response.status() != StatusCode::OK {
+            return Err(format!("code {}", response.status().as_u16()).into());
+        }
+        // Go's decoder ignores what follows the first value.
+        Ok(serde_json::Deserializer::from_slice(response.body())
+            .into_iter()
+            .next()
+            .ok_or("the response is empty")??)
     }
 }
 
@@ -257,12 +285,24 @@ mod tests {
         assert_eq!(arguments["Nodes"]["items"][0]["spec"]["future"], 1);
     }
 
-    /// An extender that answers one request.
+    #[test]
+    fn tls_settings_may_be_inline() {
+        let with = |tls: Value| Extender::from_config(&json!({"urlPrefix": "https://a.invalid", "tlsConfig": tls}));
+        with(json!({"insecure": true, "serverName": "b.invalid"})).unwrap();
+        let error = with(json!({"caData": BASE64_STANDARD.encode("text")})).err().unwrap();
+        assert!(error.to_string().contains("no valid PEM certificate"), "{error}");
+    }
+
+    /// An extender that answers one request, after a redirect.
     async fn answering(response: Value) -> Extender {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         host::task::spawn(async move {
+            let (mut first, _) = listener.accept().await.unwrap();
+            first.read_u8().await.unwrap();
+            let redirect = "HTTP/1.1 307 X\r\nlocation: /new\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+            first.write_all(redirect.as_bytes()).await.unwrap();
             let (mut stream, _) = listener.accept().await.unwrap();
             stream.read_u8().await.unwrap();
             let body = response.to_string();

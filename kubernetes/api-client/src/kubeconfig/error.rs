@@ -64,8 +64,4 @@ pub(super) enum KubeconfigError {
     ImpersonationHeader { value: String },
     #[error("{plugin} plugins are not supported; use a certificate or a token")]
     UnsupportedPlugin { plugin: &'static str },
-    #[error("username, password and impersonation are not supported for webhooks")]
-    WebhookHeaders,
-    #[error("tls-server-name and proxy-url are not supported for webhooks")]
-    WebhookTransport,
 }

@@ -7,11 +7,12 @@ mod merged;
 use std::path::Path;
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http_client::basic_auth;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tracing::warn;
 
-use crate::{Client, ClientConfig, Error, Token, Trust, connect::basic_auth};
+use crate::{Client, ClientConfig, Error, Token, Trust};
 use document::Section;
 use error::KubeconfigError;
 pub use merged::{Context, ExecPlugin};
@@ -91,11 +92,7 @@ fn client_config(cluster: &Section<'_>, user: Option<Section<'_>>) -> Result<Cli
         ..ClientConfig::default()
     };
     if let Some(user) = user {
-        User { identity: config.trust.identity, token: config.token } = User::read(&user)?;
-        config.headers = headers(&user)?;
-        if config.token.is_some() && config.headers.contains_key(header::AUTHORIZATION) {
-            return Err(user.error(KubeconfigError::TokenAndBasicAuth));
-        }
+        User { identity: config.trust.identity, token: config.token, headers: config.headers } = User::read(&user)?;
     }
     Ok(config)
 }
@@ -140,27 +137,17 @@ fn headers(user: &Section<'_>) -> Result<HeaderMap, KubeconfigError> {
     Ok(headers)
 }
 
-/// The part of a kubeconfig that the API server's webhook clients support. [`ClientConfig`] has all of it.
+/// The server and the credentials of a kubeconfig's current context. [`ClientConfig`] has all of it.
 pub struct Kubeconfig {
     pub server: String,
     pub trust: Trust,
-    /// `insecure-skip-tls-verify`.
-    pub trusts_anyone: bool,
     pub token: Option<Token>,
 }
 
 impl Kubeconfig {
-    /// Refuses a file with settings that this type cannot hold.
     pub fn read(path: &Path) -> Result<Self, Error> {
-        let config = ClientConfig::from_kubeconfig(path)?;
-        if config.tls_server_name.is_some() || config.proxy_url.is_some() {
-            return Err(in_file(path, KubeconfigError::WebhookTransport));
-        }
-        if !config.headers.is_empty() {
-            return Err(in_file(path, KubeconfigError::WebhookHeaders));
-        }
-        let ClientConfig { server, trust, insecure_skip_tls_verify: trusts_anyone, token, .. } = config;
-        Ok(Self { server, trust, trusts_anyone, token })
+        let ClientConfig { server, trust, token, .. } = ClientConfig::from_kubeconfig(path)?;
+        Ok(Self { server, trust, token })
     }
 
     /// The current context's cluster, with its path made absolute so that it can be written into another file.
@@ -181,6 +168,8 @@ pub struct User {
     /// Certificates and key, in PEM.
     pub identity: Option<(Vec<u8>, Vec<u8>)>,
     pub token: Option<Token>,
+    /// Basic authentication and impersonation.
+    pub headers: HeaderMap,
 }
 
 impl User {
@@ -191,13 +180,7 @@ impl User {
             if let Some(context) = root.entry("context", root.string("current-context")?.unwrap_or(""))? {
                 users.extend(root.entry("user", context.string("user")?.unwrap_or(""))?.map(|user| ("*", user)));
             }
-            let read = |(name, user): (&str, Section<'_>)| {
-                if !headers(&user)?.is_empty() {
-                    return Err(user.error(KubeconfigError::WebhookHeaders));
-                }
-                Ok((name.to_owned(), User::read(&user)?))
-            };
-            users.into_iter().map(read).collect()
+            users.into_iter().map(|(name, user)| Ok((name.to_owned(), User::read(&user)?))).collect()
         })
     }
 
@@ -230,6 +213,10 @@ impl User {
         if let Some(token) = &token {
             token.header().map_err(|error| user.error(KubeconfigError::Token(error)))?;
         }
-        Ok(User { identity, token })
+        let headers = headers(user)?;
+        if token.is_some() && headers.contains_key(header::AUTHORIZATION) {
+            return Err(user.error(KubeconfigError::TokenAndBasicAuth));
+        }
+        Ok(User { identity, token, headers })
     }
 }

@@ -120,11 +120,6 @@ fn errors_name_the_file_and_the_cause_but_no_credential() {
         let is_right = error.starts_with(&format!("kubeconfig {}: ", path.display())) && error.contains(cause);
         assert!(is_right && !error.contains("secret"), "{error}, expected {cause}");
     }
-
-    for text in [edited(CA, "tls-server-name: a"), edited(CA, "proxy-url: http://a"), edited(TOKEN, "as: a")] {
-        fs::write(&path, text).unwrap();
-        assert!(Kubeconfig::read(&path).err().unwrap().to_string().contains("not supported for webhooks"));
-    }
 }
 
 #[test]

@@ -12,7 +12,8 @@ use serde_json::Value;
 
 use crate::outbound::{WebhookError, webhook_client::WebhookClient};
 
-pub const TIMEOUT: Duration = Duration::from_secs(10);
+/// For each request to an issuer, as upstream.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// The minimum interval between JWKS fetches, which a token with an unknown key triggers.
 const REFETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
 

@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, path::Path, time::Duration};
 
-use api_client::Kubeconfig;
+use api_client::ClientConfig;
 use serde::Deserialize;
 
 use super::{error::ConfigError, webhook::read_condition};
@@ -79,16 +79,17 @@ pub fn peer(path: &Path) -> Result<Peer, String> {
 }
 
 pub(crate) fn peer_from_kubeconfig(path: &Path) -> Result<Peer, ConfigError> {
-    let found = Kubeconfig::read(path).map_err(|error| ConfigError::Kubeconfig(error.into()))?;
-    let token =
-        found.token.map(|token| token.text()).transpose().map_err(|error| ConfigError::Kubeconfig(error.into()))?;
+    let found = ClientConfig::from_kubeconfig(path).map_err(|error| ConfigError::Kubeconfig(error.into()))?;
     let identity = found.trust.identity.map(|(certificates, key)| Identity { certificates, key });
     Ok(Peer {
         url: found.server,
         ca: found.trust.authorities,
-        trusts_anyone: found.trusts_anyone,
+        trusts_anyone: found.insecure_skip_tls_verify,
         identity,
-        token,
+        token: found.token,
+        headers: found.headers,
+        server_name: found.tls_server_name,
+        proxy_url: found.proxy_url,
         ..Peer::default()
     })
 }

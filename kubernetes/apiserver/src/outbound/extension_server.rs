@@ -14,7 +14,7 @@ use crate::{
     api::User,
     config::Route,
     loopback::View,
-    outbound::service_resolver::resolve_service,
+    outbound::{service_resolver::resolve_service, webhook_client::USER_AGENT},
     transport::{
         Identity,
         dial::{Connection, TlsError, Trust, client_config, connect},
@@ -109,6 +109,7 @@ impl ExtensionServer {
         };
         let mut request = Request::get(path)
             .header(header::HOST, &host)
+            .header(header::USER_AGENT, &*USER_AGENT)
             .header(header::ACCEPT, "application/json")
             .body(Body::default())
             .map_err(|error| failed(&error))?;

@@ -3,6 +3,7 @@
 mod error;
 pub mod extension_server;
 pub mod review_client;
+mod routes;
 pub mod service_resolver;
 pub mod webhook_client;
 

@@ -1,171 +1,130 @@
 //! An HTTP client for webhooks and token issuers.
 
 use std::{
-    sync::{Arc, Weak},
-    task::{Context, Poll},
+    sync::{Arc, LazyLock},
     time::Duration,
 };
 
+use api_client::Token;
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use http::{HeaderValue, Method, Request, Uri, header};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::{
-    client::legacy::Client,
-    rt::{TokioExecutor, TokioIo, TokioTimer},
-};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use http_client::{Client, Proxies, Redirects, Settings, parse_url, read_body, without_password};
+use hyper::body::Incoming;
 use rustls::pki_types::ServerName;
+use schema::codec::{Encoding, Strictness};
 use serde_json::Value;
 
-use super::WebhookError;
-use super::service_resolver::resolve_service;
+use super::{
+    WebhookError,
+    routes::{Balancer, ClusterDialer},
+};
 use crate::{
     budget,
     loopback::View,
     transport::{
-        Egress, Network, Peer,
-        dial::{CONNECT, Connection, Trust, client_config, host_and_port},
-        egress::{Proxy, Tunnel, direct},
+        Peer,
+        dial::{Trust, client_config},
     },
 };
 
-/// The maximum size of a response body, in bytes.
+/// How many bytes a response may have, beyond twice the size of its request. A conversion returns all that it gets.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// The number of attempts after transient failures, and the initial backoff.
 const ATTEMPTS_MAX: u32 = 5;
 const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
 
-/// As in client-go. Each idle connection to a dead replica can cost one call.
-const IDLE_CONNECTIONS_MAX: usize = 25;
+/// How often one attempt is repeated because of `Retry-After`, as in client-go.
+const RETRIES_AFTER_MAX: usize = 10;
 
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
-type Pool = Client<HttpsConnector<Connector>, Full<Bytes>>;
+/// Both begin as upstream's do, since the logs and rules of other servers know those.
+pub(super) static USER_AGENT: LazyLock<HeaderValue> = LazyLock::new(|| {
+    let agent = format!("kube-apiserver/{} rudder/{}", schema::version::GIT_VERSION, env!("CARGO_PKG_VERSION"));
+    agent.try_into().expect("versions are valid in a header")
+});
+const ADMISSION_USER_AGENT: &str = "kube-apiserver-admission";
 
 /// A client for one server, with a connection pool.
 pub struct WebhookClient {
-    client: Pool,
-    /// Set if the server is a Service whose endpoint is picked for each call.
-    balancer: Option<Arc<Balancer>>,
+    transport: Arc<Transport>,
     url: String,
-    authorization: Option<HeaderValue>,
+    /// Sent with every request.
+    headers: HeaderMap,
+    token: Option<Token>,
     initial_backoff: Duration,
 }
 
-/// Opens connections. Names like `web.default.svc` go through the service resolver.
-#[derive(Clone)]
-struct Connector {
-    /// Weak, to avoid a reference cycle: the view may own this client.
-    view: Weak<dyn View>,
-    egress: Egress,
-    network: Network,
-    /// Whether URLs name the endpoints of a Service, which are always in the cluster.
-    is_for_endpoints: bool,
+struct Transport {
+    client: Client,
+    /// Set if the server is a Service whose endpoint is picked for each call.
+    balancer: Option<Balancer>,
 }
 
-/// The name and namespace of the Service in a URL, if it names one.
-fn service_of(url: &Uri) -> Option<(&str, &str)> {
-    url.host()?.strip_suffix(".svc")?.split_once('.')
-}
-
-/// Picks an address of the Service that `url` names.
-async fn resolve(view: &Weak<dyn View>, url: &Uri) -> Result<(String, u16), BoxError> {
-    let (name, namespace) = service_of(url).ok_or("the URL names no Service")?;
-    let (_, port) = host_and_port(url);
-    let view = view.upgrade().ok_or("the server is stopping")?;
-    Ok(resolve_service(&*view, namespace, name, port, view.route()).await.map_err(|(_, why)| why)?)
-}
-
-/// Spreads the calls of a Service over its endpoints. The pool keeps connections by the host in the URL, so that must
-/// be the endpoint: with the Service's name, an idle connection would take all calls to one replica.
-struct Balancer {
-    /// It verifies certificates against the Service's name.
-    client: Pool,
-    service: Uri,
-    view: Weak<dyn View>,
-}
-
-impl Balancer {
-    /// Addresses a request for the Service to one of its endpoints.
-    async fn route(&self, request: &mut Request<Full<Bytes>>) -> Result<(), BoxError> {
-        let (host, port) = resolve(&self.view, &self.service).await?;
-        let endpoint = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        let mut url = request.uri().clone().into_parts();
-        if let Some(service) = url.authority.replace(endpoint.parse()?) {
-            request.headers_mut().insert(header::HOST, service.as_str().parse()?);
+impl Transport {
+    /// Sends a request and reads its response. It follows redirects, and `Retry-After` for a POST.
+    async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, http_client::Error> {
+        let bytes_max = RESPONSE_BYTES_MAX + 2 * request.body().len();
+        let mut retries = 0..RETRIES_AFTER_MAX;
+        loop {
+            let response = Redirects::ALL.follow(request.clone(), |request| self.round_trip(request)).await?;
+            let response = read_body(response, bytes_max).await?;
+            match retry_after(&response) {
+                Some(delay) if request.method() == Method::POST && retries.next().is_some() => {
+                    tokio::time::sleep(delay).await;
+                }
+                _ => return Ok(response),
+            }
         }
-        *request.uri_mut() = Uri::from_parts(url)?;
-        Ok(())
     }
-}
 
-impl Connector {
-    async fn connect(self, url: Uri) -> Result<Connection, BoxError> {
-        let (host, port) = host_and_port(&url);
-        if self.is_for_endpoints {
-            return Ok(self.egress.to_cluster(host, port).await?);
-        }
-        if service_of(&url).is_some() {
-            let (host, port) = resolve(&self.view, &url).await?;
-            return Ok(self.egress.to_cluster(&host, port).await?);
-        }
-        if let Some(proxy) = self.egress.proxy(self.network) {
-            return Ok(proxy.connect(host, port).await?);
-        }
-        match Tunnel::of_environment(&url)? {
-            Some(tunnel) => Ok(Proxy::HttpConnect(tunnel).connect(host, port).await?),
-            None => Ok(direct(host, port).await?),
+    async fn round_trip(&self, request: Request<Bytes>) -> Result<Response<Incoming>, http_client::Error> {
+        match &self.balancer {
+            Some(balancer) if balancer.serves(request.uri()) => balancer.round_trip(request).await,
+            _ => self.client.round_trip(request).await,
         }
     }
 }
 
-impl tower::Service<Uri> for Connector {
-    type Response = TokioIo<Connection>;
-    type Error = BoxError;
-    type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
+/// The delay that an overloaded server asks for. As in client-go, a date does not count.
+fn retry_after(response: &Response<Bytes>) -> Option<Duration> {
+    let is_overloaded = response.status() == StatusCode::TOO_MANY_REQUESTS || response.status().is_server_error();
+    let seconds = response.headers().get(header::RETRY_AFTER).filter(|_| is_overloaded)?;
+    seconds.to_str().ok()?.parse().ok().map(Duration::from_secs)
+}
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        Poll::Ready(Ok(()))
+fn settings(peer: &Peer, view: &Arc<dyn View>) -> Result<Settings, WebhookError> {
+    let otherwise = if peer.trusts_anyone { Trust::Insecure } else { Trust::System };
+    let tls = client_config(peer.ca.as_deref().map_or(otherwise, Trust::CaBundle), peer.identity.as_ref())?;
+    let mut settings = Settings::new(tls);
+    // As upstream, since HTTP/2 would send all calls to one replica.
+    settings.http2 = !peer.is_from_api_object;
+    if let Some(name) = &peer.server_name {
+        let parsed = ServerName::try_from(name.clone()).map_err(|_| WebhookError::ServerName(name.clone()))?;
+        settings.server_name = Some(parsed);
     }
-
-    fn call(&mut self, url: Uri) -> Self::Future {
-        let connecting = tokio::time::timeout(CONNECT, self.clone().connect(url));
-        Box::pin(async move { connecting.await.map_err(|_| "i/o timeout")?.map(TokioIo::new) })
+    match &peer.proxy_url {
+        Some(url) => settings.proxies = Proxies::always(url.parse()?),
+        None => settings.dialer = Some(Arc::new(ClusterDialer::new(view, peer.network))),
     }
+    Ok(settings)
 }
 
 impl WebhookClient {
     /// The client holds `view` weakly, so the caller must keep it alive.
     pub fn new(peer: &Peer, view: &Arc<dyn View>) -> Result<Self, WebhookError> {
-        let otherwise = if peer.trusts_anyone { Trust::Insecure } else { Trust::System };
-        let tls = client_config(peer.ca.as_deref().map_or(otherwise, Trust::CaBundle), peer.identity.as_ref())?;
-        let pool = |service_name: Option<ServerName<'static>>| {
-            let is_for_endpoints = service_name.is_some();
-            let mut builder = HttpsConnectorBuilder::new().with_tls_config(tls.clone()).https_or_http();
-            if let Some(name) = service_name {
-                builder = builder.with_server_name_resolver(FixedServerNameResolver::new(name));
-            }
-            let connector = Connector {
-                view: Arc::downgrade(view),
-                egress: view.egress(),
-                network: peer.network,
-                is_for_endpoints,
-            };
-            Client::builder(TokioExecutor::new())
-                .pool_timer(TokioTimer::new())
-                .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
-                // HTTP/2 would send all calls to one replica, and keep its connection after calls have timed out.
-                .build(builder.enable_http1().wrap_connector(connector))
-        };
-        let service = peer.url.parse::<Uri>().ok().filter(|url| view.balances_webhooks() && service_of(url).is_some());
-        let balancer = service.and_then(|service| {
-            let name = ServerName::try_from(service.host()?.to_owned()).ok()?;
-            Some(Arc::new(Balancer { client: pool(Some(name)), service, view: Arc::downgrade(view) }))
-        });
-        let client = pool(None);
-        let authorization = peer.token.as_deref().map(bearer).transpose()?;
-        Ok(Self { client, balancer, url: with_clean_path(&peer.url), authorization, initial_backoff: INITIAL_BACKOFF })
+        let settings = settings(peer, view)?;
+        let balancer = peer.proxy_url.is_none().then(|| Balancer::new(&peer.url, &settings, view)).flatten();
+        let agent =
+            if peer.is_from_api_object { HeaderValue::from_static(ADMISSION_USER_AGENT) } else { USER_AGENT.clone() };
+        let mut headers = peer.headers.clone();
+        headers.insert(header::USER_AGENT, agent);
+        Ok(Self {
+            transport: Arc::new(Transport { client: Client::new(settings), balancer }),
+            url: with_clean_path(&peer.url),
+            headers,
+            token: peer.token.clone(),
+            initial_backoff: INITIAL_BACKOFF,
+        })
     }
 
     pub fn with_initial_backoff(self, initial_backoff: Duration) -> Self {
@@ -174,7 +133,7 @@ impl WebhookClient {
 
     /// Posts JSON and ignores the response body.
     pub async fn post_ignoring_response(&self, json: Bytes, timeout: Duration) -> Result<(), WebhookError> {
-        let result = self.send(Method::POST, &self.url, self.authorization.as_ref(), json, timeout).await;
+        let result = self.send(Method::POST, &self.url, self.token.as_ref(), json, timeout).await;
         result.map(drop)
     }
 
@@ -190,7 +149,8 @@ impl WebhookClient {
         for _ in 1..ATTEMPTS_MAX {
             match self.request_json(Method::POST, &self.url, body.clone(), timeout).await {
                 Err(failure) if failure.is_transient() => {
-                    tracing::warn!(error = %failure, url = self.url, "the webhook request failed; retrying");
+                    let url = without_password(&self.url);
+                    tracing::warn!(error = %failure, url, "the webhook request failed; retrying");
                 }
                 result => return result,
             }
@@ -220,8 +180,8 @@ impl WebhookClient {
 
     /// Gets a text from `url`, with `token` as the bearer token unless it is empty.
     pub async fn get_text(&self, url: &str, token: &str, timeout: Duration) -> Result<String, WebhookError> {
-        let authorization = (!token.is_empty()).then(|| bearer(token)).transpose()?;
-        let result = self.send(Method::GET, url, authorization.as_ref(), Bytes::new(), timeout).await;
+        let token = (!token.is_empty()).then(|| Token::Fixed(token.to_owned()));
+        let result = self.send(Method::GET, url, token.as_ref(), Bytes::new(), timeout).await;
         Ok(String::from_utf8_lossy(&result?).into_owned())
     }
 
@@ -232,60 +192,51 @@ impl WebhookClient {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Value, WebhookError> {
-        let result = self.send(method, url, self.authorization.as_ref(), body, timeout).await?;
-        // serde_json only supplies the message for a response that does not parse.
-        schema::codec::parse_json(&result)
-            .map_or_else(|| serde_json::from_slice(&result), Ok)
-            .map_err(WebhookError::Decode)
+        decode(&self.send(method, url, self.token.as_ref(), body, timeout).await?)
     }
 
     async fn send(
         &self,
         method: Method,
         url: &str,
-        authorization: Option<&HeaderValue>,
+        token: Option<&Token>,
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, WebhookError> {
         let verb = if method == Method::POST { "Post" } else { "Get" };
-        let failed = |source: BoxError| WebhookError::Request { verb, url: url.to_owned(), source };
-        let mut request = Request::builder().method(method).uri(url).header(header::ACCEPT, "application/json, */*");
-        if !body.is_empty() {
-            request = request.header(header::CONTENT_TYPE, "application/json");
+        let failed = |source| WebhookError::Request { verb, url: without_password(url), source };
+        let mut headers = self.headers.clone();
+        if method == Method::POST {
+            headers.insert(header::ACCEPT, HeaderValue::from_static("application/json, */*"));
+            headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
-        if let Some(value) = authorization {
-            request = request.header(header::AUTHORIZATION, value);
+        if let Some(token) = token {
+            headers.insert(header::AUTHORIZATION, token.header().map_err(|error| WebhookError::Token(error.into()))?);
         }
-        let mut request = request.body(Full::new(body)).map_err(|error| failed(error.into()))?;
-        let balancer = self.balancer.clone().filter(|it| it.service.authority() == request.uri().authority());
-        let client = balancer.as_ref().map_or(&self.client, |balancer| &balancer.client).clone();
-        let owned_url = url.to_owned();
-        let result = async move {
-            if let Some(balancer) = balancer {
-                let routed = balancer.route(&mut request).await;
-                routed.map_err(|source| WebhookError::Request { verb, url: owned_url.clone(), source })?;
-            }
-            let response = client.request(request).await.map_err(|source| WebhookError::Connection {
-                verb,
-                url: owned_url.clone(),
-                source,
-            })?;
-            let status = response.status();
-            let has_retry_after = response.headers().contains_key(header::RETRY_AFTER);
-            let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-            let body = body.map_err(|source| WebhookError::Request { verb, url: owned_url, source })?;
-            Ok::<_, WebhookError>((status, has_retry_after, body.to_bytes()))
-        };
+        let mut request = Request::new(body);
+        *request.method_mut() = method;
+        *request.uri_mut() = parse_url(url).map_err(failed)?;
+        *request.headers_mut() = headers;
+        let transport = self.transport.clone();
+        let result = tokio::time::timeout(timeout, async move { transport.send(request).await });
         // Otherwise a client could delay its own request until a webhook that ignores failures has timed out.
-        let result = budget::in_own_task(Box::pin(tokio::time::timeout(timeout, result))).await;
-        let (status, has_retry_after, body) =
-            result.map_err(|_| WebhookError::Timeout { verb, url: url.to_owned() })??;
-        if !status.is_success() {
-            let body = String::from_utf8_lossy(&body[..body.len().min(1024)]).trim().to_owned();
-            return Err(WebhookError::Status { code: status.as_u16(), body, has_retry_after });
+        let result = budget::in_own_task(Box::pin(result)).await;
+        let response =
+            result.map_err(|_| WebhookError::Timeout { verb, url: without_password(url) })?.map_err(failed)?;
+        if !response.status().is_success() {
+            return Err(WebhookError::of_response(&response));
         }
-        Ok(body)
+        Ok(response.into_body())
     }
+}
+
+/// Decodes a response, whatever its `Content-Type`. Upstream's decoder also takes YAML.
+fn decode(body: &[u8]) -> Result<Value, WebhookError> {
+    let is_json = body.trim_ascii_start().starts_with(b"{");
+    let yaml = || schema::codec::decode_untyped(body, Encoding::Yaml, Strictness::Ignore).ok().map(|it| it.object);
+    let decoded = if is_json { schema::codec::parse_json(body) } else { yaml().filter(|it| it["kind"].is_string()) };
+    // serde_json only supplies the message for a response that does not parse.
+    decoded.map_or_else(|| serde_json::from_slice(body), Ok).map_err(WebhookError::Decode)
 }
 
 /// Normalizes the path as Go's clients do: it starts with a slash and has no empty segments.
@@ -295,13 +246,6 @@ fn with_clean_path(url: &str) -> String {
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     format!("{scheme}://{host}/{}{query}", parts.join("/"))
-}
-
-fn bearer(token: &str) -> Result<HeaderValue, WebhookError> {
-    let value = HeaderValue::from_str(&format!("Bearer {token}"));
-    let mut value = value.map_err(WebhookError::Token)?;
-    value.set_sensitive(true);
-    Ok(value)
 }
 
 #[cfg(test)]
@@ -345,6 +289,97 @@ mod tests {
         let pool = Arc::new(budget::Pool::new(2, 1 << 30));
         let flow = pool.flow_of(&crate::api::User::default(), "");
         assert_eq!(budget::Budget::new(&pool, flow, budget::Purpose::Write).run(work, || {}).await, Ok(true));
+    }
+
+    const WITHIN: Duration = Duration::from_secs(60);
+
+    fn client(peer: &Peer) -> WebhookClient {
+        WebhookClient::new(peer, &(FakeView::new() as Arc<dyn View>)).unwrap()
+    }
+
+    #[tokio::test]
+    async fn an_issuer_may_redirect_and_require_a_user_agent() {
+        let server = MockServer::start(|path, _| match path {
+            "/old" => json!({"code": 301, "headers": {"location": "/new"}}),
+            _ => json!({"path": path}),
+        });
+        let server = server.await;
+        let found = client(&Peer::default()).get(&format!("{}/old", server.url()), WITHIN).await.unwrap();
+        assert_eq!(found["path"], "/new");
+        assert!(server.heads.lock().iter().all(|head| head.headers["user-agent"] == *USER_AGENT));
+    }
+
+    #[tokio::test]
+    async fn an_admission_call_follows_307_and_retry_after() {
+        let times = AtomicUsize::new(0);
+        let server = MockServer::start(move |path, review| match path {
+            "/" => json!({"code": 307, "headers": {"location": "/admit/"}}),
+            _ if times.fetch_add(1, Relaxed) == 0 => json!({"code": 429, "headers": {"retry-after": "0"}}),
+            _ => review.clone(),
+        });
+        let server = server.await;
+        let remote = client(&Peer::of_webhook(&json!({"url": server.url()})));
+        assert_eq!(remote.post_with_deadline(&json!({"a": 1}), WITHIN, None).await.unwrap(), json!({"a": 1}));
+        assert!(server.heads.lock().iter().all(|head| head.headers["user-agent"] == "kube-apiserver-admission"));
+    }
+
+    #[tokio::test]
+    async fn an_error_has_the_message_of_a_status_and_no_password() {
+        let headers = json!({"retry-after": "0"});
+        let status = json!({"kind": "Status", "status": "Failure", "message": "busy", "code": 503, "headers": headers});
+        let server = MockServer::start(move |path, _| match path {
+            "/loop" => json!({"code": 307, "headers": {"location": "/loop"}}),
+            _ => status.clone(),
+        });
+        let server = server.await;
+        let failure = async |path: &str| {
+            let remote = client(&Peer { url: format!("http://me:secret@{}{path}", server.address), ..Peer::default() });
+            remote.post(&json!({}), WITHIN).await.unwrap_err().to_string()
+        };
+        assert_eq!(failure("/").await, "busy");
+        assert_eq!(server.heads.lock().len(), 1 + RETRIES_AFTER_MAX);
+        let expected = format!("Post \"http://me:***@{}/loop\": stopped after 10 redirects", server.address);
+        assert_eq!(failure("/loop").await, expected);
+    }
+
+    #[tokio::test]
+    async fn a_kubeconfig_may_name_a_proxy_and_a_user() {
+        let proxy = MockServer::start(|_, _| json!({})).await;
+        let cluster = json!({"server": "https://hook.invalid", "proxy-url": proxy.url(), "tls-server-name": "a"});
+        let kubeconfig = json!({
+            "clusters": [{"cluster": cluster}], "users": [{"user": {"username": "me", "password": "p"}}],
+        });
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, kubeconfig.to_string()).unwrap();
+        let peer = crate::authorization::peer_from_kubeconfig(file.path()).unwrap();
+        assert_eq!(peer.server_name.as_deref(), Some("a"));
+        // The mock has no TLS, so it takes the request itself.
+        client(&Peer { url: "http://hook.invalid".into(), ..peer }).post(&json!({}), WITHIN).await.unwrap();
+        let head = proxy.heads.lock().remove(0);
+        assert_eq!(head.uri, "http://hook.invalid/");
+        assert_eq!(head.headers["authorization"], "Basic bWU6cA==");
+    }
+
+    #[tokio::test]
+    async fn a_token_file_is_read_again() {
+        let server = MockServer::start(|_, _| json!({})).await;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let token = Some(Token::file(file.path().into()));
+        let remote = client(&Peer { url: server.url(), token, ..Peer::default() });
+        for token in ["first", "second"] {
+            std::fs::write(&file, token).unwrap();
+            remote.post(&json!({}), WITHIN).await.unwrap();
+            assert_eq!(server.heads.lock().remove(0).headers["authorization"], format!("Bearer {token}"));
+            tokio::time::pause();
+            tokio::time::advance(Duration::from_secs(60)).await;
+            tokio::time::resume();
+        }
+    }
+
+    #[test]
+    fn a_response_may_be_yaml() {
+        assert_eq!(decode(b"kind: TokenReview").unwrap(), json!({"kind": "TokenReview"}));
+        assert!(decode(b"error: not found").is_err());
     }
 
     #[test]

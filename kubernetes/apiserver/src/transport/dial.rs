@@ -2,13 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use http::Uri;
-use hyper_util::client::legacy::{connect as pool, connect::Connected};
+pub use http_client::{Connection, Stream};
 use rustls::{
     ClientConfig,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
 };
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use trust::ServerVerifier;
 
@@ -33,26 +31,7 @@ impl From<TlsError> for String {
     }
 }
 
-/// A byte stream that can carry HTTP.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
-
-pub type Connection = Box<dyn Stream>;
-
-impl pool::Connection for Connection {
-    fn connected(&self) -> Connected {
-        Connected::new()
-    }
-}
-
 pub const CONNECT: Duration = Duration::from_secs(30);
-
-/// The host and port of a URL. IPv6 addresses are returned without brackets.
-pub fn host_and_port(url: &Uri) -> (&str, u16) {
-    let default_port = if url.scheme_str() == Some("http") { 80 } else { 443 };
-    (url.host().unwrap_or("").trim_matches(['[', ']']), url.port_u16().unwrap_or(default_port))
-}
 
 /// Connects to a host in the cluster, with TLS if `tls` is given. `name` is the TLS server name.
 pub async fn connect(

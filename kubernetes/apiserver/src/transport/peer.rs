@@ -1,6 +1,8 @@
 //! The address and credentials of a webhook.
 
+use api_client::Token;
 use base64::{Engine, prelude::BASE64_STANDARD};
+use http::HeaderMap;
 use schema::ObjectExt;
 use serde_json::Value;
 
@@ -16,7 +18,15 @@ pub struct Peer {
     /// Skips verification of the server certificate, unless `ca` is set.
     pub trusts_anyone: bool,
     pub identity: Option<Identity>,
-    pub token: Option<String>,
+    pub token: Option<Token>,
+    /// Basic authentication and impersonation.
+    pub headers: HeaderMap,
+    /// The name that the server certificate must have, instead of the URL's host.
+    pub server_name: Option<String>,
+    /// The proxy for all requests, instead of those of the environment and the egress selector.
+    pub proxy_url: Option<String>,
+    /// Whether it is an admission or conversion webhook, whose `clientConfig` is in an API object.
+    pub is_from_api_object: bool,
     /// The egress network. It is ignored if the URL names a Service.
     pub network: Network,
 }
@@ -36,6 +46,6 @@ impl Peer {
             }
         };
         let authority = BASE64_STANDARD.decode(client.text("/caBundle")).unwrap_or_default();
-        Peer { url, ca: (!authority.is_empty()).then_some(authority), ..Peer::default() }
+        Peer { url, ca: (!authority.is_empty()).then_some(authority), is_from_api_object: true, ..Peer::default() }
     }
 }

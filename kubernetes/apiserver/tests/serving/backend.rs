@@ -6,8 +6,11 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::BodyExt;
-use hyper::{body::Incoming, server::conn::http1, service::service_fn};
-use hyper_util::rt::TokioIo;
+use hyper::{body::Incoming, service::service_fn};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo},
+    server::conn::auto,
+};
 use rustls::{
     ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
@@ -27,19 +30,22 @@ pub async fn start_as(own: apiserver::Identity, handler: fn(Request<Bytes>) -> R
     let chain = vec![CertificateDer::from_pem_slice(&own.certificates).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(&own.key).unwrap();
     let mut config = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).unwrap();
-    // Go's servers offer HTTP/2. A call that accepts the offer fails here, since it would be tied to one replica.
+    // Go's servers offer HTTP/2. A call of an admission or conversion webhook that accepts the offer fails here, since
+    // it would be tied to one replica.
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let tls = TlsAcceptor::from(Arc::new(config));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let service = service_fn(move |request: Request<Incoming>| async move {
         let (head, body) = request.into_parts();
+        assert!(head.version != http::Version::HTTP_2 || head.headers["user-agent"] != "kube-apiserver-admission");
         Ok::<_, Infallible>(handler(Request::from_parts(head, body.collect().await.unwrap().to_bytes())))
     });
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             if let Ok(stream) = tls.accept(stream).await {
-                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+                let builder = auto::Builder::new(TokioExecutor::new());
+                tokio::spawn(builder.serve_connection(TokioIo::new(stream), service).into_owned());
             }
         }
     });

@@ -25,7 +25,8 @@ impl Credentials {
         let Some((_, user)) = found else { return Ok(peer.clone()) };
         Ok(Peer {
             identity: user.identity.clone().map(|(certificates, key)| Identity { certificates, key }),
-            token: user.token.as_ref().map(|token| token.text()).transpose()?,
+            token: user.token.clone(),
+            headers: user.headers.clone(),
             ..peer.clone()
         })
     }

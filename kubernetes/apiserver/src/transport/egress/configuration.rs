@@ -6,6 +6,7 @@ use std::{
 };
 
 use http::Uri;
+use http_client::host_and_port;
 use serde::Deserialize;
 
 use super::{Egress, Proxy, Tunnel, error::ConfigError};
@@ -13,7 +14,7 @@ use crate::{
     config_file::{parse, read},
     transport::{
         Identity,
-        dial::{Trust, client_config, host_and_port},
+        dial::{Trust, client_config},
         grpc_socket,
     },
 };
@@ -148,7 +149,7 @@ impl Tcp {
             }
             _ => return Err(ConfigError::SchemeAndTls),
         };
-        Ok(Tunnel::Tcp { url, tls, authorization: None })
+        Ok(Tunnel::Tcp { url, tls })
     }
 }
 

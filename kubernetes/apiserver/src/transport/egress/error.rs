@@ -9,8 +9,7 @@ use crate::{
     transport::{dial::TlsError, grpc_socket::CallError},
 };
 
-/// Why an `EgressSelectorConfiguration` or a proxy from the environment is unusable. No variant holds a proxy's URL,
-/// which may contain a password.
+/// Why an `EgressSelectorConfiguration` is unusable. No variant holds a proxy's URL, which may contain a password.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error(transparent)]
@@ -37,8 +36,6 @@ pub enum ConfigError {
     Url(#[source] InvalidUri),
     #[error("url must be one of https:// with a tlsConfig, or one of http:// without")]
     SchemeAndTls,
-    #[error("the proxy of HTTPS_PROXY or ALL_PROXY is neither one of http:// nor of https://")]
-    ProxyScheme,
 }
 
 /// Why a konnectivity tunnel cannot be opened.

@@ -8,6 +8,8 @@ mod tunnel;
 
 use std::{io, sync::Arc};
 
+use http_client::{connect_tcp, join_host_port};
+
 pub use self::tunnel::Tunnel;
 use super::dial::Connection;
 
@@ -49,23 +51,17 @@ impl Egress {
     pub(crate) async fn to_cluster(&self, host: &str, port: u16) -> io::Result<Connection> {
         match &self.cluster {
             Some(proxy) => proxy.connect(host, port).await,
-            None => direct(host, port).await,
+            None => connect_tcp(host, port).await,
         }
     }
 }
 
 impl Proxy {
     pub async fn connect(&self, host: &str, port: u16) -> io::Result<Connection> {
-        let target = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        let target = join_host_port(host, port);
         match self {
             Proxy::HttpConnect(tunnel) => tunnel.open(&target).await,
             Proxy::Grpc(socket) => konnectivity::open(socket, target).await.map_err(io::Error::other),
         }
     }
-}
-
-pub(crate) async fn direct(host: &str, port: u16) -> io::Result<Connection> {
-    let stream = trust::net::connect(host, port).await?;
-    stream.set_nodelay(true)?;
-    Ok(Box::new(stream))
 }

@@ -45,8 +45,6 @@ enum Failure {
     #[error("no CA certificate to check the authority with: set acme-ca, or install the machine's")]
     NoRoots,
     #[error(transparent)]
-    Http(#[from] reqwest::Error),
-    #[error(transparent)]
     Key(#[from] rcgen::Error),
     #[error(transparent)]
     Authority(#[from] instant_acme::Error),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use api_client::Client;
 use api_types::core::Secret;
 use futures::future::join_all;
-use hyper_util::client::proxy::matcher::Matcher;
+use http_client::Proxies;
 
 use super::{
     Failure, Job,
@@ -38,7 +38,7 @@ pub async fn run<'a>(client: &Client, job: &Job, due: &[&'a Wanted]) -> Result<R
         let waiting = due.iter().map(|wanted| (*wanted, Some(until(wanted)).filter(|until| *until > now())));
         return Ok(Round { outcomes: Vec::new(), waiting: waiting.collect() });
     }
-    let transport = Transport::new(authority, &Matcher::from_env())?;
+    let transport = Transport::new(authority, Proxies::from_env())?;
     backoff.begin(&account, ACCOUNT_DELAYS, now());
     store::write_backoff(client, &backoff).await?;
     let registration = match order::register(client, authority, &transport).await {

@@ -15,8 +15,9 @@ use api_client::BoxError;
 use bytes::Bytes;
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt as _, Full};
+use http_client::Proxies;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
-use hyper_util::{client::proxy::matcher::Matcher, rt::TokioIo};
+use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{
@@ -138,7 +139,7 @@ async fn node(objects: &Objects) -> (u16, Arc<AtomicUsize>) {
     let counter = validations.clone();
     let requests = Arc::new(Mutex::new(HashMap::<String, u32>::new()));
     let respond = move |request: Request<Incoming>| {
-        let is_authority = request.headers().contains_key("user-agent");
+        let is_authority = !request.headers()["user-agent"].as_bytes().starts_with(b"rudder/");
         counter.fetch_add(is_authority.into(), Ordering::Relaxed);
         let is_elsewhere = is_authority && request.headers()["host"].as_bytes().starts_with(b"elsewhere.");
         let count = *requests.lock().entry(request.uri().path().into()).and_modify(|count| *count += 1).or_insert(1);
@@ -253,7 +254,7 @@ async fn an_interrupted_order_does_not_prove_the_name_for_another_namespace() {
     let pebble = pebble(port).await;
     let job = job(&pebble.authority);
     let [owner, other] = ["a", "b"].map(|namespace| Wanted::new(namespace, "a.example.com", Default::default(), port));
-    let transport = transport::Transport::new(&job.authority, &Matcher::builder().build()).unwrap();
+    let transport = transport::Transport::new(&job.authority, Proxies::default()).unwrap();
     let registration = order::register(&client, &job.authority, &transport).await.unwrap();
     store::clear_challenges(&client).await.unwrap();
     let account = registration.account(&job.authority, &transport).await.unwrap();
@@ -387,11 +388,12 @@ async fn only_an_authority_that_is_not_on_loopback_is_reached_through_the_proxy(
         ));
         text(403, "")
     };
-    let proxies = Matcher::builder().https(format!("http://a:b@127.0.0.1:{}", serve(None, refuse).await)).build();
+    let proxy = format!("http://a:b@127.0.0.1:{}", serve(None, refuse).await);
+    let proxies = Proxies::from_variables(|name| (name == "HTTPS_PROXY").then(|| proxy.clone()));
     let (near, _) = refusing("/order", 429).await;
     let far = Authority { directory: "https://authority.invalid/dir".into(), ..near.clone() };
     for (authority, is_reached) in [(near, true), (far, false)] {
-        let transport = transport::Transport::new(&authority, &proxies).unwrap();
+        let transport = transport::Transport::new(&authority, proxies.clone()).unwrap();
         assert_eq!(order::register(&client, &authority, &transport).await.is_ok(), is_reached);
     }
     assert_eq!(*seen.lock(), [r#"CONNECT authority.invalid:443 "Basic YTpi""#]);

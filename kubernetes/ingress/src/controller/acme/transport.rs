@@ -1,7 +1,7 @@
 //! The HTTP clients: for the authority, and for the check that the nodes answer a challenge.
 
 use std::{
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -10,15 +10,16 @@ use api_client::BoxError;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use http::{
-    Method, Request, StatusCode, Uri,
+    Method, Request, Response, StatusCode,
     header::{HOST, RETRY_AFTER},
+    uri::Scheme,
 };
-use http_body_util::{BodyExt as _, Limited};
-use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use http_body_util::BodyExt as _;
+use http_client::{Client, Proxies, Redirects, Settings, read_body};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
 use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use trust::ServerVerifier;
 
 use super::{Failure, backoff::HOUR};
@@ -39,13 +40,13 @@ pub struct Refusal {
 /// It keeps the authority's last `Retry-After`, which the ACME library does not report with its errors.
 #[derive(Clone)]
 pub struct Transport {
-    client: reqwest::Client,
+    client: Client,
     refusal: Arc<Mutex<Option<Refusal>>>,
 }
 
 impl Transport {
     /// Trusts the authority's CA certificates, or else the machine's.
-    pub fn new(authority: &Authority, proxies: &Matcher) -> Result<Self, Failure> {
+    pub fn new(authority: &Authority, proxies: Proxies) -> Result<Self, Failure> {
         let verifier = ServerVerifier::new(match &authority.ca {
             Some(pem) => CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect(),
             None => trust::system_roots(),
@@ -53,13 +54,7 @@ impl Transport {
         if verifier.trusts_nobody() {
             return Err(Failure::NoRoots);
         }
-        let mut builder = builder(verifier).https_only(true).timeout(AUTHORITY_TIMEOUT);
-        if let Some(found) = proxy_for(&authority.directory, proxies) {
-            let proxy = reqwest::Proxy::all(found.uri().to_string())?;
-            builder =
-                builder.proxy(found.basic_auth().cloned().into_iter().fold(proxy, reqwest::Proxy::custom_http_auth));
-        }
-        Ok(Self { client: builder.build()?, refusal: Arc::default() })
+        Ok(Self { client: client(verifier, Redirects::WITHOUT_DOWNGRADE, proxies), refusal: Arc::default() })
     }
 
     /// Shares the connections, but not the refusals.
@@ -75,15 +70,19 @@ impl Transport {
         let (head, body) = request.into_parts();
         let is_post = head.method == Method::POST;
         let url = head.uri.clone();
+        if url.scheme() != Some(&Scheme::HTTPS) {
+            return Err(format!("{url} is not an https:// URL").into());
+        }
         let request = Request::from_parts(head, body.collect().await?.to_bytes());
-        let response = self.client.execute(request.try_into()?).await?;
+        let response = exchange(&self.client, request, AUTHORITY_TIMEOUT).await;
+        let response = response.map_err(|error| format!("{url}: {error}"))?;
         let is_overload = response.status() == StatusCode::SERVICE_UNAVAILABLE;
         if is_overload || response.status() == StatusCode::TOO_MANY_REQUESTS {
             let asked = response.headers().get(RETRY_AFTER).and_then(|value| seconds_in(value.to_str().ok()?));
             let seconds = asked.unwrap_or(if is_overload { 60 } else { HOUR });
             *self.refusal.lock() = Some(Refusal { seconds, is_overload });
         }
-        let (parts, body) = read(response).await?;
+        let (parts, body) = response.into_parts();
         // The library expects a problem document, and only of a POST. Of anything else it reports a syntax error.
         let is_problem = || is_post && serde_json::from_slice::<Problem>(&body).is_ok();
         if !parts.status.is_success() && !is_problem() {
@@ -99,26 +98,17 @@ impl HttpClient for Transport {
         request: Request<BodyWrapper<Bytes>>,
     ) -> BoxFuture<'static, Result<BytesResponse, instant_acme::Error>> {
         let sent = self.clone().send(request);
-        Box::pin(async { sent.await.map_err(|error| instant_acme::Error::Other(with_causes(&*error).into())) })
+        Box::pin(async { sent.await.map_err(instant_acme::Error::Other) })
     }
 }
 
-/// As in Go, loopback addresses are never proxied.
-fn proxy_for(directory: &str, proxies: &Matcher) -> Option<Intercept> {
-    let url: Uri = directory.parse().ok()?;
-    let host = url.host()?.trim_matches(['[', ']']);
-    let is_loopback = host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
-    proxies.intercept(&url).filter(|_| !is_loopback)
+fn client(verifier: ServerVerifier, redirects: Redirects, proxies: Proxies) -> Client {
+    Client::new(Settings { redirects, proxies, ..Settings::new(verifier.into_client().with_no_client_auth()) })
 }
 
-fn builder(verifier: ServerVerifier) -> reqwest::ClientBuilder {
-    let tls = verifier.into_client().with_no_client_auth();
-    reqwest::Client::builder().tls_backend_preconfigured(tls).no_proxy().redirect(reqwest::redirect::Policy::none())
-}
-
-async fn read(response: reqwest::Response) -> Result<(http::response::Parts, Bytes), BoxError> {
-    let (head, body) = http::Response::from(response).into_parts();
-    Ok((head, Limited::new(body, RESPONSE_BYTES).collect().await?.to_bytes()))
+async fn exchange(client: &Client, request: Request<Bytes>, limit: Duration) -> Result<Response<Bytes>, BoxError> {
+    let response = timeout(limit, async { read_body(client.send(request).await?, RESPONSE_BYTES).await }).await;
+    Ok(response.map_err(|_| "the request timed out")??)
 }
 
 /// `Retry-After` is a number of seconds or a date.
@@ -129,21 +119,17 @@ fn seconds_in(value: &str) -> Option<i64> {
     })
 }
 
-fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
-}
-
 /// Waits until all nodes give the answer. After `patience`, those that cannot be reached are passed over, because a
 /// lost node stays Ready for a while.
 pub async fn await_answers(nodes: &[SocketAddr], host: &str, answer: &str, patience: Duration) -> Result<(), Failure> {
-    let client = builder(ServerVerifier::new(Vec::new())).timeout(NODE_TIMEOUT).build()?;
+    let client =
+        &client(ServerVerifier::new(Vec::new()), Redirects { statuses: &[], ..Redirects::ALL }, Proxies::default());
     let path = challenge_path(answer).ok_or(Failure::Challenge)?;
     let is_right = |node: &SocketAddr| {
-        let sent = client.get(format!("http://{node}{path}")).header(HOST, host).send();
-        async {
-            let (head, body) = read(sent.await.ok()?).await.ok()?;
-            Some(head.status == StatusCode::OK && body == answer)
+        let request = Request::get(format!("http://{node}{path}")).header(HOST, host).body(Bytes::new());
+        async move {
+            let response = exchange(client, request.ok()?, NODE_TIMEOUT).await.ok()?;
+            Some(response.status() == StatusCode::OK && response.body() == answer)
         }
     };
     let deadline = Instant::now() + patience;

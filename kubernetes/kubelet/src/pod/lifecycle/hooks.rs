@@ -57,7 +57,7 @@ pub async fn run(
     if let Some(action) = &handler.http_get {
         let address = if pod.spec.host_network { host.node_addresses.first().map(String::as_str) } else { address };
         // Any status code counts as success.
-        let response = http::get(action, container, address.unwrap_or_default(), &USER_AGENT).await;
+        let response = http::get_for_hook(action, container, address.unwrap_or_default(), &USER_AGENT).await;
         response.map_err(|source| Error::Http { path: action.path.to_string(), target, source })?.text().await;
         return Ok(());
     }

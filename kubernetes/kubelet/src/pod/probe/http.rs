@@ -15,10 +15,14 @@ use api_types::{
 use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty};
-use hyper::{body::Incoming, client::conn::http1};
-use hyper_util::rt::TokioIo;
+pub use http_client::join_host_port;
+use hyper::{
+    body::Incoming,
+    client::conn::{http1, http2},
+};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use rustls::{ClientConfig, pki_types::ServerName};
+use rustls::{ClientConfig, InvalidMessage, pki_types::ServerName};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -58,6 +62,11 @@ pub enum Error {
     #[error("more than {MAX_HEADERS} httpHeaders")]
     TooManyHeaders,
 }
+
+/// The server answered a TLS handshake with something other than TLS.
+#[derive(Debug, thiserror::Error)]
+#[error("http: server gave HTTP response to HTTPS client")]
+struct NotTls;
 
 #[derive(Debug, thiserror::Error)]
 #[error("dial tcp {target}: connect: {}", errno_text(source))]
@@ -141,6 +150,22 @@ pub async fn get(action: &HTTPGetAction, container: &Container, address: &str, a
     Err(Error::TooManyRedirects)
 }
 
+/// Like [`get`], for a hook. As upstream, it falls back to HTTP, without `Authorization`, if the server has no TLS.
+pub async fn get_for_hook(
+    action: &HTTPGetAction,
+    container: &Container,
+    address: &str,
+    agent: &str,
+) -> Result<Response, Error> {
+    let result = get(action, container, address, agent).await;
+    if !matches!(&result, Err(Error::Request { source, .. }) if source.is::<NotTls>()) {
+        return result;
+    }
+    let mut plain = HTTPGetAction { scheme: URIScheme::HTTP, ..action.clone() };
+    plain.http_headers.retain(|given| !given.name.eq_ignore_ascii_case("authorization"));
+    get(&plain, container, address, agent).await.or(result)
+}
+
 /// The request target: no scheme, host or fragment, and escaped where a request line needs it.
 fn path(action: &HTTPGetAction) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
@@ -167,11 +192,6 @@ fn headers(action: &HTTPGetAction, agent: &str) -> Result<HeaderMap, Error> {
         }
     }
     Ok(headers)
-}
-
-/// Like Go's `net.JoinHostPort`.
-pub fn join_host_port(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 fn format_url(secure: bool, host: &str, port: u16, path: &str) -> String {
@@ -230,7 +250,21 @@ async fn send(
         return exchange(stream, request).await;
     }
     let name = ServerName::try_from(host.to_owned())?;
-    exchange(TlsConnector::from(insecure_tls_config()).connect(name, stream).await?, request).await
+    let tls = TlsConnector::from(insecure_tls_config());
+    let stream = tls.with_alpn(vec![b"h2".to_vec(), b"http/1.1".to_vec()]).connect(name, stream).await;
+    let stream = stream.map_err(|error| match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => BoxError::from(NotTls),
+        _ => error.into(),
+    })?;
+    if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
+        return exchange(stream, request).await;
+    }
+    let authority = request.headers_mut().remove(header::HOST).ok_or("the request has no host")?;
+    request.headers_mut().remove(header::CONNECTION);
+    *request.uri_mut() = format!("https://{}{path}", authority.to_str()?).parse()?;
+    let (mut sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
+    let connection = AbortOnDropHandle::new(host::task::spawn(connection));
+    Ok(with_location(sender.send_request(request).await?, connection))
 }
 
 async fn exchange(
@@ -246,9 +280,16 @@ async fn exchange(
         .handshake(TokioIo::new(stream))
         .await?;
     let connection = AbortOnDropHandle::new(host::task::spawn(connection));
-    let (head, body) = sender.send_request(request).await?.into_parts();
+    Ok(with_location(sender.send_request(request).await?, connection))
+}
+
+fn with_location(
+    response: http::Response<Incoming>,
+    connection: AbortOnDropHandle<hyper::Result<()>>,
+) -> (Response, Option<String>) {
+    let (head, body) = response.into_parts();
     let location = head.headers.get(header::LOCATION).and_then(|to| to.to_str().ok()).map(str::to_owned);
-    Ok((Response { status: head.status, body, _connection: connection }, location))
+    (Response { status: head.status, body, _connection: connection }, location)
 }
 
 /// As upstream, probes do not verify certificates: those of pods rarely name the pod's address.
@@ -322,6 +363,53 @@ mod tests {
         assert_eq!(get("/a b?c#d", 304, "/b").await, (304, vec!["/a%20b?c".into()]));
         let error = redirected("/", 302, "ftp://127.0.0.1:PORT/").await.0.unwrap_err();
         assert!(error.to_string().contains("unsupported protocol"));
+    }
+
+    #[tokio::test]
+    async fn only_a_hook_falls_back_to_http() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let service = hyper::service::service_fn(async |request: Request<Incoming>| {
+                    let status = if request.headers().contains_key(header::AUTHORIZATION) { 403 } else { 200 };
+                    http::Response::builder().status(status).body(Empty::<Bytes>::new())
+                });
+                tokio::spawn(
+                    hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service),
+                );
+            }
+        });
+        let headers = json!([{"name": "Authorization", "value": "secret"}]);
+        let action = fixture(json!({"port": port, "scheme": "HTTPS", "httpHeaders": headers}));
+        let container = Container::default();
+        let error = get(&action, &container, "127.0.0.1", "test").await.err().unwrap();
+        assert!(error.to_string().ends_with("server gave HTTP response to HTTPS client"), "{error}");
+        assert_eq!(get_for_hook(&action, &container, "127.0.0.1", "test").await.unwrap().status, 200);
+    }
+
+    #[tokio::test]
+    async fn a_server_may_speak_only_http2() {
+        let identity = rcgen::generate_simple_self_signed(["pod".to_owned()]).unwrap();
+        let key = identity.signing_key.serialize_der().try_into().unwrap();
+        let config = rustls::ServerConfig::builder().with_no_client_auth();
+        let mut config = config.with_single_cert(vec![identity.cert.der().clone()], key).unwrap();
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(async move {
+            let tls = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+            let stream = tls.accept(listener.accept().await.unwrap().0).await.unwrap();
+            let service = hyper::service::service_fn(async |request: Request<Incoming>| {
+                http::Response::builder().body(request.uri().to_string())
+            });
+            let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            server.serve_connection(TokioIo::new(stream), service).await
+        });
+        let headers = json!([{"name": "Host", "value": "given"}]);
+        let action = fixture(json!({"port": port, "path": "/a", "scheme": "HTTPS", "httpHeaders": headers}));
+        let response = get(&action, &Container::default(), "127.0.0.1", "test").await.unwrap();
+        assert_eq!(response.text().await, "https://given/a");
     }
 
     #[test]

@@ -3,21 +3,18 @@
 use std::{sync::Arc, time::Duration};
 
 use ::host::failures::Tracker;
-use api_client::{Body, BoxError, Client, Trust, body};
+use api_client::{BoxError, ClientConfig};
 use api_types::core::Pod;
-use base64::{Engine, prelude::BASE64_STANDARD};
-use http::{HeaderMap, Request, StatusCode, header};
-use http_body_util::BodyExt;
-use percent_encoding::percent_decode_str;
+use bytes::Bytes;
+use http::{Request, StatusCode};
+use http_client::{Client, Redirects, Settings, read_body};
 use tokio::sync::watch;
 use tracing::warn;
-use url::{Position, Url};
 
 use super::decode;
 use crate::options::ManifestUrl;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_REDIRECTS: usize = 10;
 /// Bytes.
 const MAX_SIZE: usize = 10 << 20;
 
@@ -50,60 +47,26 @@ pub async fn watch(source: ManifestUrl, node: &str, pods: watch::Sender<Option<V
     }
 }
 
-async fn fetch(source: &ManifestUrl) -> Result<Vec<u8>, BoxError> {
-    let mut url = source.url.clone();
-    for _ in 0..MAX_REDIRECTS {
-        let mut request = Request::get(&url[Position::BeforePath..Position::AfterQuery]).body(body(""))?;
-        // The headers may be credentials, so another server does not get them.
-        if url.origin() == source.url.origin() {
-            *request.headers_mut() = headers(source)?;
-        }
-        request.headers_mut().entry(header::ACCEPT).or_insert(header::HeaderValue::from_static("*/*"));
-        let client = Client::connect(&url.origin().ascii_serialization(), &Trust::default(), None)?;
-        let response = client.send(request).await?;
-        match (response.status(), response.headers().get(header::LOCATION)) {
-            (StatusCode::OK, _) => return read(response.into_body()).await,
-            (status, Some(location)) if status.is_redirection() => url = redirect(&url, location.to_str()?)?,
-            (status, _) => return Err(format!("the server responded with {status}").into()),
-        }
+async fn fetch(source: &ManifestUrl) -> Result<Bytes, BoxError> {
+    // The manifests run as root, so they are never fetched with less protection than was configured.
+    let settings = Settings { redirects: Redirects::WITHOUT_DOWNGRADE, ..ClientConfig::default().http_settings()? };
+    let mut request = Request::get(source.url.as_str()).body(Bytes::new())?;
+    request.headers_mut().clone_from(&source.headers);
+    // Any of the headers may be a credential, so a redirect to another site drops them all.
+    request.headers_mut().values_mut().for_each(|value| value.set_sensitive(true));
+    let client = Client::new(settings);
+    let response = client.send(request).await?;
+    if response.status() != StatusCode::OK {
+        return Err(format!("the server responded with {}", response.status()).into());
     }
-    Err(format!("stopped after {MAX_REDIRECTS} redirects").into())
-}
-
-async fn read(mut body: Body) -> Result<Vec<u8>, BoxError> {
-    let mut bytes = Vec::new();
-    while let Some(frame) = body.frame().await {
-        bytes.extend(frame?.into_data().unwrap_or_default());
-        if bytes.len() > MAX_SIZE {
-            return Err("the response is larger than 10 MiB".into());
-        }
-    }
-    Ok(bytes)
-}
-
-/// The manifests run as root, so they are never fetched with less protection than was configured.
-fn redirect(from: &Url, location: &str) -> Result<Url, BoxError> {
-    let to = from.join(location)?;
-    if to.scheme() != "https" && to.scheme() != from.scheme() {
-        return Err(format!("a redirect from {} to {} is not followed", from.scheme(), to.scheme()).into());
-    }
-    Ok(to)
-}
-
-fn headers(ManifestUrl { url, headers, .. }: &ManifestUrl) -> Result<HeaderMap, BoxError> {
-    let mut headers = headers.clone();
-    if !url.username().is_empty() {
-        let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
-        let login = BASE64_STANDARD.encode(percent_decode_str(&login).collect::<Vec<u8>>());
-        headers.entry(header::AUTHORIZATION).or_insert(format!("Basic {login}").parse()?);
-    }
-    Ok(headers)
+    Ok(read_body(response, MAX_SIZE).await?.into_body())
 }
 
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
 
+    use api_client::body;
     use api_types::ApiObject;
     use http::Response;
     use hyper::{server::conn::http1, service::service_fn};
@@ -171,11 +134,5 @@ mod tests {
         ];
         assert_eq!(after(&[&invalid[..], &[(200, single.into())]].concat()).await, "c-n");
         assert_eq!(after(&[(200, String::new())]).await, "");
-    }
-
-    #[test]
-    fn a_redirect_keeps_https() {
-        let from = Url::parse("https://a.example/x").unwrap();
-        assert!(redirect(&from, "//b.example/y").is_ok() && redirect(&from, "http://a.example/y").is_err());
     }
 }
