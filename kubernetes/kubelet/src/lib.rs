@@ -83,7 +83,7 @@ pub use certificate::convert_client_key;
 pub use error::Error;
 pub use eviction::claims::stop_overfull_claims;
 pub use images::Images;
-pub use local_volumes::{LocalVolume, LocalVolumes, Protection, Unused, VolumeError};
+pub use local_volumes::{LocalVolume, LocalVolumes, Protection, Unused, VolumeError, inventory};
 pub use network_gate::NetworkGate;
 pub use options::{BadOption, FLAG_DECLARATIONS, FLAGS, Options, config_fields};
 pub use reset::{remove_all, thaw_pods};
@@ -95,6 +95,6 @@ pub use tree::{empty_directory, remove_tree};
 pub use volume::{
     claim::HOLD_ANNOTATION,
     mark::{is_marked_volume, mark_volume},
-    origin::{Mark, Mismatch, ORIGIN_ANNOTATION, Origin, remove_mark},
+    origin::{Mark, Mismatch, ORIGIN_ANNOTATION, Origin},
     workspace::Scratch,
 };

@@ -5,8 +5,10 @@
 //! | `pause` | keeps the files still for a moment |
 //! | `policy` | a pod's annotations for that |
 //! | `hooks` | runs the commands in them |
+//! | `inventory` | lists what the node's disks hold |
 
 mod hooks;
+pub mod inventory;
 mod pause;
 mod policy;
 
@@ -33,7 +35,7 @@ use crate::{
     volume::{
         gate, in_use,
         origin::{self, Mark},
-        trash,
+        own_disk, set_aside, trash,
         workspace::{self, Place, Scratch},
     },
 };
@@ -54,7 +56,7 @@ pub enum VolumeError {
     NotAVolume { volume: String, directory: PathBuf },
     #[error("the directory {} is missing; its disk may not be mounted", .0.display())]
     Missing(PathBuf),
-    #[error("the disk of {} is short of space; free some, as in its .trash, or make it larger", .0.display())]
+    #[error("the disk of {} is short of space; free some, as in its .trash or what `rudder volume list` names, or make it larger", .0.display())]
     NoSpace(PathBuf),
     #[error("the volume's pods were still starting or stopping after {}", duration_text(*.0))]
     Busy(Duration),
@@ -158,11 +160,16 @@ impl LocalVolume {
         Ok(blocking::on_path(&self.place.root.join(workspace::NAME).join(&self.place.volume), work).await?)
     }
 
+    /// Fails if the directory is missing, or the disk that belongs on it.
     pub async fn check_exists(&self) -> Result<(), VolumeError> {
         let directory = self.directory();
+        let node = self.place.node.clone();
         #[allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
-        let exists = self.on_disk(move || directory.try_exists().map_err(at(&directory))).await?;
-        if exists { Ok(()) } else { Err(VolumeError::Missing(self.directory())) }
+        let check = move || {
+            let exists = directory.try_exists().map_err(at(&directory))?;
+            if exists { own_disk::check_and_record(&directory, &node).map(|()| true) } else { Ok(false) }
+        };
+        if self.on_disk(check).await? { Ok(()) } else { Err(VolumeError::Missing(self.directory())) }
     }
 
     pub async fn scratch(&self) -> Result<Scratch, VolumeError> {
@@ -264,26 +271,23 @@ impl LocalVolume {
         self.on_disk(write).await
     }
 
-    /// Syncs `scratch`, and makes it the volume's directory. One that is in the way goes to the trash for the time in
-    /// `replace`. Without that it stays, and the result is false.
-    pub async fn install(
-        &self,
-        scratch: Scratch,
-        request: &str,
-        replace: Option<(Unused, Duration)>,
-    ) -> Result<bool, VolumeError> {
+    /// Syncs `scratch`, and makes it the volume's directory. With `unused`, one that is in the way is set aside. Without
+    /// that it stays, and the result is false.
+    pub async fn install(&self, scratch: Scratch, request: &str, unused: Option<Unused>) -> Result<bool, VolumeError> {
         let place = self.place.clone();
         let request = request.to_owned();
         // The call continues if this future is dropped, so it owns the scratch directory and the hold.
-        let install = move || {
-            let replace = &replace;
-            place.install(&scratch, &request, replace.as_ref().map(|(_, retention)| *retention))
-        };
-        self.on_disk(install).await
+        self.on_disk(move || place.install(&scratch, &request, unused.is_some())).await
     }
 
-    /// Moves the directory to the trash, if it exists, once no pod has it.
-    pub async fn discard(&self, retention: Duration) -> Result<(), VolumeError> {
+    /// The volume's former directories that are set aside, oldest first.
+    pub async fn set_aside(&self) -> Result<Vec<PathBuf>, VolumeError> {
+        let place = self.place.clone();
+        self.on_disk(move || set_aside::list(&place.root, &place.volume)).await
+    }
+
+    /// Once no pod has the directory, moves it to the trash for `retention`, or without that sets it aside.
+    pub async fn discard(&self, retention: Option<Duration>) -> Result<(), VolumeError> {
         let place = self.place.clone();
         let _unused = self.unused().await?;
         if !self.on_disk(move || place.discard(retention)).await? {

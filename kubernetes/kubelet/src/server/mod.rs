@@ -13,6 +13,7 @@
 //! | `/healthz` | [`health`] |
 //! | `/statusz`, `/flagz` | [`zpages`] |
 //! | `/reach` | [`reach`] |
+//! | `/localVolumes` | [`crate::inventory`] |
 //! | `/configz` | this one |
 //! | a path of the embedding program | [`extension`] |
 //!
@@ -213,6 +214,9 @@ async fn route(server: &Server, parts: &[&str], request: Request<Body>) -> Resul
         ["pods"] if is_get => Ok(json(&pods::pods(host))),
         ["runningpods"] if is_get => pods::running_pods(host).await.map(|pods| json(&pods)),
         ["reach"] if is_get => reach::handle(query).await.map(|results| json(&results)),
+        ["localVolumes"] if is_get => {
+            Ok(json(&serde_json::json!(crate::inventory::read(&host.options.node_name).await)))
+        }
         ["configz"] if is_get && debugging => {
             Ok(json(&serde_json::json!({"kubeletconfig": host.options.effective_config()})))
         }

@@ -8,7 +8,8 @@ use std::{fs, io, os::unix::fs::PermissionsExt, path::Path};
 use tracing::warn;
 
 use super::{
-    Error, Request, claim::Persistent, directories, in_use, mark::mark_volume, mounter, origin, trash, workspace,
+    Error, Request, claim::Persistent, directories, in_use, mark::mark_volume, mounter, origin, own_disk, trash,
+    workspace,
 };
 use crate::{blocking, tree::at};
 
@@ -18,16 +19,18 @@ pub const OWNER_ONLY: u32 = 0o700;
 pub fn ensure_directory(request: &Request, persistent: &Persistent, path: &Path) -> Result<bool, Error> {
     // Read first: the directory of a pod that starts at the same time exists before its marker does.
     let has_existed = persistent.had_directory || in_use::has_user(request);
+    path.parent().into_iter().for_each(trash::learn);
     if !path.try_exists().map_err(at(path))? {
         trash::restore(path)?;
     }
-    if has_existed && !path.try_exists().map_err(at(path))? {
+    if path.try_exists().map_err(at(path))? {
+        own_disk::check_and_record(path, &request.options.node_name)?;
+    } else if has_existed {
         return Err(Error::DirectoryLost(path.to_owned()));
     }
     let mark = origin::read(path)?;
     persistent.origin.check(mark).map_err(|mismatch| Error::ForeignDirectory { path: path.to_owned(), mismatch })?;
     if let Some(parent) = path.parent() {
-        trash::learn(parent);
         create_root(parent, request.first_use)?;
     }
     // The claim's pods need not run as root.

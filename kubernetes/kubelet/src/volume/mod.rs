@@ -11,6 +11,8 @@
 //! | `ledger` | the requests and writers of those volumes' claims, and which of them are stopped |
 //! | `mark` | tells such a directory from another provisioner's |
 //! | `origin` | tells it from one that a drill or a returning disk has brought |
+//! | `own_disk` | tells it from the mount point of a disk that is missing |
+//! | `set_aside` | keeps one that a restore has replaced |
 //! | `workspace`, `gate` | restores such a directory; holds back starts and probes during a copy |
 //! | `csi` | volumes of CSI drivers |
 //! | `flex` | volumes of FlexVolume drivers |
@@ -54,12 +56,14 @@ mod mounter;
 mod nested;
 mod nfs;
 pub mod origin;
+pub mod own_disk;
 mod ownership;
 mod plugin;
 mod projected;
 pub mod scsi;
 mod secret;
 pub mod selinux;
+pub mod set_aside;
 pub mod subpath;
 mod teardown;
 #[cfg(test)]

@@ -36,7 +36,7 @@ pub const ROOTS_FILE: &str = "local-path-roots";
 /// Where the default storage class keeps its volumes.
 pub const DEFAULT_ROOT: &str = "/var/lib/rudder/volumes";
 const REMOVING: &str = "removing.";
-/// Ends the name of an entry whose volume has gone on with another directory, after a move or a restore.
+/// Ends the name of an entry whose volume has gone on with another directory, after a move.
 const SUPERSEDED: &str = ".superseded";
 /// Ends the name of an entry whose volume has got another directory on this very node.
 const REPLACED: &str = ".replaced";
@@ -99,7 +99,7 @@ pub fn roots() -> Vec<PathBuf> {
     ROOTS.lock().iter().cloned().chain([DEFAULT_ROOT.into()]).collect()
 }
 
-/// Moves a superseded directory of a volume into the trash, as that volume's newest entry. It blocks.
+/// Moves a directory that another node has a full copy of into the trash, as its volume's newest entry. It blocks.
 pub fn put(path: &Path, retention: Duration) -> io::Result<()> {
     let (Some(root), Some(volume)) = (path.parent(), path.file_name()) else { return Ok(()) };
     create_private(root, NAME)?;
@@ -133,6 +133,12 @@ pub fn restore(path: &Path) -> io::Result<()> {
 /// Like [`restore`], but leaves what [`put`] has moved.
 pub fn restore_unless_superseded(path: &Path) -> io::Result<()> {
     restore_if(path, |entry| !entry.name.ends_with(SUPERSEDED))
+}
+
+/// The names of the volumes that [`restore`] would find an entry for. It blocks.
+pub fn restorable(root: &Path) -> io::Result<Vec<String>> {
+    let entries = list(root)?.into_iter().filter(|entry| !entry.is_removing && !entry.name.ends_with(REPLACED));
+    Ok(entries.filter_map(|entry| Some(entry.name.split_once('.')?.0.to_owned())).collect())
 }
 
 fn restore_if(path: &Path, is_wanted: fn(&Entry) -> bool) -> io::Result<()> {

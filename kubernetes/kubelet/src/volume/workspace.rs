@@ -6,6 +6,7 @@
 //! | `tmp.NODE.RANDOM/data` | a restore in progress. It is removed unless a [`Scratch`] owns it |
 //! | `restored.pvc-UID.NODE.REQUEST` | a finished restore, which must not be repeated, once `data` has left it |
 //! | `source.pvc-UID.NODE` | that node has made the final copy of a move from this root |
+//! | `mounted.pvc-UID.NODE` | the volume's directory has had [a disk of its own](super::own_disk) on that node |
 //!
 //! `NODE` and `REQUEST` are hashes. Nodes that share a root, as on NFS, leave each other's entries alone.
 
@@ -24,7 +25,7 @@ use sha2::{Digest, Sha256};
 use tokio::{sync::Notify, time::timeout};
 use tracing::debug;
 
-use super::{directories, local_path, mark::mark_volume, trash};
+use super::{directories, local_path, mark::mark_volume, own_disk, set_aside, trash};
 use crate::{
     blocking,
     tree::{at, remove_tree},
@@ -63,11 +64,11 @@ pub struct Place {
     pub node: String,
 }
 
-fn hash(text: &str) -> String {
+pub(super) fn hash(text: &str) -> String {
     Sha256::digest(text).iter().take(12).map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn sync(directory: &Path) -> io::Result<()> {
+pub(super) fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory).and_then(|opened| opened.sync_all()).map_err(at(directory))
 }
 
@@ -121,17 +122,18 @@ impl Place {
         self.exists()
     }
 
-    /// Makes `scratch` the volume's directory, durably. One that is in the way goes to the trash for the time in
-    /// `replace`. Without that it stays, and the result is false.
-    pub fn install(&self, scratch: &Scratch, request: &str, replace: Option<Duration>) -> io::Result<bool> {
+    /// Makes `scratch` the volume's directory, durably. With `replaces`, one that is in the way is [set_aside].
+    /// Otherwise it stays, and the result is false.
+    pub fn install(&self, scratch: &Scratch, request: &str, replaces: bool) -> io::Result<bool> {
         let directory = self.directory();
         let record = self.record(request);
         rustix::fs::syncfs(File::open(&scratch.0).map_err(at(&scratch.0))?).map_err(at(&scratch.0))?;
-        match replace {
-            _ if !self.exists()? => {}
-            Some(retention) => trash::put(&directory, retention)?,
-            None => return trash::mark_replaced(&self.root, &self.volume).map(|()| false),
+        match (self.exists()?, replaces) {
+            (false, _) => {}
+            (true, true) => set_aside::put(&directory)?,
+            (true, false) => return trash::mark_replaced(&self.root, &self.volume).map(|()| false),
         }
+        own_disk::forget(&directory, &self.node)?;
         remove_tree(&record)?;
         fs::rename(&scratch.0, &record).map_err(at(&record))?;
         sync(&self.root.join(NAME))?;
@@ -150,9 +152,9 @@ impl Place {
         directories::create(&mark, local_path::OWNER_ONLY).map(drop)
     }
 
-    /// Moves the directory to the trash, if it exists. Returns false if it stays because another node has had the
-    /// volume in this very root: the two share it, and the directory is the one in use.
-    pub fn discard(&self, retention: Duration) -> io::Result<bool> {
+    /// Moves the directory, if it exists, to the trash for `retention`, or without that sets it aside. Returns false if
+    /// it stays because another node has had the volume in this very root: the two share it, and it is the one in use.
+    pub fn discard(&self, retention: Option<Duration>) -> io::Result<bool> {
         let is_foreign = |name: &String| {
             let mut parts = name.split('.').skip(1);
             parts.next() == Some(self.volume.as_str()) && parts.next() != Some(hash(&self.node).as_str())
@@ -161,7 +163,10 @@ impl Place {
             return Ok(false);
         }
         if self.exists()? {
-            trash::put(&self.directory(), retention)?;
+            match retention {
+                Some(retention) => trash::put(&self.directory(), retention)?,
+                None => set_aside::put(&self.directory())?,
+            }
             sync(&self.root)?;
         }
         Ok(true)
@@ -225,22 +230,28 @@ mod tests {
         fs::read_to_string(place.directory().join("file")).unwrap()
     }
 
+    fn read_set_aside(place: &Place) -> Vec<String> {
+        let paths = set_aside::list(&place.root, &place.volume).unwrap();
+        paths.iter().map(|path| fs::read_to_string(path.join("file")).unwrap()).collect()
+    }
+
     #[test]
-    fn a_restore_is_remembered_and_what_it_replaces_is_in_the_trash() {
+    fn a_restore_is_remembered_and_what_it_replaces_is_set_aside() {
         let root = tempfile::tempdir().unwrap();
         let place = place(&root, "a");
         assert!(!place.is_restored("first").unwrap() && !place.recover().unwrap());
-        assert!(place.install(&scratch_with(&place, "1"), "first", None).unwrap());
-        assert!(!place.install(&scratch_with(&place, "2"), "kept", None).unwrap());
+        assert!(place.install(&scratch_with(&place, "1"), "first", false).unwrap());
+        assert!(!place.install(&scratch_with(&place, "2"), "kept", false).unwrap());
         assert_eq!(read(&place), "1");
         for text in ["3", "4"] {
-            assert!(place.install(&scratch_with(&place, text), text, Some(DAY)).unwrap());
+            assert!(place.install(&scratch_with(&place, text), text, true).unwrap());
         }
         let restored = ["first", "kept", "3", "4"].map(|request| place.is_restored(request).unwrap());
         assert_eq!(restored, [true, false, true, true]);
+        assert_eq!(read_set_aside(&place), ["1", "3"]);
 
-        assert!(place.discard(DAY).unwrap() && place.discard(DAY).unwrap());
-        assert_eq!(directories::names(&place.root.join(trash::NAME)).unwrap().len(), 3);
+        assert!(place.discard(Some(DAY)).unwrap() && place.discard(Some(DAY)).unwrap());
+        assert_eq!(directories::names(&place.root.join(trash::NAME)).unwrap().len(), 1);
         assert!(!place.is_restored("4").unwrap());
         assert!(!place.recover().unwrap(), "a superseded directory has come back in place of a newer copy");
         trash::restore(&place.directory()).unwrap();
@@ -255,12 +266,24 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let place = place(&root, "a");
         for text in ["1", "2"] {
-            assert!(place.install(&scratch_with(&place, text), text, Some(DAY)).unwrap());
+            assert!(place.install(&scratch_with(&place, text), text, true).unwrap());
         }
         fs::remove_dir_all(place.directory()).unwrap();
         trash::restore(&place.directory()).unwrap();
         assert!(!place.recover().unwrap());
-        assert_eq!(directories::names(&place.root.join(trash::NAME)).unwrap().len(), 1);
+        assert_eq!(read_set_aside(&place), ["1"]);
+    }
+
+    #[test]
+    fn a_directory_that_no_other_node_has_a_copy_of_is_discarded_to_no_trash() {
+        let root = tempfile::tempdir().unwrap();
+        let place = place(&root, "a");
+        assert!(place.install(&scratch_with(&place, "1"), "first", false).unwrap());
+        for _ in 0..2 {
+            assert!(place.discard(None).unwrap());
+        }
+        assert!(!place.directory().exists());
+        assert_eq!(read_set_aside(&place), ["1"]);
     }
 
     #[test]
@@ -268,11 +291,11 @@ mod tests {
         for is_adopted in [false, true] {
             let root = tempfile::tempdir().unwrap();
             let place = place(&root, "a");
-            assert!(place.install(&scratch_with(&place, "1"), "first", None).unwrap());
-            assert!(place.discard(DAY).unwrap());
+            assert!(place.install(&scratch_with(&place, "1"), "first", false).unwrap());
+            assert!(place.discard(Some(DAY)).unwrap());
             fs::create_dir(place.directory()).unwrap();
             if is_adopted {
-                assert!(!place.install(&scratch_with(&place, "2"), "second", None).unwrap());
+                assert!(!place.install(&scratch_with(&place, "2"), "second", false).unwrap());
             } else {
                 fs::create_dir(place.record("second")).unwrap();
                 assert!(place.is_restored("second").unwrap());
@@ -290,7 +313,7 @@ mod tests {
         fs::rename(&scratch_with(&place, "1").0, place.record("request")).unwrap();
         fs::create_dir(place.directory()).unwrap();
         assert!(!place.is_restored("request").unwrap());
-        assert!(place.install(&scratch_with(&place, "2"), "request", Some(DAY)).unwrap());
+        assert!(place.install(&scratch_with(&place, "2"), "request", true).unwrap());
         assert_eq!((read(&place).as_str(), place.is_restored("request").unwrap()), ("2", true));
     }
 
@@ -301,7 +324,7 @@ mod tests {
         let other = place(&root, "b");
         let owned = scratch_with(&own, "");
         let paths = [owned.path(), scratch_with(&own, "").path(), scratch_with(&other, "").path()];
-        own.install(&scratch_with(&own, ""), "request", None).unwrap();
+        own.install(&scratch_with(&own, ""), "request", false).unwrap();
         sweep(&own.root, "a").unwrap();
         assert_eq!(paths.map(|path| path.exists()), [true, false, true]);
         assert!(own.is_restored("request").unwrap());
@@ -312,8 +335,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let source = place(&root, "a");
         let target = place(&root, "b");
-        target.install(&scratch_with(&target, "moved"), "request", Some(DAY)).unwrap();
-        assert!(!source.discard(DAY).unwrap());
+        target.install(&scratch_with(&target, "moved"), "request", true).unwrap();
+        assert!(!source.discard(Some(DAY)).unwrap());
         assert_eq!(read(&target), "moved");
     }
 
@@ -324,8 +347,8 @@ mod tests {
         let target = place(&root, "b");
         fs::create_dir_all(source.directory()).unwrap();
         source.mark_as_source().unwrap();
-        assert!(!target.discard(DAY).unwrap() && source.directory().exists());
-        assert!(source.discard(DAY).unwrap() && !source.directory().exists());
+        assert!(!target.discard(Some(DAY)).unwrap() && source.directory().exists());
+        assert!(source.discard(Some(DAY)).unwrap() && !source.directory().exists());
     }
 
     #[test]

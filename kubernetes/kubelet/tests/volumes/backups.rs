@@ -127,8 +127,9 @@ pub async fn a_held_volume_is_mounted_after_its_restore(api: &Api, kubelet: &Kub
 
     let scratch = volume.scratch().await.unwrap();
     fs::write(scratch.path().join("file"), "restored").unwrap();
-    let replace = (volume.unused().await.unwrap(), Duration::from_secs(3600));
-    assert!(volume.install(scratch, "request", Some(replace)).await.unwrap());
+    let unused = volume.unused().await.unwrap();
+    assert!(volume.install(scratch, "request", Some(unused)).await.unwrap());
+    assert_eq!(sh(&format!("cat {ROOT}/pvc-held.before-restore-*/file")), "leftover");
     api.change("persistentvolumes", "pvc-held", |volume| {
         volume["metadata"]["annotations"].as_object_mut().unwrap().remove(HOLD_ANNOTATION);
     });
@@ -137,7 +138,7 @@ pub async fn a_held_volume_is_mounted_after_its_restore(api: &Api, kubelet: &Kub
 
     let mounts_of_pod = format!("{}/volumes", pod.directory());
     let discard = async {
-        volume.discard(Duration::from_secs(3600)).await.unwrap();
+        volume.discard(Some(Duration::from_secs(3600))).await.unwrap();
         assert_eq!(mounts(&mounts_of_pod), [""; 0], "the directory was discarded under its pod");
     };
     tokio::join!(discard, pod.delete());

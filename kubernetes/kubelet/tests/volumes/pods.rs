@@ -169,6 +169,20 @@ pub async fn a_lost_directory_is_not_created_again(api: &Api) {
     gone.output().await;
     assert_eq!(sh("cat /run/data/lost-disk/volumes/pvc-gone/rows"), "row");
     tokio::join!(first.delete(), second.delete(), older.delete(), gone.delete());
+
+    // A disk on the volume's own directory leaves its mount point behind.
+    let mount_own_disk = "mount --bind /run/data/own-disk /run/data/lost/volumes/pvc-own";
+    sh(&format!("cd /run/data; mkdir own-disk lost/volumes/pvc-own; echo own >own-disk/rows; {mount_own_disk}"));
+    let own = volume("pvc-own", Some("created"));
+    let mounted = start("own-mounted", own.clone());
+    assert_eq!(mounted.output().await, "own");
+    mounted.delete().await;
+    sh("umount /run/data/lost/volumes/pvc-own");
+    let unmounted = start("own-unmounted", own);
+    unmounted.is_held_up_by("is missing: mount it").await;
+    sh(mount_own_disk);
+    assert_eq!(unmounted.output().await, "own\nrow");
+    unmounted.delete().await;
 }
 
 pub async fn a_failed_fs_group_is_retried(api: &Api) {

@@ -89,7 +89,10 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     // A restore in place undoes what happened after the copy.
     server.must(&format!("rudder volume backup data; touch {VOLUMES}/{volume}/later"));
     server.must(&format!("timeout 300 rudder volume restore data --yes {flags}"));
-    server.must(&format!("test ! -e {VOLUMES}/{volume}/later; test -e {VOLUMES}/.trash/{volume}.*/later"));
+    server.must(&format!("test ! -e {VOLUMES}/{volume}/later; test -e {VOLUMES}/{volume}.before-restore-*/later"));
+    let former = server.must(&format!("dirname {VOLUMES}/{volume}.before-restore-*/later"));
+    assert!(server.must("rudder volume list 2>&1").contains(&former));
+    assert!(!server.must(&format!("rm -r {former}; rudder volume list 2>&1")).contains(&former));
     grown(&server, &log, &server.must(&format!("cat {log}"))).await;
 
     // A deleted claim whose data has left the trash gets its copy.
@@ -100,7 +103,7 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     })
     .await;
     let printed = server.must(&format!("rm -r {VOLUMES}/.trash/{volume}.*; rudder undelete pvc/data"));
-    assert!(printed.contains("gets its COPY"), "{printed}");
+    assert!(printed.contains("gets its COPY") && server.path(&log).exists(), "{printed}");
     client.create(&DEPLOYMENTS, &writer()).await.unwrap();
     grown(&server, &log, &grown(&server, &log, &written).await).await;
 
@@ -239,7 +242,15 @@ pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
     server.must("timeout 300 rudder volume backup -n default data");
     assert!(!server.must("rudder backup verify").contains("Not checked"));
 
-    an_overrun_leaves_a_marked_copy(&server, &format!("{VOLUMES}/{volume}")).await;
+    // The mount point of a disk that is missing is no volume, and gets no copy.
+    let directory = format!("{VOLUMES}/{volume}");
+    server.must(&format!("mount --bind {directory} {directory}; timeout 300 rudder volume backup data"));
+    server.must(&format!("umount {directory}"));
+    assert!(state().contains("is missing: mount it"), "{}", state());
+    server.refused("timeout 300 rudder volume backup data", "is missing: mount it");
+    server.must(&format!("rmdir {VOLUMES}/.backup/mounted.{volume}.*"));
+
+    an_overrun_leaves_a_marked_copy(&server, &directory).await;
 
     // A restore gives what is readable, and names the rest.
     server.must(&format!("head -c 1M /dev/urandom >{VOLUMES}/{volume}/noise; timeout 300 rudder volume backup data"));
@@ -294,6 +305,7 @@ async fn an_overrun_leaves_a_marked_copy(server: &Machine, directory: &str) {
     assert!(printed.contains("takes the last consistent one"), "{printed}");
     // A restore is also the cure for a directory that is lost.
     server.must(&format!("mv {directory} {VOLUMES}/lost"));
+    assert!(server.must("rudder volume list").contains(&format!("{directory} is missing")));
     let printed = server.must(&format!("{restore} && test -s {directory}/log && test ! -e {directory}/dump"));
     assert!(printed.contains("--allow-inconsistent` takes it"), "{printed}");
 }

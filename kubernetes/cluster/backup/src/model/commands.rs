@@ -7,8 +7,8 @@ use lifecycle::{lineage::Lineage, plan::restore_ids};
 use offline::backup::{Time, catalog::Goal};
 
 use super::world::{
-    DRILL, Directory, Machine, NAMES, Name, REPOSITORY, Registration, SPARE, Stored, VOLUME_RESTORE, World, index,
-    place, snapshot, time_of,
+    DRILL, Directory, Machine, NAMES, Name, REPOSITORY, Registration, SPARE, Stored, World, index, place, snapshot,
+    time_of,
 };
 use crate::{
     restore::recovery::{Grace, Recovery},
@@ -274,8 +274,7 @@ impl World {
         let named = if takes_oldest { self.copies.first() } else { self.copies.last() };
         let printed = self.copies.get(copy.snapshot.parse::<usize>().unwrap());
         self.name_data(if self.is_target_away { printed } else { named }?.data);
-        let mut transfer =
-            Transfer::new(format!("{VOLUME_RESTORE}-{}", self.token()), Kind::Restore, to, Some(copy.snapshot));
+        let mut transfer = Transfer::new(self.token(), Kind::Restore, to, Some(copy.snapshot));
         transfer.allows_incomplete = true;
         self.change(|volume| {
             volume.set_repository(Some(copy.repository));

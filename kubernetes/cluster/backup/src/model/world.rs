@@ -27,8 +27,6 @@ pub const SPARE: usize = 2;
 /// The machines' own node names. The spare one may take another's.
 pub const NAMES: [Name; 3] = ["server", "worker", "spare"];
 pub const REPOSITORY: &str = "repository";
-/// The beginning of the ids of `rudder volume restore`.
-pub const VOLUME_RESTORE: &str = "restore";
 /// The write of a drill's pod.
 pub const DRILL: Data = 1 << 7;
 const HOUR: Duration = Duration::from_secs(3600);
@@ -82,7 +80,6 @@ pub struct Machine {
     pub directory: Option<Directory>,
     /// The directory on a disk that is away. A machine that returns after another had its name is the same case.
     pub unmounted: Option<Directory>,
-    /// Also what `rudder volume restore` has said that it puts into the trash.
     pub set_aside: Data,
 }
 
@@ -397,10 +394,10 @@ impl World {
         let usable = self.usable(machine);
         Some(match &due.action {
             Action::Discard { .. } | Action::Backup { is_final: true } if is_used => return None,
-            Action::Discard { .. } => {
+            Action::Discard { is_copied, .. } => {
                 let machine = &mut self.machines[machine];
-                // The trash expires, so it counts only where the command has said that the data goes there.
-                let discarded = machine.directory.take().filter(|_| due.request.starts_with(VOLUME_RESTORE));
+                // The trash expires, so what goes there counts as gone.
+                let discarded = machine.directory.take().filter(|_| !is_copied);
                 machine.set_aside |= discarded.map_or(0, |directory| directory.data);
                 Outcome::Discarded
             }

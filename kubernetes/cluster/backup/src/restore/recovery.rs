@@ -308,7 +308,7 @@ mod tests {
         let recovery = Recovery { copies, goal: Goal::Time(moment), grace, restores: Vec::new() };
         let mut volume = Volume { is_bound: true, home: place("a"), ..Volume::default() };
         volume.begin(Transfer::new(token(), Kind::Move { with: Vec::new() }, place("b"), None));
-        volume.leftovers.push(Leftover { node: "c".into(), request: token() });
+        volume.leftovers.push(Leftover { node: "c".into(), request: token(), is_copied: true });
         let copy = |(seconds, node): (i64, &str)| VolumeCopy {
             snapshot: seconds.to_string(),
             repository: "r".into(),

@@ -19,6 +19,7 @@
 //! | [`expiry`], [`retention`] | removes old snapshots, and the repositories of deleted volumes |
 //! | [`read_back`] | finds damage in the repositories |
 //! | [`health`], [`metrics`] | whether a claim is "ok"; which claims have no recent copy |
+//! | [`on_nodes`] | what the nodes' disks hold, for the commands |
 //! | [`service`], [`server`] | starts the parts of a server; what they share |
 //! | [`state`] | a volume's annotations, and a node's task, access and report |
 //! | [`controller`], [`plan`], [`placement`] | schedules backups, and takes moves and restores from step to step |
@@ -35,6 +36,7 @@ mod expiry;
 pub(crate) mod health;
 mod key_cache;
 mod metrics;
+pub(crate) mod on_nodes;
 pub(crate) mod placement;
 pub(crate) mod plan;
 pub(crate) mod read_back;

@@ -8,7 +8,6 @@
 //! | `task` | carries out one task |
 //! | `dump` | what a pre hook writes to be copied in a volume's place |
 //! | `fetched` | keeps a download until its restore |
-//! | `set_aside` | keeps a directory that is in the way of a restore |
 //! | `capture` | pins the moment of a backup, with or without a freeze |
 //! | [`worker`] | the child process that reads and writes restic's format |
 
@@ -17,7 +16,6 @@ mod dump;
 mod fetched;
 pub mod protocol;
 mod server;
-mod set_aside;
 mod task;
 pub mod worker;
 
@@ -59,7 +57,7 @@ where
     let mut backoff = BACKOFF_MIN;
     let mut confirmed = Instant::now();
     loop {
-        let poll = Poll { known: running.keys().cloned().collect(), fetches: true, sets_aside: true };
+        let poll = Poll { known: running.keys().cloned().collect(), fetches: true };
         let asked = Instant::now();
         let delay = match server.tasks(&poll).await {
             Ok(Tasks { tasks, restoring }) => {

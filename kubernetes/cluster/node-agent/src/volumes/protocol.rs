@@ -90,9 +90,6 @@ pub struct Poll {
     /// Whether the node knows [`Action::Fetch`]. Older ones could not read a list that has it.
     #[serde(default)]
     pub fetches: bool,
-    /// The same for [`Existing::SetAside`].
-    #[serde(default)]
-    pub sets_aside: bool,
 }
 
 impl Poll {
@@ -155,8 +152,13 @@ pub enum Action {
     Fetch { snapshot: String },
     /// Writes the snapshot, given by its id, beside the directory, and then renames it.
     Restore { snapshot: String, existing: Existing },
-    /// Moves the directory to the trash, once no pod has it. A missing directory is a success.
-    Discard { trash_seconds: u64 },
+    /// Moves the directory out of the way, once no pod has it. A missing directory is a success.
+    Discard {
+        trash_seconds: u64,
+        /// Whether the volume's node has all of its data. Only then does it go to the trash; otherwise it is set aside.
+        #[serde(default)]
+        is_copied: bool,
+    },
 }
 
 /// What a restore does if the node already has the volume's directory.
@@ -164,13 +166,11 @@ pub enum Action {
 #[serde(tag = "type", rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum Existing {
     /// It stays, and the outcome is [`Outcome::Present`] or [`Outcome::Foreign`]. The same goes for a deleted
-    /// claim's directory in the trash, which comes back, but not for one that a move or a restore has put there.
+    /// claim's directory in the trash, which comes back, but not for one that a move has put there.
     Keep,
-    /// It gets another name for good, once no pod has it. Older servers ask for `adopt` in its place.
-    #[serde(alias = "adopt")]
+    /// It gets another name for good, once no pod has it. Older servers ask for `adopt` or `replace` in its place.
+    #[serde(alias = "adopt", alias = "replace")]
     SetAside,
-    /// It goes to the trash, once no pod has it.
-    Replace { trash_seconds: u64 },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -289,7 +289,9 @@ mod tests {
     #[test]
     fn the_messages_of_other_releases_are_understood() {
         assert_eq!(from_value::<Existing>(json!({"type": "adopt"})).unwrap(), Existing::SetAside);
-        assert!(!from_value::<Poll>(json!({"known": [], "fetches": true})).unwrap().sets_aside);
+        assert_eq!(from_value::<Existing>(json!({"type": "replace", "trashSeconds": 1})).unwrap(), Existing::SetAside);
+        let discard = from_value::<Action>(json!({"type": "discard", "trashSeconds": 1})).unwrap();
+        assert_eq!(discard, Action::Discard { trash_seconds: 1, is_copied: false });
         for (outcome, kind) in [
             (json!({"type": "failed", "error": "e"}), None),
             (json!({"type": "failed", "error": "e", "kind": "damage"}), Some(Failure::Damage)),

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use futures::{
     FutureExt as _,
     future::{BoxFuture, WeakShared},
@@ -30,7 +30,7 @@ use super::{
         SCHEDULED_TAG, Task,
     },
     server::Server,
-    set_aside, worker,
+    worker,
 };
 
 /// How many workers run at a time for one parent directory of volumes: for the schedule, and as many for commands.
@@ -170,7 +170,7 @@ impl Runner {
                 _ => info!(volume, claim, ?outcome, "a volume's task is done"),
             }
             let set_aside = match outcome {
-                Outcome::BackedUp { .. } | Outcome::Restored => set_aside::list(task.directory.clone()).await.ok(),
+                Outcome::BackedUp { .. } | Outcome::Restored | Outcome::Discarded => self.set_aside(&task).await,
                 _ => None,
             };
             let generation = match outcome {
@@ -188,6 +188,11 @@ impl Runner {
             // A delay: a server asks for another attempt only by leaving the task in its list.
             sleep(REPEAT_DELAY).await;
         }
+    }
+
+    async fn set_aside(&self, task: &Task) -> Option<Vec<String>> {
+        let volume = self.volumes.volume(&task.volume, &task.directory).await.ok()?;
+        Some(volume.set_aside().await.ok()?.iter().map(|path| path.display().to_string()).collect())
     }
 
     /// `None` also if the mark cannot be read. The next backup reports it again.
@@ -222,8 +227,8 @@ impl Runner {
                 self.volumes.wake_pods();
                 Ok(outcome)
             }
-            Action::Discard { trash_seconds } => {
-                volume.discard(Duration::from_secs(*trash_seconds)).await?;
+            Action::Discard { trash_seconds, is_copied } => {
+                volume.discard(is_copied.then(|| Duration::from_secs(*trash_seconds))).await?;
                 Ok(Outcome::Discarded)
             }
         }
@@ -428,24 +433,19 @@ impl Runner {
         }
         // A fetch may lack files, which only `rudder volume restore` accepts and reports. It is kept for no other task.
         let scratch = match (self.fetched.take(&task.volume, id), existing) {
-            (Some(scratch), Existing::Replace { .. } | Existing::SetAside) => scratch,
+            (Some(scratch), Existing::SetAside) => scratch,
             _ => self.download(task, volume, id, OnDamage::Fail).await?.0,
         };
         if let Some(origin) = &task.origin {
             volume.mark_restored(&scratch, origin.mark_of_restored()).await?;
         }
-        let replace = match existing {
+        let unused = match existing {
             Existing::Keep => None,
-            Existing::SetAside => {
-                set_aside::put(volume.directory(), volume.unused().await?).await?;
-                None
-            }
-            Existing::Replace { trash_seconds } => Some((volume.unused().await?, Duration::from_secs(trash_seconds))),
+            Existing::SetAside => Some(volume.unused().await?),
         };
-        if volume.install(scratch, &task.request, replace).await? {
+        if volume.install(scratch, &task.request, unused).await? {
             return Ok(Outcome::Restored);
         }
-        ensure!(existing == Existing::Keep, "{} was created during the restore", volume.directory().display());
         kept(task, volume).await
     }
 }

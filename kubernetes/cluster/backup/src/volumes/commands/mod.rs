@@ -29,13 +29,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Shows each claim's node, its last copy, and what is under way.
+    /// Shows each claim's node, its last copy, what is under way, and the directories that no claim uses.
     List(list::Options),
     /// Copies a claim's data to the backups now, with the other claims of its pods, and waits for that.
     Backup(BackupOptions),
     /// Replaces a claim's data with a copy from the backups.
     ///
-    /// Its pods are evicted, and the present data goes to the trash.
+    /// Its pods are evicted, and the present data stays beside the volume until you remove it.
     Restore(restore::Options),
     /// Moves claims with their data to another node.
     ///
@@ -171,7 +171,7 @@ pub(crate) async fn update(
 }
 
 /// The volume's state a moment later. It waits for a server that restarts.
-async fn poll(client: &Client, name: &str) -> anyhow::Result<Volume> {
+pub(crate) async fn poll(client: &Client, name: &str) -> anyhow::Result<Volume> {
     let mut outage = None;
     loop {
         // Poll: a command's wait, for which a read is simpler than a watch that must be resumed.

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::poll;
 use crate::volumes::state::{Kind, Phase, Volume};
 
-/// How long a command waits for a former directory to go to the trash. Its node may be down.
+/// How long a command waits for a former directory to be moved away. Its node may be down.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What the volume's transfer does now, if it has one.
@@ -74,6 +74,9 @@ pub async fn finish(client: &Client, volumes: Vec<Volume>, done: &str) -> anyhow
                 volume.claim
             )
         }));
+        for leftover in volume.leftovers.iter().filter(|leftover| !leftover.is_copied) {
+            println!("Its former data stays on node {} until you remove it: see `rudder volume list`.", leftover.node);
+        }
         let discarded = async {
             while !volume.leftovers.is_empty() {
                 volume = poll(client, &volume.name).await?;
@@ -81,7 +84,7 @@ pub async fn finish(client: &Client, volumes: Vec<Volume>, done: &str) -> anyhow
             anyhow::Ok(())
         };
         timeout(DISCARD_TIMEOUT, discarded).await.unwrap_or(Ok(()))?;
-        for leftover in &volume.leftovers {
+        for leftover in volume.leftovers.iter().filter(|leftover| leftover.is_copied) {
             println!("Its former directory on node {} goes to the trash when that node answers.", leftover.node);
         }
     }

@@ -127,7 +127,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         println!("WARNING: {claim} shares a pod with {others}. Only --together takes them all back to one moment.");
     }
     if !options.yes && !transfers.is_empty() {
-        confirm::ask("The pods are stopped, and the present data goes to the trash.", stop).await?;
+        confirm::ask("The pods are stopped, and the present data is set aside on its node.", stop).await?;
     }
     for (before, repository, transfer) in transfers {
         let begin = |volume: &mut Volume| {

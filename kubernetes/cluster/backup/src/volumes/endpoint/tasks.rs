@@ -7,9 +7,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use anyhow::ensure;
 use api_types::{ApiObject as _, Str, core::PersistentVolume};
-use node_agent::volumes::protocol::{
-    Action, Existing, Failure, Outcome, POLL_TIME, Poll, Report, Repository, Task, Tasks,
-};
+use node_agent::volumes::protocol::{Action, Failure, Outcome, POLL_TIME, Poll, Report, Repository, Task, Tasks};
 use parking_lot::Mutex;
 use tokio::{
     sync::Semaphore,
@@ -29,8 +27,6 @@ use crate::{
 
 /// How many tasks a node gets at a time.
 const TASKS_MAX: usize = 256;
-/// For how long an older node's trash keeps what it cannot set aside: in effect, until its disk is short of space.
-const SET_ASIDE_SECONDS: u64 = 100 * 365 * 86_400;
 
 /// The repositories of the tasks that are due.
 pub struct Preparations {
@@ -117,12 +113,7 @@ impl Endpoint {
         // The requests of sets that are not complete yet.
         let mut incomplete = Vec::new();
         let listed: Vec<String> = all.iter().map(|(_, volume)| volume.name.clone()).collect();
-        for (mut due, volume) in all {
-            if let Action::Restore { existing: existing @ Existing::SetAside, .. } = &mut due.action
-                && !poll.sets_aside
-            {
-                *existing = Existing::Replace { trash_seconds: SET_ASIDE_SECONDS };
-            }
+        for (due, volume) in all {
             // A partner may have got the request since the index was read.
             let is_awaited = |partner: Volume| {
                 sets::is_awaited(&partner, &volume)
@@ -292,14 +283,14 @@ impl Endpoint {
             let due = volume.due(node, 0).filter(|due| due.request == *request);
             if volume.report(node, request, outcome, now) {
                 volume.note_generation(node, *generation);
-                if let Some(paths) = set_aside {
+                if let Some(paths) = set_aside.as_ref().filter(|_| *outcome != Outcome::Discarded) {
                     volume.backups.set_aside = SetAside::new(node, paths);
                 }
             }
             due
         };
         let Some(Some(due)) = self.server.change(name, record).await? else { return Ok(()) };
-        if let (Outcome::Restored, Some(paths)) = (outcome, set_aside)
+        if let (Outcome::Restored | Outcome::Discarded, Some(paths)) = (outcome, set_aside)
             && let Some(set_aside) = SetAside::new(node, paths)
         {
             self.server.warn(name, "VolumeDirectorySetAside", &set_aside.to_string());

@@ -78,7 +78,7 @@ impl ReadBack {
     }
 }
 
-/// Directories that had the volume's name when it came to their node. Only the user removes them.
+/// Directories that a restore or a move has replaced. Only the user removes them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetAside {
     pub node: String,
@@ -96,7 +96,7 @@ impl SetAside {
 impl std::fmt::Display for SetAside {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let paths = self.paths.join(", ");
-        write!(f, "node {} had other data of this claim, which stays in {paths} until you remove it", self.node)
+        write!(f, "node {} has former data of this claim, which stays in {paths} until you remove it", self.node)
     }
 }
 

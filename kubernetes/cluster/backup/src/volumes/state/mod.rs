@@ -32,6 +32,8 @@ pub use self::{backups::*, stored::*};
 
 /// The end of the refusal of a full target. Older nodes report nothing else about it.
 pub const FULL: &str = "is nearly full; free space, or lower --backup-keep";
+/// For how long an older node's trash keeps what it cannot set aside: in effect, until its disk is short of space.
+const SET_ASIDE_SECONDS: u64 = 100 * 365 * 86_400;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Volume {
@@ -147,6 +149,9 @@ pub enum Phase {
 pub struct Leftover {
     pub node: String,
     pub request: String,
+    /// Whether all of its data is on the volume's node too, as after a move. A restore leaves writes that no copy has.
+    #[serde(default, rename = "isCopied", skip_serializing_if = "std::ops::Not::not")]
+    pub is_copied: bool,
 }
 
 /// What a node is to do with a volume.
@@ -256,7 +261,9 @@ impl Volume {
         let due = |request, action| Some(Due { request, action, is_scheduled: false });
         // A leftover goes before the volume can come back to its node.
         if let Some(leftover) = self.leftovers.iter().find(|leftover| leftover.node == node) {
-            return due(leftover.request.clone(), Action::Discard { trash_seconds });
+            let is_copied = leftover.is_copied;
+            let trash_seconds = if is_copied { trash_seconds } else { SET_ASIDE_SECONDS };
+            return due(leftover.request.clone(), Action::Discard { trash_seconds, is_copied });
         }
         let is_home = node == self.home.node;
         let has_turn = is_home && !self.backups.is_queued;
@@ -277,7 +284,6 @@ impl Volume {
             Phase::FinalCopy if is_home => due(transfer.request("final"), Action::Backup { is_final: true }),
             Phase::Awaiting | Phase::Returned if is_home => restore(Existing::Keep),
             Phase::Restoring if node != transfer.to.node => None,
-            Phase::Restoring if is_home && !transfer.is_recovery() => restore(Existing::Replace { trash_seconds }),
             // A directory of this name may be a drill's, or may have writes that no copy has.
             Phase::Restoring => restore(Existing::SetAside),
             _ => None,
@@ -424,7 +430,9 @@ impl Volume {
 
     fn leave(&mut self, node: String, transfer: &Transfer) {
         self.leftovers.retain(|leftover| leftover.node != node);
-        self.leftovers.push(Leftover { node, request: format!("{}-discard", transfer.id) });
+        // The target of an abandoned transfer has only what it has got from a copy.
+        let is_copied = matches!(transfer.kind, Kind::Move { .. }) || node == transfer.to.node;
+        self.leftovers.push(Leftover { node, request: format!("{}-discard", transfer.id), is_copied });
     }
 
     /// Drops all work from a state that is brought back from the past. It may have been done and overtaken since.

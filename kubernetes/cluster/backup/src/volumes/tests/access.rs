@@ -100,8 +100,7 @@ async fn a_node_without_a_task_learns_whether_its_download_is_still_needed() {
     let cluster = Cluster::new().await;
     let one = cluster.start("one", 1, &[cluster.directory("backups")]);
     let restoring = async |node: &str| {
-        let poll =
-            serde_json::to_vec(&Poll { known: vec![Default::default()], fetches: true, sets_aside: true }).unwrap();
+        let poll = serde_json::to_vec(&Poll { known: vec![Default::default()], fetches: true }).unwrap();
         let (_, response) = one.ask(node, Method::POST, &Route::Tasks.path(), &poll).await;
         serde_json::from_slice::<Tasks>(&response).unwrap().restoring.unwrap()
     };

@@ -158,7 +158,7 @@ impl Running {
     }
 
     async fn poll(&self, node: &str, known: Vec<(String, String)>) -> Vec<Task> {
-        let poll = serde_json::to_vec(&Poll { known, fetches: true, sets_aside: true }).unwrap();
+        let poll = serde_json::to_vec(&Poll { known, fetches: true }).unwrap();
         let (code, response) = self.ask(node, Method::POST, &Route::Tasks.path(), &poll).await;
         assert_eq!(code, 200, "{response:?}");
         serde_json::from_slice::<Tasks>(&response).unwrap().tasks
