@@ -10,7 +10,8 @@ use api_types::{
 use time::OffsetDateTime;
 
 use super::{
-    SELECTED_NODE, VolumeOptions, claim_names, claim_uid, class, local_path, remover, sync_claim, sync_volume, trash,
+    SELECTED_NODE, VolumeOptions, claim_names, claim_uid, class, k3s, local_path, remover, sync_claim, sync_volume,
+    trash,
 };
 use crate::runner::{Controller, Plan, Planned, View, Watch};
 
@@ -105,7 +106,9 @@ fn pod_changed(delta: &Delta<Pod>, view: &View) -> Vec<Key> {
         let claims = claim_names(pod).filter_map(|name| view.get::<PersistentVolumeClaim>(pod.namespace(), &name));
         let volumes = claims.filter_map(|claim| view.get::<PersistentVolume>("", &claim.spec.volume_name));
         let awaiting = volumes.filter(|volume| local_path::awaits_directory(volume));
-        return awaiting.map(|volume| Key::from_object(&*volume)).collect();
+        // The claims of k3s's classes wait only while Rancher's provisioner has a pod.
+        let classes = delta.states().any(k3s::is_provisioner).then(|| class_key(ANY_CLASS));
+        return awaiting.map(|volume| Key::from_object(&*volume)).chain(classes).collect();
     };
     // A claim is not bound to a volume until its remover is gone.
     let mut keys = if delta.new.is_none() { vec![class_key(ANY_CLASS)] } else { Vec::new() };

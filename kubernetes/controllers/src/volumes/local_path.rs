@@ -24,7 +24,7 @@ use crate::runner::{View, Write};
 pub const PROVISIONER: &str = "rudder.io/local-path";
 /// Holds a volume with the reclaim policy Delete until its directory is removed.
 pub const FINALIZER: &str = "rudder.io/local-path-cleanup";
-const PATH_PARAMETER: &str = "path";
+pub const PATH_PARAMETER: &str = "path";
 const DEFAULT_ROOT: &str = "/var/lib/rudder/volumes";
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// The node annotation behind [`manages_directories`].

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | persistentvolume-binder | `binder.rs`, which calls `sync_claim.rs`, `sync_volume.rs` and `reclaim.rs` |
 //! | local-path provisioning and deletion, as part of the binder | `local_path.rs`, `remover.rs` |
+//! | k3s's storage classes, which the local-path provisioner serves too | `k3s.rs` |
 //! | the trash of local-path volumes | `trash.rs` |
 //! | attach-detach | `attach_detach.rs` and `multi_attach.rs`, with `scsi_disks.rs` for iscsi and fc |
 //! | expander | `expansion.rs` |
@@ -17,6 +18,7 @@ mod class;
 mod ephemeral;
 mod expansion;
 mod finalizers;
+mod k3s;
 mod local_path;
 mod matching;
 mod multi_attach;

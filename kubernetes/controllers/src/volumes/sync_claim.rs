@@ -9,7 +9,7 @@ use api_types::{
 };
 
 use super::{
-    BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE, claim_uid, class,
+    BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE, claim_uid, class, k3s,
     local_path::{self, ProvisionError},
     matching::{check_satisfies, find_best_match, is_bound_to},
     pods_of_claim, references_claim, remover, with_phase,
@@ -89,8 +89,9 @@ fn sync_unbound(claim: &PersistentVolumeClaim, provisions: bool, view: &View) ->
             let message = "no persistent volumes available for this claim and dynamic provisioning is disabled";
             pending(claim, Some(Event::normal(claim, "FailedBinding", message)))
         }
-        Some(class) if class.provisioner == local_path::PROVISIONER => provision_local_path(claim, &class, view),
-        Some(class) => provision_externally(claim, &class.provisioner),
+        Some(class) if class.provisioner == local_path::PROVISIONER => provision_local_path(claim, &class, &[], view),
+        Some(class) if class.provisioner == k3s::PROVISIONER => provision_for_k3s(claim, &class, view),
+        Some(class) => provision_externally(claim, &class.provisioner, ""),
         None if !class_name.is_empty() => {
             let message = format!("storageclass.storage.k8s.io {class_name:?} not found");
             pending(claim, Some(Event::warning(claim, "ProvisioningFailed", message)))
@@ -135,7 +136,17 @@ fn delayed_binding_event(claim: &PersistentVolumeClaim, view: &View) -> Event {
     }
 }
 
-fn provision_local_path(claim: &PersistentVolumeClaim, class: &StorageClass, view: &View) -> Plan {
+fn provision_for_k3s(claim: &PersistentVolumeClaim, class: &StorageClass, view: &View) -> Plan {
+    if let Some(pod) = k3s::find_provisioner(view) {
+        let hint = format!(" Its pod is {}/{}.", pod.namespace(), pod.name());
+        return provision_externally(claim, k3s::PROVISIONER, &hint);
+    }
+    let (class, ignored) = k3s::translate(class);
+    provision_local_path(claim, &class, &ignored, view)
+}
+
+/// `ignored` names the settings of the class that have no effect.
+fn provision_local_path(claim: &PersistentVolumeClaim, class: &StorageClass, ignored: &[&str], view: &View) -> Plan {
     let volume = match claim.annotation(SELECTED_NODE).map(|name| (name, view.get::<Node>("", name))) {
         None => Err(ProvisionError::NoSelectedNode),
         Some((name, None)) => return reschedule(claim, name),
@@ -143,8 +154,14 @@ fn provision_local_path(claim: &PersistentVolumeClaim, class: &StorageClass, vie
     };
     match volume {
         Ok(volume) => {
-            let message = format!("Successfully provisioned volume {} using {}", volume.name(), class.provisioner);
-            Write::create(volume).on_success(Event::normal(claim, "ProvisioningSucceeded", message)).into()
+            let provisioner = local_path::PROVISIONER;
+            let message = format!("Successfully provisioned volume {} using {provisioner}", volume.name());
+            let write = Write::create(volume).on_success(Event::normal(claim, "ProvisioningSucceeded", message));
+            if ignored.is_empty() {
+                return write.into();
+            }
+            let message = format!("{provisioner} ignores {} of StorageClass {:?}", ignored.join(", "), class.name());
+            write.on_success(Event::warning(claim, "ParametersIgnored", message)).into()
         }
         Err(error) => {
             let message = format!("Failed to provision volume with StorageClass {:?}: {error}", class.name());
@@ -153,12 +170,12 @@ fn provision_local_path(claim: &PersistentVolumeClaim, class: &StorageClass, vie
     }
 }
 
-/// Sets the annotations that the external provisioner watches for.
-fn provision_externally(claim: &PersistentVolumeClaim, provisioner: &str) -> Plan {
+/// Sets the annotations that the external provisioner watches for. `hint` ends the event's message.
+fn provision_externally(claim: &PersistentVolumeClaim, provisioner: &str, hint: &str) -> Plan {
     let message = format!(
         "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the \
          system administrator. If volume creation is delayed, please verify that the provisioner is running and \
-         correctly registered."
+         correctly registered.{hint}"
     );
     let event = Event::normal(claim, "ExternalProvisioning", message);
     if PROVISIONER_ANNOTATIONS.iter().all(|name| claim.annotation(name) == Some(provisioner)) {
