@@ -103,8 +103,10 @@ pub async fn a_restore_keeps_volumes_and_undelete_follows_it(lab: Lab) {
     let former = client.get(&PERSISTENT_VOLUME_CLAIMS, "default", "later").await.unwrap();
     delete(&client, &PERSISTENT_VOLUME_CLAIMS, "default", "later").await;
     client.create(&PERSISTENT_VOLUME_CLAIMS, &claim("later")).await.unwrap();
-    let printed = server.must("rudder undelete pvc/later");
+    let (is_back, printed) = server.run("rudder undelete pvc/later");
+    assert!(!is_back, "{printed}");
     let (_, at) = printed.split_once("repeat this command with ").unwrap_or_else(|| panic!("{printed}"));
+    let at = at.split(';').next().unwrap();
     delete(&client, &PERSISTENT_VOLUME_CLAIMS, "default", "later").await;
     let expected = format!("with its volume {}", former.text("/spec/volumeName"));
     assert_has(&server.must(&format!("rudder undelete pvc/later {at}")), &[&expected]);

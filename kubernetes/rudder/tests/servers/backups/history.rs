@@ -148,16 +148,23 @@ pub async fn a_namespace_returns(server: &Machine) {
     client.create(&SERVICES, &successor).await.unwrap();
     compact(server, &client).await;
     assert_has(&server.must("rudder history wg/first -n shop"), &["created", "deleted"]);
-    assert_has(&server.must("rudder undelete ns/shop --dry-run"), &["would create deployment/web"]);
+    let refused = |command: &str| {
+        let (is_back, printed) = server.run(command);
+        assert!(!is_back, "{printed}");
+        assert_has(&printed, &["claim/kept: with its volume", "claim/trashed: with its volume", "--allow-empty"]);
+        assert_has(&printed, &["pod/writer: it is not created without the data of persistentvolumeclaim/lost"]);
+        printed
+    };
+    assert_has(&refused("rudder undelete ns/shop --dry-run"), &["would create deployment/web"]);
     assert!(client.get(&NAMESPACES, "", "shop").await.unwrap_err().is_not_found());
     assert!(is_gone(&trashed).await);
 
-    let printed = server.must("rudder undelete namespace shop");
-    assert_has(&printed, &["claim/kept: with its volume", "claim/trashed: with its volume", "EMPTY"]);
-    assert_has(
-        &printed,
-        &["data of persistentvolumeclaim/lost is gone", "its address", "its node port", "replicaset/web-"],
-    );
+    // Only what needs the lost data stays away, until the user accepts an empty volume.
+    assert_has(&refused("rudder undelete namespace shop"), &["its address", "its node port", "replicaset/web-"]);
+    assert!(client.get(&PERSISTENT_VOLUME_CLAIMS, "shop", "lost").await.unwrap_err().is_not_found());
+    assert!(client.get(&PODS, "shop", "writer").await.unwrap_err().is_not_found());
+    let printed = server.must("rudder undelete namespace shop --allow-empty");
+    assert_has(&printed, &["EMPTY", "data of persistentvolumeclaim/lost is gone"]);
     assert_eq!(read_file().await, written);
     assert!(is_gone(&lost).await);
     let get = async |resource: &Resource, name: &str| client.get(resource, "shop", name).await.unwrap();

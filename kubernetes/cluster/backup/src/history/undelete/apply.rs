@@ -3,32 +3,40 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use anyhow::{Context as _, anyhow, bail, ensure};
-use api_client::{Client, Error, Patch, Resource, resource::NAMESPACES};
+use anyhow::{Context as _, bail, ensure};
+use api_client::{
+    Client, Error, Patch, Resource,
+    resource::{NAMESPACES, PERSISTENT_VOLUMES},
+};
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
-use terminal::output::print;
+use terminal::{output::print, progress};
 use tokio::time::{Instant, sleep};
 
 use super::{
     claims::{self, Data},
     plan::{self, FORMER_UID, Step, kind, remove},
+    trash, workloads,
 };
-use crate::history::{kinds, past::Past};
+use crate::history::{kinds, past::Past, volumes::is_local_path};
 
 /// How long a definition that was just created may take to be served.
 const SERVED_TIMEOUT: Duration = Duration::from_secs(30);
 const SERVED_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a write is repeated after 429, as in client-go.
 const RETRIES: usize = 10;
+const CLAIM_KEYS: &str = "/registry/persistentvolumeclaims/";
 
 pub struct Request<'a> {
     /// The object that the command names.
     pub root: &'a Object,
     pub steps: &'a [Step],
+    /// The store's keys of the objects that could not be read.
+    pub unreadable: &'a [String],
     pub definitions: &'a [Object],
     /// The value of `--at` that gives these objects.
     pub moment: String,
+    pub allows_empty: bool,
     pub dry_run: bool,
 }
 
@@ -39,21 +47,30 @@ struct Run<'a> {
     /// The former uids of the objects that this run has created, or would create.
     created: Vec<&'a str>,
     has_created_namespace: bool,
+    /// The namespace and the name of each claim that is not back. What may need one is not created.
+    missing_claims: Vec<(&'a str, &'a str)>,
 }
 
 /// Prints a line for each object, and returns how many failed.
 pub async fn run(client: &Client, past: &Past, request: &Request<'_>) -> anyhow::Result<usize> {
-    let &Request { root, steps, definitions, ref moment, dry_run } = request;
-    let mut run = Run { client, definitions, dry_run, created: Vec::new(), has_created_namespace: false };
+    let &Request { root, steps, unreadable, definitions, ref moment, allows_empty, dry_run } = request;
+    let missing_claims = unreadable.iter().filter_map(|key| key.strip_prefix(CLAIM_KEYS)?.split_once('/')).collect();
+    let mut run =
+        Run { client, definitions, dry_run, created: Vec::new(), has_created_namespace: false, missing_claims };
     let deleting = run.deletion_in_progress(root).await?;
     let mut secured = Vec::new();
     for Step { object, skipped } in steps {
-        secured.push(match kind(object) {
+        let data = match kind(object) {
             "PersistentVolumeClaim" if skipped.is_none() => {
                 claims::secure(client, past, object, deleting.is_some(), dry_run).await
             }
+            "PersistentVolume" if skipped.is_none() => claims::check_volume(client, object).await,
             _ => Ok(Data::Unchanged),
-        });
+        };
+        secured.push(data.and_then(|data| {
+            ensure!(allows_empty || !data.needs_consent(), "{}", data.refusal(object, moment));
+            Ok(data)
+        }));
     }
     if let Some(deleting) = deleting {
         for (Step { object, .. }, data) in steps.iter().zip(secured) {
@@ -69,39 +86,39 @@ pub async fn run(client: &Client, past: &Past, request: &Request<'_>) -> anyhow:
     let mut skipped = BTreeMap::<_, Vec<String>>::new();
     let mut restored = Vec::new();
     let mut emptied = Vec::new();
-    let mut not_found = Vec::new();
-    let mut failed_claim = None;
+    let mut awaited = Vec::new();
+    let mut copied = Vec::new();
     for (Step { object, skipped: reason }, data) in steps.iter().zip(secured) {
         if let Some(reason) = reason {
             skipped.entry(*reason).or_default().push(shown(object));
             continue;
         }
-        not_found.extend(matches!(data, Ok(Data::NotFound(_))).then(|| shown(object)));
-        let outcome = match (data, &failed_claim) {
-            // It might get a new claim with an empty volume.
-            (_, Some(claim)) if plan::is_workload(object) => Err(anyhow!("it is not created while {claim} is missing")),
-            (Ok(data), _) => run.create(object, &data).await.map(|notes| (notes, data)),
-            (Err(error), _) => Err(error),
+        let outcome = async {
+            let data = data?;
+            let notes = run.create(object, &data).await?;
+            anyhow::Ok((notes, run.fetch_volume_data(past, object).await?.unwrap_or(data)))
         };
-        match outcome {
-            Ok((Some(mut notes), data)) => {
-                notes.extend(data.note(object, moment));
-                report(if dry_run { "would create" } else { "created" }, object, &notes)?;
-                emptied.extend((data == Data::Gone).then(|| shown(object)));
-                restored.push(object);
-            }
-            Ok((None, data)) => {
-                report("exists", object, &[data.note(object, moment).unwrap_or("it is left as it is".into())])?;
-                restored.push(object);
-            }
+        let (notes, data) = match outcome.await {
+            Ok(outcome) => outcome,
             Err(error) => {
                 report("failed", object, &[format!("{error:#}")])?;
                 failed += 1;
                 if kind(object) == "PersistentVolumeClaim" {
-                    failed_claim = Some(shown(object));
+                    run.missing_claims.push((object.namespace(), object.name()));
                 }
+                continue;
             }
+        };
+        if let Some(mut notes) = notes {
+            notes.extend(data.note(object, moment));
+            report(if dry_run { "would create" } else { "created" }, object, &notes)?;
+        } else {
+            report("exists", object, &[data.note(object, moment).unwrap_or("it is left as it is".into())])?;
         }
+        emptied.extend((data == Data::Gone).then(|| shown(object)));
+        awaited.extend(data.is_awaited().then(|| shown(object)));
+        copied.extend((matches!(data, Data::FromCopy(_)) && !dry_run).then_some(object));
+        restored.push(object);
     }
     for object in restored {
         match run.restore_owners(object).await {
@@ -116,13 +133,22 @@ pub async fn run(client: &Client, past: &Past, request: &Request<'_>) -> anyhow:
     for (reason, names) in skipped {
         print(&format!("{:12} {}: {reason}\n", "skipped", names.join(", ")))?;
     }
+    for object in copied {
+        let step = progress::Step::begin(&format!("Restoring the copy of {}", shown(object)));
+        let outcome = trash::await_copy(client, claims::volume_name(object)).await;
+        drop(step);
+        if let Err(error) = outcome {
+            report("failed", object, &[format!("{error:#}")])?;
+            failed += 1;
+        }
+    }
     if !emptied.is_empty() {
         print(&format!("WARNING: the data of {} is gone.\n", emptied.join(", ")))?;
     }
-    if !not_found.is_empty() {
-        print(&format!("WARNING: the data of {} was not found. Pods wait for it.\n", not_found.join(", ")))?;
+    if !awaited.is_empty() {
+        print(&format!("WARNING: the data of {} was not found. Pods wait for it.\n", awaited.join(", ")))?;
     }
-    Ok(failed)
+    Ok(failed + awaited.len())
 }
 
 fn still_deleting(object: &Object) -> String {
@@ -211,10 +237,14 @@ impl<'a> Run<'a> {
             ensure!(!found.is_deleted(), "it is still being deleted");
             return self.fill_default_account(&resource, &object).await;
         }
+        let is_needed = |(namespace, claim): &&(&str, &str)| workloads::may_need(stored, namespace, claim);
+        if let Some((_, claim)) = self.missing_claims.iter().find(is_needed) {
+            bail!("it is not created without the data of persistentvolumeclaim/{claim}");
+        }
         self.convert(&mut object, &resource)?;
         match kind(stored) {
             "PersistentVolumeClaim" => claims::unbind(&mut object, data),
-            "PersistentVolume" => notes.push("its data is there only if it was kept, or is still in the trash".into()),
+            "PersistentVolume" if !is_local_path(stored) => notes.push("its data is there only if it was kept".into()),
             "RoleBinding" | "ClusterRoleBinding" => notes.push("it grants its permissions again".into()),
             "Job" => notes.push("it runs again".into()),
             _ => {}
@@ -238,6 +268,21 @@ impl<'a> Run<'a> {
         self.created.push(stored.uid());
         self.has_created_namespace |= kind(stored) == "Namespace";
         Ok(Some(notes))
+    }
+
+    /// Gets the data of an undeleted local-path PersistentVolume back. `None` for any other object.
+    async fn fetch_volume_data(&self, past: &Past, stored: &Object) -> anyhow::Result<Option<Data>> {
+        if kind(stored) != "PersistentVolume" || !is_local_path(stored) {
+            return Ok(None);
+        }
+        let data = if self.dry_run {
+            trash::predict(self.client, past, stored).await?
+        } else {
+            let volume = self.client.get(&PERSISTENT_VOLUMES, "", stored.name()).await?;
+            trash::outcome(self.client, past, volume).await?
+        };
+        ensure!(data != Data::Gone, "its data is gone, and Rudder has no copy of it");
+        Ok(Some(data))
     }
 
     fn has_created_definition(&self) -> bool {

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::{
     apply::{find, retry_throttled},
-    plan::{self, remove},
+    plan::{self, FORMER_UID, remove},
     trash,
 };
 use crate::history::{
@@ -38,18 +38,24 @@ pub enum Data {
     Reserved,
     /// The claim is still being deleted, and its volume outlasts it.
     Retained,
-    /// In a dry run: only the node knows whether its trash still has the data.
+    /// In a dry run: the node has not said whether its trash still has the data.
     Trashed,
     /// The data has left the trash, and the node restores the copy of this time.
     FromCopy(String),
     /// The claim has its volume, but for this reason the node has not shown the data.
     NotFound(String),
     /// A claim of that name exists with another volume.
-    Displaced {
-        is_trashed: bool,
-    },
+    Displaced(Former),
     /// The PersistentVolume was deleted without its data.
     Unlisted,
+    Gone,
+}
+
+/// What has become of the volume of a claim whose name is in use again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Former {
+    Exists,
+    Trashed,
     Gone,
 }
 
@@ -72,27 +78,58 @@ enum Write {
 }
 
 impl Data {
-    /// `moment` is the value of `--at` that has this claim.
-    pub fn note(&self, claim: &Object, moment: &str) -> Option<String> {
-        let name = claim.text("/spec/volumeName");
+    /// Whether pods would start without the data. Only `--allow-empty` goes on then.
+    pub fn needs_consent(&self) -> bool {
+        matches!(self, Self::Gone | Self::Displaced(_))
+    }
+
+    /// Whether the data is not back, and pods wait for it by themselves.
+    pub fn is_awaited(&self) -> bool {
+        matches!(self, Self::NotFound(_) | Self::Unlisted)
+    }
+
+    /// What to say if this [needs consent](Self::needs_consent) and has none.
+    pub fn refusal(&self, object: &Object, moment: &str) -> String {
+        let name = volume_name(object);
+        match self {
+            Self::Displaced(_) => {
+                format!(
+                    "{}; --allow-empty goes on with the present claim",
+                    self.note(object, moment).unwrap_or_default()
+                )
+            }
+            _ => format!(
+                "the data of volume {name} is gone, and Rudder has no copy of it. --allow-empty goes on with an EMPTY \
+                 volume, or with a claim that you have restored from a backup of your own"
+            ),
+        }
+    }
+
+    /// `object` is a claim or a volume, and `moment` is the value of `--at` that has it.
+    pub fn note(&self, object: &Object, moment: &str) -> Option<String> {
+        let name = volume_name(object);
         Some(match self {
             Self::Unchanged => return None,
             Self::Reserved => format!("with its volume {name}"),
             Self::Retained => format!("its volume {name} keeps its data, with the reclaim policy Retain"),
-            Self::Trashed => {
-                format!("with its volume {name} if that is still in the trash or has a copy, or else with an EMPTY one")
-            }
+            Self::Trashed => format!("with its volume {name}, if that is still in the trash or has a copy"),
             Self::FromCopy(time) => format!("its volume {name} has left the trash, and gets its COPY of {time}"),
             Self::NotFound(reason) => format!("the data of its volume {name} was NOT found: {reason}"),
-            Self::Displaced { is_trashed } => format!(
+            Self::Displaced(Former::Gone) => format!("it does NOT have its former volume {name}, which is gone"),
+            Self::Displaced(former) => format!(
                 "it does NOT have its former volume {name}, which {}: to get that back, stop the claim's pods, delete \
                  the claim, and repeat this command with --at {moment}",
-                if *is_trashed { "may still be in the trash" } else { "still exists" }
+                if *former == Former::Trashed { "may still be in the trash or have a copy" } else { "still exists" }
             ),
             Self::Unlisted => format!("it waits for its volume: `rudder undelete pv/{name}`"),
             Self::Gone => format!("its volume {name} is deleted, so it gets a new, EMPTY one"),
         })
     }
+}
+
+/// The name of a volume, or of a claim's volume.
+pub fn volume_name(object: &Object) -> &str {
+    if plan::kind(object) == "PersistentVolume" { object.name() } else { object.text("/spec/volumeName") }
 }
 
 /// Prepares the manifest of a claim for binding anew.
@@ -118,16 +155,18 @@ pub async fn secure(
         let volume = find(client, &PERSISTENT_VOLUMES, "", name).await?;
         let claim = find(client, &PERSISTENT_VOLUME_CLAIMS, stored.namespace(), stored.name()).await?;
         let (data, write) = match (claim, volume) {
-            (Some(claim), Some(volume)) => beside_claim(stored, &claim, &volume, is_deleting),
-            (Some(claim), None) => match last_known(past, name).await? {
-                Volume::Trashed(last) if claim.text("/spec/volumeName") != name && is_free_for(&last, stored) => {
-                    (Data::Displaced { is_trashed: true }, None)
-                }
-                _ => (Data::Unchanged, None),
-            },
+            (Some(claim), volume) if claim.text("/spec/volumeName") != name => {
+                let former = match volume {
+                    Some(volume) => Volume::Present(volume),
+                    None => last_known(past, name).await?,
+                };
+                (displaced(stored, &claim, &former), None)
+            }
+            (Some(claim), Some(volume)) => beside_claim(&claim, &volume, is_deleting),
+            (Some(_), None) => (Data::Unlisted, None),
             (None, Some(volume)) if is_local_path(&volume) && is_being_erased(&volume) => {
                 if dry_run {
-                    return Ok(Data::Trashed);
+                    return trash::predict(client, past, &volume).await;
                 }
                 // A remover that is cancelled may leave half of the data.
                 trash::wait_until_deleted(client, &volume).await?;
@@ -137,8 +176,13 @@ pub async fn secure(
             (None, None) => without_claim(stored, &last_known(past, name).await?)?,
         };
         let resource = &PERSISTENT_VOLUMES;
-        let written = match write.filter(|_| !dry_run) {
+        let written = match write {
             None => return Ok(data),
+            Some(Write::Create(volume)) if dry_run => return trash::predict(client, past, &volume).await,
+            Some(Write::Patch(_)) if dry_run && data == Data::Reserved => {
+                return trash::predict(client, past, &client.get(resource, "", name).await?).await;
+            }
+            Some(_) if dry_run => return Ok(data),
             Some(Write::Create(volume)) => retry_throttled(|| client.create(resource, &volume)).await,
             Some(Write::Patch(patch)) => {
                 let patch = Patch::Merge(patch);
@@ -154,6 +198,13 @@ pub async fn secure(
         }
     }
     bail!("its volume {name} keeps changing")
+}
+
+/// Whether an undeleted PersistentVolume can have its data. That of a local-path volume shows once it is created.
+pub async fn check_volume(client: &Client, stored: &Object) -> anyhow::Result<Data> {
+    let is_erased = !is_local_path(stored) && is_erased_on_release(stored);
+    let is_gone = is_erased && find(client, &PERSISTENT_VOLUMES, "", stored.name()).await?.is_none();
+    Ok(if is_gone { Data::Gone } else { Data::Unchanged })
 }
 
 /// A claim's author may name any volume. Only the status says that the claim was given it.
@@ -186,13 +237,25 @@ async fn after_removal(past: &Past, last: Object) -> anyhow::Result<Volume> {
     })
 }
 
-/// For a name that a claim has now. A deletion cannot be cancelled, but the volume can outlast it.
-fn beside_claim(stored: &Object, claim: &Object, volume: &Object, is_deleting: bool) -> (Data, Option<Write>) {
-    if claim.text("/spec/volumeName") != volume.name() {
-        let is_trashed = is_being_erased(volume);
-        let is_usable = (!is_trashed || is_local_path(volume)) && is_free_for(volume, stored);
-        return (if is_usable { Data::Displaced { is_trashed } } else { Data::Unchanged }, None);
+/// For a name that a claim with another volume has now.
+fn displaced(stored: &Object, claim: &Object, former: &Volume) -> Data {
+    // An earlier command has created it with `--allow-empty`.
+    if claim.annotation(FORMER_UID) == Some(stored.uid()) {
+        return Data::Unchanged;
     }
+    let (volume, former) = match former {
+        Volume::Present(volume) if !is_being_erased(volume) => (volume, Former::Exists),
+        Volume::Forgotten(volume) => (volume, Former::Exists),
+        Volume::Deleted(volume) if !is_erased_on_release(volume) => (volume, Former::Exists),
+        Volume::Present(volume) if is_local_path(volume) => (volume, Former::Trashed),
+        Volume::Trashed(volume) | Volume::Copied(volume) => (volume, Former::Trashed),
+        Volume::Present(_) | Volume::Deleted(_) | Volume::Unknown => return Data::Displaced(Former::Gone),
+    };
+    Data::Displaced(if is_free_for(volume, stored) { former } else { Former::Gone })
+}
+
+/// For a claim that exists with its volume. A deletion cannot be cancelled, but the volume can outlast it.
+fn beside_claim(claim: &Object, volume: &Object, is_deleting: bool) -> (Data, Option<Write>) {
     if !is_deleting && !claim.is_deleted() {
         if volume.annotation(RESTORE).is_none() {
             return (Data::Unchanged, None);
@@ -374,12 +437,31 @@ mod tests {
 
     #[test]
     fn the_volume_of_an_existing_claim_changes_only_during_a_deletion() {
-        let plan = |present: &str, is_deleting| {
-            let (data, write) = beside_claim(&claim("v"), &claim(present), &volume(json!({})), is_deleting);
+        let plan = |is_deleting| {
+            let (data, write) = beside_claim(&claim("v"), &volume(json!({})), is_deleting);
             (data, write.is_some())
         };
-        assert_eq!(plan("v", false), (Data::Unchanged, false));
-        assert_eq!(plan("v", true), (Data::Retained, true));
-        assert_eq!(plan("empty", false), (Data::Displaced { is_trashed: false }, false));
+        assert_eq!(plan(false), (Data::Unchanged, false));
+        assert_eq!(plan(true), (Data::Retained, true));
+    }
+
+    #[test]
+    fn another_claim_of_the_same_name_needs_consent_unless_an_undelete_has_created_it() {
+        let mut undeleted = claim("empty");
+        undeleted["metadata"]["annotations"][FORMER_UID] = "1".into();
+        for (volume, former) in [
+            (Volume::Present(volume(json!({}))), Former::Exists),
+            (Volume::Forgotten(volume(json!({}))), Former::Exists),
+            (Volume::Present(volume(json!({"status": {"phase": "Released"}}))), Former::Trashed),
+            (Volume::Copied(volume(json!({}))), Former::Trashed),
+            (Volume::Present(volume(json!({"spec": {"claimRef": {"name": "other"}}}))), Former::Gone),
+            (Volume::Deleted(volume(json!({}))), Former::Gone),
+            (Volume::Unknown, Former::Gone),
+        ] {
+            let data = displaced(&claim("v"), &claim("empty"), &volume);
+            assert!(data.needs_consent());
+            assert_eq!(data, Data::Displaced(former));
+            assert_eq!(displaced(&claim("v"), &undeleted, &volume), Data::Unchanged);
+        }
     }
 }

@@ -1,10 +1,12 @@
 //! `rudder undelete`: creates deleted objects again through the API. [`plan`] chooses and cleans them, [`apply`] creates
-//! them, and [`claims`] reconnects claims to their volumes, whose data may be in a node's [`trash`].
+//! them, and [`claims`] reconnects claims to their volumes, whose data may be in a node's [`trash`]. [`workloads`] says
+//! what must not start without a claim's data.
 
 mod apply;
 mod claims;
 mod plan;
 mod trash;
+mod workloads;
 
 use anyhow::{Context as _, bail, ensure};
 use api_client::Client;
@@ -29,6 +31,11 @@ pub struct Options {
     /// the last deletion]
     #[arg(long, value_name = "MOMENT", value_parser = moment::parse)]
     at: Option<Goal>,
+
+    /// Goes on without data that cannot be brought back. A claim whose data is gone gets a new, empty volume, and one
+    /// whose name is in use again keeps its present volume.
+    #[arg(long)]
+    allow_empty: bool,
 
     /// Prints what would be done, and changes nothing.
     #[arg(long)]
@@ -59,14 +66,14 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         |key: &str| !key.starts_with("/registry/events/") && scope.as_ref().is_none_or(|scope| key.contains(scope));
     let mut root = None;
     let mut others = Vec::new();
-    let mut unreadable = 0;
+    let mut unreadable = Vec::new();
     for (key, value) in past.state(at, "/registry/", |key| key == target.key || is_related(key)).await? {
         match past.decode(&key, &value).await {
             decoded if key == target.key => root = Some(decoded?),
             Ok(object) => others.push(object),
             Err(error) if scope.is_some() => {
                 println!("{:12} {error:#}", "failed");
-                unreadable += 1;
+                unreadable.push(key);
             }
             // The API server keeps records of its own among the objects.
             Err(_) => {}
@@ -81,10 +88,18 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         Goal::Revision(revision) => revision.to_string(),
         Goal::Time(time) => time.to_string(),
     };
-    let request =
-        apply::Request { root: &root, steps: &steps, definitions: &definitions, moment, dry_run: options.dry_run };
-    let failed = unreadable + apply::run(&client, &past, &request).await?;
-    ensure!(failed == 0, "{failed} objects could not be brought back; the same command tries them again");
+    let request = apply::Request {
+        root: &root,
+        steps: &steps,
+        unreadable: &unreadable,
+        definitions: &definitions,
+        moment,
+        allows_empty: options.allow_empty,
+        dry_run: options.dry_run,
+    };
+    let failed = unreadable.len() + apply::run(&client, &past, &request).await?;
+    let verb = if options.dry_run { "would" } else { "could" };
+    ensure!(failed == 0, "{failed} objects {verb} not be brought back whole; the same command tries them again");
     Ok(())
 }
 

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use anyhow::{bail, ensure};
 use schema::{Object, ObjectExt as _};
 
+use super::workloads;
 use crate::{
     history::{
         kinds::{built_in, group_version},
@@ -15,6 +16,7 @@ use crate::{
 
 /// Holds the uid that an object had, so that a repeated command and the object's dependents recognize it.
 pub const FORMER_UID: &str = "rudder.io/undeleted-uid";
+const RECREATED: &str = "a controller makes it again";
 
 pub struct Step {
     /// As it was stored.
@@ -63,8 +65,28 @@ pub fn steps(root: Object, mut others: Vec<Object>) -> anyhow::Result<Vec<Step>>
     let mut steps: Vec<Step> =
         chosen.iter().map(|object| Step { object: object.clone(), skipped: skip(object, &chosen) }).collect();
     steps.insert(0, Step { object: root, skipped: None });
+    add_claims(&mut steps, others);
     steps.sort_by_key(|step| rank(&step.object));
     Ok(steps)
+}
+
+/// A workload needs its claims, though it rarely owns them. Without one, a StatefulSet starts on a new, empty volume.
+/// That includes a claim whose deletion had begun and waited for the pods, as after `kubectl delete -f`.
+fn add_claims(steps: &mut Vec<Step>, others: Vec<Object>) {
+    // An operator's pods are made again, and nothing else names their claims.
+    let will_run =
+        |step: &&Step| step.skipped.is_none() || (kind(&step.object) == "Pod" && step.skipped == Some(RECREATED));
+    let users: Vec<Object> =
+        steps.iter().filter(will_run).map(|step| &step.object).filter(|object| rank(object) == 3).cloned().collect();
+    let is_used = |claim: &Object| {
+        kind(claim) == "PersistentVolumeClaim"
+            && !is_made_by_controller(claim)
+            && users.iter().any(|user| user.namespace() == claim.namespace() && workloads::uses(user, claim.name()))
+    };
+    for step in steps.iter_mut().filter(|step| is_used(&step.object)) {
+        step.skipped = None;
+    }
+    steps.extend(others.into_iter().filter(is_used).map(|object| Step { object, skipped: None }));
 }
 
 /// What an operator owns does come back: it may hold generated passwords, or data.
@@ -79,7 +101,6 @@ fn is_made_by_controller(object: &Object) -> bool {
 }
 
 fn skip(object: &Object, all: &[Object]) -> Option<&'static str> {
-    const RECREATED: &str = "a controller makes it again";
     let has_selector = |service: &Object| {
         kind(service) == "Service"
             && service.name() == object.name()
@@ -117,11 +138,6 @@ fn rank(object: &Object) -> u8 {
         "ResourceQuota" => 5,
         _ => 2,
     }
-}
-
-/// Whether the object leads to pods, or to claims that its controller makes if they are missing.
-pub fn is_workload(object: &Object) -> bool {
-    matches!(rank(object), 3 | 4)
 }
 
 pub fn remove(object: &mut Object, parent: &str, names: &[&str]) {
@@ -197,6 +213,24 @@ mod tests {
             steps.iter().filter(|step| step.skipped.is_none()).map(|step| step.object.name()).collect();
         assert_eq!(created, ["password", "claim", "set", "database"]);
         assert!(super::steps(pod, Vec::new()).err().unwrap().to_string().contains("statefulset/set"));
+    }
+
+    #[test]
+    fn a_workload_comes_back_after_its_claims_even_if_their_deletion_had_begun() {
+        let mut set = object("apps/v1", "StatefulSet", "db", None);
+        set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}}]);
+        let mut claims =
+            ["data-db-0", "data-db-1", "other"].map(|name| object("v1", "PersistentVolumeClaim", name, None));
+        for claim in &mut claims[1..] {
+            claim["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+        }
+        let created = |root: Object, others: Vec<Object>| -> Vec<String> {
+            let steps = steps(root, others).unwrap().into_iter().filter(|step| step.skipped.is_none());
+            steps.map(|step| step.object.name().to_owned()).collect()
+        };
+        assert_eq!(created(set.clone(), claims.to_vec()), ["data-db-0", "data-db-1", "db"]);
+        let content = claims.into_iter().chain([set]).collect();
+        assert_eq!(created(object("v1", "Namespace", "shop", None), content), ["shop", "data-db-0", "data-db-1", "db"]);
     }
 
     #[test]

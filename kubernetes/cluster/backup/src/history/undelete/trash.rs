@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use api_client::{
     Client, DeleteOptions, Informer, Selection,
     resource::{NODES, PERSISTENT_VOLUMES},
@@ -14,12 +14,13 @@ use super::{apply::find, claims::Data};
 use crate::{
     history::{
         past::Past,
-        volumes::{REMOVERS, REQUESTED, RESTORE, has_delete_policy},
+        volumes::{REMOVERS, REQUESTED, RESTORE, has_delete_policy, is_local_path},
     },
     volumes::{
         choice::{self, Chosen},
-        commands::update,
+        commands::{poll, update},
         copies::Copies,
+        on_nodes::Inventory,
         state::{self, Kind, Transfer, Volume, token},
     },
 };
@@ -39,7 +40,7 @@ pub async fn may_have(past: &Past, volume: &Object) -> anyhow::Result<bool> {
         Some(remover) => past.decode(&key, remover).await?.annotation(TRASH_ROOT).is_none(),
         None => false,
     };
-    Ok(!is_erased && !is_useless(volume))
+    Ok(!is_erased)
 }
 
 /// The last copy that this version of a volume knows of.
@@ -82,9 +83,8 @@ pub async fn outcome(client: &Client, past: &Past, mut volume: Object) -> anyhow
     let [mut volume_changes, mut node_changes] = [(PERSISTENT_VOLUMES, volume.name()), (NODES, node.as_str())]
         .map(|(resource, name)| Informer::start_metadata(client.clone(), resource, named(name)).subscribe());
     while volume.annotation(RESTORE) == Some(REQUESTED) {
-        let is_ready = find(client, &NODES, "", &node).await?.is_some_and(|node| node.is_condition_true("Ready"));
-        if !is_ready || Instant::now() >= deadline {
-            return Ok(Data::NotFound(format!("node {node} does not answer; the data comes back if it has it then")));
+        if !is_ready(client, &node).await? || Instant::now() >= deadline {
+            return Ok(unanswered(&volume));
         }
         let changed = async {
             tokio::select! { _ = volume_changes.recv() => {}, _ = node_changes.recv() => {} }
@@ -99,15 +99,78 @@ pub async fn outcome(client: &Client, past: &Past, mut volume: Object) -> anyhow
     }
     if is_useless(&volume) {
         client.delete(&PERSISTENT_VOLUMES, "", volume.name(), &DeleteOptions::default()).await?;
-        // It is reserved for the claim, which is to get a new one.
+        // It is reserved for the claim, which may get a new one.
         wait_until_deleted(client, &volume).await?;
         return Ok(Data::Gone);
     }
     Ok(match volume.annotation(RESTORE) {
         None => Data::Reserved,
-        Some(GONE) => Data::NotFound(format!("it is gone from node {node}")),
-        Some(error) => Data::NotFound(format!("{} (node {node}); the same command looks again", error.escape_debug())),
+        Some(GONE) => gone_from(&node),
+        Some(error) => Data::NotFound(format!(
+            "{} (node {node}); if it is lost, `rudder volume restore` uses its copy",
+            error.escape_debug()
+        )),
     })
+}
+
+async fn is_ready(client: &Client, node: &str) -> anyhow::Result<bool> {
+    Ok(find(client, &NODES, "", node).await?.is_some_and(|node| node.is_condition_true("Ready")))
+}
+
+fn unanswered(volume: &Object) -> Data {
+    let node = volume.annotation("rudder.io/node").unwrap_or_default();
+    let claim = &volume["spec"]["claimRef"];
+    Data::NotFound(format!(
+        "node {node} does not answer. The data comes back when it does; if it is lost, `rudder volume restore -n {} {} \
+         --node NODE` uses the last copy",
+        claim.text("/namespace"),
+        claim.text("/name")
+    ))
+}
+
+fn gone_from(node: &str) -> Data {
+    Data::NotFound(format!("it is gone from node {node}, and has no copy; its pods' events say how to start empty"))
+}
+
+/// For a dry run: what [`outcome`] would give if the volume's data were asked for.
+pub async fn predict(client: &Client, past: &Past, stored: &Object) -> anyhow::Result<Data> {
+    let volume = state::edit(&mut stored.clone(), |volume| volume.clone()).filter(|_| is_local_path(stored));
+    let Some(volume) = volume else { return Ok(Data::Reserved) };
+    let node = &volume.home.node;
+    if !is_ready(client, node).await? {
+        return Ok(unanswered(stored));
+    }
+    // A node that cannot be asked in this way may still run a restorer.
+    let inventory = Inventory::read(client, node).await.unwrap_or(None);
+    Ok(match inventory.and_then(|inventory| inventory.has_data(&volume)) {
+        None => Data::Trashed,
+        Some(true) => Data::Reserved,
+        Some(false) => match choose_copy(past, stored).await? {
+            Some(copy) => from_copy(&copy)?,
+            None if has_delete_policy(stored) => Data::Gone,
+            None => gone_from(node),
+        },
+    })
+}
+
+/// Waits until the copy that [`outcome`] has asked for is restored, or else says why it is not. The servers keep trying.
+pub async fn await_copy(client: &Client, name: &str) -> anyhow::Result<()> {
+    loop {
+        let volume = poll(client, name).await?;
+        let obstacle = match &volume.transfer {
+            Some(transfer) => transfer.error.as_ref().or(transfer.note.as_ref()),
+            None if volume.failure.is_none() => return Ok(()),
+            None => volume.failure.as_ref(),
+        };
+        if let Some(obstacle) = obstacle {
+            bail!(
+                "its copy is NOT restored, and its pods wait: {obstacle}. `rudder volume list` shows the state, and \
+                 `rudder volume restore -n {} {}` can take another copy or node",
+                volume.namespace,
+                volume.claim
+            );
+        }
+    }
 }
 
 /// The copy that fits the other claims of the volume's pods, or else `newest`.
@@ -136,8 +199,8 @@ async fn fit_partners(copies: &Copies, stored: &Object, newest: Chosen) -> Chose
     }
 }
 
-/// Has the volume's node restore the newest copy, if there is one. Its pods wait for the directory meanwhile.
-async fn restore_copy(client: &Client, past: &Past, stored: &Object) -> anyhow::Result<Option<Data>> {
+/// The copy that takes the place of a volume's lost data. It prints what the user should know about that.
+async fn choose_copy(past: &Past, stored: &Object) -> anyhow::Result<Option<Chosen>> {
     let copies = Copies::for_volume(&past.source, stored.name()).await?;
     // The servers restore from their own target, which the command need not be given, and which `--from` need not be.
     let copy = if copies.has_target() && past.source.from.is_empty() {
@@ -152,6 +215,16 @@ async fn restore_copy(client: &Client, past: &Past, stored: &Object) -> anyhow::
     if let Some(warning) = copies.warning(stored.name(), &copy, i64::MAX) {
         eprintln!("{}: {warning}", stored.name());
     }
+    Ok(Some(copy))
+}
+
+fn from_copy(copy: &Chosen) -> anyhow::Result<Data> {
+    Ok(Data::FromCopy(schema::time::format(Time::from_unix_timestamp(copy.time)?)))
+}
+
+/// Has the volume's node restore the newest copy, if there is one. Its pods wait for the directory meanwhile.
+async fn restore_copy(client: &Client, past: &Past, stored: &Object) -> anyhow::Result<Option<Data>> {
+    let Some(copy) = choose_copy(past, stored).await? else { return Ok(None) };
     let begin = |volume: &mut Volume| {
         if volume.transfer.is_none() {
             let kind = Kind::Recovery { revision: 0, grace_seconds: None };
@@ -161,5 +234,5 @@ async fn restore_copy(client: &Client, past: &Past, stored: &Object) -> anyhow::
         Ok(())
     };
     update(client, stored.name(), begin).await?;
-    Ok(Some(Data::FromCopy(schema::time::format(Time::from_unix_timestamp(copy.time)?))))
+    from_copy(&copy).map(Some)
 }
