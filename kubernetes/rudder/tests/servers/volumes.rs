@@ -4,7 +4,7 @@ use api_client::{
     DeleteOptions, Selection,
     resource::{DEPLOYMENTS, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS},
 };
-use schema::ObjectExt as _;
+use schema::{Object, ObjectExt as _};
 use serde_json::json;
 use testkit::{Lab, eventually, until, workloads};
 
@@ -57,6 +57,13 @@ pub async fn a_claim_that_fills_the_disk_stops_only_its_own_pods(lab: Lab) {
         assert_eq!(client.get(&PODS, "default", "bystander").await.unwrap().text("/status/phase"), "Running");
         assert!(!server.log().contains("an eviction threshold is met"));
         assert!(!writer_waits().await);
+        let created = schema::time::now();
+        until("the backup has the new pod", async || {
+            let printed = server.run("rudder status -o json").1;
+            let status: Object = serde_json::from_str(&printed).unwrap_or_default();
+            status.text("/backups/0/lastSuccess") > schema::time::format(created).as_str()
+        })
+        .await;
     };
 
     until("the writer runs", &writer_waits).await;

@@ -20,6 +20,8 @@ const LIMIT_FILE: &str = "max-bytes";
 const MARGIN_BYTES: u64 = 256 << 20;
 /// On a large disk 5 % is ample room, and no reason to stop the backups and remove the older ones.
 const RESERVE_MAX_BYTES: u64 = 2 << 30;
+/// What the headroom leaves free, for the store's own writes.
+const FREE_MIN_BYTES: i64 = 16 << 20;
 const SEGMENT_MIN_BYTES: u64 = 256 << 10;
 
 /// Sets the limit. A running member follows it from its next write on.
@@ -45,8 +47,10 @@ fn limit(dir: &Path) -> Result<Option<u64>, BackupError> {
 pub struct Room {
     limit: u64,
     used: u64,
-    /// Free bytes of the file system beyond its reserve; negative if the reserve is in use.
+    /// The bytes that may be written now: those beyond the file system's reserve, or what it has of the headroom.
     spare: i64,
+    /// What the backups may add even within the reserve, so that they go on when another program has filled the disk.
+    headroom: i64,
     /// Bytes of the segments that began after the newest full backup.
     new_log: u64,
 }
@@ -62,12 +66,19 @@ impl Room {
             let base = bases(&chain)?.pop().map_or(0, |(index, _)| index);
             new_log = segments(&chain)?.iter().filter(|(first, _)| *first > base).map(|(_, path)| size(path)).sum();
         }
-        Ok(Some(Room { limit, used: size(member_dir), spare: spare(dir).at(dir)?, new_log }))
+        let (_, reserve) = free_and_reserve(dir).at(dir)?;
+        Ok(Some(Room::new(limit, size(member_dir), new_log, spare(dir).at(dir)?, reserve)))
+    }
+
+    fn new(limit: u64, used: u64, new_log: u64, beyond_reserve: i64, reserve: i64) -> Room {
+        let headroom = reserve / 8 - new_log as i64;
+        let usable = beyond_reserve + reserve - FREE_MIN_BYTES;
+        Room { limit, used, spare: beyond_reserve.max(headroom.min(usable)), headroom, new_log }
     }
 
     /// The limit, or less on a disk that is nearly full.
     fn budget(&self) -> u64 {
-        self.limit.min(self.used.saturating_add_signed(self.spare))
+        self.limit.min(self.used.saturating_add_signed(self.spare.max(self.headroom)))
     }
 
     /// Old backups are removed from here on, so that the log finds room meanwhile.
@@ -157,7 +168,12 @@ pub fn size(path: &Path) -> u64 {
     }
 }
 
+/// Free bytes of the file system beyond its reserve; negative if the reserve is in use.
 fn spare(dir: &Path) -> io::Result<i64> {
+    free_and_reserve(dir).map(|(free, reserve)| free - reserve)
+}
+
+fn free_and_reserve(dir: &Path) -> io::Result<(i64, i64)> {
     let file = File::open(dir)?;
     // SAFETY: the descriptor is open as long as `file` is, and the struct is plain numbers that the call fills in.
     let (result, stat) = unsafe {
@@ -169,10 +185,10 @@ fn spare(dir: &Path) -> io::Result<i64> {
     }
     // Some network file systems report no size.
     if stat.f_blocks == 0 {
-        return Ok(i64::MAX);
+        return Ok((i64::MAX, 0));
     }
     let free = i64::try_from(stat.f_bavail.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX);
-    Ok(free - reserve(stat.f_blocks.saturating_mul(stat.f_frsize)) as i64)
+    Ok((free, reserve(stat.f_blocks.saturating_mul(stat.f_frsize)) as i64))
 }
 
 fn reserve(disk_bytes: u64) -> u64 {
@@ -185,8 +201,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn backups_go_on_within_a_reserve_that_another_program_has_taken() {
+        let reserve = reserve(20 << 30) as i64;
+        let room = |free: i64, new_log: u64| Room::new(4 << 30, 200 << 20, new_log, free - reserve, reserve);
+        let short = room(900 << 20, 0);
+        assert!(short.admit_log(1 << 20).is_ok());
+        assert!(short.admit_base(50 << 20).is_ok());
+        assert!(!short.needs_attention());
+        assert!(short.admit_base(161 << 20).is_err());
+        assert!(room(900 << 20, 160 << 20).admit_log(1).is_err());
+        let full = room(FREE_MIN_BYTES, 0);
+        assert!(full.admit_log(1).is_err());
+        assert!(!full.is_tight());
+    }
+
+    #[test]
     fn a_nearly_full_disk_counts_before_the_limit() {
-        let room = Room { limit: 1000, used: 100, spare: 20, new_log: 0 };
+        let room = Room { limit: 1000, used: 100, spare: 20, headroom: 0, new_log: 0 };
         assert!(room.admit_log(20).is_ok() && room.is_tight());
         assert!(room.admit_log(21).unwrap_err().to_string().contains("nearly full"));
         assert!(room.admit_base(21).is_err());
