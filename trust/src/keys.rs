@@ -1,16 +1,17 @@
-//! Private keys for TLS: those of `ring`, and P-521 and RSA above 4096 bits, which Go takes too.
+//! Private keys for TLS: those of `ring`, and those that Go takes too: P-521, RSA above 4096 bits, and keys without their
+//! public point.
 
 use std::{fmt, sync::Arc};
 
 use p521::{
     ecdsa::signature::Signer as _,
-    pkcs8::{DecodePrivateKey as _, EncodePublicKey as _},
+    pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _, EncodePublicKey as _},
 };
 use rsa::{pkcs1::DecodeRsaPrivateKey as _, traits::PublicKeyParts as _};
 use rustls::{
     Error, SignatureAlgorithm, SignatureScheme,
     crypto::{KeyProvider, ring::sign::any_supported_type},
-    pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer},
+    pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer, SubjectPublicKeyInfoDer},
     sign::{Signer, SigningKey},
 };
 use sha2::Sha256;
@@ -26,8 +27,17 @@ impl KeyProvider for Loader {
         let der = key.secret_der();
         let by_content = PrivateKeyDer::try_from(der);
         any_supported_type(by_content.as_ref().unwrap_or(&key))
+            .or_else(|refused| any_supported_type(&with_public_point(der).ok_or(refused)?))
             .or_else(|refused| Ok(Arc::new(Key::p521(der).or_else(|| Key::large_rsa(der)).ok_or(refused)?) as _))
     }
+}
+
+/// Encodes a P-256 or P-384 key again with its public point, which is optional (RFC 5915), but which `ring` requires.
+fn with_public_point(der: &[u8]) -> Option<PrivateKeyDer<'static>> {
+    let p256 = p256::SecretKey::from_pkcs8_der(der).or_else(|_| p256::SecretKey::from_sec1_der(der));
+    let p384 = || p384::SecretKey::from_pkcs8_der(der).or_else(|_| p384::SecretKey::from_sec1_der(der));
+    let encoded = p256.map(|key| key.to_pkcs8_der()).or_else(|_| p384().map(|key| key.to_pkcs8_der())).ok()?.ok()?;
+    Some(PrivatePkcs8KeyDer::from(encoded.as_bytes().to_vec()).into())
 }
 
 #[derive(Clone)]

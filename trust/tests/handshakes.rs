@@ -12,7 +12,10 @@ use rustls::{
 };
 use trust::{ClientVerifier, ServerVerifier};
 
-const ACCEPTED: [&str; 9] = [
+const ACCEPTED: [&str; 12] = [
+    "p256-no-point",
+    "p256-sec1-no-point",
+    "p384-no-point",
     "p256-by-p256-sha512",
     "p384-by-p384-sha512",
     "p521-by-p521-sha512",
