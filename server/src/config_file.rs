@@ -11,9 +11,13 @@
 //!
 //! etcd turns the YAML into JSON and that into a Go struct. So types are strict (a number is no string), durations are
 //! whole nanoseconds, `null` is as good as leaving the key out, keys may be written in either case, and a key that the
-//! struct lacks is passed over; here with a warning. With a file, nothing else counts: neither flags nor environment.
+//! struct lacks is passed over; here with a warning, unless it is one of the [`restrictions`]. With a file, nothing else
+//! counts: neither flags nor environment.
+
+mod restrictions;
 
 use serde_json::Value;
+use serde_saphyr::DuplicateKeyPolicy;
 
 use crate::flags::{self, FlagError, Flags};
 
@@ -25,6 +29,15 @@ pub enum FileError {
     Yaml(String),
     #[error("error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {found} into Go {target}")]
     Type { found: String, target: String },
+    #[error("the configuration file's key {key:?} is unknown, and ignoring it could leave the store open: {advice}")]
+    UnknownRestriction { key: String, advice: String },
+    #[error("the configuration file has the section {section:?} twice, which would drop its {key:?}: merge the two")]
+    RepeatedSection { section: String, key: String },
+    #[error(
+        "--{flag} and its variable do not count beside --config-file, which could leave the store open: write it into \
+         the file as {place}, or remove it"
+    )]
+    ReplacedRestriction { flag: &'static str, place: String },
     #[error(transparent)]
     Flag(#[from] FlagError),
 }
@@ -97,6 +110,7 @@ const SECOND_PART: &[&str] = &[
 const NOT_AT_TOP: &[&str] = &[
     "auto-tls",
     "cert-file",
+    "client-cert-allowed-cn",
     "client-cert-allowed-hostname",
     "client-cert-auth",
     "client-cert-file",
@@ -162,6 +176,7 @@ const SECTIONS: &[Section] = &[
             ("client-cert-auth", "client-cert-auth", Kind::Bool),
             ("trusted-ca-file", "trusted-ca-file", Kind::Text),
             ("auto-tls", "auto-tls", Kind::Bool),
+            ("allowed-cn", "client-cert-allowed-cn", Kind::List),
             ("allowed-hostname", "client-cert-allowed-hostname", Kind::List),
         ],
     },
@@ -231,16 +246,22 @@ const SECTIONS: &[Section] = &[
     },
 ];
 
-/// Reads the file into what the same flags would give.
-pub fn read(path: &str) -> Result<Flags, FileError> {
+/// Reads the file into what the same flags would give. It replaces the `given` ones.
+pub fn read(path: &str, given: &Flags) -> Result<Flags, FileError> {
     let text = std::fs::read_to_string(path).map_err(|error| FileError::Open { path: path.into(), error })?;
-    parse(&text)
+    let flags = parse(&text)?;
+    restrictions::check_replaced(given, &flags)?;
+    Ok(flags)
+}
+
+fn parse_yaml(text: &str, duplicate_keys: DuplicateKeyPolicy) -> Result<Value, FileError> {
+    let options = serde_saphyr::options! { duplicate_keys: duplicate_keys };
+    serde_saphyr::from_str_with_options(text, options).map_err(|error| FileError::Yaml(error.to_string()))
 }
 
 fn parse(text: &str) -> Result<Flags, FileError> {
-    let options = serde_saphyr::options! { duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins };
-    let value: Value =
-        serde_saphyr::from_str_with_options(text, options).map_err(|error| FileError::Yaml(error.to_string()))?;
+    let value = parse_yaml(text, DuplicateKeyPolicy::LastWins)?;
+    restrictions::check_repeated(&parse_yaml(text, DuplicateKeyPolicy::FirstWins)?, &value)?;
     let mut flags = Flags::of_file();
     match value {
         Value::Null => {}
@@ -259,10 +280,7 @@ fn read_top(flags: &mut Flags, key: &str, value: &Value) -> Result<(), FileError
         return read_section(flags, &[key], value);
     }
     match flags::name_of(&key.to_lowercase()).filter(|name| !NOT_AT_TOP.contains(name)) {
-        None => {
-            flags.warnings.push(format!("the configuration file's key {key:?} is unknown and ignored"));
-            Ok(())
-        }
+        None => ignore(flags, &[key], value),
         Some(name) => {
             let part = if SECOND_PART.contains(&name) { "configJSON" } else { "Config" };
             if part == "configJSON" && value.as_str() == Some("") {
@@ -302,12 +320,15 @@ fn read_section(flags: &mut Flags, path: &[&str], value: &Value) -> Result<(), F
             Some((known, name, kind)) => {
                 read_value(flags, name, *kind, value, &format!("{go_struct}.{go_path}.{known}"))?;
             }
-            None => {
-                let key = below.join(".");
-                flags.warnings.push(format!("the configuration file's key {key:?} is unknown and ignored"));
-            }
+            None => ignore(flags, &below, value)?,
         }
     }
+    Ok(())
+}
+
+fn ignore(flags: &mut Flags, path: &[&str], value: &Value) -> Result<(), FileError> {
+    restrictions::check_unknown(path, value)?;
+    flags.warnings.push(format!("the configuration file's key {:?} is unknown and ignored", path.join(".")));
     Ok(())
 }
 
@@ -410,7 +431,7 @@ mod tests {
 
     #[test]
     fn a_key_that_etcd_lacks_is_passed_over_with_a_warning() {
-        let flags = parse("nmae: n1\nraft-read-timeout: 1\nclient-transport-security: {x: 1}\n").unwrap();
+        let flags = parse("nmae: n1\nraft-read-timeout: 1\nsocket-options: {x: 1}\n").unwrap();
         assert_eq!(flags.warnings.len(), 3, "{:?}", flags.warnings);
     }
 
@@ -443,6 +464,11 @@ mod tests {
             assert_eq!(refusal(text), format!("{prefix}{expected}"));
         }
         assert!(refusal("a: [\n").starts_with("error converting YAML to JSON: "));
-        assert!(read("/nowhere/etcd.yml").unwrap_err().to_string().starts_with("open /nowhere/etcd.yml: "));
+        assert!(
+            read("/nowhere/etcd.yml", &Flags::default())
+                .unwrap_err()
+                .to_string()
+                .starts_with("open /nowhere/etcd.yml: ")
+        );
     }
 }

@@ -13,6 +13,23 @@ use std::{collections::BTreeMap, path::Path};
 
 const CONFIG_FILE_VARIABLE: &str = "ETCD_CONFIG_FILE";
 
+/// The flags without which a member starts all the same, and admits more than it was meant to.
+pub const RESTRICTIONS: &[&str] = &[
+    "cipher-suites",
+    "client-cert-allowed-cn",
+    "client-cert-allowed-hostname",
+    "client-cert-auth",
+    "client-crl-file",
+    "host-whitelist",
+    "peer-cert-allowed-cn",
+    "peer-cert-allowed-hostname",
+    "peer-client-cert-auth",
+    "peer-crl-file",
+    "peer-trusted-ca-file",
+    "tls-min-version",
+    "trusted-ca-file",
+];
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Value,
@@ -83,8 +100,8 @@ flags! {
     Value Taken "downgrade-check-time" = "5s", "time between checks whether a downgrade is complete (0: none)";
     Value Taken "listen-metrics-urls" = "", "where to serve /metrics and /health as well";
     Bool  Taken "enable-grpc-gateway" = "true", "serve the RPCs as JSON below /v3/";
-    Value Taken "cors" = "*", "origins of web pages that may see HTTP answers, separated by commas (* or empty: all)";
-    Value Taken "host-whitelist" = "*", "host names that HTTP requests without TLS may ask for, separated by commas (* or empty: all)";
+    Value Taken "cors" = "", "other origins whose web pages are served, separated by commas (*: all)";
+    Value Taken "host-whitelist" = "", "host names that HTTP requests without TLS may ask for, separated by commas (*: all; empty: all, except for web pages)";
     Value Taken "logger" = "zap", "zap, or capnslog of etcd 3.4, which logs as zap does";
     Bool  Taken "debug" = "false", "of etcd 3.4: --log-level=debug";
     Value Taken "proxy" = "off", "of etcd 3.4 and 3.5: only off";
@@ -114,13 +131,14 @@ flags! {
     Value Taken "distributed-tracing-service-name" = "etcd", "name of the service in spans";
     Value Taken "distributed-tracing-instance-id" = "", "name of this member in spans";
     Value Taken "distributed-tracing-sampling-rate" = "0", "spans in a million that are sent, of calls that belong to no trace";
-    Value Taken "config-file" = "", "a YAML file with the flags' names as keys; with it neither flags nor environment count";
+    Value Taken "config-file" = "", "a YAML file in etcd's format, with TLS settings in sections; with it neither flags nor environment count";
     Value Taken "cert-file" = "", "certificate for clients' connections";
     Value Taken "key-file" = "", "key of --cert-file";
     Value Taken "client-cert-file" = "", "certificate to show as a client (default: --cert-file)";
     Value Taken "client-key-file" = "", "key of --client-cert-file";
     Bool  Taken "client-cert-auth" = "false", "ask clients for a certificate of --trusted-ca-file";
     Value Taken "client-crl-file" = "", "list of revoked client certificates";
+    Value Taken "client-cert-allowed-cn" = "", "common names, separated by commas, one of which a client's certificate must hold";
     Value Taken "client-cert-allowed-hostname" = "", "names or addresses, separated by commas, one of which a client's certificate must hold";
     Value Taken "trusted-ca-file" = "", "CAs whose client certificates are accepted";
     Bool  Taken "auto-tls" = "false", "make a certificate for clients' connections at the first start";
@@ -210,6 +228,8 @@ flags! {
 pub enum FlagError {
     #[error("--{name} is not a flag of pintle{} (pintle --help lists them)", proposal(.name, .nearest))]
     Unknown { name: String, nearest: &'static str },
+    #[error("{variable} in the environment belongs to no flag; the nearest is {}", variable_of(.nearest))]
+    MisspeltRestriction { variable: String, nearest: &'static str },
     #[error("--{name} needs a value")]
     NoValue { name: &'static str },
     #[error("--{name}={value} is not a boolean: it takes true or false")]
@@ -250,18 +270,26 @@ impl Flags {
             flags.set("config-file", path.clone())?;
         }
         if !flags.get("config-file").is_empty() {
-            // The file goes before all else.
-            environment.clear();
+            // The file goes before all else. It is only checked that it drops no restriction.
+            environment.retain(|(variable, _)| RESTRICTIONS.iter().any(|flag| variable_of(flag) == *variable));
         }
         for (variable, value) in environment {
             let Some(name) = variable.strip_prefix("ETCD_").filter(|_| !value.is_empty()) else { continue };
-            match find(&name.to_lowercase().replace('_', "-")) {
+            let name = name.to_lowercase().replace('_', "-");
+            match find(&name) {
                 Some(flag) if flags.given.contains_key(flag.name) => {
                     let warning = format!("{variable} is ignored, since --{} is given, too", flag.name);
                     flags.warnings.push(warning);
                 }
                 Some(flag) => flags.give(flag, value)?,
-                None => flags.warnings.push(format!("{variable} in the environment belongs to no flag")),
+                None => {
+                    // Other programs' variables begin with `ETCD_` too, so only a near miss is refused.
+                    let nearest = nearest(&name);
+                    if RESTRICTIONS.contains(&nearest) && distance(&name, nearest) <= nearest.len() / 8 {
+                        return Err(FlagError::MisspeltRestriction { variable, nearest });
+                    }
+                    flags.warnings.push(format!("{variable} in the environment belongs to no flag"));
+                }
             }
         }
         flags.check_gone()?;
@@ -358,6 +386,15 @@ impl Flags {
     pub fn is_true(&self, name: &str) -> bool {
         self.get(name) == "true"
     }
+
+    /// Whether one of the [`RESTRICTIONS`] is in use.
+    pub fn restricts(&self, name: &str) -> bool {
+        find(name).is_some_and(|flag| ![flag.default, "", "*"].contains(&self.get(name)))
+    }
+}
+
+fn variable_of(flag: &str) -> String {
+    format!("ETCD_{}", flag.to_uppercase().replace('-', "_"))
 }
 
 /// The flag's own name, where there is such a flag and it is not obsolete.
@@ -397,7 +434,7 @@ fn proposal(name: &str, nearest: &str) -> String {
 }
 
 /// Edits that make one word the other.
-fn distance(a: &str, b: &str) -> usize {
+pub fn distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {
         let mut diagonal = row[0];

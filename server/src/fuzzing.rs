@@ -28,7 +28,7 @@ pub fn flags(text: &str) {
 }
 
 pub fn config_file(path: &Path) {
-    if let Ok(flags) = config_file::read(path.to_str().expect("the fuzzer's own path")) {
+    if let Ok(flags) = config_file::read(path.to_str().expect("the fuzzer's own path"), &Flags::default()) {
         let _ = Config::from_flags(&flags);
     }
 }

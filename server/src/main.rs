@@ -44,7 +44,7 @@ fn main() -> ExitCode {
     }
     let (flags, file) = match flags.get("config-file") {
         "" => (flags, None),
-        path => match config_file::read(path) {
+        path => match config_file::read(path, &flags) {
             Ok(read) => (read, Some(path.to_string())),
             Err(error) => return refuse(&error),
         },

@@ -68,7 +68,7 @@ impl Settings {
     ) -> Result<Settings, SettingsError> {
         let settings = Settings {
             crl_file: path(flags, "client-crl-file"),
-            allowed: allowed(&[], &list(flags, "client-cert-allowed-hostname"))?,
+            allowed: allowed(&list(flags, "client-cert-allowed-cn"), &list(flags, "client-cert-allowed-hostname"))?,
             ..Settings::read(flags, Side::Client, flags.is_true("auto-tls"))?
         };
         settings.check(listen)
@@ -175,6 +175,8 @@ impl Settings {
             tracing::warn!("ignoring {} auto TLS since certs given", self.side.name());
             self.auto = None;
         }
+        let mut has_tls = false;
+        let mut open = None;
         for listen in listen.into_iter().flatten() {
             let address = listen.address.to_string();
             if listen.is_tls && self.pair.is_none() && self.auto.is_none() {
@@ -188,12 +190,23 @@ impl Settings {
             if listen.is_plain && listen.flag != "listen-metrics-urls" {
                 self.warn_of_plain(&address);
             }
+            has_tls |= listen.is_tls && listen.flag != "listen-metrics-urls";
             let crate::urls::Address::Tcp(tcp) = &listen.address else { continue };
+            if listen.flag != "listen-metrics-urls" && !tcp.ip().is_loopback() {
+                open = Some(address);
+            }
             if let Some(auto) = self.auto.as_mut().filter(|_| listen.flag != "listen-metrics-urls") {
                 auto.hosts.push(tcp.ip().to_string());
             }
         }
-        Ok(self)
+        if self.client_cert_auth && self.auto.is_some() {
+            return Err(SettingsError::AuthWithAutoTls { prefix: self.side.prefix() });
+        }
+        // Members get their certificates before their peer URLs change to HTTPS, so this is no error for peers.
+        match open.filter(|_| self.client_cert_auth && !has_tls && self.side == Side::Client) {
+            Some(address) => Err(SettingsError::AuthWithoutTls(address)),
+            None => Ok(self),
+        }
     }
 
     fn warn_of_plain(&self, url: &str) {
@@ -309,6 +322,19 @@ mod tests {
         assert!(settings(&["--client-cert-auth"]).asks_for_certificate());
         assert!(!settings(&["--cert-file=c", "--key-file=k"]).asks_for_certificate());
         assert!(!settings(&["--auto-tls", "--trusted-ca-file=ca"]).asks_for_certificate());
+    }
+
+    #[test]
+    fn a_demand_for_certificates_that_nothing_would_check_is_refused() {
+        let with_auth = |urls: &str| {
+            config(&["--client-cert-auth", "--cert-file=c", "--key-file=k", &format!("--listen-client-urls={urls}")])
+        };
+        assert!(with_auth("http://0.0.0.0:1").unwrap_err().contains("0.0.0.0:1"));
+        assert!(with_auth("https://0.0.0.0:1,http://10.0.0.1:2").is_ok());
+        assert!(with_auth("http://127.0.0.1:1").is_ok());
+        assert!(config(&["--peer-client-cert-auth", "--listen-peer-urls=http://0.0.0.0:1"]).is_ok());
+        assert!(config(&["--client-cert-auth", "--auto-tls"]).unwrap_err().contains("--auto-tls"));
+        assert!(config(&["--peer-client-cert-auth", "--peer-auto-tls"]).unwrap_err().contains("--peer-auto-tls"));
     }
 
     #[test]

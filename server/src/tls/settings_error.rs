@@ -22,6 +22,14 @@ pub enum SettingsError {
         "cannot listen on TLS for {0}: KeyFile and CertFile are not presented: give --peer-cert-file and --peer-key-file"
     )]
     NoPeerPair(String),
+    #[error(
+        "--client-cert-auth has no effect, since no client URL has TLS, so anyone could connect to {0}: make the URL https, or remove the flag"
+    )]
+    AuthWithoutTls(String),
+    #[error(
+        "--{prefix}client-cert-auth has no effect with --{prefix}auto-tls, so anyone could connect: give --{prefix}cert-file, --{prefix}key-file and --{prefix}trusted-ca-file, or remove the flag"
+    )]
+    AuthWithAutoTls { prefix: &'static str },
     #[error("unexpected TLS version {0:?} (must be one of: TLS1.2, TLS1.3)")]
     Version(String),
     #[error("min version ({min}) is greater than max version ({max})")]
