@@ -53,10 +53,10 @@ struct Server {
 impl Server {
     fn start(binary: &Path, dir: &Path) -> Server {
         let port = free_port();
-        Server {
-            port,
-            _process: Process::start(launch::single(binary, dir, &local_url(port), &local_url(free_port()))),
-        }
+        let mut command = launch::single(binary, dir, &local_url(port), &local_url(free_port()));
+        // It is etcd's default, but not Pintle's.
+        command.arg("--cors=*");
+        Server { port, _process: Process::start(command) }
     }
 
     fn send(&self, request: &Request) -> Answer {

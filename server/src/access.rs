@@ -18,7 +18,7 @@ const IGNORED_NAME: &str =
     "CommonName of client sending a request against gateway will be ignored and not used as expected";
 const HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");
 
-/// A list of the command line: `*` or nothing lets all through.
+/// A list of the command line, in which `*` stands for all.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Allowed {
     All,
@@ -31,7 +31,7 @@ impl Allowed {
         if list.is_empty() || list.contains("*") { Allowed::All } else { Allowed::Only(list) }
     }
 
-    fn has(&self, value: &str) -> bool {
+    pub fn has(&self, value: &str) -> bool {
         match self {
             Allowed::All => true,
             Allowed::Only(list) => list.contains(value),
@@ -45,6 +45,8 @@ pub struct Access {
     pub origins: Allowed,
     /// Checked where there is no TLS, which binds a name to its server by itself.
     pub hosts: Allowed,
+    /// The same for web pages alone, beside IP addresses and `localhost`.
+    pub page_hosts: Allowed,
 }
 
 /// What the rules are decided by.
@@ -102,11 +104,15 @@ fn is_named(request: &Request) -> bool {
     (path.starts_with("/v3/") || path.starts_with("/v3beta/")) && name.is_some_and(|name| !name.is_empty())
 }
 
-/// The host a request asks for, without its port.
-fn host(request: &Request) -> String {
+/// The host and port that a request asks for.
+pub fn authority(request: &Request) -> &str {
     let header = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
-    let host = header.or(request.uri().authority().map(|authority| authority.as_str())).unwrap_or_default();
-    without_port(host).to_string()
+    header.or(request.uri().authority().map(|authority| authority.as_str())).unwrap_or_default()
+}
+
+/// The same without the port.
+pub fn host(request: &Request) -> String {
+    without_port(authority(request)).to_string()
 }
 
 /// As Go's net.SplitHostPort; whatever that does not take is left as it is.
@@ -176,7 +182,7 @@ mod tests {
     fn only_a_listed_origin_is_named() {
         let origin = |origin: &'static str| HeaderMap::from_iter([(header::ORIGIN, HeaderValue::from_static(origin))]);
         let named = |origins, headers: &HeaderMap| {
-            let access = Access { origins, hosts: Allowed::All };
+            let access = Access { origins, hosts: Allowed::All, page_hosts: Allowed::All };
             assert!(access.cors("/console/api/history", headers).is_empty(), "no other page reads the console's data");
             let cors = access.cors("/v3/kv/range", headers);
             cors.into_iter().find(|(name, _)| name == header::ACCESS_CONTROL_ALLOW_ORIGIN).map(|(_, value)| value)

@@ -25,7 +25,8 @@ use crate::{
     tls::{self, settings::SettingsError},
     tracing_export,
     tuning::{Tuning, Unreadable},
-    urls::{self, Address, Url, UrlError},
+    urls::{Address, Url, UrlError},
+    web_pages,
 };
 
 /// etcd's bound, so that nobody waits forever for a leader.
@@ -187,6 +188,7 @@ impl Config {
             peer_tls.local_address = local_address(&advertise_peer);
         }
         let advertise_client = advertised(flags, "advertise-client-urls")?;
+        let access = access(flags, &advertise_client)?;
         let is_existing = match flags.get("initial-cluster-state") {
             "new" => false,
             "existing" => true,
@@ -260,7 +262,7 @@ impl Config {
                 trusts_certificates: flags.is_true("client-cert-auth"),
             },
             gates,
-            access: access(flags)?,
+            access,
             json_gateway: flags.is_true("enable-grpc-gateway"),
             console: console(flags)?,
             backup: backup_settings(flags)?,
@@ -342,17 +344,13 @@ fn advertised(flags: &Flags, flag: &'static str) -> Result<Vec<Url>, ConfigError
     Ok(members::advertised(flag, flags.get(flag))?)
 }
 
-/// Origins are URLs, and `*` or nothing stands for all of them; hosts are any words.
-fn access(flags: &Flags) -> Result<Access, ConfigError> {
-    let origins = match flags.get("cors") {
-        "" | "*" => Allowed::All,
-        _ => Allowed::from_list(urls::to_strings(&url_list(flags, "cors")?)),
-    };
-    let hosts = match flags.get("host-whitelist") {
-        "" => Allowed::All,
-        hosts => Allowed::from_list(hosts.split(',').map(String::from)),
-    };
-    Ok(Access { origins, hosts })
+/// Origins are URLs, and hosts are any words. Without a list, no origin is allowed, and clients may ask for any host.
+fn access(flags: &Flags, advertised: &[Url]) -> Result<Access, ConfigError> {
+    let origins = web_pages::parse_origins(flags.get("cors"))
+        .ok_or_else(|| invalid(flags, "cors", "origins such as https://app.example.com, separated by commas, or *"))?;
+    let listed = flags.get("host-whitelist").split(',').filter(|host| !host.is_empty());
+    let page_hosts = web_pages::known_hosts(&origins, advertised.iter().filter_map(Url::host).chain(listed.clone()));
+    Ok(Access { origins, hosts: Allowed::from_list(listed.map(String::from)), page_hosts })
 }
 
 /// Heartbeat interval and election timeout.
@@ -482,7 +480,7 @@ mod tests {
         assert_eq!(config.wal_dir, PathBuf::from("default.pintle/member/wal"));
         assert_eq!(config.listen_client[0].address, Address::Tcp("127.0.0.1:2379".parse().unwrap()));
         assert_eq!(config.listen_peer[0].address, Address::Tcp("127.0.0.1:2380".parse().unwrap()));
-        assert_eq!(urls::join(&config.cluster.members["default"]), "http://localhost:2380");
+        assert_eq!(crate::urls::join(&config.cluster.members["default"]), "http://localhost:2380");
         assert_eq!(config.limits.max_request_bytes, 1_572_864);
         assert!(config.retention.is_none() && !config.cluster.is_given);
     }
@@ -490,7 +488,8 @@ mod tests {
     #[test]
     fn origins_are_urls_and_hosts_are_not() {
         let access = |arguments: &[&str]| config(arguments).map(|config| config.access);
-        assert_eq!(access(&[]).unwrap(), Access { origins: Allowed::All, hosts: Allowed::All });
+        assert_eq!(access(&[]).unwrap().origins, Allowed::Only([].into()));
+        assert_eq!(access(&[]).unwrap().hosts, Allowed::All);
         assert_eq!(access(&["--cors=", "--host-whitelist="]), access(&[]));
         let only = |word: &str| Allowed::from_list([word.to_string()]);
         assert_eq!(access(&["--cors=http://a:1"]).unwrap().origins, only("http://a:1"));

@@ -20,6 +20,7 @@
 //! kv.rs, watch/, lease/, maintenance.rs,
 //! cluster.rs, concurrency/                     the services
 //! gateway/, access.rs, debug_vars.rs           the services in JSON; who may use HTTP; the process's variables
+//! web_pages.rs                                 which web pages are served
 //! console/                                     a web page about the cluster
 //! snapshot/                                    backups as files of etcd's
 //! backup/                                      backups in a directory, while the member runs
@@ -98,6 +99,7 @@ mod unary;
 mod upkeep;
 mod version;
 mod watch;
+mod web_pages;
 pub mod workers;
 
 pub use offline::identity;

@@ -19,7 +19,7 @@ use futures::{
     FutureExt as _,
     future::{BoxFuture, Either},
 };
-use http::{Extensions, Request, Response, StatusCode};
+use http::{Extensions, HeaderMap, Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use http2::{
     BoxError, PREFACE,
@@ -332,6 +332,11 @@ struct Caller {
 }
 
 impl Caller {
+    /// The services for a request that may bypass the routes. That of a web page may not: they check its origin.
+    fn direct(&self, headers: &HeaderMap) -> Option<&Grpc> {
+        self.grpc.as_ref().filter(|_| !headers.contains_key(header::ORIGIN))
+    }
+
     fn route<B>(
         &self,
         mut request: Request<B>,
@@ -356,7 +361,7 @@ impl server::Handler for Caller {
     type Unary = Arc<Call>;
 
     fn unary(&self, head: &server::Head) -> Option<Arc<Call>> {
-        let (call, kind) = self.grpc.as_ref()?.unary(head.uri.path(), &head.headers)?;
+        let (call, kind) = self.direct(&head.headers)?.unary(head.uri.path(), &head.headers)?;
         let mut metadata = MetadataMap::new();
         // What the services ask for.
         for name in ["hasleader", "token", "authorization", "grpcgateway-accept"] {
@@ -386,7 +391,8 @@ impl server::Handler for Caller {
         &self,
         mut request: Request<server::Body>,
     ) -> impl Future<Output = Response<server::Content>> + Send + 'static {
-        if let Some(grpc) = self.grpc.as_ref().filter(|_| Grpc::is_direct(request.uri().path(), request.headers())) {
+        let direct = self.direct(request.headers());
+        if let Some(grpc) = direct.filter(|_| Grpc::is_direct(request.uri().path(), request.headers())) {
             request.extensions_mut().insert(self.origin.clone());
             return Either::Left(grpc.answer(request).map(|answer| answer.map(boxed)));
         }

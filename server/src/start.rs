@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::{anyhow, bail};
-use axum::Router;
+use axum::{Router, middleware};
 use futures::future::LocalBoxFuture;
 use offline::import::Progress;
 use proto::command::{MemberAttributes, command::Op};
@@ -46,7 +46,7 @@ use crate::{
     systemd, takeover,
     tls::Tls,
     tracing_export::Tracing,
-    upkeep, urls, version,
+    upkeep, urls, version, web_pages,
 };
 
 /// What open requests get to end in after the signal.
@@ -191,7 +191,8 @@ async fn serve(
 
     let server = Server::new(config.connections, shutdown.clone()).with_limit(connections_max);
     for listener in listeners.metrics {
-        server.start(listener, http::metrics_routes(ctx.clone()).fallback(http::not_found), tls.metrics.as_ref());
+        let routes = http::metrics_routes(ctx.clone()).fallback(http::not_found);
+        server.start(listener, routes.layer(middleware::from_fn(web_pages::refuse)), tls.metrics.as_ref());
     }
     let spans = config.tracing.as_ref().map(Tracing::start).transpose()?;
     let services = match &spans {
@@ -212,7 +213,7 @@ async fn serve(
     let http = http::client_routes(ctx.clone(), access.clone(), web);
     let peer = node.peer_routes().prepare().into_axum_router().merge(http::peer_routes(ctx.clone()));
     let peer = peer.merge(console::peer_routes(ctx.clone()));
-    let peer = peer.fallback(http::not_found);
+    let peer = peer.fallback(http::not_found).layer(middleware::from_fn(web_pages::refuse));
     // The other members are served until the node has stopped: handing leadership over takes their answers.
     let peer_stop = CancellationToken::new();
     let peer_server = Server::for_members(config.connections, peer_stop.clone());
@@ -234,14 +235,16 @@ async fn serve(
     let serving = async {
         wait_until_ready(&ctx, published).await;
         ready(services.embedded());
+        let pages = middleware::from_fn_with_state(Arc::new(config.access.clone()), web_pages::admit);
         let with_http = listeners.client_http.is_empty();
         for listener in listeners.client {
             let routes = if with_http { grpc.clone().merge(http.clone()) } else { grpc.clone() };
-            let routes = http::with_not_found(routes, access.clone());
+            let routes = http::with_not_found(routes, access.clone()).layer(pages.clone());
             server.start_with(Some(services.clone()), listener, routes, tls.client.as_ref());
         }
         for listener in listeners.client_http {
-            server.start(listener, http::with_not_found(http.clone(), access.clone()), tls.client.as_ref());
+            let routes = http::with_not_found(http.clone(), access.clone()).layer(pages.clone());
+            server.start(listener, routes, tls.client.as_ref());
         }
         tracing::info!(client_urls = urls::join(&config.advertise_client), "ready to serve client requests");
         systemd::notify(systemd::READY);

@@ -13,7 +13,10 @@ use tokio_tungstenite::{
     tungstenite::{Error, Message},
 };
 
-use crate::member::Member;
+use crate::{
+    member::{Member, free_ports},
+    recorded::{channel, kv, put},
+};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -31,7 +34,11 @@ impl Answer {
 
 /// One request on a connection of its own; `headers` are whole lines.
 fn request(member: &Member, method: &str, path: &str, headers: &[&str], body: &str) -> Answer {
-    let mut stream = TcpStream::connect(("127.0.0.1", member.client)).unwrap();
+    request_at(member.client, method, path, headers, body)
+}
+
+fn request_at(port: u16, method: &str, path: &str, headers: &[&str], body: &str) -> Answer {
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     let host = if headers.iter().any(|header| header.starts_with("Host:")) { "" } else { "Host: localhost\r\n" };
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
@@ -230,11 +237,44 @@ fn a_lock_that_is_not_got_in_time_is_given_up() {
     assert_eq!(post(&member, "/v3/lock/lock", r#"{"name":"YQ=="}"#).code, 200);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn by_default_no_port_serves_a_page_of_another_origin() {
+    let dir = tempfile::tempdir().unwrap();
+    let [metrics] = free_ports();
+    let member =
+        Member::start(dir.path(), &["--console", &format!("--listen-metrics-urls=http://127.0.0.1:{metrics}")]);
+    let origin = "Origin: http://other.test";
+    let range = r#"{"key":"aw=="}"#;
+    for (port, method, path) in [
+        (member.client, "POST", "/v3/kv/put"),
+        (member.client, "OPTIONS", "/v3/kv/put"),
+        (member.client, "POST", "/etcdserverpb.KV/Put"),
+        (member.client, "GET", "/console/api/overview"),
+        (member.peer, "POST", "/members/promote/1"),
+        (metrics, "GET", "/metrics"),
+    ] {
+        let answer = request_at(port, method, path, &[origin, "Content-Type: text/plain"], range);
+        assert_eq!(answer.code, 403, "{method} {path}");
+        assert!(!answer.head.contains("access-control"), "{}", answer.head);
+    }
+    let websocket = [origin, "Connection: upgrade", "Upgrade: websocket", "Sec-WebSocket-Version: 13"];
+    assert_eq!(request(&member, "GET", "/v3/watch", &websocket, "").code, 403);
+    // With TLS a browser speaks HTTP/2, where the frequent calls have a way of their own.
+    let mut call = tonic::Request::new(put("k", "v", 0));
+    call.metadata_mut().insert("origin", "http://other.test".parse().unwrap());
+    kv(&channel(&[member.endpoint()])).put(call).await.unwrap_err();
+
+    let own = request(&member, "POST", "/v3/kv/range", &["Origin: http://localhost"], range);
+    assert_eq!((own.code, own.json().get("kvs")), (200, None));
+    assert_eq!(request(&member, "POST", "/v3/kv/put", &["Host: other.test", origin], range).code, 421);
+    assert_eq!(request(&member, "POST", "/v3/kv/put", &["Host: other.test"], range).code, 200);
+}
+
 #[test]
-fn pages_of_any_origin_may_ask_unless_they_are_listed() {
+fn pages_of_the_listed_origins_may_ask() {
     let dir = tempfile::tempdir().unwrap();
     let allowed = "access-control-allow-origin: ";
-    let member = Member::start(&dir.path().join("a"), &[]);
+    let member = Member::start(&dir.path().join("a"), &["--cors=*"]);
     for (method, path, code) in [
         ("OPTIONS", "/v3/kv/range", 200),
         ("OPTIONS", "/nowhere", 200),
@@ -252,6 +292,7 @@ fn pages_of_any_origin_may_ask_unless_they_are_listed() {
     let listed = request(&member, "GET", "/health", &["Origin: http://a:1"], "");
     assert!(listed.head.contains(&format!("{allowed}http://a:1")), "{}", listed.head);
     let other = request(&member, "GET", "/health", &["Origin: http://b:1"], "");
+    assert_eq!(other.code, 403);
     assert!(!other.head.contains(allowed), "{}", other.head);
 
     for (host, code) in [("other:2379", 200), ("evil.com", 421), ("127.0.0.1:2379", 421)] {
