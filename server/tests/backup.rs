@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     fs,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     process::Command,
     time::{Duration, Instant},
@@ -401,11 +402,34 @@ async fn the_records_before_damage_are_restored_only_when_asked_for() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_replaces_the_hard_links_of_an_earlier_release() {
+    let dir = TempDir::new().unwrap();
+    let backups = TempDir::new().unwrap();
+    run_and_put(dir.path(), backups.path(), true, "first").await;
+    let shared = Catalog::read(backups.path()).unwrap().members[0].dir.join("files");
+    fs::create_dir(&shared).unwrap();
+    let table = files(dir.path()).into_iter().find(|path| kind(path) == "sst").unwrap();
+    // The store may delete its own name for the table at any time.
+    let original = dir.path().join("original");
+    fs::hard_link(table, &original).unwrap();
+    let linked = shared.join("0.sst");
+    fs::hard_link(&original, &linked).unwrap();
+    let mut flags = flags(backups.path(), "24h");
+    flags.extend([
+        "--initial-advertise-peer-urls=http://127.0.0.1:1".into(),
+        "--initial-cluster=default=http://127.0.0.1:1".into(),
+    ]);
+    let _member = start(dir.path(), &flags);
+    wait_until("the link is a copy", || linked.metadata().unwrap().nlink() == 1).await;
+    assert_eq!(fs::read(linked).unwrap(), fs::read(original).unwrap());
+}
+
 /// The file's name without its numbers, and what it stands in.
 fn kind(path: &Path) -> String {
     let name = path.file_name().unwrap().to_str().unwrap();
-    let is_shared = path.extension().is_some_and(|extension| extension == "sst");
-    if is_shared { "sst".into() } else { name.chars().filter(|c| !c.is_ascii_digit()).collect() }
+    let is_table = path.extension().is_some_and(|extension| extension == "sst");
+    if is_table { "sst".into() } else { name.chars().filter(|c| !c.is_ascii_digit()).collect() }
 }
 
 #[tokio::test(flavor = "multi_thread")]

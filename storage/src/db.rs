@@ -54,6 +54,7 @@ const LEFT_FREE_BYTES: u64 = 64 << 20;
 /// RocksDB takes memory for writes in such pieces, and counts them whole in the size that the quota is held against.
 const ARENA_BLOCK_BYTES: usize = 64 << 10;
 const OPEN_FILES_MAX: i32 = 4096;
+const VERIFY_CACHE_BYTES: usize = 8 << 20;
 /// How far a cursor steps before it seeks instead.
 pub(crate) const STEPS_MAX: usize = 8;
 /// The same within one step. A deleted version is two records: itself and its deletion marker.
@@ -127,6 +128,27 @@ impl Db {
         let raw = DB::open_cf_for_read_only(&Options::default(), path, COLUMN_FAMILIES, false)
             .map_err(|e| StorageError::rocksdb(path, e))?;
         Ok(Db { raw, flushing: Mutex::new(()), sizes: Sizes::default(), folder: Folder::new(path) })
+    }
+
+    /// See [`crate::verify_checkpoint`].
+    pub fn verify(path: &Path, goes_on: &dyn Fn() -> bool) -> Result<(), StorageError> {
+        let error = |error| StorageError::rocksdb(path, error);
+        let mut options = Options::default();
+        options.set_max_open_files(OPEN_FILES_MAX);
+        options.set_max_file_opening_threads(1);
+        let cache = Cache::new_lru_cache(VERIFY_CACHE_BYTES);
+        // With the store's own options, so that the indexes and filters are read as a start reads them.
+        let family = |name| Ok(ColumnFamilyDescriptor::new(name, family_options(name, &cache)?));
+        let families = COLUMN_FAMILIES.into_iter().map(family).collect::<Result<Vec<_>, _>>().map_err(error)?;
+        let raw = DB::open_cf_descriptors_read_only(&options, path, families, false).map_err(error)?;
+        let db = Db { raw, flushing: Mutex::new(()), sizes: Sizes::default(), folder: Folder::new(path) };
+        for family in COLUMN_FAMILIES {
+            let mut cursor = db.scan(family, b"", None);
+            while cursor.item()?.is_some() && goes_on() {
+                cursor.next();
+            }
+        }
+        Ok(())
     }
 
     pub fn path(&self) -> &Path {

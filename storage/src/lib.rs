@@ -75,7 +75,7 @@ pub use range::is_plain;
 pub use record::Kind;
 pub use room::free_bytes;
 pub use sizes::VersionsSize;
-pub use snapshot::Checkpoint;
+pub use snapshot::{Checkpoint, verify_checkpoint};
 pub use stats::{Engine, Stats, Work, name_of};
 pub use store::{Applied, Options, Size, Store, Versions};
 pub use stream::RangeCursor;

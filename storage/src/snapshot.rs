@@ -35,6 +35,15 @@ pub struct Checkpoint {
     pub compacted: i64,
 }
 
+/// Reads every record of the checkpoint in `dir`, which makes RocksDB verify the checksums of its blocks. It ends early
+/// once `goes_on` returns false.
+///
+/// # Errors
+/// If a file is damaged or cannot be read.
+pub fn verify_checkpoint(dir: &Path, goes_on: &dyn Fn() -> bool) -> Result<(), StorageError> {
+    Db::verify(dir, goes_on)
+}
+
 impl Store {
     /// Writes a consistent copy of the store to `dir`, which must not exist, by hard links where the file system
     /// allows. All that was applied before is in it.

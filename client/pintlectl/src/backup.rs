@@ -323,6 +323,9 @@ impl Restore {
             membership: self.member.into(),
         };
         let restored = with_progress(move |progress| restore::restore_with(&request, &settings, progress)).await??;
+        for warning in &restored.warnings {
+            eprintln!("Warning: {warning}");
+        }
         if format == Format::Json {
             return print_json(&restored);
         }

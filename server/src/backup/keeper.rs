@@ -22,14 +22,15 @@ use std::{
 use offline::backup::{
     At as _, BackupError, Owner, Time, age,
     archive::{Archive, CHAIN_MANIFEST, bases, chains, reason},
-    base::{self, MANIFEST, Place, Taken},
+    base::{self, MANIFEST, Place},
     burst,
     manifest::{BaseManifest, ChainManifest, FORMAT, read_json, write_file},
     room::{self, Room},
     segment::{ChainId, Entry},
+    unshare,
 };
 use raft::LoggedEntry;
-use storage::{Store, host};
+use storage::{StorageError, Store, host};
 use tokio::{
     sync::{Notify, oneshot, watch},
     task::JoinHandle,
@@ -42,6 +43,8 @@ use crate::{member::Mode, metrics::BackupMetrics};
 
 /// Until what has failed is tried again, unless it is due before.
 const RETRY: Duration = Duration::from_secs(10);
+/// The same after damage in the store, which does not go away soon, and takes reading the store to find.
+const RETRY_DAMAGED: Duration = Duration::from_secs(600);
 /// Archiving that takes longer counts as failing until it ends.
 const STEP_MAX: Duration = Duration::from_secs(10);
 /// A clock that goes back by more begins a new chain, since times within a chain never decrease.
@@ -80,11 +83,14 @@ struct Current {
 }
 
 impl Member {
-    fn take_base(&self, current: &Current) -> Result<Taken, BackupError> {
-        if let Some(room) = self.room()? {
-            // Only after a flush does the size tell what a checkpoint takes.
-            self.store.flush()?;
-            room.admit_base(self.store.size_on_disk()? as u64)?;
+    fn take_base(&self, current: &Current) -> Result<BaseManifest, BackupError> {
+        base::remove_unfinished(&self.dir)?;
+        // Only after a flush does the size tell what a checkpoint takes.
+        self.store.flush()?;
+        let bytes = self.store.size_on_disk()? as u64;
+        match self.room()? {
+            Some(room) => room.admit_base(bytes)?,
+            None => room::check_reserve(&self.dir, bytes)?,
         }
         let place = Place { member_dir: &self.dir, chain_dir: &current.dir, chain: current.chain, stop: &self.stop };
         base::take(&self.store, &self.owner, &place, &self.local.join("checkpoint"))
@@ -450,6 +456,12 @@ struct Bases {
 impl Bases {
     async fn run(mut self) {
         let (stop, mut retry_at) = (self.member.stop.clone(), None);
+        // The member's folder exists once there is a chain.
+        let chain = async { self.chain.wait_for(Option::is_some).await.is_ok() };
+        if stop.run_until_cancelled(chain).await != Some(true) {
+            return;
+        }
+        self.unshare().await;
         loop {
             let current = self.chain.borrow_and_update().clone();
             let due = match &current {
@@ -475,10 +487,7 @@ impl Bases {
                     continue;
                 }
             }
-            retry_at = match self.take(&current).await {
-                true => None,
-                false => Some(Instant::now() + RETRY),
-            };
+            retry_at = self.take(&current).await.err().map(|wait| Instant::now() + wait);
         }
     }
 
@@ -496,30 +505,47 @@ impl Bases {
         Some(taken + self.member.settings.interval?)
     }
 
-    /// Whether it is done.
-    async fn take(&mut self, current: &Current) -> bool {
+    /// The error is the time until the next try.
+    async fn take(&mut self, current: &Current) -> Result<(), Duration> {
         let (member, chain, began) = (self.member.clone(), current.clone(), Instant::now());
         let taken = host::blocking(move || member.take_base(&chain)).await;
         let metrics = &self.member.metrics;
         match taken {
-            Ok(Ok(Taken { manifest, new_bytes })) => {
+            Ok(Ok(manifest)) => {
                 metrics.bases.inc();
                 metrics.base_time.set(Time::now().unix_ms / 1000);
                 metrics.base_seconds.observe(began.elapsed().as_secs_f64());
                 let (revision, bytes) = (manifest.revision, manifest.bytes());
-                tracing::info!(chain = current.number, revision, bytes, new_bytes, "took a full backup");
+                tracing::info!(chain = current.number, revision, bytes, "took a full backup");
                 self.last = Some((current.chain, Instant::now()));
             }
-            _ if self.member.stop.is_cancelled() => return false,
+            _ if self.member.stop.is_cancelled() => return Err(RETRY),
+            Ok(Err(BackupError::Store(error @ StorageError::Damaged { .. }))) => {
+                metrics.base_failures.inc();
+                tracing::error!(%error, "the store is damaged; no full backup is taken, and the earlier ones stay");
+                return Err(RETRY_DAMAGED);
+            }
             failed => {
                 let error = failed.map_or_else(|panic| panic.to_string(), |taken| taken.unwrap_err().to_string());
                 metrics.base_failures.inc();
                 tracing::error!(error, "a full backup failed; trying again");
-                return false;
+                return Err(RETRY);
             }
         }
         self.prune(current).await;
-        true
+        // The start may have lacked the room for it.
+        self.unshare().await;
+        Ok(())
+    }
+
+    async fn unshare(&self) {
+        let member = self.member.clone();
+        if let Ok(Err(error)) = host::blocking(move || unshare::run(&member.dir, &member.stop)).await
+            && !self.member.stop.is_cancelled()
+        {
+            self.member.metrics.base_failures.inc();
+            tracing::error!(%error, "full backups of an earlier release are still hard links to the store's files");
+        }
     }
 
     /// Removes old backups, and returns the room that is left if there is a limit.

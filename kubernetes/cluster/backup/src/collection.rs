@@ -9,16 +9,18 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use cluster_config::options::s3_location::Location;
 use offline::{
     backup::{
-        Time,
+        BackupError, Time,
         base::shared_path,
         catalog::{Catalog, Chain, Choice, Goal, Member, Span},
         choose::{Chooser, lost_end},
         room,
+        unpack::{Fallback, describe_bypassed, describe_switch},
         verify::Verified,
     },
     import::Progress,
 };
 use proto::etcdserverpb::RangeRequest;
+use tokio::runtime::Handle;
 
 use crate::{
     keys, recorded_target,
@@ -48,6 +50,8 @@ pub struct Series {
     pub catalog: Option<Catalog>,
     /// What the manifests show to be damaged or missing.
     pub problems: Vec<String>,
+    /// Those of the problems that may hide a newer state.
+    blocking: Vec<String>,
     remote: Option<(Bucket, UploadedSeries)>,
 }
 
@@ -226,7 +230,7 @@ impl Collection {
     }
 
     fn problems(&self) -> Vec<String> {
-        self.series.iter().flat_map(|series| series.problems.clone()).collect()
+        self.series.iter().flat_map(|series| series.blocking.clone()).collect()
     }
 
     pub fn coverage(&self) -> impl Iterator<Item = Coverage<'_>> {
@@ -298,14 +302,13 @@ impl Collection {
                 "{refusal}\nName another moment with --to, or choose other backups with --from or --from-server{other}"
             )
         })?;
-        let Some((source, Choice { member, chain, base })) = chosen else { return Err(self.not_covered(goal)) };
+        let Some((source, choice)) = chosen else { return Err(self.not_covered(goal)) };
         let series = &self.series[source];
-        let shared = base.manifest.files.iter().map(|file| shared_path(&member.dir, &file.sha256));
-        let log = chain.segments.iter().filter(|segment| segment.manifest.last_index > base.manifest.applied_index);
-        let needed: Vec<PathBuf> =
-            shared.chain(log.map(|segment| segment.path.clone())).chain([base.dir.clone()]).collect();
-        series.fetch(|path| needed.iter().any(|needed| path.starts_with(needed))).await?;
-        Ok((series, Choice { member, chain, base }))
+        for problem in series.bypassed() {
+            eprintln!("Warning: {}", series.explain(&describe_bypassed(problem)));
+        }
+        series.fetch_choice(&choice).await?;
+        Ok((series, choice))
     }
 
     /// A line that names the newest series of `store` that has the goal and no known damage, if there is one. The user
@@ -315,7 +318,7 @@ impl Collection {
         let mut damaged: Vec<&str> = self
             .series
             .iter()
-            .filter(|found| !found.problems.is_empty())
+            .filter(|found| !found.blocking.is_empty())
             .map(|found| series::name(&found.dir))
             .collect();
         damaged.extend(failed.map(|found| series::name(&found.dir)));
@@ -361,9 +364,16 @@ impl Series {
             problems.extend(catalog.problems.iter().map(ToString::to_string));
             problems.extend(catalog.members.iter().filter_map(|member| lost_end(member.chains.last()?)));
         }
-        let mut series = Self { dir, place, info, catalog, problems: Vec::new(), remote };
+        let mut series = Self { dir, place, info, catalog, problems: Vec::new(), blocking: Vec::new(), remote };
         series.problems = problems.iter().map(|problem| series.explain(problem)).collect();
+        let bypassed: Vec<String> = series.bypassed().map(|problem| series.explain(problem)).collect();
+        series.blocking = series.problems.iter().filter(|problem| !bypassed.contains(problem)).cloned().collect();
         series
+    }
+
+    /// The damaged manifests of full backups that a restore can do without.
+    fn bypassed(&self) -> impl Iterator<Item = &BackupError> {
+        self.catalog.iter().flat_map(|catalog| catalog.problems.iter().filter(|problem| catalog.is_bypassed(problem)))
     }
 
     pub fn server(&self) -> &str {
@@ -396,6 +406,16 @@ impl Series {
         stored.fetch(bucket, &self.dir, is_wanted).await.with_context(|| self.place.clone())
     }
 
+    /// Downloads a full backup and the log after it.
+    async fn fetch_choice(&self, Choice { member, chain, base }: &Choice<'_>) -> anyhow::Result<()> {
+        let shared = base.manifest.files.iter().filter(|file| file.is_shared);
+        let shared = shared.map(|file| shared_path(&member.dir, &file.sha256));
+        let log = chain.segments.iter().filter(|segment| segment.manifest.last_index > base.manifest.applied_index);
+        let needed: Vec<PathBuf> =
+            shared.chain(log.map(|segment| segment.path.clone())).chain([base.dir.clone()]).collect();
+        self.fetch(|path| needed.iter().any(|needed| path.starts_with(needed))).await
+    }
+
     /// Reads and checks all files. `None` if there is no catalog. It blocks.
     pub fn verify(&self, progress: &Progress) -> anyhow::Result<Option<Verified>> {
         let Some(catalog) = &self.catalog else { return Ok(None) };
@@ -408,6 +428,15 @@ impl Series {
     /// The message with URLs in place of the paths of downloaded files.
     pub fn explain(&self, error: &impl std::fmt::Display) -> String {
         format!("{error:#}").replace(&self.dir.display().to_string(), &self.place)
+    }
+}
+
+/// It blocks.
+impl Fallback for Series {
+    fn switch(&self, damage: &BackupError, next: &Choice<'_>) -> Result<(), BackupError> {
+        eprintln!("Warning: {}", self.explain(&describe_switch(damage, next.base)));
+        let fetched = Handle::current().block_on(self.fetch_choice(next));
+        fetched.map_err(|error| BackupError::Refused(format!("{error:#}")))
     }
 }
 

@@ -145,7 +145,7 @@ pub async fn each_object(
     };
     block_in_place(|| {
         let progress = Progress::on_terminal(stop.clone());
-        let store = history::state(&choice, goal, &scratch.join("state"), &progress);
+        let store = history::state(&choice, series, goal, &scratch.join("state"), &progress);
         progress.end();
         let store = store.map_err(|error| anyhow!(series.explain(&error)))?;
         let mut skipped = 0;

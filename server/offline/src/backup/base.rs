@@ -1,20 +1,16 @@
-//! A full backup: a checkpoint of the store, of which only the files that are not there yet are brought to the directory.
+//! A full backup: a copy of a checkpoint of the store.
 //!
 //! ```text
-//! files/<sha-256>.sst                         shared by all full backups of the member
-//! chain-0000000003/base-00000000000000000119/  behind entry 119
-//!   CURRENT, MANIFEST-000005, OPTIONS-000007   of its own
-//!   manifest.json                              written last; then the folder gets its name
+//! chain-0000000003/base-00000000000000000119/              after entry 119
+//!   CURRENT, MANIFEST-000005, OPTIONS-000007, 000009.sst   the checkpoint's files
+//!   manifest.json                                          written last; then the folder gets its name
 //! ```
 //!
-//! RocksDB never changes a file of sorted keys (`.sst`), so such a file is linked where the file system allows, and copied
-//! elsewhere.
+//! A full backup shares no blocks with the store or with another full backup, so one bad block damages only one of them.
 
 use std::{
-    collections::HashMap,
     fs::{self, File},
-    io::{self, Read as _},
-    os::unix::fs::MetadataExt as _,
+    io::{self, Read as _, Write as _},
     path::{Path, PathBuf},
 };
 
@@ -24,13 +20,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     BackupError, Time,
-    archive::{BASE, bases, chains},
+    archive::{BASE, chains, partials},
     error::{At as _, sync_dir},
+    file::{path_of, read_file},
     manifest::{BLOCK_BYTES, BackupFile, BaseManifest, FORMAT, partial_path, read_json, write_json},
     segment::ChainId,
 };
 
 pub const MANIFEST: &str = "manifest.json";
+/// The folder in which the full backups of releases up to 0.4.0 share their tables.
 pub const SHARED: &str = "files";
 
 /// Whose backup it is.
@@ -51,13 +49,6 @@ pub struct Place<'a> {
     pub stop: &'a CancellationToken,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Taken {
-    pub manifest: BaseManifest,
-    /// Of files that were not there before.
-    pub new_bytes: u64,
-}
-
 pub fn base_name(applied_index: u64) -> String {
     format!("{BASE}{applied_index:020}")
 }
@@ -67,12 +58,23 @@ pub fn shared_path(member_dir: &Path, sha256: &str) -> PathBuf {
 }
 
 /// Takes a full backup. `checkpoint` is a path on the store's file system; nothing is left there.
-pub fn take(store: &Store, owner: &Owner, place: &Place<'_>, checkpoint: &Path) -> Result<Taken, BackupError> {
+///
+/// # Errors
+/// Those of the file systems, and damage in the store: a copy of that would displace an intact backup.
+pub fn take(store: &Store, owner: &Owner, place: &Place<'_>, checkpoint: &Path) -> Result<BaseManifest, BackupError> {
     remove(checkpoint)?;
     let state = store.checkpoint(checkpoint)?;
     let taken = keep(state, owner, place, checkpoint);
     remove(checkpoint)?;
     taken
+}
+
+/// Frees the space of the full backups that a crash has interrupted.
+pub fn remove_unfinished(member_dir: &Path) -> Result<(), BackupError> {
+    for (_, chain_dir) in chains(member_dir)? {
+        partials(&chain_dir, BASE)?.iter().try_for_each(|dir| remove(dir))?;
+    }
+    Ok(())
 }
 
 fn remove(dir: &Path) -> Result<(), BackupError> {
@@ -82,16 +84,22 @@ fn remove(dir: &Path) -> Result<(), BackupError> {
     }
 }
 
-fn keep(state: Checkpoint, owner: &Owner, place: &Place<'_>, checkpoint: &Path) -> Result<Taken, BackupError> {
+fn keep(state: Checkpoint, owner: &Owner, place: &Place<'_>, checkpoint: &Path) -> Result<BaseManifest, BackupError> {
     let time = Time::now();
+    storage::verify_checkpoint(checkpoint, &|| !place.stop.is_cancelled())?;
     let dir = place.chain_dir.join(base_name(state.applied.index));
-    if let Some(manifest) = read_json(&dir.join(MANIFEST))? {
+    match read_intact(&dir, place) {
         // Nothing has been applied since then.
-        return Ok(Taken { manifest, new_bytes: 0 });
+        Ok(Some(manifest)) => return Ok(manifest),
+        Ok(None) => {}
+        Err(error) => {
+            check_running(place.stop)?;
+            tracing::warn!(%error, "the newest full backup is damaged, and is taken again");
+        }
     }
     let partial = partial_path(&dir);
     remove(&partial)?;
-    let brought = bring(checkpoint, &partial, place).and_then(|(files, new_bytes)| {
+    let taken = copy_all(checkpoint, &partial, place.stop).and_then(|files| {
         let manifest = BaseManifest {
             format: FORMAT,
             chain: place.chain,
@@ -107,101 +115,49 @@ fn keep(state: Checkpoint, owner: &Owner, place: &Place<'_>, checkpoint: &Path) 
             files,
         };
         write_json(&partial.join(MANIFEST), &manifest)?;
+        remove(&dir)?;
         fs::rename(&partial, &dir).at(&dir)?;
         sync_dir(place.chain_dir)?;
-        Ok(Taken { manifest, new_bytes })
+        Ok(manifest)
     });
-    if brought.is_err() {
+    if taken.is_err() {
         // The failure itself is what is told; an empty disk is better than a full one.
         let _ = fs::remove_dir_all(&partial);
     }
-    brought
+    taken
 }
 
-/// Brings what is not there yet; returns all files in order of names, and the bytes of those that were not.
-fn bring(checkpoint: &Path, to: &Path, place: &Place<'_>) -> Result<(Vec<BackupFile>, u64), BackupError> {
-    let shared = place.member_dir.join(SHARED);
-    fs::create_dir_all(&shared).at(&shared)?;
+/// The manifest of the full backup in `dir`, if there is one, after all its files have been verified.
+fn read_intact(dir: &Path, place: &Place<'_>) -> Result<Option<BaseManifest>, BackupError> {
+    let manifest = read_json::<BaseManifest>(&dir.join(MANIFEST))?;
+    for file in manifest.iter().flat_map(|manifest| &manifest.files) {
+        read_file(&path_of(place.member_dir, dir, file), file, |_| check_running(place.stop))?;
+    }
+    Ok(manifest)
+}
+
+fn check_running(stop: &CancellationToken) -> Result<(), BackupError> {
+    if stop.is_cancelled() {
+        return Err(BackupError::Refused("the member stops before the backup is done".into()));
+    }
+    Ok(())
+}
+
+/// Returns the files in the order of their names.
+fn copy_all(checkpoint: &Path, to: &Path, stop: &CancellationToken) -> Result<Vec<BackupFile>, BackupError> {
     fs::create_dir(to).at(to)?;
-    let known = known_files(place.member_dir)?;
-    let (mut files, mut new_bytes) = (Vec::new(), 0);
+    let mut files = Vec::new();
     for entry in fs::read_dir(checkpoint).at(checkpoint)? {
-        let from = entry.at(checkpoint)?.path();
-        let (file, is_new) = match from.extension().is_some_and(|extension| extension == "sst") {
-            true => share(&from, place, &known)?,
-            false => (copy(&from, &to.join(name_of(&from)?), place.stop)?, true),
-        };
-        new_bytes += if is_new { file.bytes } else { 0 };
-        files.push(file);
+        let entry = entry.at(checkpoint)?;
+        files.push(copy(&entry.path(), &to.join(entry.file_name()), stop)?);
     }
-    sync_dir(&shared)?;
     files.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok((files, new_bytes))
+    Ok(files)
 }
 
-/// What a file is on the member's disk: as long as that stays, so does what is in it.
-type Source = (u64, i64, u64);
-
-fn source(path: &Path) -> Result<Source, BackupError> {
-    let metadata = fs::metadata(path).at(path)?;
-    let modified_ns = metadata.mtime().saturating_mul(1_000_000_000).saturating_add(metadata.mtime_nsec());
-    Ok((metadata.ino(), modified_ns, metadata.len()))
-}
-
-/// The files of earlier backups. A manifest that cannot be read makes work, and no harm.
-fn known_files(member_dir: &Path) -> Result<HashMap<Source, BackupFile>, BackupError> {
-    let mut known = HashMap::new();
-    for (_, chain_dir) in chains(member_dir)? {
-        for (_, base_dir) in bases(&chain_dir)? {
-            match read_json::<BaseManifest>(&base_dir.join(MANIFEST)) {
-                Ok(manifest) => {
-                    let files = manifest.into_iter().flat_map(|manifest| manifest.files);
-                    let shared = files.filter(|file| file.is_shared);
-                    known.extend(shared.map(|file| ((file.inode, file.modified_ns, file.bytes), file)));
-                }
-                Err(error) => tracing::warn!(%error, "a full backup is skipped"),
-            }
-        }
-    }
-    Ok(known)
-}
-
-/// Makes sure that the shared files hold this one, and tells whether they did not before.
-fn share(
-    from: &Path,
-    place: &Place<'_>,
-    known: &HashMap<Source, BackupFile>,
-) -> Result<(BackupFile, bool), BackupError> {
-    let name = name_of(from)?;
-    if let Some(file) = known.get(&source(from)?) {
-        let to = shared_path(place.member_dir, &file.sha256);
-        if fs::metadata(&to).is_ok_and(|metadata| metadata.len() == file.bytes) {
-            return Ok((BackupFile { name, ..file.clone() }, false));
-        }
-    }
-    let partial = place.member_dir.join(SHARED).join(format!("{name}.partial"));
-    let file = link_or_copy(from, &partial, place.stop)?;
-    let to = shared_path(place.member_dir, &file.sha256);
-    fs::rename(&partial, &to).at(&to)?;
-    Ok((BackupFile { is_shared: true, ..file }, true))
-}
-
-fn link_or_copy(from: &Path, to: &Path, stop: &CancellationToken) -> Result<BackupFile, BackupError> {
-    if to.exists() {
-        fs::remove_file(to).at(to)?;
-    }
-    if fs::hard_link(from, to).is_err() {
-        return copy(from, to, stop);
-    }
-    let file = digest(from, io::sink(), stop)?;
-    File::open(to).and_then(|linked| linked.sync_all()).at(to)?;
-    Ok(file)
-}
-
-/// Durable when it returns, but for its name.
-fn copy(from: &Path, to: &Path, stop: &CancellationToken) -> Result<BackupFile, BackupError> {
-    let mut target = File::create(to).at(to)?;
-    let copied = digest(from, &mut target, stop).and_then(|file| target.sync_all().at(to).map(|()| file));
+/// Copies a file and describes it. The copy is durable when it returns, but for its name.
+pub(super) fn copy(from: &Path, to: &Path, stop: &CancellationToken) -> Result<BackupFile, BackupError> {
+    let copied = copy_blocks(from, to, stop);
     if copied.is_err() {
         // The failure itself is what is told; an empty disk is better than a full one.
         let _ = fs::remove_file(to);
@@ -209,29 +165,29 @@ fn copy(from: &Path, to: &Path, stop: &CancellationToken) -> Result<BackupFile, 
     copied
 }
 
-/// Reads a file whole, brings it to `target`, and describes it.
-fn digest(from: &Path, mut target: impl io::Write, stop: &CancellationToken) -> Result<BackupFile, BackupError> {
-    let (inode, modified_ns, _) = source(from)?;
-    let mut file = File::open(from).at(from)?;
-    let (mut sha256, mut blocks, mut bytes) = (Context::new(&SHA256), String::new(), 0);
+/// It reads and writes, because `fs::copy` and `io::copy` make reflinks on XFS and btrfs, which share their blocks.
+fn copy_blocks(from: &Path, to: &Path, stop: &CancellationToken) -> Result<BackupFile, BackupError> {
+    let mut source = File::open(from).at(from)?;
+    let mut target = File::create(to).at(to)?;
+    let mut sha256 = Context::new(&SHA256);
+    let mut blocks = String::new();
+    let mut bytes = 0;
     let mut block = Vec::with_capacity(BLOCK_BYTES as usize);
     loop {
+        check_running(stop)?;
         block.clear();
-        (&mut file).take(BLOCK_BYTES).read_to_end(&mut block).at(from)?;
+        (&mut source).take(BLOCK_BYTES).read_to_end(&mut block).at(from)?;
         if block.is_empty() {
             break;
-        }
-        if stop.is_cancelled() {
-            return Err(BackupError::Refused("the member stops before the backup is done".into()));
         }
         sha256.update(&block);
         blocks.push_str(&format!("{:08x}", crc32c::crc32c(&block)));
         bytes += block.len() as u64;
-        target.write_all(&block).map_err(|error| io::Error::new(error.kind(), format!("copying: {error}"))).at(from)?;
+        target.write_all(&block).at(to)?;
     }
-    target.flush().at(from)?;
+    target.sync_all().at(to)?;
     let sha256 = sha256.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-    Ok(BackupFile { name: name_of(from)?, is_shared: false, bytes, sha256, blocks, inode, modified_ns })
+    Ok(BackupFile { name: name_of(from)?, is_shared: false, bytes, sha256, blocks, inode: 0, modified_ns: 0 })
 }
 
 fn name_of(path: &Path) -> Result<String, BackupError> {

@@ -50,7 +50,7 @@ pub fn prune(
             }
             retention::remove_chain(&chain)?;
             extra = extra.saturating_sub(1);
-            // This removes the shared files of its full backup.
+            // This removes the shared files of a full backup from an earlier release.
             retention::prune(member_dir, by_age.max(keep + extra), current)?;
         }
     }

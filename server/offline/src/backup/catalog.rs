@@ -12,12 +12,13 @@ use std::{
     collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
+    ptr,
 };
 
 use super::{
     BackupError, Time,
     archive::{CHAIN_MANIFEST, bases, chain_name, chains, describe, segments},
-    base::MANIFEST,
+    base::{MANIFEST, base_name},
     choose::{Chooser, lost_end},
     error::At as _,
     manifest::{BaseManifest, ChainManifest, SegmentManifest, read_json},
@@ -95,11 +96,20 @@ pub enum Goal {
 }
 
 /// What to restore from: the full backup, and then the log from behind it on.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub struct Choice<'a> {
     pub member: &'a Member,
     pub chain: &'a Chain,
     pub base: &'a Base,
+}
+
+impl Choice<'_> {
+    /// The same with the full backup before this one, if the log leads from that to this without a gap.
+    pub fn earlier(&self) -> Option<Self> {
+        let spans = self.chain.spans();
+        let pair = spans.iter().flat_map(|span| span.bases.windows(2)).find(|pair| ptr::eq(pair[1], self.base))?;
+        Some(Choice { base: pair[0], ..*self })
+    }
 }
 
 impl Catalog {
@@ -154,6 +164,17 @@ impl Catalog {
         read.map_err(|error| self.problems.push(error)).ok()
     }
 
+    /// Whether `problem` is only the manifest of a full backup whose state its chain reaches without it. Such damage
+    /// cannot hide a newer state.
+    pub fn is_bypassed(&self, problem: &BackupError) -> bool {
+        let Some(path) = problem.path() else { return false };
+        let Some(base_dir) = path.parent().filter(|_| path.ends_with(MANIFEST)) else { return false };
+        let mut chains = self.members.iter().flat_map(|member| &member.chains);
+        let Some(chain) = chains.find(|chain| base_dir.parent() == Some(&chain.dir)) else { return false };
+        // The names have a fixed width, so they are in the order of their indexes.
+        chain.spans().last().is_some_and(|span| base_dir <= chain.dir.join(base_name(span.last.index)).as_path())
+    }
+
     /// What to restore from. Where several would do, the newest chain.
     ///
     /// # Errors
@@ -182,11 +203,9 @@ impl Catalog {
             .iter()
             .map(|member| chain.map_or_else(|| member.dir.clone(), |number| member.dir.join(chain_name(number))))
             .collect();
-        let is_relevant = |problem: &&BackupError| match problem {
-            BackupError::Io { path, .. } | BackupError::Damaged { path, .. } | BackupError::Format { path, .. } => {
-                places.iter().any(|place| path.starts_with(place))
-            }
-            _ => true,
+        let is_relevant = |problem: &&BackupError| {
+            let is_asked = problem.path().is_none_or(|path| places.iter().any(|place| path.starts_with(place)));
+            is_asked && !self.is_bypassed(problem)
         };
         let mut problems: Vec<String> = self.problems.iter().filter(is_relevant).map(ToString::to_string).collect();
         for member in &members {

@@ -35,6 +35,16 @@ impl BackupError {
     pub fn damaged(path: &Path, offset: u64, detail: impl Into<String>) -> BackupError {
         BackupError::Damaged { path: path.into(), offset, detail: detail.into() }
     }
+
+    /// The file of the backups that the error is about.
+    pub fn path(&self) -> Option<&Path> {
+        match self {
+            BackupError::Io { path, .. } | BackupError::Damaged { path, .. } | BackupError::Format { path, .. } => {
+                Some(path)
+            }
+            _ => None,
+        }
+    }
 }
 
 /// Names the file in an error of the file system.

@@ -16,9 +16,10 @@ use storage::{Change, Observer, Store};
 
 use super::{
     At as _, BackupError, Time,
-    catalog::{Chain, Choice, Goal, Member, Span},
-    restore::{Nobody, open_base, replay},
+    catalog::{Base, Chain, Choice, Goal, Member, Span},
+    restore::{Nobody, replay},
     segment::{self, Entry},
+    unpack::{self, Fallback},
 };
 use crate::import::Progress;
 
@@ -34,9 +35,15 @@ pub struct Version {
 }
 
 /// The state at `goal`, as a store in `scratch`, which must not exist.
-pub fn state(choice: &Choice<'_>, goal: Goal, scratch: &Path, progress: &Progress) -> Result<Store, BackupError> {
+pub fn state(
+    choice: &Choice<'_>,
+    fallback: &dyn Fallback,
+    goal: Goal,
+    scratch: &Path,
+    progress: &Progress,
+) -> Result<Store, BackupError> {
     fs::create_dir(scratch).at(scratch)?;
-    let store = open_base(&scratch.join("store"), choice, Arc::new(Nobody), progress)?;
+    let store = unpack::open(&scratch.join("store"), choice, fallback, Arc::new(Nobody), progress)??;
     replay(&store, choice, goal, progress, &mut |_| {})?;
     Ok(store)
 }
@@ -44,9 +51,11 @@ pub fn state(choice: &Choice<'_>, goal: Goal, scratch: &Path, progress: &Progres
 /// The versions of `key` in a span, oldest first, beginning with the one that was current before the first write.
 ///
 /// Only the part of the log between the first and the last command that names the key is replayed. So a delete by a
-/// range or by a lease is missing if no such command follows it. `scratch` must not exist.
+/// range or by a lease is missing if no such command follows it. If the span's first full backups are damaged, the
+/// versions begin at the first intact one. `scratch` must not exist.
 pub fn versions(
     (member, chain, span): (&Member, &Chain, &Span<'_>),
+    fallback: &dyn Fallback,
     key: &[u8],
     scratch: &Path,
     progress: &Progress,
@@ -57,7 +66,18 @@ pub fn versions(
     let choice = Choice { member, chain, base };
     let collector = Arc::new(Collector { key: Bytes::copy_from_slice(key), seen: Mutex::default() });
     fs::create_dir(scratch).at(scratch)?;
-    let store = open_base(&scratch.join("store"), &choice, collector.clone(), progress)?;
+    let store = match unpack::open(&scratch.join("store"), &choice, fallback, collector.clone(), progress)? {
+        Ok(store) => store,
+        Err(damage) => {
+            let is_later = |other: &&Base| other.manifest.applied_index > base.manifest.applied_index;
+            let bases: Vec<&Base> = span.bases.iter().copied().filter(is_later).collect();
+            let Some(&next) = bases.first() else { return Err(damage) };
+            fallback.switch(&damage, &Choice { base: next, ..choice })?;
+            fs::remove_dir(scratch).at(scratch)?;
+            let rest = Span { first: next.point(), last: span.last, bases };
+            return versions((member, chain, &rest), fallback, key, scratch, progress);
+        }
+    };
     let found = store.range(&RangeRequest { key: collector.key.clone(), ..RangeRequest::default() });
     let found = found.map_err(|error| BackupError::damaged(&base.dir, 0, error.to_string()))?;
     let at_base = |kv: KeyValue| Version { revision: kv.mod_revision, time: None, value: Some(kv.value) };

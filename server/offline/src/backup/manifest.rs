@@ -85,13 +85,13 @@ pub struct BaseManifest {
 pub struct BackupFile {
     /// In the checkpoint.
     pub name: String,
-    /// It stands among the shared files, under the name of its contents, and not beside the manifest.
+    /// Releases up to 0.4.0 keep a table among the shared files, named by its SHA-256, and not beside the manifest.
     pub is_shared: bool,
     pub bytes: u64,
     pub sha256: String,
     /// CRC-32C of each piece of [`BLOCK_BYTES`], eight digits each.
     pub blocks: String,
-    /// What the file was on the member's disk, so that it need not be read again for the next backup.
+    /// Both are 0. Releases up to 0.4.0 need them to read a manifest.
     pub inode: u64,
     pub modified_ns: i64,
 }

@@ -5,8 +5,7 @@
 //! make several revisions only when it ends several leases; then it is cut to the leases that make the revision.
 
 use std::{
-    fs::{self, File},
-    io::Write as _,
+    cell::RefCell,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -17,22 +16,20 @@ use proto::{
     command::{AuthInfo, Command, LeaseExpire, command::Op},
 };
 use serde::Serialize;
-use storage::{Applier, Change, LogEntry, Observer, Options, Payload, Store};
+use storage::{Applier, Change, LogEntry, Observer, Payload, Store};
 
 use super::{
     BackupError, Time,
-    catalog::{Catalog, Choice, Goal, Segment},
-    error::At as _,
-    file::{path_of, read_file},
-    manifest::BaseManifest,
+    base::base_name,
+    catalog::{Catalog, Choice, Goal, Point, Segment},
     segment::{self, Entry},
+    unpack::{self, Fallback, describe_bypassed, describe_switch},
 };
 use crate::import::{ImportError, Membership, Progress, Target};
 
 /// Entries applied in one write, at most, and the bytes of them.
 const BATCH_ENTRIES: usize = 512;
 const BATCH_BYTES: usize = 4 << 20;
-const CACHE_BYTES: usize = 64 << 20;
 
 /// What is asked for.
 #[derive(Debug)]
@@ -62,6 +59,8 @@ pub struct Restored {
     pub base: PathBuf,
     /// Entries applied behind it.
     pub replayed: u64,
+    /// The damaged full backups that were passed over.
+    pub warnings: Vec<String>,
 }
 
 /// Makes a data directory with the state asked for, of a member of a new cluster. When it fails nothing is left behind.
@@ -84,7 +83,22 @@ pub fn restore_with(request: &Request, settings: &Settings, progress: &Progress)
     let target = Target::new(&request.membership)?;
     let catalog = Catalog::read(&request.dir)?;
     let choice = catalog.choose_in(request.goal, request.cluster, request.member, settings.chain)?;
-    restore_into(&target, &choice, request.goal, settings.bump, progress, |_| Ok::<_, BackupError>(()))
+    let bypassed = catalog.problems.iter().filter(|problem| catalog.is_bypassed(problem));
+    let warnings = Warnings(RefCell::new(bypassed.map(describe_bypassed).collect()));
+    let unchanged = |_: &Store| Ok::<_, BackupError>(());
+    let restored = restore_into(&target, &choice, &warnings, request.goal, settings.bump, progress, unchanged)?;
+    Ok(Restored { warnings: warnings.0.into_inner(), ..restored })
+}
+
+/// For backups in a directory, where there is nothing to fetch.
+#[derive(Default)]
+pub(super) struct Warnings(pub RefCell<Vec<String>>);
+
+impl Fallback for Warnings {
+    fn switch(&self, damage: &BackupError, next: &Choice<'_>) -> Result<(), BackupError> {
+        self.0.borrow_mut().push(describe_switch(damage, next.base));
+        Ok(())
+    }
 }
 
 /// The same for a backup that the caller has chosen. `adjust` may read and change the state before it becomes a
@@ -92,6 +106,7 @@ pub fn restore_with(request: &Request, settings: &Settings, progress: &Progress)
 pub fn restore_into<E: From<BackupError> + From<ImportError>>(
     target: &Target,
     choice: &Choice<'_>,
+    fallback: &dyn Fallback,
     goal: Goal,
     bump: Option<i64>,
     progress: &Progress,
@@ -99,14 +114,15 @@ pub fn restore_into<E: From<BackupError> + From<ImportError>>(
 ) -> Result<Restored, E> {
     let mut replayed = None;
     let settled = target.build(bump, |dir| {
-        let store = open_base(dir, choice, Arc::new(Nobody), progress)?;
-        replayed = Some(replay(&store, choice, goal, progress, &mut |_| {})?);
+        let store = unpack::open(dir, choice, fallback, Arc::new(Nobody), progress)??;
+        let base = choice.chain.dir.join(base_name(store.applied().index));
+        replayed = Some((base, replay(&store, choice, goal, progress, &mut |_| {})?));
         adjust(&store)?;
         store.flush().map_err(BackupError::from)?;
         Ok::<_, E>(())
     })?;
     progress.end();
-    let (time, replayed) = replayed.expect("a store that was built was filled");
+    let (base, (time, replayed)) = replayed.expect("a store that was built was filled");
     Ok(Restored {
         data_dir: target.data_dir.clone(),
         member: target.identity.member.to_string(),
@@ -114,33 +130,14 @@ pub fn restore_into<E: From<BackupError> + From<ImportError>>(
         revision: settled.revision,
         compacted: settled.compacted,
         time,
-        base: choice.base.dir.clone(),
+        base,
         replayed,
+        warnings: Vec::new(),
     })
 }
 
-/// Makes a store in `dir` with the state of the full backup.
-pub(super) fn open_base(
-    dir: &Path,
-    choice: &Choice<'_>,
-    observer: Arc<dyn Observer>,
-    progress: &Progress,
-) -> Result<Store, BackupError> {
-    let manifest = &choice.base.manifest;
-    let checkpoint = dir.with_extension("checkpoint");
-    copy_base(choice, &checkpoint, progress)?;
-    let store = Store::open(dir, Options { observer, cache_bytes: CACHE_BYTES })?;
-    let applied = store.install_checkpoint(&checkpoint)?;
-    if (applied.index, store.revision()) != (manifest.applied_index, manifest.revision) {
-        let found = (applied.index, store.revision());
-        let detail = format!("the store in it stands at entry {} and revision {}", found.0, found.1);
-        return Err(BackupError::damaged(&choice.base.dir, 0, detail));
-    }
-    Ok(store)
-}
-
 /// Applies the log up to the goal, and passes each batch to `applied`. Returns the time of the state, and the number of
-/// entries applied.
+/// entries applied. The store may come from an earlier full backup than the chosen one.
 pub(super) fn replay(
     store: &Store,
     choice: &Choice<'_>,
@@ -148,7 +145,8 @@ pub(super) fn replay(
     progress: &Progress,
     applied: &mut dyn FnMut(&[Entry]),
 ) -> Result<(Time, u64), BackupError> {
-    let mut replay = Replay { applier: store.applier(), store, goal, time: choice.base.manifest.time, replayed: 0 };
+    let Point { index: base_index, time, .. } = choice.base.point();
+    let mut replay = Replay { applier: store.applier(), store, goal, base_index, time, replayed: 0 };
     replay.run(choice, progress, applied)?;
     if let Goal::Revision(revision) = goal
         && store.revision() != revision
@@ -159,33 +157,14 @@ pub(super) fn replay(
     Ok((replay.time, replay.replayed))
 }
 
-fn copy_base(choice: &Choice<'_>, to: &Path, progress: &Progress) -> Result<(), BackupError> {
-    let BaseManifest { files, .. } = &choice.base.manifest;
-    progress.begin("copying the backup", choice.base.manifest.bytes());
-    fs::create_dir(to).at(to)?;
-    let mut done = 0;
-    for file in files {
-        // The manifest may come from a bucket that others can write to.
-        if Path::new(&file.name).file_name().is_none_or(|name| name != file.name.as_str()) {
-            return Err(BackupError::damaged(&choice.base.dir, 0, format!("{:?} is not a file name", file.name)));
-        }
-        let (from, to) = (path_of(&choice.member.dir, &choice.base.dir, file), to.join(&file.name));
-        let mut copy = File::create_new(&to).at(&to)?;
-        read_file(&from, file, |block| {
-            copy.write_all(block).at(&to)?;
-            done += block.len() as u64;
-            Ok(progress.at(done)?)
-        })?;
-        copy.sync_all().at(&to)?;
-    }
-    Ok(())
-}
-
 /// Applies the log.
 struct Replay<'a> {
     store: &'a Store,
     applier: Applier,
     goal: Goal,
+    /// The last entry in the chosen full backup. An entry that was archived after a crash has a later time than that
+    /// backup, and belongs to its state all the same.
+    base_index: u64,
     time: Time,
     replayed: u64,
 }
@@ -197,13 +176,14 @@ impl Replay<'_> {
         progress: &Progress,
         applied: &mut dyn FnMut(&[Entry]),
     ) -> Result<(), BackupError> {
-        let mut index = choice.base.manifest.applied_index;
+        let mut index = self.store.applied().index;
         let segments = choice.chain.segments.iter().filter(|segment| segment.manifest.last_index > index);
         let segments: Vec<&Segment> = segments.collect();
         progress.begin("applying the log", segments.iter().map(|segment| segment.manifest.bytes).sum());
         let mut done = 0;
         for segment in segments {
-            let is_later = matches!(self.goal, Goal::Time(time) if segment.manifest.first_time > time);
+            let is_later = matches!(self.goal, Goal::Time(time) if segment.manifest.first_time > time)
+                && segment.manifest.first_index > self.base_index;
             if self.is_done() || is_later || segment.manifest.first_index > index + 1 {
                 break;
             }
@@ -260,7 +240,7 @@ impl Replay<'_> {
     fn is_beyond(&self, entry: &Entry) -> bool {
         match self.goal {
             Goal::Newest => false,
-            Goal::Time(time) => entry.time > time,
+            Goal::Time(time) => entry.time > time && entry.index > self.base_index,
             Goal::Revision(goal) if entry.revision != 0 => entry.revision > goal,
             Goal::Revision(goal) => {
                 let ends = expiry(entry).map_or(0, |(expire, _)| expire.ids.iter().map(|id| self.makes(*id)).sum());
@@ -285,7 +265,9 @@ impl Replay<'_> {
                 format!("entry {} leads to revision {now}, and led to {then} when it was archived", last.index);
             return Err(BackupError::damaged(path, 0, detail));
         }
-        self.time = self.time.max(last.time);
+        if last.index > self.base_index {
+            self.time = self.time.max(last.time);
+        }
         self.replayed += entries.len() as u64;
         Ok(())
     }

@@ -2,15 +2,15 @@
 //! backup names any more.
 //!
 //! Names go before contents, so that a crash leaves files without a backup, which the next time removes, and never a
-//! backup without files. What is removed is known by names alone, but for the files that full backups share: those are
-//! in the manifests of the ones that stay.
+//! backup without files. What is removed is known by names alone, but for the files that the full backups of
+//! releases up to 0.4.0 share: those are in the manifests of the ones that stay.
 //!
 //! A full backup whose manifest does not read can be restored by nobody, so it is none of those that are to stay, and
 //! goes when it is older than they are. Until then nobody knows which shared files are its own, and all of them stay.
 
 use std::{
     collections::HashSet,
-    fs,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -125,127 +125,48 @@ fn remove_rest(chain_dir: &Path, index: u64, steps: &mut Vec<Step>) -> Result<()
 
 /// Shared files that none of the full backups names.
 fn remove_unnamed(member_dir: &Path, kept: &[&BaseManifest], steps: &mut Vec<Step>) -> Result<(), BackupError> {
-    let shared = member_dir.join(SHARED);
     let files = kept.iter().flat_map(|manifest| &manifest.files).filter(|file| file.is_shared);
     let named: HashSet<PathBuf> = files.map(|file| shared_path(member_dir, &file.sha256)).collect();
-    for entry in fs::read_dir(&shared).at(&shared)? {
-        let path = entry.at(&shared)?.path();
-        if !named.contains(&path) {
-            steps.push(Step::Remove(path));
-        }
-    }
+    steps.extend(shared_files(member_dir)?.into_iter().filter(|path| !named.contains(path)).map(Step::Remove));
     Ok(())
+}
+
+/// Only releases up to 0.4.0 create their folder.
+pub(super) fn shared_files(member_dir: &Path) -> Result<Vec<PathBuf>, BackupError> {
+    let dir = member_dir.join(SHARED);
+    match fs::read_dir(&dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries.at(&dir)?.map(|entry| Ok(entry.at(&dir)?.path())).collect(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{sync::Arc, time::Duration};
+    use std::time::Duration;
 
-    use prost::Message as _;
-    use proto::{
-        command::{Command, command::Op},
-        etcdserverpb::{PutRequest, RangeRequest},
-    };
-    use storage::{Applier, LogEntry, Options, Payload, Store};
     use tempfile::TempDir;
-    use tokio_util::sync::CancellationToken;
-    use walkdir::{DirEntry, WalkDir};
 
     use super::*;
     use crate::{
         backup::{
-            Owner, Time,
             archive::{Archive, chain_name},
-            base::{self, Place},
             burst,
             catalog::{Catalog, Goal},
-            manifest::{ChainManifest, FORMAT},
-            restore::{Nobody, Request, restore},
+            manifest::ChainManifest,
             room,
-            segment::{ChainId, Entry},
+            tests::{Member, files, restore_to},
             verify::verify,
         },
-        import::{Membership, Progress},
+        import::Progress,
     };
 
-    fn open(dir: &Path) -> Store {
-        Store::open(dir, Options { observer: Arc::new(Nobody), cache_bytes: 1 << 20 }).unwrap()
-    }
-
-    /// A member with its backups. Entry N puts N under the one key, and is revision N + 1.
-    struct Member {
-        dir: TempDir,
-        store: Store,
-        applier: Applier,
-        archive: Option<Archive>,
-        /// The time from one entry to the next.
-        entry_ms: i64,
-    }
-
-    impl Member {
-        fn new() -> Member {
-            let dir = TempDir::new().unwrap();
-            let store = open(&dir.path().join("store"));
-            fs::create_dir_all(dir.path().join("backups/1/2")).unwrap();
-            Member { applier: store.applier(), archive: None, entry_ms: 1, store, dir }
-        }
-
-        fn backups(&self) -> PathBuf {
-            self.dir.path().join("backups")
-        }
-
-        /// Archives `count` more entries, as a segment that is complete.
-        fn segment(&mut self, count: u64) {
-            let mut entries = Vec::new();
-            for _ in 0..count {
-                let index = self.store.applied().index + 1;
-                let put = PutRequest { key: "k".into(), value: index.to_string().into(), ..Default::default() };
-                let command = Command { op: Some(Op::Put(put)), auth: None };
-                let payload = Payload::Command(command.encode_to_vec().into());
-                let entry = LogEntry { index, term: 1, payload };
-                self.applier.apply(std::slice::from_ref(&entry)).unwrap();
-                entries.push(Entry::new(&entry, self.store.revision(), Time { unix_ms: index as i64 * self.entry_ms }));
-            }
-            let archive = self.archive.as_mut().unwrap();
-            archive.append(&entries).unwrap().unwrap();
-            archive.complete().unwrap();
-        }
-
-        fn chain(&mut self) {
-            self.chain_for("a test");
-        }
-
-        fn chain_for(&mut self, reason: &str) {
-            let manifest = ChainManifest {
-                format: FORMAT,
-                chain: ChainId(rand::random()),
-                cluster: 1,
-                member: 2,
-                name: "m".into(),
-                after_index: self.store.applied().index,
-                began: Time { unix_ms: self.store.applied().index as i64 * self.entry_ms },
-                reason: reason.into(),
-            };
-            self.archive = Some(Archive::begin(&self.backups().join("1/2"), manifest).unwrap());
-        }
-
-        fn base(&self) -> PathBuf {
-            let archive = self.archive.as_ref().unwrap();
-            let owner = Owner { cluster: 1, member: 2, name: "m".into() };
-            let (member_dir, stop) = (self.backups().join("1/2"), CancellationToken::new());
-            let place =
-                Place { member_dir: &member_dir, chain_dir: archive.dir(), chain: archive.chain(), stop: &stop };
-            base::take(&self.store, &owner, &place, &self.dir.path().join("checkpoint")).unwrap();
-            archive.dir().join(base::base_name(self.store.applied().index))
-        }
-    }
-
-    /// Full backups at revisions 1, 11, 21, and the log to 26; in another chain at 26, 36, 46, and the log to 51.
+    /// Full backups at revisions 1, 11, 21, and the log to 26; in another chain at 26, 36, 46, and the log to 51. The
+    /// first of each chain is from an earlier release.
     fn member() -> Member {
         let mut member = Member::new();
         for _ in 0..2 {
             member.chain();
-            member.base();
+            member.linked_base();
             for _ in 0..2 {
                 member.segment(10);
                 member.base();
@@ -275,16 +196,8 @@ mod tests {
     }
 
     fn assert_restored(backups: &Path, revision: i64) {
-        let to = TempDir::new().unwrap();
-        let membership = Membership { data_dir: Some(to.path().into()), ..Membership::default() };
-        let goal = Goal::Revision(revision);
-        let request = Request { dir: backups.into(), goal, cluster: None, member: None, membership };
-        restore(&request, &Progress::hidden()).unwrap_or_else(|error| panic!("revision {revision}: {error}"));
-        let store = open(&to.path().join("member/store"));
-        assert_eq!(store.revision(), revision);
-        let kvs = store.range(&RangeRequest { key: "k".into(), ..Default::default() }).unwrap().kvs;
-        let value = kvs.first().map(|kv| String::from_utf8(kv.value.to_vec()).unwrap());
-        assert_eq!(value, (revision > 1).then(|| (revision - 1).to_string()));
+        let restored = restore_to(backups, Goal::Revision(revision));
+        assert_eq!(restored.unwrap_or_else(|error| panic!("revision {revision}: {error}")).revision, revision);
     }
 
     fn assert_verified(backups: &Path) {
@@ -298,11 +211,6 @@ mod tests {
             assert_restored(backups, first);
             assert_restored(backups, last);
         }
-    }
-
-    fn files(dir: &Path) -> Vec<PathBuf> {
-        let entries = WalkDir::new(dir).sort_by_file_name().into_iter().map(Result::unwrap);
-        entries.filter(|entry| entry.file_type().is_file()).map(DirEntry::into_path).collect()
     }
 
     /// Goes through a long burst in a directory that has room for a small part of it, and returns what is covered then.
@@ -414,7 +322,7 @@ mod tests {
             let bases: Vec<PathBuf> = (0..4)
                 .map(|_| {
                     member.segment(10);
-                    member.base()
+                    member.linked_base()
                 })
                 .collect();
             let (member_dir, manifest) = (member.backups().join("1/2"), bases[2].join(MANIFEST));

@@ -1,5 +1,5 @@
 //! The size limit of a backup directory. The file `max-bytes` in it holds a number of bytes, which applies to each
-//! member's folder. With a limit the backups also leave a reserve on their file system.
+//! member's folder. Full backups leave a reserve on their file system, and with a limit the log does too.
 
 use std::{
     fs::{self, File},
@@ -113,7 +113,7 @@ impl Room {
     /// # Errors
     /// If so many more bytes of log do not fit.
     pub fn admit_log(&self, bytes: u64) -> Result<(), BackupError> {
-        self.check_disk(bytes)?;
+        check_spare(self.spare, bytes)?;
         if bytes > 0 && self.used + bytes > self.limit {
             return Err(BackupError::Refused(format!("the backups have reached their limit of {} bytes", self.limit)));
         }
@@ -131,14 +131,22 @@ impl Room {
                 self.limit
             )));
         }
-        self.check_disk(bytes)
+        check_spare(self.spare, bytes)
     }
+}
 
-    fn check_disk(&self, bytes: u64) -> Result<(), BackupError> {
-        match bytes == 0 || bytes as i64 <= self.spare {
-            true => Ok(()),
-            false => Err(BackupError::Refused("the disk is nearly full, and backups leave the rest to others".into())),
-        }
+/// For a copy into a directory that may have no limit.
+///
+/// # Errors
+/// If so many more bytes would use the reserve of the file system.
+pub fn check_reserve(dir: &Path, bytes: u64) -> Result<(), BackupError> {
+    check_spare(spare(dir).at(dir)?, bytes)
+}
+
+fn check_spare(spare: i64, bytes: u64) -> Result<(), BackupError> {
+    match bytes == 0 || bytes as i64 <= spare {
+        true => Ok(()),
+        false => Err(BackupError::Refused("the disk is nearly full, and backups leave the rest to others".into())),
     }
 }
 

@@ -178,7 +178,7 @@ impl Past {
         let Coverage { series, member, chain, span } = covered;
         series.fetch(|path| path.starts_with(&member.dir)).await?;
         self.in_scratch(|dir, progress| {
-            history::versions((*member, *chain, span), key.as_bytes(), dir, progress)
+            history::versions((*member, *chain, span), *series, key.as_bytes(), dir, progress)
                 .map_err(|error| anyhow!(series.explain(&error)))
         })
     }
@@ -220,7 +220,8 @@ impl Past {
         self.backups.require_any()?;
         let (series, choice) = self.backups.choose(at).await?;
         self.in_scratch(|dir, progress| {
-            let store = history::state(&choice, at, dir, progress).map_err(|error| anyhow!(series.explain(&error)))?;
+            let store =
+                history::state(&choice, series, at, dir, progress).map_err(|error| anyhow!(series.explain(&error)))?;
             let mut found = Vec::new();
             each_key(&store, prefix, |key, value| {
                 let key = String::from_utf8_lossy(key);

@@ -287,7 +287,7 @@ async fn build(
     progress::line(&format!("Rebuilding the store from the full backup of revision {}", choice.base.manifest.revision));
     let mut advice = "";
     let restored = block_in_place(|| {
-        restore_into(&target, &choice, options.to, Some(bump), &progress, |store| {
+        restore_into(&target, &choice, series, options.to, Some(bump), &progress, |store| {
             progress::line("Checking the restored objects");
             progress.wait("checking the restored objects");
             let prepared = prepare(options, request, series, store, &decryptor);

@@ -5,7 +5,10 @@ use std::{any::Any, path::Path};
 use api_client::{Client, Patch, Selection, resource::*};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::Method;
-use offline::backup::manifest::{BaseManifest, read_json, write_json};
+use offline::backup::{
+    base::{MANIFEST, base_name},
+    manifest::{BaseManifest, read_json, write_json},
+};
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -84,7 +87,7 @@ pub async fn in_place(server: &Machine) {
         (&format!("F=$(ls */keys-*); {flip}"), "damaged"),
         ("rm */*/*/chain-*/log-*.log", "a part of the log is missing"),
         ("truncate -s -1000 */*/*/chain-*/log-*.log", "damaged"),
-        (&format!("F=$(ls */*/*/files/*); {flip}"), "checksum"),
+        (&format!("F=$(ls */*/*/chain-*/base-*/*.sst); {flip}"), "checksum"),
         ("rm -r */*/*/chain-*/base-*", "no whole full backup"),
     ] {
         server.must(&format!(
@@ -101,11 +104,23 @@ pub async fn in_place(server: &Machine) {
             .must(&format!("cd /var/lib/copy; S=$(ls -d *Z-*); cp -r $S {intact}; {damage} $S/*/*/chain-*/log-*.log"));
         server.refused("rudder restore --from /var/lib/copy", &format!("add --from-server {intact}"));
     }
+    // A later full backup whose files are missing, and then its manifest too.
+    server.must("rm -r /var/lib/copy; cp -r /var/lib/rudder/backups /var/lib/copy");
+    let first = server.path(&server.must("ls -d /var/lib/copy/*/*/*/chain-*/base-* | tail -1"));
+    let mut manifest: BaseManifest = read_json(&first.join(MANIFEST)).unwrap().unwrap();
+    manifest.applied_index += 1;
+    let later = first.with_file_name(base_name(manifest.applied_index));
+    std::fs::create_dir(&later).unwrap();
+    write_json(&later.join(MANIFEST), &manifest).unwrap();
+    let dry_run = || server.must("rudder restore --dry-run --from /var/lib/copy 2>&1");
+    assert!(dry_run().contains("a full backup is damaged, so that of revision"));
+    std::fs::remove_file(later.join(MANIFEST)).unwrap();
+    assert!(dry_run().contains("a full backup is damaged, so the other full backups"));
     // A manifest that is intact, but names a file outside of the store.
     server.must("rm -r /var/lib/copy; cp -r /var/lib/rudder/backups /var/lib/copy");
     let path = server.path(&server.must("ls /var/lib/copy/*/*/*/chain-*/base-*/manifest.json | tail -1"));
     let mut manifest: BaseManifest = read_json(&path).unwrap().unwrap();
-    manifest.files.iter_mut().find(|file| file.is_shared).unwrap().name = "/var/lib/rudder/planted".into();
+    manifest.files[0].name = "/var/lib/rudder/planted".into();
     write_json(&path, &manifest).unwrap();
     server.refused("rudder restore --from /var/lib/copy", "is not a file name");
     server.refused("rudder restore --to '2 days ago'", "is not covered");
