@@ -22,7 +22,8 @@ static NEXT_ID: AtomicU64 = AtomicU64::new(0);
 static FAILING: Mutex<BTreeMap<u64, Entry>> = Mutex::new(BTreeMap::new());
 
 struct Entry {
-    part: &'static str,
+    /// `None` for a failure that makes the node not Ready, instead of being listed.
+    part: Option<&'static str>,
     /// The first failure after the last success.
     since: Instant,
     messages: Vec<String>,
@@ -35,13 +36,18 @@ fn failing() -> MutexGuard<'static, BTreeMap<u64, Entry>> {
 /// The state of one step that is retried.
 pub struct Tracker {
     id: u64,
-    part: &'static str,
+    part: Option<&'static str>,
 }
 
 impl Tracker {
     /// `part` names the component for users, such as `pod network`.
     pub fn new(part: &'static str) -> Self {
-        Self { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), part }
+        Self { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), part: Some(part) }
+    }
+
+    /// For a step without which the node's network is broken or unprotected: see [`of_network`].
+    pub fn for_network_readiness() -> Self {
+        Self { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), part: None }
     }
 
     pub fn failed(&self, message: impl fmt::Display) {
@@ -73,11 +79,19 @@ pub fn current() -> Vec<String> {
     older_than(GRACE)
 }
 
+/// The oldest failure that has lasted and that makes this node not Ready.
+pub fn of_network() -> Option<String> {
+    let failing = failing();
+    let lasting = failing.values().filter(|entry| entry.part.is_none() && entry.since.elapsed() >= GRACE);
+    lasting.min_by_key(|entry| entry.since)?.messages.first().map(|message| one_line(message))
+}
+
 fn older_than(age: Duration) -> Vec<String> {
     let mut parts: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     for entry in failing().values().filter(|entry| entry.since.elapsed() >= age) {
+        let Some(part) = entry.part else { continue };
         for message in &entry.messages {
-            parts.entry(one_line(message)).or_default().insert(entry.part);
+            parts.entry(one_line(message)).or_default().insert(part);
         }
     }
     let line = |(message, parts): (String, BTreeSet<&str>)| format!("{}: {message}", Vec::from_iter(parts).join(", "));

@@ -33,10 +33,8 @@ pub use self::{
 };
 use self::{changes::Changes, pool::Pool};
 use crate::{
-    Error,
-    kernel::nft,
-    objects,
-    routes::VXLAN_PORT,
+    Error, kernel, objects,
+    services::{CLUSTER_PORTS, SSH_PORT},
     settings::{self, WARN_EVERY, WarningEvents},
 };
 
@@ -52,8 +50,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        // These are the ports of SSH, the store, the API server, the tunnel, the kubelet and the proxy.
-        Self { reserved: vec![22, 2379, 2380, 6443, VXLAN_PORT, 10250, 10256] }
+        Self { reserved: [&[SSH_PORT][..], &CLUSTER_PORTS].concat() }
     }
 }
 
@@ -83,7 +80,7 @@ pub fn load_balancers(
 
 /// Removes the rules of [`announce`]. Its addresses expire.
 pub async fn remove() -> Result<(), Error> {
-    nft::apply(&nft::delete_table(announcer::TABLE)).await
+    kernel::delete_table(announcer::TABLE).await
 }
 
 async fn reconcile(client: &Client, options: &Options, pools: Option<Informer<ConfigMap>>, reserved: &[IpNet]) {

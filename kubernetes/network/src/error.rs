@@ -5,8 +5,6 @@ use std::{io, net::SocketAddr, path::PathBuf};
 use api_client::BoxError;
 
 /// Each message includes its cause, because the reconcile loops log an error as one line.
-///
-/// Callers may match this enum exhaustively, so it cannot gain variants. A new failure becomes a variant of `Failure`.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A program that the node needs could not be started.
@@ -15,6 +13,9 @@ pub enum Error {
     /// The kernel or a program failed. For a program, `message` is the start of its standard error.
     #[error("{program} refused: {message}")]
     Refused { program: &'static str, message: String },
+    /// The kernel refused a transaction because of this object.
+    #[error("cannot write {object} to nftables: {source}{}", nftables_hint(source))]
+    Nftables { object: String, source: io::Error },
     #[error("{}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
     #[error("cannot listen on {at}: {source}")]
@@ -71,19 +72,17 @@ impl From<flags::Error> for Error {
     }
 }
 
-pub(crate) fn join_paths(paths: &[PathBuf]) -> String {
-    paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ")
+fn nftables_hint(error: &io::Error) -> &'static str {
+    match error.raw_os_error() {
+        Some(libc::ENOENT | libc::EOPNOTSUPP) => {
+            "; the kernel may lack a module of nftables, as after its package was upgraded"
+        }
+        Some(libc::EPERM) => "; another process owns the table, or this one lacks CAP_NET_ADMIN",
+        Some(libc::EMSGSIZE) => "; raise the sysctl net.core.wmem_max outside this user namespace",
+        _ => "",
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_exhaustive_match_compiles_and_an_invalid_flag_is_an_invalid_option() {
-        match Error::from(flags::invalid("proxy-mode", "other", "there is no such mode")) {
-            Error::Option(message) => assert!(message.contains("proxy-mode"), "{message}"),
-            Error::Program { .. } | Error::Refused { .. } | Error::File { .. } | Error::Listen { .. } => panic!(),
-        }
-    }
+pub(crate) fn join_paths(paths: &[PathBuf]) -> String {
+    paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ")
 }

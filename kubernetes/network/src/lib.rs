@@ -9,7 +9,8 @@
 //! | [`balancer`] | [`balancer::run_with_pool`], [`balancer::announce`] | the cloud provider's service controller, or MetalLB | Services, EndpointSlices, Nodes |
 //!
 //! `node` drives `pod_network` (the CNI configuration and masquerading; alone: [`pods`]), `routes` (to other nodes:
-//! direct, VXLAN or WireGuard; alone: [`run_routes`]), `host_ports` and `firewall`.
+//! direct, VXLAN or WireGuard; alone: [`run_routes`]), `host_ports`, `perimeter` (what others
+//! may reach) and `firewall`.
 //! [`floating`] holds and announces an address that moves
 //! between machines, and [`api_connections`] frees pods from a lost API server. `remove` undoes everything.
 //! [`inspect`] reads the host's routes and firewall for `rudder doctor`.
@@ -19,11 +20,11 @@
 //! ```text
 //! remove, inspect
 //! node
-//! firewall, balancer
+//! firewall, perimeter, balancer
 //! services, dns, policies, routes, host_ports, floating, api_connections
 //! pod_network
 //! objects (accessors for API objects), settings (ConfigMaps), budget (limits for each namespace)
-//! kernel (nft, ip, iptables, conntrack, netlink, sysctls), http, retry
+//! kernel (nftables, ip, iptables, conntrack, netlink, sysctls), http, retry
 //! error
 //! ```
 //!
@@ -47,6 +48,7 @@ pub mod inspect;
 mod kernel;
 mod node;
 mod objects;
+mod perimeter;
 mod pod_network;
 pub mod policies;
 mod remove;

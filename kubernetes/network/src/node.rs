@@ -1,9 +1,12 @@
-//! The loop that reconciles one node's pod network, host ports, firewall openings and routes.
+//! The loop that reconciles one node's pod network, host ports, perimeter, firewall openings and routes.
 
 use std::{path::PathBuf, sync::Arc};
 
 use api_client::{Caches, Client, Informer, Selection};
-use api_types::core::{Pod, Service};
+use api_types::{
+    core::{Pod, Service},
+    networking::ServiceCIDR,
+};
 use ipnet::IpNet;
 use tokio_util::sync::CancellationToken;
 
@@ -11,8 +14,9 @@ use crate::{
     Error,
     firewall::{Firewall, Openings},
     host_ports,
-    kernel::{self, Table, links},
-    pod_network::{BRIDGE, Configuration, Configurator, PodNetwork, bridge, cni, ingress},
+    kernel::{self, Commands, Table, links},
+    perimeter::{self, Perimeter},
+    pod_network::{BRIDGE, Configuration, Configurator, LINKS, PodNetwork, bridge, cni, ingress},
     retry::{Retry, Warnings},
     routes::{Router, Settings, WireGuardKey},
 };
@@ -33,6 +37,8 @@ pub struct NodeNetwork {
     pub force_vxlan: bool,
     /// The MTU of pods and of the tunnel. The default is the uplink's, less the tunnel's header if a tunnel is in use.
     pub mtu: Option<u32>,
+    /// The clients outside the cluster that may reach pods and cluster IPs.
+    pub direct_clients: Vec<IpNet>,
 }
 
 impl NodeNetwork {
@@ -46,6 +52,7 @@ impl NodeNetwork {
             plugin_dirs,
             force_vxlan: false,
             mtu: None,
+            direct_clients: Vec::new(),
         }
     }
 
@@ -64,7 +71,7 @@ impl NodeNetwork {
 /// Maintains one node's pod network, masquerading, firewall openings and routes until `stop`, and leaves them in place.
 ///
 /// The client has the node's identity: it watches the node's pods and annotates the Node. Its shared informers must be
-/// allowed to watch all Nodes.
+/// allowed to watch all Nodes and ServiceCIDRs.
 pub async fn run_node_network(client: Client, options: NodeNetwork, stop: CancellationToken) -> Result<(), Error> {
     run(client, options, None, stop).await
 }
@@ -120,11 +127,16 @@ async fn reconcile(
     let mut ports = Table::new(host_ports::TABLE);
     // `None` means that the definition must be computed again.
     let mut ports_definition = None;
+    let no_ports = Commands::default();
+    let mut perimeter = Table::protected(perimeter::TABLE);
+    let mut perimeter_definition = None;
+    let service_cidrs = client.informer::<ServiceCIDR>();
+    let mut service_cidr_changes = service_cidrs.subscribe();
     let mut pod_changes = pods.subscribe();
     let mut services: Option<Informer<Service>> = None;
     let mut configuration = None;
     let mut bridge_is_synced = false;
-    let [mut observing, mut configuring, mut opening, mut bridging, mut mapping, mut routing] =
+    let [mut observing, mut configuring, mut closing, mut opening, mut bridging, mut mapping, mut routing] =
         std::array::from_fn(|_| Retry::new(PART));
     let mut warnings = Warnings::default();
     let mut checks = kernel::checks();
@@ -137,6 +149,10 @@ async fn reconcile(
         let observed = observing.run("cannot read the node's interfaces", router.observe()).await;
         if observed != Some(false) {
             (bridge_is_synced, ports_definition) = (false, None);
+            perimeter_definition = None;
+        }
+        while service_cidr_changes.try_recv().is_some() {
+            perimeter_definition = None;
         }
         while pod_changes.try_recv().is_some() {
             ports_definition = None;
@@ -156,7 +172,11 @@ async fn reconcile(
             // Another order would rewrite the table.
             ingress.services.sort_by(|a, b| a.metadata.uid.cmp(&b.metadata.uid));
             let configure = configurator.sync(&network, &options.service_ranges, &ingress);
-            configuration = configuring.run("the pod network is not configured", configure).await.or(configuration);
+            let configured = configuring.run("the pod network is not configured", configure).await;
+            if configured.is_some() && configured != configuration {
+                configuration = configured;
+                perimeter_definition = None;
+            }
             let is_ours = matches!(configuration, Some(Configuration::Ours(_)));
             let is_foreign = matches!(configuration, Some(Configuration::Foreign(_)));
             let unused_key = "another pod network is installed, so WireGuard does not encrypt this node's pod traffic";
@@ -165,6 +185,24 @@ async fn reconcile(
                 continue;
             }
             let interface = is_ours.then(|| if configurator.is_bridged() { BRIDGE } else { "veth+" });
+
+            // The table of an earlier process stays until it is known whose pod network this is.
+            if configuration.is_some() {
+                let definition = perimeter_definition.get_or_insert_with(|| {
+                    let added = service_cidrs.list("");
+                    let added = added.iter().flat_map(|range| &range.spec.cidrs).filter_map(|range| range.net());
+                    let perimeter = Perimeter {
+                        plan: &router.plan,
+                        links: &router.links,
+                        pod_interface: is_ours.then(|| if configurator.is_bridged() { BRIDGE } else { LINKS }),
+                        cluster_ranges: &options.cluster_ranges,
+                        service_ranges: added.chain(options.service_ranges.iter().copied()).collect(),
+                        direct_clients: &options.direct_clients,
+                    };
+                    perimeter.definition()
+                });
+                closing.run("machines outside the cluster may reach pods", perimeter.ensure(definition)).await;
+            }
 
             let openings = openings(options, &router, interface);
             opening.run("the host's firewall may drop cluster traffic", firewall.sync(&openings)).await;
@@ -179,7 +217,7 @@ async fn reconcile(
             // The table of an earlier process stays until the pods have been listed.
             if pods.has_synced() && configuration.is_some() {
                 let compute = || host_ports::definition(&pods.list(""), &network.ranges, &options.service_ranges);
-                let definition = if is_ours { ports_definition.get_or_insert_with(compute).as_str() } else { "" };
+                let definition = if is_ours { ports_definition.get_or_insert_with(compute) } else { &no_ports };
                 mapping.run("host ports would not outlast a flush of the ruleset", ports.ensure(definition)).await;
             }
             routing.run("pods of other nodes may be out of reach", router.sync(!is_ours)).await;
@@ -209,7 +247,7 @@ fn openings(options: &NodeNetwork, router: &Router, pod_interface: Option<&'stat
         cluster_ranges: [&options.cluster_ranges[..], &plan.own_ranges].concat(),
         service_ranges: options.service_ranges.clone(),
         pod_interface,
-        peers: plan.peers.iter().copied().collect(),
+        peers: plan.peers.union(&plan.other_peer_addresses).copied().collect(),
         tunnels: plan.tunnels.iter().copied().collect(),
         has_wireguard: !plan.encrypted_ranges.is_empty(),
         docker_bridges: names.filter(|name| links::is_docker_bridge(name)).cloned().collect(),

@@ -6,9 +6,10 @@ use crate::{
     Error, balancer,
     dns::remove as remove_dns,
     firewall, floating, host_ports,
-    kernel::{exec, links, nft},
+    kernel::{delete_table, exec, links},
+    perimeter,
     pod_network::{self, BRIDGE, cni},
-    policies::TABLE as POLICIES_TABLE,
+    policies::remove_tables as remove_policy_tables,
     routes::remove as remove_routes,
     services::remove_services,
 };
@@ -34,12 +35,14 @@ pub async fn remove_all(conf_dir: &Path) -> Result<(), Error> {
 
 /// Removes the rules that enforce NetworkPolicies.
 pub async fn remove_policies() -> Result<(), Error> {
-    nft::apply(&nft::delete_table(POLICIES_TABLE)).await
+    remove_policy_tables().await
 }
 
 /// Removes what [`crate::run_node_network`] has set up. The IPAM leases stay, since running pods keep their addresses.
 pub async fn remove_pod_network(conf_dir: &Path) -> Result<(), Error> {
-    nft::apply(&[pod_network::TABLE, host_ports::TABLE].map(nft::delete_table).concat()).await?;
+    for table in [pod_network::TABLE, host_ports::TABLE, perimeter::TABLE] {
+        delete_table(table).await?;
+    }
     firewall::remove().await?;
     let links = links::all().await?;
     remove_routes(&links).await?;

@@ -17,7 +17,7 @@ use crate::{
 
 /// Checks that the programs that a node runs are installed.
 pub fn programs(options: &NodeOptions) -> anyhow::Result<()> {
-    let mut needed = vec![("nft", "nftables"), ("ip", "iproute2")];
+    let mut needed = vec![("ip", "iproute2")];
     if options.container_runtime_endpoint.is_none() && !Path::new(options::CONTAINERD_SOCKET).exists() {
         needed.push(("containerd", "containerd"));
     }

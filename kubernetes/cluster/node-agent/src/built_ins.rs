@@ -151,6 +151,27 @@ impl BuiltIns {
         })
     }
 
+    /// Runs something that is told whether another part is enabled.
+    pub fn following<T: 'static>(
+        &self,
+        part: BuiltIn,
+        run: impl FnOnce(watch::Receiver<bool>) -> BoxFuture<'static, T>,
+    ) -> BoxFuture<'static, T> {
+        let mut is_enabled = !self.disabled().is_some_and(|disabled| disabled.contains(part));
+        let (sender, receiver) = watch::channel(is_enabled);
+        let mut running = run(receiver);
+        let this = self.clone();
+        Box::pin(async move {
+            loop {
+                tokio::select! {
+                    ended = &mut running => return ended,
+                    () = this.until(part, is_enabled) => is_enabled = !is_enabled,
+                }
+                sender.send_replace(is_enabled);
+            }
+        })
+    }
+
     /// Waits until the part is known to be disabled, or known not to be.
     async fn until(&self, part: BuiltIn, is_disabled: bool) {
         let is_reached = |list: &Option<Disabled>| list.as_ref().is_some_and(|list| list.contains(part) == is_disabled);

@@ -36,14 +36,13 @@ fn by_service(service: &Service, node: &Node) -> Option<String> {
     let port = service_port(service)?;
     let claim = format!("the Service {}/{} has port {port}", service.namespace(), service.name());
     let balanced = &service.status.load_balancer.ingress;
-    // The built-in load balancer withdraws a serving node's address from a Service that has changed its port to ours.
-    let is_withdrawn = node.annotation(NODE_STATE) == Some(SERVING) && service.spec.load_balancer_class.is_none();
-    let mut addresses = balanced
-        .iter()
-        .filter(|_| !is_withdrawn)
-        .map(|it| &it.ip)
-        .chain(&service.spec.external_ips)
-        .filter_map(|ip| ip.addr());
+    // A serving node keeps its ports: the service proxy refuses them to `externalIPs`, and the built-in load balancer
+    // withdraws the node's address from a Service that has changed its port to ours.
+    let is_serving = node.annotation(NODE_STATE) == Some(SERVING);
+    let is_withdrawn = is_serving && service.spec.load_balancer_class.is_none();
+    let balancer_ips = balanced.iter().filter(|_| !is_withdrawn).map(|it| &it.ip);
+    let external_ips = service.spec.external_ips.iter().filter(|_| !is_serving);
+    let mut addresses = balancer_ips.chain(external_ips).filter_map(|ip| ip.addr());
     let is_on_node =
         addresses.any(|address| node.status.addresses.iter().any(|own| own.address.parse() == Ok(address)));
     // A load balancer has no address while its nodes or pods restart, and must get its port back afterwards.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ::host::failures::Tracker;
+use ::host::failures::{self, Tracker};
 use tokio::{sync::watch, time::Instant};
 use tonic::Status;
 use tracing::{info, warn};
@@ -47,9 +47,10 @@ impl RuntimeState {
             None => Some(format!("{kind} is not reported")),
         };
         let not_ready = error("RuntimeReady").map(|error| format!("container runtime not ready: {error}"));
+        let no_network = error("NetworkReady").map(|error| format!("container runtime network not ready: {error}"));
         Self {
             runtime: not_ready.or_else(|| runtime.pleg_error().map(str::to_owned)),
-            network: error("NetworkReady").map(|error| format!("container runtime network not ready: {error}")),
+            network: no_network.or_else(|| Some(format!("network rules not ready: {}", failures::of_network()?))),
         }
     }
 }

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     Error,
     floating::{self, FloatingAddress, LinkId, Mac, Neighbours},
-    kernel::{Family, Table, nft},
+    kernel::{Commands, Family, Field, Hook, Protocol, Rule, Table, rule::Statement},
     retry::Retry,
     settings::{Warning, WarningEvents},
 };
@@ -42,11 +42,11 @@ pub async fn announce(client: Client, node: String) {
     let services = client.informer::<Service>();
     let mut service_changes = services.subscribe();
     services.synced().await;
-    let mut guard = Table::new(TABLE);
+    let mut guard = Table::protected(TABLE);
     let mut guarding = Retry::new(PART);
     if !services.list("").iter().any(|service| has_pool_addresses(service)) {
         // This is not repeated, so its failure must not stay on record.
-        Retry::new(PART).run(UNGUARDED, guard.ensure("")).await;
+        Retry::new(PART).run(UNGUARDED, guard.ensure(&Commands::default())).await;
     }
     while !service_changes.recv().await.new.is_some_and(|service| has_pool_addresses(&service)) {}
 
@@ -81,24 +81,17 @@ pub async fn announce(client: Client, node: String) {
 
 /// Keeps the holder's own programs, such as sshd, from answering at pool addresses. A connection to a Service has
 /// another destination by then.
-fn guard_rules(addresses: &[IpAddr]) -> String {
-    let table = |family: Family| {
-        let addresses = nft::list(addresses.iter().filter(|address| Family::of(**address) == family));
-        let ip = family.name();
-        (!addresses.is_empty()).then(|| {
-            format!(
-                "table {ip} {TABLE} {{
-    chain input {{
-        type filter hook input priority 0;
-        {ip} daddr {{ {addresses} }} meta l4proto tcp ct state new reject with tcp reset
-        {ip} daddr {{ {addresses} }} meta l4proto {{ udp, sctp }} ct state new reject
-    }}
-}}
-"
-            )
-        })
-    };
-    Family::available().filter_map(table).collect()
+fn guard_rules(addresses: &[IpAddr]) -> Commands {
+    let mut commands = Commands::default();
+    for family in Family::available().filter(|family| addresses.iter().any(|it| Family::of(*it) == *family)) {
+        let refuse = |protocol| {
+            let rule = Rule::new(family).address(Field::Destination, addresses.iter().copied());
+            let response = if protocol == Protocol::Tcp { Statement::Reset } else { Statement::Reject };
+            rule.protocol(protocol).is_new().with(response)
+        };
+        commands.base_chain(family, "input", Hook::Input.filter(0), Protocol::ALL.map(refuse));
+    }
+    commands
 }
 
 /// This node's part in the election for one address.

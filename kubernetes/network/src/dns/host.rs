@@ -1,17 +1,14 @@
 //! The DNS server's kernel state: its addresses on the loopback interface, and a redirect if another program has its
 //! port.
 
-use std::{
-    fmt::Write as _,
-    net::{IpAddr, SocketAddr},
-};
+use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use schema::ObjectExt;
 
 use crate::{
     Error,
-    kernel::{self, Family, RouteEvents, Table, links, nft},
+    kernel::{self, Commands, Family, Field, Hook, Protocol, RouteEvents, Rule, Table, links},
     retry::Retry,
 };
 
@@ -72,32 +69,29 @@ impl Host {
 
     pub(super) async fn remove(self) -> Result<(), Error> {
         if self.has_redirects {
-            nft::apply(&nft::delete_table(TABLE)).await?;
+            kernel::delete_table(TABLE).await?;
         }
         delete(marked_addresses().await?.into_iter().filter(|address| self.addresses.contains(address))).await
     }
 }
 
 /// Returns the table that redirects queries for these addresses to [`FALLBACK_PORT`].
-fn redirects(redirected: &[SocketAddr]) -> String {
-    let mut definition = String::new();
-    for (address, port) in redirected.iter().map(|at| (at.ip(), at.port())) {
-        let ip = Family::of(address).name();
-        let target = SocketAddr::new(address, FALLBACK_PORT);
-        for hook in ["prerouting", "output"] {
-            // The chain runs after the service proxy's, so that a Service with this address takes precedence.
-            let _ = writeln!(
-                definition,
-                "table {ip} {TABLE} {{
-    chain {hook} {{
-        type nat hook {hook} priority -99;
-        {ip} daddr {address} meta l4proto {{ tcp, udp }} th dport {port} dnat to {target}
-    }}
-}}"
-            );
+fn redirects(redirected: &[SocketAddr]) -> Commands {
+    let mut commands = Commands::default();
+    for family in Family::ALL {
+        let mut rules = Vec::new();
+        for at in redirected.iter().filter(|at| Family::of(at.ip()) == family) {
+            let query = |protocol| Rule::new(family).address(Field::Destination, [at.ip()]).port(protocol, at.port());
+            let target = SocketAddr::new(at.ip(), FALLBACK_PORT);
+            rules.extend([Protocol::Tcp, Protocol::Udp].map(|protocol| query(protocol).dnat(target)));
+        }
+        if !rules.is_empty() {
+            // The chains run after the service proxy's, so that a Service with this address takes precedence.
+            commands.base_chain(family, "prerouting", Hook::Prerouting.nat(-99), rules.clone());
+            commands.base_chain(family, "output", Hook::Output.nat(-99), rules);
         }
     }
-    definition
+    commands
 }
 
 /// Returns our addresses on the loopback interface.
@@ -126,6 +120,6 @@ async fn delete(addresses: impl IntoIterator<Item = IpAddr>) -> Result<(), Error
 
 /// Removes what a killed DNS server has left behind.
 pub async fn remove() -> Result<(), Error> {
-    nft::apply(&nft::delete_table(TABLE)).await?;
+    kernel::delete_table(TABLE).await?;
     delete(marked_addresses().await?).await
 }

@@ -1,14 +1,14 @@
 //! The elements of nftables sets and maps, and a transaction that changes them.
 
 use std::{
-    fmt::{self, Write as _},
+    fmt,
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
 
 use ipnet::IpNet;
 
-use super::Family;
+use super::{Commands, Family};
 
 /// A transport protocol, with its IP protocol number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -77,6 +77,18 @@ pub enum Value {
     Goto(Arc<str>),
 }
 
+impl Value {
+    /// The kernel's code of a verdict, and its chain.
+    pub fn verdict(&self) -> Option<(i32, Option<&str>)> {
+        match self {
+            Self::None | Self::Endpoint(_) => None,
+            Self::Drop => Some((libc::NF_DROP, None)),
+            Self::Jump(chain) => Some((libc::NFT_JUMP, Some(chain))),
+            Self::Goto(chain) => Some((libc::NFT_GOTO, Some(chain))),
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Element {
     pub set: Arc<str>,
@@ -93,8 +105,8 @@ impl Element {
 /// One atomic change of a table. Its parts are applied in the order of the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transaction {
-    /// Commands for `nft` that change chains, rules or whole sets.
-    pub commands: String,
+    /// Changes of chains and of whole sets.
+    pub commands: Commands,
     /// Elements that the table has, with the values that they have there.
     pub removed: Vec<Element>,
     /// Elements whose keys the table does not have.
@@ -106,13 +118,11 @@ impl Transaction {
         self.commands.is_empty() && self.removed.is_empty() && self.added.is_empty()
     }
 
-    pub fn needs_nft(&self) -> bool {
-        !self.commands.is_empty()
-    }
-
-    /// Renders the whole transaction for `nft`.
+    /// Renders the changes of elements as commands for `nft`.
+    #[cfg(test)]
     pub fn text(&self, table: &str) -> String {
-        let mut text = self.commands.clone();
+        use std::fmt::Write as _;
+        let mut text = String::new();
         for (verb, elements) in [("delete", &self.removed), ("add", &self.added)] {
             for elements in elements.chunk_by(Element::is_in_set_of) {
                 let ip = elements[0].key.family().name();

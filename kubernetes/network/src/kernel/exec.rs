@@ -1,4 +1,4 @@
-//! Runs the node's network programs, such as `nft` and `ip`.
+//! Runs the node's network programs, such as `ip` and `iptables`.
 
 use std::process::Stdio;
 

@@ -1,6 +1,9 @@
 //! IPv4 and IPv6, and their names in `nft` and `ip`.
 
-use std::{net::IpAddr, path::Path};
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    path::Path,
+};
 
 use ipnet::IpNet;
 
@@ -18,7 +21,7 @@ impl Family {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
-    /// The name of the family in `nft`, which is also that of the header whose addresses a rule matches.
+    /// The name of the family in `nft`.
     pub fn name(self) -> &'static str {
         match self {
             Self::V4 => "ip",
@@ -34,18 +37,24 @@ impl Family {
         }
     }
 
-    /// The nftables data type of the family's addresses.
-    pub fn address_type(self) -> &'static str {
+    pub fn unspecified(self) -> IpAddr {
         match self {
-            Self::V4 => "ipv4_addr",
-            Self::V6 => "ipv6_addr",
+            Self::V4 => Ipv4Addr::UNSPECIFIED.into(),
+            Self::V6 => Ipv6Addr::UNSPECIFIED.into(),
         }
     }
 
-    pub fn multicast(self) -> &'static str {
+    pub fn loopback(self) -> IpNet {
         match self {
-            Self::V4 => "224.0.0.0/4",
-            Self::V6 => "ff00::/8",
+            Self::V4 => IpNet::new_assert(Ipv4Addr::new(127, 0, 0, 0).into(), 8),
+            Self::V6 => IpAddr::from(Ipv6Addr::LOCALHOST).into(),
+        }
+    }
+
+    pub fn multicast(self) -> IpNet {
+        match self {
+            Self::V4 => IpNet::new_assert(Ipv4Addr::new(224, 0, 0, 0).into(), 4),
+            Self::V6 => IpNet::new_assert(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0).into(), 8),
         }
     }
 

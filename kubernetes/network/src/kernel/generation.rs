@@ -10,6 +10,7 @@ use socket2::Socket;
 use tokio::sync::RwLock;
 
 use super::{batch::Batch, netlink};
+use crate::{Error, error::Failure};
 
 const GET_GENERATION: u16 = 0x0a10;
 const GENERATION_ID: u16 = 1;
@@ -48,18 +49,26 @@ impl Generation {
         self.0 = Some((socket, own));
         generation
     }
+}
 
-    /// Commits a batch that adds or deletes at least one element: the kernel does not count an empty transaction.
-    pub async fn commit(&mut self, batch: Batch) -> io::Result<()> {
-        let (socket, own) = self.take()?;
-        let committed = tokio::task::spawn_blocking(move || {
-            let mut count = own.blocking_write();
-            batch.commit(&socket)?;
-            *count = count.wrapping_add(1);
-            drop(count);
-            io::Result::Ok((socket, own))
-        });
-        self.0 = Some(committed.await.map_err(io::Error::other)??);
+/// Commits a batch on a blocking thread.
+pub async fn commit(socket: Arc<Socket>, batch: Batch) -> Result<(), Error> {
+    blocking(move || batch.commit(&socket)).await
+}
+
+/// Commits a batch that is not to change the generation. It must add or delete at least one element, because the
+/// kernel does not count an empty transaction.
+pub async fn commit_elements(socket: Arc<Socket>, batch: Batch) -> Result<(), Error> {
+    let own = own_batches();
+    blocking(move || {
+        let mut count = own.blocking_write();
+        batch.commit(&socket)?;
+        *count = count.wrapping_add(1);
         Ok(())
-    }
+    })
+    .await
+}
+
+async fn blocking(commit: impl FnOnce() -> Result<(), Error> + Send + 'static) -> Result<(), Error> {
+    tokio::task::spawn_blocking(commit).await.map_err(|error| Failure::Netlink(error.into()))?
 }

@@ -2,15 +2,18 @@
 
 pub mod addresses;
 mod batch;
+pub mod command;
 pub mod conntrack;
 pub mod element;
 pub mod exec;
+mod expression;
 mod family;
+mod field;
 mod generation;
 pub mod iptables;
 pub mod links;
 pub mod netlink;
-pub mod nft;
+pub mod rule;
 pub mod ruleset;
 pub mod sysctl;
 mod table;
@@ -20,7 +23,17 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-pub use self::{element::Protocol, family::Family, generation::Generation, netlink::RouteEvents, table::Table};
+pub use self::{
+    batch::{push_address, push_field},
+    command::{Commands, Hook},
+    element::Protocol,
+    family::Family,
+    field::Field,
+    generation::Generation,
+    netlink::RouteEvents,
+    rule::Rule,
+    table::{Table, delete_table},
+};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 

@@ -1,5 +1,5 @@
-//! Netlink requests, dumps and notifications. Writes go through `nft` and `ip`, except for elements of sets,
-//! tracked connections, floating addresses and WireGuard.
+//! Netlink requests, dumps and notifications. Links and routes are written by `ip`; nftables, tracked connections,
+//! floating addresses and WireGuard by these.
 
 use std::{
     io::{self, ErrorKind, Read},
@@ -123,6 +123,11 @@ pub fn attributes(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
 /// The value of the first attribute of this type.
 pub fn value(body: &[u8], wanted: u16) -> Option<&[u8]> {
     attributes(body).find(|(kind, _)| *kind == wanted).map(|(_, value)| value)
+}
+
+/// The text of the first attribute of this type. It is empty if there is none.
+pub fn text(body: &[u8], wanted: u16) -> String {
+    String::from_utf8_lossy(value(body, wanted).unwrap_or_default()).trim_end_matches('\0').to_owned()
 }
 
 /// Appends an attribute whose value `fill` appends.

@@ -11,10 +11,11 @@ use socket2::Socket;
 
 use super::{
     Family,
-    batch::{self, Batch, DATA, ELEMENTS, KEY, VALUE, VERDICT},
+    batch::{self, Batch, DATA, ELEMENT_FLAGS, ELEMENTS, KEY, VALUE, VERDICT},
+    command::TableFamily,
     element::{Element, Transaction},
     generation::own_batches,
-    netlink::{self, attributes, bytes, value},
+    netlink::{self, attributes, bytes, text, value},
 };
 use crate::{Error, error::Failure};
 
@@ -32,7 +33,6 @@ const RULE_CHAIN: u16 = 2;
 const RULE_EXPRESSIONS: u16 = 4;
 const SET_NAME: u16 = 2;
 const SET_FLAGS: u16 = 3;
-const ELEMENT_FLAGS: u16 = 3;
 const KEY_END: u16 = 10;
 /// Anonymous sets are part of a rule, and packets change those with a timeout.
 const ANONYMOUS_OR_TIMEOUT: u32 = 0x1 | 0x10;
@@ -41,7 +41,7 @@ const ANONYMOUS_OR_TIMEOUT: u32 = 0x1 | 0x10;
 const COMPARED_ELEMENTS: usize = 256;
 const ATTEMPTS: usize = 5;
 
-/// A summary of a table's rules and sets in both families.
+/// A summary of a table's rules and sets in all families.
 #[derive(Default)]
 pub struct Fingerprint {
     /// `None` if the table has no rules.
@@ -88,10 +88,6 @@ impl Fingerprint {
         *digest = Digest { count: digest.count + 1, sum: digest.sum.wrapping_add(hash) };
     }
 
-    pub fn flush(&mut self, family: Family, set: &str) {
-        self.sets.insert((family, set.into()), Digest::default());
-    }
-
     /// Takes the digests of the sets that were too large to be read, so that they are right when such a set shrinks.
     pub fn take_large_sets(&mut self, computed: Self) {
         for (set, computed) in computed.sets.into_iter().filter(|(_, computed)| computed.is_large()) {
@@ -123,11 +119,11 @@ fn data(element: &[u8], part: u16) -> &[u8] {
     value(element, part).and_then(|data| value(data, VALUE)).unwrap_or_default()
 }
 
-pub async fn fingerprint(table: &'static str) -> Result<Fingerprint, Error> {
+pub async fn fingerprint(table: &'static str, families: Vec<TableFamily>) -> Result<Fingerprint, Error> {
     read(move |reader| {
         let mut hasher = DefaultHasher::new();
         let mut fingerprint = Fingerprint::default();
-        for family in Family::ALL {
+        for family in families.iter().copied() {
             let mut rules = 0;
             reader.dump(GET_RULE, family.number(), &[(TABLE, table)], |rule| {
                 (family, value(body(rule), RULE_CHAIN), value(body(rule), RULE_EXPRESSIONS)).hash(&mut hasher);
@@ -136,7 +132,9 @@ pub async fn fingerprint(table: &'static str) -> Result<Fingerprint, Error> {
             })?;
             if rules > 0 {
                 fingerprint.rules = Some(hasher.finish());
-                read_sets(reader, family, table, &mut fingerprint)?;
+                if let TableFamily::Ip(family) = family {
+                    read_sets(reader, family, table, &mut fingerprint)?;
+                }
             }
         }
         Ok(fingerprint)
@@ -186,7 +184,10 @@ pub async fn delete_elements(
         }
         let mut batch = Batch::new(table);
         keys.iter().for_each(|key| batch.delete_listed(family, map, key));
-        batch.commit(&netlink::open(libc::NETLINK_NETFILTER)?)
+        batch.commit(&netlink::open(libc::NETLINK_NETFILTER)?).map_err(|error| match error {
+            Error::Nftables { source, .. } => source,
+            other => io::Error::other(other),
+        })
     })
     .await
 }
@@ -291,8 +292,4 @@ fn body(message: &[u8]) -> &[u8] {
 
 fn number(body: &[u8], wanted: u16) -> Option<u32> {
     bytes(value(body, wanted)?, 0).map(u32::from_be_bytes)
-}
-
-fn text(body: &[u8], wanted: u16) -> String {
-    String::from_utf8_lossy(value(body, wanted).unwrap_or_default()).trim_end_matches('\0').to_owned()
 }

@@ -17,7 +17,7 @@ use api_types::{
 };
 
 use crate::{
-    kernel::{Family, nft},
+    kernel::{Family, Field, Protocol, Rule},
     objects,
     services::CONNECTION_MARK,
 };
@@ -75,10 +75,10 @@ pub struct Ingress<'a> {
 /// They are for the packets of pods.
 #[derive(Default)]
 pub struct Rules {
-    pub before_services: String,
+    pub before_services: Vec<Rule>,
     /// A Service or a host port at one of these addresses comes first.
-    pub after_services: String,
-    pub before_masquerading: String,
+    pub after_services: Vec<Rule>,
+    pub before_masquerading: Vec<Rule>,
 }
 
 impl Ingress<'_> {
@@ -86,18 +86,24 @@ impl Ingress<'_> {
     pub fn rules(&self, family: Family, tunnel_ends: &[IpAddr]) -> Rules {
         let proxies = Vec::from_iter(self.proxies.iter().filter(|proxy| Family::of(proxy.target) == family));
         let with_port = |port: u16| proxies.iter().copied().filter(move |proxy| proxy.ports.contains(&port));
-        let exempt =
-            |address: IpAddr, port: u16| format!("{} daddr {address} tcp dport {port} accept\n", family.name());
+        let exempt = |address: IpAddr, port: u16| {
+            Rule::new(family).address(Field::Destination, [address]).port(Protocol::Tcp, port).accept()
+        };
         let mut rules = Rules::default();
         for (proxy, port) in proxies.iter().flat_map(|proxy| proxy.ports.iter().map(move |port| (*proxy, *port))) {
             let target = [SocketAddr::new(proxy.target, port)];
             if self.is_own(proxy) {
                 // The service proxy could pass it on to a third node, whose responses would not come back through here.
-                rules.before_services += &translate(family, &[&proxy.internal, tunnel_ends].concat(), port, &target);
+                rules.before_services.extend(translate(
+                    family,
+                    &[&proxy.internal, tunnel_ends].concat(),
+                    port,
+                    &target,
+                ));
             }
             let external = if SHARED_PORTS.contains(&port) { &proxy.external[..] } else { &[] };
-            rules.after_services += &translate(family, &[&proxy.internal, external].concat(), port, &target);
-            rules.before_masquerading += &exempt(proxy.target, port);
+            rules.after_services.extend(translate(family, &[&proxy.internal, external].concat(), port, &target));
+            rules.before_masquerading.push(exempt(proxy.target, port));
         }
         for port in SHARED_PORTS {
             let addresses = with_port(port).filter_map(|proxy| proxy.virtual_ip);
@@ -105,9 +111,9 @@ impl Ingress<'_> {
                 let holders = Vec::from_iter(with_port(port).filter(|proxy| proxy.virtual_ip == Some(address)));
                 // The address moves long before a failed Node stops being ready, so it is kept wherever it can be.
                 if holders.iter().all(|proxy| proxy.internal.contains(&proxy.target)) {
-                    rules.before_masquerading += &exempt(address, port);
+                    rules.before_masquerading.push(exempt(address, port));
                 } else {
-                    rules.after_services += &translate(family, &[address], port, &self.best(&holders, port));
+                    rules.after_services.extend(translate(family, &[address], port, &self.best(&holders, port)));
                 }
             }
         }
@@ -120,9 +126,9 @@ impl Ingress<'_> {
                 let [Ok(number), Ok(node_port)] = [port.port, port.node_port].map(u16::try_from) else { continue };
                 let served = if service.name() == "rudder-ingress" { number } else { node_port };
                 let targets = self.best(&Vec::from_iter(with_port(served)), served);
-                rules.before_services += &translate(family, &addresses, number, &targets);
+                rules.before_services.extend(translate(family, &addresses, number, &targets));
                 if node_port != 0 {
-                    rules.before_services += &translate(family, self.own_addresses, node_port, &targets);
+                    rules.before_services.extend(translate(family, self.own_addresses, node_port, &targets));
                 }
             }
         }
@@ -142,16 +148,10 @@ impl Ingress<'_> {
 }
 
 /// Returns the rules that give each target an equal share of the connections to these addresses.
-fn translate(family: Family, addresses: &[IpAddr], port: u16, targets: &[SocketAddr]) -> String {
-    let addresses = nft::list(BTreeSet::from_iter(addresses.iter().filter(|it| Family::of(**it) == family)));
-    let ip = family.name();
-    let mut rules = String::new();
-    for (index, target) in targets.iter().enumerate().filter(|_| !addresses.is_empty()) {
-        let left = targets.len() - index;
-        rules += &format!(
-            "{ip} daddr {{ {addresses} }} tcp dport {port} numgen random mod {left} == 0 \
-             ct mark set ct mark | {CONNECTION_MARK:#x} dnat to {target}\n"
-        );
-    }
-    rules
+fn translate(family: Family, addresses: &[IpAddr], port: u16, targets: &[SocketAddr]) -> Vec<Rule> {
+    let connection = Rule::new(family).address(Field::Destination, addresses.iter().copied()).port(Protocol::Tcp, port);
+    let share = |(index, target): (usize, &SocketAddr)| {
+        connection.clone().one_in(targets.len() - index).mark(CONNECTION_MARK).dnat(*target)
+    };
+    targets.iter().enumerate().map(share).collect()
 }

@@ -4,6 +4,7 @@
 //! endpoint on the same bridge would not be translated back, so each pod then gets a routed link instead.
 
 pub mod advertisements;
+pub mod attachments;
 pub mod bridge;
 pub mod cni;
 pub mod ingress;
@@ -19,13 +20,15 @@ use self::ingress::{Ingress, Rules};
 use crate::{
     Error,
     error::Failure,
-    kernel::{Family, Table, nft, sysctl},
+    kernel::{Commands, Family, Field, Hook, Rule, Table, sysctl},
     retry::Warnings,
 };
 
 /// The name of the CNI network.
 pub const NAME: &str = "rudder";
 pub const BRIDGE: &str = "cni0";
+/// The pattern of the names of pods' own links, where they have no bridge.
+pub const LINKS: &str = "veth*";
 pub const TABLE: &str = "rudder-pods";
 /// Another network's installer may remove or rewrite its configuration and plugin during an upgrade.
 const FOREIGN_GRACE: Duration = Duration::from_secs(300);
@@ -84,7 +87,7 @@ pub struct Configurator {
 
 impl Default for Configurator {
     fn default() -> Self {
-        Self { table: Table::new(TABLE), bridged: None, foreign: None, warnings: Warnings::default() }
+        Self { table: Table::protected(TABLE), bridged: None, foreign: None, warnings: Warnings::default() }
     }
 }
 
@@ -104,7 +107,7 @@ impl Configurator {
         self.warnings.set(directory.warnings);
         if let Some(foreign) = foreign {
             cni::remove(&network.conf_dir, None)?;
-            self.table.ensure("").await?;
+            self.table.ensure(&Commands::default()).await?;
             return Ok(Configuration::Foreign(foreign));
         }
         if network.ranges.is_empty() {
@@ -171,53 +174,34 @@ async fn filter_bridges(ranges: &[IpNet]) -> Result<(), Error> {
 }
 
 /// Returns the table that masquerades traffic that leaves the cluster, and keeps pods from the node's loopback address.
-fn definition(network: &PodNetwork, ingress: &Ingress<'_>) -> String {
-    let mut text = String::new();
+fn definition(network: &PodNetwork, ingress: &Ingress<'_>) -> Commands {
+    let mut commands = Commands::default();
     for family in Family::available().filter(|family| !family.ranges(&network.ranges).is_empty()) {
-        let ip = family.name();
+        let from = |ranges: &[IpNet]| Rule::new(family).address(Field::Source, ranges.iter().copied());
         if network.masquerade {
-            let from = nft::list(family.ranges(&network.ranges));
-            let inside = nft::list(family.ranges(&[&network.ranges[..], &network.cluster_ranges].concat()));
+            let inside = [&network.ranges[..], &network.cluster_ranges].concat();
             let tunnel_ends = Vec::from_iter(network.ranges.iter().map(IpNet::network));
-            let Rules { before_services, after_services, before_masquerading } = ingress.rules(family, &tunnel_ends);
-            text += &format!(
-                "table {ip} {TABLE} {{
-    chain before-services {{
-        type nat hook prerouting priority -101; policy accept;
-        {ip} saddr != {{ {inside} }} accept
-        {before_services}
-    }}
-    chain prerouting {{
-        type nat hook prerouting priority -98; policy accept;
-        {ip} saddr != {{ {from} }} accept
-        {after_services}
-    }}
-    chain postrouting {{
-        type nat hook postrouting priority srcnat; policy accept;
-        {before_masquerading}
-        {ip} saddr {{ {from} }} {ip} daddr != {{ {inside}, {} }} masquerade fully-random
-    }}
-}}
-",
-                family.multicast()
-            );
+            let Rules { mut before_services, mut after_services, before_masquerading: mut postrouting } =
+                ingress.rules(family, &tunnel_ends);
+            before_services.insert(0, from(&inside).negated().accept());
+            after_services.insert(0, from(&network.ranges).negated().accept());
+            let staying = inside.into_iter().chain([family.multicast()]);
+            postrouting.push(from(&network.ranges).address(Field::Destination, staying).negated().masquerade());
+            commands.base_chain(family, "before-services", Hook::Prerouting.nat(-101), before_services);
+            commands.base_chain(family, "prerouting", Hook::Prerouting.nat(-98), after_services);
+            commands.base_chain(family, "postrouting", Hook::Postrouting.nat(100), postrouting);
         }
         // For host ports on 127.0.0.1, portmap sets `route_localnet` on the pods' interface.
         if family == Family::V4 {
-            let to_loopback = "ip daddr 127.0.0.0/8 ct state != { established, related } ct status & dnat == 0 drop";
-            text += &format!(
-                "table ip {TABLE} {{
-    chain input {{
-        type filter hook input priority -2; policy accept;
-        iifname \"{BRIDGE}\" {to_loopback}
-        iifname \"veth*\" {to_loopback}
-    }}
-}}
-"
-            );
+            let to_loopback = |interface| {
+                let rule = Rule::new(family).interface(Field::Input, interface);
+                let rule = rule.address(Field::Destination, [family.loopback()]);
+                rule.is_established().negated().is_translated().negated().drop()
+            };
+            commands.base_chain(family, "input", Hook::Input.filter(-2), [BRIDGE, LINKS].map(to_loopback));
         }
     }
-    text
+    commands
 }
 
 #[cfg(test)]
@@ -243,13 +227,15 @@ mod tests {
 
     #[test]
     fn only_traffic_that_leaves_the_cluster_is_masqueraded() {
-        let mut network = PodNetwork::new(vec!["10.1.2.0/24".parse().unwrap()]);
-        network.cluster_ranges = vec!["10.1.0.0/16".parse().unwrap()];
-        let text = definition(&network, &Ingress::default());
-        assert!(
-            text.contains("ip saddr { 10.1.2.0/24 } ip daddr != { 10.1.0.0/16, 224.0.0.0/4 } masquerade"),
-            "{text}"
-        );
-        assert!(!definition(&PodNetwork { masquerade: false, ..network }, &Ingress::default()).contains("masquerade"));
+        let net = |text: &str| text.parse::<IpNet>().unwrap();
+        let mut network = PodNetwork::new(vec![net("10.1.2.0/24")]);
+        network.cluster_ranges = vec![net("10.1.0.0/16")];
+        let leaving = Rule::new(Family::V4).address(Field::Source, [net("10.1.2.0/24")]);
+        let leaving = leaving.address(Field::Destination, ["10.1.0.0/16", "224.0.0.0/4"].map(net)).negated();
+        let mut expected = Commands::default();
+        expected.base_chain(Family::V4, "postrouting", Hook::Postrouting.nat(100), [leaving.masquerade()]);
+        assert!(definition(&network, &Ingress::default()).0.contains(&expected.0[0]));
+        let plain = definition(&PodNetwork { masquerade: false, ..network }, &Ingress::default());
+        assert!(plain.0.iter().all(|(_, chain, _)| &**chain != "postrouting"));
     }
 }

@@ -11,16 +11,18 @@ use super::{
     plan::{LOCAL_PODS, Planner, UNKNOWN_DESTINATION},
     proxy::PROXIES,
     rules::Direction,
+    sources::Sources,
 };
 use crate::{
     Error,
     kernel::{
-        Family, Table,
+        Commands, Family, Field, Hook, Rule, Table,
+        command::{SetType, Values},
         conntrack::{self, Flow},
         element::Transaction,
-        links, nft,
+        links,
     },
-    pod_network::{BRIDGE, bridge},
+    pod_network::{BRIDGE, LINKS, bridge},
 };
 
 const FULL_SYNC_EVERY: Duration = Duration::from_secs(3600);
@@ -29,6 +31,7 @@ const FULL_SYNC_EVERY: Duration = Duration::from_secs(3600);
 pub struct AppliedRules {
     options: Options,
     table: Table,
+    sources: Sources,
     /// Empty while there is no policy.
     planners: BTreeMap<Family, Planner>,
     /// When the table is next replaced as a whole, which deletes unused chains.
@@ -39,16 +42,28 @@ pub struct AppliedRules {
 
 impl AppliedRules {
     pub fn new(options: Options) -> Self {
-        let table = Table::new(TABLE);
-        Self { options, table, planners: BTreeMap::new(), next_full_sync: Instant::now(), filtered_bridge: None }
+        Self {
+            options,
+            table: Table::protected(TABLE),
+            sources: Sources::default(),
+            planners: BTreeMap::new(),
+            next_full_sync: Instant::now(),
+            filtered_bridge: None,
+        }
     }
 
-    pub async fn needs_full_sync(&mut self) -> bool {
+    /// Whether `sync` has work although the cluster is unchanged.
+    pub async fn is_stale(&mut self) -> bool {
+        self.needs_full_sync().await || !self.sources.is_intact().await
+    }
+
+    async fn needs_full_sync(&mut self) -> bool {
         self.next_full_sync <= Instant::now() || !self.table.is_intact().await
     }
 
     /// Applies the cluster's changes. After a failure they are not lost, because the next sync starts from nothing.
-    pub async fn sync(&mut self, cluster: &mut Cluster) -> Result<(), Error> {
+    /// `request` is the gate's, which changes when a pod is about to start.
+    pub async fn sync(&mut self, cluster: &mut Cluster, request: u64) -> Result<(), Error> {
         let changes = cluster.take_changes();
         let mut planners = std::mem::take(&mut self.planners);
         if self.needs_full_sync().await {
@@ -57,7 +72,8 @@ impl AppliedRules {
             planners.clear();
         }
         if !cluster.has_policies() {
-            return self.table.ensure("").await;
+            self.sources.remove().await?;
+            return self.table.ensure(&Commands::default()).await;
         }
         let mut transaction = Transaction::default();
         planners.values_mut().for_each(|planner| planner.plan(cluster, &changes, &mut transaction));
@@ -75,7 +91,7 @@ impl AppliedRules {
             bridge::filter().await?;
             self.filtered_bridge = index;
         }
-        Ok(())
+        self.sources.sync(request).await
     }
 
     /// The old table holds until the new one replaces it in one transaction, and established connections pass both.
@@ -84,17 +100,17 @@ impl AppliedRules {
         if let Err(error) = bridge::load_netfilter().await {
             debug!(%error, "no packet filter for bridges; the pod network then uses no bridge");
         }
-        let mut transaction = Transaction { commands: nft::delete_table(TABLE), ..Transaction::default() };
+        let mut transaction = Transaction::default();
         let mut planners = BTreeMap::new();
         let everything = cluster.everything();
         for family in Family::available() {
             let mut planner = Planner::new(family, self.options.clone());
-            transaction.commands += &empty_table(family);
+            empty_sets(family, &mut transaction.commands);
             planner.plan(cluster, &everything, &mut transaction);
-            transaction.commands += &base_chains(family);
+            base_chains(family, &mut transaction.commands);
             planners.insert(family, planner);
         }
-        self.table.rewrite(&transaction).await.map(|()| planners)
+        self.table.replace(&transaction.commands, || transaction.added.iter().cloned()).await.map(|()| planners)
     }
 
     /// An isolated pod must not inherit the connections of the pod that had its address before.
@@ -114,43 +130,41 @@ impl AppliedRules {
     }
 }
 
-fn empty_table(family: Family) -> String {
-    let ip = family.name();
-    let address = family.address_type();
-    let map =
-        |direction: Direction| format!("add map {ip} {TABLE} {} {{ type {address} : verdict; }}\n", direction.name());
-    let set = |name: &str| format!("add set {ip} {TABLE} {name} {{ type {address}; }}\n");
-    format!("add table {ip} {TABLE}\n") + &[LOCAL_PODS, PROXIES].map(set).concat() + &Direction::ALL.map(map).concat()
+fn empty_sets(family: Family, commands: &mut Commands) {
+    for name in [LOCAL_PODS, PROXIES] {
+        commands.add_set(family, name, SetType::new(&[Field::Source], Values::None));
+    }
+    for direction in Direction::ALL {
+        commands.add_set(family, direction.name(), SetType::new(&[Field::Source], Values::Verdicts));
+    }
 }
 
 /// Both ends must allow a connection. Each direction has its own base chain, so that an `accept` ends only that
 /// direction's check. Egress is checked first, and both are checked after DNAT has replaced a Service's address.
-fn base_chains(family: Family) -> String {
-    let ip = family.name();
-    let established = "ct state established,related accept".to_owned();
-    // No policy could select an unknown address: a link-local or forged one, or that of a pod that is not known yet
-    // or was deleted by force.
-    let from = [format!("iifname \"{BRIDGE}\" {ip} saddr != @{LOCAL_PODS} drop"), format!("{ip} saddr vmap @egress")];
+fn base_chains(family: Family, commands: &mut Commands) {
+    /// Router solicitations, and neighbor solicitations and advertisements. IPv6 does not work without them.
+    const NEIGHBOR_DISCOVERY: [u8; 3] = [133, 135, 136];
+    let rule = || Rule::new(family);
+    let mut first = vec![rule().is_established().accept()];
+    first.extend((family == Family::V6).then(|| rule().icmpv6(&NEIGHBOR_DISCOVERY).accept()));
+    // No policy could select an unknown address: a link-local one, or that of a pod that is not known yet or was
+    // deleted by force.
+    let unknown = |interface, side| rule().interface(interface, BRIDGE).in_set(&[side], LOCAL_PODS).negated();
+    let from =
+        [unknown(Field::Input, Field::Source).drop(), rule().dispatch(&[Field::Source], Direction::Egress.name())];
     let to = [
-        format!("oifname \"{BRIDGE}\" {ip} daddr != @{LOCAL_PODS} goto {UNKNOWN_DESTINATION}"),
-        format!("{ip} daddr vmap @ingress"),
+        unknown(Field::Output, Field::Destination).goto(UNKNOWN_DESTINATION),
+        rule().dispatch(&[Field::Destination], Direction::Ingress.name()),
     ];
-    // IPv6 does not work without neighbor discovery.
-    let neighbor_discovery =
-        "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert, nd-router-solicit } accept".to_owned();
-    let first: Vec<String> =
-        if family == Family::V6 { vec![established, neighbor_discovery] } else { vec![established] };
     let chains = [
-        ("egress-forward", "forward", -2, &from),
-        ("egress-input", "input", -2, &from),
-        ("ingress-forward", "forward", -1, &to),
+        ("egress-forward", Hook::Forward.filter(-2), &from),
+        ("egress-input", Hook::Input.filter(-2), &from),
+        ("ingress-forward", Hook::Forward.filter(-1), &to),
     ];
-    let mut text = String::new();
-    for (name, hook, priority, rules) in chains {
-        text += &format!("add chain {ip} {TABLE} {name} {{ type filter hook {hook} priority {priority}; }}\n");
-        for rule in first.iter().chain(rules) {
-            text += &format!("add rule {ip} {TABLE} {name} {rule}\n");
-        }
+    for (name, attachment, rules) in chains {
+        commands.base_chain(family, name, attachment, [&first[..], rules].concat());
     }
-    text
+    // A pod with a routed link may use only the addresses that are routed to it. `sources` does that for the bridge.
+    let forged = rule().interface(Field::Input, LINKS).has_no_reverse_path().drop();
+    commands.base_chain(family, "routed-sources", Hook::Prerouting.filter(-300), [forged]);
 }

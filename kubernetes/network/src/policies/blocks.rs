@@ -1,19 +1,16 @@
 //! The addresses that a rule's `ipBlock`s select, as intervals. An exception adds one interval, where it would add a
 //! prefix for each bit by which it is narrower than its block.
 
-use std::{
-    fmt,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
-};
+use std::net::IpAddr;
 
 use api_types::{Cidr, networking::NetworkPolicyPeer};
 
-use crate::kernel::Family;
+use crate::kernel::{
+    Family,
+    rule::{Interval, address_number as number},
+};
 
-/// The first and the last address, as numbers.
-type Interval = (u128, u128);
-
-/// Intervals in order, which neither overlap nor touch. They are displayed as the elements of a set of nftables.
+/// Intervals in order, which neither overlap nor touch.
 pub struct Blocks {
     family: Family,
     intervals: Vec<Interval>,
@@ -50,6 +47,10 @@ impl Blocks {
         }
     }
 
+    pub fn intervals(&self) -> &[Interval] {
+        &self.intervals
+    }
+
     pub fn is_empty(&self) -> bool {
         self.intervals.is_empty()
     }
@@ -57,29 +58,6 @@ impl Blocks {
     pub fn contains(&self, address: IpAddr) -> bool {
         Family::of(address) == self.family
             && self.intervals.iter().any(|(first, last)| (first..=last).contains(&&number(address)))
-    }
-}
-
-impl fmt::Display for Blocks {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let address = |number: u128| match self.family {
-            Family::V4 => IpAddr::from(Ipv4Addr::from_bits(number as u32)),
-            Family::V6 => IpAddr::from(Ipv6Addr::from_bits(number)),
-        };
-        for (index, (first, last)) in self.intervals.iter().enumerate() {
-            write!(out, "{}{}", if index == 0 { "" } else { ", " }, address(*first))?;
-            if first != last {
-                write!(out, "-{}", address(*last))?;
-            }
-        }
-        Ok(())
-    }
-}
-
-fn number(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(address) => address.to_bits().into(),
-        IpAddr::V6(address) => address.to_bits(),
     }
 }
 
@@ -119,14 +97,14 @@ mod tests {
             let peers = [(); 3].map(|()| peer(&json!({"cidr": cidr(26), "except": [cidr(28), cidr(29), cidr(31)]})));
             let mut blocks = Blocks::new(&peers, Family::V4);
             let removed = IpAddr::from([0, 0, 0, random.random_range(0..32)]);
-            blocks.remove(&[removed, Ipv6Addr::LOCALHOST.into()]);
+            blocks.remove(&[removed, std::net::Ipv6Addr::LOCALHOST.into()]);
             assert!(blocks.intervals.iter().all(|(first, last)| first <= last));
-            assert!(blocks.intervals.windows(2).all(|pair| pair[0].1 + 1 < pair[1].0), "{blocks}");
+            assert!(blocks.intervals.windows(2).all(|pair| pair[0].1 + 1 < pair[1].0), "{:?}", blocks.intervals);
             for address in (0..70).map(|last| IpAddr::from([0, 0, 0, last])) {
                 let has = |cidr: &Cidr| cidr.net().unwrap().contains(&address);
                 let mut all = peers.iter().filter_map(|peer| peer.ip_block.as_deref());
                 let is_selected = all.any(|block| has(&block.cidr) && !block.except.iter().any(has));
-                assert_eq!(blocks.contains(address), is_selected && address != removed, "{address} in {blocks}");
+                assert_eq!(blocks.contains(address), is_selected && address != removed, "{address} in {peers:?}");
             }
         }
     }
@@ -138,8 +116,8 @@ mod tests {
             peer(&json!({"cidr": "::/0", "except": ["::/128", "8000::/1"]})),
         ];
         assert_eq!(
-            [Family::V4, Family::V6].map(|family| Blocks::new(&peers, family).to_string()),
-            ["0.0.0.0, 0.0.0.2-255.255.255.254", "::1-7fff:ffff:ffff:ffff:ffff:ffff:ffff:ffff"]
+            [Family::V4, Family::V6].map(|family| Blocks::new(&peers, family).intervals),
+            [vec![(0, 0), (2, 0xffff_fffe)], vec![(1, u128::MAX >> 1)]]
         );
     }
 }

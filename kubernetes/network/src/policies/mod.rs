@@ -1,7 +1,7 @@
 //! Enforces NetworkPolicies for the pods of this node. The rules have their own table, so they hold with any proxy.
 //!
 //! Connections that exist when a policy is created continue. The node itself always reaches its pods. While any policy
-//! exists, the pods' bridge carries only the addresses of known pods.
+//! exists, the pods' bridge carries only the addresses of known pods, and `sources` ties each to its pod.
 //!
 //! ```text
 //! deltas ──cluster──> changed addresses and policies ──plan──> transaction ──applied──> kernel
@@ -20,6 +20,7 @@ mod ports;
 mod proxy;
 mod rules;
 mod selector;
+mod sources;
 #[cfg(test)]
 mod tests;
 mod verdict;
@@ -85,10 +86,9 @@ pub fn run(
     })
 }
 
-/// Returns the `nft` script that removes the rules.
-#[deprecated(since = "0.2.0", note = "use `network::remove_policies`, which also runs the script")]
-pub fn remove() -> String {
-    kernel::nft::delete_table(TABLE)
+pub(crate) async fn remove_tables() -> Result<(), Error> {
+    sources::Sources::default().remove().await?;
+    kernel::delete_table(TABLE).await
 }
 
 #[deprecated(note = "use `policies::run`, which needs no `Caches`")]
@@ -157,7 +157,8 @@ async fn enforce(client: &Client, options: &Options, gate: &Gate, pod_source: Po
             );
             events.record(policy, Kind::Warning, budget::REASON, message);
         }
-        let is_enforced = retry.run("network policies are not enforced", applied.sync(&mut cluster)).await.is_some();
+        let sync = applied.sync(&mut cluster, claims.request);
+        let is_enforced = retry.run("network policies are not enforced", sync).await.is_some();
         if is_enforced {
             applied.delete_connections(&claims.new).await;
             gate.open(claims.request);
@@ -177,7 +178,7 @@ async fn enforce(client: &Client, options: &Options, gate: &Gate, pod_source: Po
                     cluster.update_policy(delta);
                     let _ = tokio::time::timeout(DEBOUNCE, gate.requested()).await;
                 }
-                _ = checks.tick() => if is_enforced && !applied.needs_full_sync().await { continue },
+                _ = checks.tick() => if is_enforced && !applied.is_stale().await { continue },
             }
             break;
         }

@@ -6,7 +6,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    fmt::Write as _,
     net::IpAddr,
     sync::Arc,
 };
@@ -15,15 +14,16 @@ use api_client::Key;
 use api_types::Str;
 
 use super::{
-    Options, TABLE,
+    Options,
     cluster::{Changes, Cluster, DNS_NAMESPACE, Owner},
     ports,
     proxy::PROXIES,
-    rules::{Context, Direction, PodSet, PolicyRules, pod_chain},
+    rules::{Context, Direction, NAMED_PORT, PodSet, PolicyRules, pod_chain},
     selector::{PodSelector, SelectorIndex},
 };
 use crate::kernel::{
-    Family, Protocol,
+    Commands, Family, Field, Protocol, Rule,
+    command::{SetType, Values},
     element::{self, Element, Transaction, Value},
 };
 
@@ -34,7 +34,7 @@ pub const LOCAL_PODS: &str = "pods";
 const EMPTIED_MAX: usize = 1000;
 
 /// The rules of each chain.
-type Chains = BTreeMap<String, Arc<[String]>>;
+type Chains = BTreeMap<String, Arc<[Rule]>>;
 /// The name of a set that has an address, and the port that follows the address in the key.
 type Membership = (Arc<str>, Option<(Protocol, u16)>);
 
@@ -185,15 +185,13 @@ impl Planner {
     }
 
     /// Creates the sets that are newly used and empties the unused ones. Returns the addresses of their members.
-    fn update_sets(&mut self, cluster: &Cluster, commands: &mut String) -> Vec<IpAddr> {
-        let ip = self.family.name();
-        let address_type = self.family.address_type();
+    fn update_sets(&mut self, cluster: &Cluster, commands: &mut Commands) -> Vec<IpAddr> {
         let used: BTreeMap<&Arc<str>, &PodSet> = self.policies.values().flat_map(|policy| &policy.sets).collect();
         let mut changed: Vec<PodSet> = Vec::new();
         self.sets.retain(|name, set| {
             let is_used = used.contains_key(name);
             if !is_used {
-                let _ = writeln!(commands, "flush set {ip} {TABLE} {name}");
+                commands.flush_set(self.family, name);
                 self.emptied += 1;
                 self.set_index.remove(name, &set.selector);
                 changed.push(set.clone());
@@ -202,8 +200,8 @@ impl Planner {
         });
         for (name, set) in used {
             if !self.sets.contains_key(name) {
-                let port = if set.ports.is_empty() { "" } else { " . inet_proto . inet_service" };
-                let _ = writeln!(commands, "add set {ip} {TABLE} {name} {{ type {address_type}{port}; }}");
+                let key = if set.ports.is_empty() { &[Field::Source] } else { NAMED_PORT };
+                commands.add_set(self.family, name, SetType::new(key, Values::None));
                 self.set_index.insert(name, &set.selector);
                 self.sets.insert(name.clone(), set.clone());
                 changed.push(set.clone());
@@ -225,7 +223,7 @@ impl Planner {
         let of_policies = of_policies.filter(|chain| !chain.rules.is_empty());
         let mut chains: Chains = of_policies.map(|chain| (chain.name.clone(), chain.rules.clone())).collect();
         let mut elements = BTreeSet::new();
-        let mut unknown = vec!["meta pkttype { broadcast, multicast } accept".to_owned(), "drop".to_owned()];
+        let mut passes_broadcasts = true;
         for (address, pod) in &self.local {
             let key = element::Key::Address(*address);
             elements.insert(Element { set: LOCAL_PODS.into(), key, value: Value::None });
@@ -235,7 +233,7 @@ impl Planner {
                     continue;
                 }
                 let with_rules = policies.filter(|chain| !chain.rules.is_empty());
-                let chain = pod_chain(direction, &with_rules.map(|chain| chain.name.as_str()).collect());
+                let chain = pod_chain(self.family, direction, &with_rules.map(|chain| chain.name.as_str()).collect());
                 elements.insert(Element {
                     set: direction.name().into(),
                     key,
@@ -243,28 +241,28 @@ impl Planner {
                 });
                 chains.insert(chain.name, chain.rules);
                 // A broadcast would reach isolated pods too, so it passes only if there are none.
-                if direction == Direction::Ingress {
-                    unknown.retain(|rule| rule == "drop");
-                }
+                passes_broadcasts &= direction != Direction::Ingress;
             }
         }
-        chains.insert(UNKNOWN_DESTINATION.into(), unknown.into());
+        let broadcast =
+            Rule::new(self.family).is_any(Field::PacketType, [libc::PACKET_BROADCAST, libc::PACKET_MULTICAST]);
+        let unknown = passes_broadcasts.then(|| broadcast.accept()).into_iter().chain([Rule::new(self.family).drop()]);
+        chains.insert(UNKNOWN_DESTINATION.into(), unknown.collect());
         (chains, elements)
     }
 
     /// Unused chains, like unused sets, are only emptied, because the kernel may still refer to them. They disappear
     /// when the table is replaced.
-    fn write_chains(&mut self, next: Chains, commands: &mut String) {
-        let ip = self.family.name();
+    fn write_chains(&mut self, next: Chains, commands: &mut Commands) {
+        // A rule can jump only to a chain that exists.
         for name in next.keys().filter(|name| !self.chains.contains_key(*name)) {
-            let _ = writeln!(commands, "add chain {ip} {TABLE} {name}");
+            commands.chain(self.family, name, []);
         }
         for (name, rules) in next.iter().filter(|(name, rules)| self.chains.get(*name) != Some(rules)) {
-            let _ = writeln!(commands, "flush chain {ip} {TABLE} {name}");
-            commands.extend(rules.iter().map(|rule| format!("add rule {ip} {TABLE} {name} {rule}\n")));
+            commands.chain(self.family, name, rules.clone());
         }
         for name in self.chains.keys().filter(|name| !next.contains_key(*name)) {
-            let _ = writeln!(commands, "flush chain {ip} {TABLE} {name}");
+            commands.chain(self.family, name, []);
             self.emptied += 1;
         }
         self.chains = next;

@@ -1,4 +1,4 @@
-//! Converts the ports of a policy's rule to nftables syntax.
+//! Converts the ports of a policy's rule to what rules match.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use api_types::{
 };
 
 use crate::{
-    kernel,
+    kernel::{self, rule::Interval},
     objects::{container_ports, protocol_or_tcp, transport_protocol},
 };
 
@@ -41,23 +41,13 @@ pub fn allows(ports: &[NetworkPolicyPort], protocol: &Protocol, number: i32, por
 }
 
 /// Returns the numeric ranges of each protocol. Not every kernel accepts the protocol in a key that has ranges.
-pub fn numbered(ports: &[NetworkPolicyPort]) -> BTreeMap<kernel::Protocol, Vec<String>> {
-    let sorted: BTreeSet<_> =
-        ports.iter().filter_map(|port| Some((transport_protocol(&port.protocol)?, range(port)?))).collect();
-    // The kernel rejects overlapping ranges.
-    let mut merged: Vec<(kernel::Protocol, i32, i32)> = Vec::new();
-    for (protocol, (first, last)) in sorted {
-        match merged.last_mut() {
-            Some((previous, _, end)) if *previous == protocol && first <= end.saturating_add(1) => {
-                *end = last.max(*end)
-            }
-            _ => merged.push((protocol, first, last)),
+pub fn numbered(ports: &[NetworkPolicyPort]) -> BTreeMap<kernel::Protocol, Vec<Interval>> {
+    let mut ranges: BTreeMap<kernel::Protocol, Vec<Interval>> = BTreeMap::new();
+    for port in ports {
+        let (Some(protocol), Some((first, last))) = (transport_protocol(&port.protocol), range(port)) else { continue };
+        if let (Ok(first), Ok(last)) = (u16::try_from(first), u16::try_from(last)) {
+            ranges.entry(protocol).or_default().push((first.into(), last.into()));
         }
-    }
-    let mut ranges: BTreeMap<kernel::Protocol, Vec<String>> = BTreeMap::new();
-    for (protocol, first, last) in merged {
-        let range = if first == last { first.to_string() } else { format!("{first}-{last}") };
-        ranges.entry(protocol).or_default().push(range);
     }
     ranges
 }

@@ -12,7 +12,10 @@ use api_types::{
 };
 
 use super::cluster::DNS_NAMESPACE;
-use crate::{kernel::Family, objects::node_addresses};
+use crate::{
+    kernel::{Family, Field, Rule},
+    objects::node_addresses,
+};
 
 /// The TTL or hop limit with which the Ingress proxy connects to pods.
 pub const INGRESS_PROXY_TTL: u32 = 255;
@@ -38,8 +41,7 @@ pub fn may_run_on(node: &Node) -> bool {
 }
 
 /// The start of a rule that matches the packets of other nodes' proxies.
-pub fn source(family: Family) -> String {
-    let field = if family == Family::V4 { "ttl" } else { "hoplimit" };
+pub fn source(family: Family) -> Rule {
     // This node has lowered the TTL before the forward hook.
-    format!("{ip} saddr @{PROXIES} {ip} {field} {} ", INGRESS_PROXY_TTL - 1, ip = family.name())
+    Rule::new(family).in_set(&[Field::Source], PROXIES).is(Field::Ttl, INGRESS_PROXY_TTL - 1)
 }

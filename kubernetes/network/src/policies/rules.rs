@@ -21,15 +21,18 @@ use super::{
     proxy,
     selector::PodSelector,
 };
-use crate::kernel::Family;
+use crate::kernel::{self, Family, Field, Protocol};
 
-/// What a rule of nftables and its set cost, in ports. `nft` takes more than linear time in the number of sets, and
-/// new pods wait for it: 3 seconds for 2,000 rules, and over 90 for 8,000.
+/// The key of a set of named ports.
+pub const NAMED_PORT: &[Field] = &[Field::Destination, Field::Protocol, Field::Port];
+
+/// What a rule of nftables and its set cost, in ports. The kernel takes more than linear time in the number of sets,
+/// and new pods wait for it.
 const RULE_COST: usize = 40;
 const DNS_PORT: i32 = 53;
-/// The protocols of the DNS server, each with its name in nftables and the name of its port.
-const DNS_PORTS: [(core::Protocol, &str, &str); 2] =
-    [(core::Protocol::UDP, "udp", "dns"), (core::Protocol::TCP, "tcp", "dns-tcp")];
+/// The protocols of the DNS server, each as the API and the kernel have it, and with the name of its port.
+const DNS_PORTS: [(core::Protocol, Protocol, &str); 2] =
+    [(core::Protocol::UDP, Protocol::Udp, "dns"), (core::Protocol::TCP, Protocol::Tcp, "dns-tcp")];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Direction {
@@ -88,7 +91,7 @@ pub struct PodSet {
 /// The chain that accepts what one direction of a policy allows.
 pub struct Chain {
     pub name: String,
-    pub rules: Arc<[String]>,
+    pub rules: Arc<[kernel::Rule]>,
 }
 
 /// The rules of one policy in one family.
@@ -163,26 +166,24 @@ impl PolicyRules {
         ranges: &Blocks,
         direction: Direction,
         context: &Context<'_>,
-    ) -> Vec<String> {
-        let ip = context.family.name();
-        let side = if direction == Direction::Ingress { "saddr" } else { "daddr" };
-        let numbered = ports::numbered(rule.ports);
+    ) -> Vec<kernel::Rule> {
+        let any = || kernel::Rule::new(context.family);
+        let side = if direction == Direction::Ingress { Field::Source } else { Field::Destination };
+        let numbered = ports::numbered(rule.ports).into_iter();
         let named = ports::named(rule.ports);
-        let mut ports: Vec<String> = numbered
-            .iter()
-            .map(|(protocol, ranges)| format!("{} dport {{ {} }} ", protocol.name(), ranges.join(", ")))
-            .collect();
-        ports.extend(rule.ports.is_empty().then(String::new));
+        let mut ports =
+            Vec::from_iter(numbered.map(|(protocol, ranges)| any().protocol(protocol).within(Field::Port, ranges)));
+        ports.extend(rule.ports.is_empty().then(any));
 
         // A named port resolves against the destination pod. For ingress, that is the pod whose policies are tried.
         let mut rules = Vec::new();
-        let to_named_port = |set: Arc<str>| format!("{ip} daddr . meta l4proto . th dport @{set} ");
+        let to_named_port = |set: Arc<str>| any().in_set(NAMED_PORT, set);
         if !named.is_empty() && direction == Direction::Ingress {
             ports.push(to_named_port(self.add_set(PodSelector::everything(), true, named)));
         } else if !named.is_empty() {
             let everything = rule.peers.is_empty().then(PodSelector::everything);
             for selector in selectors.iter().cloned().chain(everything) {
-                rules.push(to_named_port(self.add_set(selector, false, named.clone())) + "accept");
+                rules.push(to_named_port(self.add_set(selector, false, named.clone())).accept());
             }
         }
         if ports.is_empty() {
@@ -192,12 +193,12 @@ impl PolicyRules {
         let admits_proxy = direction == Direction::Ingress
             && selectors.iter().any(|selector| selector.matches(&proxy_pod, context.dns_namespace));
         let sets = selectors.into_iter().map(|selector| self.add_set(selector, false, NamedPorts::new()));
-        let mut peers: Vec<String> = sets.map(|set| format!("{ip} {side} @{set} ")).collect();
-        peers.extend((!ranges.is_empty()).then(|| format!("{ip} {side} {{ {ranges} }} ")));
+        let mut peers = Vec::from_iter(sets.map(|set| any().in_set(&[side], set)));
+        peers.extend((!ranges.is_empty()).then(|| any().within(side, ranges.intervals().iter().copied())));
         peers.extend(admits_proxy.then(|| proxy::source(context.family)));
-        peers.extend(rule.peers.is_empty().then(String::new));
+        peers.extend(rule.peers.is_empty().then(any));
         for peer in peers {
-            rules.extend(ports.iter().map(|port| format!("{peer}{port}accept")));
+            rules.extend(ports.iter().map(|port| peer.clone().and(port).accept()));
         }
         rules
     }
@@ -226,9 +227,8 @@ pub fn dns_server_pod() -> Pod {
 
 /// Returns what an egress rule allows of the built-in DNS server, which stands in for CoreDNS's pods. Only the DNS port
 /// is allowed, because the address also leads to every other program on the node.
-fn dns_rules(rule: &Rule<'_>, selectors: &[PodSelector], ranges: &Blocks, context: &Context<'_>) -> Vec<String> {
+fn dns_rules(rule: &Rule<'_>, selectors: &[PodSelector], ranges: &Blocks, context: &Context<'_>) -> Vec<kernel::Rule> {
     let pod = dns_server_pod();
-    let ip = context.family.name();
     let is_selected = rule.peers.is_empty() || selectors.iter().any(|it| it.matches(&pod, context.dns_namespace));
     let mut rules = Vec::new();
     for address in context.dns_servers.iter().filter(|address| Family::of(**address) == context.family) {
@@ -238,9 +238,8 @@ fn dns_rules(rule: &Rule<'_>, selectors: &[PodSelector], ranges: &Blocks, contex
         for (protocol, l4proto, name) in DNS_PORTS {
             if ports::allows(rule.ports, &protocol, DNS_PORT, name) {
                 // The rule matches the original port, since queries are redirected if the host uses port 53.
-                rules.push(format!(
-                    "{ip} daddr {address} meta l4proto {l4proto} ct original proto-dst {DNS_PORT} accept"
-                ));
+                let server = kernel::Rule::new(context.family).address(Field::Destination, [*address]);
+                rules.push(server.protocol(l4proto).is(Field::OriginalPort, DNS_PORT as u16).accept());
             }
         }
     }
@@ -254,8 +253,9 @@ fn chain_name(policy: &NetworkPolicy, direction: Direction) -> String {
 }
 
 /// The chain that tries these policies' chains and ends with `drop`. Pods with the same policies share it.
-pub fn pod_chain(direction: Direction, policies: &BTreeSet<&str>) -> Chain {
-    let rules = policies.iter().map(|chain| format!("jump {chain}")).chain(["drop".to_owned()]);
+pub fn pod_chain(family: Family, direction: Direction, policies: &BTreeSet<&str>) -> Chain {
+    let rules = policies.iter().map(|chain| kernel::Rule::new(family).jump(chain));
+    let rules = rules.chain([kernel::Rule::new(family).drop()]);
     Chain { name: format!("{}-{}", direction.name(), hash(policies)), rules: rules.collect() }
 }
 

@@ -21,8 +21,10 @@ use serde_json::{Value as Json, json};
 use super::{Options, cluster::Cluster, plan::Planner, rules::Direction};
 use crate::{
     kernel::{
-        Family, Protocol,
+        Family, Field, Protocol, Rule,
+        command::Command,
         element::{Key, Transaction, Value},
+        rule::{Statement, Test, address_number},
     },
     objects::{container_ports, fixture, pod_address, transport_protocol},
 };
@@ -39,7 +41,7 @@ const NAMESPACES: [&str; 3] = ["a", "b", "kube-system"];
 /// The IPv4 table. It panics on what the kernel would refuse.
 #[derive(Debug, PartialEq)]
 struct Kernel {
-    chains: BTreeMap<String, Vec<String>>,
+    chains: BTreeMap<String, Vec<Rule>>,
     sets: BTreeMap<String, BTreeMap<Key, Value>>,
 }
 
@@ -55,22 +57,21 @@ struct Packet {
 
 impl Kernel {
     fn apply(&mut self, transaction: &Transaction) {
-        for command in transaction.commands.lines() {
-            let [verb, kind, _, _, name, ref rest @ ..] = command.splitn(6, ' ').collect::<Vec<_>>()[..] else {
-                panic!()
-            };
-            match (verb, kind) {
-                ("add", "set") => drop(self.sets.entry(name.into()).or_default()),
-                ("add", "chain") => drop(self.chains.entry(name.into()).or_default()),
-                ("flush", "set") => self.sets.get_mut(name).unwrap().clear(),
-                ("flush", "chain") => self.chains.get_mut(name).unwrap().clear(),
-                ("add", "rule") => {
-                    let mut sets = rest[0].split(' ').filter_map(|word| word.strip_prefix('@'));
-                    assert!(sets.all(|set| self.sets.contains_key(set)), "{command}");
-                    assert!(rest[0].strip_prefix("jump ").is_none_or(|to| self.chains.contains_key(to)), "{command}");
-                    self.chains.get_mut(name).unwrap().push(rest[0].into());
+        for (_, name, command) in &transaction.commands.0 {
+            match command {
+                Command::AddSet(_) => drop(self.sets.entry(name.to_string()).or_default()),
+                Command::FlushSet => self.sets.get_mut(&**name).unwrap().clear(),
+                Command::WriteChain(None, rules) => {
+                    for statement in rules.iter().flat_map(|rule| &rule.statements) {
+                        match statement {
+                            Statement::Match { test: Test::InSet(set), .. } => assert!(self.sets.contains_key(&**set)),
+                            Statement::Verdict(Value::Jump(chain)) => assert!(self.chains.contains_key(&**chain)),
+                            _ => {}
+                        }
+                    }
+                    self.chains.insert(name.to_string(), rules.to_vec());
                 }
-                _ => panic!("{command}"),
+                _ => panic!("{command:?}"),
             }
         }
         for element in &transaction.removed {
@@ -94,41 +95,38 @@ impl Kernel {
         let pod = if direction == Direction::Ingress { packet.to } else { packet.from };
         let Some(Value::Goto(chain)) = self.sets[direction.name()].get(&Key::Address(pod)) else { return true };
         let (last, jumps) = self.chains[&**chain].split_last().unwrap();
-        assert_eq!(last, "drop");
-        let mut rules = jumps.iter().flat_map(|jump| &self.chains[jump.strip_prefix("jump ").unwrap()]);
-        rules.any(|rule| self.accepts(&rule.split([' ', ',']).filter(|it| !it.is_empty()).collect::<Vec<_>>(), packet))
+        assert_eq!(*last, Rule::new(Family::V4).drop());
+        let target = |jump: &Rule| match &jump.statements[..] {
+            [Statement::Verdict(Value::Jump(chain))] => &self.chains[&**chain],
+            other => panic!("{other:?}"),
+        };
+        jumps.iter().flat_map(target).any(|rule| self.accepts(rule, packet))
     }
 
-    fn accepts(&self, words: &[&str], packet: Packet) -> bool {
-        let address = |side: &str| if side == "saddr" { packet.from } else { packet.to };
-        let has = |set: &str, key| self.sets[&set[1..]].contains_key(&key);
-        let end = words.iter().position(|word| *word == "}").unwrap_or(0);
-        let (is_match, length) = match words {
-            ["accept"] => return true,
-            // No packet of this test goes to the DNS server.
-            [.., "ct", "original", "proto-dst", "53", "accept"] => return false,
-            ["ip", "daddr", ".", "meta", "l4proto", ".", "th", "dport", set, ..] => {
-                (has(set, Key::Port(packet.to, packet.protocol, packet.port)), 9)
+    fn accepts(&self, rule: &Rule, packet: Packet) -> bool {
+        let (last, matches) = rule.statements.split_last().unwrap();
+        assert_eq!(*last, Statement::Accept);
+        matches.iter().all(|statement| {
+            let Statement::Match { key, test, expected: true } = statement else { panic!("{statement:?}") };
+            let address = if key[0] == Field::Source { packet.from } else { packet.to };
+            match (&key[..], test) {
+                ([_], Test::InSet(set)) => self.sets[&**set].contains_key(&Key::Address(address)),
+                ([Field::Destination, Field::Protocol, Field::Port], Test::InSet(set)) => {
+                    self.sets[&**set].contains_key(&Key::Port(address, packet.protocol, packet.port))
+                }
+                ([field], Test::Within(intervals)) => {
+                    let value = match field {
+                        Field::Source | Field::Destination => address_number(address),
+                        Field::Protocol => packet.protocol as u128,
+                        Field::Port | Field::OriginalPort => packet.port.into(),
+                        Field::Ttl => packet.ttl.into(),
+                        _ => panic!("{field:?}"),
+                    };
+                    intervals.iter().any(|(first, last)| (*first..=*last).contains(&value))
+                }
+                _ => panic!("{statement:?}"),
             }
-            ["ip", "ttl", ttl, ..] => (ttl.parse() == Ok(packet.ttl), 3),
-            ["ip", side, "{", ..] => {
-                let mut ranges = words[3..end].iter().map(|range| range.split_once('-').unwrap_or((range, range)));
-                let contains = |(first, last): (&str, &str)| {
-                    (first.parse::<IpAddr>().unwrap()..=last.parse().unwrap()).contains(&address(side))
-                };
-                (ranges.any(contains), end + 1)
-            }
-            ["ip", side, set, ..] => (has(set, Key::Address(address(side))), 3),
-            [protocol, "dport", "{", ..] => {
-                let mut ranges = words[3..end].iter().map(|range| range.split_once('-').unwrap_or((range, range)));
-                let contains = |(first, last): (&str, &str)| {
-                    (first.parse::<u16>().unwrap()..=last.parse().unwrap()).contains(&packet.port)
-                };
-                (*protocol == packet.protocol.name() && ranges.any(contains), end + 1)
-            }
-            _ => panic!("{words:?}"),
-        };
-        is_match && self.accepts(&words[length..], packet)
+        })
     }
 }
 
@@ -505,7 +503,7 @@ fn a_pod_change_costs_work_only_for_the_policies_that_it_concerns() {
         node.pod(pod, true);
         let transaction = node.sync();
         assert!(MATCHES.take() <= 4);
-        assert_eq!(transaction.commands, "");
+        assert!(transaction.commands.is_empty());
         (transaction.removed.len(), transaction.added.len())
     };
     assert_eq!(change(pod(1007, "far", 7)), (0, 0));
@@ -558,7 +556,7 @@ fn a_policy_beyond_the_budget_allows_nothing_until_there_is_room() {
 }
 
 #[test]
-fn the_budget_bounds_what_nft_is_given_whatever_the_policies_are_like() {
+fn the_budget_bounds_what_the_kernel_is_given_whatever_the_policies_are_like() {
     const RULES_MAX: usize = 2500;
     let numbered = |protocols: &[&str]| -> Json {
         protocols.iter().flat_map(|it| [80, 82].map(|port| json!({"protocol": it, "port": port}))).collect()

@@ -17,21 +17,21 @@ use schema::ObjectExt;
 use serde_json::{Map, Value, json};
 use tokio_util::sync::CancellationToken;
 
-use self::{
-    plan::{DIRECT_NETWORKS, Plan, first_of_family, plan},
-    table::Hop,
-};
 pub use self::{
+    plan::Plan,
     tunnel::PORT as VXLAN_PORT,
     wireguard::{PORT as WIREGUARD_PORT, PUBLIC_KEY as WIREGUARD_KEY, WireGuardKey, check_wireguard},
+};
+use self::{
+    plan::{DIRECT_NETWORKS, OTHER_ADDRESSES, first_of_family, plan},
+    table::Hop,
 };
 use crate::{
     Error,
     error::Failure,
     kernel::{
-        self, Family, RouteEvents, Table, exec,
+        self, Commands, Family, RouteEvents, Table, exec,
         links::{self, Link},
-        nft,
     },
     objects,
     retry::{Retry, Warnings},
@@ -105,7 +105,7 @@ pub struct Router {
     pub plan: Plan,
     uplink_mtu: u32,
     table: Table,
-    table_definition: String,
+    table_definition: Commands,
     warnings: Warnings,
 }
 
@@ -126,8 +126,8 @@ impl Router {
             links: Vec::new(),
             plan: Plan::default(),
             uplink_mtu: DEFAULT_MTU,
-            table: Table::new(tunnel::TABLE),
-            table_definition: String::new(),
+            table: Table::protected(tunnel::TABLE),
+            table_definition: Commands::default(),
             warnings: Warnings::default(),
         })
     }
@@ -200,7 +200,7 @@ impl Router {
         let Some(own) = self.own.clone() else { return Ok(()) };
         if self.synced != Some(shared) {
             self.table_definition = tunnel::definition(&self.plan, &self.own_tunnels(shared).await?);
-            self.table_definition += &wireguard::definition(&self.plan.encrypted_ranges);
+            self.table_definition.append(wireguard::definition(&self.plan.encrypted_ranges));
             self.synced = None;
         }
         let guarded = self.table.ensure(&self.table_definition).await;
@@ -210,6 +210,8 @@ impl Router {
             return guarded.and(configured.transpose().map(drop));
         }
         let mut annotations = Map::from_iter([(DIRECT_NETWORKS.to_owned(), self.plan.direct_networks.clone().into())]);
+        let other_addresses = Some(self.plan.other_addresses.clone()).filter(|list| !list.is_empty());
+        annotations.insert(OTHER_ADDRESSES.to_owned(), other_addresses.into());
         let mut routes = self.plan.routes.clone();
         // A failure in one step does not hold up the others.
         let mut result = guarded;
@@ -314,5 +316,5 @@ pub async fn remove(links: &[Link]) -> Result<(), Error> {
             exec::run("ip", &["link", "delete", tunnel::name(family)], "").await?;
         }
     }
-    nft::apply(&nft::delete_table(tunnel::TABLE)).await
+    kernel::delete_table(tunnel::TABLE).await
 }

@@ -26,6 +26,9 @@ use crate::{
 /// The annotation that lists the networks in which a node sends pod traffic without a tunnel, separated by commas. Two
 /// nodes route directly only if each one's address is in the other's list, so both ends come to the same decision.
 pub const DIRECT_NETWORKS: &str = "rudder.io/direct-networks";
+/// The annotation that lists the further addresses of a node's interfaces in those networks, separated by commas. The
+/// kernel may choose any of them as the source of a connection to another node's pod, as it does IPv6's temporary ones.
+pub const OTHER_ADDRESSES: &str = "rudder.io/other-addresses";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route {
@@ -41,6 +44,8 @@ pub struct Plan {
     pub own_addresses: Vec<IpAddr>,
     /// This node's value of [`DIRECT_NETWORKS`].
     pub direct_networks: String,
+    /// This node's value of [`OTHER_ADDRESSES`].
+    pub other_addresses: String,
     pub routes: BTreeSet<Route>,
     /// The families in which this node needs its end of the tunnel.
     pub tunnels: BTreeSet<Family>,
@@ -49,6 +54,8 @@ pub struct Plan {
     pub encrypted_peers: BTreeMap<Key, Peer>,
     /// The addresses of the other nodes.
     pub peers: BTreeSet<IpAddr>,
+    /// The [`OTHER_ADDRESSES`] of the nodes that have a direct route.
+    pub other_peer_addresses: BTreeSet<IpAddr>,
     pub ingress_proxies: Vec<Proxy>,
     pub warnings: Vec<String>,
 }
@@ -73,6 +80,10 @@ pub fn plan(own: &Node, nodes: &[Arc<Node>], links: &[Link], settings: &Settings
         direct.clone_from(&attached);
     }
     plan.direct_networks = IpNet::aggregate(&direct).iter().map(IpNet::to_string).collect::<Vec<_>>().join(",");
+    let direct_links = links.iter().filter(|link| link.addresses.iter().any(|address| direct.contains(address)));
+    let on_direct_links = direct_links.filter(is_uplink).flat_map(|link| &link.addresses).map(IpNet::addr);
+    let other_addresses = BTreeSet::from_iter(on_direct_links.filter(|address| !plan.own_addresses.contains(address)));
+    plan.other_addresses = Vec::from_iter(other_addresses.iter().map(IpAddr::to_string)).join(",");
 
     let in_cluster = |range: &IpNet| cluster.is_empty() || cluster.iter().any(|cluster| cluster.contains(range));
     for range in plan.own_ranges.iter().filter(|range| !in_cluster(range)) {
@@ -141,6 +152,8 @@ pub fn plan(own: &Node, nodes: &[Arc<Node>], links: &[Link], settings: &Settings
             };
             if is_direct {
                 plan.routes.insert(Route { range, node: address, mac: None });
+                let listed = node.annotation(OTHER_ADDRESSES).unwrap_or_default().split(',');
+                plan.other_peer_addresses.extend(listed.filter_map(|address| address.parse::<IpAddr>().ok()));
                 plan.ingress_proxies.extend(Proxy::of(node, &addresses, address));
                 continue;
             }

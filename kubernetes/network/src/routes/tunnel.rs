@@ -15,11 +15,10 @@ use crate::{
     Error,
     error::Failure,
     kernel::{
-        Family, exec,
+        Commands, Family, Field, Hook, Protocol, Rule, exec,
         links::{self, Link},
-        nft,
     },
-    pod_network::BRIDGE,
+    pod_network::{BRIDGE, LINKS},
 };
 
 pub const NAMES: [&str; 2] = ["flannel.1", "flannel-v6.1"];
@@ -175,35 +174,19 @@ pub fn annotate(annotations: &mut Map<String, Value>, family: Family, end: Optio
 /// Returns the table that admits tunnel packets only from nodes. VXLAN has no authentication, and the sender chooses
 /// the inner source address, which NetworkPolicies rely on. Pods are blocked separately, because their packets to
 /// another node would be masqueraded as this node's.
-pub fn definition(plan: &Plan, families: &[Family]) -> String {
-    let mut text = String::new();
-    for family in families {
-        let ip = family.name();
-        let peers = nft::list(plan.peers.iter().filter(|peer| Family::of(**peer) == *family));
-        // The network identifier is 12 bytes into the UDP packet.
-        let tunnel = format!("udp dport {PORT} @th,96,24 1");
-        // nft refuses an empty anonymous set.
-        if peers.is_empty() {
-            let input = format!("type filter hook input priority -2; {tunnel} drop;");
-            text += &format!("table {ip} {TABLE} {{\n    chain input {{ {input} }}\n}}\n");
-            continue;
-        }
-        text += &format!(
-            "table {ip} {TABLE} {{
-    chain input {{
-        type filter hook input priority -2;
-        {tunnel} iifname \"{BRIDGE}\" drop
-        {tunnel} {ip} saddr != {{ {peers} }} drop
-    }}
-    chain forward {{
-        type filter hook forward priority -2;
-        {tunnel} {ip} daddr {{ {peers} }} iifname \"{BRIDGE}\" drop
-        {tunnel} {ip} daddr {{ {peers} }} iifname \"veth*\" drop
-        {tunnel} {ip} daddr {{ {peers} }} ct status dnat drop
-    }}
-}}
-"
-        );
+pub fn definition(plan: &Plan, families: &[Family]) -> Commands {
+    let mut commands = Commands::default();
+    for family in families.iter().copied() {
+        let tunnel = || Rule::new(family).port(Protocol::Udp, PORT).is(Field::VxlanId, 1_u8);
+        let peer = |side| tunnel().address(side, plan.peers.iter().copied());
+        let input = [tunnel().interface(Field::Input, BRIDGE).drop(), peer(Field::Source).negated().drop()];
+        commands.base_chain(family, "input", Hook::Input.filter(-2), input);
+        let forward = [
+            peer(Field::Destination).interface(Field::Input, BRIDGE).drop(),
+            peer(Field::Destination).interface(Field::Input, LINKS).drop(),
+            peer(Field::Destination).is_translated().drop(),
+        ];
+        commands.base_chain(family, "forward", Hook::Forward.filter(-2), forward);
     }
-    text
+    commands
 }

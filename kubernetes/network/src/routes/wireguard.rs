@@ -9,17 +9,16 @@ use api_types::{ApiObject, core::Node};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ipnet::IpNet;
 
-use super::{plan::Plan, tunnel::TABLE};
+use super::plan::Plan;
 use crate::{
     Error,
     error::Failure,
     kernel::{
-        Family,
+        Commands, Family, Field, Hook, Rule,
         links::{self, Link},
-        nft,
         wireguard::{Key, WireGuard},
     },
-    pod_network::BRIDGE,
+    pod_network::{BRIDGE, LINKS},
 };
 
 pub const NAME: &str = "rudder-wg";
@@ -136,33 +135,21 @@ pub async fn remove(links: &[Link]) -> Result<(), Error> {
 /// Returns the chains that let packets of pods enter and leave this node only through the tunnel.
 ///
 /// A peer accepts only sources in this node's range, so others, such as the node's own address, are masqueraded.
-pub fn definition(cluster_ranges: &[IpNet]) -> String {
-    let mut text = String::new();
+pub fn definition(cluster_ranges: &[IpNet]) -> Commands {
+    let mut commands = Commands::default();
     for family in Family::available().filter(|family| !family.ranges(cluster_ranges).is_empty()) {
-        let ip = family.name();
-        let pods = nft::list(family.ranges(cluster_ranges));
-        let elsewhere = |side: &str| format!("{side} != {{ \"{NAME}\", \"{BRIDGE}\", \"lo\" }} {side} != \"veth*\"");
-        let from_elsewhere = elsewhere("iifname");
-        let to_elsewhere = elsewhere("oifname");
-        text += &format!(
-            "table {ip} {TABLE} {{
-    chain plain-in {{
-        type filter hook prerouting priority raw;
-        {ip} saddr {{ {pods} }} {from_elsewhere} drop
-    }}
-    chain plain-out {{
-        type filter hook postrouting priority filter;
-        {ip} daddr {{ {pods} }} {to_elsewhere} drop
-    }}
-    chain other-sources {{
-        type nat hook postrouting priority 102;
-        oifname \"{NAME}\" {ip} saddr != {{ {pods} }} masquerade fully-random
-    }}
-}}
-"
-        );
+        let pods = |side| Rule::new(family).address(side, cluster_ranges.iter().copied());
+        let elsewhere = |side, interface| {
+            let exclude = |rule: Rule, name| rule.interface(interface, name).negated();
+            [[NAME, BRIDGE, "lo", LINKS].into_iter().fold(pods(side), exclude).drop()]
+        };
+        commands.base_chain(family, "plain-in", Hook::Prerouting.filter(-300), elsewhere(Field::Source, Field::Input));
+        let plain_out = elsewhere(Field::Destination, Field::Output);
+        commands.base_chain(family, "plain-out", Hook::Postrouting.filter(0), plain_out);
+        let other_sources = pods(Field::Source).negated().interface(Field::Output, NAME).masquerade();
+        commands.base_chain(family, "other-sources", Hook::Postrouting.nat(102), [other_sources]);
     }
-    text
+    commands
 }
 
 #[cfg(test)]

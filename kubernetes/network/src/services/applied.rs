@@ -16,12 +16,12 @@ use super::{
     table::{Chain, SMALLEST_CAPACITY, TableSettings, base_table},
 };
 use crate::kernel::{
-    Family, Protocol,
+    Commands, Family, Protocol,
     element::{self, Element, Transaction},
 };
 
-/// The chains for TCP ports with up to this many endpoints always exist, because a new chain needs `nft`, and makes the
-/// kernel check every endpoint in the map.
+/// The chains for TCP ports with up to this many endpoints always exist, because a new chain makes the kernel check
+/// every endpoint in the map.
 const PREPARED_CAPACITY: usize = 1024;
 
 #[derive(Default)]
@@ -89,9 +89,11 @@ impl AppliedServices {
         for chains in [&mut unused, &mut self.retired] {
             chains.retain(|chain| !rewritten.contains_key(chain));
         }
-        let mut commands = sticky::delete(unused) + &sticky::write(&rewritten);
+        let mut commands = Commands::default();
+        unused.iter().for_each(|chain| commands.delete_chain(Family::V6, &chain.to_string()));
+        sticky::write(rewritten, &mut commands);
         for ((_, key), value) in &new {
-            commands += &missing_chain(&mut self.chains, key.family(), *value);
+            add_missing_chain(&mut self.chains, key.family(), *value, &mut commands);
         }
         let [removed, added] = [removed, new].map(|elements| elements.into_iter().map(to_element).collect());
         Update { transaction: Transaction { commands, removed, added }, ..update }
@@ -148,25 +150,24 @@ impl AppliedServices {
         }
     }
 
-    /// Returns the transaction that rewrites all rules, whatever the kernel has. It leaves the elements as they are,
-    /// so that Services keep working until they are replaced.
-    pub fn rules(&mut self, families: &[Family], settings: &TableSettings) -> Transaction {
-        let mut rules = Transaction::default();
+    /// Returns the commands that rewrite all rules, whatever the kernel has, and make room for [`Self::elements`].
+    pub fn rules(&mut self, families: &[Family], settings: &TableSettings) -> Commands {
+        let mut commands = Commands::default();
         self.chains.clear();
         for family in families {
-            rules.commands += &base_table(*family, settings);
+            base_table(*family, settings, &mut commands);
             for count in (SMALLEST_CAPACITY..=PREPARED_CAPACITY).filter(|count| count.is_power_of_two()) {
                 let chain = Value::Chain(Chain::pick(Protocol::Tcp, count, false, false));
-                rules.commands += &missing_chain(&mut self.chains, *family, chain);
+                add_missing_chain(&mut self.chains, *family, chain, &mut commands);
             }
         }
         for ports in self.services.values() {
-            rules.commands += &sticky::write(&sticky::chains(ports));
+            sticky::write(sticky::chains(ports), &mut commands);
             for_each_element(ports, |_, key, value| {
-                rules.commands += &missing_chain(&mut self.chains, key.family(), value);
+                add_missing_chain(&mut self.chains, key.family(), value, &mut commands);
             });
         }
-        rules
+        commands
     }
 
     pub fn elements(&self) -> impl Iterator<Item = Element> + Send {
@@ -259,13 +260,12 @@ fn member(element: (Set, element::Key)) -> ((Set, element::Key), Value) {
     (element, Value::Member)
 }
 
-/// Returns the commands that create the chain to which an element leads, if this is its first use.
-fn missing_chain(chains: &mut HashSet<(Family, Chain)>, family: Family, value: Value) -> String {
-    match value {
-        Value::Chain(chain @ (Chain::Pick { .. } | Chain::RecordAffinity(_))) if chains.insert((family, chain)) => {
-            chain.create(family)
-        }
-        _ => String::new(),
+/// Adds the command that creates the chain to which an element leads, if this is its first use.
+fn add_missing_chain(chains: &mut HashSet<(Family, Chain)>, family: Family, value: Value, commands: &mut Commands) {
+    if let Value::Chain(chain @ (Chain::Pick { .. } | Chain::RecordAffinity(_))) = value
+        && chains.insert((family, chain))
+    {
+        chain.create(family, commands);
     }
 }
 
@@ -322,7 +322,7 @@ mod tests {
     use crate::objects::fixture;
 
     fn node() -> NodeInfo {
-        NodeInfo { name: "a".into(), zone: String::new(), node_port_addresses: vec!["192.168.0.1".parse().unwrap()] }
+        NodeInfo { name: "a".into(), node_port_addresses: vec!["192.168.0.1".parse().unwrap()], ..NodeInfo::default() }
     }
 
     fn service(spec: Json, endpoints: &[u8]) -> Vec<ServicePort> {
@@ -503,7 +503,7 @@ add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 
     }
 
     #[test]
-    fn a_change_of_endpoints_needs_no_nft_and_equals_a_full_sync() {
+    fn a_change_of_endpoints_needs_no_rule_and_equals_a_full_sync() {
         let key = Key::new("x", "web");
         let loaded = |endpoints: &[u8]| {
             let mut applied = full_sync([(key.clone(), service(json!({}), endpoints))].into());
@@ -514,7 +514,7 @@ add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 
         let mut kernel: BTreeSet<Element> = applied.elements().collect();
         for endpoints in [&[1, 11][..], &[1, 11, 12], &[1], &[], &[2, 11]] {
             let transaction = change(&mut applied, "web", service(json!({}), endpoints)).transaction;
-            assert!(!transaction.needs_nft(), "{transaction:?}");
+            assert!(transaction.commands.is_empty(), "{transaction:?}");
             assert!(transaction.removed.iter().all(|element| kernel.remove(element)));
             assert!(transaction.added.into_iter().all(|element| kernel.insert(element)));
             assert_eq!(kernel, loaded(endpoints).elements().collect());
@@ -528,7 +528,7 @@ add element ip rudder-services tcp-endpoints { 10.96.0.1 . 80 . 1 : 10.1.0.14 . 
         let mut applied = AppliedServices::default();
         let first = change(&mut applied, "web", service(sticky.clone(), &[11, 12])).transaction.text(TABLE);
         assert!(first.contains("services { 10.96.0.1 . tcp . 80 : goto sticky-tcp-up-to-16"), "{first}");
-        assert!(first.contains("timeout 60s"), "{first}");
+        assert!(first.contains("remembered { 10.96.0.1 . tcp . 80 : jump remember-60"), "{first}");
         assert!(change(&mut applied, "web", service(sticky.clone(), &[11, 12, 13])).stale_sessions.is_empty());
         let update = change(&mut applied, "web", service(sticky, &[11, 13]));
         let left: Vec<_> = update.stale_sessions.values().next().unwrap().iter().map(SocketAddr::to_string).collect();

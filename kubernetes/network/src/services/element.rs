@@ -5,12 +5,16 @@ use std::{collections::BTreeMap, net::SocketAddr};
 use super::{
     port::{Frontend, ServicePort},
     sticky,
-    table::{Chain, TABLE},
+    table::Chain,
 };
 use crate::kernel::{
-    Family, Protocol,
+    Field, Protocol,
+    command::{SetType, Values},
     element::{self, Element, Key},
 };
+
+/// The key of a frontend.
+pub const FRONTEND: &[Field] = &[Field::Destination, Field::Protocol, Field::Port];
 
 /// The table's sets and maps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -54,10 +58,20 @@ impl Set {
         Self::Affinity,
     ];
 
-    /// Returns the command that empties the set.
-    pub fn flush(self, family: Family) -> String {
-        let is_set = matches!(self, Self::ClusterIps | Self::Hairpins | Self::Firewalled | Self::Allowed);
-        format!("flush {} {} {TABLE} {}\n", if is_set { "set" } else { "map" }, family.name(), self.name())
+    pub fn kind(self) -> SetType {
+        use Field::{Destination, Port, Random, Source};
+        match self {
+            Self::Endpoints(protocol) | Self::LocalEndpoints(protocol) => {
+                SetType { protocol: Some(protocol), ..SetType::new(&[Destination, Port, Random(2)], Values::Endpoints) }
+            }
+            Self::Services | Self::LocalServices | Self::NoEndpoints | Self::External | Self::Affinity => {
+                SetType::new(FRONTEND, Values::Verdicts)
+            }
+            Self::ClusterIps => SetType::new(&[Destination], Values::None),
+            Self::Hairpins => SetType::new(&[Source, Destination], Values::None),
+            Self::Firewalled => SetType::new(FRONTEND, Values::None),
+            Self::Allowed => SetType::new(&[Destination, Field::Protocol, Port, Source, Source], Values::None),
+        }
     }
 
     pub fn name(self) -> &'static str {

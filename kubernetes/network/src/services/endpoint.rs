@@ -21,6 +21,8 @@ pub struct NodeInfo {
     pub zone: String,
     /// The addresses on which node ports are served.
     pub node_port_addresses: Vec<IpAddr>,
+    /// Whether Rudder's own load balancer serves the Services that name no class.
+    pub has_balancer: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -155,7 +157,7 @@ mod tests {
     use super::*;
 
     fn node() -> NodeInfo {
-        NodeInfo { name: "a".into(), zone: "z1".into(), node_port_addresses: Vec::new() }
+        NodeInfo { name: "a".into(), zone: "z1".into(), ..NodeInfo::default() }
     }
 
     fn slice(endpoints: Value) -> Vec<Arc<EndpointSlice>> {

@@ -2,7 +2,7 @@
 
 use crate::{
     Error,
-    kernel::{exec, iptables, links, nft},
+    kernel::{delete_table, exec, iptables, links},
 };
 
 /// `KUBE-FIREWALL` is shared with the kubelet, so it stays, as do the kubelet's own chains.
@@ -27,7 +27,7 @@ const IPVS_INTERFACE: &str = "kube-ipvs0";
 
 /// Removes kube-proxy's rules of all modes.
 pub async fn remove_kube_proxy() -> Result<(), Error> {
-    nft::apply(&nft::delete_table("kube-proxy")).await?;
+    delete_table("kube-proxy").await?;
     if links::named(&links::all().await?, IPVS_INTERFACE).is_some() {
         exec::run("ip", &["link", "delete", IPVS_INTERFACE], "").await?;
     }

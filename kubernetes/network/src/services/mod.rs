@@ -19,6 +19,7 @@ mod metrics;
 mod options;
 mod port;
 mod proxier;
+mod reserved;
 mod stale;
 mod sticky;
 mod table;
@@ -40,7 +41,11 @@ pub use self::{
     proxier::remove_services,
 };
 use self::{health::Health, proxier::Proxier};
-pub(crate) use self::{proxier::ROUTE_PROTOCOL, table::CONNECTION_MARK};
+pub(crate) use self::{
+    proxier::ROUTE_PROTOCOL,
+    reserved::{CLUSTER_PORTS, SSH_PORT},
+    table::CONNECTION_MARK,
+};
 use crate::{
     Error,
     kernel::{RouteEvents, exec, sysctl},

@@ -4,6 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use api_client::metrics::Pages;
 use ipnet::IpNet;
+use tokio::sync::watch;
 
 use super::Conntrack;
 
@@ -35,6 +36,11 @@ pub struct Options {
     pub oom_score_adj: Option<i64>,
     /// Whether the rules of a kube-proxy that ran here before are removed.
     pub replaces_kube_proxy: bool,
+    /// Whether Rudder's own load balancer serves the Services that name no class. Their source ranges then hold at
+    /// their node ports and `externalIPs` too.
+    pub has_balancer: watch::Receiver<bool>,
+    /// Whether `externalIPs` are kept from the nodes' own ports. The shared informers must then watch all Nodes.
+    pub reserves_ports: bool,
 }
 
 impl Options {
@@ -54,6 +60,8 @@ impl Options {
             init_only: false,
             oom_score_adj: None,
             replaces_kube_proxy: false,
+            has_balancer: watch::channel(false).1,
+            reserves_ports: false,
         }
     }
 }

@@ -24,8 +24,8 @@ use crate::{
 
 /// The API's default for `sessionAffinityConfig.clientIP.timeoutSeconds`.
 const DEFAULT_AFFINITY_SECONDS: u32 = 10800;
-/// What a rule costs, in elements. Rules are written with `nft`, which needs far more memory than netlink.
-const NFT_COST: usize = 10;
+/// What a rule costs, in elements. It takes far more of the kernel's memory and time.
+const RULE_COST: usize = 10;
 /// A list with commas that counts if `spec.loadBalancerSourceRanges` is empty.
 const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
@@ -71,7 +71,7 @@ pub struct ServicePort {
     pub external_ips: Vec<Frontend>,
     /// Zero if there is none.
     pub node_port: i32,
-    /// The load balancer frontends that only `source_ranges` may use.
+    /// The frontends that only `source_ranges` may use.
     pub firewalled: Vec<Frontend>,
     pub source_ranges: Vec<IpNet>,
     /// The endpoints for the traffic policy `Cluster`.
@@ -104,11 +104,9 @@ impl ServicePort {
         std::iter::once((self.cluster, Claim::ClusterIp)).chain(external)
     }
 
-    pub fn remove_external_ips_in(&mut self, ranges: &[IpNet]) {
-        self.external.retain(|frontend| {
-            self.external_ips.binary_search(frontend).is_err()
-                || !ranges.iter().any(|range| range.contains(&frontend.address))
-        });
+    /// Removes the frontends that only `externalIPs` names and that `is_refused` selects.
+    pub fn remove_external_ips(&mut self, mut is_refused: impl FnMut(&Frontend) -> bool) {
+        self.external.retain(|frontend| self.external_ips.binary_search(frontend).is_err() || !is_refused(frontend));
     }
 }
 
@@ -129,12 +127,13 @@ pub fn cost(service: &Service, slices: &[Arc<EndpointSlice>]) -> usize {
     let families = objects::cluster_ips(service).count();
     let has_rules =
         spec.session_affinity == ServiceAffinity::ClientIP && objects::cluster_ips(service).any(|ip| ip.is_ipv6());
-    let ranges = source_ranges(service).map_or(0, |ranges| ranges.len()).saturating_mul(balancers.max(1));
+    let ranges = source_ranges(service).map_or(0, |ranges| ranges.len());
     let of_port = |port: &core::ServicePort| {
         let frontends = 1 + usize::from(port.node_port != 0) + spec.external_ips.len() + balancers;
         let entries = families + targets.of(port).iter().map(|(_, endpoints)| endpoints.len()).sum::<usize>();
-        let rules = if has_rules { entries.saturating_mul(NFT_COST) } else { 0 };
-        frontends.saturating_mul(entries).saturating_add(ranges).saturating_add(rules)
+        let rules = if has_rules { entries.saturating_mul(RULE_COST) } else { 0 };
+        let allowed = ranges.saturating_mul((frontends - 1).max(1));
+        frontends.saturating_mul(entries).saturating_add(allowed).saturating_add(rules)
     };
     spec.ports.iter().map(of_port).fold(0, usize::saturating_add)
 }
@@ -206,7 +205,13 @@ fn service_port(
     if is_open {
         source_ranges.clear();
     }
-    let firewalled = if is_open { Vec::new() } else { load_balancer };
+    // Another provider's load balancer may connect to the node port from addresses of its own.
+    let is_ours = node.has_balancer && spec.load_balancer_class.as_deref().is_none_or(str::is_empty);
+    let firewalled = match (is_open, is_ours) {
+        (true, _) => Vec::new(),
+        (false, true) => external.clone(),
+        (false, false) => load_balancer,
+    };
     if node.node_port_addresses.iter().any(|address| source_ranges.iter().any(|range| range.contains(address))) {
         // If a load balancer IP is also an address of the node, the node's own connections have it as their source.
         source_ranges.extend(firewalled.iter().map(|frontend| IpNet::from(frontend.address)));
@@ -286,8 +291,27 @@ mod tests {
             let slices = [objects::fixture(json!({"ports": ports, "endpoints": endpoints}))];
             let count = elements(&super::ports(&service, &slices, &NodeInfo::default())).len();
             let cost = cost(&service, &slices);
-            assert!((cost / NFT_COST..=2 * cost).contains(&count), "{long:05b}: {count} elements for the cost {cost}");
+            assert!((cost / RULE_COST..=2 * cost).contains(&count), "{long:05b}: {count} elements for the cost {cost}");
         }
+    }
+
+    #[test]
+    fn source_ranges_hold_at_every_frontend_only_with_our_own_load_balancer() {
+        let firewalled = |has_balancer: bool, class: Option<&str>| {
+            let service: Arc<Service> = objects::fixture(json!({
+                "spec": {
+                    "clusterIPs": ["10.96.0.1"], "ports": [{"port": 80, "nodePort": 30080}], "loadBalancerClass": class,
+                    "externalIPs": ["203.0.113.1"], "loadBalancerSourceRanges": ["10.0.0.0/8"],
+                },
+                "status": {"loadBalancer": {"ingress": [{"ip": "198.51.100.1"}]}},
+            }));
+            let node_port_addresses = vec!["192.0.2.1".parse().unwrap()];
+            let node = NodeInfo { has_balancer, node_port_addresses, ..NodeInfo::default() };
+            Vec::from_iter(ports(&service, &[], &node)[0].firewalled.iter().map(|it| it.address.to_string()))
+        };
+        assert_eq!(firewalled(true, None), ["192.0.2.1", "198.51.100.1", "203.0.113.1"]);
+        assert_eq!(firewalled(true, Some("example.org/other")), ["198.51.100.1"]);
+        assert_eq!(firewalled(false, None), ["198.51.100.1"]);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use api_types::{
     core::{Node, NodeAddressType, Service},
     discovery::EndpointSlice,
 };
+use futures::future::OptionFuture;
 use host::failures::Tracker;
 use ipnet::IpNet;
 use tokio::time::Instant;
@@ -21,19 +22,19 @@ use tracing::{info, warn};
 use super::{
     PART,
     applied::{AppliedServices, Update},
-    element::Set,
     endpoint::NodeInfo,
     health::{self, Health, HealthCheck},
     kube_proxy::remove_kube_proxy,
     options::{NodePorts, Options},
     port::{self, ServicePort},
+    reserved::{self, Reserved},
     stale,
-    table::{TABLE, TableSettings, allowed_set},
+    table::{TABLE, TableSettings},
 };
 use crate::{
     Error,
     budget::{self, Budget},
-    kernel::{self, Family, RouteEvents, Table, element::Transaction, exec, nft},
+    kernel::{self, Family, RouteEvents, Table, exec},
     objects,
     retry::Retry,
 };
@@ -57,7 +58,7 @@ pub async fn remove_services() -> Result<(), Error> {
     for family in Family::available() {
         exec::run("ip", &[family.ip_option(), "route", "flush", "proto", ROUTE_PROTOCOL], "").await?;
     }
-    nft::apply(&nft::delete_table(TABLE)).await
+    kernel::delete_table(TABLE).await
 }
 
 pub struct Proxier {
@@ -68,6 +69,9 @@ pub struct Proxier {
     /// This informer has only this node's Node, so that a proxy in a process of its own does not cache all Nodes.
     node: Informer<Node>,
     node_info: NodeInfo,
+    /// All Nodes, if ports are reserved.
+    nodes: Option<Informer<Node>>,
+    reserved: Reserved,
     applied: AppliedServices,
     budget: Budget<NAMESPACE_LIMIT>,
     events: EventRecorder,
@@ -88,6 +92,8 @@ impl Proxier {
             services: client.informer(),
             slices: client.informer(),
             events: EventRecorder::new(client.clone(), "kube-proxy", &options.node),
+            nodes: options.reserves_ports.then(|| client.informer()),
+            reserved: Reserved::default(),
             node: Informer::start(client, own_node),
             node_info: NodeInfo { name: options.node.clone(), ..NodeInfo::default() },
             applied: AppliedServices::default(),
@@ -109,6 +115,7 @@ impl Proxier {
         let mut slices = self.slices.subscribe();
         let mut node = self.node.subscribe();
         tokio::join!(self.services.synced(), self.slices.synced(), self.node.synced());
+        OptionFuture::from(self.nodes.as_ref().map(Informer::synced)).await;
         info!("proxying services");
         let mut changed = BTreeSet::new();
         let mut next_full_sync = Instant::now();
@@ -179,11 +186,17 @@ impl Proxier {
                     }
                     _ = node.recv() => if self.refresh_node_info() { next_full_sync = Instant::now(); },
                     () = tokio::time::sleep_until(next_full_sync) => {}
+                    Ok(()) = self.options.has_balancer.changed() => {
+                        self.refresh_node_info();
+                        next_full_sync = Instant::now();
+                    }
                     _ = kernel_checks.tick() => {
-                        if self.check_kernel().await {
+                        changed.extend(self.refresh_reserved());
+                        if !self.check_kernel().await {
+                            next_full_sync = Instant::now();
+                        } else if changed.is_empty() {
                             continue;
                         }
-                        next_full_sync = Instant::now();
                     }
                 }
                 break;
@@ -223,10 +236,25 @@ impl Proxier {
             NodePorts::Within(ranges) => interface_addresses(ranges),
         };
         let zone = node.label("topology.kubernetes.io/zone").unwrap_or_default().to_owned();
-        let node_info = NodeInfo { name: self.options.node.clone(), zone, node_port_addresses };
+        let has_balancer = *self.options.has_balancer.borrow();
+        let node_info = NodeInfo { name: self.options.node.clone(), zone, node_port_addresses, has_balancer };
         let has_changed = node_info != self.node_info;
         self.node_info = node_info;
         has_changed
+    }
+
+    /// Returns the Services that a change of the reserved ports may affect.
+    fn refresh_reserved(&mut self) -> Vec<Key> {
+        let Some(nodes) = &self.nodes else { return Vec::new() };
+        let services = reserved::services_with_external_ips(&self.services);
+        if services.is_empty() {
+            return Vec::new();
+        }
+        let everywhere = Family::ALL.map(|family| IpNet::new_assert(family.unspecified(), 0));
+        let api_servers = objects::service_slices(&self.slices, "default", "kubernetes");
+        let reserved = Reserved::new(&nodes.list(""), interface_addresses(&everywhere), &api_servers);
+        let has_changed = std::mem::replace(&mut self.reserved, reserved) != self.reserved;
+        services.iter().filter(|_| has_changed).map(|service| Key::from_object(&**service)).collect()
     }
 
     async fn full_sync(&mut self) -> Result<(), Error> {
@@ -258,20 +286,6 @@ impl Proxier {
         Ok(())
     }
 
-    /// The table of an earlier version has firewalled frontends but lacks the set of their source ranges. With an empty
-    /// one, the new rules would drop all their clients.
-    async fn fill_source_ranges(&mut self) -> Result<(), Error> {
-        let name = Set::Allowed.name();
-        let ranges: Vec<_> = self.applied.elements().filter(|element| &*element.set == name).collect();
-        if ranges.is_empty() {
-            return Ok(());
-        }
-        let commands: String = self.families.iter().copied().map(allowed_set).collect();
-        nft::apply(&commands).await?;
-        let sets: Vec<(Family, &str)> = self.families.iter().map(|family| (*family, name)).collect();
-        self.table.refill(&sets, ranges.into_iter()).await
-    }
-
     /// The old elements serve until the new ones replace them in one transaction, so a restart loses no packet.
     async fn rewrite_table(&mut self) -> Result<(), Error> {
         let settings = TableSettings {
@@ -279,28 +293,16 @@ impl Proxier {
             services: self.options.service_ranges.clone(),
             masquerade_all: self.options.masquerade_all,
         };
-        if let Err(error) = self.fill_source_ranges().await {
-            info!(%error, "cannot write the source ranges of services before their rules");
+        let commands = self.applied.rules(&self.families, &settings);
+        let elements = || self.applied.elements();
+        match self.table.rewrite(&commands, elements).await {
+            // The table may be that of another version, whose sets have other types. Its sessions go with it.
+            Err(error @ Error::Nftables { .. }) => {
+                info!(%error, "replacing the table of services");
+                self.table.replace(&commands, elements).await
+            }
+            written => written,
         }
-        let rules = self.applied.rules(&self.families, &settings);
-        let sets: Vec<(Family, Set)> =
-            Set::ALL.into_iter().flat_map(|set| self.families.iter().map(move |family| (*family, set))).collect();
-        let commands = match self.table.rewrite_chains(&self.families, &rules.commands).await {
-            Ok(()) => {
-                let names: Vec<(Family, &str)> = sets.iter().map(|(family, set)| (*family, set.name())).collect();
-                let Err(error) = self.table.refill(&names, self.applied.elements()).await else { return Ok(()) };
-                info!(%error, "writing the elements of services with nft");
-                rules.commands + &sets.iter().map(|(family, set)| set.flush(*family)).collect::<String>()
-            }
-            // The table may be that of another version, whose sets have other types. One transaction leaves no gap.
-            Err(Error::Refused { program: "nft", message }) => {
-                info!(message, "replacing the table of services");
-                nft::delete_table(TABLE) + &rules.commands
-            }
-            Err(error) => return Err(error),
-        };
-        let added = self.applied.elements().collect();
-        self.table.rewrite(&Transaction { commands, removed: Vec::new(), added }).await
     }
 
     /// Leaves in `changed` the Services that need another sync. Returns false if a full sync is needed instead.
@@ -322,10 +324,15 @@ impl Proxier {
     /// Reads these Services, and those that their costs push over the namespace's limit or back under it.
     async fn read(&mut self, mut keys: BTreeSet<Key>) -> BTreeMap<Key, Objects> {
         let mut read = BTreeMap::new();
+        let mut is_refreshed = false;
         while let Some(key) = keys.pop_first() {
             let mut slices = objects::service_slices(&self.slices, &key.namespace, &key.name);
             slices.retain(|slice| slice.label(objects::HEADLESS_LABEL).is_none());
             let service = self.services.by_key(&key);
+            if service.as_ref().is_some_and(|service| !service.spec.external_ips.is_empty()) && !is_refreshed {
+                is_refreshed = true;
+                keys.extend(self.refresh_reserved().into_iter().filter(|other| *other != key));
+            }
             let cost = service.as_ref().map_or(0, |service| port::cost(service, &slices));
             keys.extend(self.budget.set(&key, cost).into_iter().filter(|other| !read.contains_key(other)));
             read.insert(key, (service, slices));
@@ -348,10 +355,18 @@ impl Proxier {
             Some(check) => drop(self.health_checks.insert(key.clone(), check)),
             None => drop(self.health_checks.remove(key)),
         }
-        let mut ports = service.map_or_else(Vec::new, |service| port::ports(&service, &slices, &self.node_info));
+        let Some(service) = service else { return Vec::new() };
+        let mut ports = port::ports(&service, &slices, &self.node_info);
         ports.retain(|port| self.families.contains(&Family::of(port.cluster.address)));
-        // Some cluster IPs are not proxied, so nothing else keeps them from being taken. The DNS server has one.
-        ports.iter_mut().for_each(|port| port.remove_external_ips_in(&self.options.service_ranges));
+        for port in &mut ports {
+            // Some cluster IPs are not proxied, so nothing else keeps them from being taken. The DNS server has one.
+            port.remove_external_ips(|it| self.options.service_ranges.iter().any(|range| range.contains(&it.address)));
+            port.remove_external_ips(|frontend| {
+                let Some(message) = self.reserved.refusal(frontend) else { return false };
+                self.events.record(&*service, Kind::Warning, "PortUnavailable", message);
+                true
+            });
+        }
         ports
     }
 

@@ -7,19 +7,29 @@
 //! A chain for each exact number would need no second draw. But then most changes of endpoints would change `services`,
 //! and whenever a verdict map gets a chain, the kernel walks all verdict maps of the table.
 
-use std::{
-    fmt::{self, Write as _},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
-};
+use std::fmt;
 
 use ipnet::IpNet;
 
-use super::{element::Set, port::Frontend};
-use crate::kernel::{Family, Protocol};
+use super::{
+    element::{FRONTEND, Set},
+    port::Frontend,
+};
+use crate::kernel::{
+    Commands, Family, Field, Hook, Protocol, Rule,
+    command::{SetType, Values},
+    rule::Statement,
+};
 
 pub const TABLE: &str = "rudder-services";
 /// The bit of the connection mark by which the host firewall's rules recognize a connection to a Service.
 pub const CONNECTION_MARK: u32 = 0x4000;
+/// The most sessions that a node remembers for session affinity, in each family.
+pub const SESSIONS_MAX: u32 = 1 << 20;
+/// The map from a client and a frontend to the client's endpoint.
+const AFFINITY: &str = "affinity";
+const SESSION: &[Field] = &[Field::Source, Field::Destination, Field::Protocol, Field::Port];
+const ORIGINAL_FRONTEND: &[Field] = &[Field::OriginalDestination, Field::Protocol, Field::OriginalPort];
 
 /// The number of endpoints up to which ports share the first chain. Each further chain is for twice as many.
 pub const SMALLEST_CAPACITY: usize = 16;
@@ -51,43 +61,39 @@ impl Chain {
         Self::Pick { protocol, capacity: count.next_power_of_two().max(SMALLEST_CAPACITY), sticky, local }
     }
 
-    /// Returns the commands that create the chain or replace its rules.
-    pub fn create(self, family: Family) -> String {
-        let ip = family.name();
+    /// Adds the command that creates the chain or replaces its rules.
+    pub fn create(self, family: Family, commands: &mut Commands) {
+        let rule = || Rule::new(family);
         let rules = match self {
             Self::Pick { protocol, capacity, sticky, local } => {
-                let endpoints = if local { Set::LocalEndpoints(protocol) } else { Set::Endpoints(protocol) }.name();
-                let protocol = protocol.name();
-                let remembered = format!("dnat to {ip} saddr . {ip} daddr . meta l4proto . th dport map @affinity");
-                let draw = |modulus| {
-                    format!("dnat to {ip} daddr . {protocol} dport . numgen random mod {modulus} map @{endpoints}")
+                let map = if local { Set::LocalEndpoints(protocol) } else { Set::Endpoints(protocol) }.name();
+                let remembered = rule().with(Statement::DnatByMap { key: SESSION.to_vec(), map: AFFINITY });
+                let draw = |modulus: usize| {
+                    let key = vec![Field::Destination, Field::Port, Field::Random(modulus as u32)];
+                    rule().protocol(protocol).with(Statement::DnatByMap { key, map })
                 };
-                let mark = format!("ct mark set ct mark | {CONNECTION_MARK:#x}");
+                let mark = rule().mark(CONNECTION_MARK);
                 [mark].into_iter().chain(sticky.then_some(remembered)).chain(moduli(capacity).map(draw)).collect()
             }
-            // nftables can match a connection's original port only after it has matched the protocol.
-            Self::RecordAffinity(seconds) => Protocol::ALL
-                .iter()
-                .map(|protocol| {
-                    format!(
-                        "meta l4proto {} update @affinity {{ ct original {ip} saddr . ct original {ip} daddr . \
-                         meta l4proto . ct original proto-dst timeout {seconds}s : {ip} daddr . th dport }}",
-                        protocol.name()
-                    )
-                })
-                .collect(),
-            Self::Sticky { .. } => return String::new(),
-            Self::Reject => vec!["reject".into()],
-            Self::Masquerade => vec!["masquerade fully-random".into()],
+            Self::RecordAffinity(seconds) => {
+                let key = [&[Field::OriginalSource], ORIGINAL_FRONTEND].concat();
+                let value = vec![Field::Destination, Field::Port];
+                let remember = Statement::Remember { set: AFFINITY, key, value, seconds };
+                for_each_protocol(&rule().with(remember)).to_vec()
+            }
+            Self::Sticky { .. } => return,
+            Self::Reject => vec![rule().reject()],
+            Self::Masquerade => vec![rule().masquerade()],
             // The node's own traffic may have the Service's address as its source.
-            Self::MasqueradeOwn => vec!["fib saddr type local masquerade fully-random".into()],
+            Self::MasqueradeOwn => vec![rule().is_local(Field::SourceType).masquerade()],
         };
-        let mut commands = format!("add chain {ip} {TABLE} {self}\nflush chain {ip} {TABLE} {self}\n");
-        for rule in rules {
-            let _ = writeln!(commands, "add rule {ip} {TABLE} {self} {rule}");
-        }
-        commands
+        commands.chain(family, &self.to_string(), rules);
     }
+}
+
+/// `nft` can read a rule with a connection's original port only if that rule has matched the protocol.
+fn for_each_protocol(rule: &Rule) -> [Rule; 3] {
+    Protocol::ALL.map(|protocol| Rule::new(rule.family).protocol(protocol).and(rule))
 }
 
 /// The modulus of each draw of a chain. The last one always finds an endpoint.
@@ -129,141 +135,76 @@ pub struct TableSettings {
     pub masquerade_all: bool,
 }
 
-fn allowed_type(family: Family) -> String {
-    let address = family.address_type();
-    format!("type {address} . inet_proto . inet_service . {address} . {address}")
-}
-
-/// Returns the commands that create the set of source ranges, without the rules that read it.
-pub fn allowed_set(family: Family) -> String {
-    let ip = family.name();
-    let name = Set::Allowed.name();
-    let kind = allowed_type(family);
-    format!("add table {ip} {TABLE}\nadd set {ip} {TABLE} {name} {{ {kind}; }}\n")
-}
-
-/// Returns the commands that create the table or reset its rules. It leaves the elements of each [`Set`].
-pub fn base_table(family: Family, settings: &TableSettings) -> String {
-    let ip = family.name();
-    let address = family.address_type();
-    let frontend = format!("{address} . inet_proto . inet_service");
-    // Only `typeof` can put a random number into a key, and it ties the map to one protocol.
-    let numbered = |protocol: Protocol| {
-        let port = protocol.name();
-        format!("typeof {ip} daddr . {port} dport . numgen random mod 2 : {ip} daddr . {port} dport")
-    };
-    let mut text = format!(
-        "add table {ip} {TABLE}
-add map {ip} {TABLE} affinity {{ type {address} . {frontend} : {address} . inet_service; \
-    flags dynamic,timeout; size 1048576; }}
-add set {ip} {TABLE} pods {{ type {address}; flags interval; }}
-flush set {ip} {TABLE} pods
-add set {ip} {TABLE} service-ranges {{ type {address}; flags interval; }}
-flush set {ip} {TABLE} service-ranges
-"
-    );
+/// Adds the commands that create the table's fixed part or reset its rules, and that empty each [`Set`].
+pub fn base_table(family: Family, settings: &TableSettings, commands: &mut Commands) {
+    let sessions = SetType { capacity: Some(SESSIONS_MAX), ..SetType::new(SESSION, Values::Endpoints) };
+    commands.add_set(family, AFFINITY, sessions);
     for set in Set::ALL {
-        let (what, kind) = match set {
-            Set::Endpoints(protocol) | Set::LocalEndpoints(protocol) => ("map", numbered(protocol)),
-            Set::Services | Set::LocalServices | Set::NoEndpoints | Set::External | Set::Affinity => {
-                ("map", format!("type {frontend} : verdict"))
-            }
-            Set::ClusterIps => ("set", format!("type {address}")),
-            Set::Hairpins => ("set", format!("type {address} . {address}")),
-            Set::Firewalled => ("set", format!("type {frontend}")),
-            Set::Allowed => ("set", allowed_type(family)),
-        };
-        let name = set.name();
-        let _ = writeln!(text, "add {what} {ip} {TABLE} {name} {{ {kind}; }}");
-    }
-    let ranges = |ranges: &[IpNet]| {
-        let ranges: Vec<IpNet> = ranges.iter().filter(|range| Family::of(range.addr()) == family).copied().collect();
-        IpNet::aggregate(&ranges).iter().map(IpNet::to_string).collect::<Vec<_>>().join(", ")
-    };
-    let pods = ranges(&settings.pods);
-    for (set, ranges) in [("pods", &pods), ("service-ranges", &ranges(&settings.services))] {
-        if !ranges.is_empty() {
-            let _ = writeln!(text, "add element {ip} {TABLE} {set} {{ {ranges} }}");
-        }
+        commands.add_set(family, set.name(), set.kind());
+        commands.flush_set(family, set.name());
     }
     for chain in [Chain::Reject, Chain::Masquerade, Chain::MasqueradeOwn] {
-        text += &chain.create(family);
+        chain.create(family, commands);
     }
-    text += &source_check(family);
+    commands.chain(family, "check-source", source_check(family));
 
-    let to = format!("{ip} daddr . meta l4proto . th dport");
-    let original = |set: &str| {
-        Protocol::ALL.map(|protocol| {
-            let protocol = protocol.name();
-            format!("meta l4proto {protocol} ct original {ip} daddr . meta l4proto . ct original proto-dst vmap @{set}")
-        })
-    };
-    let dispatch = format!("{to} vmap @services");
+    let rule = || Rule::new(family);
+    let from_outside = || rule().address(Field::Source, settings.pods.iter().copied()).negated();
+    let by_original_frontend = |set: Set| for_each_protocol(&rule().dispatch(ORIGINAL_FRONTEND, set.name()));
+    let dispatch = rule().dispatch(FRONTEND, Set::Services.name());
     // The external traffic policy applies only to clients outside the pod CIDRs.
-    let dispatch_outside = format!("{ip} saddr != @pods {to} vmap @local-services");
-    let firewall = format!("ct state new {to} @guarded goto check-source");
-    let no_endpoints = format!("ct state new {to} vmap @unserved");
-    let wrong_port = format!("ct state new {ip} daddr @cluster-ips reject");
-    let unassigned = format!("ct state new {ip} daddr @service-ranges fib daddr type != local drop");
+    let dispatch_outside = from_outside().dispatch(FRONTEND, Set::LocalServices.name());
+    let firewall = rule().is_new().in_set(FRONTEND, Set::Firewalled.name()).goto("check-source");
+    let no_endpoints = rule().is_new().dispatch(FRONTEND, Set::NoEndpoints.name());
+    let wrong_port = rule().is_new().in_set(&[Field::Destination], Set::ClusterIps.name()).reject();
+    let in_service_range = rule().is_new().address(Field::Destination, settings.services.iter().copied());
+    let unassigned = in_service_range.is_local(Field::DestinationType).negated().drop();
+    let untranslated = rule().is_translated().negated().accept();
     let mut masquerade = vec![
         // Only connections that were translated and do not stay on the loopback interface may need masquerading.
-        "ct status & dnat == 0 accept".to_owned(),
-        "oif \"lo\" accept".to_owned(),
-        format!("{ip} saddr . {ip} daddr @hairpins masquerade fully-random"),
+        untranslated.clone(),
+        rule().interface(Field::Output, "lo").accept(),
+        rule().in_set(&[Field::Source, Field::Destination], Set::Hairpins.name()).masquerade(),
     ];
-    masquerade.extend(original("external"));
+    masquerade.extend(by_original_frontend(Set::External));
+    let to_cluster_ip = rule().in_set(&[Field::OriginalDestination], Set::ClusterIps.name());
     if settings.masquerade_all {
-        masquerade.push(format!("ct original {ip} daddr @cluster-ips masquerade fully-random"));
-    } else if !pods.is_empty() {
-        masquerade.push(format!("ct original {ip} daddr @cluster-ips {ip} saddr != @pods masquerade fully-random"));
+        masquerade.push(to_cluster_ip.masquerade());
+    } else if !family.ranges(&settings.pods).is_empty() {
+        masquerade.push(to_cluster_ip.and(&from_outside()).masquerade());
     }
-    let mut record_affinity = vec!["ct state != new accept".to_owned(), "ct status & dnat == 0 accept".to_owned()];
-    record_affinity.extend(original("remembered"));
+    let mut record_affinity = vec![rule().is_new().negated().accept(), untranslated];
+    record_affinity.extend(by_original_frontend(Set::Affinity));
 
     let rejections = vec![no_endpoints.clone(), wrong_port, unassigned];
-    let hooks: [(&str, &str, &str, i32, Vec<String>); 10] = [
-        ("guard-prerouting", "filter", "prerouting", -110, vec![firewall.clone()]),
-        ("guard-output", "filter", "output", -110, vec![firewall]),
-        ("nat-prerouting", "nat", "prerouting", -100, vec![dispatch_outside, dispatch.clone()]),
-        ("nat-output", "nat", "output", -100, vec![dispatch]),
-        ("remember-prerouting", "filter", "prerouting", -90, record_affinity.clone()),
-        ("remember-output", "filter", "output", -90, record_affinity),
-        ("filter-input", "filter", "input", 0, vec![no_endpoints]),
-        ("filter-forward", "filter", "forward", 0, rejections.clone()),
-        ("filter-output", "filter", "output", 0, rejections),
-        ("nat-postrouting", "nat", "postrouting", 100, masquerade),
+    let chains = [
+        ("guard-prerouting", Hook::Prerouting.filter(-110), vec![firewall.clone()]),
+        ("guard-output", Hook::Output.filter(-110), vec![firewall]),
+        ("nat-prerouting", Hook::Prerouting.nat(-100), vec![dispatch_outside, dispatch.clone()]),
+        ("nat-output", Hook::Output.nat(-100), vec![dispatch]),
+        ("remember-prerouting", Hook::Prerouting.filter(-90), record_affinity.clone()),
+        ("remember-output", Hook::Output.filter(-90), record_affinity),
+        ("filter-input", Hook::Input.filter(0), vec![no_endpoints]),
+        ("filter-forward", Hook::Forward.filter(0), rejections.clone()),
+        ("filter-output", Hook::Output.filter(0), rejections),
+        ("nat-postrouting", Hook::Postrouting.nat(100), masquerade),
     ];
-    for (name, kind, hook, priority, rules) in hooks {
-        let _ = writeln!(
-            text,
-            "add chain {ip} {TABLE} {name} {{ type {kind} hook {hook} priority {priority}; }}\n\
-             flush chain {ip} {TABLE} {name}"
-        );
-        for rule in rules {
-            let _ = writeln!(text, "add rule {ip} {TABLE} {name} {rule}");
-        }
+    for (name, attachment, rules) in chains {
+        commands.base_chain(family, name, attachment, rules);
     }
-    text
 }
 
-/// Returns the commands for the chain that drops a client outside the frontend's source ranges.
+/// Returns the rules that drop a client outside the frontend's source ranges.
 ///
-/// It looks up the client's network for each prefix length. A set of intervals would need one lookup, but the kernel
+/// They look up the client's network for each prefix length. A set of intervals would need one lookup, but the kernel
 /// takes quadratic time to change it, and blocks all other changes of nftables meanwhile.
-fn source_check(family: Family) -> String {
-    let ip = family.name();
-    let allowed = Set::Allowed.name();
-    let host = match family {
-        Family::V4 => IpNet::from(IpAddr::from(Ipv4Addr::UNSPECIFIED)),
-        Family::V6 => IpNet::from(IpAddr::from(Ipv6Addr::UNSPECIFIED)),
+fn source_check(family: Family) -> Vec<Rule> {
+    let allow = |prefix: u8| {
+        let key = [FRONTEND, &[Field::SourceNetwork(prefix), Field::SourceBroadcast(prefix)]].concat();
+        Rule::new(family).in_set(&key, Set::Allowed.name()).accept()
     };
-    let chain = format!("{ip} {TABLE} check-source");
-    let mut text = format!("add chain {chain}\nflush chain {chain}\n");
-    for net in std::iter::successors(Some(host), IpNet::supernet) {
-        let client = format!("{ip} saddr & {} . {ip} saddr | {}", net.netmask(), net.hostmask());
-        let _ = writeln!(text, "add rule {chain} {ip} daddr . meta l4proto . th dport . {client} @{allowed} accept");
-    }
-    text + &format!("add rule {chain} drop\n")
+    let longest = IpNet::from(family.unspecified()).prefix_len();
+    (0..=longest).rev().map(allow).chain([Rule::new(family).drop()]).collect()
 }
 
 #[cfg(test)]

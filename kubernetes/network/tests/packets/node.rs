@@ -63,6 +63,17 @@ fn kernel_state_that_other_programs_remove_is_restored() {
 }
 
 #[test]
+fn the_ruleset_can_be_saved_and_loaded_with_nft() {
+    let world = running();
+    let spec = json!({"clusterIPs": ["fd00:96::1"], "ports": [{"port": 80}], "sessionAffinity": "ClientIP"});
+    world.service(spec, &["10.1.0.2", "fd00:1::2"]);
+    world.node.eventually("nft list ruleset | grep sessions");
+    let saved = world.files.path().join("saved").display().to_string();
+    world.node.sh(&format!("nft list ruleset >{saved}"));
+    world.outside.sh(&format!("nft -f {saved}; nft list table ip rudder-services"));
+}
+
+#[test]
 fn host_ports_work_on_loopback_and_pods_cannot_reach_it() {
     let world = running();
     serve(&world.node, "node");
@@ -206,7 +217,7 @@ fn remove_all_removes_what_is_ours_and_nothing_else() {
         Ok(())
     });
     world.node.eventually(
-        "for table in pods host-ports services policies tunnel; do nft list table ip rudder-$table; done
+        "for table in pods host-ports perimeter services policies tunnel; do nft list table ip rudder-$table; done
          iptables-legacy -w -S RUDDER-FORWARD; ip route | grep 10.1.1.0/24; ip route | grep 10.96.0.0/16
          ip address show lo | grep 10.96.0.10; ip address show flannel.1 | grep UP",
     );

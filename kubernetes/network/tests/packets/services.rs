@@ -119,6 +119,44 @@ fn a_load_balancer_accepts_only_its_source_ranges() {
 }
 
 #[test]
+fn source_ranges_hold_at_the_node_port_and_the_external_ips() {
+    let world = World::new();
+    serve(&world.first, "first");
+    world.proxy();
+    for (range, response) in [("192.168.7.9/32", "first 10.1.0.1"), ("192.168.8.0/24", "nothing")] {
+        let spec = json!({
+            "type": "LoadBalancer", "clusterIPs": ["10.96.0.1"], "externalIPs": ["192.168.7.1"],
+            "ports": [{"port": 80, "nodePort": 30080}], "loadBalancerSourceRanges": [range],
+        });
+        world.service(spec, &["10.1.0.2"]);
+        expect(&world.outside, "192.168.7.1:30080", response);
+        assert_eq!(request(&world.outside, "192.168.7.1:80"), response);
+        assert_eq!(request(&world.second, "10.96.0.1:80"), "first 10.1.0.3");
+    }
+}
+
+#[test]
+fn an_external_ip_does_not_take_the_ports_of_the_nodes() {
+    let world = World::new();
+    serve(&world.first, "first");
+    world.node.sh("ip address add 192.168.7.2/24 dev eth0");
+    world.proxy();
+    let ports = [22, 80, 6443].map(|port| json!({"port": port}));
+    let external = ["192.168.7.1", "192.168.7.2", "198.51.100.1"];
+    world.outside.sh("ip route add 198.51.100.1 via 192.168.7.1");
+    world.service(json!({"clusterIPs": ["10.96.0.1"], "externalIPs": external, "ports": ports}), &["10.1.0.2"]);
+    expect(&world.outside, "192.168.7.1:80", "first 10.1.0.1");
+    assert_eq!(request(&world.outside, "198.51.100.1:22"), "first 10.1.0.1", "the address is no machine's");
+    for reserved in ["192.168.7.1:22", "192.168.7.2:22", "192.168.7.1:6443"] {
+        assert_eq!(request(&world.outside, reserved), "refused", "{reserved}");
+    }
+    world.api.merge("nodes", "node", json!({"metadata": {"annotations": {"rudder.io/ingress": "serving"}}}));
+    expect(&world.outside, "192.168.7.1:80", "refused");
+    let has_event = || world.api.list("events").iter().any(|event| event["reason"] == "PortUnavailable");
+    eventually(|| has_event().then_some(()).ok_or("no event".into()));
+}
+
+#[test]
 fn a_source_range_of_any_length_admits_only_its_addresses() {
     let world = World::new();
     serve(&world.first, "first");

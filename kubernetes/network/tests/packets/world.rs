@@ -102,6 +102,8 @@ impl World {
         let mut options = Options::new("node");
         options.pod_ranges = vec!["10.1.0.0/16".parse().unwrap(), "fd00:1::/64".parse().unwrap()];
         options.service_ranges = vec!["10.96.0.0/16".parse().unwrap()];
+        options.has_balancer = tokio::sync::watch::channel(true).1;
+        options.reserves_ports = true;
         self.spawn_component(move |client, stop| network::services::run(client, options, stop));
     }
 

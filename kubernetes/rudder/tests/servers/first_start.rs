@@ -26,16 +26,10 @@ const DOCKERS_CONFIG: &str = "#   Copyright\n\ndisabled_plugins = [\"cri\"]\n\n#
 const CONFINED: &str = "setpriv --bounding-set -sys_resource --inh-caps -sys_resource";
 const MANIFEST: &str = "/etc/kubernetes/manifests/typo.yaml";
 const ARCHIVE: &str = "/var/lib/rudder/images/broken.tar";
-/// It stands for a kernel that takes only short messages, and none for Services while `/run/refuse` exists.
-const NFT: &str = r#"#!/bin/sh
-[ "$*" = "-f -" ] || exec /usr/sbin/nft "$@"
-commands=$(cat)
-case $commands in *rudder-services*)
-    [ ! -e /run/refuse ] || { echo "Error: Operation not supported" >&2; exit 1; }
-    [ "$(printf '%s\n' "$commands" | wc -l)" -le 150 ] || { echo "Error: Message too long" >&2; exit 1; }
-esac
-printf '%s\n' "$commands" | /usr/sbin/nft -f -
-"#;
+/// It stands for an `nft` that is too old, or that crashes on another program's set.
+const NFT: &str = "#!/bin/sh\nkill -SEGV $$\n";
+/// While this runs, no other process can write the table of Services.
+const OWN_TABLE: &str = "exec 3<>/run/owner; exec /usr/sbin/nft --interactive <&3";
 
 pub async fn a_node_starts_on_other_systems_and_says_what_fails(lab: Lab) {
     let machine = lab.machine();
@@ -140,8 +134,10 @@ async fn failures_are_shown_until_their_causes_are_gone(machine: &Machine, clien
     machine.must("mkdir -p /etc/kubernetes/manifests /var/lib/rudder/images");
     machine.write(MANIFEST, "kind: Pod\n  apiVersion: v1\n");
     machine.write(ARCHIVE, "not an archive");
-    machine.must("touch /run/refuse; nft delete table ip rudder-services");
-    let refused = "services: the rules for Services are not up to date: nft refused: Error: Operation not supported";
+    machine.must("mkfifo /run/owner");
+    let owner = machine.background("owner", OWN_TABLE);
+    machine.must("echo 'delete table ip rudder-services; add table ip rudder-services { flags owner; }' >/run/owner");
+    let refused = "services: the rules for Services are not up to date: cannot write the table ip rudder-services";
     let all = [refused, MANIFEST, ARCHIVE];
     status_until(machine, ERROR, &all).await;
     for failure in all {
@@ -155,9 +151,12 @@ async fn failures_are_shown_until_their_causes_are_gone(machine: &Machine, clien
         .await;
         assert_eq!(printed.matches("NodePartFailing").count(), failures.len(), "{printed}");
     }
-    assert!(client.get(&NODES, "", "m1").await.unwrap().is_condition_true("Ready"));
+    let is_ready = async || client.get(&NODES, "", "m1").await.unwrap().is_condition_true("Ready");
+    until("a node that cannot write its rules is not Ready", async || !is_ready().await).await;
 
-    machine.must(&format!("rm /run/refuse {MANIFEST} {ARCHIVE}"));
+    stop(&owner);
+    until("the node is Ready again", is_ready).await;
+    machine.must(&format!("rm $(dirname $(command -v rudder))/nft {MANIFEST} {ARCHIVE}"));
     status_until(machine, 0, &[]).await;
     is_healthy(machine, "rudder doctor");
     until("`rudder why` finds nothing", async || run(machine, "rudder why node/m1").0 == 0).await;

@@ -41,7 +41,7 @@ fn cluster_roles() -> [ClusterRole; 4] {
         rule(&["list", "watch"], "", &["namespaces", "nodes", "services"]),
         rule(&["list", "watch"], "rudder.io", &["podnetworks"]),
         rule(&["list", "watch"], "discovery.k8s.io", &["endpointslices"]),
-        rule(&["list", "watch"], "networking.k8s.io", &["networkpolicies"]),
+        rule(&["list", "watch"], "networking.k8s.io", &["networkpolicies", "servicecidrs"]),
         rule(&["create", "patch"], "", &["events"]),
     ];
     // `edit` and `admin` include `view`. Helm would refuse metrics-server's chart if this had the name of its role.

@@ -68,6 +68,11 @@ pub struct NodeOptions {
     #[arg(long, env = "RUDDER_VXLAN", value_parser = clap::builder::BoolishValueParser::new())]
     pub vxlan: bool,
 
+    /// Lets clients in this range outside the cluster reach this node's pods and all cluster IPs, as in 100.64.0.0/10
+    /// for a VPN. May be repeated.
+    #[arg(long, env = "RUDDER_ALLOW_DIRECT_ROUTING", value_name = "CIDR", value_delimiter = ',')]
+    pub allow_direct_routing: Vec<IpNet>,
+
     /// The MTU of pods. By default it is derived from the interface that has the node's address.
     #[arg(long, env = "RUDDER_MTU")]
     pub mtu: Option<u32>,

@@ -148,9 +148,17 @@ impl Node {
             metrics_pages: pages.clone(),
             pod_ranges: cluster_cidr.to_vec(),
             service_ranges: service_cidr.to_vec(),
+            reserves_ports: true,
             ..proxy_options(&self.options.parts.proxy_arg, &self.name)?
         };
-        let run = move |stop| network::services::run(proxy.clone(), services.clone(), stop);
+        let switches = built_ins.clone();
+        let run = move |stop| {
+            let client = proxy.clone();
+            let options = services.clone();
+            switches.following(BuiltIn::LoadBalancer, move |has_balancer| {
+                network::services::run(client, network::services::Options { has_balancer, ..options }, stop)
+            })
+        };
         supervisor.spawn("services", built_ins.switch(BuiltIn::Proxy, run, network::services::remove_services));
 
         let policies = network::policies::Options { dns: dns.clone(), ..network::policies::Options::new(&self.name) };
@@ -243,6 +251,7 @@ impl Node {
             plugin_dirs: if runtime.cni_bin_dirs.is_empty() { defaults.plugin_dirs } else { runtime.cni_bin_dirs },
             force_vxlan: self.options.vxlan,
             mtu: self.options.mtu,
+            direct_clients: self.options.allow_direct_routing.clone(),
             ..defaults
         };
         wireguard.run(client, network, stop).await

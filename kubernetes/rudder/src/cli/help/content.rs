@@ -20,6 +20,7 @@ const FLAG_GROUPS: &[(&str, &[&str])] = &[
             "node-",
             "container-runtime-",
             "vxlan",
+            "allow-direct-routing",
             "mtu",
             "kubelet-",
             "proxy-",
