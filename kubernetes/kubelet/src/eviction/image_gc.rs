@@ -1,5 +1,7 @@
 //! Image garbage collection: removes unused images when the disk is full, least recently used first, and those
 //! that have been unused for longer than `imageMaximumGCAge`.
+//!
+//! Unlike upstream, it keeps an imported image until a later version runs, because no registry can supply it again.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -15,7 +17,10 @@ use tracing::{info, warn};
 use crate::{
     host::Host,
     node,
-    pod::image::pull_records::Records,
+    pod::image::{
+        pull_records::{Records, repositories},
+        reference,
+    },
     runtime::{Runtime, cri, crio, list_all},
     time::Time,
 };
@@ -132,6 +137,10 @@ impl ImageGc {
             let records = Records::read(&host.options.root_dir).map_err(|error| Status::internal(error.to_string()))?;
             free.retain(|image| records.is_own(image));
         }
+        if free.iter().any(|image| is_imported(image)) {
+            let users = Users::of_pods(host).await?;
+            free.retain(|image| self.is_replaceable(image, &images, &users));
+        }
         let is_expired = |image: &cri::Image| record(image).is_expired(host.options.image_max_age(), now);
         free.sort_by_key(|image| (!is_expired(image), record(image).last_used, record(image).first_detected));
         let mut freed = 0;
@@ -148,6 +157,49 @@ impl ImageGc {
             }
         }
         Ok(freed)
+    }
+
+    /// Whether a registry can supply the image again, or no pod names it and a later version of it runs. Images that
+    /// were on the node at the kubelet's start count as equally old.
+    fn is_replaceable(&self, image: &cri::Image, images: &[cri::Image], users: &Users) -> bool {
+        let detected = |image: &cri::Image| self.records[&image.id].first_detected;
+        let successors = images.iter().filter(|other| users.active.contains(&other.id));
+        let successors = successors.filter(|other| detected(other) >= detected(image));
+        let is_superseded = |repository| successors.clone().flat_map(repositories).any(|other| other == repository);
+        !is_imported(image) || !users.all.contains(&image.id) && repositories(image).all(is_superseded)
+    }
+}
+
+/// The runtime records a repository digest only for an image that it has pulled.
+fn is_imported(image: &cri::Image) -> bool {
+    image.repo_digests.is_empty() && !image.repo_tags.is_empty()
+}
+
+/// The ids of the images that the node's pods name.
+#[derive(Default)]
+struct Users {
+    /// Includes evicted and completed pods, whose successors need the same images.
+    all: HashSet<String>,
+    /// Only those of pods that have not terminated.
+    active: HashSet<String>,
+}
+
+impl Users {
+    async fn of_pods(host: &Host) -> Result<Self, Status> {
+        let mut is_active_by_name: HashMap<String, bool> = HashMap::new();
+        for pod in host.status_cache.list() {
+            for container in pod.spec.all_containers() {
+                *is_active_by_name.entry(container.image.to_string()).or_default() |= !pod.is_terminal();
+            }
+        }
+        let mut users = Self::default();
+        for (name, is_active) in is_active_by_name {
+            let Ok(name) = reference::with_default_tag(&name) else { continue };
+            let Some(image) = host.runtime.image(&name).await? else { continue };
+            users.active.extend(is_active.then(|| image.id.clone()));
+            users.all.insert(image.id);
+        }
+        Ok(users)
     }
 }
 
@@ -167,6 +219,44 @@ mod tests {
             record.is_expired(Some(Duration::from_nanos(50)), Time(100))
         };
         assert_eq!([expired(10, 0), expired(10, 40), expired(10, 60), expired(60, 0)], [true, true, false, false]);
+    }
+
+    /// Every combination of origin, age and use for two versions of `web` and one of `job`.
+    #[test]
+    fn an_imported_image_is_kept_until_a_later_version_runs() {
+        const TAGS: [&str; 3] = ["r.example/web:1", "r.example/web:2", "r.example/job:1"];
+        for case in 0..12_i64.pow(3) {
+            let digit = |index: usize| case / 12_i64.pow(u32::try_from(index).unwrap()) % 12;
+            let is_pulled = |index| digit(index) % 2 == 1;
+            let detected = |index| Time(digit(index) / 2 % 2);
+            let is_named = |index| digit(index) / 4 > 0;
+            let runs = |index| digit(index) / 4 == 2;
+            let mut gc = ImageGc::default();
+            let mut users = Users::default();
+            let mut images = Vec::new();
+            for (index, tag) in TAGS.into_iter().enumerate() {
+                let id = index.to_string();
+                gc.records.insert(id.clone(), ImageRecord { first_detected: detected(index), last_used: Time(0) });
+                users.all.extend(is_named(index).then(|| id.clone()));
+                users.active.extend(runs(index).then(|| id.clone()));
+                let repo_digests = is_pulled(index).then(|| format!("{tag}@sha256:0")).into_iter().collect();
+                images.push(cri::Image { id, repo_tags: vec![tag.into()], repo_digests, ..Default::default() });
+            }
+            let is_replaceable = |index: usize| gc.is_replaceable(&images[index], &images, &users);
+            assert_eq!(is_replaceable(2), is_pulled(2), "the only version, case {case}");
+            for (own, other) in [(0, 1), (1, 0)] {
+                let is_obsolete = !is_named(own) && runs(other) && detected(other) >= detected(own);
+                assert_eq!(is_replaceable(own), is_pulled(own) || is_obsolete, "case {case}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_import_that_has_lost_its_tag_to_another_is_replaceable() {
+        let images = [cri::Image { id: "untagged".into(), ..Default::default() }];
+        let mut gc = ImageGc::default();
+        gc.record(&images, Time(1));
+        assert!(gc.is_replaceable(&images[0], &images, &Users::default()));
     }
 
     #[test]

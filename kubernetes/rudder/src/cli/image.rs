@@ -15,7 +15,7 @@ use cluster_config::options::CONTAINERD_SOCKET;
 pub enum Command {
     /// Loads images into this node's containerd, and prints their names.
     ///
-    /// The kubelet may remove an unused image when the disk is nearly full. It keeps those in --images-dir.
+    /// When the disk is nearly full, the kubelet removes such an image only if a later version of it runs.
     Import {
         /// An archive from `docker save` or an OCI archive, which may be compressed. `-` is standard input.
         #[arg(value_name = "FILE", required = true)]

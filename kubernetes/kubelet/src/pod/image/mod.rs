@@ -3,7 +3,7 @@
 mod credentials;
 mod providers;
 pub mod pull_records;
-mod reference;
+pub mod reference;
 
 use std::{path::PathBuf, time::Duration};
 

@@ -118,18 +118,22 @@ pub async fn files_describe_a_server_and_a_worker(lab: Lab) {
     assert!(worker.log().contains("Importing the images in \"/var/lib/worker/images/first.tar.gz\" ("));
 
     // Each of these images has an ID of its own, and no pod uses them.
-    worker.write("/run/kept.tar", distinct_archive("r.example/kept:1"));
-    worker.write("/run/unused.tar", distinct_archive("r.example/unused:1"));
-    worker.must("mv /run/kept.tar /var/lib/worker/images/; ctr -n k8s.io images import /run/unused.tar");
+    // A version of `first` runs, so only its archive protects `first:kept`.
+    worker.write("/run/kept.tar", distinct_archive("docker.io/library/first:kept"));
+    worker.write("/run/unused.tar", distinct_archive("docker.io/library/first:0"));
+    worker.write("/run/only.tar", distinct_archive("r.example/only:1"));
+    worker.must("mv /run/kept.tar /var/lib/worker/images/; rudder image import /run/unused.tar /run/only.tar");
     let has = |name: &str| worker.must("ctr -n k8s.io images ls -q").contains(name);
-    until("a new archive is imported", async || worker.log().contains("r.example/kept:1")).await;
+    until("a new archive is imported", async || worker.log().contains("library/first:kept")).await;
     worker.must("rm /etc/rudder/token");
     // Under disk pressure the kubelet removes every image that it may.
     let pressure = "kubelet-config+: {evictionHard: {imagefs.available: 1Pi}}";
     worker.write("/etc/rudder/config.yaml.d/pressure.yaml", pressure);
     worker.restart().await;
-    until("the unused image is cleaned up", async || !has("r.example/unused:1")).await;
-    assert!(has("r.example/kept:1") && !worker.log().contains("r.example/kept:1"), "{}", worker.log());
+    until("the unused image is cleaned up", async || !has("library/first:0")).await;
+    object_with(&client, &PODS.path("default", "first"), |pod| pod.text("/status/phase") == "Failed").await;
+    assert!(has("r.example/only:1"), "an import without a later version is removed: {}", worker.log());
+    assert!(has("library/first:kept") && !worker.log().contains("library/first:kept"), "{}", worker.log());
 
     worker.stop().await;
     worker.write("/etc/rudder/config.yaml.d/pressure.yaml", "datadir: /var/lib/other");
