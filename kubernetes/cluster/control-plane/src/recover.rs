@@ -46,8 +46,7 @@ pub async fn run(
     ensure!(!is_taken_over, "this store was taken over from etcd in place: recover another, or use `rudder restore`");
     let state = State::read(data_dir)?.context("this machine is not one of several servers")?;
     if !is_confirmed {
-        ensure!(confirm::is_possible(), "{CONSEQUENCES}\nGive --yes to confirm this without a terminal");
-        confirm::ask(CONSEQUENCES, stop).await?;
+        confirm::require(CONSEQUENCES, stop).await?;
     }
     let was_running = systemd::is_available() && data_dir.lock().is_err();
     if was_running {

@@ -4,8 +4,14 @@ use std::io::{self, IsTerminal as _};
 
 use tokio_util::sync::CancellationToken;
 
-pub fn is_possible() -> bool {
+fn is_possible() -> bool {
     io::stdin().is_terminal()
+}
+
+/// Like [`ask`], but it fails without a terminal. For a command that destroys data of which no copy stays.
+pub async fn require(consequences: &str, stop: &CancellationToken) -> anyhow::Result<()> {
+    anyhow::ensure!(is_possible(), "{consequences}\nGive --yes to confirm this without a terminal");
+    ask(consequences, stop).await
 }
 
 /// Asks on a terminal, and fails unless the answer is yes. Without a terminal nobody could answer, so it succeeds.

@@ -139,9 +139,11 @@ pub async fn a_reset_deletes_only_rudders_volumes(lab: Lab) {
 
     let prompt = server.run("echo no | script -qec 'rudder reset --volumes' /dev/null").1;
     assert!(prompt.contains(&format!("These are deleted:\r\n  {own}\r\nContinue?")), "{prompt}");
+    server.refused("rudder reset --volumes", "Give --yes");
+    server.refused("rudder reset --backups", "Give --yes");
     let printed = server.must("rudder reset");
     assert!(printed.contains("kept the data of 1 claims"), "{printed}");
-    let printed = server.must("rudder reset --volumes");
+    let printed = server.must("rudder reset --volumes --yes");
     assert!(printed.contains(foreign), "{printed}");
     server.must(&format!("test ! -e {own}; cd /var/lib/disk/volumes; rmdir {others}"));
 }

@@ -29,7 +29,7 @@ const VOLUMES: &str = "/var/lib/rudder/volumes";
 #[derive(Debug, Clone, Args)]
 #[group(skip)]
 pub struct ResetOptions {
-    /// Does not ask for confirmation.
+    /// Does not ask for confirmation. Without a terminal, --volumes and --backups need it.
     #[arg(long, short)]
     pub yes: bool,
 
@@ -114,7 +114,11 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
         if !to_delete.is_empty() {
             consequences += &format!("\nThese are deleted:{}", lines(&to_delete));
         }
-        confirm::ask(&consequences, stop).await?;
+        if options.volumes || options.backups {
+            confirm::require(&consequences, stop).await?;
+        } else {
+            confirm::ask(&consequences, stop).await?;
+        }
     }
 
     if is_rudders {

@@ -178,7 +178,7 @@ pub async fn in_place(server: &Machine) {
         "rudder check-config --etcd-servers unix:///run/none --backup-dir /var/lib/b",
         "only its embedded store",
     );
-    server.must("rm /var/lib/rudder/pki/later.key; rudder reset; rudder reset --backups --volumes");
+    server.must("rm /var/lib/rudder/pki/later.key; rudder reset; rudder reset --backups --volumes --yes");
     assert_eq!(server.must("ls -A /var/lib/rudder 2>/dev/null || true"), "");
 }
 

@@ -43,7 +43,9 @@ pub async fn only_rudders_files_are_removed(rudder: Rudder) {
     assert_eq!(must("nft list tables | grep rudder || true; ls /etc/cni/net.d"), "");
 
     must("rm /var/lib/rudder/ca.crt; cd /var/lib/rudder/volumes/pvc-*; mkdir share; mount --bind /run/disk share");
-    refused("reset --volumes", "share");
-    must("test -e /run/disk/pki/ca.key; umount /var/lib/rudder/volumes/*/share; $RUDDER reset --volumes --backups");
+    refused("reset --volumes --yes", "share");
+    must(
+        "test -e /run/disk/pki/ca.key; umount /var/lib/rudder/volumes/*/share; $RUDDER reset --volumes --backups --yes",
+    );
     assert_eq!(must("ls /var/lib/rudder"), "");
 }
