@@ -13,17 +13,17 @@ use cluster_config::{
     data_dir::DataDir,
     options::backup::{Options, StorageOptions},
 };
+use control_plane::membership::identity;
 use host::files;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::{place::Place, promotion, source::SourceOptions};
+use crate::{place::Place, source::SourceOptions};
 
 /// The label `target` under which the metrics show that a trial's backups are withheld.
 pub const METRIC_LABEL: &str = "original";
 
 /// How long a place that does not answer delays a restore.
 const PLACE_TIMEOUT: Duration = Duration::from_secs(30);
-const STORE_BACKOFF: Duration = Duration::from_secs(2);
 
 /// Those places of a restore that have backups of the cluster, or cannot be read.
 pub(crate) async fn find(source: &SourceOptions, cluster: &str) -> anyhow::Result<Vec<String>> {
@@ -109,11 +109,7 @@ pub(crate) async fn release(store: &Client, data_dir: &DataDir) -> anyhow::Resul
     if !data_dir.original_target().try_exists()? {
         return Ok(false);
     }
-    while let Err(error) = promotion::wait(store).await {
-        tracing::debug!("cannot tell whether this cluster is a trial: {error:#}");
-        // Backoff: a store that fails sends no event when it works again.
-        sleep(STORE_BACKOFF).await;
-    }
+    identity::until_promoted(store).await;
     save(data_dir, &[]).map(|()| true)
 }
 

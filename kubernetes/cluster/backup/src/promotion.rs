@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
-use client::{Client, Get, Put, Watch};
+use client::{Get, Put};
 use cluster_config::options::{DataOptions, backup::StorageOptions};
 use control_plane::membership::{self, identity};
 use lifecycle::{lineage::Lineage, plan};
@@ -113,23 +113,6 @@ async fn check_places(storage: &StorageOptions, cluster: &str) -> anyhow::Result
     let directory = storage.backup_dir.clone().map(Place::Directory);
     for place in directory.into_iter().chain(storage.backup_s3.clone().map(Place::Bucket)) {
         ensure!(place.has_backups_of(storage, cluster).await.with_context(|| place.to_string())?, "{place} {ADVICE}");
-    }
-    Ok(())
-}
-
-/// Returns once the cluster is no trial, or a promoted one.
-pub(crate) async fn wait(store: &Client) -> anyhow::Result<()> {
-    let lineage = identity::lineage(store).await?;
-    let Some(trial) = lineage.branch() else { return Ok(()) };
-    let mut changes = store.watch(Watch::key(identity::PROMOTED_KEY)).await?;
-    while store
-        .get(Get::key(identity::PROMOTED_KEY))
-        .await?
-        .kvs
-        .first()
-        .is_none_or(|pair| pair.value != trial.as_bytes())
-    {
-        changes.next().await?;
     }
     Ok(())
 }

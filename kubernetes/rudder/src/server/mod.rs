@@ -209,23 +209,21 @@ async fn serve(
     setup.clone().start(&mut supervisor).await;
     files::remove(&data_dir.replacement_marker())?;
     node_agent::removal::mark_pod_network();
-    let leader = components::start(
-        &mut supervisor,
-        options,
-        &node,
-        &loopback,
-        &credentials,
-        &client,
-        (server.servers(), server.metrics_pages(), local.store()),
-    )?;
+    let leader =
+        components::start(&mut supervisor, options, &node, &loopback, &credentials, &client, (&server, local.store()))?;
     start_backups(&mut supervisor, &leader);
     monitoring::certificates::start(&mut supervisor, data_dir);
     if options.store.is_embedded() {
         monitoring::store::serve(&mut supervisor, server.metrics_pages(), data_dir);
         reserve::keep_filled(&mut supervisor, data_dir);
     }
+    let records = local.store().clone();
+    let promoted = move || {
+        let records = records.clone();
+        async move { membership::identity::until_promoted(&records).await }
+    };
     AddressAnnouncer::new(&client, credentials.clone(), SocketAddr::new(node.address, options.port))
-        .start(&mut supervisor);
+        .start(&mut supervisor, promoted);
     key_reloader::acknowledge_for_node(&mut supervisor, credentials, client.clone(), &node);
     let reloader =
         key_reloader::Reloader { options, data_dir, store: local.store(), server: &server, setup, components };

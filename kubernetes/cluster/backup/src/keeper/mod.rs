@@ -43,7 +43,7 @@ use crate::{
     original_target,
     pause::{PAUSED, PAUSED_CURE, WITHHELD, WITHHELD_FIX},
     place::Place,
-    promotion, read_back,
+    read_back,
     s3::{
         Bucket, Retention,
         mirror::{Mirror, Piece},
@@ -274,7 +274,7 @@ async fn run(settings: Settings, destination: Destination, first_save: Cancellat
     let catch_up = async {
         cluster_id(&data_dir, get).await;
         work.is_current.store(true, Ordering::Relaxed);
-        let promoted = async || promotion::wait(&membership::connect(&data_dir)?).await;
+        let promoted = async || membership::identity::promotion(&membership::connect(&data_dir)?).await;
         while let Err(error) = promoted().await {
             tracing::debug!("cannot tell whether this cluster is a trial: {error:#}");
             // Backoff: a store that fails sends no event when it works again.

@@ -173,10 +173,10 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     if succession.plan.purpose == Purpose::Trial || original_target::is_trial(&data_dir) {
         println!(
             "The trial is restored, with this machine as its only server.\n\
-             Start it: `systemctl enable --now rudder`, or `rudder` with your flags. Workers that have no server follow\n\
-             it, so keep it on a separate network while the original is in use.\n\
-             It writes no backups to the original's target. If it is to stay in the original's place, run\n\
-             `rudder backup promote` after the start."
+             Start it: `systemctl enable --now rudder`, or `rudder` with your flags. Its pods can reach what the\n\
+             original's reach, so keep it on a separate network while the original is in use.\n\
+             It writes no backups to the original's target, and does not call the original's workers. If it is to stay\n\
+             in the original's place, run `rudder backup promote` after the start."
         );
         return Ok(());
     }

@@ -11,7 +11,7 @@
 use std::{net::IpAddr, time::Duration};
 
 use anyhow::Context as _;
-use client::{Client, Compare, Get, Op, Put, Txn};
+use client::{Client, Compare, Get, Op, Put, Txn, Watch};
 use cluster_config::{data_dir::DataDir, options::StoreOptions};
 use host::files;
 use lifecycle::{
@@ -21,7 +21,7 @@ use lifecycle::{
 };
 use node_agent::{machine, removal};
 use terminal::confirm;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -38,6 +38,7 @@ pub const LINEAGE_KEY: &str = "/rudder/lineage";
 pub const PROMOTED_KEY: &str = "/rudder/promoted";
 /// How long the other servers may delay a command with the question where this server is.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
+const STORE_BACKOFF: Duration = Duration::from_secs(2);
 
 /// Reads the disk, and leaves its owner at the default.
 pub(crate) fn read_disk(data_dir: &DataDir) -> anyhow::Result<Disk> {
@@ -144,6 +145,26 @@ async fn read_lineage(store: &Client, request: Get) -> anyhow::Result<Lineage> {
     let found = store.get(request).await.context("store")?;
     let parsed = found.kvs.first().map(|pair| serde_json::from_slice(&pair.value)).transpose();
     Ok(parsed.context(LINEAGE_KEY)?.unwrap_or_default())
+}
+
+/// Returns once the cluster is no trial, or a promoted one.
+pub async fn promotion(store: &Client) -> anyhow::Result<()> {
+    let lineage = lineage(store).await?;
+    let Some(trial) = lineage.branch() else { return Ok(()) };
+    let mut changes = store.watch(Watch::key(PROMOTED_KEY)).await?;
+    while store.get(Get::key(PROMOTED_KEY)).await?.kvs.first().is_none_or(|pair| pair.value != trial.as_bytes()) {
+        changes.next().await?;
+    }
+    Ok(())
+}
+
+/// Like [`promotion`], but it outlasts failures of the store.
+pub async fn until_promoted(store: &Client) {
+    while let Err(error) = promotion(store).await {
+        tracing::debug!("cannot tell whether this cluster is a trial: {error:#}");
+        // Backoff: a store that fails sends no event when it works again.
+        sleep(STORE_BACKOFF).await;
+    }
 }
 
 /// The cluster's lineage, if this member's copy of the store says that it is a promoted trial.

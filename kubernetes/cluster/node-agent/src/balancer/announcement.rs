@@ -1,8 +1,8 @@
 //! How workers learn a server address that is wholly new, as after a restore on another machine.
 //!
 //! After each start, a server sends its address to every node's kubelet port. The message is only a hint: the worker
-//! verifies that server like any other, and tries it only after it has been without a server for a while. A copy of the
-//! cluster, restored for a test, therefore does not take the workers of the original.
+//! verifies that server like any other, and tries it only after it has been without a server for a while. A trial
+//! restore sends nothing until it is promoted, so it does not take the workers of an original that is down.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -66,17 +66,25 @@ impl AddressAnnouncer {
         Ok(Trust { authorities, identity: Some((identity.certificates, identity.key)) })
     }
 
-    pub fn start(self, supervisor: &mut Supervisor) {
+    /// The announcements begin when the future of `may_begin` is ready.
+    pub fn start<F: Future<Output = ()> + Send + 'static>(
+        self,
+        supervisor: &mut Supervisor,
+        may_begin: impl Fn() -> F + Send + Sync + 'static,
+    ) {
         supervisor.spawn("address announcement", move |stop| {
             let announcer = self.clone();
+            let may_begin = may_begin();
             async move {
-                stop.run_until_cancelled(announcer.run()).await;
+                if stop.run_until_cancelled(may_begin).await.is_some() {
+                    stop.run_until_cancelled(announcer.run()).await;
+                }
                 anyhow::Ok(())
             }
         });
     }
 
-    /// Returns when each node that existed at the start has a server, or is deleted.
+    /// Returns when each node that exists now has a server, or is deleted.
     async fn run(&self) {
         let nodes = self.client.informer::<Node>();
         nodes.synced().await;

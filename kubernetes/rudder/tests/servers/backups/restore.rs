@@ -271,6 +271,12 @@ pub async fn a_lost_cluster_returns_from_s3_and_its_worker_follows(lab: Lab) {
     assert_eq!(client.get(&SECRETS, "default", "login").await.unwrap()["data"], secret["data"]);
     let watch = async { client.watch(&CONFIG_MAPS, &Selection::all(), &seen.to_string()).await?.next().await.unwrap() };
     assert!(watch.await.is_err_and(|error| error.is_gone()));
+
+    // The worker has no server, but a trial does not call it. The pod takes longer than a round of announcements.
+    new.run_pod(&client, "in-the-trial", "exec sleep 1000").await;
+    let known = worker.must("cat /var/lib/rudder/servers.json");
+    assert!(!known.contains(&new.address().to_string()), "the worker follows a trial: {known}");
+    new.must(&format!("rudder backup promote --force --yes {sealed}"));
     until("the worker has only the older pod, in the same container", async || worker.containers() == containers).await;
     worker.run_pod(&client, "newest", "exec sleep 1000").await;
 
