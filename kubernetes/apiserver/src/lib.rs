@@ -52,6 +52,7 @@ pub mod storage;
 mod testing;
 mod transport;
 
+pub use self::http::virtual_host::{VirtualHost, VirtualHostSlot};
 pub use admission::Admission;
 pub use api::{Attributes, Cause, PeerAddress, PeerCertificates, RequestInfo, Status, User, VERSION, Verb, qualified};
 pub use authentication::Authenticator;

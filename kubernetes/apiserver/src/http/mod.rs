@@ -30,6 +30,7 @@ mod starting;
 pub mod state;
 mod subresources;
 mod tunnel;
+pub mod virtual_host;
 mod warnings;
 pub mod watch;
 mod watch_gzip;

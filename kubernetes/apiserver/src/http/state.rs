@@ -19,6 +19,7 @@ use crate::{
         kubelet_tls::KubeletTls,
         openapi::OpenApiCache,
         readiness_stream::SharedCheck,
+        virtual_host::VirtualHostSlot,
     },
     metrics::Metrics,
     registry::{AccessControl, Registry},
@@ -32,6 +33,7 @@ pub struct Server {
     pub guard: AccessControl,
     /// The TLS configuration for new client connections.
     pub serving: RwLock<Option<Arc<ServerConfig>>>,
+    pub virtual_host: VirtualHostSlot,
     pub kubelet_tls: RwLock<KubeletTls>,
     pub tunnels: Tunnels,
     /// The TLS configuration for proxying to pods and Services. It does not verify certificates.

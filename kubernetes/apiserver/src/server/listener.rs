@@ -6,25 +6,34 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use futures::future::BoxFuture;
 use host::task::SpawnTracked as _;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
+use http_body_util::BodyExt as _;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
     server::conn::auto::Builder,
 };
 use parking_lot::Mutex;
+use rustls::server::Acceptor;
 use tokio::{net::TcpStream, time::Instant};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::{io::InspectReader, sync::CancellationToken, task::TaskTracker};
+use tower::ServiceExt as _;
 use tracing::debug;
 
-use super::{Error, cut_off, drain, edge::Edge};
+use super::{Error, Service, cut_off, drain, edge::Edge};
 use crate::{
     api::{PeerAddress, PeerCertificates},
     budget::connections::Connection,
     flow_control::waiting_bodies::{CONNECTION_WINDOW, STREAM_WINDOW, WaitingBodies},
-    http::{AUDIT_ID, body::Body, state::Server, watch::BookmarkPhase},
+    http::{
+        AUDIT_ID,
+        body::{self, Body},
+        state::Server,
+        watch::BookmarkPhase,
+    },
     transport::dial::Stream,
 };
 
@@ -81,14 +90,21 @@ pub async fn listen(address: SocketAddr, server: &Arc<Server>, tasks: &TaskTrack
 }
 
 async fn serve(stream: TcpStream, address: PeerAddress, connection: Arc<Connection>, server: Arc<Server>) {
-    let Some(acceptor) = server.serving.read().clone().map(TlsAcceptor::from) else { return };
+    let Some(tls) = server.serving.read().clone() else { return };
     let _ = stream.set_nodelay(true);
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(KERNEL_UNSENT_BYTES);
     let counted = connection.clone();
     let stream = InspectReader::new(stream, move |bytes: &[u8]| counted.received(bytes.len()));
-    let stream = match Box::pin(tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream))).await {
+    let handshake = async {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let host = server.virtual_host.find(start.client_hello().server_name());
+        let (tls, service) = host.map_or((tls, None), |host| (host.tls.clone(), Some(host.service.clone())));
         // Unboxed, the connection's future would have room for several copies of the TLS state.
-        Ok(Ok(stream)) => Box::new(stream),
+        start.into_stream(tls).await.map(|stream| (Box::new(stream), service))
+    };
+    let stream = match Box::pin(tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)).await {
+        Ok(Ok((stream, None))) => stream,
+        Ok(Ok((stream, Some(service)))) => return Box::pin(serve_virtual_host(stream, service, &server)).await,
         Ok(Err(error)) => return debug!(%error, "TLS handshake failed"),
         Err(_late) => return debug!("TLS handshake timed out"),
     };
@@ -126,6 +142,17 @@ async fn serve(stream: TcpStream, address: PeerAddress, connection: Arc<Connecti
         () = serve_http(stream, edge, streams, closing, handle) => {}
         () = revoked => debug!("closed a connection whose client CA was removed"),
     }
+}
+
+async fn serve_virtual_host(stream: impl Stream + 'static, service: Service, server: &Server) {
+    let handle = move |request: Request<Incoming>| -> BoxFuture<'static, Response<Body>> {
+        let request = request.map(|body| body.map_err(Into::into).boxed_unsync());
+        let response: BoxFuture<'static, _> = Box::pin(service.clone().oneshot(request));
+        Box::pin(async { response.await.unwrap_or_else(|error| body::response(500, "text/plain", error.to_string())) })
+    };
+    let edge = Edge::new(server.pool.unsent.clone());
+    let closing = server.registry.stopping.child_token();
+    serve_http(stream, edge, server.registry.config.limits.streams, closing, handle).await;
 }
 
 /// Returns when a reload has removed the CA of this client certificate. Its watches would otherwise stay open.
@@ -238,7 +265,7 @@ pub(super) async fn serve_http<F: Future<Output = Response<Body>> + Send + 'stat
 
 #[cfg(test)]
 mod tests {
-    use http_body_util::{BodyExt, StreamBody};
+    use http_body_util::StreamBody;
     use hyper_util::rt::TokioExecutor;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 

@@ -40,6 +40,7 @@ use crate::{
         openapi::OpenApiCache,
         readiness_stream::SharedCheck,
         state::Server,
+        virtual_host::VirtualHostSlot,
     },
     metrics::Metrics,
     post_start,
@@ -174,6 +175,7 @@ pub fn start_with_quota(
             bootstrapped: AtomicBool::new(false),
             readiness: SharedCheck::default(),
             tunnels: Default::default(),
+            virtual_host: VirtualHostSlot::default(),
             mounted: OnceLock::new(),
             mounted_for_nodes: OnceLock::new(),
         });
@@ -250,6 +252,11 @@ impl Handle {
     /// cancelled when the server begins to shut down.
     pub fn serve_prefix_to_nodes(&self, prefix: &'static str, service: Service) {
         self.server.mounted_for_nodes.get_or_init(|| (prefix, service));
+    }
+
+    /// Lets another server share this one's port.
+    pub fn virtual_host(&self) -> VirtualHostSlot {
+        self.server.virtual_host.clone()
     }
 
     /// The pages that are served below `/metrics/`, to users who may `get` their paths.

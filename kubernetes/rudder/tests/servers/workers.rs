@@ -44,6 +44,12 @@ pub async fn a_worker_joins_an_untidy_cluster_and_moves(lab: Lab) {
     worker.start(&format!("join {PUBLIC_ADDRESS} --data-dir /run/disk")).await;
     answers(&client, &format!("/apis/metrics.k8s.io/v1beta1/nodes/{NAME}")).await;
     answers(&client, &format!("/apis/metrics.k8s.io/v1/nodes/{NAME}")).await;
+    // The metrics API needs no port of its own, and refuses a client without the front proxy's certificate.
+    let metrics = client.get(&ENDPOINTS, "kube-system", "rudder-metrics").await.unwrap();
+    assert_eq!(metrics.int("/subsets/0/ports/0/port"), Some(6443));
+    let host = "rudder-metrics.kube-system.svc:6443";
+    let direct = format!("curl -sSk --noproxy '*' --resolve {host}:{} https://{host}/apis", server.address());
+    server.refused(&direct, "curl: (");
     for name in ["view", "edit", "admin"] {
         let role = client.get(&CLUSTER_ROLES, "", name).await.unwrap();
         assert!(role.items("/rules").iter().any(|rule| rule["apiGroups"][0] == "metrics.k8s.io"), "{name}");

@@ -1,16 +1,17 @@
 //! `metrics.k8s.io`: the CPU and memory usage of nodes and pods, for `kubectl top` and autoscalers. It is an ordinary
 //! aggregated API server, and yields to metrics-server or any other that is installed for the group.
+//!
+//! It shares the port of the leader's API server, which the other servers can reach in any case.
 
 mod register;
 mod resources;
 mod server;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use api_client::Client;
-use apiserver::Identity;
+use apiserver::{Identity, VirtualHostSlot};
 use credentials::{certificates::Subject, generation::Credentials};
-use tokio::{net::TcpListener, sync::watch};
 use tokio_util::sync::CancellationToken;
 
 pub use self::register::NAME;
@@ -18,7 +19,7 @@ pub(crate) use self::register::{BETA_API, STABLE_API};
 
 pub struct Options {
     /// The address at which the API server reaches this server.
-    pub address: IpAddr,
+    pub address: SocketAddr,
     pub identity: Identity,
     /// The authority (PEM) that signed `identity`.
     pub authority: String,
@@ -27,10 +28,10 @@ pub struct Options {
 }
 
 impl Options {
-    fn new(address: IpAddr, credentials: &mut Credentials) -> anyhow::Result<Self> {
+    fn new(address: SocketAddr, credentials: &mut Credentials) -> anyhow::Result<Self> {
         let current = credentials.borrow_and_update().clone();
         let authority = &current.keys.authority;
-        let hosts = [format!("{NAME}.kube-system.svc")];
+        let hosts = [host_name()];
         Ok(Self {
             address,
             identity: authority.issue(&Subject { user: NAME, groups: &[], hosts: &hosts })?,
@@ -40,32 +41,31 @@ impl Options {
     }
 }
 
-/// Registers the API through `setup`, then serves until `stop`. `client` reads nodes, pods and kubelet summaries.
+/// The name that API servers ask for in the TLS handshake.
+fn host_name() -> String {
+    format!("{NAME}.kube-system.svc")
+}
+
+/// Registers the API through `setup`, and serves it until `stop` in the `slot` of the API server at `address`. `client`
+/// reads nodes, pods and kubelet summaries.
 pub async fn run(
     setup: Client,
     client: Client,
-    address: IpAddr,
+    (address, slot): (SocketAddr, VirtualHostSlot),
     mut credentials: Credentials,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    let listener = TcpListener::bind(SocketAddr::new(address, 0)).await?;
-    let port = listener.local_addr()?.port();
-    let mut options = Options::new(address, &mut credentials)?;
-    let (renewed, tls) = watch::channel(server::tls(&options)?);
     let stay_registered = async {
         loop {
-            let provides_group = register::run(&setup, &options, port).await?;
+            let options = Options::new(address, &mut credentials)?;
+            let _serving = slot.serve(server::virtual_host(&options, client.clone())?);
+            let provides_group = register::run(&setup, &options).await?;
             tokio::select! {
-                () = register::until_missing(&setup, BETA_API) => continue,
-                () = register::until_missing(&setup, STABLE_API), if provides_group => continue,
+                () = register::until_missing(&setup, BETA_API) => {}
+                () = register::until_missing(&setup, STABLE_API), if provides_group => {}
                 Ok(()) = credentials.changed() => {}
             }
-            options = Options::new(address, &mut credentials)?;
-            renewed.send_replace(server::tls(&options)?);
         }
     };
-    tokio::select! {
-        ended = stay_registered => ended,
-        () = server::serve(listener, tls, client, stop) => Ok(()),
-    }
+    stop.run_until_cancelled(stay_registered).await.unwrap_or(Ok(()))
 }

@@ -47,7 +47,7 @@ fn service_of(api: &APIService) -> &str {
 }
 
 /// Applies the objects, unless another server provides the group. Returns whether this one provides it.
-pub async fn run(client: &Client, options: &Options, port: u16) -> Result<bool, Error> {
+pub async fn run(client: &Client, options: &Options) -> Result<bool, Error> {
     let stable = existing(client, STABLE_API).await?;
     if let Some(beta) = existing(client, BETA_API).await?.filter(|beta| service_of(beta) != NAME) {
         tracing::info!(service = service_of(&beta), "another server provides metrics.k8s.io");
@@ -58,6 +58,7 @@ pub async fn run(client: &Client, options: &Options, port: u16) -> Result<bool, 
         }
         return Ok(false);
     }
+    let port = options.address.port();
     // An apply configuration must have only the fields that its manager owns. A typed object would add zero values.
     let metadata = json!({"name": NAME, "namespace": NAMESPACE});
     let service = json!({
@@ -66,7 +67,7 @@ pub async fn run(client: &Client, options: &Options, port: u16) -> Result<bool, 
     });
     let endpoints = json!({
         "apiVersion": "v1", "kind": "Endpoints", "metadata": metadata,
-        "subsets": [{"addresses": [{"ip": options.address}], "ports": [{"name": "https", "port": port}]}],
+        "subsets": [{"addresses": [{"ip": options.address.ip()}], "ports": [{"name": "https", "port": port}]}],
     });
     let api = |version: &str, metadata: Value| {
         json!({

@@ -14,8 +14,7 @@ use addons::{
     remove,
 };
 use anyhow::Context as _;
-use api_client::{Client, metrics::Pages};
-use apiserver::Servers;
+use api_client::Client;
 use cluster_config::{built_ins::BuiltIn, options::ClusterOptions, parts};
 use credentials::generation::{Credentials, KeyGeneration};
 use host::supervisor::{Supervisor, restarting};
@@ -69,8 +68,10 @@ pub fn start(
     loopback: &Loopback,
     credentials: &Credentials,
     setup: &Client,
-    (servers, pages, store): (Servers, &Pages, &client::Client),
+    (api, store): (&apiserver::Handle, &client::Client),
 ) -> anyhow::Result<Leadership> {
+    let servers = api.servers();
+    let pages = api.metrics_pages();
     let manager = loopback.client(CONTROLLER_MANAGER, &[])?.with_user_agent("kube-controller-manager").with_metrics();
     monitoring::CONTROLLER_MANAGER.serve(supervisor, pages, &manager);
     let address = servers.own().context("the API server advertises no address")?;
@@ -197,7 +198,9 @@ pub fn start(
         parts.switch(BuiltIn::Ingress, run, move || ingress::controller::remove(remover.clone()))(stop)
     });
 
-    let address = node.address;
+    let bound = api.address().context("the API server has no listener")?;
+    let reachable = if bound.ip().is_unspecified() { SocketAddr::new(node.address, bound.port()) } else { bound };
+    let shared_port = (reachable, api.virtual_host());
     let keys = credentials.clone();
     built_in_objects::start(supervisor, node, setup)?;
     manifests::start(supervisor, setup, &options.parts.manifests_dir, &node.name, server_names(store.clone()));
@@ -209,7 +212,8 @@ pub fn start(
         let setup = term.fence(&setup);
         let reader = reader.clone();
         let keys = keys.clone();
-        let run = move |stop| metrics_api::run(setup.clone(), reader.clone(), address, keys.clone(), stop);
+        let shared_port = shared_port.clone();
+        let run = move |stop| metrics_api::run(setup.clone(), reader.clone(), shared_port.clone(), keys.clone(), stop);
         parts.switch(BuiltIn::Metrics, run, move || remove::metrics(remover.clone()))(stop)
     });
 

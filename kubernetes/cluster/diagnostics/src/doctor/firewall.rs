@@ -145,11 +145,6 @@ fn node_flows(setup: &Setup, address: IpAddr) -> Vec<Flow> {
         let Some(server) = setup.servers.iter().find(|server| server.address == from) else { continue };
         flows.push(to_port("logs and exec", "tcp", setup.kubelet.port, from));
         flows.extend(setup.has_embedded_store().then(|| to_port("the store", "tcp", setup.peer_port(), from)));
-        if is_server && setup.runs(BuiltIn::Metrics) {
-            let packet = Packet { source: from, port: EPHEMERAL_PORT, ..base.clone() };
-            let metrics = flow("metrics.k8s.io (a random TCP port)", packet, Opening::From(other.into()));
-            flows.push(Flow { severity: Severity::Warning, ..metrics });
-        }
         let port = peer::address(&server.name).map_or(setup.options.port, |api| api.port());
         let hook = Hook::Output;
         let source = Some(address);
