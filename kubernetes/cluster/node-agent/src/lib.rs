@@ -11,6 +11,7 @@
 //! | [`balancer`] | a worker's choice of API server |
 //! | [`keys`] | a node's part in the rotation of keys |
 //! | [`built_ins`], [`wireguard`] | follow `--disable` and `--wireguard` in `cluster-info` |
+//! | [`vxlan`] | the default of `--vxlan`, which is on in a cloud |
 //! | [`containerd`], [`images`] | the container runtime, its registries and pause image; image archives |
 //! | [`volumes`] | backs up, restores and discards the directories of volumes, as a server asks |
 
@@ -24,4 +25,5 @@ pub mod machine;
 pub mod node;
 pub mod removal;
 pub mod volumes;
+pub mod vxlan;
 pub mod wireguard;

@@ -53,7 +53,12 @@ pub async fn pods_and_services_have_both_families(lab: Lab) {
         .start("--node-ip fd00:88::1 --cluster-cidr 10.244.0.0/16,fd00:1::/56 --service-cidr fd00:2::/112,10.96.0.0/16")
         .await;
     server.must("echo 0 >/proc/sys/net/ipv6/bindv6only");
-    worker.join_worker(&server, "--vxlan").await;
+    // A machine in a cloud uses VXLAN without a flag.
+    worker.must(
+        "mkdir -p /run/class/dmi/id; cp -a /sys/class/net /run/class; mkdir -p /run/class/net/ens5/device
+         echo Amazon EC2 >/run/class/dmi/id/sys_vendor; mount --bind /run/class /sys/class",
+    );
+    worker.join_worker(&server, "").await;
     let client = server.client();
     let node = client.get(&NODES, "", "m2").await.unwrap();
     assert_eq!(texts(&node, "/status/addresses", "/address"), ["fd00:88::2", "10.88.0.2", "m2"]);

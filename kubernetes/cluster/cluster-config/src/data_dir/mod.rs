@@ -147,6 +147,11 @@ impl DataDir {
         self.0.join("wireguard.key")
     }
 
+    /// The default of `--vxlan` that a node in a cloud has chosen at its first start.
+    pub fn vxlan_default(&self) -> PathBuf {
+        self.0.join("vxlan")
+    }
+
     /// A worker's list of the cluster's API servers.
     pub fn known_servers(&self) -> PathBuf {
         self.0.join("servers.json")
@@ -246,7 +251,7 @@ impl DataDir {
         let mut files = vec![self.0.join("store.sock"), self.store_peer_socket(), self.server_state()];
         files.extend([self.sealing_key(), self.wireguard_key(), self.disk_reserve(), self.last_served()]);
         files.extend([self.disabled(), self.imported_images(), self.replacement_marker(), self.lock_file()]);
-        files.extend([self.backup_link(), self.backup_mount(), self.original_target()]);
+        files.extend([self.backup_link(), self.backup_mount(), self.original_target(), self.vxlan_default()]);
         files.extend(self.backup_target_files());
         files.extend([self.backup_series(), self.backup_target(), self.restore_marker(), self.runtime_endpoint()]);
         if self.node_conf().exists() || self.join_conf().exists() {

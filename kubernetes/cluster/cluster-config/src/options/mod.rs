@@ -65,8 +65,10 @@ pub struct NodeOptions {
     pub container_runtime_endpoint: Option<String>,
 
     /// Reaches other nodes through VXLAN even in the same subnet, for networks that drop packets from pod addresses.
-    #[arg(long, env = "RUDDER_VXLAN", value_parser = clap::builder::BoolishValueParser::new())]
-    pub vxlan: bool,
+    /// [default: true on a new node in a known cloud]
+    #[arg(long, env = "RUDDER_VXLAN", value_name = "BOOL", value_parser = clap::builder::BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    pub vxlan: Option<bool>,
 
     /// Lets clients in this range outside the cluster reach this node's pods and all cluster IPs, as in 100.64.0.0/10
     /// for a VPN. May be repeated.

@@ -212,7 +212,8 @@ impl Setup {
     /// Whether pod traffic to some other node takes the VXLAN tunnel.
     pub fn uses_vxlan(&self) -> bool {
         let subnets = || self.addresses.iter().filter_map(|own| self.uplink(*own)).flat_map(|link| &link.addresses);
-        let is_far = |peer: &IpAddr| self.options.node.vxlan || !subnets().any(|subnet| subnet.contains(peer));
+        let is_forced = node_agent::vxlan::is_expected(&self.options.node);
+        let is_far = |peer: &IpAddr| is_forced || !subnets().any(|subnet| subnet.contains(peer));
         let has_device = inspect::VXLAN_DEVICES.iter().any(|name| self.link(name).is_some());
         let is_needed = self.process.is_none() && self.peers.iter().any(is_far);
         self.runs(BuiltIn::PodNetwork) && !self.has_wireguard && (has_device || is_needed)

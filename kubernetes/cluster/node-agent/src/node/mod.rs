@@ -243,13 +243,15 @@ impl Node {
     ) -> anyhow::Result<()> {
         let runtime = kubelet::runtime_settings(&self.kubelet.runtime_endpoint);
         let Some(runtime) = stop.run_until_cancelled(runtime).await.transpose()? else { return Ok(()) };
+        let force_vxlan = stop.run_until_cancelled(crate::vxlan::is_forced(&self.options, &self.name, &client)).await;
+        let Some(force_vxlan) = force_vxlan else { return Ok(()) };
         let defaults = NodeNetwork::new(&self.name);
         let network = NodeNetwork {
             cluster_ranges: self.ranges.cluster_cidr.to_vec(),
             service_ranges: self.ranges.service_cidr.to_vec(),
             conf_dir: runtime.cni_conf_dir.unwrap_or(defaults.conf_dir),
             plugin_dirs: if runtime.cni_bin_dirs.is_empty() { defaults.plugin_dirs } else { runtime.cni_bin_dirs },
-            force_vxlan: self.options.vxlan,
+            force_vxlan,
             mtu: self.options.mtu,
             direct_clients: self.options.allow_direct_routing.clone(),
             ..defaults

@@ -120,7 +120,7 @@ fn drop_ins_replace_or_append_and_flags_win() {
         ("c.yaml.d/.#10.yaml", b"port: 5"),
     ];
     let options = parse_with(&files, "--mtu 1300").unwrap().options;
-    assert_eq!((options.port, options.node.mtu, options.node.vxlan), (2, Some(1300), true));
+    assert_eq!((options.port, options.node.mtu, options.node.vxlan), (2, Some(1300), Some(true)));
     assert_eq!((options.tls_san.join(" "), options.node.parts.node_label.join(" ")), ("a b c d".into(), "c=d".into()));
     assert_eq!((options.node.node_name, options.parts.built_ins.disable), (None, Some(Vec::new())));
     let flags = parse_with(&files, "--tls-san z --disable proxy").unwrap().options;
