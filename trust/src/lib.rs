@@ -30,7 +30,7 @@ pub use self::{
     authorities::{Authorities, Shown, Use},
     client::ClientVerifier,
     handshake::{verify_tls12_signature, verify_tls13_signature},
-    roots::system_roots,
+    roots::{system_roots, system_roots_for_members},
     server::ServerVerifier,
 };
 

@@ -1,7 +1,9 @@
 //! The certificate authorities of the system. Source: Go, `crypto/x509/root_unix.go` and `root_linux.go`.
 
 use std::{
-    env, fs,
+    env,
+    ffi::OsString,
+    fs,
     path::{Path, PathBuf},
 };
 
@@ -18,13 +20,27 @@ const BUNDLES: [&str; 6] = [
 const DIRECTORIES: &str = "/etc/ssl/certs:/etc/pki/tls/certs";
 
 /// Reads the bundle `SSL_CERT_FILE` and the directories `SSL_CERT_DIR`, which default to the system's. As in Go, what cannot
-/// be read is not trusted. Unlike in Go, `SSL_CERT_FILE` alone excludes the system's directories.
+/// be read is not trusted.
 pub fn system_roots() -> Vec<CertificateDer<'static>> {
-    let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
-    let file = variable("SSL_CERT_FILE").map(PathBuf::from);
-    let directories = variable("SSL_CERT_DIR").or_else(|| file.is_none().then(|| DIRECTORIES.into()));
-    let bundle = file.or_else(|| BUNDLES.iter().map(PathBuf::from).find(|path| path.exists()));
-    read(bundle, directories.iter().flat_map(env::split_paths))
+    read_with_defaults(variable("SSL_CERT_FILE"), variable("SSL_CERT_DIR"))
+}
+
+/// Like [`system_roots`], but `SSL_CERT_FILE` alone excludes the system's directories. This is for authorities that
+/// vouch for clients and members: with those directories, any public CA could admit one.
+pub fn system_roots_for_members() -> Vec<CertificateDer<'static>> {
+    match (variable("SSL_CERT_FILE"), variable("SSL_CERT_DIR")) {
+        (Some(file), None) => read(Some(file.into()), std::iter::empty()),
+        (file, directories) => read_with_defaults(file, directories),
+    }
+}
+
+fn variable(name: &str) -> Option<OsString> {
+    env::var_os(name).filter(|value| !value.is_empty())
+}
+
+fn read_with_defaults(file: Option<OsString>, directories: Option<OsString>) -> Vec<CertificateDer<'static>> {
+    let bundle = file.map(PathBuf::from).or_else(|| BUNDLES.iter().map(PathBuf::from).find(|path| path.exists()));
+    read(bundle, env::split_paths(&directories.unwrap_or_else(|| DIRECTORIES.into())))
 }
 
 fn read(bundle: Option<PathBuf>, directories: impl Iterator<Item = PathBuf>) -> Vec<CertificateDer<'static>> {
@@ -44,6 +60,12 @@ fn read(bundle: Option<PathBuf>, directories: impl Iterator<Item = PathBuf>) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bundle_does_not_exclude_the_default_directories() {
+        let roots = read_with_defaults(Some("tests/cases/any-usage.pem".into()), None);
+        assert_eq!(roots.len(), read(None, env::split_paths(DIRECTORIES)).len() + 2);
+    }
 
     #[test]
     fn directories_add_to_the_bundle() {

@@ -108,7 +108,8 @@ pub fn certified_key(pair: &Pair) -> Result<Arc<CertifiedKey>, TlsError> {
 /// The authorities in a file, or the system's.
 pub fn authorities(path: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let Some(path) = path else {
-        return Some(trust::system_roots()).filter(|roots| !roots.is_empty()).ok_or(TlsError::NoSystemRoots);
+        let roots = trust::system_roots_for_members();
+        return Some(roots).filter(|roots| !roots.is_empty()).ok_or(TlsError::NoSystemRoots);
     };
     let given = certificates(path)?;
     for certificate in &given {
