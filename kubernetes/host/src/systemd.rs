@@ -91,11 +91,14 @@ pub unsafe fn load_settings() {
     }
 }
 
-/// The `RUDDER_…=value` lines of an environment file, and those with `AWS_`, which commands need to read the backups.
+/// The `RUDDER_…=value` lines of an environment file, and those that commands need to reach the bucket of the backups.
 fn settings(text: &str) -> Vec<(&str, &str)> {
     let pairs = text.lines().filter_map(|line| line.split_once('='));
     let pairs = pairs.map(|(name, value)| (name.trim(), value.trim().trim_matches(['"', '\''])));
-    let is_setting = |name: &str| name.starts_with("RUDDER_") || name.starts_with("AWS_");
+    let is_setting = |name: &str| {
+        ["RUDDER_", "AWS_", "SSL_CERT_"].iter().any(|prefix| name.starts_with(prefix))
+            || ["HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY"].iter().any(|proxy| name.eq_ignore_ascii_case(proxy))
+    };
     pairs.filter(|(name, value)| is_setting(name) && !name.contains('\0') && !value.contains('\0')).collect()
 }
 
@@ -216,5 +219,6 @@ mod tests {
         let text = "#RUDDER_PORT=1\r\n\r\nRUDDER_DATA_DIR=\"/srv/rudder\"\r\nPATH=/x\n RUDDER_LOG = info,a=debug\n";
         assert_eq!(settings(text), [("RUDDER_DATA_DIR", "/srv/rudder"), ("RUDDER_LOG", "info,a=debug")]);
         assert_eq!(settings("AWS_ACCESS_KEY_ID=id\n"), [("AWS_ACCESS_KEY_ID", "id")]);
+        assert_eq!(settings("https_proxy=p\nSSL_CERT_DIR=/d\n"), [("https_proxy", "p"), ("SSL_CERT_DIR", "/d")]);
     }
 }
