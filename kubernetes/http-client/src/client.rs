@@ -159,7 +159,8 @@ impl Client {
 
 /// Whether Go would send the request again. `hyper` does so itself if it has not begun to write the request.
 fn may_resend(request: &Request<Bytes>, error: &legacy::Error) -> bool {
-    // An HTTP/2 server promises with either of these that it has not processed the request.
+    // An HTTP/2 server says with either of these that it has not processed the request. `hyper` may also report a
+    // GOAWAY for a request that the server did get, so callers that offer HTTP/2 must tolerate a repetition.
     let is_unprocessed = causes(error).find_map(|cause| cause.downcast_ref::<h2::Error>()).is_some_and(|error| {
         let reason = if error.is_go_away() { h2::Reason::NO_ERROR } else { h2::Reason::REFUSED_STREAM };
         error.is_remote() && error.reason() == Some(reason)

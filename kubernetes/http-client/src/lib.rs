@@ -34,5 +34,5 @@ pub use self::{
     proxy::{InvalidProxy, Proxy, connect_tunnel},
     redirect::Redirects,
     stream::{Connection, Stream, connect_tcp},
-    urls::{basic_auth, host_and_port, is_loopback, join_host_port, parse_url, without_password},
+    urls::{basic_auth, host_and_port, join_host_port, parse_url, without_password},
 };

@@ -8,7 +8,10 @@ use std::{io, net::IpAddr};
 use http::Uri;
 use ipnet::IpNet;
 
-use crate::{InvalidProxy, Proxy, host_and_port, is_loopback, urls::is_https};
+use crate::{
+    InvalidProxy, Proxy, host_and_port,
+    urls::{is_https, is_loopback},
+};
 
 /// The proxies for both schemes, and the hosts that use none. The default has no proxy.
 #[derive(Clone, Default)]

@@ -37,8 +37,7 @@ pub fn join_host_port(host: &str, port: u16) -> String {
 }
 
 /// Whether a host, without brackets, is `localhost` or a loopback address.
-#[must_use]
-pub fn is_loopback(host: &str) -> bool {
+pub(crate) fn is_loopback(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
 }
 
