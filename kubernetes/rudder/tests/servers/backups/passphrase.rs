@@ -40,6 +40,8 @@ pub async fn an_existing_cluster_is_told_to_add_one(server: &Machine, flags: &st
     server.start(&moved).await;
     until("the status names the cause", async || status_has("backups to S3 fail: they need a passphrase")).await;
     server.stop().await;
+    // The other servers would follow a target that has a version.
+    server.must(r#"grep '"version": null' /var/lib/rudder/backup-target.json"#);
     assert!(bucket.lock().objects.keys().all(|name| name.starts_with("site/")));
 
     server.write("/etc/rudder/backup-passphrase", "sesame");
