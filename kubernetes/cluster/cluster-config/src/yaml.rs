@@ -3,8 +3,6 @@
 use std::{
     collections::{BTreeSet, HashMap},
     fmt,
-    fs::File,
-    io::Read as _,
     path::Path,
     sync::Arc,
 };
@@ -15,8 +13,6 @@ use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
 use crate::{mistakes::Mistakes, spelling};
 
-/// The size limit of a file with settings. Parsing takes several times as much memory.
-const MAX_MEBIBYTES: u64 = 10;
 const MAX_DEPTH: usize = 64;
 /// The most values that aliases may expand to.
 const MAX_ALIASED: usize = 100_000;
@@ -63,18 +59,16 @@ impl fmt::Debug for Node {
 
 /// Reads UTF-8, or UTF-16 with a byte order mark, and converts line ends to `\n`.
 pub fn read_text(path: &Path) -> anyhow::Result<String> {
-    read_text_up_to(path, MAX_MEBIBYTES)
+    read_text_up_to(path, host::text::MAX_MEBIBYTES)
 }
 
-/// Like [`read_text`], with another size limit. The limit also ends the read of a device or a pipe.
+/// Like [`read_text`], with another size limit.
 pub fn read_text_up_to(path: &Path, mebibytes: u64) -> anyhow::Result<String> {
-    let limit = mebibytes << 20;
-    let mut bytes = Vec::new();
-    // The I/O error itself must be among the causes, because a denied permission gets a message of its own.
-    let read = File::open(path).and_then(|file| file.take(limit + 1).read_to_end(&mut bytes));
-    let length = read.with_context(|| path.display().to_string())?;
-    ensure!(length as u64 <= limit, "{}: the file is larger than {mebibytes} MiB", path.display());
-    let text = host::text::decode(&bytes).ok_or(host::text::ReadError::Encoding);
+    let text = host::text::read_up_to(path, mebibytes).map_err(|error| match error {
+        // The I/O error itself must be among the causes, because a denied permission gets a message of its own.
+        host::text::ReadError::Io(error) => anyhow::Error::from(error),
+        error => error.into(),
+    });
     let text = text.with_context(|| path.display().to_string())?;
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
