@@ -264,6 +264,8 @@ pub async fn a_lost_cluster_returns_from_s3_and_its_worker_follows(lab: Lab) {
         "test ! -e /var/lib/rudder/pki; rudder restore {sealed} --to {moment} --from-server {}",
         second.name()
     ));
+    let rule = format!("type filter hook input priority 0; ip saddr {} tcp dport 10250 counter", new.address());
+    worker.must(&format!("nft 'table ip calls {{ chain input {{ {rule}; }}; }}'"));
     new.start(&flags).await;
     let client = new.client();
     assert_eq!(new.must("cat /var/lib/rudder/pki/ca.crt"), authority);
@@ -274,8 +276,8 @@ pub async fn a_lost_cluster_returns_from_s3_and_its_worker_follows(lab: Lab) {
 
     // The worker has no server, but a trial does not call it. The pod takes longer than a round of announcements.
     new.run_pod(&client, "in-the-trial", "exec sleep 1000").await;
-    let known = worker.must("cat /var/lib/rudder/servers.json");
-    assert!(!known.contains(&new.address().to_string()), "the worker follows a trial: {known}");
+    let calls = worker.must("nft list table ip calls");
+    assert!(calls.contains("counter packets 0 "), "the trial has called the worker: {calls}");
     new.must(&format!("rudder backup promote --force --yes {sealed}"));
     until("the worker has only the older pod, in the same container", async || worker.containers() == containers).await;
     worker.run_pod(&client, "newest", "exec sleep 1000").await;
