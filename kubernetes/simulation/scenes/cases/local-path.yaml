@@ -75,6 +75,29 @@ cases:
     - patch: {of: persistentvolumeclaims, with: {spec: {resources: {requests: {storage: 2Gi}}}}}
     - expect: {of: persistentvolumes, has: {spec: {capacity: {storage: 2Gi}}}}
 
+  class-from-k3s-is-served-once-ranchers-provisioner-is-gone:
+    # A crash during the remover's deletion can leave that pod behind, as in the other cases that remove a volume.
+    without: [controllers-crash]
+    controllers: *controllers
+    steps:
+    - create: [*class, {provisioner: rancher.io/local-path, parameters: {nodePath: /srv, pathPattern: any}}]
+    - create:
+        apiVersion: v1
+        kind: Pod
+        metadata: {name: rancher}
+        spec: {containers: [{name: main, image: "rancher/local-path-provisioner:v0.0.37"}]}
+    - wait: 1
+    - create: [*claim, {metadata: {annotations: {volume.kubernetes.io/selected-node: node-1}}}]
+    - expect:
+        of: persistentvolumeclaims
+        has: {metadata: {annotations: {volume.kubernetes.io/storage-provisioner: rancher.io/local-path}}}
+    - keep: {seconds: 3, expect: {of: persistentvolumes, count: 0}}
+    - delete: {of: pods/rancher}
+    - expect: *bound
+    - check: {of: persistentvolumes, has: {spec: {hostPath: {path: "/srv/${persistentvolumes#/metadata/name}"}}}}
+    - delete: {of: persistentvolumeclaims}
+    - *is-removed
+
   kubelet-that-creates-the-directory-gets-a-local-volume:
     controllers: *controllers
     steps:
