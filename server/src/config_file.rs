@@ -31,7 +31,9 @@ pub enum FileError {
     Type { found: String, target: String },
     #[error("the configuration file's key {key:?} is unknown, and ignoring it could leave the store open: {advice}")]
     UnknownRestriction { key: String, advice: String },
-    #[error("the configuration file has the section {section:?} twice, which would drop its {key:?}: merge the two")]
+    #[error(
+        "the configuration file repeats the section {section:?} or its {key:?}, which would drop that setting: merge the two"
+    )]
     RepeatedSection { section: String, key: String },
     #[error(
         "--{flag} and its variable do not count beside --config-file, which could leave the store open: write it into \

@@ -32,7 +32,7 @@ pub fn definition(pods: &[Arc<Pod>], own_ranges: &[IpNet], service_ranges: &[IpN
                 ports.extend(rules);
                 // The pod could not respond to a loopback address or to its own address.
                 let sources = [family.loopback(), address.into()];
-                let unanswerable = Rule::new(family).is_translated().address(Field::Source, sources);
+                let unanswerable = Rule::new(family).translated().address(Field::Source, sources);
                 let keep_port = Statement::Masquerade { is_random: false };
                 masquerade.push(unanswerable.address(Field::Destination, [address]).with(keep_port));
             }
@@ -44,7 +44,7 @@ pub fn definition(pods: &[Arc<Pod>], own_ranges: &[IpNet], service_ranges: &[IpN
         let to_host = |loopback: Option<IpNet>| {
             let others = service_ranges.iter().copied().chain(loopback);
             let rule = Rule::new(family).address(Field::Destination, others).negated();
-            [rule.is_local(Field::DestinationType).jump("ports")]
+            [rule.local(Field::DestinationType).jump("ports")]
         };
         commands.chain(family, "ports", ports);
         commands.base_chain(family, "prerouting", Hook::Prerouting.nat(-99), to_host(Some(family.loopback())));

@@ -15,8 +15,8 @@ use crate::{
     firewall::{Firewall, Openings},
     host_ports,
     kernel::{self, Commands, Table, links},
-    perimeter::{self, Perimeter},
-    pod_network::{BRIDGE, Configuration, Configurator, LINKS, PodNetwork, bridge, cni, ingress},
+    perimeter::Perimeter,
+    pod_network::{BRIDGE, Configuration, Configurator, PodNetwork, bridge, cni, ingress},
     retry::{Retry, Warnings},
     routes::{Router, Settings, WireGuardKey},
 };
@@ -128,15 +128,12 @@ async fn reconcile(
     // `None` means that the definition must be computed again.
     let mut ports_definition = None;
     let no_ports = Commands::default();
-    let mut perimeter = Table::protected(perimeter::TABLE);
-    let mut perimeter_definition = None;
     let service_cidrs = client.informer::<ServiceCIDR>();
-    let mut service_cidr_changes = service_cidrs.subscribe();
     let mut pod_changes = pods.subscribe();
     let mut services: Option<Informer<Service>> = None;
     let mut configuration = None;
     let mut bridge_is_synced = false;
-    let [mut observing, mut configuring, mut closing, mut opening, mut bridging, mut mapping, mut routing] =
+    let [mut observing, mut configuring, mut opening, mut bridging, mut mapping, mut routing] =
         std::array::from_fn(|_| Retry::new(PART));
     let mut warnings = Warnings::default();
     let mut checks = kernel::checks();
@@ -149,10 +146,6 @@ async fn reconcile(
         let observed = observing.run("cannot read the node's interfaces", router.observe()).await;
         if observed != Some(false) {
             (bridge_is_synced, ports_definition) = (false, None);
-            perimeter_definition = None;
-        }
-        while service_cidr_changes.try_recv().is_some() {
-            perimeter_definition = None;
         }
         while pod_changes.try_recv().is_some() {
             ports_definition = None;
@@ -171,12 +164,21 @@ async fn reconcile(
             };
             // Another order would rewrite the table.
             ingress.services.sort_by(|a, b| a.metadata.uid.cmp(&b.metadata.uid));
-            let configure = configurator.sync(&network, &options.service_ranges, &ingress);
-            let configured = configuring.run("the pod network is not configured", configure).await;
-            if configured.is_some() && configured != configuration {
-                configuration = configured;
-                perimeter_definition = None;
-            }
+            let perimeter = |pod_interface| {
+                let added = service_cidrs.list("");
+                let added = added.iter().flat_map(|range| &range.spec.cidrs).filter_map(|range| range.net());
+                let perimeter = Perimeter {
+                    plan: &router.plan,
+                    links: &router.links,
+                    pod_interface,
+                    cluster_ranges: &options.cluster_ranges,
+                    service_ranges: added.chain(options.service_ranges.iter().copied()).collect(),
+                    direct_clients: &options.direct_clients,
+                };
+                perimeter.definition()
+            };
+            let configure = configurator.sync(&network, &options.service_ranges, &ingress, perimeter);
+            configuration = configuring.run("the pod network is not configured", configure).await.or(configuration);
             let is_ours = matches!(configuration, Some(Configuration::Ours(_)));
             let is_foreign = matches!(configuration, Some(Configuration::Foreign(_)));
             let unused_key = "another pod network is installed, so WireGuard does not encrypt this node's pod traffic";
@@ -185,24 +187,6 @@ async fn reconcile(
                 continue;
             }
             let interface = is_ours.then(|| if configurator.is_bridged() { BRIDGE } else { "veth+" });
-
-            // The table of an earlier process stays until it is known whose pod network this is.
-            if configuration.is_some() {
-                let definition = perimeter_definition.get_or_insert_with(|| {
-                    let added = service_cidrs.list("");
-                    let added = added.iter().flat_map(|range| &range.spec.cidrs).filter_map(|range| range.net());
-                    let perimeter = Perimeter {
-                        plan: &router.plan,
-                        links: &router.links,
-                        pod_interface: is_ours.then(|| if configurator.is_bridged() { BRIDGE } else { LINKS }),
-                        cluster_ranges: &options.cluster_ranges,
-                        service_ranges: added.chain(options.service_ranges.iter().copied()).collect(),
-                        direct_clients: &options.direct_clients,
-                    };
-                    perimeter.definition()
-                });
-                closing.run("machines outside the cluster may reach pods", perimeter.ensure(definition)).await;
-            }
 
             let openings = openings(options, &router, interface);
             opening.run("the host's firewall may drop cluster traffic", firewall.sync(&openings)).await;

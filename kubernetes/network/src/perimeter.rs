@@ -1,7 +1,8 @@
 //! Keeps machines outside the cluster from pods, cluster IPs and the cluster's DNS.
 //!
 //! A node forwards packets, so any neighbour could reach them by adding a route. What is published, such as a node
-//! port, a load balancer's address or a host port, has its destination translated, and passes.
+//! port, a load balancer's address or a host port, has its destination translated, and passes. The chains are part of
+//! the pod network's table.
 
 use ipnet::IpNet;
 
@@ -10,7 +11,6 @@ use crate::{
     routes::{Plan, tunnel, wireguard},
 };
 
-pub const TABLE: &str = "rudder-perimeter";
 /// The chain that drops a packet unless its source is in the cluster or allowed.
 const CHECK: &str = "check-source";
 /// The chain that finds the packets for the cluster's own addresses.
@@ -34,7 +34,7 @@ impl Perimeter<'_> {
             commands.chain(family, CHECK, [allowed.negated().drop()]);
             commands.chain(family, OUTSIDE, self.destination_rules(family));
             // Only after routing can a packet for a pod be told from one that another bridge, such as Docker's, passes on.
-            for (name, hook) in [("input", Hook::Input), ("forward", Hook::Forward)] {
+            for (name, hook) in [("perimeter-input", Hook::Input), ("perimeter-forward", Hook::Forward)] {
                 commands.base_chain(family, name, hook.filter(-5), self.interface_rules(family));
             }
         }
@@ -48,7 +48,7 @@ impl Perimeter<'_> {
 
     fn interface_rules(&self, family: Family) -> Vec<Rule> {
         let from = |name: &str| Rule::new(family).interface(Field::Input, name);
-        let mut rules = vec![Rule::new(family).is_established().accept()];
+        let mut rules = vec![Rule::new(family).established().accept()];
         if self.pod_interface.is_some() {
             rules.extend(self.inner_interfaces().chain(["lo"]).map(|name| from(name).accept()));
             rules.push(Rule::new(family).goto(OUTSIDE));
@@ -63,12 +63,12 @@ impl Perimeter<'_> {
         let rule = || Rule::new(family);
         let services = || self.service_ranges.iter().copied();
         let mut rules =
-            vec![rule().address(Field::OriginalDestination, services()).goto(CHECK), rule().is_translated().accept()];
+            vec![rule().address(Field::OriginalDestination, services()).goto(CHECK), rule().translated().accept()];
         rules.extend(self.inner_interfaces().map(|name| rule().interface(Field::Output, name).goto(CHECK)));
         // These are the DNS address, and the node's addresses on the bridge and in the tunnels.
         let own_ranges = self.pod_interface.iter().flat_map(|_| self.plan.own_ranges.iter().copied());
         let inner_addresses = rule().address(Field::Destination, services().chain(own_ranges));
-        rules.push(inner_addresses.is_local(Field::DestinationType).goto(CHECK));
+        rules.push(inner_addresses.local(Field::DestinationType).goto(CHECK));
         rules
     }
 

@@ -7,7 +7,6 @@ use crate::{
     dns::remove as remove_dns,
     firewall, floating, host_ports,
     kernel::{delete_table, exec, links},
-    perimeter,
     pod_network::{self, BRIDGE, cni},
     policies::remove_tables as remove_policy_tables,
     routes::remove as remove_routes,
@@ -40,7 +39,7 @@ pub async fn remove_policies() -> Result<(), Error> {
 
 /// Removes what [`crate::run_node_network`] has set up. The IPAM leases stay, since running pods keep their addresses.
 pub async fn remove_pod_network(conf_dir: &Path) -> Result<(), Error> {
-    for table in [pod_network::TABLE, host_ports::TABLE, perimeter::TABLE] {
+    for table in [pod_network::TABLE, host_ports::TABLE] {
         delete_table(table).await?;
     }
     firewall::remove().await?;

@@ -16,7 +16,9 @@ pub(super) fn check_unknown(path: &[&str], value: &Value) -> Result<(), FileErro
     if let Value::Object(keys) = value {
         return keys.iter().try_for_each(|(key, value)| check_unknown(&[path, &[key.as_str()]].concat(), value));
     }
-    if !is_set(value) || !path.iter().any(|key| is_about_security(key)) {
+    // Without a space after its colon, YAML reads `key:true` as a key without a value.
+    let has_value = is_set(value) || path.last().is_some_and(|key| key.contains([':', '=']));
+    if !has_value || !path.iter().any(|key| is_about_security(key)) {
         return Ok(());
     }
     let advice = match nearest_flag(path) {
@@ -26,12 +28,12 @@ pub(super) fn check_unknown(path: &[&str], value: &Value) -> Result<(), FileErro
     Err(FileError::UnknownRestriction { key: path.join("."), advice })
 }
 
-/// Refuses a section that is given twice, if that drops one of its settings. The arguments are the file as it reads when
+/// Refuses a section or one of its keys that is given twice, if that drops a setting. The arguments are the file as it reads when
 /// the `first` of two equal keys counts, and when the `last` does.
 pub(super) fn check_repeated(first: &Value, last: &Value) -> Result<(), FileError> {
     for (section, keys) in first.as_object().into_iter().flatten().filter(|(name, _)| is_about_security(name)) {
         let mut keys = keys.as_object().into_iter().flatten();
-        if let Some((key, _)) = keys.find(|(key, value)| is_set(value) && last[section].get(key).is_none()) {
+        if let Some((key, _)) = keys.find(|(key, value)| is_set(value) && !is_set(&last[section][key])) {
             return Err(FileError::RepeatedSection { section: section.clone(), key: key.clone() });
         }
     }
@@ -74,7 +76,13 @@ fn is_about_security(key: &str) -> bool {
 /// The flag that the last key of `path` probably stands for.
 fn nearest_flag(path: &[&str]) -> Option<&'static str> {
     let (key, sections) = path.split_last()?;
-    let key = key.strip_prefix("experimental-").unwrap_or(key);
+    let key = key.split([':', '=']).next()?;
+    let key = match key.strip_prefix("experimental-").unwrap_or(key) {
+        // These are the names in etcd 3.3 and in etcdctl.
+        "ca-file" | "cacert" => "trusted-ca-file",
+        "peer-ca-file" => "peer-trusted-ca-file",
+        other => other,
+    };
     let is_for_peers = sections.iter().any(|section| letters(section).contains("peer"));
     let in_sections = SECTIONS.iter().flat_map(|section| section.keys).map(|(key, flag, _)| (*key, *flag));
     let by_flag = in_sections.clone().map(|(_, flag)| flag).chain(NAMES.iter().chain(RESTRICTIONS).copied());
@@ -115,6 +123,12 @@ mod tests {
             ("peer-transport: {client-cert-auth: true}", peer),
             ("client-transport-security: {crl-file: a}", r#""CRLFile" in the section "ClientTLSInfo""#),
             ("client-transport-security: {tls-min-version: TLS1.3}", r#""tls-min-version" at the top level"#),
+            ("client-transport-security: {client-cert-auth:true}", client),
+            (
+                "client-transport-security: {ca-file: a}",
+                r#""trusted-ca-file" in the section "client-transport-security""#,
+            ),
+            ("peer-ca-file: a", r#""trusted-ca-file" in the section "peer-transport-security""#),
             ("host-whitlist: a", r#""host-whitelist" at the top level"#),
             ("peer-transport-security: {verify: true}", "remove it"),
             ("enable-auth: true", "remove it"),
@@ -150,8 +164,12 @@ mod tests {
     #[test]
     fn a_repeated_section_drops_no_restriction() {
         let section = "client-transport-security:\n  client-cert-auth: true\n";
-        let error = parse(&format!("{section}client-transport-security:\n  cert-file: a\n")).unwrap_err();
-        assert!(matches!(error, FileError::RepeatedSection { .. }), "{error}");
+        for rest in
+            ["client-transport-security:\n  cert-file: a\n", &section.replace("true", "false"), "  client-cert-auth:\n"]
+        {
+            let error = parse(&format!("{section}{rest}")).unwrap_err();
+            assert!(matches!(error, FileError::RepeatedSection { .. }), "{rest}: {error}");
+        }
         assert!(parse(&section.repeat(2)).unwrap().is_true("client-cert-auth"));
     }
 

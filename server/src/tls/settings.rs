@@ -202,6 +202,9 @@ impl Settings {
         if self.client_cert_auth && self.auto.is_some() {
             return Err(SettingsError::AuthWithAutoTls { prefix: self.side.prefix() });
         }
+        if has_tls && (self.trusted_ca_file.is_some() || self.allowed != Allowed::Any) && !self.asks_for_certificate() {
+            return Err(SettingsError::UncheckedRestriction { prefix: self.side.prefix() });
+        }
         // Members get their certificates before their peer URLs change to HTTPS, so this is no error for peers.
         match open.filter(|_| self.client_cert_auth && !has_tls && self.side == Side::Client) {
             Some(address) => Err(SettingsError::AuthWithoutTls(address)),
@@ -326,6 +329,15 @@ mod tests {
 
     #[test]
     fn a_demand_for_certificates_that_nothing_would_check_is_refused() {
+        let https = "--listen-client-urls=https://127.0.0.1:1";
+        for flags in [
+            &["--auto-tls", "--trusted-ca-file=ca"][..],
+            &["--cert-file=c", "--key-file=k", "--client-cert-allowed-cn=a"],
+            &["--cert-file=c", "--key-file=k", "--client-cert-allowed-hostname=a"],
+        ] {
+            let arguments = [flags, &[https, "--advertise-client-urls=https://127.0.0.1:1"]].concat();
+            assert!(config(&arguments).unwrap_err().contains("no certificate would be asked for"), "{flags:?}");
+        }
         let with_auth = |urls: &str| {
             config(&["--client-cert-auth", "--cert-file=c", "--key-file=k", &format!("--listen-client-urls={urls}")])
         };

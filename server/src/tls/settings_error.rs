@@ -30,6 +30,10 @@ pub enum SettingsError {
         "--{prefix}client-cert-auth has no effect with --{prefix}auto-tls, so anyone could connect: give --{prefix}cert-file, --{prefix}key-file and --{prefix}trusted-ca-file, or remove the flag"
     )]
     AuthWithAutoTls { prefix: &'static str },
+    #[error(
+        "a CA or allowed names are set, but no certificate would be asked for, so anyone could connect: give --{prefix}cert-file, --{prefix}key-file and --{prefix}trusted-ca-file, or remove those settings"
+    )]
+    UncheckedRestriction { prefix: &'static str },
     #[error("unexpected TLS version {0:?} (must be one of: TLS1.2, TLS1.3)")]
     Version(String),
     #[error("min version ({min}) is greater than max version ({max})")]

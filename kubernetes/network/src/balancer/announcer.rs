@@ -87,7 +87,7 @@ fn guard_rules(addresses: &[IpAddr]) -> Commands {
         let refuse = |protocol| {
             let rule = Rule::new(family).address(Field::Destination, addresses.iter().copied());
             let response = if protocol == Protocol::Tcp { Statement::Reset } else { Statement::Reject };
-            rule.protocol(protocol).is_new().with(response)
+            rule.protocol(protocol).new_connection().with(response)
         };
         commands.base_chain(family, "input", Hook::Input.filter(0), Protocol::ALL.map(refuse));
     }

@@ -162,7 +162,10 @@ impl Encoder {
                 // `nft` lists a set correctly only if the values before its first interval have an element too.
                 let mut elements = Vec::from_iter((intervals[0].0 != 0).then(|| (bytes(0), true)));
                 for (first, last) in intervals {
-                    elements.push((bytes(*first), false));
+                    // An interval that begins where the last one ends continues it.
+                    if elements.pop_if(|(end, _)| *end == bytes(*first)).is_none() {
+                        elements.push((bytes(*first), false));
+                    }
                     elements.extend((*last != highest).then(|| (bytes(last + 1), true)));
                 }
                 self.look_up_anonymous(key, true, elements, expected);

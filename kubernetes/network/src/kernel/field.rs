@@ -85,12 +85,13 @@ impl Field {
             Icmpv6Type => 29,
             PacketType => 31,
             Input | Output => 41,
-            _ => INTEGER,
+            // A plain integer has no length, and old versions of `nft` abort when they list a key that has one.
+            _ => MARK,
         }
     }
 }
 
-const INTEGER: u32 = 4;
+const MARK: u32 = 19;
 
 /// The bytes that these fields take as a key. Each field of a concatenation fills whole registers of four bytes.
 pub fn key_length(fields: &[Field], family: Family) -> usize {
@@ -120,7 +121,7 @@ pub fn set_user_data(key: &[Field], value: &[Field], family: Family, protocol: O
         _ => 0,
     };
     let mut data = number(KEY_BYTE_ORDER, byte_order);
-    // A plain integer has no length, so a key with one is described by its expressions.
+    // `nft` can load the listing of a key with a number only if the key is described by its expressions.
     if key.iter().any(|field| matches!(field, Field::Random(_) | Field::Constant(_))) {
         for (kind, fields) in [(KEY_TYPEOF, key), (VALUE_TYPEOF, value)] {
             if !fields.is_empty() {

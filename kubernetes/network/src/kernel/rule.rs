@@ -132,11 +132,11 @@ impl Rule {
     }
 
     /// For a field in network byte order.
-    pub fn is(self, field: Field, value: impl Into<u128>) -> Self {
-        self.is_any(field, [value])
+    pub fn equals(self, field: Field, value: impl Into<u128>) -> Self {
+        self.equals_any(field, [value])
     }
 
-    pub fn is_any(self, field: Field, values: impl IntoIterator<Item = impl Into<u128>>) -> Self {
+    pub fn equals_any(self, field: Field, values: impl IntoIterator<Item = impl Into<u128>>) -> Self {
         self.within(field, values.into_iter().map(Into::into).map(|value| (value, value)))
     }
 
@@ -156,15 +156,15 @@ impl Rule {
     }
 
     pub fn protocol(self, protocol: Protocol) -> Self {
-        self.is(Field::Protocol, protocol as u8)
+        self.equals(Field::Protocol, protocol as u8)
     }
 
     pub fn port(self, protocol: Protocol, port: u16) -> Self {
-        self.protocol(protocol).is(Field::Port, port)
+        self.protocol(protocol).equals(Field::Port, port)
     }
 
     pub fn icmpv6(self, types: &[u8]) -> Self {
-        self.is(Field::Protocol, libc::IPPROTO_ICMPV6 as u8).is_any(Field::Icmpv6Type, types.iter().copied())
+        self.equals(Field::Protocol, libc::IPPROTO_ICMPV6 as u8).equals_any(Field::Icmpv6Type, types.iter().copied())
     }
 
     /// A name that ends in `*` stands for all that begin like it.
@@ -173,36 +173,36 @@ impl Rule {
         self.test(&[field], Test::StartsWith(bytes))
     }
 
-    fn is_native(self, field: Field, value: u32) -> Self {
+    fn equals_native(self, field: Field, value: u32) -> Self {
         self.test(&[field], Test::StartsWith(value.to_ne_bytes().to_vec()))
     }
 
     /// For [`Field::SourceType`] and [`Field::DestinationType`]: the address is one of this machine's.
-    pub fn is_local(self, field: Field) -> Self {
-        self.is_native(field, libc::RTN_LOCAL.into())
+    pub fn local(self, field: Field) -> Self {
+        self.equals_native(field, libc::RTN_LOCAL.into())
     }
 
     /// The route to the source does not lead through the input interface.
-    pub fn has_no_reverse_path(self) -> Self {
-        self.is_native(Field::ReversePath, 0)
+    pub fn without_reverse_path(self) -> Self {
+        self.equals_native(Field::ReversePath, 0)
     }
 
     /// Matches one packet in `count`, at random.
     pub fn one_in(self, count: usize) -> Self {
-        self.is_native(Field::Random(count as u32), 0)
+        self.equals_native(Field::Random(count as u32), 0)
     }
 
-    pub fn is_new(self) -> Self {
+    pub fn new_connection(self) -> Self {
         self.test(&[Field::ConnectionState], Test::HasAnyBit(NEW))
     }
 
     /// The packet belongs to a connection that has had a response, or is an error about one.
-    pub fn is_established(self) -> Self {
+    pub fn established(self) -> Self {
         self.test(&[Field::ConnectionState], Test::HasAnyBit(ESTABLISHED_OR_RELATED))
     }
 
     /// The connection's destination has been translated.
-    pub fn is_translated(self) -> Self {
+    pub fn translated(self) -> Self {
         self.test(&[Field::ConnectionStatus], Test::HasAnyBit(DESTINATION_NAT))
     }
 

@@ -17,7 +17,8 @@ use serde_json::Value;
 use super::{BRIDGE, NAME};
 use crate::{Error, kernel::links};
 
-const RESULTS: &str = "/var/lib/cni/results";
+/// The caches of the runtime, and of Multus, which may call our plugins in its place.
+const RESULTS: [&str; 2] = ["/var/lib/cni/results", "/var/lib/cni/multus/results"];
 
 /// A pod on the bridge.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,10 +32,14 @@ pub struct Attachment {
 
 /// Returns the pods of the built-in network whose ports exist, ordered by port.
 pub fn read() -> Result<Vec<Attachment>, Error> {
-    let results = read_results(Path::new(RESULTS)).map_err(|source| Error::File { path: RESULTS.into(), source })?;
-    let mut attachments = Vec::from_iter(results.iter().filter_map(parse));
+    let mut attachments = Vec::new();
+    for directory in RESULTS.map(Path::new) {
+        let results = read_results(directory).map_err(|source| Error::File { path: directory.into(), source })?;
+        attachments.extend(results.iter().filter_map(parse));
+    }
     attachments.retain(|attachment| links::index(&attachment.port).is_some());
     attachments.sort_by(|a, b| a.port.cmp(&b.port));
+    attachments.dedup_by(|a, b| a.port == b.port);
     Ok(attachments)
 }
 

@@ -72,7 +72,7 @@ pub enum Configuration {
 
 /// Sets up the node's pod network, or removes it if another one is installed. The call is idempotent.
 pub async fn pods(network: &PodNetwork) -> Result<Configuration, Error> {
-    Configurator::default().sync(network, &[], &Ingress::default()).await
+    Configurator::default().sync(network, &[], &Ingress::default(), |_| Commands::default()).await
 }
 
 /// Does what [`pods`] does, cheaply enough to be repeated every second.
@@ -96,18 +96,20 @@ impl Configurator {
         self.bridged == Some(true)
     }
 
+    /// `perimeter` gives further chains for the table. It gets the pods' interfaces, unless another network has the pods.
     pub async fn sync(
         &mut self,
         network: &PodNetwork,
         service_ranges: &[IpNet],
         ingress: &Ingress<'_>,
+        perimeter: impl FnOnce(Option<&'static str>) -> Commands,
     ) -> Result<Configuration, Error> {
         let mut directory = cni::scan(network)?;
         let foreign = self.foreign(&mut directory);
         self.warnings.set(directory.warnings);
         if let Some(foreign) = foreign {
             cni::remove(&network.conf_dir, None)?;
-            self.table.ensure(&Commands::default()).await?;
+            self.table.ensure(&perimeter(None)).await?;
             return Ok(Configuration::Foreign(foreign));
         }
         if network.ranges.is_empty() {
@@ -124,7 +126,9 @@ impl Configurator {
             }
         }
         let bridged = self.is_bridged();
-        self.table.ensure(&definition(network, ingress)).await?;
+        let mut commands = definition(network, ingress);
+        commands.append(perimeter(Some(if bridged { BRIDGE } else { LINKS })));
+        self.table.ensure(&commands).await?;
         plugins::link_missing(network, bridged, plugins::installed_plugin)?;
         let file = network.conf_dir.join(directory.file);
         if cni::write(&network.conf_dir, directory.file, cni::conflist(network, service_ranges, bridged)?)? {
@@ -196,7 +200,7 @@ fn definition(network: &PodNetwork, ingress: &Ingress<'_>) -> Commands {
             let to_loopback = |interface| {
                 let rule = Rule::new(family).interface(Field::Input, interface);
                 let rule = rule.address(Field::Destination, [family.loopback()]);
-                rule.is_established().negated().is_translated().negated().drop()
+                rule.established().negated().translated().negated().drop()
             };
             commands.base_chain(family, "input", Hook::Input.filter(-2), [BRIDGE, LINKS].map(to_loopback));
         }

@@ -145,7 +145,7 @@ fn base_chains(family: Family, commands: &mut Commands) {
     /// Router solicitations, and neighbor solicitations and advertisements. IPv6 does not work without them.
     const NEIGHBOR_DISCOVERY: [u8; 3] = [133, 135, 136];
     let rule = || Rule::new(family);
-    let mut first = vec![rule().is_established().accept()];
+    let mut first = vec![rule().established().accept()];
     first.extend((family == Family::V6).then(|| rule().icmpv6(&NEIGHBOR_DISCOVERY).accept()));
     // No policy could select an unknown address: a link-local one, or that of a pod that is not known yet or was
     // deleted by force.
@@ -165,6 +165,6 @@ fn base_chains(family: Family, commands: &mut Commands) {
         commands.base_chain(family, name, attachment, [&first[..], rules].concat());
     }
     // A pod with a routed link may use only the addresses that are routed to it. `sources` does that for the bridge.
-    let forged = rule().interface(Field::Input, LINKS).has_no_reverse_path().drop();
+    let forged = rule().interface(Field::Input, LINKS).without_reverse_path().drop();
     commands.base_chain(family, "routed-sources", Hook::Prerouting.filter(-300), [forged]);
 }

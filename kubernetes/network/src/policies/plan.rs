@@ -245,7 +245,7 @@ impl Planner {
             }
         }
         let broadcast =
-            Rule::new(self.family).is_any(Field::PacketType, [libc::PACKET_BROADCAST, libc::PACKET_MULTICAST]);
+            Rule::new(self.family).equals_any(Field::PacketType, [libc::PACKET_BROADCAST, libc::PACKET_MULTICAST]);
         let unknown = passes_broadcasts.then(|| broadcast.accept()).into_iter().chain([Rule::new(self.family).drop()]);
         chains.insert(UNKNOWN_DESTINATION.into(), unknown.collect());
         (chains, elements)

@@ -43,5 +43,5 @@ pub fn may_run_on(node: &Node) -> bool {
 /// The start of a rule that matches the packets of other nodes' proxies.
 pub fn source(family: Family) -> Rule {
     // This node has lowered the TTL before the forward hook.
-    Rule::new(family).in_set(&[Field::Source], PROXIES).is(Field::Ttl, INGRESS_PROXY_TTL - 1)
+    Rule::new(family).in_set(&[Field::Source], PROXIES).equals(Field::Ttl, INGRESS_PROXY_TTL - 1)
 }

@@ -239,7 +239,7 @@ fn dns_rules(rule: &Rule<'_>, selectors: &[PodSelector], ranges: &Blocks, contex
             if ports::allows(rule.ports, &protocol, DNS_PORT, name) {
                 // The rule matches the original port, since queries are redirected if the host uses port 53.
                 let server = kernel::Rule::new(context.family).address(Field::Destination, [*address]);
-                rules.push(server.protocol(l4proto).is(Field::OriginalPort, DNS_PORT as u16).accept());
+                rules.push(server.protocol(l4proto).equals(Field::OriginalPort, DNS_PORT as u16).accept());
             }
         }
     }

@@ -71,7 +71,7 @@ fn definition(pods: &[Attachment]) -> Commands {
     if pods.is_empty() {
         return commands;
     }
-    let frame = |family, ether_type: i32| Rule::new(family).is(Field::EtherType, ether_type as u16);
+    let frame = |family, ether_type: i32| Rule::new(family).equals(Field::EtherType, ether_type as u16);
     let ipv6 = || frame(Family::V6, libc::ETH_P_IPV6);
     let own = |rule: Rule, field| {
         let keys = address_keys(pods, rule.family);

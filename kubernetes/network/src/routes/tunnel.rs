@@ -177,14 +177,14 @@ pub fn annotate(annotations: &mut Map<String, Value>, family: Family, end: Optio
 pub fn definition(plan: &Plan, families: &[Family]) -> Commands {
     let mut commands = Commands::default();
     for family in families.iter().copied() {
-        let tunnel = || Rule::new(family).port(Protocol::Udp, PORT).is(Field::VxlanId, 1_u8);
+        let tunnel = || Rule::new(family).port(Protocol::Udp, PORT).equals(Field::VxlanId, 1_u8);
         let peer = |side| tunnel().address(side, plan.peers.iter().copied());
         let input = [tunnel().interface(Field::Input, BRIDGE).drop(), peer(Field::Source).negated().drop()];
         commands.base_chain(family, "input", Hook::Input.filter(-2), input);
         let forward = [
             peer(Field::Destination).interface(Field::Input, BRIDGE).drop(),
             peer(Field::Destination).interface(Field::Input, LINKS).drop(),
-            peer(Field::Destination).is_translated().drop(),
+            peer(Field::Destination).translated().drop(),
         ];
         commands.base_chain(family, "forward", Hook::Forward.filter(-2), forward);
     }

@@ -85,7 +85,7 @@ impl Chain {
             Self::Reject => vec![rule().reject()],
             Self::Masquerade => vec![rule().masquerade()],
             // The node's own traffic may have the Service's address as its source.
-            Self::MasqueradeOwn => vec![rule().is_local(Field::SourceType).masquerade()],
+            Self::MasqueradeOwn => vec![rule().local(Field::SourceType).masquerade()],
         };
         commands.chain(family, &self.to_string(), rules);
     }
@@ -154,12 +154,12 @@ pub fn base_table(family: Family, settings: &TableSettings, commands: &mut Comma
     let dispatch = rule().dispatch(FRONTEND, Set::Services.name());
     // The external traffic policy applies only to clients outside the pod CIDRs.
     let dispatch_outside = from_outside().dispatch(FRONTEND, Set::LocalServices.name());
-    let firewall = rule().is_new().in_set(FRONTEND, Set::Firewalled.name()).goto("check-source");
-    let no_endpoints = rule().is_new().dispatch(FRONTEND, Set::NoEndpoints.name());
-    let wrong_port = rule().is_new().in_set(&[Field::Destination], Set::ClusterIps.name()).reject();
-    let in_service_range = rule().is_new().address(Field::Destination, settings.services.iter().copied());
-    let unassigned = in_service_range.is_local(Field::DestinationType).negated().drop();
-    let untranslated = rule().is_translated().negated().accept();
+    let firewall = rule().new_connection().in_set(FRONTEND, Set::Firewalled.name()).goto("check-source");
+    let no_endpoints = rule().new_connection().dispatch(FRONTEND, Set::NoEndpoints.name());
+    let wrong_port = rule().new_connection().in_set(&[Field::Destination], Set::ClusterIps.name()).reject();
+    let in_service_range = rule().new_connection().address(Field::Destination, settings.services.iter().copied());
+    let unassigned = in_service_range.local(Field::DestinationType).negated().drop();
+    let untranslated = rule().translated().negated().accept();
     let mut masquerade = vec![
         // Only connections that were translated and do not stay on the loopback interface may need masquerading.
         untranslated.clone(),
@@ -173,7 +173,7 @@ pub fn base_table(family: Family, settings: &TableSettings, commands: &mut Comma
     } else if !family.ranges(&settings.pods).is_empty() {
         masquerade.push(to_cluster_ip.and(&from_outside()).masquerade());
     }
-    let mut record_affinity = vec![rule().is_new().negated().accept(), untranslated];
+    let mut record_affinity = vec![rule().new_connection().negated().accept(), untranslated];
     record_affinity.extend(by_original_frontend(Set::Affinity));
 
     let rejections = vec![no_endpoints.clone(), wrong_port, unassigned];

@@ -217,7 +217,7 @@ fn remove_all_removes_what_is_ours_and_nothing_else() {
         Ok(())
     });
     world.node.eventually(
-        "for table in pods host-ports perimeter services policies tunnel; do nft list table ip rudder-$table; done
+        "for table in pods host-ports services policies tunnel; do nft list table ip rudder-$table; done
          iptables-legacy -w -S RUDDER-FORWARD; ip route | grep 10.1.1.0/24; ip route | grep 10.96.0.0/16
          ip address show lo | grep 10.96.0.10; ip address show flannel.1 | grep UP",
     );

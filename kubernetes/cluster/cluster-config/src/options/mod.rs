@@ -40,6 +40,11 @@ fn absolute(path: &str) -> std::io::Result<PathBuf> {
     std::path::absolute(path)
 }
 
+fn range_or_address(text: &str) -> Result<IpNet, &'static str> {
+    let address = text.parse::<IpAddr>().map(IpNet::from);
+    address.or_else(|_| text.parse()).map_err(|_| "expected an address, or a range such as 100.64.0.0/10")
+}
+
 /// The settings of any node, the first one or a worker.
 #[derive(Debug, Clone, Args)]
 #[group(skip)]
@@ -72,7 +77,7 @@ pub struct NodeOptions {
 
     /// Lets clients in this range outside the cluster reach this node's pods and all cluster IPs, as in 100.64.0.0/10
     /// for a VPN. May be repeated.
-    #[arg(long, env = "RUDDER_ALLOW_DIRECT_ROUTING", value_name = "CIDR", value_delimiter = ',')]
+    #[arg(long, env = "RUDDER_ALLOW_DIRECT_ROUTING", value_name = "CIDR", value_delimiter = ',', value_parser = range_or_address)]
     pub allow_direct_routing: Vec<IpNet>,
 
     /// The MTU of pods. By default it is derived from the interface that has the node's address.

@@ -16,7 +16,8 @@ const OF_PATHS: &str = "auth source-range allow-list allowlist allowed whitelist
     modsec app-protect shield rate-limit ratelimit limit-r limit-conn skipper-filter skipper-predicate skipper-routes \
     conditions. satisfy";
 /// Names with one of those parts that restrict nothing.
-const EXCEPTIONS: &str = "cors ssl-policy ssl-negotiation-policy retry-policy lb-policy traffic-policy-local realm";
+const EXCEPTIONS: &str =
+    "cors ssl-policy ssl-negotiation-policy retry-policy lb-policy traffic-policy-local realm frame-deny";
 
 pub enum Meaning {
     /// Only requests with TLS are served.

@@ -44,7 +44,7 @@ const LOGIN_WORDS: &str = "auth login passw oidc jwt";
 const CERTIFICATE_WORDS: &str = "authtls clientcert clientcertificate clientca verifyclient mtls mutualtls";
 /// Names with one of those parts, or with networks as their value, that keep nobody out.
 const EXCEPTIONS: &str = "cors limitallowlist limitwhitelist ratelimit realip trusted forwarded proxyssl \
-    nginxstatus wordblocklist noauth disableauth skipauth passcertificate";
+    nginxstatus wordblocklist noauth disableauth skipauth passcertificate framedeny";
 
 /// The values with which an annotation asks for no restriction.
 const OFF: [&str; 5] = ["false", "off", "none", "optional", "optional_no_ca"];
@@ -110,7 +110,7 @@ pub fn of_annotation(key: &str, value: &str, has_login: bool) -> Option<Suspect>
 
 /// Judges an annotation that is meant for this controller by its name without the prefix.
 pub fn of_name(name: &str, value: &str, has_login: bool) -> Option<Suspect> {
-    let by_value = (value.contains('/') && is_networks(value)).then_some(Kind::DenyList);
+    let by_value = ((value.contains('/') || has(name, "source")) && is_networks(value)).then_some(Kind::DenyList);
     judge(name, closest(name), by_value.or_else(|| guess(name, value)), value, has_login)
 }
 
@@ -125,7 +125,8 @@ fn guess(name: &str, value: &str) -> Option<Kind> {
     } else if has(name, ADDRESS_WORDS) || (has(name, "allow") && is_networks(value)) {
         Some(Kind::DenyList)
     } else {
-        (has(name, LOGIN_WORDS) || has(name, CERTIFICATE_WORDS)).then_some(Kind::LoginOption)
+        let is_login = has(name, LOGIN_WORDS) && !matches!(name, "author" | "authors");
+        (is_login || has(name, CERTIFICATE_WORDS)).then_some(Kind::LoginOption)
     }
 }
 

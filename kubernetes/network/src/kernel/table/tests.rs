@@ -157,7 +157,7 @@ fn nft_lists_each_list_of_values_as_it_was_written() {
         (from(Family::V4, "10.0.0.0/9 fd00::/8").negated(), Some("ip saddr != 10.0.0.0/9 drop")),
         (from(Family::V4, "10.0.0.2/32 10.0.0.1/32 10.0.0.1/32"), Some("ip saddr { 10.0.0.1, 10.0.0.2 } drop")),
         (from(Family::V4, "10.0.0.0/8 10.1.0.0/16 11.0.0.1/32"), Some("ip saddr { 10.0.0.0/8, 11.0.0.1 } drop")),
-        (from(Family::V4, "10.0.0.0/24 10.0.1.0/24"), Some("ip saddr { 10.0.0.0/24, 10.0.1.0/24 } drop")),
+        (from(Family::V4, "10.0.0.0/24 10.0.1.0/24 9.0.0.0/9"), Some("ip saddr { 9.0.0.0/9, 10.0.0.0/23 } drop")),
         (from(Family::V4, "0.0.0.0/8 255.0.0.0/8"), Some("ip saddr { 0.0.0.0/8, 255.0.0.0/8 } drop")),
         (from(Family::V6, "fd00::/16 ff00::/8").negated(), Some("ip6 saddr != { fd00::/16, ff00::/8 } drop")),
         (from(Family::V4, "fd00::/8"), None),

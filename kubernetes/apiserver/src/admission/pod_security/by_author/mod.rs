@@ -78,9 +78,14 @@ pub async fn validate(settings: &Settings, cluster: &Cluster, attributes: &Attri
         _ if attributes.is_update() => "change what runs with these settings",
         _ => "use these settings",
     };
+    let cure = match request {
+        Request::Command => "Ask",
+        _ if attributes.subresource == "ephemeralcontainers" => "Give kubectl debug --profile=baseline, or ask",
+        _ => "Remove the settings, or ask",
+    };
     Err(attributes.forbidden(&format!(
         "violates PodSecurity \"{baseline}\": {}. User {:?} may not {what}, because they can give root on a node and \
-         the user lacks this permission in {SYSTEM}. Remove the settings, or ask an administrator to do this or to \
+         the user lacks this permission in {SYSTEM}. {cure} an administrator to do this or to \
          run: kubectl label --overwrite namespace {} {ENFORCE_LABEL}=privileged",
         detail(&found),
         attributes.user.name,

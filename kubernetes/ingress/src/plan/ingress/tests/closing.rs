@@ -76,6 +76,9 @@ fn other_controllers_restrictions_close_and_their_other_annotations_do_not() {
         ("haproxy.org/cors-allow-origin=*", "site site 1"),
         ("konghq.com/strip-path=true", "site site 1"),
         ("example.com/author=ann", "site site 0"),
+        ("k8s.io/author=ann", "site site 0"),
+        ("ingress.kubernetes.io/frame-deny=true", "site site 1"),
+        ("nginx.ingress.kubernetes.io/source-ip=192.0.2.1", "503 site 1"),
     ] {
         assert_eq!(with(annotation), expected, "{annotation}");
     }
