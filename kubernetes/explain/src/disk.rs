@@ -7,7 +7,8 @@ pub const PART: &str = "disk of volumes";
 const REASON: &str = "DiskFull";
 /// It ends the kubelet's messages about a claim that no pod may write to.
 pub const CLAIM_STOPPED: &str = "so the claim's pods are stopped";
-const CLAIM_NEXT: &str = "Free space on that disk or enlarge it, or raise the claim's request with `kubectl edit pvc`. \
+const CLAIM_NEXT: &str = "Free space on that disk or enlarge it, or raise the claim's request with `kubectl edit pvc` \
+                          (its class needs `allowVolumeExpansion: true`). \
                           Pods that wait for the claim then start by themselves.";
 
 /// The finding for one of a node's messages of [`PART`].

@@ -90,7 +90,7 @@ impl Member {
         let bytes = self.store.size_on_disk()? as u64;
         match self.room()? {
             Some(room) => room.admit_base(bytes)?,
-            None => room::check_reserve(&self.dir, bytes)?,
+            None => room::make_room(&self.dir, bytes, current.number)?,
         }
         let place = Place { member_dir: &self.dir, chain_dir: &current.dir, chain: current.chain, stop: &self.stop };
         base::take(&self.store, &self.owner, &place, &self.local.join("checkpoint"))

@@ -9,7 +9,8 @@ use crate::findings::{Finding, size};
 
 /// With less than this free, the store may be unable to start.
 const FULL_BYTES: i64 = 16 << 20;
-const CLAIM_CURE: &str = "free space on that disk or enlarge it, or raise the claim's request with `kubectl edit pvc`. \
+const CLAIM_CURE: &str = "free space on that disk or enlarge it, or raise the claim's request with `kubectl edit pvc` \
+                          (its class needs `allowVolumeExpansion: true`). \
                           Pods that wait for the claim then start by themselves";
 
 /// Names each short disk of volumes, with its claims.

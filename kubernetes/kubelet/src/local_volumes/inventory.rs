@@ -39,6 +39,8 @@ pub struct Root {
     pub set_aside: Vec<(String, String)>,
     /// The names of the volumes that the trash can bring back.
     pub trashed: Vec<String>,
+    /// The trash stays when it is emptied. So a root without one may be the mount point of a missing disk.
+    pub has_trash: bool,
 }
 
 /// A directory that is named like a volume.
@@ -50,6 +52,8 @@ pub struct Directory {
     pub error: Option<String>,
     /// Whether it is known to be Rudder's. Other provisioners use the same names.
     pub is_own: bool,
+    /// Whether a disk is mounted on it. It cannot be renamed then.
+    pub is_mount_point: bool,
     pub mark: Option<Mark>,
 }
 
@@ -67,6 +71,7 @@ pub async fn read(node: &str) -> Vec<Root> {
 
 fn read_root(path: &Path, node: &str) -> io::Result<Root> {
     let mut root = Root { path: path.to_owned(), trashed: trash::restorable(path)?, ..Root::default() };
+    root.has_trash = trash::is_private(path, trash::NAME)?;
     let mut names = directories::names(path)?;
     names.sort();
     for name in names {
@@ -86,7 +91,8 @@ fn read_directory(path: &Path, node: &str) -> io::Result<Directory> {
     path.metadata().map_err(at(path))?;
     own_disk::check(path, node)?;
     let is_own = is_marked_volume(path).unwrap_or(false);
-    Ok(Directory { is_own, mark: origin::read(path)?, ..Directory::default() })
+    let is_mount_point = own_disk::is_mount_point(path)?;
+    Ok(Directory { is_own, is_mount_point, mark: origin::read(path)?, ..Directory::default() })
 }
 
 #[cfg(test)]
@@ -110,5 +116,7 @@ mod tests {
         assert_eq!(usable, [("pvc-1", true), ("pvc-2", false)]);
         assert_eq!(found.set_aside, [("pvc-1".to_owned(), "pvc-1.before-restore-T".to_owned())]);
         assert_eq!(found.trashed, ["pvc-3"]);
+        assert!(found.has_trash);
+        assert!(!read_root(&root.join("photos"), "a").unwrap().has_trash);
     }
 }

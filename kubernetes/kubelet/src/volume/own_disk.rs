@@ -70,7 +70,7 @@ fn record(directory: &Path, node: &str) -> PathBuf {
     root(directory).join(workspace::NAME).join(format!("mounted.{volume}.{}", workspace::hash(node)))
 }
 
-fn is_mount_point(directory: &Path) -> io::Result<bool> {
+pub fn is_mount_point(directory: &Path) -> io::Result<bool> {
     let stat = |path: &Path| statx(CWD, path, AtFlags::empty(), StatxFlags::TYPE).map_err(at(path));
     let own = stat(directory)?;
     let parent = stat(root(directory))?;

@@ -22,6 +22,8 @@ const MARGIN_BYTES: u64 = 256 << 20;
 const RESERVE_MAX_BYTES: u64 = 2 << 30;
 /// What the headroom leaves free, for the store's own writes.
 const FREE_MIN_BYTES: i64 = 16 << 20;
+/// With two full backups, a restore survives damage in one.
+const KEPT_MIN: usize = 2;
 const SEGMENT_MIN_BYTES: u64 = 256 << 10;
 
 /// Sets the limit. A running member follows it from its next write on.
@@ -143,6 +145,33 @@ pub fn check_reserve(dir: &Path, bytes: u64) -> Result<(), BackupError> {
     check_spare(spare(dir).at(dir)?, bytes)
 }
 
+/// For a full backup in a directory without a limit. If it does not fit, the oldest ones make room, down to two.
+/// Otherwise no full backup would ever be taken again, and the log after the last one would fill the disk.
+///
+/// # Errors
+/// If it still does not fit.
+pub fn make_room(member_dir: &Path, bytes: u64, current: u64) -> Result<(), BackupError> {
+    prune_until(member_dir, current, || check_reserve(member_dir, bytes))
+}
+
+pub(super) fn prune_until(
+    member_dir: &Path,
+    current: u64,
+    fits: impl Fn() -> Result<(), BackupError>,
+) -> Result<(), BackupError> {
+    for keep in (KEPT_MIN..count_bases(member_dir)?).rev() {
+        if !matches!(fits(), Err(BackupError::Refused(_))) {
+            break;
+        }
+        retention::prune(member_dir, keep, current)?;
+    }
+    fits()
+}
+
+fn count_bases(member_dir: &Path) -> Result<usize, BackupError> {
+    chains(member_dir)?.iter().map(|(_, chain)| Ok(bases(chain)?.len())).sum()
+}
+
 fn check_spare(spare: i64, bytes: u64) -> Result<(), BackupError> {
     match bytes == 0 || bytes as i64 <= spare {
         true => Ok(()),
@@ -153,10 +182,7 @@ fn check_spare(spare: i64, bytes: u64) -> Result<(), BackupError> {
 /// Keeps the newest `keep` full backups, or fewer if the room is tight, but at least one. Returns the room afterwards.
 pub fn prune(dir: &Path, member_dir: &Path, keep: usize, current: u64) -> Result<Option<Room>, BackupError> {
     retention::prune(member_dir, keep, current)?;
-    let mut count = 0;
-    for (_, chain) in chains(member_dir)? {
-        count += bases(&chain)?.len();
-    }
+    let mut count = count_bases(member_dir)?;
     loop {
         match Room::measure(dir, member_dir)? {
             Some(room) if room.is_tight() && count > 1 => count -= 1,

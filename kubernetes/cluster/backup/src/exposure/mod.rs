@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// The cure for a place that is refused, and for one that has unsealed keys.
-pub const CURE: &str = "create a passphrase with `(umask 077; set -C; head -c 32 /dev/urandom | base64 \
+pub const CURE: &str = "create a passphrase with `mkdir -p /etc/rudder; (umask 077; set -C; head -c 32 /dev/urandom | base64 \
     >/etc/rudder/backup-passphrase)`, keep a copy outside the cluster, and name the file in --backup-passphrase-file; \
     or accept the risk with --backup-without-passphrase";
 

@@ -58,7 +58,14 @@ impl Inventory {
     /// Whether the volume's data is in its place or in the trash. `None` if the node cannot tell.
     pub fn has_data(&self, volume: &Volume) -> Option<bool> {
         let root = self.root(volume).filter(|root| root.error.is_none())?;
-        Some(root.trashed.contains(&volume.name) || root.directories.iter().any(|found| found.name == volume.name))
+        let is_found =
+            root.trashed.contains(&volume.name) || root.directories.iter().any(|found| found.name == volume.name);
+        (is_found || root.has_trash).then_some(is_found)
+    }
+
+    pub fn is_mount_point(&self, volume: &Volume) -> bool {
+        let mut directories = self.root(volume).into_iter().flat_map(|root| &root.directories);
+        directories.any(|found| found.name == volume.name && found.is_mount_point)
     }
 
     /// `volumes` are the cluster's local-path volumes, and `names` those of all its PersistentVolumes.
@@ -109,7 +116,9 @@ mod tests {
             {"name": "unmounted", "error": "its disk is missing"},
         ]);
         let roots = json!([
-            {"path": "/v", "directories": directories, "setAside": [["current", "current.old"]], "trashed": ["trashed"]},
+            {"path": "/v", "directories": directories, "setAside": [["current", "current.old"]], "trashed": ["trashed"],
+             "hasTrash": true},
+            {"path": "/empty"},
             {"path": "/hung", "error": "the disk does not respond"},
         ]);
         Inventory { node: "a".into(), roots: serde_json::from_value(roots).unwrap() }
@@ -124,6 +133,7 @@ mod tests {
             ("/v/unmounted", Some("its disk is missing"), Some(true)),
             ("/v/trashed", Some("/v/trashed is missing"), Some(true)),
             ("/v/gone", Some("/v/gone is missing"), Some(false)),
+            ("/empty/current", Some("may not be mounted"), None),
             ("/hung/current", Some("does not respond"), None),
             ("/unknown/current", None, None),
         ] {

@@ -261,7 +261,7 @@ fn shortages(ledger: &Ledger, disks: &[ClaimDisk]) -> Vec<Shortage> {
         let stops = claims.iter().filter_map(|claim| claim.stop.as_ref()).filter(|stop| stop.resource == resource);
         let mut messages: Vec<String> = stops.map(|stop| stop.message.clone()).collect();
         if messages.is_empty() {
-            messages.push(level.is_short(resource).then(|| rule::describe(&level, furthest, resource))?);
+            messages.push(level.is_short(resource).then(|| rule::describe_shortage(&level, furthest, resource))?);
         }
         let excesses = claims.iter().map(|claim| level.excess(claim, resource).unwrap_or(i64::MAX).max(0));
         let excess = excesses.fold(0, i64::saturating_add);

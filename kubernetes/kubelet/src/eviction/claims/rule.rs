@@ -114,15 +114,31 @@ pub fn apply(level: &Level, claims: &mut [&mut Claim]) {
     }
 }
 
-/// Names the disk and the claim.
-pub fn describe(level: &Level, claim: &Claim, resource: Resource) -> String {
-    let root = claim.directory.parent().unwrap_or(Path::new("/")).display();
-    let amount = |value: i64| match resource {
+fn amount(resource: Resource, value: i64) -> String {
+    match resource {
         Resource::Bytes if value >= 1 << 20 => Quantity::new(value >> 20 << 20, Format::Binary).to_string(),
         Resource::Bytes => value.to_string(),
         Resource::Inodes => format!("{value} inodes"),
-    };
-    let wanted = amount(level.recovery(resource));
+    }
+}
+
+fn describe_disk(level: &Level, claim: &Claim, resource: Resource) -> String {
+    let root = claim.directory.parent().unwrap_or(Path::new("/")).display();
+    format!("the disk of {root} has less than {} free", amount(resource, level.recovery(resource)))
+}
+
+/// Describes a short disk on which no claim is stopped. It names the `furthest` claim only if that exceeds its request.
+pub fn describe_shortage(level: &Level, furthest: &Claim, resource: Resource) -> String {
+    if level.excess(furthest, resource).is_none_or(|excess| excess > 0) {
+        return describe(level, furthest, resource);
+    }
+    let disk = describe_disk(level, furthest, resource);
+    format!("{disk}, though no claim exceeds its request; `rudder volume list` shows directories that no claim uses")
+}
+
+/// Names the disk and the claim.
+fn describe(level: &Level, claim: &Claim, resource: Resource) -> String {
+    let amount = |value: i64| amount(resource, value);
     let name = format!("{}/{}", claim.namespace, claim.name);
     let used = claim.usage.map_or("an unknown amount".into(), |usage| amount(usage.current.of(resource)));
     let request = Quantity::new(claim.request, Format::Binary);
@@ -130,9 +146,7 @@ pub fn describe(level: &Level, claim: &Claim, resource: Resource) -> String {
         Resource::Bytes => String::new(),
         Resource::Inodes => format!(", whose share is {}", amount(level.request(claim, resource))),
     };
-    format!(
-        "the disk of {root} has less than {wanted} free; the claim {name} uses {used} and requests {request}{share}"
-    )
+    format!("{}; the claim {name} uses {used} and requests {request}{share}", describe_disk(level, claim, resource))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! One bad block, in the store or in a full backup.
+//! One bad block, in the store or in a full backup, and a disk that has no room for another copy.
 
 use std::{collections::HashSet, fmt::Write as _, os::unix::fs::MetadataExt as _};
 
@@ -170,4 +170,20 @@ fn an_idle_store_replaces_its_damaged_full_backup() {
     flip_tables(&base);
     assert_eq!(member.base(), base);
     assert_eq!(problems(&member), [""; 0]);
+}
+
+#[test]
+fn the_oldest_full_backups_make_room_for_a_new_one_but_two_stay() {
+    let (mut member, [oldest, ..]) = member(Member::base);
+    member.segment(1);
+    member.base();
+    let chain = oldest.ancestors().find(|dir| dir.parent() == Some(&member.backups().join("1/2"))).unwrap();
+    let number = crate::backup::archive::chains(chain.parent().unwrap()).unwrap()[0].0;
+    let count = || crate::backup::archive::bases(chain).unwrap().len();
+    for (room_below, left) in [(5, 4), (4, 3), (0, 2)] {
+        let fits = || if count() < room_below { Ok(()) } else { Err(BackupError::Refused("full".into())) };
+        let result = crate::backup::room::prune_until(chain.parent().unwrap(), number, fits);
+        assert_eq!((result.is_ok(), count()), (room_below > 0, left));
+    }
+    assert!(!oldest.exists());
 }

@@ -15,6 +15,7 @@ use crate::{
     volumes::{
         choice::{self, Chosen},
         copies::Copies,
+        on_nodes::Inventory,
         sets,
         state::{Kind, Phase, Transfer, Volume, token},
     },
@@ -92,6 +93,14 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         ensure_free(volume)?;
         let to = if node == volume.home.node {
             cluster.working_node(node).context("--node restores the claim on another node")?;
+            // A node that cannot be asked refuses this itself, but only after the pods have been stopped.
+            let inventory = Inventory::read(&client, node).await.unwrap_or(None);
+            ensure!(
+                !inventory.is_some_and(|inventory| inventory.is_mount_point(volume)),
+                "a disk is mounted on {} on {node}, so that directory cannot be replaced: stop the claim's pods, \
+                 unmount the disk, and repeat the command",
+                volume.directory
+            );
             volume.home.clone()
         } else {
             for pod in cluster.users(volume) {
