@@ -1,4 +1,4 @@
-//! The client: its settings, its connection pool, and single round trips.
+//! The client: its connection pool, and single round trips.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -13,17 +13,13 @@ use hyper_util::{
     client::legacy,
     rt::{TokioExecutor, TokioTimer},
 };
-use rustls::{ClientConfig, pki_types::ServerName};
 
 use crate::{
-    Dialer, Error, Proxies, Proxy, Redirects, basic_auth,
+    Error, Proxy, Settings, USER_AGENT, basic_auth,
     connector::{Connector, HasAnswered},
     error::causes,
     urls::{login, written_host},
 };
-
-/// Web application firewalls refuse requests without a `User-Agent`.
-pub(crate) const USER_AGENT: &str = concat!("rudder/", env!("CARGO_PKG_VERSION"));
 
 /// As in client-go. Each idle connection to a dead server can cost one request.
 const IDLE_CONNECTIONS_MAX: usize = 25;
@@ -33,38 +29,6 @@ const PING_TIMEOUT: Duration = Duration::from_secs(15);
 /// Go limits only the size of all headers, to 10 MiB. `hyper`'s default is 100 headers.
 const RESPONSE_HEADERS_MAX: usize = 1000;
 const HTTP2_HEADER_BYTES_MAX: u32 = 400 << 10;
-
-/// The settings of a [`Client`].
-#[derive(Clone)]
-pub struct Settings {
-    /// As in Go, it also verifies an `https://` proxy. Its ALPN protocols are ignored.
-    pub tls: Arc<ClientConfig>,
-    /// The name for SNI and for verifying certificates, in place of the URL's host.
-    pub server_name: Option<ServerName<'static>>,
-    /// Whether HTTP/2 is offered in TLS handshakes.
-    pub http2: bool,
-    /// Whether requests accept gzip, which [`read_body`](crate::read_body) decodes.
-    pub gzip: bool,
-    pub redirects: Redirects,
-    pub proxies: Proxies,
-    pub dialer: Option<Arc<dyn Dialer>>,
-}
-
-impl Settings {
-    /// The settings of Go's default client, with the proxies of the environment.
-    #[must_use]
-    pub fn new(tls: ClientConfig) -> Self {
-        Self {
-            tls: Arc::new(tls),
-            server_name: None,
-            http2: true,
-            gzip: true,
-            redirects: Redirects::ALL,
-            proxies: Proxies::from_env(),
-            dialer: None,
-        }
-    }
-}
 
 /// An HTTP client. Its clones share one connection pool.
 #[derive(Clone)]

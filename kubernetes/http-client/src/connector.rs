@@ -18,20 +18,11 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsConnector;
 
-use crate::{Connection, Proxy, Settings, connect_tcp, host_and_port, join_host_port, urls::is_https};
+use crate::{Connection, Dialer, Proxy, Settings, connect_tcp, host_and_port, join_host_port, urls::is_https};
 
 /// Both as in client-go. The first also limits a proxy's answer to `CONNECT`.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Opens connections to the hosts that are not reached by plain TCP, such as Services.
-pub trait Dialer: Send + Sync {
-    /// Whether the host of `url` is one of those. They never use a proxy.
-    fn serves(&self, url: &Uri) -> bool;
-
-    /// Opens a connection without TLS.
-    fn dial<'a>(&'a self, url: &'a Uri) -> BoxFuture<'a, io::Result<Connection>>;
-}
 
 #[derive(Clone)]
 pub(crate) struct Connector(pub Arc<Settings>);

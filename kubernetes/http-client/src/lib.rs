@@ -4,7 +4,8 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `client` | the settings, the connection pool, default headers, and resending |
+//! | `client` | the connection pool, default headers, and resending |
+//! | `settings` | what a caller chooses |
 //! | `redirect` | which redirects are followed, and with which method, body and headers |
 //! | `body` | reads a response up to a limit, and decodes gzip |
 //! | `connector` | opens the pool's connections: directly, through a proxy or with the caller's dialer; then TLS |
@@ -22,17 +23,21 @@ mod error;
 mod proxies;
 mod proxy;
 mod redirect;
+mod settings;
 mod stream;
 mod urls;
 
 pub use self::{
     body::read_body,
-    client::{Client, Settings},
-    connector::Dialer,
+    client::Client,
     error::Error,
     proxies::Proxies,
     proxy::{InvalidProxy, Proxy, connect_tunnel},
     redirect::Redirects,
+    settings::{Dialer, Settings},
     stream::{Connection, Stream, connect_tcp},
     urls::{basic_auth, host_and_port, join_host_port, parse_url, without_password},
 };
+
+/// Web application firewalls refuse requests without a `User-Agent`.
+const USER_AGENT: &str = concat!("rudder/", env!("CARGO_PKG_VERSION"));

@@ -11,7 +11,7 @@ use tokio_rustls::TlsConnector;
 use tower::ServiceExt as _;
 use url::Url;
 
-use crate::{Connection, basic_auth, client::USER_AGENT, join_host_port, urls::login};
+use crate::{Connection, USER_AGENT, basic_auth, join_host_port, urls::login};
 
 /// The error does not repeat the URL, which may hold a password.
 #[derive(Clone, Copy, Debug, thiserror::Error)]

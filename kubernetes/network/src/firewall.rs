@@ -12,13 +12,12 @@ use tracing::info;
 use crate::{
     Error,
     kernel::{
-        Family, Generation,
+        CONNECTION_MARK, Family, Generation,
         iptables::{self, Iptables},
         ruleset::{self, BaseChain},
     },
     retry::Warnings,
     routes::{VXLAN_PORT, WIREGUARD_PORT},
-    services::CONNECTION_MARK,
 };
 
 const TABLE: &str = "filter";

@@ -16,7 +16,7 @@
 //! | [`keeper`], [`pause`] | what a running server does besides its store; the messages of a possible clone |
 //! | [`read_back`] | its daily check for damage |
 //! | [`destination`] | which series it writes to, while a disk comes and goes |
-//! | [`exposure`] | which places get no keys without a passphrase |
+//! | [`exposure`], [`exposure_check`] | which places get no keys without a passphrase |
 //! | [`history`] | the past of objects: `rudder history` and `rudder undelete` |
 //! | [`export`] | all objects of one moment, for `rudder dev --from-backup` |
 //! | [`volumes`] | backups of the contents of volumes, their restore, and moves between nodes |
@@ -36,6 +36,7 @@ mod collection;
 mod destination;
 pub mod export;
 pub mod exposure;
+pub mod exposure_check;
 pub mod history;
 pub mod inspect;
 pub mod keeper;

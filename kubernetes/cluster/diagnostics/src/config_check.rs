@@ -46,12 +46,14 @@ pub fn run(options: &ClusterOptions) -> anyhow::Result<()> {
 
 #[cfg(feature = "embedded-store")]
 fn check_backups(options: &ClusterOptions) -> anyhow::Result<()> {
-    use backup::exposure::{CURE, settings};
+    use backup::{exposure::CURE, exposure_check};
 
     backup::keeper::check(&options.backup, options.store.is_embedded())?;
     let data_dir = DataDir::at(&options.node.data.data_dir);
     let joins = config_file::value("server").is_some() && options.first_server.is_none();
-    for warning in settings::check(&options.backup, &data_dir, !joins && settings::has_no_cluster(&data_dir))? {
+    for warning in
+        exposure_check::check(&options.backup, &data_dir, !joins && exposure_check::has_no_cluster(&data_dir))?
+    {
         eprintln!("rudder: warning: {warning}; {CURE}");
     }
     Ok(())

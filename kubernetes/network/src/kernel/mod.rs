@@ -35,6 +35,8 @@ pub use self::{
     table::{Table, delete_table},
 };
 
+/// The bit of the connection mark by which the host firewall's rules recognize a connection to a Service.
+pub const CONNECTION_MARK: u32 = 0x4000;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Ticks when the kernel's state is due to be checked.

@@ -17,9 +17,8 @@ use api_types::{
 };
 
 use crate::{
-    kernel::{Family, Field, Protocol, Rule},
+    kernel::{CONNECTION_MARK, Family, Field, Protocol, Rule},
     objects,
-    services::CONNECTION_MARK,
 };
 
 /// The proxy has these on all addresses, and those of Gateways only on the InternalIPs.

@@ -44,7 +44,6 @@ use self::{health::Health, proxier::Proxier};
 pub(crate) use self::{
     proxier::ROUTE_PROTOCOL,
     reserved::{CLUSTER_PORTS, SSH_PORT},
-    table::CONNECTION_MARK,
 };
 use crate::{
     Error,

@@ -9,10 +9,10 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use super::{
     port::ServicePort,
-    table::{CONNECTION_MARK, Chain, SESSIONS_MAX},
+    table::{Chain, SESSIONS_MAX},
 };
 use crate::kernel::{
-    Commands, Family, Field, Rule,
+    CONNECTION_MARK, Commands, Family, Field, Rule,
     command::{SetType, Values},
     rule::Statement,
 };

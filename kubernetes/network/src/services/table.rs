@@ -16,14 +16,12 @@ use super::{
     port::Frontend,
 };
 use crate::kernel::{
-    Commands, Family, Field, Hook, Protocol, Rule,
+    CONNECTION_MARK, Commands, Family, Field, Hook, Protocol, Rule,
     command::{SetType, Values},
     rule::Statement,
 };
 
 pub const TABLE: &str = "rudder-services";
-/// The bit of the connection mark by which the host firewall's rules recognize a connection to a Service.
-pub const CONNECTION_MARK: u32 = 0x4000;
 /// The most sessions that a node remembers for session affinity, in each family.
 pub const SESSIONS_MAX: u32 = 1 << 20;
 /// The map from a client and a frontend to the client's endpoint.

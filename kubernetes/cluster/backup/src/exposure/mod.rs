@@ -5,10 +5,9 @@
 //! up to 0.4 left them. The place itself is the record of that, so it also holds for a server that joins or is
 //! restored. A place that cannot be read gives no verdict, and gets no keys until it does.
 //!
-//! Whatever writes a key asks the [`Policy`] first. [`settings`] gives the same answer before a start.
+//! Whatever writes a key asks the [`Policy`] first. [`exposure_check`](crate::exposure_check) gives the same answer before a start.
 
 mod permissions;
-pub mod settings;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -58,8 +57,8 @@ pub struct Refused(pub String);
 #[derive(Clone)]
 pub struct Policy {
     flags: StorageOptions,
-    allows_all: bool,
-    data_dir: DataDir,
+    pub(crate) allows_all: bool,
+    pub(crate) data_dir: DataDir,
 }
 
 impl Policy {

@@ -86,7 +86,7 @@ impl Server {
     async fn check_settings(&self, is_new: bool) -> Result<Vec<String>, Refused> {
         let flags = server_flags(&self.flags);
         let data_dir = self.data_dir.clone();
-        spawn_blocking(move || settings::check(&flags, &data_dir, is_new)).await.unwrap()
+        spawn_blocking(move || crate::exposure_check::check(&flags, &data_dir, is_new)).await.unwrap()
     }
 }
 

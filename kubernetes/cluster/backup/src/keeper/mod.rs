@@ -37,7 +37,7 @@ use self::{
 };
 use crate::{
     destination::Destination,
-    exposure::{self, Policy, Refused},
+    exposure::{Policy, Refused},
     history,
     keys::{self, Keys},
     original_target,
@@ -142,9 +142,9 @@ pub fn prepare(settings: &mut Settings) -> anyhow::Result<()> {
         }
         checked => checked?,
     }
-    if settings.is_on() && exposure::settings::has_no_cluster(data_dir) {
+    if settings.is_on() && crate::exposure_check::has_no_cluster(data_dir) {
         // The backups report a place without a verdict.
-        exposure::settings::check(&settings.backup, data_dir, true)?;
+        crate::exposure_check::check(&settings.backup, data_dir, true)?;
     }
     scratch::remove_abandoned(data_dir.path());
     scratch::remove_abandoned(&data_dir.store());

@@ -11,8 +11,7 @@ use std::{collections::BTreeSet, net::IpAddr, ops::Not};
 pub use crate::firewall::Openings;
 use crate::{
     Error,
-    kernel::{Family, exec, iptables::Iptables, ruleset},
-    services::CONNECTION_MARK,
+    kernel::{CONNECTION_MARK, Family, exec, iptables::Iptables, ruleset},
 };
 
 /// nftables allows 16 nested jumps.

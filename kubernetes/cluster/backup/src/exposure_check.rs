@@ -5,8 +5,12 @@ use std::{sync::mpsc, thread, time::Duration};
 use anyhow::{Context as _, anyhow};
 use cluster_config::{data_dir::DataDir, options::backup::Options};
 
-use super::{Policy, Refused, Verdict};
-use crate::{original_target, place::Place, series::Info};
+use crate::{
+    exposure::{Policy, Refused, Verdict},
+    original_target,
+    place::Place,
+    series::Info,
+};
 
 /// How long a place that does not answer delays the verdict.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -17,7 +21,7 @@ pub fn has_no_cluster(data_dir: &DataDir) -> bool {
 }
 
 /// Fails for a place that would get no backups, and returns warnings about the others, whose cure is
-/// [`CURE`](super::CURE) too. It blocks for a few seconds at most. No bucket is contacted for a cluster that `is_new`,
+/// [`CURE`](crate::exposure::CURE) too. It blocks for a few seconds at most. No bucket is contacted for a cluster that `is_new`,
 /// which cannot have keys there.
 pub fn check(flags: &Options, data_dir: &DataDir, is_new: bool) -> Result<Vec<String>, Refused> {
     let policy = Policy::new(&original_target::for_store(flags.clone(), data_dir), data_dir);
