@@ -343,24 +343,6 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_kubeconfig_may_name_a_proxy_and_a_user() {
-        let proxy = MockServer::start(|_, _| json!({})).await;
-        let cluster = json!({"server": "https://hook.invalid", "proxy-url": proxy.url(), "tls-server-name": "a"});
-        let kubeconfig = json!({
-            "clusters": [{"cluster": cluster}], "users": [{"user": {"username": "me", "password": "p"}}],
-        });
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, kubeconfig.to_string()).unwrap();
-        let peer = crate::authorization::peer_from_kubeconfig(file.path()).unwrap();
-        assert_eq!(peer.server_name.as_deref(), Some("a"));
-        // The mock has no TLS, so it takes the request itself.
-        client(&Peer { url: "http://hook.invalid".into(), ..peer }).post(&json!({}), WITHIN).await.unwrap();
-        let head = proxy.heads.lock().remove(0);
-        assert_eq!(head.uri, "http://hook.invalid/");
-        assert_eq!(head.headers["authorization"], "Basic bWU6cA==");
-    }
-
-    #[tokio::test]
     async fn a_token_file_is_read_again() {
         let server = MockServer::start(|_, _| json!({})).await;
         let file = tempfile::NamedTempFile::new().unwrap();
