@@ -242,6 +242,7 @@ mod tests {
     use crate::{
         authorization::Authorizer,
         config::AuthorizationMode,
+        outbound::webhook_client::WebhookClient,
         testing::{FakeView, MockServer},
         transport::Peer,
     };

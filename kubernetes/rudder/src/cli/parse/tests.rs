@@ -88,7 +88,7 @@ fn all_unknown_keys_of_k3s_are_reported_at_once_without_a_proposal() {
         "{error}"
     );
     assert!(error.contains(r#"a.yaml:3: disable: unknown value "servicelb""#), "{error}");
-    assert_eq!(error.matches("the valid keys are apiserver-arg, ").count(), 1, "{error}");
+    assert_eq!(error.matches("the valid keys are allow-direct-routing, ").count(), 1, "{error}");
     assert!(!error.contains("nearest"), "{error}");
     assert!(!error.contains("hunter2"), "{error}");
 }
@@ -301,7 +301,8 @@ fn mistakes_are_named_with_file_and_line() {
         ("port: 70000", "2: port: invalid value: 70000 is not in"),
         ("port: [1]", "2: port: expected a single value, found a list"),
         ("port+: 1", "2: port has a single value"),
-        ("vxlan: maybe", "2: vxlan: expected true or false"),
+        ("backup-s3-virtual-host: maybe", "2: backup-s3-virtual-host: expected true or false"),
+        ("vxlan: maybe", "2: vxlan: unknown value \"maybe\""),
         ("data-dir: data", "2: data-dir: expected an absolute path"),
         ("tls-san: {a: b}", "2: tls-san: expected a list, found a mapping"),
         ("apiserver-arg:\n\tevent-ttl: 2h", "3: tabs"),
