@@ -13,7 +13,6 @@ use crate::{
     s3::{self, Bucket},
     series::{self, Info},
     source::SourceOptions,
-    volumes::target::Target,
 };
 
 const INFO_BYTES_MAX: u64 = 64 << 10;
@@ -51,13 +50,6 @@ impl Place {
         let is_own = move |series: &PathBuf| Info::read(series).is_ok_and(|info| info.cluster == cluster);
         spawn_blocking(move || Ok(series::list(&dir)?.iter().any(is_own))).await?
     }
-
-    pub fn target(&self, flags: &StorageOptions, branch: Option<&str>) -> Target {
-        match self {
-            Self::Directory(dir) => Target::in_directory(dir, branch),
-            Self::Bucket(location) => Target::in_bucket(location, flags, branch),
-        }
-    }
 }
 
 impl fmt::Display for Place {
@@ -67,11 +59,6 @@ impl fmt::Display for Place {
             Self::Bucket(location) => location.fmt(out),
         }
     }
-}
-
-/// A branch in each of the places.
-pub fn targets(places: &[Place], flags: &StorageOptions, branch: Option<&str>) -> Vec<Target> {
-    places.iter().map(|place| place.target(flags, branch)).collect()
 }
 
 /// One series of the cluster is enough, so others may be archived or damaged.

@@ -13,12 +13,7 @@ use offline::backup::Time;
 use terminal::confirm;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    activity, history,
-    place::{self, Place},
-    replacement::Statement,
-    source::SourceOptions,
-};
+use crate::{activity, history, place::Place, replacement::Statement, source::SourceOptions, volumes::target::Target};
 
 #[derive(Debug, Args)]
 #[group(skip)]
@@ -62,10 +57,11 @@ pub(crate) async fn run(options: Options, stop: &CancellationToken) -> anyhow::R
     }
     let known = known_trials(&places, flags, &cluster, &lineage).await?;
     let branches = plan::promoted_over(&lineage, force, |trial| known.contains(trial));
-    let mut targets: Vec<_> = branches.into_iter().flat_map(|branch| place::targets(&places, flags, branch)).collect();
+    let mut targets: Vec<_> =
+        branches.into_iter().flat_map(|branch| Target::in_places(&places, flags, branch)).collect();
     // They come first, because the new statement overwrites the one that names them.
     for other in Statement::promoted(&targets, &cluster, &lineage).await? {
-        targets = [place::targets(&places, flags, Some(&other)), targets].concat();
+        targets = [Target::in_places(&places, flags, Some(&other)), targets].concat();
     }
     let epoch = Statement::next_epoch(&targets, &cluster).await?;
     let places = targets.iter().map(|target| &*target.place).collect::<Vec<_>>().join(", ");
@@ -96,7 +92,7 @@ async fn known_trials(
 ) -> anyhow::Result<BTreeSet<String>> {
     let mut trials = BTreeSet::new();
     for branch in lineage.inherited() {
-        for target in place::targets(places, flags, branch) {
+        for target in Target::in_places(places, flags, branch) {
             let read = Statement::read(&target, cluster).await;
             if let Some(statement) = read.with_context(|| format!("the promotion needs {}", target.place))? {
                 trials.extend(branch.map(str::to_owned).into_iter().chain(statement.trial));

@@ -103,8 +103,8 @@ pub async fn an_ingress_is_served_through_updates_and_restarts(lab: Lab) {
     let mut balanced = workloads::service("balanced");
     balanced["spec"]["externalIPs"] = json!([server.address()]);
     client.create(&SERVICES, &balanced).await.unwrap();
-    event(&client, "the Service default/balanced has port 80").await;
-    has_addresses(&client, &[]).await;
+    event(&client, "belongs to the built-in Ingress").await;
+    get(server.address()).await.unwrap();
     client.delete(&SERVICES, "default", "balanced", &DeleteOptions::default()).await.unwrap();
     has_addresses(&client, &[&server]).await;
     client.delete(&INGRESSES, "default", "web", &DeleteOptions::default()).await.unwrap();
@@ -284,7 +284,7 @@ async fn class(client: &Client) -> Object {
 
 async fn event(client: &Client, text: &str) {
     until(text, async || {
-        let events = client.list(&EVENTS, &Selection::all().fields("involvedObject.kind=Ingress")).await.unwrap();
+        let events = client.list(&EVENTS, &Selection::all()).await.unwrap();
         events.items.iter().any(|event| event.text("/message").contains(text))
     })
     .await;

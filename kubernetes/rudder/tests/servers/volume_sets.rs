@@ -50,9 +50,10 @@ pub async fn the_claims_of_one_pod_are_copied_and_restored_together(lab: Lab) {
     server.refused(&format!("rudder volume restore data --together --yes --to '1 hour ago' {flags}"), "share a pod");
     let printed = server.must(&format!("timeout 300 rudder volume restore data --together --yes {flags}"));
     assert!(printed.contains("data is restored") && printed.contains("log is restored"), "{printed}");
-    server.must("test -s /var/lib/rudder/volumes/pvc-*/dump");
+    // The names of the directories that were set aside end with a time in UTC.
+    server.must("test -s /var/lib/rudder/volumes/pvc-*[!Z]/dump");
     let (log, data) = eventually("the pod starts on the restored claims", async || {
-        let (_, lengths) = server.run("cat /var/lib/rudder/volumes/pvc-*/start");
+        let (_, lengths) = server.run("cat /var/lib/rudder/volumes/pvc-*[!Z]/start");
         let (log, data) = lengths.trim().split_once(' ')?;
         Some((log.parse::<u32>().ok()?, data.parse::<u32>().ok().filter(|rows| *rows > 0)?))
     })

@@ -67,11 +67,14 @@ pub async fn a_claim_that_fills_the_disk_stops_only_its_own_pods(lab: Lab) {
     };
 
     until("the writer runs", &writer_waits).await;
-    until("the server has its reserve", async || server.path("/var/lib/rudder/disk-reserve").exists()).await;
+    let has_reserve =
+        async || server.path("/var/lib/rudder/disk-reserve").metadata().is_ok_and(|it| it.len() == 96 << 20);
+    until("the server has its reserve", &has_reserve).await;
     fill();
     check("first", 1).await;
     server.must("mount -o remount,size=800m /var/lib/disk");
     until("the writer runs again", &writer_waits).await;
+    until("the reserve is whole again", &has_reserve).await;
 
     // The disk fills up while no kubelet watches it.
     until("the saved record has the claim as running", async || {

@@ -25,10 +25,10 @@ use crate::{
     activity::{self, Watch},
     collection::{Series, each_key},
     original_target,
-    place::{self, Place},
+    place::Place,
     replacement::Statement,
     source::SourceOptions,
-    volumes::copies,
+    volumes::{copies, target::Target},
 };
 
 /// How long a place that does not answer delays a restore.
@@ -154,9 +154,9 @@ impl<'a> Request<'a> {
     /// The epoch for a new statement in this place, and the trials that were promoted there.
     async fn read_statements(&self, place: &Place, lineage: &Lineage) -> anyhow::Result<(i64, BTreeSet<String>)> {
         let flags = &self.source.storage;
-        let mut targets = vec![place.target(flags, lineage.branch())];
+        let mut targets = vec![Target::in_place(place, flags, lineage.branch())];
         let promoted = Statement::promoted(&targets, &self.series_cluster, lineage).await?;
-        targets.extend(promoted.iter().map(|trial| place.target(flags, Some(trial))));
+        targets.extend(promoted.iter().map(|trial| Target::in_place(place, flags, Some(trial))));
         Ok((Statement::next_epoch(&targets, &self.series_cluster).await?, promoted))
     }
 
@@ -197,7 +197,7 @@ impl<'a> Request<'a> {
         // The promoted trials come first, because the new statement overwrites the one that names them.
         let branches = succession.promoted.iter().map(|trial| Some(trial.as_str())).chain([lineage.branch()]);
         let targets: Vec<_> =
-            branches.flat_map(|branch| place::targets(&succession.places, &self.source.storage, branch)).collect();
+            branches.flat_map(|branch| Target::in_places(&succession.places, &self.source.storage, branch)).collect();
         let mut result = Ok(());
         for target in targets {
             let Err(error) = statement.write(&target, &self.series_cluster).await else { continue };

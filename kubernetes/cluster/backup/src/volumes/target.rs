@@ -18,7 +18,10 @@ use parking_lot::Mutex;
 use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
 
 use super::directory::Directory;
-use crate::s3::{Bucket, Listed, Objects as _, VOLUMES};
+use crate::{
+    place::Place,
+    s3::{Bucket, Listed, Objects as _, VOLUMES},
+};
 
 /// The directory, in the default backup directory, with the repositories of moves in a cluster without a target. It
 /// is not [`VOLUMES`], so that backups which were made with other flags are never taken for temporary.
@@ -85,6 +88,18 @@ fn directory_of(branch: Option<&str>) -> String {
 }
 
 impl Target {
+    pub fn in_place(place: &Place, flags: &StorageOptions, branch: Option<&str>) -> Self {
+        match place {
+            Place::Directory(dir) => Self::in_directory(dir, branch),
+            Place::Bucket(location) => Self::in_bucket(location, flags, branch),
+        }
+    }
+
+    /// A branch in each of the places.
+    pub fn in_places(places: &[Place], flags: &StorageOptions, branch: Option<&str>) -> Vec<Self> {
+        places.iter().map(|place| Self::in_place(place, flags, branch)).collect()
+    }
+
     pub fn of_server(flags: &StorageOptions, data_dir: &DataDir, branch: Option<&str>) -> Self {
         let record = branch.map_or("directory".into(), |trial| format!("directory-{trial}"));
         let (root, record) = match (&flags.backup_s3, &flags.backup_dir) {

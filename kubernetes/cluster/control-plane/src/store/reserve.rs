@@ -2,7 +2,7 @@
 //!
 //! The store cannot open without some free space, and without the store the kubelet cannot evict the pod that has filled
 //! the disk. Each start on a full disk frees only a part of the reserve, because that pod may take what is freed.
-//! A running server frees up to half of it, so that the store and its backups go on once such a pod is stopped.
+//! A running server frees up to half of what it has, so that the store and its backups go on once such a pod is stopped.
 
 use std::{
     fs::{self, File},
@@ -45,15 +45,16 @@ pub fn keep_filled(supervisor: &mut Supervisor, data_dir: &DataDir) {
     supervisor.spawn("disk reserve", move |stop| {
         let data_dir = data_dir.clone();
         async move {
+            let mut longest = 0;
             loop {
                 let directory: PathBuf = data_dir.path().into();
                 let path = data_dir.disk_reserve();
-                match spawn_blocking(move || adjust(&path, free_bytes(&directory)?)).await? {
+                match spawn_blocking(move || adjust(&path, free_bytes(&directory)?, longest)).await? {
                     Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                         tracing::info!("the data directory's file system cannot reserve space for a full disk");
                         return anyhow::Ok(());
                     }
-                    filled => filled?,
+                    adjusted => longest = adjusted?,
                 }
                 if timeout(CHECK_INTERVAL, stop.cancelled()).await.is_ok() {
                     return Ok(());
@@ -84,11 +85,14 @@ fn shrink(path: &Path, free: u64) -> io::Result<bool> {
     Ok(length > 0)
 }
 
-fn adjust(path: &Path, free: u64) -> io::Result<()> {
-    if free < LOW_BYTES && fs::metadata(path).is_ok_and(|found| found.len() > RESERVE_BYTES / 2) {
+/// `longest` is the most that the reserve has had since the server's start. Returns its new value.
+fn adjust(path: &Path, free: u64, longest: u64) -> io::Result<u64> {
+    let length = fs::metadata(path).map_or(0, |found| found.len());
+    let longest = longest.max(length);
+    if free < LOW_BYTES && length > longest / 2 {
         report(path, shrink(path, free));
     }
-    fill(path, free)
+    fill(path, free).map(|()| longest)
 }
 
 fn fill(path: &Path, free: u64) -> io::Result<()> {
@@ -129,10 +133,17 @@ mod tests {
     fn a_running_server_leaves_half_for_its_next_start() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("reserve");
-        let parts_after = |free| {
-            adjust(&path, free).unwrap();
-            fs::metadata(&path).unwrap().len() / PART_BYTES
+        let run = |frees: &[u64]| {
+            let mut longest = 0;
+            let parts_after = |free: &u64| {
+                longest = adjust(&path, *free, longest).unwrap();
+                fs::metadata(&path).unwrap().len() / PART_BYTES
+            };
+            Vec::from_iter(frees.iter().map(parts_after))
         };
-        assert_eq!([u64::MAX, LOW_BYTES, 0, 0, 0, 0, u64::MAX].map(parts_after), [6, 6, 5, 4, 3, 3, 6]);
+        assert_eq!(run(&[u64::MAX, LOW_BYTES, 0, 0, 0, 0]), [6, 6, 5, 4, 3, 3]);
+        // The disk is full again at the next start, before the reserve could be made whole.
+        assert!(shrink(&path, 0).unwrap());
+        assert_eq!(run(&[0, 0, u64::MAX]), [1, 1, 6]);
     }
 }

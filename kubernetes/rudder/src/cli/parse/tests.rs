@@ -301,7 +301,6 @@ fn mistakes_are_named_with_file_and_line() {
         ("port: 70000", "2: port: invalid value: 70000 is not in"),
         ("port: [1]", "2: port: expected a single value, found a list"),
         ("port+: 1", "2: port has a single value"),
-        ("backup-s3-virtual-host: maybe", "2: backup-s3-virtual-host: expected true or false"),
         ("vxlan: maybe", "2: vxlan: unknown value \"maybe\""),
         ("data-dir: data", "2: data-dir: expected an absolute path"),
         ("tls-san: {a: b}", "2: tls-san: expected a list, found a mapping"),
