@@ -29,8 +29,9 @@ impl Tree {
             let name = entry.file_name().to_string_lossy().into_owned();
             let kind = entry.file_type().unwrap();
             // Cargo marks its build directories with CACHEDIR.TAG, whatever they are called.
-            let is_generated =
-                name == "target" || name.ends_with(".pintle") || entry.path().join("CACHEDIR.TAG").exists();
+            let is_generated = (prefix.is_empty() && name == "target")
+                || name.ends_with(".pintle")
+                || entry.path().join("CACHEDIR.TAG").exists();
             if is_generated || name == "node_modules" || (name.starts_with('.') && name != ".github" && name != ".ci") {
                 continue;
             }

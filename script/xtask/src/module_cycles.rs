@@ -129,8 +129,9 @@ fn a_cycle_is_found_through_groups_relative_paths_and_reexports() {
 #[test]
 fn no_crate_of_rudder_has_a_cycle() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let crates =
-        ["kubernetes", "kubernetes/cluster"].into_iter().flat_map(|path| fs::read_dir(root.join(path)).unwrap());
+    let crates = ["kubernetes", "kubernetes/cluster", "kubernetes/data"]
+        .into_iter()
+        .flat_map(|path| fs::read_dir(root.join(path)).unwrap());
     let mut cycles = Vec::new();
     let mut modules = 0;
     for src in crates.filter_map(|entry| entry.unwrap().path().join("src").canonicalize().ok()) {

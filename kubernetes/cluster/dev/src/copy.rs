@@ -1,7 +1,7 @@
 //! Fills a new store with the objects of a backup, except those that lead to the original or give access to it.
 
-use backup::export;
 use client::{Client, Put};
+use restore::export;
 use schema::ObjectExt as _;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;

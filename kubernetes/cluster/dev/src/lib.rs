@@ -51,7 +51,7 @@ pub struct Options {
     pub log: String,
 
     #[command(flatten)]
-    backup: backup::export::Options,
+    backup: restore::export::Options,
 
     /// The command to run with KUBECONFIG set. Without one, the cluster runs until Ctrl-C.
     #[arg(last = true, value_name = "COMMAND")]

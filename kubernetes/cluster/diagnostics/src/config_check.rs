@@ -46,7 +46,7 @@ pub fn run(options: &ClusterOptions) -> anyhow::Result<()> {
 
 #[cfg(feature = "embedded-store")]
 fn check_backups(options: &ClusterOptions) -> anyhow::Result<()> {
-    use backup::{exposure::CURE, exposure_check};
+    use target::{exposure::CURE, exposure_check};
 
     backup::keeper::check(&options.backup, options.store.is_embedded())?;
     let data_dir = DataDir::at(&options.node.data.data_dir);

@@ -1,8 +1,8 @@
 //! `rudder backup`, `rudder restore`, `rudder history`, `rudder undelete` and `rudder volume`.
 
 use anyhow::Context as _;
-use backup::{history, inspect, restore, volumes};
 use clap::Subcommand;
+use restore::{history, inspect};
 use tokio_util::sync::CancellationToken;
 
 #[derive(Debug, Subcommand)]
@@ -11,14 +11,14 @@ pub enum Command {
     #[command(subcommand)]
     Backup(inspect::Command),
     /// Brings the cluster back from its backups, as it was at any moment, with this machine as its only server.
-    Restore(restore::Options),
+    Restore(restore::restore::Options),
     /// Shows the past versions of an object.
     History(history::show::Options),
     /// Brings back a deleted object, or a namespace with its objects.
     Undelete(history::undelete::Options),
     /// Lists, backs up, restores and moves the data of claims.
     #[command(subcommand)]
-    Volume(volumes::commands::Command),
+    Volume(volume_backup::commands::Command),
 }
 
 impl Command {
@@ -26,7 +26,7 @@ impl Command {
         let command = async {
             match self {
                 Self::Backup(command) => command.run(&stop).await,
-                Self::Restore(options) => restore::run(&options, &stop).await,
+                Self::Restore(options) => restore::restore::run(&options, &stop).await,
                 Self::History(options) => history::show::run(&options, &stop).await,
                 Self::Undelete(options) => history::undelete::run(&options, &stop).await,
                 Self::Volume(command) => command.run(&stop).await,

@@ -35,7 +35,7 @@ pub struct Options {
 
     #[cfg(feature = "embedded-store")]
     #[command(flatten, next_help_heading = "Where admin.conf and the backups are")]
-    source: backup::history::past::Options,
+    source: restore::history::past::Options,
 
     #[cfg(not(feature = "embedded-store"))]
     #[command(flatten)]
@@ -43,7 +43,7 @@ pub struct Options {
 }
 
 #[cfg(feature = "embedded-store")]
-struct Backups(backup::history::archive::Backups);
+struct Backups(restore::history::archive::Backups);
 
 #[cfg(feature = "embedded-store")]
 impl cluster_console::Archive for Backups {
@@ -87,7 +87,7 @@ async fn serve(options: Options, stop: &CancellationToken) -> anyhow::Result<()>
         use anyhow::Context as _;
         host::privileges::root().context("--backups")?;
         let backups =
-            backup::history::archive::Backups::open(options.source, stop.clone()).await.context("--backups")?;
+            restore::history::archive::Backups::open(options.source, stop.clone()).await.context("--backups")?;
         settings.archive = Some(Box::new(Backups(backups)));
     }
     let server = Server::bind(client.with_user_agent("rudder-console"), settings).await?;

@@ -6,9 +6,8 @@ use std::sync::Arc;
 use api_client::Client;
 use backup::{
     cluster_target::{self, Follower},
-    keeper, original_target,
+    keeper,
     replacement::Lookout,
-    volume_service::VolumeService,
 };
 use cluster_config::{data_dir::DataDir, options::ClusterOptions};
 use control_plane::{
@@ -19,7 +18,9 @@ use control_plane::{
 };
 use host::supervisor::Supervisor;
 use lifecycle::lineage::Lineage;
+use target::original_target;
 use tokio_util::sync::CancellationToken;
+use volume_backup::volume_service::VolumeService;
 
 pub struct StoreSupport<'a> {
     options: &'a ClusterOptions,

@@ -18,7 +18,20 @@ pub const NOT_QUICK: &Table = &[
     ),
     ("kubernetes/cel:language", &["values_that_grow_stop_at_the_limit"]),
     ("kubernetes/cel:malformed", &[""]),
-    ("kubernetes/cluster/backup:lib-rudder_backup", &["volumes::tests::", "no_uploaded_moment_is_lost"]),
+    ("kubernetes/data/backup:lib-rudder_backup", &["no_uploaded_moment_is_lost"]),
+    (
+        "kubernetes/data/volume-backup:lib-rudder_volume_backup",
+        &[
+            "tests::access::",
+            "tests::damage::",
+            "tests::exposure::",
+            "tests::keeping::",
+            "tests::set_aside::",
+            "tests::targets::",
+            "tests::trials::",
+            "tests::week::",
+        ],
+    ),
     (
         "kubernetes/ingress:lib-ingress",
         &["no_request_without_credentials_reaches", "a_connection_is_passed_through_only_if"],

@@ -269,8 +269,8 @@ fn check_passphrase(setup: &Setup) -> Vec<Finding> {
     }
     let is_new = setup.machine.is_none() && setup.servers.is_empty();
     let flags = backup::cluster_target::in_use(&setup.options.backup, &setup.data_dir);
-    let cure = backup::exposure::CURE;
-    match backup::exposure_check::check(&flags, &setup.data_dir, is_new) {
+    let cure = target::exposure::CURE;
+    match target::exposure_check::check(&flags, &setup.data_dir, is_new) {
         Ok(warnings) => warnings.into_iter().map(|warning| Finding::warning(warning, cure)).collect(),
         Err(refused) if is_new => vec![Finding::error(format!("a start would be refused: {}", refused.0), cure)],
         Err(refused) => vec![Finding::error(format!("backups fail: {}", refused.0), cure)],

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use backup::{exposure, original_target};
+use target::{exposure, original_target};
 use time::OffsetDateTime;
 use tokio::{task::spawn_blocking, time::timeout};
 
@@ -27,14 +27,14 @@ pub(super) async fn read(
         let data_dir = machine.data_dir.clone();
         let directory = options.backup_dir.clone();
         let written =
-            timeout(options.timeout, spawn_blocking(move || backup::on_disk::last_write(&data_dir, directory))).await;
+            timeout(options.timeout, spawn_blocking(move || restore::on_disk::last_write(&data_dir, directory))).await;
         return Some(Vec::from_iter(written.ok()?.ok()?.map(|time| backup_of("directory", Some(time)))));
     };
     if node_agent::machine::may_be_clone(&machine.data_dir) {
-        findings.push(Finding::warning(backup::pause::PAUSED, backup::pause::PAUSED_CURE));
+        findings.push(Finding::warning(target::pause::PAUSED, target::pause::PAUSED_CURE));
     }
     if sample(metrics, "rudder_backup_last_success_timestamp_seconds", original_target::METRIC_LABEL).is_some() {
-        findings.push(Finding::warning(backup::pause::WITHHELD, backup::pause::WITHHELD_FIX));
+        findings.push(Finding::warning(target::pause::WITHHELD, target::pause::WITHHELD_FIX));
     }
     let mut backups = Vec::new();
     for (target, interval) in [("directory", Duration::ZERO), ("s3", options.backup_s3_interval)] {

@@ -51,7 +51,7 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
     let shown = data_dir.path().display();
     let is_rudders = data_dir.is_rudders();
     #[cfg(feature = "embedded-store")]
-    let backups = backup::on_disk::kept_in(&data_dir);
+    let backups = restore::on_disk::kept_in(&data_dir);
     #[cfg(not(feature = "embedded-store"))]
     let backups = Vec::<PathBuf>::new();
     let has_pod_network = removal::has_pod_network();
@@ -81,7 +81,7 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
     let mut volumes = Volumes::find(root, &[])?;
     #[cfg(feature = "embedded-store")]
     if is_rudders && !volumes.unknown.is_empty() {
-        match backup::on_disk::volume_directories(&data_dir) {
+        match restore::on_disk::volume_directories(&data_dir) {
             Ok(provisioned) => volumes = Volumes::find(root, &provisioned)?,
             // A damaged store is a usual reason for a reset.
             Err(error) => tracing::warn!("cannot read the cluster's volumes from the store: {error:#}"),
@@ -91,7 +91,7 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
     let mut to_delete = if options.volumes { volumes.deletable() } else { Vec::new() };
     #[cfg(feature = "embedded-store")]
     if options.backups {
-        to_delete.extend(backup::on_disk::deletable(&data_dir)?);
+        to_delete.extend(restore::on_disk::deletable(&data_dir)?);
     }
     if !has_node && to_delete.is_empty() && (backups.is_empty() || !options.backups) {
         println!("nothing to remove: {shown} holds no cluster");
@@ -137,7 +137,7 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
     volumes::tidy(root)?;
     print_kept(&Volumes::find(root, &[])?);
     #[cfg(feature = "embedded-store")]
-    backup::on_disk::reset(&data_dir, options.backups)?;
+    restore::on_disk::reset(&data_dir, options.backups)?;
     if is_rudders {
         remove_data(&data_dir)?;
         println!("removed the cluster's data in {shown}");

@@ -7,14 +7,15 @@ mod passphrase;
 pub mod replacement;
 mod restore;
 #[allow(dead_code, reason = "the unit tests of the S3 client use the rest")]
+#[path = "../../../../data/target/src/testing/s3_mock.rs"]
 pub mod s3_mock;
 pub mod target;
 
 use api_client::{Client, resource::CONFIG_MAPS};
-use backup::keys::{self, Keys};
 use http::Method;
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
+use target::keys::{self, Keys};
 use testkit::{Lab, Machine, until};
 
 pub use self::after_restore::a_restore_keeps_volumes_and_undelete_follows_it;

@@ -1,7 +1,7 @@
 //! A bucket without a passphrase. `flags` name it, with the prefix `site`.
 
-use backup::keys;
 use parking_lot::Mutex;
+use target::keys;
 use testkit::{Machine, until};
 
 use super::s3_mock;

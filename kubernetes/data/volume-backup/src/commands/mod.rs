@@ -1,0 +1,198 @@
+//! `rudder volume`. Each command asks for its work in the volumes' [state](crate::state), and then only watches, so it
+//! can be interrupted.
+
+mod list;
+mod progress;
+mod relocate;
+mod restore;
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::{Context as _, bail, ensure};
+use api_client::{Client, Selection};
+use api_types::core::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimPhase};
+use clap::{Args, Subcommand};
+use cluster_config::{data_dir::DataDir, options::DataOptions};
+use terminal::progress::Step;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    placement::Cluster,
+    sets,
+    state::{Volume, token},
+};
+
+/// How often a volume is read again because someone else has changed it.
+const ATTEMPTS: usize = 10;
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Shows each claim's node, its last copy, what is under way, and the directories that no claim uses.
+    List(list::Options),
+    /// Copies a claim's data to the backups now, with the other claims of its pods, and waits for that.
+    Backup(BackupOptions),
+    /// Replaces a claim's data with a copy from the backups.
+    ///
+    /// Its pods are evicted, and the present data stays beside the volume until you remove it.
+    Restore(restore::Options),
+    /// Moves claims with their data to another node.
+    ///
+    /// The data is copied while the pods run. Then they are evicted, and start on the other node once it has all data.
+    /// The move goes on if the command is interrupted, and the same command waits for it again.
+    Move(relocate::Options),
+}
+
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct BackupOptions {
+    /// The name of a PersistentVolumeClaim.
+    claim: String,
+
+    #[command(flatten)]
+    scope: Scope,
+}
+
+#[derive(Debug, Args)]
+#[group(skip)]
+struct Scope {
+    /// The namespace of the claim.
+    #[arg(long, short, default_value = "default")]
+    namespace: String,
+
+    #[command(flatten)]
+    data: DataOptions,
+}
+
+impl Command {
+    pub async fn run(self, stop: &CancellationToken) -> anyhow::Result<()> {
+        match self {
+            Self::List(options) => list::run(&options).await,
+            Self::Backup(options) => back_up(&options).await,
+            Self::Restore(options) => restore::run(&options, stop).await,
+            Self::Move(options) => relocate::run(&options).await,
+        }
+    }
+}
+
+async fn back_up(options: &BackupOptions) -> anyhow::Result<()> {
+    let client = connect(&options.scope.data)?;
+    let found = find(&client, &options.scope.namespace, &options.claim).await?;
+    ensure!(found.has_directory, "no pod has used the claim {} yet, so it has no data", found.claim);
+    let cluster = read_cluster(&client, &found.namespace).await?;
+    cluster.working_node(&found.home.node)?;
+    let members = sets::members(&found, &cluster);
+    let asked = update(&client, &found.name, |volume| {
+        ensure_idle(volume)?;
+        sets::request(volume, &members, token(), false, schema::time::now().unix_timestamp());
+        volume.backups.is_set_too_large = sets::is_too_large(&found, &cluster);
+        volume.backups.error = None;
+        Ok(())
+    })
+    .await?;
+    await_copy(&client, &asked, &asked).await?;
+    for partner in members.iter().filter(|member| member.name != asked.name) {
+        await_copy(&client, partner, &asked).await?;
+    }
+    Ok(())
+}
+
+/// Waits until a volume, given as it was before, has answered the request that `asked` has got.
+async fn await_copy(client: &Client, before: &Volume, asked: &Volume) -> anyhow::Result<()> {
+    let _step = Step::begin(&format!("Copying {} on node {}", before.claim, before.home.node));
+    loop {
+        let volume = poll(client, &before.name).await?;
+        ensure!(volume.is_bound, "the claim {} was deleted", volume.claim);
+        let is_due = volume.backups.request == asked.backups.request;
+        if let Some(error) = volume.backups.error.filter(|_| !is_due) {
+            bail!("{} was not copied: {error}", volume.claim);
+        }
+        let is_answered = !is_due && volume.backups.last != before.backups.last;
+        ensure!(
+            is_answered || volume.name == asked.name || volume.backups.request.is_some(),
+            "{} has left the backup, as for a move",
+            volume.claim
+        );
+        if let Some(last) = volume.backups.last.filter(|_| is_answered) {
+            let id = short_id(&last.snapshot);
+            let size = list::size(last.bytes);
+            println!("{} is copied: snapshot {id}, {size}, consistency: {}", volume.claim, last.consistency.as_str());
+            if let Some(doubt) = &last.doubt {
+                println!("WARNING: the copy may be inconsistent: {doubt}");
+            }
+            return Ok(());
+        }
+    }
+}
+
+fn connect(data: &DataOptions) -> anyhow::Result<Client> {
+    let client = Client::from_kubeconfig(&DataDir::at(&data.data_dir).admin_conf());
+    Ok(client.context("this runs as root on a server")?.with_user_agent("rudder-volume").with_retries())
+}
+
+/// The volume of a claim, which may be written as kubectl prints it.
+async fn find(client: &Client, namespace: &str, claim: &str) -> anyhow::Result<Volume> {
+    let name = ["pvc/", "persistentvolumeclaim/"].iter().find_map(|kind| claim.strip_prefix(kind)).unwrap_or(claim);
+    ensure!(!name.is_empty() && !name.contains('/'), "{claim:?} is not the name of a claim; -n gives the namespace");
+    let found = client.api::<PersistentVolumeClaim>().get(namespace, name).await;
+    let found = found.with_context(|| format!("in namespace {namespace}"))?;
+    ensure!(found.status.phase == PersistentVolumeClaimPhase::Bound, "the claim {name} has no volume");
+    let stored = client.api::<PersistentVolume>().get("", &found.spec.volume_name).await?;
+    Volume::read(&stored).with_context(|| format!("the volume of the claim {name} is not supported"))
+}
+
+async fn read_cluster(client: &Client, namespace: &str) -> anyhow::Result<Cluster> {
+    let volumes = client.api::<PersistentVolume>().list(&Selection::all()).await?;
+    let nodes = client.api::<Node>().list(&Selection::all()).await?;
+    let volumes: Vec<_> = volumes.into_iter().map(Arc::new).collect();
+    let mut cluster = Cluster::new(&volumes, nodes.into_iter().map(Arc::new).collect());
+    cluster.read_pods(client, namespace).await?;
+    Ok(cluster)
+}
+
+/// Changes a volume's state, and returns the result.
+pub async fn update(
+    client: &Client,
+    name: &str,
+    change: impl Fn(&mut Volume) -> anyhow::Result<()>,
+) -> anyhow::Result<Volume> {
+    for _ in 0..ATTEMPTS {
+        let mut stored = client.api::<PersistentVolume>().get("", name).await?;
+        let mut volume = Volume::read(&stored)?;
+        change(&mut volume)?;
+        volume.write(&mut stored);
+        match client.api::<PersistentVolume>().update(&stored).await {
+            Err(error) if error.is_conflict() => {}
+            updated => return Ok(updated.map(|_| volume)?),
+        }
+    }
+    bail!("the volume {name} keeps changing")
+}
+
+/// The volume's state a moment later. It waits for a server that restarts.
+pub async fn poll(client: &Client, name: &str) -> anyhow::Result<Volume> {
+    let mut outage = None;
+    loop {
+        // Poll: a command's wait, for which a read is simpler than a watch that must be resumed.
+        sleep(POLL_INTERVAL).await;
+        match client.api::<PersistentVolume>().get("", name).await {
+            Err(error) if error.code().is_none_or(|code| code == 429 || code >= 500) => {
+                outage.get_or_insert_with(|| Step::begin(&format!("Waiting for the API server ({error})")));
+            }
+            stored => return Ok(Volume::read(&stored?)?),
+        }
+    }
+}
+
+fn ensure_idle(volume: &Volume) -> anyhow::Result<()> {
+    let Some(state) = progress::describe(volume) else { return Ok(()) };
+    let namespace = &volume.namespace;
+    let claim = &volume.claim;
+    bail!("the claim {claim} is busy ({state}): wait, or `rudder volume move -n {namespace} {claim} --cancel`")
+}
+
+/// A snapshot's id as restic prints it.
+fn short_id(snapshot: &str) -> &str {
+    snapshot.get(..8).unwrap_or(snapshot)
+}

@@ -1,0 +1,196 @@
+//! Carries out the [`plan`](crate::plan) of every local-path volume. It runs on one server at a time.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    convert::Infallible,
+    sync::Arc,
+    time::Duration,
+};
+
+use api_client::{Client, DeleteOptions, Selection, resource::PODS};
+use api_types::{
+    ApiObject,
+    coordination::Lease,
+    core::{Node, PersistentVolume, PersistentVolumeClaim, Pod},
+};
+use serde_json::json;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    placement::Cluster,
+    plan::{self, Clock, Plan},
+    settings::Settings,
+    state::{Phase, Transfer, Volume, token},
+};
+
+/// A claim with the value `false` gets no scheduled backups.
+const BACKUP_ANNOTATION: &str = "rudder.io/backup";
+const TRANSFER_PERIOD: Duration = Duration::from_secs(1);
+const IDLE_PERIOD: Duration = Duration::from_secs(5);
+
+/// Runs until `stop`. The client must be an administrator's.
+pub async fn run(client: Client, settings: Settings, stop: CancellationToken) -> anyhow::Result<()> {
+    let mut controller = Controller { client, settings, steps: HashMap::new(), errors: BTreeSet::new() };
+    stop.run_until_cancelled(controller.run()).await;
+    Ok(())
+}
+
+/// A transfer's id, phase and number of failures.
+type Step = (String, Phase, u32);
+
+struct Controller {
+    client: Client,
+    settings: Settings,
+    /// Since when each volume's transfer is at its step. A new leader counts from the start.
+    steps: HashMap<String, (Step, Instant)>,
+    /// The errors of the last pass. One that repeats is logged once.
+    errors: BTreeSet<String>,
+}
+
+impl Controller {
+    async fn run(&mut self) -> Infallible {
+        let volumes = self.client.informer::<PersistentVolume>();
+        let nodes = self.client.informer::<Node>();
+        let claims = self.client.informer::<PersistentVolumeClaim>();
+        tokio::join!(volumes.synced(), nodes.synced(), claims.synced());
+        let mut changes = volumes.subscribe();
+        loop {
+            while changes.try_recv().is_some() {}
+            let mut stored = volumes.list("");
+            let mut cluster = Cluster::new(&stored, nodes.list(""));
+            // Replicas take turns, and the one that has waited longest is next.
+            stored.sort_by_key(|stored| cluster.volumes.get(stored.name()).map(|volume| volume.backups.requested_at));
+            for claim in claims.list("") {
+                // A claim's author may name any volume, so the volume must name the claim too.
+                let volume = cluster.volumes.get(claim.spec.volume_name.as_str());
+                if claim.annotation(BACKUP_ANNOTATION) == Some("false")
+                    && let Some(volume) = volume
+                    && volume.namespace == claim.namespace()
+                    && volume.claim == claim.name()
+                {
+                    cluster.excluded.insert(volume.name.clone());
+                }
+            }
+            let mut errors = BTreeSet::new();
+            let mut written = None;
+            let now = schema::time::now().unix_timestamp();
+            let unobserved = self.observe(&mut cluster, now).await.err();
+            for stored in &stored {
+                let Some(volume) = cluster.volumes.get(stored.name()).cloned() else { continue };
+                if unobserved.is_some() && self.needs_pods(&volume, &cluster, now) {
+                    continue;
+                }
+                match self.sync(stored, &volume, &mut cluster, now).await {
+                    Ok(version) => written = version.or(written),
+                    Err(error) if error.is_conflict() || error.is_not_found() => {}
+                    Err(error) => errors.extend([format!("{}: {error}", volume.name)]),
+                }
+            }
+            errors.extend(unobserved.map(|error| error.to_string()));
+            for error in errors.difference(&self.errors) {
+                tracing::warn!("cannot schedule or move a volume: {error}; trying again");
+            }
+            self.errors = errors;
+            self.steps.retain(|name, _| cluster.volumes.get(name).is_some_and(|volume| volume.transfer.is_some()));
+            // Volumes that move together decide by each other's state, so the next pass must see this one's writes.
+            if let Some(version) = written {
+                volumes.reached(&version).await;
+            }
+            let period = if self.steps.is_empty() { IDLE_PERIOD } else { TRANSFER_PERIOD };
+            // Schedules and grace periods end without an event, and pods are read afresh instead of being watched.
+            let _ = timeout(period, changes.recv()).await;
+        }
+    }
+
+    /// Whether the next step depends on which pods use the volume. A backup does if it may have a set or replicas.
+    fn needs_pods(&self, volume: &Volume, cluster: &Cluster, now: i64) -> bool {
+        let is_due = self.settings.interval.is_some_and(|interval| plan::is_backup_due(volume, cluster, interval, now));
+        let is_neighbour = |other: &Volume| other.name != volume.name && other.namespace == volume.namespace;
+        volume.transfer.is_some()
+            || ((is_due || volume.backups.is_queued) && cluster.volumes.values().any(is_neighbour))
+    }
+
+    /// Reads what transfers and sets depend on. The pods come from the API server and after the volumes, so the list has every
+    /// pod that got a volume before it was held.
+    async fn observe(&self, cluster: &mut Cluster, now: i64) -> Result<(), api_client::Error> {
+        let active = cluster.volumes.values().filter(|volume| self.needs_pods(volume, cluster, now));
+        let namespaces: BTreeSet<String> = active.map(|volume| volume.namespace.clone()).collect();
+        for namespace in namespaces {
+            cluster.read_pods(&self.client, &namespace).await?;
+        }
+        if cluster.volumes.values().any(|volume| volume.transfer.as_ref().is_some_and(Transfer::is_recovery)) {
+            let leases = self.client.api::<Lease>().list(&Selection::all().namespace("kube-node-lease")).await?;
+            let revision = |lease: &Lease| Some((lease.name().to_owned(), lease.resource_version().parse().ok()?));
+            cluster.heartbeats = leases.iter().filter_map(revision).collect::<BTreeMap<_, _>>();
+        }
+        Ok(())
+    }
+
+    /// Takes a volume's next step, and returns the resource version if that was a write.
+    async fn sync(
+        &mut self,
+        stored: &Arc<PersistentVolume>,
+        volume: &Volume,
+        cluster: &mut Cluster,
+        now: i64,
+    ) -> Result<Option<String>, api_client::Error> {
+        let clock = Clock { now, waited: self.waited(volume) };
+        let Plan { mut next, evict, delete } = plan::plan(volume, cluster, self.settings.interval, clock, token);
+        for pod in delete {
+            let uid = Some(pod.uid().to_owned());
+            let options = DeleteOptions { grace_period_seconds: Some(0), uid, ..DeleteOptions::default() };
+            self.client.delete(&PODS, pod.namespace(), pod.name(), &options).await?;
+        }
+        for pod in evict {
+            if let (Err(error), Some(transfer)) = (self.evict(&pod).await, &mut next.transfer)
+                && !error.is_not_found()
+            {
+                let namespace = pod.namespace();
+                let name = pod.name();
+                transfer.note = Some(format!(
+                    "pod {name} cannot be evicted ({error}); `kubectl delete pod -n {namespace} {name}` stops it anyway"
+                ));
+            }
+        }
+        let mut changed = PersistentVolume::clone(stored);
+        next.write(&mut changed);
+        if changed == **stored {
+            return Ok(None);
+        }
+        let updated = self.client.api::<PersistentVolume>().update(&changed).await?;
+        log(volume, &next);
+        cluster.volumes.insert(next.name.clone(), next);
+        Ok(Some(updated.resource_version().to_owned()))
+    }
+
+    fn waited(&mut self, volume: &Volume) -> Duration {
+        let Some(transfer) = &volume.transfer else { return Duration::ZERO };
+        let step = (transfer.id.clone(), transfer.phase.clone(), transfer.failures);
+        let known = self.steps.entry(volume.name.clone()).or_insert_with(|| (step.clone(), Instant::now()));
+        if known.0 != step {
+            *known = (step, Instant::now());
+        }
+        known.1.elapsed()
+    }
+
+    async fn evict(&self, pod: &Pod) -> Result<(), api_client::Error> {
+        let eviction = json!({
+            "apiVersion": "policy/v1", "kind": "Eviction",
+            "metadata": {"namespace": pod.namespace(), "name": pod.name()},
+            "deleteOptions": {"preconditions": {"uid": pod.uid()}},
+        });
+        self.client.create_subresource(&PODS, pod.namespace(), pod.name(), "eviction", &eviction).await.map(drop)
+    }
+}
+
+fn log(before: &Volume, after: &Volume) {
+    let claim = format!("{}/{}", before.namespace, before.claim);
+    if before.home.node != after.home.node {
+        tracing::info!(claim, from = before.home.node, to = after.home.node, "a volume is on another node now");
+    } else if let Some(reason) =
+        after.failure.as_ref().filter(|_| before.transfer.is_some() && after.transfer.is_none())
+    {
+        tracing::warn!(claim, node = after.home.node, "a volume stays as it was: {reason}");
+    }
+}

@@ -1,0 +1,59 @@
+//! Backups of the contents of volumes: one restic repository for each, which nodes read and append to through a server.
+//!
+//! ```text
+//! node ── tasks, reports, files ──> endpoint ──> <target>/volumes/<volume>/
+//!                                      └───────> the annotations of the PersistentVolume
+//! ```
+//!
+//! The annotation `rudder.io/node`, and never a label, says which node a volume is on, because a node can change its
+//! own labels. A server records the id of the repository in the volume before it hands out a task that needs one.
+//!
+//! This crate is internal to Rudder: what it exports may change in any release.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`settings`] | what the flags say about volumes |
+//! | [`copies`] | a volume's copies, for the commands |
+//! | [`storage`] | the files of one repository |
+//! | [`repositories`], [`key_cache`] | creates and opens repositories, and keeps their passwords current |
+//! | [`endpoint`] | what nodes may ask of a server |
+//! | [`expiry`], [`retention`] | removes old snapshots, and the repositories of deleted volumes |
+//! | [`read_back`] | finds damage in the repositories |
+//! | [`health`], [`metrics`] | whether a claim is "ok"; which claims have no recent copy |
+//! | [`on_nodes`] | what the nodes' disks hold, for the commands |
+//! | [`service`], [`server`] | starts the parts of a server; what they share |
+//! | [`state`] | a volume's annotations, and a node's task, access and report |
+//! | [`controller`], [`plan`], [`placement`] | schedules backups, and takes moves and restores from step to step |
+//! | [`sets`] | copies the volumes of one pod at one moment |
+//! | [`commands`], [`copies::choice`] | `rudder volume`; which copy is restored |
+//! | [`volume_service`] | runs [`service`] with the current settings of the server |
+
+pub mod commands;
+pub mod controller;
+pub mod copies;
+mod endpoint;
+mod expiry;
+pub mod health;
+mod key_cache;
+mod metrics;
+pub mod on_nodes;
+pub mod placement;
+pub mod plan;
+pub mod read_back;
+mod repositories;
+mod retention;
+mod server;
+mod service;
+pub mod sets;
+mod settings;
+pub mod state;
+mod storage;
+#[cfg(test)]
+mod tests;
+pub mod volume_service;
+
+#[cfg(not(test))]
+use node_agent::volumes::worker::command as worker;
+
+#[cfg(test)]
+use self::tests::worker;
