@@ -1,4 +1,4 @@
-//! PersistentVolumeClaims that have no volume.
+//! PersistentVolumeClaims that have no volume, or no usable data.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ const VOLUMES_MAX: usize = 5;
 
 pub async fn findings(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) -> Vec<Finding> {
     match claim.status.phase {
-        PersistentVolumeClaimPhase::Bound => Vec::new(),
+        PersistentVolumeClaimPhase::Bound => without_data(reader, claim).await.into_iter().collect(),
         PersistentVolumeClaimPhase::Lost => {
             let volume = &claim.spec.volume_name;
             let cause = format!("Its volume {volume} was deleted, or is bound to another claim.");
@@ -51,6 +51,14 @@ pub async fn findings(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) ->
             released(reader, claim).await.into_iter().chain([finding]).collect()
         }
     }
+}
+
+/// A local-path volume with which no pod can start, since its data is missing or has diverged.
+async fn without_data(reader: &mut Reader<'_>, claim: &PersistentVolumeClaim) -> Option<Finding> {
+    let Lookup::Found(stored) = reader.get::<PersistentVolume>("", &claim.spec.volume_name).await else { return None };
+    let problem = local_volume::state::Volume::read(&stored).ok()?.generations.problem?;
+    let cause = format!("No pod can start with the claim {}: {problem}.", claim.name());
+    Some(Finding::new("ClaimWaitsForData", cause, "Run that on a server. `rudder volume list` shows all generations."))
 }
 
 /// The volume that the claim asks for, or that an earlier claim of its name had, if that is not free again.

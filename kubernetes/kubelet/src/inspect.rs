@@ -14,7 +14,6 @@ use crate::{
 pub use crate::{
     disk::{Disk, disk},
     eviction::claims::{ClaimDisks, PART as CLAIM_DISK_PART, claim_disks},
-    volume::trash::DEFAULT_ROOT as DEFAULT_VOLUMES,
 };
 
 /// A container runtime that answers.

@@ -92,9 +92,4 @@ pub use runtime::{RuntimeSettings, runtime_settings};
 pub use server::Extension;
 pub use standalone::{connect, renew_certificates, renewed, run_alone};
 pub use tree::{empty_directory, remove_tree};
-pub use volume::{
-    claim::HOLD_ANNOTATION,
-    mark::{is_marked_volume, mark_volume},
-    origin::{Mark, Mismatch, ORIGIN_ANNOTATION, Origin},
-    workspace::Scratch,
-};
+pub use volume::{root::Root, workspace::Scratch};

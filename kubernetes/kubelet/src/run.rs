@@ -249,7 +249,7 @@ async fn run_parts(
             host.disks.release_unused(&host.events, node::reference(&host.options.node_name)),
             volume::restrict_default_parent(),
             volume::trash::run(&host.options),
-            volume::workspace::run(&host.options.node_name),
+            volume::workspace::run(&host.options),
             local_volumes::finish_interrupted(&host),
             host.dra.run(),
             log::rotate_logs(host.clone()),

@@ -7,12 +7,17 @@
 //! The new store has another cluster id, so it ignores former members. Its revision is raised and marked as compacted,
 //! so clients that saw writes which this survivor lacks list again.
 
-use std::{fs, io::Write as _, os::unix::fs::DirBuilderExt as _, path::Path};
+use std::{
+    fs,
+    io::{self, Write as _},
+    os::unix::fs::DirBuilderExt as _,
+    path::Path,
+};
 
 use anyhow::{Context as _, ensure};
 use cluster_config::data_dir::DataDir;
 use host::systemd;
-use offline::import::{self, Progress};
+use offline::import::{self, Progress, V2Data};
 use terminal::confirm;
 use tokio_util::sync::CancellationToken;
 
@@ -34,10 +39,15 @@ const CONSEQUENCES: &str = "This makes this machine the cluster's only server. W
                             Make sure that the other servers are off, also any that were added or restored while this\n\
                             one was away: it cannot ask those. They must join again.";
 
+/// Changes the store in this directory of the data directory. It blocks.
+pub type Adjust = fn(&DataDir, &Path) -> anyhow::Result<()>;
+
+/// `adjust` deals with what the writes that the survivor lacks have done outside the store.
 pub async fn run(
     data_dir: &DataDir,
     is_confirmed: bool,
     is_forced: bool,
+    adjust: Adjust,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
     survey::check_recovery(data_dir, is_forced).await?;
@@ -74,7 +84,7 @@ pub async fn run(
         let saved = stop.run_until_cancelled(save_snapshot(data_dir, &old, &snapshot)).await;
         let records = saved.context("interrupted: run this again")??;
         survey::check_unsaved_servers(data_dir, records, is_forced).await?;
-        rebuild(data_dir, &snapshot, &new).await?;
+        rebuild(data_dir, &snapshot, &new, adjust).await?;
         rename(&new.join("member"), &member)?;
     }
     membership::begin_alone(data_dir, None)?;
@@ -117,7 +127,7 @@ async fn save_snapshot(data_dir: &DataDir, directory: &Path, path: &Path) -> any
     Ok(records)
 }
 
-async fn rebuild(data_dir: &DataDir, snapshot: &Path, target: &Path) -> anyhow::Result<()> {
+async fn rebuild(data_dir: &DataDir, snapshot: &Path, target: &Path, adjust: Adjust) -> anyhow::Result<()> {
     let options = import::Options {
         source: snapshot.to_owned(),
         membership: import::Membership {
@@ -131,6 +141,9 @@ async fn rebuild(data_dir: &DataDir, snapshot: &Path, target: &Path) -> anyhow::
         mark_compacted: true,
         ..import::Options::default()
     };
-    tokio::task::spawn_blocking(move || import::import(&options, &Progress::hidden())).await??;
+    let data_dir = data_dir.clone();
+    let adjust = move |store: &Path| adjust(&data_dir, store).map_err(|error| io::Error::other(format!("{error:#}")));
+    tokio::task::spawn_blocking(move || import::import_with(&options, V2Data::Refuse, &Progress::hidden(), adjust))
+        .await??;
     Ok(())
 }

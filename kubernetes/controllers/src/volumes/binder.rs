@@ -11,13 +11,12 @@ use time::OffsetDateTime;
 
 use super::{
     SELECTED_NODE, VolumeOptions, claim_names, claim_uid, class, k3s, local_path, remover, sync_claim, sync_volume,
-    trash,
 };
 use crate::runner::{Controller, Plan, Planned, View, Watch};
 
 /// The namespace of the keys that queue the unbound claims of the class in their name. No namespace has a slash.
 const CLASS_KEYS: &str = "/class";
-/// The namespace of the keys that queue the next volumes to remove or restore on the node in their name.
+/// The namespace of the keys that queue the next volumes to remove on the node in their name.
 const REMOVAL_KEYS: &str = "/removal";
 /// The class of all claims in [`unbound_claims_by_class`]. No class has this name.
 const ANY_CLASS: &str = "*";
@@ -47,8 +46,7 @@ impl Controller for VolumeBinder {
         }
         if key.namespace == REMOVAL_KEYS {
             let next = view.get::<Node>("", &key.name).map(|node| remover::queue_head(&node, view)).unwrap_or_default();
-            let next = next.into_iter().chain(trash::queue_head(&key.name, view));
-            return Ok(Plan::enqueuing(next.map(|volume| Key::new("", volume)).collect()));
+            return Ok(Plan::enqueuing(next.into_iter().map(|volume| Key::new("", volume)).collect()));
         }
         if !key.namespace.is_empty() {
             let claim = view.by_key::<PersistentVolumeClaim>(key);
@@ -77,7 +75,6 @@ fn volume_changed(delta: &Delta<PersistentVolume>, _: &View) -> Vec<Key> {
     // This volume may share the directory of a local-path volume, which then must not be removed.
     keys.extend(local_path::by_directory(volume).into_iter().map(|name| Key::new("", name)));
     keys.extend(delta.states().flat_map(remover::queued_by_node).map(|node| Key::new(REMOVAL_KEYS, node)));
-    keys.extend(delta.states().flat_map(trash::requested_by_node).map(|node| Key::new(REMOVAL_KEYS, node)));
     // The former claim restores a `claimRef` that was removed, or else another claim could get its data.
     let claims = delta.states().filter_map(|volume| volume.spec.claim_ref.as_ref());
     keys.extend(claims.map(|claim| Key::new(&claim.namespace, &claim.name)));
@@ -101,7 +98,7 @@ fn node_changed(delta: &Delta<Node>, view: &View) -> Vec<Key> {
 
 fn pod_changed(delta: &Delta<Pod>, view: &View) -> Vec<Key> {
     let pod = delta.object();
-    let Some(volume) = remover::volume_of(pod).or(trash::volume_of(pod)) else {
+    let Some(volume) = remover::volume_of(pod) else {
         // The pod may be the first that has had a local-path volume's directory.
         let claims = claim_names(pod).filter_map(|name| view.get::<PersistentVolumeClaim>(pod.namespace(), &name));
         let volumes = claims.filter_map(|claim| view.get::<PersistentVolume>("", &claim.spec.volume_name));

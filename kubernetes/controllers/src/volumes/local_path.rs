@@ -9,37 +9,28 @@ use std::{path::Path, sync::Arc};
 use api_types::{
     ApiObject, BuiltIn, Json, Str,
     core::{
-        HostPathType, HostPathVolumeSource, LocalVolumeSource, Node, NodeConditionType, NodeSelector,
-        NodeSelectorOperator, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume, PersistentVolumeClaim,
-        PersistentVolumeMode, PersistentVolumeReclaimPolicy, PersistentVolumeSpec, Pod, VolumeNodeAffinity,
+        HostPathType, HostPathVolumeSource, LocalVolumeSource, Node, NodeConditionType, PersistentVolume,
+        PersistentVolumeClaim, PersistentVolumeMode, PersistentVolumeReclaimPolicy, PersistentVolumeSpec, Pod,
     },
     meta::{ConditionStatus, ObjectMeta},
     storage::{StorageClass, VolumeBindingMode},
 };
+use local_volume::{
+    layout::{self, DEFAULT_ROOT},
+    state::{CREATED, DIRECTORY, EPHEMERAL_CLAIM, HOSTNAME_LABEL, NODE, PENDING, PROVISIONED_PATH, affinity_to},
+};
 use schema::Object;
 
-use super::{BOUND_BY_CONTROLLER, PROVISIONED_BY, claim_uid, class, ephemeral_claim_name, matching, pods_of_claim};
+use super::{BOUND_BY_CONTROLLER, PROVISIONED_BY, class, ephemeral_claim_name, matching, pods_of_claim};
 use crate::runner::{View, Write};
 
-pub const PROVISIONER: &str = "rudder.io/local-path";
+pub use local_volume::state::{PROVISIONER, path, root};
+
 /// Holds a volume with the reclaim policy Delete until its directory is removed.
 pub const FINALIZER: &str = "rudder.io/local-path-cleanup";
 pub const PATH_PARAMETER: &str = "path";
-const DEFAULT_ROOT: &str = "/var/lib/rudder/volumes";
-const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// The node annotation behind [`manages_directories`].
 const CREATES_LOCAL_VOLUMES: &str = "rudder.io/creates-local-volumes";
-
-/// The annotation with the name of the node that has the directory.
-const NODE: &str = "rudder.io/node";
-/// The annotation with the provisioned path, which distinguishes a volume from an edited copy. Older volumes lack it.
-const PROVISIONED_PATH: &str = "rudder.io/provisioned-path";
-/// The annotation that says whether the directory is [`PENDING`] or [`CREATED`]. Older volumes lack it.
-const DIRECTORY: &str = "rudder.io/directory";
-const PENDING: &str = "pending";
-const CREATED: &str = "created";
-/// The annotation with the uid of the claim, if that was a pod's ephemeral volume.
-const EPHEMERAL_CLAIM: &str = "rudder.io/ephemeral-claim";
 
 #[derive(Debug, thiserror::Error)]
 pub enum ProvisionError {
@@ -89,7 +80,7 @@ pub fn provision(
     check_supported(claim, class)?;
     let root = match class.parameters.get_str(PATH_PARAMETER).unwrap_or_default() {
         "" => DEFAULT_ROOT,
-        path if is_valid_root(path) => path.trim_end_matches('/'),
+        path if layout::is_root(Path::new(path)) => path.trim_end_matches('/'),
         path => return Err(ProvisionError::InvalidPath(path.into())),
     };
     let name = format!("pvc-{}", claim.uid());
@@ -116,7 +107,7 @@ pub fn provision(
         access_modes: claim.spec.access_modes.clone(),
         capacity: [(matching::STORAGE, matching::requested(claim))].into(),
         claim_ref: Some(claim.object_reference().into()),
-        node_affinity: Some(affinity_to(node).into()),
+        node_affinity: Some(affinity_to(node.label(HOSTNAME_LABEL).unwrap_or(node.name()), false).into()),
         persistent_volume_reclaim_policy: policy,
         storage_class_name: class::of_claim(claim).into(),
         volume_mode: Some(PersistentVolumeMode::Filesystem),
@@ -151,37 +142,6 @@ fn check_supported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Resul
     } else {
         Ok(())
     }
-}
-
-fn affinity_to(node: &Node) -> VolumeNodeAffinity {
-    let hostname = NodeSelectorRequirement {
-        key: HOSTNAME_LABEL.into(),
-        operator: NodeSelectorOperator::In,
-        values: [node.label(HOSTNAME_LABEL).unwrap_or(node.name()).into()].into(),
-        ..NodeSelectorRequirement::default()
-    };
-    let term = NodeSelectorTerm { match_expressions: [hostname].into(), ..NodeSelectorTerm::default() };
-    let required = NodeSelector { node_selector_terms: [term].into(), ..NodeSelector::default() };
-    VolumeNodeAffinity { required: Some(required.into()), ..VolumeNodeAffinity::default() }
-}
-
-fn is_valid_root(path: &str) -> bool {
-    let path = Path::new(path);
-    path.is_absolute() && path.parent().is_some() && path.iter().all(|part| part != "..")
-}
-
-/// The parent of the volume's directory. `None` unless [`provision`] created the volume.
-pub fn root(volume: &PersistentVolume) -> Option<&str> {
-    let path = path(volume);
-    let (root, directory) = path.rsplit_once('/')?;
-    let uid = volume.name().strip_prefix("pvc-")?;
-    // A retained volume may have been bound to another claim since.
-    let is_uid = uid == claim_uid(volume)
-        || uid.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && uid.bytes().all(|b| b == b'-' || b.is_ascii_hexdigit());
-    let is_own = volume.annotation(PROVISIONED_BY) == Some(PROVISIONER)
-        && volume.annotation(PROVISIONED_PATH).is_none_or(|provisioned| provisioned == path)
-        && !node_name(volume).is_empty();
-    (is_own && is_uid && directory == volume.name() && is_valid_root(root)).then_some(root)
 }
 
 /// Whether this is a local-path volume whose directory is not known to have been created.
@@ -232,20 +192,9 @@ pub fn deletes_data(volume: &PersistentVolume) -> bool {
     volume.spec.persistent_volume_reclaim_policy == PersistentVolumeReclaimPolicy::Delete && root(volume).is_some()
 }
 
-/// Whether the data belongs to an ephemeral volume, and so ends with its pod like that of an emptyDir.
-pub fn is_ephemeral(volume: &PersistentVolume) -> bool {
-    volume.annotation(EPHEMERAL_CLAIM) == Some(claim_uid(volume))
-}
-
 /// Whether the kubelet creates the directory of a `local` volume, not only of a hostPath, and empties the trash.
 pub fn manages_directories(node: &Node) -> bool {
     node.annotation(CREATES_LOCAL_VOLUMES) == Some("true")
-}
-
-/// The path on the node of a `local` or hostPath volume. Empty for a volume of another type.
-pub fn path(volume: &PersistentVolume) -> &str {
-    let host_path = volume.spec.host_path.as_ref().map_or("", |source| &source.path);
-    volume.spec.local.as_ref().map_or(host_path, |source| &source.path)
 }
 
 pub fn node_name(volume: &PersistentVolume) -> &str {

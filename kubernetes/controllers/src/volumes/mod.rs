@@ -5,7 +5,6 @@
 //! | persistentvolume-binder | `binder.rs`, which calls `sync_claim.rs`, `sync_volume.rs` and `reclaim.rs` |
 //! | local-path provisioning and deletion, as part of the binder | `local_path.rs`, `remover.rs` |
 //! | k3s's storage classes, which the local-path provisioner serves too | `k3s.rs` |
-//! | the trash of local-path volumes | `trash.rs` |
 //! | attach-detach | `attach_detach.rs` and `multi_attach.rs`, with `scsi_disks.rs` for iscsi and fc |
 //! | expander | `expansion.rs` |
 //! | ephemeral volumes | `ephemeral.rs` |
@@ -28,7 +27,6 @@ mod remover;
 mod scsi_disks;
 mod sync_claim;
 mod sync_volume;
-mod trash;
 mod unused;
 
 use std::sync::Arc;
@@ -45,7 +43,7 @@ pub use ephemeral::EphemeralVolumes;
 pub use expansion::VolumeExpansion;
 pub use local_path::storage_class as local_path_class;
 pub use protection::{AttributesClassProtection, ClaimProtection, VolumeProtection};
-pub use trash::VolumeOptions;
+pub use remover::VolumeOptions;
 
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";

@@ -6,7 +6,7 @@ use api_types::{
 };
 use time::{Duration, OffsetDateTime};
 
-use super::{PROVISIONED_BY, VolumeOptions, finalizers, local_path, remover, trash, with_phase};
+use super::{PROVISIONED_BY, VolumeOptions, finalizers, local_path, remover, with_phase};
 use crate::{
     objects::status::until,
     runner::{Event, Plan, Planned, View, Write},
@@ -123,7 +123,7 @@ fn start_remover(volume: &PersistentVolume, node: &Node, options: VolumeOptions,
             return Ok(plan);
         }
     }
-    if !has_turn(volume, node, view) || trash::find_restorer(volume.name(), view).is_some() {
+    if !has_turn(volume, node, view) {
         return Ok(Plan::none());
     }
     // The cache may not show yet that the policy was changed to Retain. A newer version is planned when it arrives.
@@ -131,6 +131,6 @@ fn start_remover(volume: &PersistentVolume, node: &Node, options: VolumeOptions,
     let is_current = live.is_some_and(|live| live.resource_version() == volume.resource_version());
     let Some(root) = local_path::root(volume).filter(|_| is_current) else { return Ok(Plan::none()) };
     let failed = Event::warning(volume, FAILED_DELETE, "could not create the pod that removes the data: ");
-    let pod = remover::pod(volume, root, node, trash::retention(volume, node, options));
+    let pod = remover::pod(volume, root, node, remover::retention(volume, node, options));
     Ok(Write::create(pod).on_failure(failed).into())
 }

@@ -1,7 +1,8 @@
-//! The pod that removes the directory of a released local-path volume, or moves it to the [trash](super::trash). It
-//! runs the node's own `sh` and core utilities, so that it needs no image but the sandbox image.
+//! The pod that moves the directory of a released local-path volume to the trash, which Rudder's kubelet empties. With
+//! another kubelet it removes the directory. It runs the node's own `sh` and core utilities, so that it needs no image
+//! but the sandbox image.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use api_client::DeleteOptions;
 use api_types::{
@@ -30,7 +31,7 @@ pub const FAILURE: &str = "could not remove";
 pub const MAX_PER_NODE: usize = 4;
 /// Tells Rudder's kubelet not to count the pod towards `maxPods`. On a full node it would otherwise preempt another.
 const EXEMPT_FROM_MAX_PODS: &str = "rudder.io/exempt-from-max-pods";
-/// Tells the kubelet, and later `rudder undelete`, that the pod uses the trash in this directory.
+/// Tells the kubelet that the pod uses the trash in this directory.
 const TRASH_ROOT: &str = "rudder.io/trash-root";
 
 /// The node annotation in which the kubelet names its runtime's sandbox image.
@@ -43,29 +44,47 @@ const DEFAULT_IMAGE: &str = "registry.k8s.io/pause:3.10.1";
 /// mounts are private: none can appear after the check. `rm` itself follows no symbolic link.
 ///
 /// The second argument is the error for a missing directory, or empty if that is none. The third is the seconds in the
-/// trash, or empty. A directory that the trash cannot take, as on a full disk, is removed.
-pub const SCRIPT: &str = r#"trash=${1%/*}/.trash seconds=$3
+/// trash, or empty without one. A directory that the trash cannot take stays, unless it was to get no time there.
+pub const SCRIPT: &str = r#"trash=${1%/*}/.trash seconds=$3 mounted=
 for entry in "$trash/${1##*/}".*; do :; done
 [ -z "$2" ] || [ -e "$1" ] || [ -L "$1" ] || [ -e "$entry" ] || { echo "$2" >&2; exit 1; }
+[ -e "$1" ] || [ -L "$1" ] || exit 0
 while read -r _ _ _ _ mount _; do
   case $mount in
     "$1" | "$1"/*) echo "${mount#/volumes/} is a mount point, nothing was removed" >&2; exit 1 ;;
-    "$trash") seconds= ;;
+    "$trash") mounted=1 ;;
   esac
 done </proc/self/mountinfo || exit 1
-[ -n "$seconds" ] && [ -d "$1" ] && [ ! -L "$trash" ] && /bin/mkdir -p -m 700 "$trash" && [ -O "$trash" ] &&
+[ -n "$seconds" ] && [ -z "$mounted" ] && [ ! -L "$trash" ] && /bin/mkdir -p -m 700 "$trash" && [ -O "$trash" ] &&
   now=`/bin/date +%s` && /bin/mv -- "$1" "$trash/${1##*/}.$now.$seconds" && exit 0
-exec /bin/rm -rf -- "$1""#;
+[ "${seconds:-0}" = 0 ] && exec /bin/rm -rf -- "$1"
+echo "the trash cannot take it: free some space, make .trash a plain directory of root, or set volume-trash to 0" >&2
+exit 1"#;
 const MISSING: &str = "the directory is missing: mount the disk that has it, or delete the volume if the data is gone";
+
+/// The settings of the volume controllers.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct VolumeOptions {
+    /// How long a node keeps the data of a deleted local-path volume. Zero turns the trash off.
+    pub trash_retention: Duration,
+}
+
+impl Default for VolumeOptions {
+    fn default() -> Self {
+        Self { trash_retention: Duration::from_secs(24 * 3600) }
+    }
+}
+
+/// The seconds for which the volume's data stays in the trash. `None` if the node has no trash.
+pub fn retention(volume: &PersistentVolume, node: &Node, options: VolumeOptions) -> Option<u64> {
+    let seconds = if local_volume::state::is_ephemeral(volume) { 0 } else { options.trash_retention.as_secs() };
+    local_path::manages_directories(node).then_some(seconds)
+}
 
 /// The name of the volume that this pod removes, if it is a remover.
 pub fn volume_of(pod: &Pod) -> Option<&str> {
-    volume_after(PREFIX, pod)
-}
-
-/// The name of the volume, if this is its [`script_pod`] with this prefix.
-pub fn volume_after<'a>(prefix: &str, pod: &'a Pod) -> Option<&'a str> {
-    let name = pod.name().strip_prefix(prefix).filter(|_| pod.namespace() == NAMESPACE)?;
+    let name = pod.name().strip_prefix(PREFIX).filter(|_| pod.namespace() == NAMESPACE)?;
     let mut owners = pod.metadata.owner_references.iter();
     owners.any(|owner| owner.kind == PersistentVolume::KIND && owner.name == name).then_some(name)
 }
@@ -172,20 +191,6 @@ pub fn pod(volume: &PersistentVolume, root: &str, node: &Node, retention: Option
     // The data of a missing directory may be on a disk that is not mounted, and only the volume records where it is.
     let if_missing = if local_path::awaits_directory(volume) || volume.is_deleted() { "" } else { MISSING };
     let seconds = retention.map(|seconds| seconds.to_string()).unwrap_or_default();
-    let mut pod = script_pod(PREFIX, volume, root, node, SCRIPT, &[if_missing, &seconds]);
-    pod.metadata.annotations.extend(retention.map(|_| (TRASH_ROOT, root)));
-    pod
-}
-
-/// A pod that runs a script as root, with the volume's directory as the first argument.
-pub fn script_pod(
-    prefix: &str,
-    volume: &PersistentVolume,
-    root: &str,
-    node: &Node,
-    script: &str,
-    arguments: &[&str],
-) -> Pod {
     let mut system = vec!["usr", "bin", "lib"];
     // The runtime creates a missing host path, and these architectures need no /lib64.
     if !matches!(node.label("kubernetes.io/arch"), Some("arm" | "arm64" | "riscv64")) {
@@ -210,14 +215,14 @@ pub fn script_pod(
         se_linux_options: Some(SELinuxOptions { type_: "spc_t".into(), ..SELinuxOptions::default() }.into()),
         ..SecurityContext::default()
     };
-    let name = prefix.trim_end_matches('-');
+    let name = PREFIX.trim_end_matches('-');
     let directory = format!("/volumes/{}", volume.name());
-    let command = ["/bin/sh", "-c", script, name, &directory];
+    let command = ["/bin/sh", "-c", SCRIPT, name, &directory, if_missing, &seconds];
     let container = Container {
         name: name.into(),
         image: image(node).into(),
         image_pull_policy: PullPolicy::IfNotPresent,
-        command: command.iter().chain(arguments).copied().map(Str::from).collect(),
+        command: command.into_iter().map(Str::from).collect(),
         termination_message_policy: TerminationMessagePolicy::FallbackToLogsOnError,
         security_context: Some(as_root.into()),
         volume_mounts: mounts.into(),
@@ -237,9 +242,10 @@ pub fn script_pod(
         volumes: volumes.into(),
         ..PodSpec::default()
     };
-    let mut metadata = ObjectMeta::named(NAMESPACE, &format!("{prefix}{}", volume.name()));
+    let mut metadata = ObjectMeta::named(NAMESPACE, &format!("{PREFIX}{}", volume.name()));
     metadata.owner_references.push(volume.owner_reference());
     metadata.annotations.insert(EXEMPT_FROM_MAX_PODS, "true");
+    metadata.annotations.extend(retention.map(|_| (TRASH_ROOT, root)));
     Pod { metadata, spec, ..Pod::default() }
 }
 
@@ -314,6 +320,46 @@ mod tests {
         assert!(run("pending", None).0 && run("created", Some("2026-01-01T00:00:00Z")).0);
         fs::create_dir(&directory).unwrap();
         assert!(run("created", None).0 && !directory.exists());
+    }
+
+    #[test]
+    fn a_directory_that_the_trash_cannot_take_stays_unless_it_gets_no_time_there() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = root.path().join("pvc-1");
+        let trash = root.path().join(".trash");
+        let run = |seconds: &str| {
+            let mut script = Command::new("/bin/sh");
+            script
+                .args(["-c", SCRIPT, "sh"])
+                .arg(&directory)
+                .args(["missing", seconds])
+                .output()
+                .unwrap()
+                .status
+                .success()
+        };
+        fs::create_dir(&directory).unwrap();
+        assert!(run("60") && run("60") && !directory.exists());
+        let entry = fs::read_dir(&trash).unwrap().next().unwrap().unwrap();
+        assert!(local_volume::layout::Entry::parse(&format!(".trash/{}", entry.file_name().display())).is_some());
+
+        fs::rename(entry.path(), &directory).unwrap();
+        fs::remove_dir(&trash).unwrap();
+        std::os::unix::fs::symlink(root.path(), &trash).unwrap();
+        assert!(!run("60") && directory.exists());
+        assert!(run("0") && !directory.exists());
+    }
+
+    #[test]
+    fn an_ephemeral_volume_gets_no_time_in_the_trash() {
+        let node = json!({"metadata": {"annotations": {"rudder.io/creates-local-volumes": "true"}}});
+        let node = Node::from_json(&node).unwrap();
+        for (ephemeral, seconds) in [("1", 0), ("an earlier claim", 86400)] {
+            let metadata = json!({"annotations": {"rudder.io/ephemeral-claim": ephemeral}});
+            let volume =
+                PersistentVolume::from_json(&json!({"metadata": metadata, "spec": {"claimRef": {"uid": "1"}}}));
+            assert_eq!(retention(&volume.unwrap(), &node, VolumeOptions::default()), Some(seconds));
+        }
     }
 
     #[test]

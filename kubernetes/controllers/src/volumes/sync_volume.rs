@@ -8,7 +8,7 @@ use time::OffsetDateTime;
 
 use super::{
     BOUND_BY_CONTROLLER, PROVISIONED_BY, VolumeOptions, finalizers, local_path, matching::has_same_mode, reclaim,
-    trash, with_phase,
+    with_phase,
 };
 use crate::runner::{Event, Plan, Planned, View, Write};
 
@@ -25,9 +25,6 @@ pub fn plan(volume: &PersistentVolume, options: VolumeOptions, view: &View, now:
         let mut plan = reclaim::cancel_removal(volume, view).unwrap_or_default();
         plan.write(finalizers::remove(volume, local_path::FINALIZER));
         return Ok(plan);
-    }
-    if let Some(write) = trash::restore(volume, view) {
-        return Ok(write.into());
     }
     let Some(reference) = reference else {
         let cancel = reclaim::cancel_removal(volume, view);

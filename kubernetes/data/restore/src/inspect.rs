@@ -8,6 +8,7 @@ use api_types::core::PersistentVolume;
 use backup::collection::{Collection, Series};
 use clap::Subcommand;
 use cluster_config::options::backup::StorageOptions;
+use local_volume::state::Volume;
 use offline::import::Progress;
 use target::{
     keys::{self, Keys},
@@ -20,7 +21,6 @@ use tokio_util::sync::CancellationToken;
 use volume_backup::{
     copies::{Copies, Problem, choice},
     read_back,
-    state::Volume,
 };
 
 use crate::promotion;

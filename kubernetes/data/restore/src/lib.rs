@@ -15,8 +15,6 @@ mod activity;
 pub mod export;
 pub mod history;
 pub mod inspect;
-#[cfg(test)]
-mod model;
 pub mod on_disk;
 mod promotion;
 pub mod restore;

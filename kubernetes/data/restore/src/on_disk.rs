@@ -11,9 +11,11 @@ use cluster_config::data_dir::{
     DataDir,
     removal::{remove_if_empty, store_entries},
 };
+use credentials::encryption::Decryptor;
 use schema::ObjectExt as _;
 use storage::{Change, Observer, Store};
 use target::{MOVES, directory, recorded_target::Record, s3, series};
+use tokio::runtime::Handle;
 
 use crate::{history, restore};
 
@@ -92,8 +94,7 @@ pub fn volume_directories(data_dir: &DataDir) -> anyhow::Result<Vec<PathBuf>> {
     if !data_dir.store_identity().exists() {
         return Ok(Vec::new());
     }
-    let options = storage::Options { observer: Arc::new(Unobserved), cache_bytes: 1 << 20 };
-    let store = Store::open(&data_dir.store().join("member/store"), options)?;
+    let store = open(&data_dir.store().join("member/store"))?;
     let mut directories = Vec::new();
     each_key(&store, history::volumes::PREFIX, |_, value| {
         // The administrator may have had PersistentVolumes encrypted.
@@ -103,6 +104,19 @@ pub fn volume_directories(data_dir: &DataDir) -> anyhow::Result<Vec<PathBuf>> {
         Ok(())
     })?;
     Ok(directories)
+}
+
+/// For `rudder member recover`: keeps the volumes safe from a store that may lack the latest writes. It blocks.
+pub fn protect_volumes(data_dir: &DataDir, store: &Path) -> anyhow::Result<()> {
+    let decryptor = Handle::current().block_on(Decryptor::open(&data_dir.pki()))?;
+    let store = open(store)?;
+    restore::protect_volumes(&store, &decryptor)?;
+    store.flush()?;
+    Ok(())
+}
+
+fn open(directory: &Path) -> anyhow::Result<Store> {
+    Ok(Store::open(directory, storage::Options { observer: Arc::new(Unobserved), cache_bytes: 1 << 20 })?)
 }
 
 struct Unobserved;

@@ -43,6 +43,9 @@ pub struct Directory {
     pub record: Option<PathBuf>,
 }
 
+/// How the files in a repository begin that say which generations its volume has had.
+pub const GENERATION_PREFIX: &str = "generation-";
+
 /// What Rudder has created in a directory of repositories. Its own files, such as the password, count only if nothing
 /// else would stay.
 pub fn own_entries(root: &Path) -> anyhow::Result<Vec<PathBuf>> {
@@ -62,7 +65,8 @@ pub fn own_entries(root: &Path) -> anyhow::Result<Vec<PathBuf>> {
 }
 
 fn is_repository(dir: &Path) -> bool {
-    let is_known = |name: &str| ENTRIES.contains(&name) || name.starts_with("damaged-");
+    let is_known =
+        |name: &str| ENTRIES.contains(&name) || name.starts_with("damaged-") || name.starts_with(GENERATION_PREFIX);
     dir.join(CLUSTER).is_file()
         && series::entries(dir).is_ok_and(|all| all.iter().map(|it| series::name(it)).all(is_known))
 }

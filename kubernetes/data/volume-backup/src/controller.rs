@@ -1,27 +1,28 @@
 //! Carries out the [`plan`](crate::plan) of every local-path volume. It runs on one server at a time.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap},
     convert::Infallible,
     sync::Arc,
     time::Duration,
 };
 
-use api_client::{Client, DeleteOptions, Selection, resource::PODS};
+use api_client::{Client, DeleteOptions, resource::PODS};
 use api_types::{
     ApiObject,
-    coordination::Lease,
     core::{Node, PersistentVolume, PersistentVolumeClaim, Pod},
 };
+use local_volume::{generation::Id, state::{Transfer, Volume}};
 use serde_json::json;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    observer::Observer,
     placement::Cluster,
-    plan::{self, Clock, Plan},
+    plan::{self, Clock, Plan, Stage},
+    server::Server,
     settings::Settings,
-    state::{Phase, Transfer, Volume, token},
 };
 
 /// A claim with the value `false` gets no scheduled backups.
@@ -30,20 +31,20 @@ const TRANSFER_PERIOD: Duration = Duration::from_secs(1);
 const IDLE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Runs until `stop`. The client must be an administrator's.
-pub async fn run(client: Client, settings: Settings, stop: CancellationToken) -> anyhow::Result<()> {
-    let mut controller = Controller { client, settings, steps: HashMap::new(), errors: BTreeSet::new() };
+pub async fn run(client: Client, server: Arc<Server>, stop: CancellationToken) -> anyhow::Result<()> {
+    let settings = server.settings;
+    let observer = Observer::new(server);
+    let mut controller = Controller { client, settings, observer, stages: HashMap::new(), errors: BTreeSet::new() };
     stop.run_until_cancelled(controller.run()).await;
     Ok(())
 }
 
-/// A transfer's id, phase and number of failures.
-type Step = (String, Phase, u32);
-
 struct Controller {
     client: Client,
     settings: Settings,
-    /// Since when each volume's transfer is at its step. A new leader counts from the start.
-    steps: HashMap<String, (Step, Instant)>,
+    observer: Observer,
+    /// Since when each volume is at its stage. A new leader counts from the start.
+    stages: HashMap<String, (Stage, Instant)>,
     /// The errors of the last pass. One that repeats is logged once.
     errors: BTreeSet<String>,
 }
@@ -72,6 +73,7 @@ impl Controller {
                     cluster.excluded.insert(volume.name.clone());
                 }
             }
+            self.note_stages(&cluster);
             let mut errors = BTreeSet::new();
             let mut written = None;
             let now = schema::time::now().unix_timestamp();
@@ -92,14 +94,19 @@ impl Controller {
                 tracing::warn!("cannot schedule or move a volume: {error}; trying again");
             }
             self.errors = errors;
-            self.steps.retain(|name, _| cluster.volumes.get(name).is_some_and(|volume| volume.transfer.is_some()));
+            self.note_stages(&cluster);
+            self.observer.ask(&cluster, |volume| self.stages[&volume.name].1);
             // Volumes that move together decide by each other's state, so the next pass must see this one's writes.
             if let Some(version) = written {
                 volumes.reached(&version).await;
             }
-            let period = if self.steps.is_empty() { IDLE_PERIOD } else { TRANSFER_PERIOD };
-            // Schedules and grace periods end without an event, and pods are read afresh instead of being watched.
-            let _ = timeout(period, changes.recv()).await;
+            let is_busy = cluster.volumes.values().any(|volume| volume.transfer.is_some());
+            tokio::select! {
+                _ = changes.recv() => {}
+                () = self.observer.learn() => {}
+                // Schedules and grace periods end without an event, and pods are read afresh instead of being watched.
+                () = sleep(if is_busy { TRANSFER_PERIOD } else { IDLE_PERIOD }) => {}
+            }
         }
     }
 
@@ -108,6 +115,7 @@ impl Controller {
         let is_due = self.settings.interval.is_some_and(|interval| plan::is_backup_due(volume, cluster, interval, now));
         let is_neighbour = |other: &Volume| other.name != volume.name && other.namespace == volume.namespace;
         volume.transfer.is_some()
+            || volume.generations.check.is_some()
             || ((is_due || volume.backups.is_queued) && cluster.volumes.values().any(is_neighbour))
     }
 
@@ -118,11 +126,6 @@ impl Controller {
         let namespaces: BTreeSet<String> = active.map(|volume| volume.namespace.clone()).collect();
         for namespace in namespaces {
             cluster.read_pods(&self.client, &namespace).await?;
-        }
-        if cluster.volumes.values().any(|volume| volume.transfer.as_ref().is_some_and(Transfer::is_recovery)) {
-            let leases = self.client.api::<Lease>().list(&Selection::all().namespace("kube-node-lease")).await?;
-            let revision = |lease: &Lease| Some((lease.name().to_owned(), lease.resource_version().parse().ok()?));
-            cluster.heartbeats = leases.iter().filter_map(revision).collect::<BTreeMap<_, _>>();
         }
         Ok(())
     }
@@ -135,8 +138,10 @@ impl Controller {
         cluster: &mut Cluster,
         now: i64,
     ) -> Result<Option<String>, api_client::Error> {
-        let clock = Clock { now, waited: self.waited(volume) };
-        let Plan { mut next, evict, delete } = plan::plan(volume, cluster, self.settings.interval, clock, token);
+        let since = self.stages[&volume.name].1;
+        let clock = Clock { now, waited: since.elapsed() };
+        let facts = self.observer.facts(volume, since);
+        let Plan { mut next, evict, delete } = plan::plan(volume, cluster, &facts, self.settings.interval, clock, Id::random());
         for pod in delete {
             let uid = Some(pod.uid().to_owned());
             let options = DeleteOptions { grace_period_seconds: Some(0), uid, ..DeleteOptions::default() };
@@ -160,18 +165,19 @@ impl Controller {
         }
         let updated = self.client.api::<PersistentVolume>().update(&changed).await?;
         log(volume, &next);
+        if let Some(backup) = next.transfer.as_ref().filter(|one| one.is_automatic && volume.transfer.is_none()).and_then(Transfer::snapshot) {
+            let message = format!("the claim's data is gone, so it gets its backup {backup:.8}");
+            self.observer.server.warn(&next.name, "VolumeRestoredFromBackup", &message);
+        }
         cluster.volumes.insert(next.name.clone(), next);
         Ok(Some(updated.resource_version().to_owned()))
     }
 
-    fn waited(&mut self, volume: &Volume) -> Duration {
-        let Some(transfer) = &volume.transfer else { return Duration::ZERO };
-        let step = (transfer.id.clone(), transfer.phase.clone(), transfer.failures);
-        let known = self.steps.entry(volume.name.clone()).or_insert_with(|| (step.clone(), Instant::now()));
-        if known.0 != step {
-            *known = (step, Instant::now());
+    fn note_stages(&mut self, cluster: &Cluster) {
+        self.stages.retain(|name, (stage, _)| cluster.volumes.get(name).is_some_and(|volume| Stage::of(volume) == *stage));
+        for volume in cluster.volumes.values() {
+            self.stages.entry(volume.name.clone()).or_insert_with(|| (Stage::of(volume), Instant::now()));
         }
-        known.1.elapsed()
     }
 
     async fn evict(&self, pod: &Pod) -> Result<(), api_client::Error> {
@@ -186,8 +192,11 @@ impl Controller {
 
 fn log(before: &Volume, after: &Volume) {
     let claim = format!("{}/{}", before.namespace, before.claim);
-    if before.home.node != after.home.node {
-        tracing::info!(claim, from = before.home.node, to = after.home.node, "a volume is on another node now");
+    let generation = after.pointer().to.generation.id;
+    if before.pointer().to.generation.id != generation {
+        tracing::info!(claim, %generation, from = before.home.node, to = after.home.node, "a volume has another generation now");
+    } else if let (None, Some(problem)) = (&before.generations.problem, &after.generations.problem) {
+        tracing::warn!(claim, "no pod can start with a volume: {problem}");
     } else if let Some(reason) =
         after.failure.as_ref().filter(|_| before.transfer.is_some() && after.transfer.is_none())
     {

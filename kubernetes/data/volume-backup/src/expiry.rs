@@ -1,9 +1,12 @@
 //! Removes from the target what [`retention`] gives up, and the temporary repositories of moves.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::{
+    collections::HashMap,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use anyhow::Context as _;
-use node_agent::volumes::protocol::{INCONSISTENT_TAG, MOMENT_TAG, SCHEDULED_TAG};
+use node_agent::volumes::protocol::{GENERATION_TAG, INCONSISTENT_TAG, MOMENT_TAG, SCHEDULED_TAG};
 use restic::{FileKind, Id, Repository, Snapshot};
 use target::directory::{CLOCK, PARTIAL, PASSWORD};
 use tokio::time::timeout;
@@ -12,10 +15,10 @@ use crate::{
     repositories::DELETED,
     retention::{self, DAY, Deleted, Stored},
     server::Server,
-    state::Volume,
     storage::RepositoryFiles,
     worker,
 };
+use local_volume::state::Volume;
 
 /// The file in a repository whose time is that of the last prune.
 const PRUNED: &str = "pruned";
@@ -79,11 +82,17 @@ async fn expire(server: &Server, name: &str, now: i64, days: u16) -> anyhow::Res
     let contents = repository.snapshots().await?;
     let stored: Vec<Stored> =
         snapshots.iter().map(|(id, file)| describe(file.modified, contents.iter().find(|one| one.id == *id))).collect();
-    let named = [volume.pinned_snapshot(), volume.backups.last.as_ref().map(|last| last.snapshot.as_str())];
+    // The user may yet choose any generation that the current one does not supersede.
+    let own = volume.pointer().to.generation;
+    let is_open = |id: &&str| id.parse().is_ok_and(|id| !own.supersedes(id));
+    let last_of_each: HashMap<&str, Id> = contents
+        .iter()
+        .filter_map(|one| Some((one.tags.iter().find_map(|tag| tag.strip_prefix(GENERATION_TAG)).filter(is_open)?, one.id)))
+        .collect();
     let is_separate = volume.backups.last.as_ref().is_some_and(|last| last.is_separate);
     let mut old: Vec<Id> =
         retention::unwanted(&stored, now, days, is_separate).into_iter().map(|index| snapshots[index].0).collect();
-    old.retain(|id| !named.contains(&Some(id.to_string().as_str())));
+    old.retain(|id| !last_of_each.values().any(|last| last == id) && volume.pinned_snapshots().all(|pinned| pinned != id.to_string()));
     // A prune that hangs gives no event, and would keep all other repositories from theirs.
     timeout(PRUNE_TIMEOUT, repository.forget_and_prune(&old)).await.context("the prune takes too long")??;
     let packs = files.listed(FileKind::Pack).await?;
@@ -131,10 +140,10 @@ pub async fn remove_temporary(server: &Server) -> anyhow::Result<()> {
     for name in volumes {
         let locked = server.repositories.lock(&name).await;
         let release = |volume: &mut Volume| {
-            if !volume.needs_repository() {
+            if !volume.transfer.is_some() {
                 volume.set_repository(None);
             }
-            volume.needs_repository()
+            volume.transfer.is_some()
         };
         if server.change(&name, release).await? == Some(true) {
             is_in_use = true;

@@ -6,8 +6,8 @@ use schema::time::human_duration;
 
 use crate::{
     placement::{Cluster, Refusal},
-    state::{LastCopy, Volume},
-};
+    };
+use local_volume::state::{LastCopy, Volume};
 
 /// A copy is old after two intervals and this time, which lets a short interval have a long backup.
 const GRACE: Duration = Duration::from_secs(600);
@@ -19,6 +19,10 @@ const USUAL_INTERVAL: Duration = Duration::from_secs(3600);
 pub enum Concern<'a> {
     #[error("a move or restore is under way")]
     Transfer,
+    #[error("recovering: {0}")]
+    Unconfirmed(String),
+    #[error("waiting: {0}")]
+    Waiting(&'a str),
     #[error("not bound")]
     NotBound,
     #[error("{0}")]
@@ -33,7 +37,7 @@ pub enum Concern<'a> {
     Queued,
     #[error("a backup is due")]
     Due,
-    #[error("node {0} still has a former directory")]
+    #[error("node {0} has yet to retire a former generation")]
     Leftover(&'a str),
     #[error("the last move or restore was abandoned: {0}")]
     Abandoned(&'a str),
@@ -60,6 +64,8 @@ pub fn check<'a>(
     let backups = &volume.backups;
     let refuse = |concern: Option<Concern<'a>>| concern.map_or(Ok(()), Err);
     refuse(volume.transfer.as_ref().map(|_| Concern::Transfer))?;
+    refuse(volume.generations.check.as_ref().and_then(|_| volume.hold()).map(Concern::Unconfirmed))?;
+    refuse(volume.generations.problem.as_deref().map(Concern::Waiting))?;
     refuse((!volume.is_bound).then_some(Concern::NotBound))?;
     cluster.working_node(&volume.home.node).map_err(Concern::Node)?;
     refuse(backups.error.as_deref().filter(|_| !(backups.is_excluded && backups.is_scheduled)).map(Concern::Failed))?;
@@ -67,7 +73,7 @@ pub fn check<'a>(
     refuse(backups.is_queued.then_some(Concern::Queued))?;
     refuse(backups.request.as_ref().map(|_| Concern::Due))?;
     refuse(backups.read_back.is_requested.then_some(Concern::Unverified))?;
-    refuse(volume.leftovers.first().map(|leftover| Concern::Leftover(&leftover.node)))?;
+    refuse(volume.generations.leftovers.first().map(|leftover| Concern::Leftover(&leftover.node)))?;
     refuse(volume.failure.as_deref().map(Concern::Abandoned))?;
     refuse(backups.is_excluded.then_some(Concern::Excluded))?;
     let last = backups.last.as_ref().ok_or(Concern::NoCopy)?;

@@ -20,34 +20,34 @@
 //! | [`expiry`], [`retention`] | removes old snapshots, and the repositories of deleted volumes |
 //! | [`read_back`] | finds damage in the repositories |
 //! | [`health`], [`metrics`] | whether a claim is "ok"; which claims have no recent copy |
-//! | [`on_nodes`] | what the nodes' disks hold, for the commands |
+//! | [`survey`], [`markers`], [`observer`] | the generations that nodes hold; those that the target knows; both for the controller |
 //! | [`service`], [`server`] | starts the parts of a server; what they share |
-//! | [`state`] | a volume's annotations, and a node's task, access and report |
-//! | [`controller`], [`plan`], [`placement`] | schedules backups, and takes moves and restores from step to step |
+//! | [`controller`], [`plan`], [`placement`] | schedules backups, follows the disks, and takes transfers from step to step |
 //! | [`sets`] | copies the volumes of one pod at one moment |
 //! | [`commands`], [`copies::choice`] | `rudder volume`; which copy is restored |
 //! | [`volume_service`] | runs [`service`] with the current settings of the server |
 
 pub mod commands;
-pub mod controller;
+mod controller;
 pub mod copies;
 mod endpoint;
 mod expiry;
-pub mod health;
+mod health;
 mod key_cache;
+mod markers;
 mod metrics;
-pub mod on_nodes;
+mod observer;
 pub mod placement;
-pub mod plan;
+mod plan;
 pub mod read_back;
 mod repositories;
 mod retention;
 mod server;
 mod service;
-pub mod sets;
+mod sets;
 mod settings;
-pub mod state;
 mod storage;
+pub mod survey;
 #[cfg(test)]
 mod tests;
 pub mod volume_service;

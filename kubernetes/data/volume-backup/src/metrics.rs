@@ -12,7 +12,8 @@ use prometheus::{
     proto::MetricFamily,
 };
 
-use crate::{health, server::Server, state::Volume};
+use crate::{health, server::Server, };
+use local_volume::state::Volume;
 
 pub const INTERVAL: &str = "rudder_volume_backup_interval_seconds";
 const INTERVAL_HELP: &str = "The time between copies; 0 if none are made.";

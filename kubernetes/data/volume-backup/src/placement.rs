@@ -13,7 +13,7 @@ use api_types::{
     rules::{ParsedNodeSelector, RequiredNodeAffinity, find_untolerated_taint},
 };
 
-use crate::state::{HOSTNAME_LABEL, Place, Volume};
+use local_volume::state::{HOSTNAME_LABEL, Place, Volume};
 
 /// Kubelets set it from the release on whose nodes copy volumes.
 const CREATES_LOCAL_VOLUMES: &str = "rudder.io/creates-local-volumes";
@@ -52,8 +52,6 @@ pub struct Cluster {
     pub nodes: BTreeMap<String, Arc<Node>>,
     /// Those of the namespaces that were read.
     pub pods: Vec<Arc<Pod>>,
-    /// The resource version of each node's Lease.
-    pub heartbeats: BTreeMap<String, i64>,
     /// The names of the volumes whose claims have opted out of the schedule.
     pub excluded: BTreeSet<String>,
 }
@@ -121,11 +119,15 @@ impl Cluster {
         let ready = node.status.conditions.find(NodeConditionType::Ready);
         if ready.is_none_or(|ready| ready.status != ConditionStatus::True) {
             Err(Refusal::NotReady(name.to_owned()))
-        } else if node.annotation(CREATES_LOCAL_VOLUMES) != Some("true") {
+        } else if !has_volumes(node) {
             Err(Refusal::OldNode(name.to_owned()))
         } else {
             Ok(node)
         }
+    }
+
+    pub fn working_nodes(&self) -> Vec<String> {
+        self.nodes.keys().filter(|node| self.working_node(node).is_ok()).cloned().collect()
     }
 
     /// Checks that the volume's pods come back after an eviction.
@@ -204,6 +206,11 @@ fn repels(pod: &Pod, other: &Pod, is_shared: &dyn Fn(&str) -> bool) -> bool {
     })
 }
 
+/// Whether the node runs Rudder's kubelet, which keeps the generations of volumes.
+pub fn has_volumes(node: &Node) -> bool {
+    node.annotation(CREATES_LOCAL_VOLUMES) == Some("true")
+}
+
 pub fn place(node: &Node) -> Place {
     Place { node: node.name().to_owned(), hostname: node.label(HOSTNAME_LABEL).unwrap_or(node.name()).to_owned() }
 }
@@ -213,7 +220,7 @@ pub fn destination(volume: &Volume) -> &str {
     volume.transfer.as_ref().map_or(&volume.home.node, |transfer| &transfer.to.node)
 }
 
-pub fn uses(pod: &Pod, namespace: &str, claim: &str) -> bool {
+fn uses(pod: &Pod, namespace: &str, claim: &str) -> bool {
     pod.namespace() == namespace && claims(pod).any(|name| name == claim)
 }
 

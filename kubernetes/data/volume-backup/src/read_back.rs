@@ -13,10 +13,10 @@ use tokio::{task::spawn_blocking, time::timeout};
 use crate::{
     retention::DAY,
     server::{Server, change_volume},
-    state::{Volume, printable},
     storage::RepositoryFiles,
     worker,
 };
+use local_volume::{printable, state::Volume};
 
 /// In this many days all packs are read.
 const CYCLE_DAYS: u64 = 30;
@@ -78,14 +78,14 @@ async fn read_back(server: &Server, name: &str, now: i64) -> anyhow::Result<()> 
     }
     let mut packs = files.listed(FileKind::Pack).await?;
     if !backups.read_back.is_requested {
-        packs = share(packs, backups.read_back.last_pack);
+        packs = share(packs, backups.read_back.last_pack.and_then(|id| id.parse().ok()));
     }
-    let last_pack = packs.last().map(|(id, _)| *id);
+    let last_pack = packs.last().map(|(id, _)| id.to_string());
     wanted.extend(packs.into_iter().map(|file| (FileKind::Pack, file)));
     // This comes first, so that failures and restarts neither add to the traffic nor keep later packs unread.
     let begin = |volume: &mut Volume| {
         volume.backups.read_back.tried = now;
-        volume.backups.read_back.last_pack = last_pack;
+        volume.backups.read_back.last_pack.clone_from(&last_pack);
     };
     server.change(name, begin).await?;
 

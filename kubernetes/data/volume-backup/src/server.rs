@@ -11,7 +11,8 @@ use api_types::{
 use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
 
-use crate::{repositories::Repositories, settings::Settings, state::Volume};
+use crate::{repositories::Repositories, settings::Settings, };
+use local_volume::state::Volume;
 
 /// How often a change is tried when others write the same volume.
 const CONFLICTS_MAX: usize = 10;

@@ -25,8 +25,8 @@ use crate::{
     repositories::Repositories,
     server::{CountServers, Server},
     settings::Settings,
-    state::Volume,
-};
+    };
+use local_volume::state::Volume;
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3600);
 /// The pause after a pass that could not use the target at all.
@@ -90,10 +90,9 @@ impl Service {
                 Ok::<_, Infallible>(())
             }
         });
-        let client = server.client.clone();
         let settings = server.settings;
-        leader
-            .spawn(supervisor, "volume moves", move |term, stop| controller::run(term.fence(&client), settings, stop));
+        let own = server.clone();
+        leader.spawn(supervisor, "volume moves", move |term, stop| controller::run(term.fence(&own.client), own.clone(), stop));
         if let Some(days) = days.filter(|_| settings.has_target) {
             leader.spawn(supervisor, "expiry of volume backups", move |_, stop| {
                 let server = server.clone();
@@ -138,7 +137,7 @@ async fn remove_temporary(server: &Server) {
     let mut log = Log::new("the copy of a moved volume cannot be removed");
     let mut changes = server.volumes.subscribe();
     let is_moving = |object: Option<&PersistentVolume>| {
-        object.is_some_and(|object| Volume::read(object).is_ok_and(|volume| volume.needs_repository()))
+        object.is_some_and(|object| Volume::read(object).is_ok_and(|volume| volume.transfer.is_some()))
     };
     loop {
         let pause = log.note(expiry::remove_temporary(server).await.map(|()| Vec::new()));

@@ -5,8 +5,8 @@
 
 use crate::{
     placement::Cluster,
-    state::{Set, Volume},
-};
+    };
+use local_volume::state::{Set, Volume};
 
 /// Each member has a worker process until all are captured. Larger groups are copied one volume at a time.
 const MEMBERS_MAX: usize = 16;
@@ -56,6 +56,7 @@ fn can_follow(volume: &Volume, leader: &Volume) -> bool {
     volume.is_bound
         && volume.has_directory
         && volume.transfer.is_none()
+        && volume.generations.check.is_none()
         && !volume.backups.is_excluded
         && (&volume.home.node, &volume.namespace) == (&leader.home.node, &leader.namespace)
 }

@@ -14,7 +14,6 @@ use crate::{Finding, claim, reader::Reader, text};
 
 const UNSCHEDULABLE: &str = "Unschedulable";
 /// The annotation that says why no pod may start with a volume.
-const HOLD: &str = "rudder.io/hold";
 /// The number of different reasons that are listed.
 const LINES_MAX: usize = 10;
 const ANY_STEP: &str = "Change the pod or a node so that these reasons no longer apply, or add a node.";
@@ -80,7 +79,7 @@ pub async fn finding(reader: &mut Reader<'_>, pod: &Pod) -> Finding {
 
 /// A volume that is leaving its node fits no node, whatever is changed in the pod or the nodes.
 fn held(volume: &PersistentVolume, pod: &Pod) -> Option<Finding> {
-    let why = volume.annotation(HOLD)?;
+    let why = volume.annotation(local_volume::state::HOLD)?;
     let holder = volume.spec.claim_ref.as_ref()?;
     let namespace = holder.namespace.as_str();
     let name = holder.name.to_string();

@@ -141,7 +141,9 @@ async fn relieve_pressure(
                 continue;
             }
             if let Some(full) = directories.of_signal(threshold.signal)
-                && tokio::time::timeout(TRASH_ROUND, reclaim_trash(full, threshold)).await.is_err()
+                && tokio::time::timeout(TRASH_ROUND, reclaim_trash(&host.options.node_name, full, threshold))
+                    .await
+                    .is_err()
                 && since.elapsed() < TRASH_WAIT_MAX
             {
                 continue;
@@ -199,7 +201,7 @@ async fn without_claims(
 }
 
 /// Empties the trash on the file system of `full` until the threshold and its minimum reclaim are cleared.
-async fn reclaim_trash(full: &Path, threshold: Threshold) {
+async fn reclaim_trash(node: &str, full: &Path, threshold: Threshold) {
     let is_on_it = file_systems::shares_space_with(full);
     let full = full.to_owned();
     let is_short = move |disk: Disk| {
@@ -211,7 +213,7 @@ async fn reclaim_trash(full: &Path, threshold: Threshold) {
         };
         free < threshold.least.of(all).saturating_add(threshold.reclaim.of(all))
     };
-    trash::reclaim(move |trash| is_on_it(trash) && disk(&full).is_ok_and(is_short)).await;
+    trash::reclaim(node, move |trash| is_on_it(trash) && disk(&full).is_ok_and(is_short)).await;
 }
 
 /// Evicts the pods that exceed their own limits, and returns whether there were any. `evicted` has the uids of those

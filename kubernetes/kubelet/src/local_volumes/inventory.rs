@@ -1,122 +1,125 @@
-//! What a node's disks hold of local-path volumes. The kubelet serves it at `/localVolumes`, for `rudder volume list`
-//! and `rudder undelete --dry-run`. It is read afresh for each request, so no record can be out of date.
+//! `/localVolumes`: the generations of local-path volumes that the node's disks hold. It is read afresh for each request.
+//!
+//! | request | effect |
+//! |---|---|
+//! | `GET ?root=PATH&lastWrite=VOLUME` | a [`held::Root`] for each root that is known or named |
+//! | `DELETE ?directory=PATH&generation=ID` | deletes that generation of the volume with that path |
+//!
+//! Both parameters of `GET` may be repeated. `lastWrite=former` stands for all directories that are not at a volume's path.
 
 #![allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
 
 use std::{
-    io,
+    collections::{BTreeSet, VecDeque},
+    fs, io,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use futures::future::join_all;
-use serde::{Deserialize, Serialize};
+use local_volume::{
+    disk::{Files as _, entries},
+    generation::Id,
+    held,
+    layout::{self, RECORDS, Spot, TRASH},
+};
 use tokio::time::timeout;
 
 use crate::{
-    blocking,
+    Options, blocking,
     tree::at,
-    volume::{
-        directories,
-        mark::is_marked_volume,
-        origin::{self, Mark},
-        own_disk, set_aside, trash,
-    },
+    volume::{in_use, root::Root, trash},
 };
 
 /// How long a root may take to be read. Its disk may hang.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the search for the last writes in one root may take.
+const SEARCH_TIME: Duration = Duration::from_secs(2);
 
-/// The content of one parent directory of volumes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Root {
-    pub path: PathBuf,
-    /// Why the root cannot be read. The lists say nothing then.
-    pub error: Option<String>,
-    pub directories: Vec<Directory>,
-    /// The directories that restores have replaced: for each the volume's name, and its own.
-    pub set_aside: Vec<(String, String)>,
-    /// The names of the volumes that the trash can bring back.
-    pub trashed: Vec<String>,
-    /// The trash stays when it is emptied. So a root without one may be the mount point of a missing disk.
-    pub has_trash: bool,
+fn parameters(query: &str, name: &str) -> Vec<String> {
+    form_urlencoded::parse(query.as_bytes())
+        .filter(|(key, _)| key == name)
+        .map(|(_, value)| value.into_owned())
+        .collect()
 }
 
-/// A directory that is named like a volume.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Directory {
-    pub name: String,
-    /// Why no pod can use it, as when its disk is not mounted.
-    pub error: Option<String>,
-    /// Whether it is known to be Rudder's. Other provisioners use the same names.
-    pub is_own: bool,
-    /// Whether a disk is mounted on it. It cannot be renamed then.
-    pub is_mount_point: bool,
-    pub mark: Option<Mark>,
-}
-
-/// Reads all roots that the node knows.
-pub async fn read(node: &str) -> Vec<Root> {
-    let reads = trash::roots().into_iter().map(|path| async move {
+pub async fn read(options: &Options, query: &str) -> Vec<held::Root> {
+    let named = parameters(query, "root").into_iter().map(PathBuf::from).filter(|root| layout::is_root(root));
+    let known = trash::roots();
+    let roots: BTreeSet<PathBuf> = named.chain(known.iter().cloned()).collect();
+    let reads = roots.into_iter().map(|path| async move {
         let own_path = path.clone();
-        let node = node.to_owned();
-        let read = timeout(READ_TIMEOUT, blocking::on_path(&path, move || read_root(&own_path, &node))).await;
+        let node = options.node_name.clone();
+        let measured = parameters(query, "lastWrite");
+        let read =
+            timeout(READ_TIMEOUT, blocking::on_path(&path, move || read_root(&own_path, &node, &measured))).await;
         let read = read.unwrap_or_else(|_| Err(at(&path)(io::Error::other("the disk does not respond"))));
-        read.unwrap_or_else(|error| Root { path, error: Some(error.to_string()), ..Root::default() })
+        read.unwrap_or_else(|error| held::Root { path, error: Some(error.to_string()), ..held::Root::default() })
     });
-    join_all(reads).await
+    let read = join_all(reads).await;
+    // A node that was reset has forgotten the roots of the user's storage classes, and must still empty their trash.
+    read.iter().filter(|root| root.has_been_used).for_each(|root| trash::learn(&root.path));
+    read
 }
 
-fn read_root(path: &Path, node: &str) -> io::Result<Root> {
-    let mut root = Root { path: path.to_owned(), trashed: trash::restorable(path)?, ..Root::default() };
-    root.has_trash = trash::is_private(path, trash::NAME)?;
-    let mut names = directories::names(path)?;
-    names.sort();
-    for name in names {
-        if let Some(volume) = set_aside::volume_of(&name) {
-            root.set_aside.push((volume.to_owned(), name));
-        } else if super::root_of(&name, &path.join(&name)).is_some() {
-            let directory = read_directory(&path.join(&name), node)
-                .unwrap_or_else(|error| Directory { error: Some(error.to_string()), ..Directory::default() });
-            root.directories.push(Directory { name, ..directory });
+/// `measured` names the volumes whose last writes are wanted. It blocks.
+pub fn read_root(path: &Path, node: &str, measured: &[String]) -> io::Result<held::Root> {
+    let root = Root(path);
+    let all = entries(&root)?;
+    let records = root.list(RECORDS)?;
+    let recorded = records.iter().filter_map(|name| layout::volume_of_record(name));
+    let names: BTreeSet<&str> = all.iter().map(|entry| entry.volume.as_str()).chain(recorded).collect();
+    let deadline = Instant::now() + SEARCH_TIME;
+    let read = |volume: &str| {
+        let mut held = root.with_disk_among(Some(&all), volume, node, |disk| Ok(disk.held()))?;
+        for data in held.iter_mut().filter_map(|held| held.data.as_mut()) {
+            let is_wanted = |name: &String| name == volume || (name == "former" && data.spot != Spot::Path);
+            if measured.iter().any(is_wanted) {
+                data.last_write = last_write(&data.path, deadline);
+            }
+        }
+        io::Result::Ok(held)
+    };
+    let volumes = names.into_iter().map(|name| (name.to_owned(), read(name).map_err(|error| error.to_string())));
+    let has_been_used = root.is_private(RECORDS)? || root.is_private(TRASH)?;
+    Ok(held::Root { path: path.to_owned(), error: None, has_been_used, volumes: volumes.collect() })
+}
+
+/// The newest modification time in a tree, from the top down. It gives up at the deadline.
+fn last_write(directory: &Path, deadline: Instant) -> Option<u64> {
+    let mut newest = directory.metadata().ok()?.mtime();
+    let mut open = VecDeque::from([directory.to_owned()]);
+    while let Some(next) = open.pop_front() {
+        for entry in fs::read_dir(next).into_iter().flatten().flatten() {
+            let Ok(found) = entry.metadata() else { continue };
+            newest = newest.max(found.mtime());
+            open.extend(found.is_dir().then(|| entry.path()));
+            if Instant::now() >= deadline {
+                return newest.try_into().ok();
+            }
         }
     }
-    Ok(root)
+    newest.try_into().ok()
 }
 
-fn read_directory(path: &Path, node: &str) -> io::Result<Directory> {
-    // The name may be a link that leads nowhere.
-    path.metadata().map_err(at(path))?;
-    own_disk::check(path, node)?;
-    let is_own = is_marked_volume(path).unwrap_or(false);
-    let is_mount_point = own_disk::is_mount_point(path)?;
-    Ok(Directory { is_own, is_mount_point, mark: origin::read(path)?, ..Directory::default() })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::{fs, os::unix::fs::symlink};
-
-    use super::*;
-
-    #[test]
-    fn a_root_lists_its_volumes_what_is_set_aside_and_what_the_trash_can_bring_back() {
-        let root = tempfile::tempdir().unwrap();
-        let root = root.path();
-        let trash = [".trash/pvc-3.1.60", ".trash/pvc-4.1.60.replaced", ".trash/removing.pvc-5.1.60"];
-        for name in ["pvc-1", "pvc-1.before-restore-T", "pvc-6_shop_data", "photos"].into_iter().chain(trash) {
-            fs::create_dir_all(root.join(name)).unwrap();
-        }
-        symlink("nowhere", root.join("pvc-2")).unwrap();
-
-        let found = read_root(root, "a").unwrap();
-        let usable: Vec<_> = found.directories.iter().map(|one| (one.name.as_str(), one.error.is_none())).collect();
-        assert_eq!(usable, [("pvc-1", true), ("pvc-2", false)]);
-        assert_eq!(found.set_aside, [("pvc-1".to_owned(), "pvc-1.before-restore-T".to_owned())]);
-        assert_eq!(found.trashed, ["pvc-3"]);
-        assert!(found.has_trash);
-        assert!(!read_root(&root.join("photos"), "a").unwrap().has_trash);
-    }
+pub async fn remove(options: &Options, query: &str) -> io::Result<()> {
+    let directory = PathBuf::from(parameters(query, "directory").concat());
+    let id: Id = parameters(query, "generation").concat().parse().map_err(io::Error::other)?;
+    let volume = directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let root =
+        layout::root_of(&volume, &directory).ok_or_else(|| io::Error::other("that is not the path of a volume"))?;
+    trash::learn(root);
+    let root = root.to_owned();
+    let options = options.clone();
+    let discard = move || {
+        Root(&root).with_disk(&volume, &options.node_name, |disk| {
+            let is_at_path = disk.held().iter().any(|held| held.generation.id == id && held.spot() == Some(Spot::Path));
+            if is_at_path && !in_use::registered(&options, &volume)?.is_empty() {
+                return Err(io::Error::other("a pod still has the volume on this node"));
+            }
+            disk.discard(id)
+        })
+    };
+    blocking::on_path(&directory, discard).await
 }

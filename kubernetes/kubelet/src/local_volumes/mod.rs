@@ -1,4 +1,4 @@
-//! What the embedding program needs to back up, restore and discard the directories of local-path volumes.
+//! What the embedding program needs to back up, restore and move local-path volumes.
 //!
 //! | file | job |
 //! |---|---|
@@ -16,14 +16,17 @@ use std::{
     fs::Metadata,
     io,
     os::unix::fs::MetadataExt,
-    path::{Component, Path, PathBuf},
+    path::{Path, PathBuf},
     sync::{Arc, Weak},
     time::Duration,
 };
 
 use api_types::{ApiObject as _, core::NodeConditionType};
+use local_volume::{
+    disk::Disk,
+    layout::{WORKSPACE, root_of},
+};
 use tokio::{sync::watch, time::sleep};
-use tracing::{debug, warn};
 
 use crate::{
     Options,
@@ -32,12 +35,7 @@ use crate::{
     host::Host,
     time::duration_text,
     tree::at,
-    volume::{
-        gate, in_use,
-        origin::{self, Mark},
-        own_disk, set_aside, trash,
-        workspace::{self, Place, Scratch},
-    },
+    volume::{gate, in_use, root::Root, trash, workspace::Scratch},
 };
 pub(crate) use hooks::finish_interrupted;
 pub use pause::Protection;
@@ -54,8 +52,6 @@ const SPACE_ALLOWANCE: i64 = 64 << 20;
 pub enum VolumeError {
     #[error("{} is not the directory of a volume named {volume}", .directory.display())]
     NotAVolume { volume: String, directory: PathBuf },
-    #[error("the directory {} is missing; its disk may not be mounted", .0.display())]
-    Missing(PathBuf),
     #[error("the disk of {} is short of space; free some, as in its .trash or what `rudder volume list` names, or make it larger", .0.display())]
     NoSpace(PathBuf),
     #[error("the volume's pods were still starting or stopping after {}", duration_text(*.0))]
@@ -109,23 +105,13 @@ impl LocalVolumes {
         let root = root_of(name, directory).ok_or_else(refusal)?;
         let options = Arc::new(self.host().await.options.clone());
         trash::learn(root);
-        let place = Place { root: root.to_owned(), volume: name.to_owned(), node: options.node_name.clone() };
-        Ok(LocalVolume { kubelet: self.clone(), options, place })
+        Ok(LocalVolume { kubelet: self.clone(), options, root: root.to_owned(), name: name.to_owned() })
     }
 
     /// Makes the pods that wait for a volume try again now.
     pub fn wake_pods(&self) {
         gate::announce_arrival();
     }
-}
-
-fn root_of<'a>(name: &str, directory: &'a Path) -> Option<&'a Path> {
-    let uid = name.strip_prefix("pvc-").filter(|uid| !uid.is_empty())?;
-    let is_volume = uid.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-        && directory.is_absolute()
-        && directory.components().all(|part| part != Component::ParentDir)
-        && directory.file_name()? == name;
-    directory.parent().filter(|root| is_volume && root.parent().is_some())
 }
 
 /// Proof that no pod has the volume. No container starts with it until this is dropped.
@@ -139,51 +125,61 @@ pub struct Unused {
 pub struct LocalVolume {
     kubelet: LocalVolumes,
     options: Arc<Options>,
-    place: Place,
+    root: PathBuf,
+    name: String,
 }
 
 impl LocalVolume {
     pub fn directory(&self) -> PathBuf {
-        self.place.directory()
+        self.root.join(&self.name)
     }
 
     pub fn node(&self) -> &str {
-        &self.place.node
+        &self.options.node_name
     }
 
     /// The parent of the directory.
     pub fn root(&self) -> &Path {
-        &self.place.root
+        &self.root
     }
 
     async fn on_disk<T: Send + 'static>(&self, work: impl Work<T, io::Error>) -> Result<T, VolumeError> {
-        Ok(blocking::on_path(&self.place.root.join(workspace::NAME).join(&self.place.volume), work).await?)
+        Ok(blocking::on_path(&self.root.join(WORKSPACE).join(&self.name), work).await?)
     }
 
-    /// Fails if the directory is missing, or the disk that belongs on it.
-    pub async fn check_exists(&self) -> Result<(), VolumeError> {
-        let directory = self.directory();
-        let node = self.place.node.clone();
-        #[allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
-        let check = move || {
-            let exists = directory.try_exists().map_err(at(&directory))?;
-            if exists { own_disk::check_and_record(&directory, &node).map(|()| true) } else { Ok(false) }
-        };
-        if self.on_disk(check).await? { Ok(()) } else { Err(VolumeError::Missing(self.directory())) }
+    /// Reads or changes the volume's generations. The call continues if this future is dropped, so `work` should own
+    /// what it depends on, such as a [`Scratch`] or [`Unused`].
+    pub async fn with_disk<T: Send + 'static>(
+        &self,
+        mut work: impl FnMut(&mut Disk) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, VolumeError> {
+        let root = self.root.clone();
+        let name = self.name.clone();
+        let options = self.options.clone();
+        self.on_disk(move || Root(&root).with_disk(&name, &options.node_name, &mut work)).await
     }
 
-    pub async fn scratch(&self) -> Result<Scratch, VolumeError> {
-        let scratch = self.place.reserve();
-        let place = self.place.clone();
+    /// An empty directory with this mode, from which a generation can be installed.
+    pub async fn scratch(&self, mode: u32) -> Result<Scratch, VolumeError> {
+        let scratch = Scratch::reserve(&self.root, self.node());
+        let root = self.root.clone();
         let path = scratch.path();
-        self.on_disk(move || place.create(&path)).await?;
+        self.on_disk(move || Scratch::create(&root, &path, mode)).await?;
         Ok(scratch)
+    }
+
+    /// Makes the content of `scratch` durable.
+    pub async fn sync(&self, scratch: &Scratch) -> Result<(), VolumeError> {
+        let path = scratch.path();
+        #[allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
+        self.on_disk(move || rustix::fs::syncfs(std::fs::File::open(&path).map_err(at(&path))?).map_err(at(&path)))
+            .await
     }
 
     /// The uids of the pods for which the volume is set up.
     async fn users(&self) -> Result<Vec<String>, VolumeError> {
         let options = self.options.clone();
-        let volume = self.place.volume.clone();
+        let volume = self.name.clone();
         Ok(blocking::on_path(&self.options.root_dir, move || in_use::registered(&options, &volume)).await?)
     }
 
@@ -215,7 +211,7 @@ impl LocalVolume {
         loop {
             // A pod that is not evicted yet can restart its containers meanwhile.
             if self.users().await?.is_empty() {
-                let hold = gate::hold(&self.place.volume).await;
+                let hold = gate::hold(&self.name).await;
                 if self.users().await?.is_empty() {
                     return Ok(Unused { _hold: Arc::new(hold) });
                 }
@@ -223,77 +219,6 @@ impl LocalVolume {
             // Poll, because the pods are known from their directories, which an earlier kubelet may have made.
             sleep(USERS_PERIOD).await;
         }
-    }
-
-    /// Call it before the final copy of a move. It does not fail, so that a volume can leave a full or read-only disk.
-    pub async fn mark_as_source(&self) {
-        let place = self.place.clone();
-        if let Err(error) = self.on_disk(move || place.mark_as_source()).await {
-            debug!(%error, "cannot mark the source of a move");
-        }
-    }
-
-    /// Whether [`Self::install`] has put the directory in place for this request.
-    pub async fn is_restored(&self, request: &str) -> Result<bool, VolumeError> {
-        let place = self.place.clone();
-        let request = request.to_owned();
-        self.on_disk(move || place.is_restored(&request)).await
-    }
-
-    /// Takes a deleted claim's directory from the trash. Returns whether the directory exists then.
-    pub async fn recover(&self) -> Result<bool, VolumeError> {
-        let place = self.place.clone();
-        self.on_disk(move || place.recover()).await
-    }
-
-    /// `None` if the directory is missing, or does not say where it comes from.
-    pub async fn mark(&self) -> Result<Option<Mark>, VolumeError> {
-        let directory = self.directory();
-        self.on_disk(move || origin::read(&directory)).await
-    }
-
-    /// Gives `scratch` its mark. Call it before [`Self::install`].
-    pub async fn mark_restored(&self, scratch: &Scratch, mark: Mark) -> Result<(), VolumeError> {
-        self.write_mark(scratch.path(), mark).await
-    }
-
-    /// Gives the volume's directory a mark.
-    pub async fn set_mark(&self, mark: Mark) -> Result<(), VolumeError> {
-        self.write_mark(self.directory(), mark).await
-    }
-
-    async fn write_mark(&self, path: PathBuf, mark: Mark) -> Result<(), VolumeError> {
-        let volume = self.place.volume.clone();
-        let write = move || {
-            origin::write(&path, &volume, mark);
-            Ok(())
-        };
-        self.on_disk(write).await
-    }
-
-    /// Syncs `scratch`, and makes it the volume's directory. With `unused`, one that is in the way is set aside. Without
-    /// that it stays, and the result is false.
-    pub async fn install(&self, scratch: Scratch, request: &str, unused: Option<Unused>) -> Result<bool, VolumeError> {
-        let place = self.place.clone();
-        let request = request.to_owned();
-        // The call continues if this future is dropped, so it owns the scratch directory and the hold.
-        self.on_disk(move || place.install(&scratch, &request, unused.is_some())).await
-    }
-
-    /// The volume's former directories that are set aside, oldest first.
-    pub async fn set_aside(&self) -> Result<Vec<PathBuf>, VolumeError> {
-        let place = self.place.clone();
-        self.on_disk(move || set_aside::list(&place.root, &place.volume)).await
-    }
-
-    /// Once no pod has the directory, moves it to the trash for `retention`, or without that sets it aside.
-    pub async fn discard(&self, retention: Option<Duration>) -> Result<(), VolumeError> {
-        let place = self.place.clone();
-        let _unused = self.unused().await?;
-        if !self.on_disk(move || place.discard(retention)).await? {
-            warn!(directory = %self.directory().display(), "the directory stays, because another node shares its disk");
-        }
-        Ok(())
     }
 
     /// Runs `work`, which writes to the volume's disk, and cancels it before pods would be evicted for the space.
@@ -304,7 +229,7 @@ impl LocalVolume {
 
     /// The available bytes below which a backup or a restore must not take the disk.
     async fn least_space(&self) -> Result<i64, VolumeError> {
-        let root = self.place.root.clone();
+        let root = self.root.clone();
         let options = self.options.clone();
         #[allow(clippy::disallowed_methods, reason = "runs through `blocking`")]
         let measure = move || {
@@ -326,9 +251,9 @@ impl LocalVolume {
             loop {
                 // Poll, because there is no event for a disk that fills up.
                 sleep(SPACE_PERIOD).await;
-                let root = self.place.root.clone();
+                let root = self.root.clone();
                 if self.on_disk(move || disk(&root)).await?.available < least {
-                    return Err(VolumeError::NoSpace(self.place.root.clone()));
+                    return Err(VolumeError::NoSpace(self.root.clone()));
                 }
             }
         };
@@ -346,18 +271,6 @@ fn least_space(available: i64, eviction_threshold: i64) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_the_directory_of_a_volume_is_accepted() {
-        let root = |name, directory: &'static str| root_of(name, Path::new(directory));
-        assert_eq!(root("pvc-1-a", "/srv/volumes/pvc-1-a"), Some(Path::new("/srv/volumes")));
-        for directory in ["/etc", "/", "/pvc-1", "srv/pvc-1", "/srv/pvc-2", "/srv/../pvc-1", "/srv/pvc-1/..", ""] {
-            assert_eq!(root("pvc-1", directory), None, "{directory}");
-        }
-        for (name, directory) in [("pki", "/srv/pki"), ("pvc-", "/srv/pvc-"), ("pvc-1.2.3", "/srv/.trash/pvc-1.2.3")] {
-            assert_eq!(root(name, directory), None, "{directory}");
-        }
-    }
 
     #[test]
     fn usable_space_ends_above_the_eviction_threshold_and_a_short_disk_still_has_a_little() {

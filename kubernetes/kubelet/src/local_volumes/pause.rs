@@ -111,7 +111,7 @@ impl LocalVolume {
         let mut guards = Vec::new();
         let mut uids = Vec::new();
         for volume in volumes {
-            guards.push(gate::hold(&volume.place.volume).await);
+            guards.push(gate::hold(&volume.name).await);
             uids.extend(volume.users().await?);
         }
         uids.sort_unstable();

@@ -214,8 +214,12 @@ async fn route(server: &Server, parts: &[&str], request: Request<Body>) -> Resul
         ["pods"] if is_get => Ok(json(&pods::pods(host))),
         ["runningpods"] if is_get => pods::running_pods(host).await.map(|pods| json(&pods)),
         ["reach"] if is_get => reach::handle(query).await.map(|results| json(&results)),
-        ["localVolumes"] if is_get => {
-            Ok(json(&serde_json::json!(crate::inventory::read(&host.options.node_name).await)))
+        ["localVolumes"] if is_get => Ok(json(&serde_json::json!(crate::inventory::read(&host.options, query).await))),
+        ["localVolumes"] if request.method() == Method::DELETE => {
+            match crate::inventory::remove(&host.options, query).await {
+                Ok(()) => Ok(Response::new(body(""))),
+                Err(error) => Err(HttpError(StatusCode::CONFLICT, error.to_string())),
+            }
         }
         ["configz"] if is_get && debugging => {
             Ok(json(&serde_json::json!({"kubeletconfig": host.options.effective_config()})))

@@ -8,19 +8,11 @@ use api_types::{
     },
 };
 
-use super::{
-    Error,
-    origin::{ORIGIN_ANNOTATION, Origin},
-    plugin::reject_remaining_source,
-};
+use local_volume::{resolve::Pointer, state};
+
+use super::{Error, plugin::reject_remaining_source};
 use crate::{spec, time::Time};
 
-const LOCAL_PATH: &str = "rudder.io/local-path";
-const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// The local-path provisioner's record of whether a volume's directory has been created.
-const DIRECTORY: &str = "rudder.io/directory";
-/// While a local-path volume has this annotation, it is not set up for a pod that has not started. The value says why.
-pub const HOLD_ANNOTATION: &str = "rudder.io/hold";
 pub(super) const GID_ANNOTATION: &str = "pv.beta.kubernetes.io/gid";
 /// The older form of `spec.mountOptions`. The annotation takes precedence.
 const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
@@ -39,8 +31,12 @@ pub struct Persistent {
     pub local_path: bool,
     /// For a local-path volume, whether its directory is known or presumed to have been created.
     pub had_directory: bool,
-    /// For a local-path volume, the value of [`ORIGIN_ANNOTATION`].
-    pub origin: Origin,
+    /// For a local-path volume, the generation that the store names.
+    pub pointer: Pointer,
+    /// Why a local-path volume must not be mounted now.
+    pub hold: Option<String>,
+    /// The claim as `rudder volume` takes it.
+    pub argument: String,
     /// The supplemental group from the volume's annotation.
     pub group: Option<i64>,
     /// The SELinux context that the pod wants. `None` on a node without SELinux.
@@ -63,6 +59,7 @@ pub fn resolve(
     volume: &Volume,
     claim: &PersistentVolumeClaim,
     persistent: &PersistentVolume,
+    node: &str,
     kubelet_start: Time,
 ) -> Result<Persistent, Error> {
     let namespace = claim.metadata.namespace.clone();
@@ -88,20 +85,22 @@ pub fn resolve(
     });
     let read_only = |volume: &Volume| volume.persistent_volume_claim.as_ref().is_some_and(|source| source.read_only);
     let mut uses = pod.spec.volumes.iter().filter(|other| name(pod, other).as_deref() == Some(claim.name()));
-    let origin = persistent.annotation(ORIGIN_ANNOTATION).map(serde_json::from_str);
+    let local_path = state::is_local_path(persistent);
     Ok(Persistent {
         name: persistent.name().to_owned(),
         spec: spec.clone(),
         mount_options: mount_options.into_iter().map(str::to_owned).collect(),
         read_only: read_only(volume),
         never_written: read_only(volume) && uses.all(read_only),
-        local_path: persistent.annotation(PROVISIONED_BY) == Some(LOCAL_PATH),
-        had_directory: match persistent.annotation(DIRECTORY) {
-            Some(state) => state != "pending",
+        local_path,
+        had_directory: match persistent.annotation(state::DIRECTORY) {
+            Some(value) => value != state::PENDING,
             // An older provisioner keeps no record. It may still be creating volumes during an upgrade.
             None => (Time(1)..kubelet_start).contains(&Time::from_api(persistent.metadata.creation_timestamp)),
         },
-        origin: origin.transpose().map_err(Error::UnreadableOrigin)?.unwrap_or_default(),
+        pointer: if local_path { state::read_pointer(persistent, node)? } else { Pointer::default() },
+        hold: persistent.annotation(state::HOLD).filter(|_| local_path).map(str::to_owned),
+        argument: format!("-n {namespace} {claim_name}"),
         group: group.transpose()?,
         selinux: None,
     })

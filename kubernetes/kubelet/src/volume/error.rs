@@ -29,23 +29,10 @@ pub enum Error {
     HostPathBackstep(PathBuf),
     #[error("hostPath type check failed: {} is not {expected}: {found}", path.display())]
     HostPathType { path: PathBuf, expected: &'static str, found: String },
-    #[error(
-        "the volume's directory is missing on the node, and is not created again: mount the disk that has it, or, if \
-         the data is lost, restore its copy with `rudder volume restore -n NAMESPACE CLAIM` on a server; if it has \
-         none, start empty with `mkdir -p -m 777 '{}'`",
-        .0.display()
-    )]
-    DirectoryLost(PathBuf),
-    #[error(
-        "the directory {directory} {mismatch}. Unless `rudder volume list` shows that a backup is being restored, \
-         bring back the claim's data, which a mount may hide, or run `rudder volume restore -n NAMESPACE CLAIM` on a server. To use \
-         this directory all the same, run `setfattr -x {attribute} '{directory}'`",
-        directory = .path.display(),
-        attribute = super::origin::ATTRIBUTE
-    )]
-    ForeignDirectory { path: PathBuf, mismatch: super::origin::Mismatch },
-    #[error("the volume's annotation {name} cannot be read: {0}", name = super::origin::ORIGIN_ANNOTATION)]
-    UnreadableOrigin(serde_json::Error),
+    #[error("the volume is on hold: {0}")]
+    Held(String),
+    #[error("the volume cannot be used: {0}")]
+    Unusable(#[from] local_volume::state::Unusable),
     #[error("volume \"{volume}\" is missing on the node: {source}")]
     Missing { volume: Str, source: io::Error },
     #[error("the NFS server {0:?} is neither a host name nor an address")]

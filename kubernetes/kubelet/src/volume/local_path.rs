@@ -5,41 +5,33 @@
 
 use std::{fs, io, os::unix::fs::PermissionsExt, path::Path};
 
+use local_volume::layout::{DEFAULT_ROOT, RECORDS, TRASH, WORKSPACE};
 use tracing::warn;
 
-use super::{
-    Error, Request, claim::Persistent, directories, in_use, mark::mark_volume, mounter, origin, own_disk, trash,
-    workspace,
-};
+use super::{Error, Request, claim::Persistent, directories, in_use, mounter, root::Root, trash};
 use crate::{blocking, tree::at};
 
 pub const OWNER_ONLY: u32 = 0o700;
 
-/// Takes the volume's directory from the trash, or creates it unless it has existed before. Returns whether it is new.
+/// Puts the generation that pods may mount at the volume's path, or creates the directory unless it has existed before.
+/// Returns whether it is new.
 pub fn ensure_directory(request: &Request, persistent: &Persistent, path: &Path) -> Result<bool, Error> {
+    if let Some(reason) = &persistent.hold {
+        return Err(Error::Held(reason.clone()));
+    }
+    let (Some(root), Some(name)) = (path.parent(), path.file_name()) else {
+        return Err(Error::LocalPathType(path.to_owned()));
+    };
     // Read first: the directory of a pod that starts at the same time exists before its marker does.
-    let has_existed = persistent.had_directory || in_use::has_user(request);
-    path.parent().into_iter().for_each(trash::learn);
-    if !path.try_exists().map_err(at(path))? {
-        trash::restore(path)?;
+    let has_existed = persistent.had_directory || persistent.pointer.is_recorded || in_use::has_user(request);
+    trash::learn(root);
+    if !has_existed || root.try_exists().map_err(at(root))? {
+        create_root(root, request.first_use)?;
     }
-    if path.try_exists().map_err(at(path))? {
-        own_disk::check_and_record(path, &request.options.node_name)?;
-    } else if has_existed {
-        return Err(Error::DirectoryLost(path.to_owned()));
-    }
-    let mark = origin::read(path)?;
-    persistent.origin.check(mark).map_err(|mismatch| Error::ForeignDirectory { path: path.to_owned(), mismatch })?;
-    if let Some(parent) = path.parent() {
-        create_root(parent, request.first_use)?;
-    }
-    // The claim's pods need not run as root.
-    let is_new = !has_existed && directories::create(path, 0o777)?;
-    mark_volume(path);
-    if mark.is_none() {
-        origin::write(path, &persistent.name, persistent.origin.mark_of_adopted());
-    }
-    Ok(is_new)
+    Ok(Root(root).with_disk(&name.to_string_lossy(), &request.options.node_name, |disk| {
+        let is_new = !has_existed && disk.create()?;
+        disk.activate(&persistent.pointer, &persistent.argument).map(|_| is_new)
+    })?)
 }
 
 /// Creates the parent of volumes if it is missing, and keeps the machine's users out of it.
@@ -61,7 +53,7 @@ pub fn needs_group(request: &Request, path: &Path, is_new: bool) -> Result<bool,
 
 /// Restricts the default class's directory, even if no pod uses a volume in it now.
 pub async fn restrict_default_parent() {
-    let parent = Path::new(trash::DEFAULT_ROOT);
+    let parent = Path::new(DEFAULT_ROOT);
     let restrict = || if parent.is_dir() { restrict_parent(parent, true) } else { Ok(()) };
     if let Err(error) = blocking::on_path(parent, restrict).await {
         warn!(%error, "cannot keep local users out of the default class's volumes");
@@ -71,10 +63,10 @@ pub async fn restrict_default_parent() {
 /// Restricts a directory that holds nothing but volumes, and so belongs to the provisioner. Any other belongs to the
 /// administrator.
 fn restrict_parent(parent: &Path, warn_if_open: bool) -> io::Result<()> {
-    let is_default = parent == Path::new(trash::DEFAULT_ROOT) && !parent.is_symlink();
+    let is_default = parent == Path::new(DEFAULT_ROOT) && !parent.is_symlink();
     let mode = fs::metadata(parent).map_err(at(parent))?.permissions().mode();
     // The sticky bit marks a directory for everyone, such as /tmp, even while it is empty.
-    let is_own = |name: &str| name.starts_with("pvc-") || name == trash::NAME || name == workspace::NAME;
+    let is_own = |name: &str| name.starts_with("pvc-") || [RECORDS, TRASH, WORKSPACE].contains(&name);
     let is_dedicated =
         || mode & 0o1000 == 0 && directories::holds_only(parent, |entry| is_own(&entry.file_name().to_string_lossy()));
     if mode & 0o077 != 0 && (is_default || is_dedicated()) {

@@ -9,11 +9,8 @@
 //! | `empty_dir`, `host_path`, `local`, `nfs` | the types that are a directory or a mount |
 //! | `local_path`, `trash` | creates the directories of the default class's volumes; keeps those of deleted ones for a time |
 //! | `ledger` | the requests and writers of those volumes' claims, and which of them are stopped |
-//! | `mark` | tells such a directory from another provisioner's |
-//! | `origin` | tells it from one that a drill or a returning disk has brought |
-//! | `own_disk` | tells it from the mount point of a disk that is missing |
-//! | `set_aside` | keeps one that a restore has replaced |
-//! | `workspace`, `gate` | restores such a directory; holds back starts and probes during a copy |
+//! | `root` | the file system on which `local_volume` keeps their generations |
+//! | `workspace`, `gate` | stages a download; holds back starts and probes during a copy |
 //! | `csi` | volumes of CSI drivers |
 //! | `flex` | volumes of FlexVolume drivers |
 //! | `scsi` | iscsi and fc volumes |
@@ -50,20 +47,17 @@ mod local;
 mod local_device;
 mod local_path;
 pub mod manager;
-pub mod mark;
 mod memory;
 mod mounter;
 mod nested;
 mod nfs;
-pub mod origin;
-pub mod own_disk;
 mod ownership;
 mod plugin;
 mod projected;
+pub mod root;
 pub mod scsi;
 mod secret;
 pub mod selinux;
-pub mod set_aside;
 pub mod subpath;
 mod teardown;
 #[cfg(test)]

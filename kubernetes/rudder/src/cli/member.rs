@@ -48,7 +48,8 @@ pub async fn run(command: Command, stop: CancellationToken) -> anyhow::Result<()
         }
         #[cfg(feature = "embedded-store")]
         Command::Recover { options, force } => {
-            control_plane::recover::run(&DataDir::at(&options.data.data_dir), options.yes, force, &stop).await
+            let data_dir = DataDir::at(&options.data.data_dir);
+            control_plane::recover::run(&data_dir, options.yes, force, restore::on_disk::protect_volumes, &stop).await
         }
         #[cfg(not(feature = "embedded-store"))]
         Command::Recover { .. } => anyhow::bail!("this program was built without a store"),

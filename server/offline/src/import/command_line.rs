@@ -70,7 +70,7 @@ async fn on_terminal(options: Options, v2_data: V2Data) -> Result<Imported, Impo
     let unwanted = CancellationToken::new();
     let progress = Progress::on_terminal(unwanted.clone());
     let work = progress.clone();
-    let mut work = tokio::task::spawn_blocking(move || import_with(&options, v2_data, &work));
+    let mut work = tokio::task::spawn_blocking(move || import_with(&options, v2_data, &work, |_| Ok(())));
     let ended = tokio::select! {
         ended = &mut work => ended,
         _ = tokio::signal::ctrl_c() => {

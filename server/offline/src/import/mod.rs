@@ -153,11 +153,17 @@ impl ImportError {
 
 /// Imports; when it fails, nothing is left behind. A data directory with data of the v2 API is refused.
 pub fn import(options: &Options, progress: &Progress) -> Result<Imported, ImportError> {
-    import_with(options, V2Data::Refuse, progress)
+    import_with(options, V2Data::Refuse, progress, |_| Ok(()))
 }
 
-/// [`import`] with a choice of what happens to data of the v2 API.
-pub fn import_with(options: &Options, v2_data: V2Data, progress: &Progress) -> Result<Imported, ImportError> {
+/// [`import`] with a choice of what happens to data of the v2 API. `adjust` may open and change the store in the
+/// directory that it is given, before that becomes a member's.
+pub fn import_with(
+    options: &Options,
+    v2_data: V2Data,
+    progress: &Progress,
+    adjust: impl FnOnce(&std::path::Path) -> std::io::Result<()>,
+) -> Result<Imported, ImportError> {
     if options.mark_compacted != (options.bump_revision > 0) {
         return Err(ImportError::BumpWithoutCompaction);
     }
@@ -170,7 +176,7 @@ pub fn import_with(options: &Options, v2_data: V2Data, progress: &Progress) -> R
     let mut imported = None;
     let settled = target.build(bump, |store| {
         imported = Some(source.fill(store, v2_data, progress)?);
-        Ok::<_, ImportError>(())
+        adjust(store).map_err(|error| ImportError::io(store, error))
     })?;
     let source::Filled { loaded, replayed, mut warnings, log } = imported.expect("a store that was built was filled");
     warnings.extend(log.and_then(|log| log.tail.left_out()));

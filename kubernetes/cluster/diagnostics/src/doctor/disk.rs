@@ -9,7 +9,8 @@ use std::{
 };
 
 use anyhow::Context as _;
-use kubelet::inspect::{DEFAULT_VOLUMES, claim_disks, disk, eviction_thresholds};
+use kubelet::inspect::{claim_disks, disk, eviction_thresholds};
+use local_volume::layout::DEFAULT_ROOT;
 
 use super::{Outcome, kernel::is_writable, runtime::Runtime, setup::Setup, wait};
 use crate::{
@@ -44,7 +45,7 @@ pub fn check(setup: &Setup) -> anyhow::Result<Outcome> {
     #[cfg(feature = "embedded-store")]
     places.extend(setup.options.backup.storage.backup_dir.clone().map(|dir| (dir, None)));
     let claims = wait(claim_disks());
-    let mut roots = Vec::from_iter(Some(PathBuf::from(DEFAULT_VOLUMES)).filter(|root| root.exists()));
+    let mut roots = Vec::from_iter(Some(PathBuf::from(DEFAULT_ROOT)).filter(|root| root.exists()));
     roots.extend(claims.iter().flat_map(|disks| disks.roots.clone()));
     places.extend(roots.iter().map(|root| (root.clone(), None)));
     let mut findings = full_disks::of_claims(&claims);

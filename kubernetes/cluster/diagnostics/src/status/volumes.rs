@@ -1,6 +1,13 @@
-//! Which claims have no node, or no recent or no consistent copy, from the server's metrics.
+//! Which claims have no node, or no recent or no consistent copy, from the server's metrics, and which have no
+//! usable data.
 
+use std::time::Duration;
+
+use api_client::{Client, Selection};
+use api_types::core::PersistentVolume;
+use local_volume::state::Volume;
 use time::OffsetDateTime;
+use tokio::time::timeout;
 
 use super::Volumes;
 use crate::findings::Finding;
@@ -75,6 +82,27 @@ pub(super) fn without_node(metrics: &str, exists: impl Fn(&str) -> bool) -> Opti
              `rudder volume list` shows whether there is one",
         )
     })
+}
+
+/// The claims with which no pod can start. Another part of the report says if the API server does not answer.
+pub(super) async fn waiting(client: &Client, limit: Duration) -> Vec<Finding> {
+    let Ok(Ok(stored)) = timeout(limit, client.api::<PersistentVolume>().list(&Selection::all())).await else {
+        return Vec::new();
+    };
+    let volumes = stored.iter().filter_map(|stored| Volume::read(stored).ok()).filter(|volume| volume.is_bound);
+    let waiting: Vec<(String, String)> = volumes
+        .filter_map(|one| Some((format!("{}/{}", one.namespace, one.claim), one.generations.problem?)))
+        .collect();
+    let mut findings: Vec<Finding> = waiting
+        .iter()
+        .take(NAMES_MAX)
+        .map(|(claim, problem)| Finding::warning(format!("no pod can start with the claim {claim}"), problem.clone()))
+        .collect();
+    if waiting.len() > NAMES_MAX {
+        let message = format!("no pod can start with {} more claims", waiting.len() - NAMES_MAX);
+        findings.push(Finding::warning(message, "`rudder volume list` shows them"));
+    }
+    findings
 }
 
 fn names(claims: &[String]) -> String {

@@ -25,7 +25,7 @@ const CAUSES_MAX: usize = 3;
 const SURVEY_TIMEOUT_FACTOR: u32 = 20;
 const SURVEY_TIMEOUT_MIN: Duration = Duration::from_secs(30);
 /// Other parts of the report have these.
-const LEFT_OUT: [&str; 4] = ["DiskFull", "NodeNotReady", "NodePartFailing", "NodePressure"];
+const LEFT_OUT: [&str; 5] = ["ClaimWaitsForData", "DiskFull", "NodeNotReady", "NodePartFailing", "NodePressure"];
 /// Faults of the cluster itself. Only these change the exit code: a tenant must not be able to fail a monitor.
 const OF_CLUSTER: [&str; 4] = ["KubeletUnreachable", "ManifestRefused", "PodNetwork", "PodRangeFull"];
 const DNS_TRIES: usize = 3;
@@ -77,6 +77,8 @@ pub async fn check(
         workloads.not_tried.push("the pod network, which `rudder doctor` tries from here".to_owned());
         return Some(workloads);
     }
+    #[cfg(feature = "embedded-store")]
+    findings.extend(super::volumes::waiting(client, limit).await);
     if machine.state.external.is_some()
         && let Some(error) = events_error(client, limit).await
     {

@@ -8,10 +8,9 @@ use std::time::Duration;
 use api_types::{ApiObject as _, core::Pod};
 use futures::future::try_join_all;
 use kubelet::{LocalVolume, Protection, VolumeError};
+use local_volume::task::Consistency;
 use restic::Backup;
 use tokio::time::Instant;
-
-use super::protocol::Consistency;
 
 const OVERRUN: &str = "pinning the changes takes longer than the pods may be frozen; raise the pod annotation \
                        rudder.io/backup-freeze, or have pre.hook.backup.velero.io/command write a directory, as with \

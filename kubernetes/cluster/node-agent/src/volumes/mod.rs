@@ -1,11 +1,12 @@
 //! A node's part in the backups, restores and moves of volumes. It polls a server for its tasks, and keeps no state but
-//! the record of finished restores, so a task that was interrupted simply runs again.
+//! the record of its generations, so a task that was interrupted simply runs again.
 //!
 //! | module | job |
 //! |---|---|
 //! | [`protocol`] | the requests and their bodies |
 //! | `server` | sends them, and is the storage of a repository |
 //! | `task` | carries out one task |
+//! | `transfer` | the tasks that seal, install and retire a generation |
 //! | `dump` | what a pre hook writes to be copied in a volume's place |
 //! | `fetched` | keeps a download until its restore |
 //! | `capture` | pins the moment of a backup, with or without a freeze |
@@ -17,6 +18,7 @@ mod fetched;
 pub mod protocol;
 mod server;
 mod task;
+mod transfer;
 pub mod worker;
 
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
@@ -57,13 +59,11 @@ where
     let mut backoff = BACKOFF_MIN;
     let mut confirmed = Instant::now();
     loop {
-        let poll = Poll { known: running.keys().cloned().collect(), fetches: true };
+        let poll = Poll { known: running.keys().cloned().collect(), generations: true };
         let asked = Instant::now();
         let delay = match server.tasks(&poll).await {
             Ok(Tasks { tasks, restoring }) => {
-                if let Some(restoring) = restoring {
-                    retain(&restoring);
-                }
+                retain(&restoring);
                 let key = |task: &Task| (task.volume.clone(), task.request.clone());
                 let is_unchanged = poll.is_current(tasks.iter().map(|task| (&*task.volume, &*task.request)));
                 // A task ends only by a panic.
@@ -104,14 +104,14 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     fn listing(requests: &[&str]) -> (u16, String) {
-        let action = json!({"type": "discard", "trashSeconds": 0});
+        let action = json!({"type": "backup", "isFinal": false});
         let task = |request: &&str| {
             json!({
                 "volume": "pvc-1", "directory": "/v/pvc-1", "namespace": "n", "claim": "c",
-                "request": request, "action": action, "isScheduled": false,
+                "request": request, "action": action, "isScheduled": false, "origin": {},
             })
         };
-        (200, json!({"tasks": requests.iter().map(task).collect::<Vec<_>>()}).to_string())
+        (200, json!({"tasks": requests.iter().map(task).collect::<Vec<_>>(), "restoring": []}).to_string())
     }
 
     #[tokio::test(start_paused = true)]
@@ -124,13 +124,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_list_of_restores_frees_downloads() {
+    async fn an_outage_frees_no_download() {
         let restoring = |volumes: &[&str]| (200, json!({"tasks": [], "restoring": volumes}).to_string());
-        let (server, _) = fake(vec![restoring(&["pvc-1"]), listing(&[]), restoring(&[]), (503, String::new())]);
+        let (server, _) = fake(vec![restoring(&["pvc-1"]), (503, String::new())]);
         let kept: Mutex<Vec<String>> = Mutex::default();
         let retain = |volumes: &[String]| kept.lock().push(volumes.concat());
         timeout(HOUR, follow(&server, |_, _| async {}, retain)).await.unwrap_err();
-        assert_eq!(*kept.lock(), ["pvc-1", ""]);
+        assert_eq!(*kept.lock(), ["pvc-1"]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -12,7 +12,12 @@ use futures::{
     FutureExt as _,
     future::{BoxFuture, WeakShared},
 };
-use kubelet::{LocalVolume, LocalVolumes, Mismatch, Scratch, Unused, VolumeError};
+use kubelet::{LocalVolume, LocalVolumes, Scratch, Unused, VolumeError};
+use local_volume::{
+    generation::{Generation, Id, Located},
+    resolve::Pointer,
+    task::{Action, BackedUp, Consistency, Outcome},
+};
 use parking_lot::Mutex;
 use restic::{Backup, OnDamage, Repository};
 use tokio::{
@@ -25,12 +30,9 @@ use super::{
     capture::{self, Captured},
     dump::{self, Dump},
     fetched::Fetched,
-    protocol::{
-        Action, Consistency, Existing, Failure, INCONSISTENT_TAG, MOMENT_TAG, Outcome, REPEAT_DELAY, Report,
-        SCHEDULED_TAG, Task,
-    },
+    protocol::{GENERATION_TAG, INCONSISTENT_TAG, MOMENT_TAG, REPEAT_DELAY, Report, SCHEDULED_TAG, Task, failure_of},
     server::Server,
-    worker,
+    transfer, worker,
 };
 
 /// How many workers run at a time for one parent directory of volumes: for the schedule, and as many for commands.
@@ -108,7 +110,7 @@ fn uploaded(error: VolumeError) -> Outcome {
 }
 
 fn failed(error: &anyhow::Error) -> Outcome {
-    Outcome::Failed { error: describe(error), kind: Some(Failure::of(error)) }
+    Outcome::Failed { error: describe(error), kind: failure_of(error) }
 }
 
 async fn finish(backup: Backup, captured: Captured, moment: Option<String>) -> anyhow::Result<Outcome> {
@@ -116,33 +118,31 @@ async fn finish(backup: Backup, captured: Captured, moment: Option<String>) -> a
     let mark = (doubt.is_some() || consistency == Consistency::None).then(|| INCONSISTENT_TAG.to_owned());
     let snapshot = backup.finish_with(moment.into_iter().chain(mark).collect()).await?;
     let time = snapshot.time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs().try_into()?;
-    Ok(Outcome::BackedUp {
+    Ok(Outcome::BackedUp(BackedUp {
         snapshot: snapshot.id.to_string(),
         time,
         bytes: snapshot.bytes,
         consistency,
         is_separate: false,
         doubt: doubt.map(|doubt| describe(&anyhow::Error::msg(doubt))),
-    })
+    }))
 }
 
 /// The outcome of a backup that was made without the others of its set.
 fn separate(mut outcome: Outcome) -> Outcome {
-    if let Outcome::BackedUp { is_separate, .. } = &mut outcome {
-        *is_separate = true;
+    if let Outcome::BackedUp(backup) = &mut outcome {
+        backup.is_separate = true;
     }
     outcome
 }
 
-/// Why the directory is not the volume's, if it is not.
-async fn mismatch(task: &Task, volume: &LocalVolume) -> anyhow::Result<Option<Mismatch>> {
-    let Some(origin) = &task.origin else { return Ok(None) };
-    Ok(origin.check(volume.mark().await?).err())
-}
-
-/// The outcome of a restore that has found a directory, and left it there.
-async fn kept(task: &Task, volume: &LocalVolume) -> anyhow::Result<Outcome> {
-    Ok(if mismatch(task, volume).await?.is_some() { Outcome::Foreign } else { Outcome::Present })
+impl Task {
+    pub(super) fn pointer_on(&self, node: &str) -> Pointer {
+        self.pointer.clone().unwrap_or_else(|| {
+            let to = Located { generation: Generation::first(&self.volume, node), node: node.to_owned() };
+            Pointer { to, is_recorded: false, origin: self.origin.clone() }
+        })
+    }
 }
 
 impl Runner {
@@ -153,7 +153,7 @@ impl Runner {
     /// Runs until the future is dropped, which happens when the server has recorded the report.
     pub async fn run(self: Arc<Self>, task: Task, set: Vec<Task>) {
         // The volume's hold annotation goes together with the task.
-        let _wake = matches!(task.action, Action::Restore { .. }).then(|| WakePods(self.volumes.clone()));
+        let _wake = matches!(task.action, Action::Install { .. }).then(|| WakePods(self.volumes.clone()));
         let volume = &task.volume;
         let claim = format!("{}/{}", task.namespace, task.claim);
         let mut last = None;
@@ -169,16 +169,7 @@ impl Runner {
                 _ if task.is_scheduled => debug!(volume, claim, ?outcome, "a volume's task is done"),
                 _ => info!(volume, claim, ?outcome, "a volume's task is done"),
             }
-            let set_aside = match outcome {
-                Outcome::BackedUp { .. } | Outcome::Restored | Outcome::Discarded => self.set_aside(&task).await,
-                _ => None,
-            };
-            let generation = match outcome {
-                Outcome::BackedUp { .. } | Outcome::Restored | Outcome::Present => self.generation(&task).await,
-                _ => None,
-            };
-            let request = task.request.clone();
-            let report = Report { volume: volume.clone(), request, outcome, set_aside, generation };
+            let report = Report { volume: volume.clone(), request: task.request.clone(), outcome };
             while let Err(error) = self.server.report(&report).await {
                 debug!(%error, volume, "cannot report a volume's task");
                 // A delay: nothing announces that the server has recovered.
@@ -190,18 +181,7 @@ impl Runner {
         }
     }
 
-    async fn set_aside(&self, task: &Task) -> Option<Vec<String>> {
-        let volume = self.volumes.volume(&task.volume, &task.directory).await.ok()?;
-        Some(volume.set_aside().await.ok()?.iter().map(|path| path.display().to_string()).collect())
-    }
-
-    /// `None` also if the mark cannot be read. The next backup reports it again.
-    async fn generation(&self, task: &Task) -> Option<u64> {
-        let volume = self.volumes.volume(&task.volume, &task.directory).await.ok()?;
-        Some(volume.mark().await.ok()??.generation)
-    }
-
-    /// A final backup leaves its hold on the volume in `unused`.
+    /// A seal leaves its hold on the volume in `unused`.
     async fn carry_out(
         self: &Arc<Self>,
         task: &Task,
@@ -211,26 +191,25 @@ impl Runner {
         let volume = self.volumes.volume(&task.volume, &task.directory).await?;
         match &task.action {
             Action::Backup { is_final: false } => Ok(self.back_up_in_set(task, set).await),
-            Action::Backup { is_final: true } => {
-                *unused = Some(volume.unused().await?);
-                volume.mark_as_source().await;
-                Ok(self.back_up_alone(task, true).await)
-            }
             Action::Fetch { snapshot } => {
                 drop(self.fetched.take(&task.volume, snapshot));
                 let (scratch, lost) = self.download(task, &volume, snapshot, OnDamage::Continue).await?;
                 self.fetched.keep(&task.volume, snapshot, scratch);
                 Ok(Outcome::Fetched { lost })
             }
-            Action::Restore { snapshot, existing } => {
-                let outcome = self.restore(task, &volume, snapshot, *existing).await?;
+            Action::Seal { successor, is_copied } => {
+                *unused = Some(volume.unused().await?);
+                self.seal(task, &volume, successor, *is_copied).await
+            }
+            Action::Install { generation, content, displaces, is_automatic } => {
+                let outcome = self.install(task, &volume, generation, content, *displaces, *is_automatic).await;
                 self.volumes.wake_pods();
-                Ok(outcome)
+                outcome
             }
-            Action::Discard { trash_seconds, is_copied } => {
-                volume.discard(is_copied.then(|| Duration::from_secs(*trash_seconds))).await?;
-                Ok(Outcome::Discarded)
+            Action::Retire { generation, trash_seconds } => {
+                transfer::retire(task, &volume, *generation, *trash_seconds).await
             }
+            Action::Backup { is_final: true } | Action::Unknown => bail!("finish the upgrade of the servers first"),
         }
     }
 
@@ -262,7 +241,7 @@ impl Runner {
         }
     }
 
-    async fn back_up_alone(&self, task: &Task, is_unused: bool) -> Outcome {
+    pub(super) async fn back_up_alone(&self, task: &Task, is_unused: bool) -> Outcome {
         let outcomes = self.back_up(std::slice::from_ref(task), is_unused).await;
         outcomes.into_values().next().expect("each task has an outcome")
     }
@@ -275,16 +254,16 @@ impl Runner {
         let mut present = Vec::new();
         for task in tasks {
             match self.await_turn(task, &mut turn).await {
-                Ok(volume) => present.push((task, volume)),
+                Ok((volume, generation)) => present.push((task, volume, generation)),
                 Err(error) => drop(outcomes.insert(task.volume.clone(), failed(&error))),
             }
         }
-        let all: Vec<&LocalVolume> = present.iter().map(|(_, volume)| volume).collect();
+        let all: Vec<&LocalVolume> = present.iter().map(|(_, volume, _)| volume).collect();
         let dumps = if is_unused { Ok(None) } else { dump::write(&all).await };
         let mut names = Vec::new();
         let mut volumes = Vec::new();
         let mut backups = Vec::new();
-        for (index, (task, volume)) in present.into_iter().enumerate() {
+        for (index, (task, volume, generation)) in present.into_iter().enumerate() {
             let dump = match &dumps {
                 Ok(dumps) => dumps.as_ref().map(|dumps| &dumps[index]),
                 // A hook that fails must not hold up a move.
@@ -294,7 +273,7 @@ impl Runner {
                     continue;
                 }
             };
-            match self.first_pass(task, &volume, dump).await {
+            match self.first_pass(task, &volume, generation, dump).await {
                 Ok(backup) => {
                     names.push(task.volume.clone());
                     volumes.push(volume);
@@ -351,39 +330,36 @@ impl Runner {
         pods.iter().any(|pod| tasks.iter().any(|task| capture::has_hook(pod, &task.claim)))
     }
 
-    /// Volumes that are captured together share one `turn`, since each waits for the others.
+    /// Volumes that are captured together share one `turn`, since each waits for the others. It returns the
+    /// generation that is at the volume's path then.
     async fn await_turn(
         &self,
         task: &Task,
         turn: &mut Option<Vec<OwnedSemaphorePermit>>,
-    ) -> anyhow::Result<LocalVolume> {
+    ) -> anyhow::Result<(LocalVolume, Id)> {
         let volume = self.volumes.volume(&task.volume, &task.directory).await?;
         if turn.is_none() {
             *turn = Some(self.lanes.turn(volume.root(), task.is_scheduled.then_some(task.namespace.as_str())).await?);
         }
-        volume.check_exists().await?;
-        if let Some(mismatch) = mismatch(task, &volume).await? {
-            bail!(
-                "{} {mismatch}. Bring back the claim's data, which a mount may hide, or replace the directory with the \
-                 newest backup: `rudder volume restore -n {} {}`",
-                volume.directory().display(),
-                task.namespace,
-                task.claim
-            );
-        }
-        // A pod that has run since an earlier release has not marked its directory.
-        if let Some(origin) = &task.origin
-            && volume.mark().await?.is_none()
-        {
-            volume.set_mark(origin.mark_of_adopted()).await?;
-        }
-        Ok(volume)
+        let pointer = task.pointer_on(volume.node());
+        let claim = format!("-n {} {}", task.namespace, task.claim);
+        let successor =
+            if let Action::Seal { successor, .. } = &task.action { Some(successor.generation.id) } else { None };
+        let generation = volume.with_disk(move |disk| disk.activate_for_backup(&pointer, successor, &claim)).await?;
+        Ok((volume, generation.id))
     }
 
-    async fn first_pass(&self, task: &Task, volume: &LocalVolume, dump: Option<&Dump>) -> anyhow::Result<Backup> {
+    async fn first_pass(
+        &self,
+        task: &Task,
+        volume: &LocalVolume,
+        generation: Id,
+        dump: Option<&Dump>,
+    ) -> anyhow::Result<Backup> {
         let repository = self.repository(task)?.with_subdirectory(dump.map(|dump| dump.name.clone()));
         let tags = [("namespace", &*task.namespace), ("claim", &*task.claim), ("node", volume.node())];
         let mut tags = tags.map(|(name, value)| format!("{name}={value}")).to_vec();
+        tags.push(format!("{GENERATION_TAG}{generation}"));
         tags.extend(task.is_scheduled.then(|| SCHEDULED_TAG.to_owned()));
         // The staged files have no names, so they need no directory of their own, and go with the worker.
         let backup = repository.begin_backup(&volume.directory(), volume.root(), &tags).await?;
@@ -394,7 +370,7 @@ impl Runner {
     }
 
     /// Also returns the names of the files that are incomplete.
-    async fn download(
+    pub(super) async fn download(
         &self,
         task: &Task,
         volume: &LocalVolume,
@@ -404,7 +380,7 @@ impl Runner {
         let repository = self.repository(task)?;
         let snapshot = id.parse()?;
         let _turn = self.lanes.turn(volume.root(), None).await?;
-        let scratch = volume.scratch().await?;
+        let scratch = volume.scratch(0o700).await?;
         let restored = volume.within_space(repository.restore_with(snapshot, &scratch.path(), on_damage)).await??;
         let left_out = restored.unsupported_xattrs;
         let lost = restored.incomplete;
@@ -416,37 +392,6 @@ impl Runner {
         }
         let names = || describe(&anyhow::anyhow!("{} ({} in all)", lost.join(", "), lost.len()));
         Ok((scratch, (!lost.is_empty()).then(names)))
-    }
-
-    async fn restore(
-        &self,
-        task: &Task,
-        volume: &LocalVolume,
-        id: &str,
-        existing: Existing,
-    ) -> anyhow::Result<Outcome> {
-        if volume.is_restored(&task.request).await? {
-            return Ok(Outcome::Restored);
-        }
-        if existing == Existing::Keep && volume.recover().await? {
-            return kept(task, volume).await;
-        }
-        // A fetch may lack files, which only `rudder volume restore` accepts and reports. It is kept for no other task.
-        let scratch = match (self.fetched.take(&task.volume, id), existing) {
-            (Some(scratch), Existing::SetAside) => scratch,
-            _ => self.download(task, volume, id, OnDamage::Fail).await?.0,
-        };
-        if let Some(origin) = &task.origin {
-            volume.mark_restored(&scratch, origin.mark_of_restored()).await?;
-        }
-        let unused = match existing {
-            Existing::Keep => None,
-            Existing::SetAside => Some(volume.unused().await?),
-        };
-        if volume.install(scratch, &task.request, unused).await? {
-            return Ok(Outcome::Restored);
-        }
-        kept(task, volume).await
     }
 }
 

@@ -1,7 +1,7 @@
 //! `rudder restore`: builds a store and a `pki` directory from the backups, checks them, and only then puts them in place
 //! of the present ones, which are set aside. [`state`] is what it checks and changes in the restored state.
 
-pub(crate) mod recovery;
+mod recovery;
 mod rotation;
 mod state;
 mod succession;
@@ -27,6 +27,7 @@ use control_plane::membership::{self, state::State, survey};
 use credentials::{certificates, encryption::Decryptor, key_files};
 use host::files;
 use lifecycle::plan::{self, Intent, Purpose};
+use local_volume::state::Grace;
 use offline::{
     backup::{
         BackupError, Time,
@@ -45,8 +46,9 @@ use tokio::task::block_in_place;
 use tokio_util::sync::CancellationToken;
 use volume_backup::copies::Copies;
 
+pub(crate) use self::state::protect_volumes;
 use self::{
-    recovery::{Finding, Grace, Recovery},
+    recovery::{Finding, Recovery},
     state::Summary,
     succession::{Request, Succession},
 };
@@ -72,7 +74,7 @@ pub struct Options {
 
     /// How long after the start a node may stay silent before its volumes get their copies on another, or 'forever'.
     /// [default: until its Node is deleted]
-    #[arg(long, value_name = "DURATION", value_parser = Grace::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = recovery::parse_grace)]
     wait_for_nodes: Option<Grace>,
 
     /// Does all the checks, and changes nothing.
@@ -232,7 +234,8 @@ fn prepare(
     succession.plan.lineage.restores.clone_from(&restores);
     let copies = Copies::of_lineage(request.source, &succession.former)?;
     let grace = options.wait_for_nodes.unwrap_or(Grace::UntilDeleted);
-    let recovery = Recovery { copies, goal: options.to, grace, restores };
+    let recovery =
+        Recovery { copies, goal: options.to, grace, restores, is_trial: succession.plan.lineage.branch().is_some() };
     let summary = state::prepare(store, decryptor, &recovery, &succession.plan)?;
     Ok(Prepared { summary, recovery, succession })
 }

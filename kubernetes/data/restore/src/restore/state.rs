@@ -88,19 +88,31 @@ pub fn prepare(
             alarm: raised.alarm,
         })
     });
-    let (retains, report) = volumes::protect(store, decryptor, recovery)?;
+    let (retains, report) = volumes::protect(store, decryptor, Some(recovery))?;
     summary.volumes = report;
-    let applied = store.applied();
     let put = |key: &'static str, value: Vec<u8>| {
         Op::Put(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() })
     };
     let mut puts = vec![put(LINEAGE_KEY, serde_json::to_vec(&succession.lineage)?)];
     let promoted = succession.lineage.branch().filter(|_| succession.is_promoted);
     puts.extend(promoted.map(|trial| put(PROMOTED_KEY, trial.into())));
-    let entries = disarms.chain(deletes).chain(retains).chain(puts).zip(applied.index + 1..).map(|(op, index)| {
+    write(store, disarms.chain(deletes).chain(retains).chain(puts))?;
+    Ok(summary)
+}
+
+/// For `rudder member recover`, whose survivor may lack the latest writes just as a backup does. It blocks.
+pub fn protect_volumes(store: &Store, decryptor: &Decryptor) -> anyhow::Result<()> {
+    let (writes, report) = volumes::protect(store, decryptor, None)?;
+    report.print();
+    write(store, writes.into_iter())
+}
+
+fn write(store: &Store, writes: impl Iterator<Item = Op>) -> anyhow::Result<()> {
+    let applied = store.applied();
+    let entries = writes.zip(applied.index + 1..).map(|(op, index)| {
         let payload = Payload::Command(Command { op: Some(op), auth: None }.encode_to_vec().into());
         LogEntry { index, term: applied.term, payload }
     });
     store.applier().apply(&entries.collect::<Vec<_>>())?;
-    Ok(summary)
+    Ok(())
 }

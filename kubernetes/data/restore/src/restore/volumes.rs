@@ -2,12 +2,13 @@
 //!
 //! A deletion that was under way at the restored moment would go on. The volume may have been rescued since, and hold
 //! newer data than anyone meant to delete. So each volume that such a deletion would reach gets the policy `Retain`.
-//! A local-path volume may have been deleted since, so each one asks for its directory back from the trash.
+//! A local-path volume may have been deleted, moved or restored since, so no pod gets it until its nodes have confirmed it.
 
 use std::collections::{HashMap, HashSet};
 
 use backup::{collection::each_key, stored};
 use credentials::encryption::Decryptor;
+use local_volume::state::{self, Check, token};
 use proto::{
     command::command::Op,
     etcdserverpb::{DeleteRangeRequest, PutRequest},
@@ -17,7 +18,7 @@ use storage::Store;
 use tokio::runtime::Handle;
 
 use super::recovery::{Finding, Recovery};
-use crate::history::volumes::{self, REMOVERS, has_delete_policy, is_local_path, is_remover, request_data};
+use crate::history::volumes::{self, REMOVERS, has_delete_policy, is_local_path, is_remover};
 
 #[derive(Debug, Default)]
 pub struct Report {
@@ -106,8 +107,9 @@ impl Objects {
     }
 }
 
-/// Returns the writes that stop all removals of data, in the trash too, and that mark volumes for recovery. It blocks.
-pub fn protect(store: &Store, decryptor: &Decryptor, recovery: &Recovery) -> anyhow::Result<(Vec<Op>, Report)> {
+/// Returns the writes that stop all removals of data, and that have the servers check each local-path volume.
+/// Without `recovery` none gets a copy. It blocks.
+pub fn protect(store: &Store, decryptor: &Decryptor, recovery: Option<&Recovery>) -> anyhow::Result<(Vec<Op>, Report)> {
     let read = |key: &[u8], value: &[u8]| stored::decode(&Handle::current().block_on(decryptor.decrypt(key, value))?);
     let mut writes = Vec::new();
     let mut report = Report::default();
@@ -144,8 +146,11 @@ pub fn protect(store: &Store, decryptor: &Decryptor, recovery: &Recovery) -> any
     })?;
     for (key, stored) in candidates {
         let mut volume = stored.clone();
-        request_data(&stored, &mut volume);
-        report.copies.extend(recovery.mark(&mut volume, store, &read, &mut writes)?);
+        state::edit(&mut volume, |volume| {
+            let mut check = Check { id: token(), ..Check::default() };
+            report.copies.extend(recovery.and_then(|recovery| recovery.apply(volume, &mut check, store, &read)));
+            volume.rewind(check);
+        });
         if objects.would_erase(&stored) {
             let claim = &stored["spec"]["claimRef"];
             report.retained.push(format!("{} ({}/{})", stored.name(), claim.text("/namespace"), claim.text("/name")));

@@ -1,34 +1,29 @@
 //! `rudder volume list`.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::Context as _;
-use api_client::{Client, Selection};
-use api_types::{
-    ApiObject as _,
-    core::{Node, PersistentVolume},
-};
+use api_client::Client;
+use api_types::ApiObject as _;
 use clap::Args;
 use cluster_config::options::DataOptions;
-use futures::{StreamExt as _, stream};
 use http::Method;
+use local_volume::{
+    layout::Spot,
+    state::{Unusable, Volume},
+};
 use schema::time::{self, human_duration};
 use terminal::table;
 
-use super::{connect, progress};
+use super::{
+    connect,
+    generations::{Inventory, Unused},
+    progress,
+};
 use crate::{
     health, metrics,
-    on_nodes::{Inventory, Unused},
-    placement::Cluster,
-    state::{Unusable, Volume},
+    survey::{Facts, Silence},
 };
-
-/// How many nodes are asked at a time.
-const NODES_AT_ONCE: usize = 32;
 
 #[derive(Debug, Args)]
 #[group(skip)]
@@ -41,6 +36,10 @@ pub struct Options {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
 
+    /// Also lists the data of deleted claims that is in the trash.
+    #[arg(long)]
+    trash: bool,
+
     #[command(flatten)]
     data: DataOptions,
 }
@@ -48,71 +47,42 @@ pub struct Options {
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let client = connect(&options.data)?;
     let now = time::now().unix_timestamp();
-    let is_wanted = |volume: &Volume| {
-        options.namespace.as_ref().is_none_or(|namespace| *namespace == volume.namespace)
-            && options.node.as_ref().is_none_or(|node| *node == volume.home.node)
-    };
     let interval = read_interval(&client).await.context("cannot ask the server for its interval of backups")?;
-    let nodes = client.api::<Node>().list(&Selection::all()).await?;
-    let cluster = Cluster::new(&[], nodes.into_iter().map(Arc::new).collect());
-    let mut volumes = Vec::new();
-    let mut names = BTreeSet::new();
-    for stored in client.api::<PersistentVolume>().list(&Selection::all()).await? {
-        names.insert(stored.name().to_owned());
-        match Volume::read(&stored) {
-            Ok(volume) => volumes.push(volume),
-            Err(Unusable::Foreign) => {}
-            Err(error) => eprintln!("The volume {} is left out: {error}", stored.name()),
-        }
-    }
-    let inventories = ask_nodes(&client, &cluster, options.node.as_deref()).await;
-    // A node may have the directory of a volume that was created since the first list.
-    let later = client.api::<PersistentVolume>().list(&Selection::all()).await?;
-    names.extend(later.iter().map(|stored| stored.name().to_owned()));
-
-    let wanted: Vec<&Volume> = volumes.iter().filter(|volume| is_wanted(volume)).collect();
-    let to_row = |volume: &&Volume| row(volume, inventories.get(&volume.home.node), &cluster, interval, now);
-    let mut rows: Vec<_> = wanted.iter().map(to_row).collect();
+    let inventory = Inventory::read(&client).await?;
+    let is_wanted = |namespace: Option<&String>, node: &String| {
+        options.namespace.as_ref().is_none_or(|wanted| Some(wanted) == namespace)
+            && options.node.as_ref().is_none_or(|wanted| wanted == node)
+    };
+    let volumes = inventory.cluster.volumes.values().filter(|volume| is_wanted(Some(&volume.namespace), &volume.home.node));
+    let mut rows: Vec<_> = volumes.map(|volume| row(volume, &inventory, interval, now)).collect();
     rows.sort();
     table::print(["NAMESPACE", "CLAIM", "VOLUME", "NODE", "LAST COPY", "SIZE", "CONSISTENCY", "STATE"], &rows);
-    for volume in wanted {
-        if let Some(set_aside) = volume.backups.set_aside.as_ref().filter(|last| !inventories.contains_key(&last.node))
-        {
-            eprintln!("{}/{}: {set_aside}.", volume.namespace, volume.claim);
+
+    let mut notes = BTreeSet::new();
+    for stored in &inventory.stored {
+        if let Err(error @ Unusable::Unreadable(..)) = Volume::read(stored) {
+            notes.insert(format!("The volume {} is left out: {error}", stored.name()));
         }
     }
-    for inventory in inventories.values() {
-        let node = &inventory.node;
-        for Unused { volume, path } in inventory.unused(&volumes, &names) {
-            match volumes.iter().find(|known| known.name == volume) {
-                Some(Volume { namespace, claim, .. })
-                    if options.namespace.as_ref().is_none_or(|wanted| wanted == namespace) =>
-                {
-                    eprintln!("{namespace}/{claim}: node {node} has former data in {path}, until you remove it.");
-                }
-                None if options.namespace.is_none() => {
-                    eprintln!("Node {node} has data of a volume that no longer exists in {path}, until you remove it.");
-                }
-                _ => {}
-            }
+    for (node, report) in &inventory.reports {
+        if let Err(Silence::Failed(error)) = report {
+            notes.insert(format!("The directories on node {node} were not checked: {error}"));
         }
+    }
+    notes.iter().for_each(|note| eprintln!("{note}"));
+    let is_shown = |one: &Unused| {
+        let is_deleted = one.claim.is_none() && matches!(one.held.spot(), Some(Spot::Trash { .. }));
+        is_wanted(one.claim.as_ref().map(|(namespace, _)| namespace), &one.held.node) && (options.trash || !is_deleted)
+    };
+    let unused: Vec<String> = inventory.unused().into_iter().filter(is_shown).map(|one| one.to_string()).collect();
+    if !unused.is_empty() {
+        eprintln!(
+            "\nNo claim uses these generations. `rudder volume choose` goes back to one, and `rudder volume remove` \
+             deletes one.\n  {}",
+            unused.join("\n  ")
+        );
     }
     Ok(())
-}
-
-/// What the ready nodes have on their disks, by their names. `only` restricts it to one node.
-async fn ask_nodes(client: &Client, cluster: &Cluster, only: Option<&str>) -> BTreeMap<String, Inventory> {
-    let is_asked = |node: &&String| only.is_none_or(|only| only == *node) && cluster.working_node(node).is_ok();
-    let nodes: Vec<String> = cluster.nodes.keys().filter(is_asked).cloned().collect();
-    let ask = |node: String| async move {
-        let answer = Inventory::read(client, &node).await.unwrap_or_else(|error| {
-            eprintln!("The directories on node {node} were not checked: {error:#}");
-            None
-        });
-        Some((node, answer?))
-    };
-    let answers: Vec<_> = stream::iter(nodes).map(ask).buffer_unordered(NODES_AT_ONCE).collect().await;
-    answers.into_iter().flatten().collect()
 }
 
 /// `None` if the server schedules no backups.
@@ -123,16 +93,23 @@ async fn read_interval(client: &Client) -> anyhow::Result<Option<Duration>> {
     Ok(seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs))
 }
 
-fn row(
-    volume: &Volume,
-    on_node: Option<&Inventory>,
-    cluster: &Cluster,
-    interval: Option<Duration>,
-    now: i64,
-) -> [String; 8] {
-    let fault = on_node.filter(|_| volume.is_bound && volume.has_directory).and_then(|node| node.fault(volume));
-    let state = progress::describe(volume).or(fault).unwrap_or_else(|| {
-        health::check(volume, cluster, interval, now).map_or_else(|concern| concern.to_string(), |_| "ok".into())
+fn row(volume: &Volume, inventory: &Inventory, interval: Option<Duration>, now: i64) -> [String; 8] {
+    let facts = Facts::of(volume, &inventory.reports);
+    let mut volume = volume.clone();
+    // The servers ask the nodes only now and then.
+    if volume.generations.check.is_none() && volume.is_bound && volume.has_directory {
+        let resolution = facts.resolve(&volume);
+        let explain = || resolution.explain(&volume.argument(), &resolution.missing(&volume.directory));
+        match facts.answers.get(&volume.home.node) {
+            Some(Ok(_)) => volume.generations.problem = resolution.usable().is_none().then(explain),
+            Some(Err(Silence::Failed(error))) if inventory.reports[&volume.home.node].is_ok() => {
+                volume.generations.problem = Some(error.clone());
+            }
+            _ => {}
+        }
+    }
+    let state = progress::describe(&volume).unwrap_or_else(|| {
+        health::check(&volume, &inventory.cluster, interval, now).map_or_else(|concern| concern.to_string(), |_| "ok".into())
     });
     let last = volume.backups.last.as_ref();
     [

@@ -1,7 +1,9 @@
-//! `rudder volume`. Each command asks for its work in the volumes' [state](crate::state), and then only watches, so it
+//! `rudder volume`. Each command asks for its work in the volumes' [state](local_volume::state), and then only watches, so it
 //! can be interrupted.
 
+mod generations;
 mod list;
+mod new_claim;
 mod progress;
 mod relocate;
 mod restore;
@@ -13,15 +15,15 @@ use api_client::{Client, Selection};
 use api_types::core::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimPhase};
 use clap::{Args, Subcommand};
 use cluster_config::{data_dir::DataDir, options::DataOptions};
+use local_volume::{
+    layout::Spot,
+    state::{Place, Source, Volume, token},
+};
 use terminal::progress::Step;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    placement::Cluster,
-    sets,
-    state::{Volume, token},
-};
+use crate::{placement::Cluster, sets, survey::{Facts, Question, Silence}};
 
 /// How often a volume is read again because someone else has changed it.
 const ATTEMPTS: usize = 10;
@@ -29,14 +31,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Shows each claim's node, its last copy, what is under way, and the directories that no claim uses.
+    /// Shows each claim's node, its last copy, what is under way, and the generations that no claim uses.
     List(list::Options),
     /// Copies a claim's data to the backups now, with the other claims of its pods, and waits for that.
-    Backup(BackupOptions),
-    /// Replaces a claim's data with a copy from the backups.
+    Backup(ClaimOptions),
+    /// Lists a claim's backups, oldest first.
+    Backups(restore::ListOptions),
+    /// Gives a claim the data of a backup, or restores that into a new claim.
     ///
-    /// Its pods are evicted, and the present data stays beside the volume until you remove it.
+    /// The claim's pods are evicted, and its present data stays beside the volume until you remove it.
     Restore(restore::Options),
+    /// Gives a claim another of its generations, which also undoes a restore.
+    ///
+    /// Use it when a claim waits because its data has diverged or is missing. Nothing is deleted.
+    Choose(generations::ChooseOptions),
+    /// Deletes a generation that no claim uses.
+    Remove(generations::RemoveOptions),
+    /// Calls off a claim's move or restore, and leaves the claim as it was.
+    Cancel(ClaimOptions),
     /// Moves claims with their data to another node.
     ///
     /// The data is copied while the pods run. Then they are evicted, and start on the other node once it has all data.
@@ -46,7 +58,7 @@ pub enum Command {
 
 #[derive(Debug, Args)]
 #[group(skip)]
-pub struct BackupOptions {
+pub struct ClaimOptions {
     /// The name of a PersistentVolumeClaim.
     claim: String,
 
@@ -70,13 +82,17 @@ impl Command {
         match self {
             Self::List(options) => list::run(&options).await,
             Self::Backup(options) => back_up(&options).await,
+            Self::Backups(options) => restore::list(&options).await,
+            Self::Choose(options) => generations::choose(&options, stop).await,
+            Self::Remove(options) => generations::remove(&options, stop).await,
+            Self::Cancel(options) => relocate::cancel(&options.scope, &[options.claim]).await,
             Self::Restore(options) => restore::run(&options, stop).await,
             Self::Move(options) => relocate::run(&options).await,
         }
     }
 }
 
-async fn back_up(options: &BackupOptions) -> anyhow::Result<()> {
+async fn back_up(options: &ClaimOptions) -> anyhow::Result<()> {
     let client = connect(&options.scope.data)?;
     let found = find(&client, &options.scope.namespace, &options.claim).await?;
     ensure!(found.has_directory, "no pod has used the claim {} yet, so it has no data", found.claim);
@@ -144,11 +160,55 @@ async fn find(client: &Client, namespace: &str, claim: &str) -> anyhow::Result<V
 
 async fn read_cluster(client: &Client, namespace: &str) -> anyhow::Result<Cluster> {
     let volumes = client.api::<PersistentVolume>().list(&Selection::all()).await?;
-    let nodes = client.api::<Node>().list(&Selection::all()).await?;
     let volumes: Vec<_> = volumes.into_iter().map(Arc::new).collect();
-    let mut cluster = Cluster::new(&volumes, nodes.into_iter().map(Arc::new).collect());
+    let mut cluster = Cluster::new(&volumes, read_nodes(client).await?);
     cluster.read_pods(client, namespace).await?;
     Ok(cluster)
+}
+
+pub async fn read_nodes(client: &Client) -> anyhow::Result<Vec<Arc<Node>>> {
+    Ok(client.api::<Node>().list(&Selection::all()).await?.into_iter().map(Arc::new).collect())
+}
+
+/// Checks that a node can take a new generation of the volume, and its pods, if the volumes for which `follows` holds
+/// go there too.
+async fn check_destination(
+    client: &Client,
+    cluster: &Cluster,
+    volume: &Volume,
+    node: &str,
+    source: &Source,
+    follows: impl Fn(&Volume) -> bool,
+) -> anyhow::Result<Place> {
+    let place = if node == volume.home.node {
+        cluster.working_node(node).context("--node names another node")?;
+        volume.home.clone()
+    } else {
+        for pod in cluster.users(volume) {
+            relocate::ensure_unpinned(client, pod).await?;
+        }
+        cluster.check_target(volume, node, follows)?
+    };
+    // A node that cannot be asked refuses a mount point itself, but only after the pods have been stopped.
+    let facts = ask(client, volume, node).await?;
+    let mounted = facts.held_on(node).unwrap_or_default().iter().find(|held| {
+        let is_mounted = held.data.as_ref().is_some_and(|data| data.spot == Spot::Path && data.stat.is_mount_point);
+        is_mounted && *source != Source::Generation(held.generation.id)
+    });
+    ensure!(
+        mounted.is_none(),
+        "a disk is mounted on {} on {node}, so that directory cannot be replaced: stop the claim's pods, unmount the \
+         disk, and repeat the command",
+        volume.directory
+    );
+    Ok(place)
+}
+
+/// Fails only for a node that is too old to seal or install a generation.
+async fn ask(client: &Client, volume: &Volume, node: &str) -> anyhow::Result<Facts> {
+    let reports = Question::new([volume], []).ask_all(client, vec![node.to_owned()]).await;
+    ensure!(reports[node].as_ref().err() != Some(&Silence::OldNode), "node {node} runs an older Rudder: upgrade it first");
+    Ok(Facts::of(volume, &reports))
 }
 
 /// Changes a volume's state, and returns the result.
@@ -185,11 +245,19 @@ pub async fn poll(client: &Client, name: &str) -> anyhow::Result<Volume> {
     }
 }
 
+/// Fails while the volume has a transfer, or may point to the wrong data.
 fn ensure_idle(volume: &Volume) -> anyhow::Result<()> {
-    let Some(state) = progress::describe(volume) else { return Ok(()) };
-    let namespace = &volume.namespace;
-    let claim = &volume.claim;
-    bail!("the claim {claim} is busy ({state}): wait, or `rudder volume move -n {namespace} {claim} --cancel`")
+    ensure_free(volume)?;
+    let is_unconfirmed = volume.generations.check.is_some() || volume.transfer.is_some();
+    let reason = volume.hold().or_else(|| progress::describe(volume)).filter(|_| is_unconfirmed);
+    reason.map_or(Ok(()), |reason| bail!("the claim {} waits: {reason}", volume.claim))
+}
+
+/// A person's restore or choice takes the place of one that the servers have begun by themselves.
+fn ensure_free(volume: &Volume) -> anyhow::Result<()> {
+    let state = progress::describe(volume).filter(|_| volume.transfer.as_ref().is_some_and(|one| !one.is_automatic));
+    let Some(state) = state else { return Ok(()) };
+    bail!("the claim {} is busy ({state}): wait, or `rudder volume cancel {}`", volume.claim, volume.argument())
 }
 
 /// A snapshot's id as restic prints it.

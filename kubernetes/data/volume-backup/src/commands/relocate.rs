@@ -9,11 +9,11 @@ use clap::Args;
 use http::Method;
 use schema::ObjectExt as _;
 
-use super::{Scope, connect, ensure_idle, find, progress, read_cluster, update};
+use super::{Scope, ask, check_destination, connect, ensure_idle, find, progress, read_cluster, update};
 use crate::{
     placement::Cluster,
-    state::{Kind, Place, Transfer, Volume, token},
-};
+    };
+use local_volume::{generation::Id, state::{Place, Source, Transfer, Volume}};
 
 #[derive(Debug, Args)]
 #[group(skip)]
@@ -26,7 +26,7 @@ pub struct Options {
     #[arg(long, value_name = "NODE", required_unless_present = "cancel")]
     to: Option<String>,
 
-    /// Calls off their move or restore, and leaves them as they were.
+    /// The same as `rudder volume cancel`.
     #[arg(long)]
     cancel: bool,
 
@@ -35,6 +35,9 @@ pub struct Options {
 }
 
 pub async fn run(options: &Options) -> anyhow::Result<()> {
+    let Some(to) = options.to.as_deref().filter(|_| !options.cancel) else {
+        return cancel(&options.scope, &options.claims).await;
+    };
     let client = connect(&options.scope.data)?;
     let namespace = &options.scope.namespace;
     let mut volumes = BTreeMap::new();
@@ -42,18 +45,20 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         let volume = find(&client, namespace, claim).await?;
         volumes.insert(volume.name.clone(), volume);
     }
-    let Some(to) = options.to.as_deref().filter(|_| !options.cancel) else { return cancel(&client, volumes).await };
     for volume in volumes.extract_if(.., |_, volume| volume.home.node == to && volume.transfer.is_none()) {
         println!("{} is on node {to} already.", volume.1.claim);
     }
     let cluster = read_cluster(&client, namespace).await?;
     let mut transfers = BTreeMap::new();
+    // The command may have been interrupted between two claims.
+    let begun = volumes.values().filter(|volume| is_moving_to(volume, to)).find_map(|volume| volume.transfer.as_ref());
+    let id = begun.map_or_else(Id::random, |transfer| transfer.generation.id);
     for volume in volumes.values().filter(|volume| !is_moving_to(volume, to)) {
         let checked = check(&client, &cluster, volume, to, &volumes).await;
         let place = checked.with_context(|| format!("{} cannot be moved, and nothing was changed", volume.claim))?;
         let group = cluster.group(volume).into_iter().map(|other| &other.name);
         let with = group.filter(|name| **name != volume.name && volumes.contains_key(*name)).cloned().collect();
-        transfers.insert(&volume.name, Transfer::new(token(), Kind::Move { with }, place, None));
+        transfers.insert(&volume.name, Transfer { with, ..Transfer::new(volume, id, Source::Home, place) });
     }
     let mut moving = Vec::new();
     for (name, found) in &volumes {
@@ -77,7 +82,7 @@ fn is_moving_to(volume: &Volume, node: &str) -> bool {
     volume
         .transfer
         .as_ref()
-        .is_some_and(|transfer| matches!(transfer.kind, Kind::Move { .. }) && transfer.to.node == node)
+        .is_some_and(|transfer| transfer.source == Source::Home && transfer.to.node == node)
 }
 
 async fn check(
@@ -89,16 +94,15 @@ async fn check(
 ) -> anyhow::Result<Place> {
     ensure_idle(volume)?;
     ensure!(volume.has_directory, "no pod has used it yet, so it has no data: delete the claim and create it again");
-    let place = cluster.check_target(volume, to, |other| all.contains_key(&other.name))?;
+    volume.hold().map_or(Ok(()), |reason| Err(anyhow::anyhow!(reason)))?;
+    let place = check_destination(client, cluster, volume, to, &Source::Home, |other| all.contains_key(&other.name)).await?;
     cluster.working_node(&volume.home.node).with_context(|| {
         let namespace = &volume.namespace;
         let claim = &volume.claim;
         format!("if its node is lost, `rudder volume restore -n {namespace} {claim} --node {to}` uses the last copy")
     })?;
     cluster.check_controllers(volume)?;
-    for pod in cluster.users(volume) {
-        ensure_unpinned(client, pod).await?;
-    }
+    ask(client, volume, &volume.home.node).await?;
     Ok(place)
 }
 
@@ -121,13 +125,14 @@ pub async fn ensure_unpinned(client: &Client, pod: &Pod) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn cancel(client: &Client, volumes: BTreeMap<String, Volume>) -> anyhow::Result<()> {
+pub(super) async fn cancel(scope: &Scope, claims: &[String]) -> anyhow::Result<()> {
+    let client = &connect(&scope.data)?;
     let mut names = BTreeSet::new();
-    for volume in volumes.into_values() {
-        match volume.transfer.map(|transfer| transfer.kind) {
+    for claim in claims {
+        let volume = find(client, &scope.namespace, claim).await?;
+        match volume.transfer {
             None => println!("Nothing is under way for {}, which is on node {}.", volume.claim, volume.home.node),
-            Some(Kind::Move { with }) => names.extend(with.into_iter().chain([volume.name])),
-            Some(_) => names.extend([volume.name]),
+            Some(transfer) => names.extend(transfer.with.into_iter().chain([volume.name])),
         }
     }
     let mut cancelled = Vec::new();

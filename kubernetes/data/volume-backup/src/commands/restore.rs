@@ -1,24 +1,37 @@
-//! `rudder volume restore`.
+//! `rudder volume backups` and `restore`.
 
 use anyhow::{Context as _, bail, ensure};
+use api_client::Client;
 use clap::Args;
 use cluster_config::options::backup::StorageOptions;
 use offline::backup::catalog::Goal;
 use schema::time::{self, human_duration};
 use target::{moment, source::SourceOptions};
-use terminal::confirm;
+use terminal::{confirm, table};
+use local_volume::{generation::Id, state::{Source, Transfer, Volume}};
 use tokio_util::sync::CancellationToken;
 
-use super::{Scope, connect, ensure_idle, find, progress, read_cluster, relocate::ensure_unpinned, short_id, update};
+use super::{
+    ClaimOptions, Scope, check_destination, connect, ensure_free, find, list::size, new_claim, progress, read_cluster, short_id, update,
+};
 use crate::{
     copies::{
-        Copies,
+        Copies, VolumeCopy,
         choice::{self, Chosen},
     },
-    on_nodes::Inventory,
+    placement::{self, Cluster},
     sets,
-    state::{Kind, Phase, Transfer, Volume, token},
 };
+
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct ListOptions {
+    #[command(flatten)]
+    claim: ClaimOptions,
+
+    #[command(flatten)]
+    storage: StorageOptions,
+}
 
 #[derive(Debug, Args)]
 #[group(skip)]
@@ -29,6 +42,14 @@ pub struct Options {
     /// Takes the newest consistent copy at this moment: '10 minutes ago' or 2026-11-21T18:00:00Z.
     #[arg(long, value_name = "TIME", default_value = "newest", value_parser = moment::parse)]
     to: Goal,
+
+    /// Takes the backup with this id, as `rudder volume backups` prints it.
+    #[arg(long, value_name = "ID", conflicts_with_all = ["to", "together"])]
+    backup: Option<String>,
+
+    /// Creates a claim of this name with the data, and leaves the present claim and its pods alone.
+    #[arg(long, value_name = "CLAIM", conflicts_with = "together")]
+    into: Option<String>,
 
     /// Restores on this node, as when the claim's own is lost.
     #[arg(long, value_name = "NAME")]
@@ -57,6 +78,35 @@ pub struct Options {
     storage: StorageOptions,
 }
 
+async fn open(scope: &Scope, storage: &StorageOptions, volume: &Volume) -> anyhow::Result<Copies> {
+    let source = SourceOptions { data: scope.data.clone(), storage: storage.clone(), from: Vec::new(), from_server: None };
+    Copies::for_volume(&source, &volume.name).await
+}
+
+pub async fn list(options: &ListOptions) -> anyhow::Result<()> {
+    let ClaimOptions { claim, scope } = &options.claim;
+    let volume = find(&connect(&scope.data)?, &scope.namespace, claim).await?;
+    let copies = open(scope, &options.storage, &volume).await?;
+    ensure!(copies.has_target(), "no backups can be read: give --backup-dir or --backup-s3, and the servers a target");
+    let all = copies.of(&volume.name).await?;
+    let line = choice::of_line(&all, &volume.pointer().to.generation);
+    let row = |copy: &VolumeCopy| {
+        let notes = [(copy.may_be_inconsistent, "may be inconsistent"), (!line.contains(copy), "of replaced data")];
+        let notes: Vec<&str> = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect();
+        [
+            short_id(&copy.snapshot).to_owned(),
+            // `--to` with this time takes this backup.
+            time::format(copy.time),
+            size(copy.bytes),
+            copy.node.as_deref().map_or("-".into(), local_volume::printable),
+            copy.generation.map_or("-".into(), |id| id.to_string()),
+            notes.join(", "),
+        ]
+    };
+    table::print(["BACKUP", "TIME", "SIZE", "NODE", "GENERATION", "NOTE"], &all.iter().map(row).collect::<Vec<_>>());
+    Ok(())
+}
+
 pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<()> {
     let client = connect(&options.scope.data)?;
     let found = find(&client, &options.scope.namespace, &options.claim).await?;
@@ -64,70 +114,52 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     let partners = sets::copied_with(&found, &cluster);
     let volumes: Vec<&Volume> =
         [&found].into_iter().chain(partners.iter().copied().filter(|_| options.together)).collect();
-    let data = options.scope.data.clone();
-    let storage = options.storage.clone();
-    let mut copies =
-        Copies::for_volume(&SourceOptions { data, storage, from: Vec::new(), from_server: None }, &found.name).await?;
+    let mut copies = open(&options.scope, &options.storage, &found).await?;
     copies.allows_inconsistent = options.allow_inconsistent;
     let moment = match options.to {
         Goal::Newest => i64::MAX,
         Goal::Time(time) => time.unix_ms.div_euclid(1000),
         Goal::Revision(_) => bail!("--to takes a time, not a revision"),
     };
-    let chosen = choose(&copies, &volumes, moment).await?;
+    if options.to == Goal::Newest {
+        volumes.iter().for_each(|volume| copies.keep_to_line(volume));
+    }
+    let chosen = match &options.backup {
+        Some(id) => vec![named(&copies, &found, id).await?],
+        None => choose(&copies, &volumes, moment).await?,
+    };
+    if let Some(name) = &options.into {
+        announce(&copies, &found, &chosen[0], options, moment).await;
+        return restore_into(&client, &cluster, &found, name, &chosen[0], options).await;
+    }
 
+    let is_begun = |volume: &Volume, copy: &Chosen| {
+        let node = options.node.as_deref().unwrap_or(&volume.home.node);
+        let transfer = volume.transfer.as_ref().filter(|one| !one.is_automatic && one.to.node == node);
+        transfer.filter(|one| one.source == Source::Backup(copy.backup_of(&volume.name))).map(|one| one.generation.id)
+    };
+    // The command may have been interrupted between two claims.
+    let id = volumes.iter().zip(&chosen).find_map(|(volume, copy)| is_begun(volume, copy)).unwrap_or_else(Id::random);
     let mut begun = Vec::new();
     let mut transfers = Vec::new();
     for (volume, copy) in volumes.iter().copied().zip(chosen) {
-        let node = options.node.as_deref().unwrap_or(&volume.home.node);
-        let is_repeated = |transfer: &Transfer| {
-            transfer.kind == Kind::Restore
-                && transfer.to.node == node
-                && transfer.snapshot.as_ref() == Some(&copy.snapshot)
-        };
-        if volume.transfer.as_ref().is_some_and(is_repeated) {
+        if is_begun(volume, &copy).is_some() {
             begun.push(volume.clone());
             continue;
         }
         ensure_free(volume)?;
-        let to = if node == volume.home.node {
-            cluster.working_node(node).context("--node restores the claim on another node")?;
-            // A node that cannot be asked refuses this itself, but only after the pods have been stopped.
-            let inventory = Inventory::read(&client, node).await.unwrap_or(None);
-            ensure!(
-                !inventory.is_some_and(|inventory| inventory.is_mount_point(volume)),
-                "a disk is mounted on {} on {node}, so that directory cannot be replaced: stop the claim's pods, \
-                 unmount the disk, and repeat the command",
-                volume.directory
-            );
-            volume.home.clone()
-        } else {
-            for pod in cluster.users(volume) {
-                ensure_unpinned(&client, pod).await?;
-            }
-            // The other claims of a lost node are restored one after the other.
-            let follows = |other: &Volume| {
-                volumes.iter().any(|member| member.name == other.name)
-                    || cluster.working_node(&other.home.node).is_err()
-            };
-            cluster.check_target(volume, node, follows)?
+        let node = options.node.as_deref().unwrap_or(&volume.home.node);
+        let source = Source::Backup(copy.backup_of(&volume.name));
+        // The other claims of a lost node are restored one after the other.
+        let follows = |other: &Volume| {
+            volumes.iter().any(|member| member.name == other.name) || cluster.working_node(&other.home.node).is_err()
         };
+        let to = check_destination(&client, &cluster, volume, node, &source, follows).await?;
         cluster.check_controllers(volume)?;
-        let age = human_duration(time::now().unix_timestamp().saturating_sub(copy.time));
-        println!("The copy of {} is {age} old: snapshot {}.", volume.claim, short_id(&copy.snapshot));
-        if let Some(warning) = copies.warning(&volume.name, &copy, moment) {
-            println!("{warning}");
-        }
-        if copies.has_target()
-            && let Err(error) = copies.check(&copy).await
-        {
-            println!("WARNING: only a part of this copy may be readable: {error:#}");
-        }
-        let mut transfer = Transfer::new(token(), Kind::Restore, to, Some(copy.snapshot));
-        transfer.allows_incomplete = options.allow_incomplete;
-        let others = volumes.iter().filter(|other| other.name != volume.name && !is_past_download(other));
-        transfer.together = others.map(|other| other.name.clone()).collect();
-        transfers.push((volume, copy.repository, transfer));
+        announce(&copies, volume, &copy, options, moment).await;
+        let with = volumes.iter().map(|other| other.name.clone()).filter(|name| *name != volume.name).collect();
+        let transfer = Transfer::new(volume, id, source, to);
+        transfers.push((volume, Transfer { with, allows_incomplete: options.allow_incomplete, ..transfer }));
     }
     if !options.together && !partners.is_empty() {
         let claim = &found.claim;
@@ -137,11 +169,10 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
     if !options.yes && !transfers.is_empty() {
         confirm::ask("The pods are stopped, and the present data is set aside on its node.", stop).await?;
     }
-    for (before, repository, transfer) in transfers {
+    for (before, transfer) in transfers {
         let begin = |volume: &mut Volume| {
             ensure_free(volume)?;
             ensure!(volume.home == before.home, "{} was moved meanwhile", volume.claim);
-            volume.set_repository(Some(repository.clone()));
             volume.begin(transfer.clone());
             Ok(())
         };
@@ -158,15 +189,47 @@ fn claims(volumes: &[&Volume]) -> String {
     volumes.iter().map(|volume| volume.claim.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// Whether an earlier command's restore may end at any time, so that no other claim can wait for it.
-fn is_past_download(volume: &Volume) -> bool {
-    let restore = volume.transfer.as_ref().filter(|transfer| transfer.kind == Kind::Restore);
-    restore.is_some_and(|transfer| transfer.phase > (Phase::Stopping { pods: None }))
+/// Says how old the copy is, and what is known against it.
+async fn announce(copies: &Copies, volume: &Volume, copy: &Chosen, options: &Options, moment: i64) {
+    let age = human_duration(time::now().unix_timestamp().saturating_sub(copy.time));
+    println!("The copy of {} is {age} old: snapshot {}.", volume.claim, short_id(&copy.snapshot));
+    if let Some(warning) = copies.warning(&volume.name, copy, options.backup.as_ref().map_or(moment, |_| copy.time)) {
+        println!("{warning}");
+    }
+    if copies.has_target()
+        && let Err(error) = copies.check(copy).await
+    {
+        println!("WARNING: only a part of this copy may be readable: {error:#}");
+    }
 }
 
-/// A restore takes the place of the recovery after `rudder restore`.
-fn ensure_free(volume: &Volume) -> anyhow::Result<()> {
-    if volume.transfer.as_ref().is_some_and(Transfer::is_recovery) { Ok(()) } else { ensure_idle(volume) }
+async fn restore_into(
+    client: &Client,
+    cluster: &Cluster,
+    original: &Volume,
+    name: &str,
+    copy: &Chosen,
+    options: &Options,
+) -> anyhow::Result<()> {
+    let node = options.node.as_deref().unwrap_or(&original.home.node);
+    let to = placement::place(cluster.working_node(node).context("--node names another node")?);
+    super::ask(client, original, node).await?;
+    let backup = copy.backup_of(&original.name);
+    let volume = new_claim::begin(client, original, name, to, backup, options.allow_incomplete).await?;
+    let finished = progress::finish(client, vec![volume], "restored").await;
+    if finished.is_err() {
+        eprintln!("Repeat the command, or remove the new claim: `kubectl delete pvc -n {} {name}`", original.namespace);
+    }
+    finished
+}
+
+async fn named(copies: &Copies, volume: &Volume, id: &str) -> anyhow::Result<Chosen> {
+    let all = copies.of(&volume.name).await?;
+    match all.iter().filter(|copy| !id.is_empty() && copy.snapshot.starts_with(id)).collect::<Vec<_>>()[..] {
+        [copy] => Ok(choice::chosen(copy)),
+        [] => bail!("{} has no backup {id:?}: see `rudder volume backups {}`", volume.claim, volume.argument()),
+        _ => bail!("several backups of {} begin with {id:?}", volume.claim),
+    }
 }
 
 /// A copy for each volume, all of one moment.

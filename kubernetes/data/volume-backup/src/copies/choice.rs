@@ -1,11 +1,11 @@
 //! Which of a volume's copies a command restores.
 
 use anyhow::{Context as _, ensure};
-use node_agent::volumes::protocol::Consistency;
+use local_volume::{generation::Generation, state::Backup, task::Consistency};
 use schema::time::{format, human_duration};
 
 use super::VolumeCopy;
-use crate::state::Volume;
+use local_volume::state::Volume;
 
 /// How many seconds of a volume's data a restore gives up by itself, so that it fits the others of its pod or is
 /// consistent. A much older copy may be of a database that was still empty.
@@ -18,6 +18,24 @@ pub struct Chosen {
     /// In seconds since the epoch.
     pub time: i64,
     pub may_be_inconsistent: bool,
+}
+
+impl Chosen {
+    pub fn backup_of(&self, volume: &str) -> Backup {
+        Backup { volume: volume.to_owned(), repository: self.repository.clone(), snapshot: self.snapshot.clone() }
+    }
+}
+
+/// The copies without those of the data that was given up for `generation`, unless there are no others. The copy that
+/// it was restored from stays.
+pub fn of_line(copies: &[VolumeCopy], generation: &Generation) -> Vec<VolumeCopy> {
+    let is_given_up = |copy: &VolumeCopy| match copy.generation {
+        Some(id) => generation.replaces.contains(&id),
+        None => generation.backup.is_some(),
+    };
+    let is_kept = |copy: &&VolumeCopy| !is_given_up(copy) || generation.backup.as_ref() == Some(&copy.snapshot);
+    let line: Vec<VolumeCopy> = copies.iter().filter(is_kept).cloned().collect();
+    if line.is_empty() { copies.to_vec() } else { line }
 }
 
 /// `copies` is sorted by time, and `moment` is in seconds since the epoch.
@@ -37,7 +55,7 @@ pub fn preferred(copies: &[VolumeCopy], moment: i64) -> &[VolumeCopy] {
     if is_recent { &copies[..copies.partition_point(|copy| copy.time <= sound.time)] } else { copies }
 }
 
-fn chosen(copy: &VolumeCopy) -> Chosen {
+pub fn chosen(copy: &VolumeCopy) -> Chosen {
     Chosen {
         repository: copy.repository.clone(),
         snapshot: copy.snapshot.clone(),
@@ -77,6 +95,12 @@ pub fn recently_together(own: &[VolumeCopy], partners: &[Vec<VolumeCopy>], momen
 pub fn choose(copies: &[VolumeCopy], last: Option<Chosen>, moment: i64) -> Option<Chosen> {
     let last = last.filter(|last| last.time <= moment && copies.iter().any(|copy| copy.snapshot == last.snapshot));
     last.into_iter().chain(newest_at(copies, moment)).max_by_key(|copy| copy.time)
+}
+
+/// What a volume gets if its data is gone after a restore of the cluster to `moment`.
+pub fn fallback(copies: &[VolumeCopy], volume: &Volume, moment: i64) -> Option<Chosen> {
+    let line = of_line(copies, &volume.pointer().to.generation);
+    choose(preferred(&line, moment), recorded(volume), moment)
 }
 
 /// The last copy that the volume itself records, for a command that cannot read the repository. It may have expired.
@@ -121,6 +145,7 @@ mod tests {
             time: schema::time::Time::from_unix_timestamp(*seconds).unwrap(),
             bytes: 0,
             node: None,
+            generation: None,
             may_be_inconsistent: false,
             moment: (!moment.is_empty()).then(|| (*moment).into()),
         };

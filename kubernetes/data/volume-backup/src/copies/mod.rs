@@ -11,7 +11,8 @@ use std::{
 use anyhow::{Context as _, anyhow, ensure};
 use control_plane::membership::state::State;
 use lifecycle::lineage::Lineage;
-use node_agent::volumes::protocol::{Failure, INCONSISTENT_TAG, MOMENT_TAG};
+use local_volume::{generation::{Generation, Id}, state::Volume, task::Failure};
+use node_agent::volumes::protocol::{GENERATION_TAG, INCONSISTENT_TAG, MOMENT_TAG, failure_of};
 use parking_lot::Mutex;
 use restic::{FileKind, Repository};
 use schema::time::{Time, format};
@@ -25,6 +26,8 @@ use crate::{repositories, storage::RepositoryFiles, worker};
 pub struct Copies {
     /// Whether a copy that may be inconsistent counts like any other.
     pub allows_inconsistent: bool,
+    /// The generations of the volumes whose [candidates](Self::candidates) are only those [of their line](choice::of_line).
+    lines: Mutex<BTreeMap<String, Generation>>,
     /// Newest branch first, with the second up to which its copies count.
     /// What an original copies after a trial began is not the trial's.
     targets: Vec<(Target, i64)>,
@@ -50,6 +53,8 @@ pub struct VolumeCopy {
     pub bytes: u64,
     /// The node that made it.
     pub node: Option<String>,
+    /// `None` from release 0.4 and earlier.
+    pub generation: Option<Id>,
     /// What it has in common with the copies of other volumes that show the same moment.
     pub moment: Option<String>,
     pub may_be_inconsistent: bool,
@@ -126,6 +131,7 @@ impl Copies {
         let passphrase_file = options.storage.backup_passphrase_file.clone();
         Ok(Self {
             allows_inconsistent: false,
+            lines: Mutex::default(),
             targets,
             passphrase_file,
             known: Mutex::default(),
@@ -165,9 +171,15 @@ impl Copies {
         Ok(all)
     }
 
+    /// Leaves the data that this volume has given up out of its [candidates](Self::candidates).
+    pub fn keep_to_line(&self, volume: &Volume) {
+        self.lines.lock().insert(volume.name.clone(), volume.pointer().to.generation);
+    }
+
     /// Those of [`Self::of`] from which a restore to `moment` chooses.
     pub async fn candidates(&self, volume: &str, moment: i64) -> anyhow::Result<Vec<VolumeCopy>> {
         let all = self.of(volume).await?;
+        let all = self.lines.lock().get(volume).map(|generation| choice::of_line(&all, generation)).unwrap_or(all);
         Ok(if self.allows_inconsistent { all } else { choice::preferred(&all, moment).to_vec() })
     }
 
@@ -221,7 +233,7 @@ impl Copies {
             volumes.sort();
             for volume in volumes {
                 let text = self.describe(target, &volume, verifies).await.unwrap_or_else(|error| {
-                    let damage = (Failure::of(&error) == Failure::Damage).then(|| format!("{error:#}"));
+                    let damage = (failure_of(&error) == Failure::Damage).then(|| format!("{error:#}"));
                     problems.push(Problem { volume: volume.clone(), damage });
                     format!("  PROBLEM: {error:#}\n")
                 });
@@ -280,6 +292,7 @@ impl Copies {
                 time: Time::from_unix_timestamp_nanos(latest.min(claimed.as_nanos() as i128)).ok()?,
                 bytes: snapshot.bytes,
                 node: tag("node="),
+                generation: tag(GENERATION_TAG).and_then(|id| id.parse().ok()),
                 moment: tag(MOMENT_TAG),
                 may_be_inconsistent: snapshot.tags.iter().any(|tag| tag == INCONSISTENT_TAG),
             })

@@ -17,9 +17,9 @@ use tokio::{
 use super::{Endpoint, Node, Refusal, read_body, to_json};
 use crate::{
     repositories::not_shared,
-    state::{Access, FULL, Volume},
     storage::RepositoryFiles,
 };
+use local_volume::state::{Access, Volume};
 
 /// How much the files in transit may take, for all nodes and for one. Further requests wait.
 const SHARED_BYTES: usize = 128 << 20;
@@ -114,7 +114,7 @@ impl Endpoint {
         body: Body,
     ) -> Result<Bytes, Refusal> {
         let access = if matches!(call, Call::Add(..)) { Access::Append } else { Access::Read };
-        self.authorize(&node.name, volume, repository, access).await?;
+        let volume = &self.authorize(&node.name, volume, repository, access).await?;
         let own = &self.server.repositories;
         let id = repository.parse::<Id>().map_err(Refusal::bad_request)?;
         let is_elsewhere = access == Access::Read && !own.has(volume, id, false).await?;
@@ -156,7 +156,7 @@ impl Endpoint {
                     return Err(Refusal::bad_request("the id is not the hash of the contents"));
                 }
                 if !target.has_room(bytes.len() as u64).await.with_context(|| files.place())? {
-                    let why = format!("the disk of {} {FULL}", target.place);
+                    let why = format!("the disk of {} is nearly full; free space, or lower --backup-keep", target.place);
                     return Err(Refusal(TARGET_FULL, why));
                 }
                 target.add_by_hash(&files.name(kind, id), bytes).await.with_context(|| files.place())?;
@@ -165,14 +165,21 @@ impl Endpoint {
         }
     }
 
-    async fn authorize(&self, node: &str, name: &str, repository: &str, access: Access) -> Result<(), Refusal> {
-        let allows =
-            |volume: Volume| volume.access(node) >= access && volume.backups.repository.as_deref() == Some(repository);
-        // The cache may be behind the write that has given the node its task.
-        if let Some(cached) = self.server.cached(name).filter(|volume| volume.nodes().any(|other| other == node))
-            && (allows(cached) || self.server.current_state(name).await?.is_some_and(allows))
-        {
-            return Ok(());
+    /// Returns the name of the volume that has the repository.
+    async fn authorize(&self, node: &str, name: &str, repository: &str, access: Access) -> Result<String, Refusal> {
+        let allowed = |volume: Volume| {
+            let (owner, id) = volume.repository();
+            let has_task = volume.due(node, 0).is_some_and(|due| due.action.access() >= access);
+            (has_task && id == Some(repository)).then(|| owner.to_owned())
+        };
+        if let Some(cached) = self.server.cached(name).filter(|volume| volume.nodes().any(|other| other == node)) {
+            if let Some(owner) = allowed(cached) {
+                return Ok(owner);
+            }
+            // The cache may be behind the write that has given the node its task.
+            if let Some(owner) = self.server.current_state(name).await?.and_then(allowed) {
+                return Ok(owner);
+            }
         }
         Err(Refusal(StatusCode::FORBIDDEN, format!("node {node} has no task that needs this")))
     }

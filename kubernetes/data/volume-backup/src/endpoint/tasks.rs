@@ -7,7 +7,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use anyhow::ensure;
 use api_types::{ApiObject as _, Str, core::PersistentVolume};
-use node_agent::volumes::protocol::{Action, Failure, Outcome, POLL_TIME, Poll, Report, Repository, Task, Tasks};
+use node_agent::volumes::protocol::{POLL_TIME, Poll, Report, Repository, Task, Tasks, failure_of};
 use parking_lot::Mutex;
 use target::pause::{PAUSED, PAUSED_CURE, WITHHELD, WITHHELD_FIX};
 use tokio::{
@@ -17,10 +17,15 @@ use tokio::{
 
 use super::{Endpoint, Node};
 use crate::{
-    expiry,
+    expiry, markers,
     repositories::Wanted,
     sets,
-    state::{Due, Fetch, Kind, SetAside, Volume, failure, printable},
+    };
+use local_volume::{
+    generation::Located,
+    printable,
+    state::{Access, Due, Source, Volume},
+    task::{Action, BackedUp, Failure, Outcome},
 };
 
 /// How many tasks a node gets at a time.
@@ -53,7 +58,7 @@ fn busy_nodes(object: &PersistentVolume) -> Vec<Str> {
 /// The index of volumes by the node that they are being restored on.
 fn restoring_node(object: &PersistentVolume) -> Vec<Str> {
     let transfer = Volume::read(object).ok().and_then(|volume| volume.transfer);
-    transfer.iter().filter(|one| one.kind == Kind::Restore).map(|one| Str::from(one.to.node.as_str())).collect()
+    transfer.iter().filter(|one| matches!(one.source, Source::Backup(_))).map(|one| Str::from(one.to.node.as_str())).collect()
 }
 
 fn is_due(volume: &Volume, node: &str, request: &str) -> bool {
@@ -90,7 +95,7 @@ impl Endpoint {
             // The deadline is the protocol's: it lets the node notice a server that is gone.
             if !(is_current || lacks_known) || timeout_at(deadline, changed.changed()).await.is_err() {
                 let objects = self.server.volumes.by_index(restoring_node, &node.name);
-                let restoring = Some(objects.iter().map(|object| object.name().to_owned()).collect());
+                let restoring = objects.iter().map(|object| object.name().to_owned()).collect();
                 return Ok(Tasks { tasks, restoring });
             }
         }
@@ -103,7 +108,7 @@ impl Endpoint {
         let volumes = objects.iter().filter_map(|object| Volume::read(object).ok());
         let mut all: Vec<(Due, Volume)> =
             volumes.filter_map(|volume| Some((volume.due(node, trash)?, volume))).collect();
-        all.retain(|(due, _)| poll.fetches || !matches!(due.action, Action::Fetch { .. }));
+        all.retain(|(due, _)| poll.generations || due.action == Action::BACKUP);
         all.sort_by_cached_key(|(due, volume)| (due.is_scheduled, volume.backups.requested_at, volume.name.clone()));
         all.truncate(TASKS_MAX);
         let mut tasks = Vec::new();
@@ -120,7 +125,7 @@ impl Endpoint {
             if volume.partners().filter_map(|name| self.server.cached(name)).any(is_awaited) {
                 incomplete.push(due.request.clone());
             }
-            let needs_repository = !matches!(due.action, Action::Discard { .. });
+            let needs_repository = due.action.access() > Access::None;
             let repository = if needs_repository { self.prepared(node, &volume.name, &due) } else { None };
             if needs_repository && repository.is_none() {
                 incomplete.push(due.request.clone());
@@ -128,7 +133,7 @@ impl Endpoint {
                 continue;
             }
             // A cache that is behind must not repeat a task that changes the node's directory, or keeps pods from it.
-            if due.action != (Action::Backup { is_final: false }) {
+            if due.action != Action::BACKUP {
                 let current = self.server.current_state(&volume.name).await?;
                 if !current.is_some_and(|current| is_due(&current, node, &due.request)) {
                     continue;
@@ -136,6 +141,7 @@ impl Endpoint {
             }
             let last = volume.backups.last.as_ref();
             tasks.push(Task {
+                pointer: Some(volume.pointer()),
                 volume: volume.name,
                 directory: volume.directory.into(),
                 namespace: volume.namespace,
@@ -144,7 +150,7 @@ impl Endpoint {
                 request: due.request,
                 action: due.action,
                 is_scheduled: due.is_scheduled,
-                origin: Some(volume.origin),
+                origin: volume.origin,
                 parent: last.map(|last| last.snapshot.clone()),
                 rehearses: last
                     .is_some_and(|last| last.doubt.is_some() || (last.is_separate && volume.backups.set.is_some())),
@@ -152,7 +158,7 @@ impl Endpoint {
         }
         tasks.retain(|task| {
             let is_known = || poll.known.contains(&(task.volume.clone(), task.request.clone()));
-            task.action != (Action::Backup { is_final: false }) || !incomplete.contains(&task.request) || is_known()
+            task.action != Action::BACKUP || !incomplete.contains(&task.request) || is_known()
         });
         Ok((tasks, lacks_known))
     }
@@ -174,13 +180,11 @@ impl Endpoint {
         let repository = match self.open(&node, &volume, &due).await {
             Ok(repository) => repository,
             Err(error) => {
-                let outcome = Outcome::Failed { error: format!("{error:#}"), kind: Some(Failure::of(&error)) };
+                let outcome = Outcome::Failed { error: format!("{error:#}"), kind: failure_of(&error) };
                 let report = Report {
                     volume: volume.clone(),
                     request: due.request.clone(),
                     outcome,
-                    set_aside: None,
-                    generation: None,
                 };
                 if let Err(unrecorded) = self.report(&node, &report).await {
                     tracing::warn!(volume, "a task failed ({error:#}), and that was not recorded: {unrecorded:#}");
@@ -203,24 +207,17 @@ impl Endpoint {
     /// Opens a task's repository, and records it in the volume. `None` if the task is no longer due.
     async fn open(&self, node: &str, name: &str, due: &Due) -> anyhow::Result<Option<Repository>> {
         let server = &self.server;
-        if matches!(due.action, Action::Fetch { .. }) {
-            let take_up = |volume: &mut Volume| {
-                if is_due(volume, node, &due.request)
-                    && let Some(transfer) = &mut volume.transfer
-                {
-                    transfer.fetch = Some(Fetch::Running);
-                }
-            };
-            server.change(name, take_up).await?;
-        }
-        let locked = server.repositories.lock(name).await;
+        let Some(owner) = server.current_state(name).await?.map(|volume| volume.repository().0.to_owned()) else {
+            return Ok(None);
+        };
+        let locked = server.repositories.lock(&owner).await;
         let volume = server.current_state(name).await?;
         let Some(volume) = volume.filter(|volume| is_due(volume, node, &due.request)) else { return Ok(None) };
         ensure!(
-            server.settings.has_target || volume.needs_repository(),
+            server.settings.has_target || volume.transfer.is_some(),
             "volumes have no backups: give the servers --backup-s3 or --backup-dir"
         );
-        let is_backup = matches!(due.action, Action::Backup { .. });
+        let is_backup = due.action.access() == Access::Append;
         ensure!(!(is_backup && server.settings.is_paused), "{PAUSED}; {PAUSED_CURE}");
         ensure!(!(is_backup && server.settings.is_withheld), "{WITHHELD}; {WITHHELD_FIX}");
         let is_only_server = (server.count_servers)().await? == 1;
@@ -233,20 +230,21 @@ impl Endpoint {
         server.repositories.target.check_is_apart(volume.directory.as_ref()).await?;
         let mut wanted = Wanted {
             cluster: server.cluster().await?,
-            recorded: volume.backups.repository.as_deref(),
+            recorded: volume.repository().1,
             is_backup,
             is_only_server,
         };
         let inherited = match wanted.recorded.and_then(|id| id.parse().ok()) {
             Some(id) if locked.find().await?.is_none_or(|own| own.id != id) => {
                 // A backup does not need the original's repository, so one that cannot be opened does not stop it.
-                let found = server.repositories.inherited(name, id).await;
+                let found = server.repositories.inherited(&owner, id).await;
                 if wanted.is_backup { found.unwrap_or(None) } else { found? }
             }
             _ => None,
         };
+        let is_own = owner == name && (is_backup || inherited.is_none());
         let opened = match inherited {
-            Some(original) if !wanted.is_backup => original.lock(name).await.open(&wanted).await?,
+            Some(original) if !wanted.is_backup => original.lock(&owner).await.open(&wanted).await?,
             Some(_) => {
                 // A trial's copies go to a repository of its own, and the former ones are not lost.
                 wanted.recorded = None;
@@ -255,7 +253,17 @@ impl Endpoint {
             None => locked.open(&wanted).await?,
         };
         let id = opened.id.to_string();
-        if wanted.recorded != Some(id.as_str()) {
+        let used = match &due.action {
+            Action::Install { generation, .. } => Some(Located { generation: generation.clone(), node: node.to_owned() }),
+            action => (*action == Action::BACKUP).then(|| volume.pointer().to),
+        };
+        // A restore must work from a target that is full or only read. The next backup writes the file then.
+        if let Some(used) = used.filter(|_| is_own && !server.settings.is_paused && !server.settings.is_withheld)
+            && let Err(error) = markers::write(&server.repositories.target, name, &used).await
+        {
+            tracing::warn!(volume = name, "cannot record a volume's generation in the backup target: {error:#}");
+        }
+        if owner == name && wanted.recorded != Some(id.as_str()) {
             server.change(name, |volume| volume.set_repository(Some(id.clone()))).await?;
             if wanted.recorded.is_some() {
                 let place = &server.repositories.target.place;
@@ -266,40 +274,31 @@ impl Endpoint {
     }
 
     pub(super) async fn report(&self, node: &str, report: &Report) -> anyhow::Result<()> {
-        let Report { volume: name, request, outcome, set_aside, generation } = report;
+        let Report { volume: name, request, outcome } = report;
         // Another node's report causes no request to the store.
         if !self.server.cached(name).is_some_and(|volume| volume.nodes().any(|other| other == node)) {
             return Ok(());
         }
         // A volume that does not fit must leave room for the others.
-        let is_full = failure(outcome) == Some(Failure::TargetFull);
+        let is_full = outcome.failure() == Some(Failure::TargetFull);
         if is_full && let Err(error) = expiry::discard_first_upload(&self.server, name, node, request).await {
             tracing::warn!(volume = name, "an unfinished copy stays in the full target: {error:#}");
         }
         let now = schema::time::now().unix_timestamp();
         let record = |volume: &mut Volume| {
             let due = volume.due(node, 0).filter(|due| due.request == *request);
-            if volume.report(node, request, outcome, now) {
-                volume.note_generation(node, *generation);
-                if let Some(paths) = set_aside.as_ref().filter(|_| *outcome != Outcome::Discarded) {
-                    volume.backups.set_aside = SetAside::new(node, paths);
-                }
-            }
+            volume.report(node, request, outcome, now);
             due
         };
         let Some(Some(due)) = self.server.change(name, record).await? else { return Ok(()) };
-        if let (Outcome::Restored | Outcome::Discarded, Some(paths)) = (outcome, set_aside)
-            && let Some(set_aside) = SetAside::new(node, paths)
-        {
-            self.server.warn(name, "VolumeDirectorySetAside", &set_aside.to_string());
-        } else if let Outcome::BackedUp { doubt: Some(doubt), .. } = outcome {
+        if let Outcome::BackedUp(BackedUp { doubt: Some(doubt), .. }) = outcome {
             let message = format!("the copy may be inconsistent: {}", printable(doubt));
             self.server.warn(name, "VolumeBackupInconsistent", &message);
         } else if let Outcome::Failed { error, .. } | Outcome::Uploaded { error, .. } = outcome {
             let reason = match due.action {
-                Action::Backup { .. } => "VolumeBackupFailed",
-                Action::Fetch { .. } | Action::Restore { .. } => "VolumeRestoreFailed",
-                Action::Discard { .. } => "VolumeDiscardFailed",
+                Action::Retire { .. } => "VolumeDiscardFailed",
+                _ if due.action.access() == Access::Append => "VolumeBackupFailed",
+                _ => "VolumeRestoreFailed",
             };
             self.server.warn(name, reason, &format!("node {node}: {}", printable(error)));
         }

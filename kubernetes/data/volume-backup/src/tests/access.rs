@@ -3,7 +3,7 @@
 use node_agent::volumes::protocol::File;
 
 use super::*;
-use crate::state::{Kind, Phase, Place, Transfer};
+use local_volume::state::{Kind, Phase, Place, Transfer};
 
 #[tokio::test]
 async fn a_node_reaches_only_the_repository_of_its_own_task() {

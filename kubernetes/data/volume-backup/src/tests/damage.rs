@@ -3,7 +3,8 @@
 use prometheus::core::Collector as _;
 
 use super::*;
-use crate::{metrics::Metrics, read_back, retention::DAY, state};
+use crate::{metrics::Metrics, read_back, retention::DAY, };
+use local_volume::state;
 
 /// Returns the metrics afterwards.
 async fn read_on(running: &Running, day: i64) -> String {

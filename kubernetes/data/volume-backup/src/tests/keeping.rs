@@ -11,8 +11,8 @@ use crate::{
     copies::Copies,
     expiry,
     metrics::Metrics,
-    state::{Kind, Transfer},
-};
+    };
+use local_volume::state::{Kind, Transfer};
 
 pub(super) fn copies(flags: &StorageOptions) -> Copies {
     let command = DataOptions::augment_args(clap::Command::new("")).mut_args(|flag| flag.env(None));

@@ -36,9 +36,9 @@ use crate::{
     repositories::Repositories,
     server::{CountServers, Server},
     settings::Settings,
-    state::{Volume, token},
     storage::RepositoryFiles,
 };
+use local_volume::state::{Volume, token};
 
 const VOLUME: &str = "pvc-1";
 

@@ -7,8 +7,8 @@ use tokio::net::TcpListener;
 use super::*;
 use crate::{
     expiry,
-    state::{Kind, Place, Transfer},
-};
+    };
+use local_volume::state::{Kind, Place, Transfer};
 
 /// Starts an S3 server, and returns the flags that make it the target.
 pub(super) async fn bucket(cluster: &Cluster) -> (Vec<String>, Arc<Mutex<s3_mock::State>>) {

@@ -7,8 +7,8 @@ use super::*;
 use crate::{
     copies::Copies,
     expiry,
-    state::{Kind, Phase, Transfer},
-};
+    };
+use local_volume::state::{Kind, Phase, Transfer};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trial_restores_from_the_originals_files_and_changes_none() {

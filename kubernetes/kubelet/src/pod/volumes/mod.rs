@@ -462,8 +462,12 @@ impl PodVolumes {
         name: &str,
         first_use: bool,
     ) -> Result<Persistent, SetUpError> {
-        // Until the first mount succeeds the objects are read again, so that correcting them helps.
-        if let Some(known) = self.claims.get(&volume.name).filter(|_| !first_use) {
+        // Until the first mount succeeds the objects are read again, so that correcting them helps. So it is after a
+        // reboot for a local-path volume, which may be on hold or have another generation by then.
+        let is_mounted = self.mounted.contains_key(volume.name.as_str());
+        if let Some(known) =
+            self.claims.get(&volume.name).filter(|known| !first_use && (is_mounted || !known.local_path))
+        {
             return Ok(known.clone());
         }
         let claim = host.client.api::<PersistentVolumeClaim>().get(pod.namespace(), name).await?;
@@ -477,15 +481,15 @@ impl PodVolumes {
             return Err(SetUpError::ClaimDeleted(full_name));
         }
         let bound = host.client.api::<PersistentVolume>().get("", bound_name).await?;
-        let mut persistent = claim::resolve(pod, volume, &claim, &bound, host.start_time)?;
+        let mut persistent = claim::resolve(pod, volume, &claim, &bound, &host.options.node_name, host.start_time)?;
         if let Some(selinux) = host.selinux.as_ref().filter(|_| !persistent.is_block()) {
             persistent.selinux = Some(selinux.context(pod, volume, &persistent));
         }
         if first_use {
             claim::check_mode(pod, volume, &persistent)?;
         }
-        if let Some(reason) = bound.annotation(claim::HOLD_ANNOTATION).filter(|_| first_use && persistent.local_path) {
-            return Err(SetUpError::Held(reason.to_owned()));
+        if let Some(reason) = persistent.hold.clone().filter(|_| first_use) {
+            return Err(SetUpError::Held(reason));
         }
         // The cached node may lack a label that was added a moment ago.
         if first_use && !matches_node(&bound, &host.cached_node()) {

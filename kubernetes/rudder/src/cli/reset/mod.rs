@@ -131,10 +131,9 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
     if options.volumes {
         volumes.deletable().iter().try_for_each(|volume| kubelet::remove_tree(volume))?;
     } else {
-        // The next reset has no store to ask.
-        volumes.own.iter().for_each(|volume| kubelet::mark_volume(volume));
+        volumes.record(root);
     }
-    volumes::tidy(root)?;
+    volumes::tidy(root, options.volumes)?;
     print_kept(&Volumes::find(root, &[])?);
     #[cfg(feature = "embedded-store")]
     restore::on_disk::reset(&data_dir, options.backups)?;

@@ -4,11 +4,13 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use cluster_config::data_dir::removal::{entries, name, remove_if_empty};
+use cluster_config::data_dir::removal::{name, remove_if_empty};
+use kubelet::{Root, Scratch};
+use local_volume::{
+    disk::{self, Files as _},
+    layout::{RECORDS, Spot, TRASH, WORKSPACE, is_generated, record_name, volume_of_record},
+};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
-
-const TRASH: &str = ".trash";
-const WORKSPACE: &str = ".backup";
 
 #[derive(Debug, Default, PartialEq)]
 pub struct Volumes {
@@ -22,20 +24,36 @@ pub struct Volumes {
 }
 
 impl Volumes {
-    /// `provisioned` has the directories that the cluster's PersistentVolumes name. They count without a mark, which
-    /// releases before 0.4.0 did not set. So do all volumes in a `root` that is not shared.
+    /// `provisioned` has the directories that the cluster's PersistentVolumes name. They count without a record, which
+    /// earlier releases did not write. So do all volumes in a `root` that is not shared.
     pub fn find(root: &Path, provisioned: &[PathBuf]) -> anyhow::Result<Self> {
+        let files = Root(root);
         let mut volumes = Self::default();
-        for path in entries(root)?.into_iter().filter(|path| is_volume_name(name(path))) {
-            if kubelet::is_marked_volume(&path)? || provisioned.contains(&path) || !may_be_shared(root)? {
-                volumes.own.push(path);
-            } else {
-                volumes.unknown.push(path);
+        let mut all = disk::entries(&files)?;
+        all.sort_by(|a, b| a.name.cmp(&b.name));
+        for entry in all.into_iter().filter(|entry| is_generated(&entry.volume)) {
+            let path = root.join(&entry.name);
+            let is_own = || {
+                let is_marked = files.stat(&entry.name)?.is_some_and(|stat| stat.is_marked);
+                let is_recorded = files.read(&record_name(&entry.volume))?.is_some();
+                anyhow::Ok(is_recorded || is_marked || provisioned.contains(&path) || !may_be_shared(root)?)
+            };
+            match entry.spot {
+                Spot::Path if is_own()? => volumes.own.push(path),
+                Spot::Path => volumes.unknown.push(path),
+                Spot::Aside => volumes.set_aside.push(path),
+                Spot::Trash { .. } | Spot::Removing => volumes.trash.push(path),
             }
         }
-        volumes.set_aside = entries(root)?.into_iter().filter(|path| is_set_aside_name(name(path))).collect();
-        volumes.trash = matching(&root.join(TRASH), is_trash_name)?;
         Ok(volumes)
+    }
+
+    /// Gives each of Rudder's volumes a record, since the next reset has no store to ask.
+    pub fn record(&self, root: &Path) {
+        for volume in &self.own {
+            // Without one, the next reset only keeps the directory.
+            let _ = Root(root).with_disk(name(volume), "", |disk| disk.save());
+        }
     }
 
     /// What `--volumes` deletes.
@@ -44,11 +62,20 @@ impl Volumes {
     }
 }
 
-/// Removes unfinished restores and the records of finished ones, and then Rudder's directories if they are empty.
-pub fn tidy(root: &Path) -> anyhow::Result<()> {
-    matching(&root.join(WORKSPACE), is_workspace_name)?.iter().try_for_each(|path| kubelet::remove_tree(path))?;
-    remove_if_empty(&root.join(WORKSPACE));
-    remove_if_empty(&root.join(TRASH));
+/// Removes unfinished downloads, and then Rudder's directories if they are empty. With `forgets`, the records of the
+/// volumes without a directory go too.
+pub fn tidy(root: &Path, forgets: bool) -> anyhow::Result<()> {
+    let files = Root(root);
+    for name in files.list(WORKSPACE)?.iter().filter(|name| Scratch::is_own_name(name)) {
+        kubelet::remove_tree(&root.join(WORKSPACE).join(name))?;
+    }
+    let left = disk::entries(&files)?;
+    for volume in files.list(RECORDS)?.iter().filter_map(|name| volume_of_record(name)) {
+        if forgets && left.iter().all(|entry| entry.volume != volume) {
+            files.remove_file(&record_name(volume))?;
+        }
+    }
+    [WORKSPACE, TRASH, RECORDS].iter().for_each(|name| remove_if_empty(&root.join(name)));
     remove_if_empty(root);
     Ok(())
 }
@@ -66,47 +93,11 @@ fn may_be_shared(root: &Path) -> anyhow::Result<bool> {
     Ok(false)
 }
 
-/// The kubelet uses no trash and no workspace that is a link.
-fn matching(directory: &Path, is_wanted: fn(&str) -> bool) -> anyhow::Result<Vec<PathBuf>> {
-    if directory.is_symlink() || directory.is_file() {
-        return Ok(Vec::new());
-    }
-    Ok(entries(directory)?.into_iter().filter(|path| is_wanted(name(path))).collect())
-}
-
-/// `pvc-UID`.
-fn is_volume_name(name: &str) -> bool {
-    name.strip_prefix("pvc-")
-        .is_some_and(|uid| uid.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && uid.split('-').all(is_hex))
-}
-
-/// `pvc-UID.before-restore-TIME`.
-fn is_set_aside_name(name: &str) -> bool {
-    name.split_once(".before-restore-").is_some_and(|(volume, _)| is_volume_name(volume))
-}
-
-/// `pvc-UID.TIME.SECONDS`, with a prefix or a suffix for its state.
-fn is_trash_name(name: &str) -> bool {
-    let parts: Vec<&str> = name.strip_prefix("removing.").unwrap_or(name).split('.').collect();
-    let ([volume, time, seconds] | [volume, time, seconds, "superseded" | "replaced"]) = parts[..] else {
-        return false;
-    };
-    is_volume_name(volume) && time.parse::<u64>().is_ok() && seconds.parse::<u64>().is_ok()
-}
-
-fn is_workspace_name(name: &str) -> bool {
-    let parts: Vec<&str> = name.split('.').collect();
-    let (["tmp", node, _] | ["restored", _, node, _] | ["source", _, node]) = parts[..] else { return false };
-    node.len() == 24 && is_hex(node)
-}
-
-fn is_hex(text: &str) -> bool {
-    text.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
 #[cfg(test)]
 mod tests {
     use std::{fs, os::unix::fs::symlink};
+
+    use cluster_config::data_dir::removal::entries;
 
     use super::*;
 
@@ -122,14 +113,13 @@ mod tests {
     }
 
     #[test]
-    fn on_a_shared_disk_only_marked_and_provisioned_volumes_are_rudders() {
+    fn on_a_shared_disk_only_recorded_and_provisioned_volumes_are_rudders() {
         let top = tempfile::tempdir().unwrap();
         let root = top.path().join("volumes");
         fs::create_dir(top.path().join("disk")).unwrap();
         symlink("disk", &root).unwrap();
         let [marked, earlier, foreign, renamed] = create(&root, [1, 2, 3, 4].map(volume));
-        kubelet::mark_volume(&marked);
-        kubelet::mark_volume(&renamed);
+        Volumes { own: vec![marked.clone(), renamed.clone()], ..Volumes::default() }.record(&root);
         let copy = root.join(volume(5));
         fs::rename(renamed, &copy).unwrap();
         let set_aside = create(&root, [format!("{}.before-restore-20270102T120000Z", volume(1))]);
@@ -163,7 +153,7 @@ mod tests {
         let kept = create(&root.join(WORKSPACE), ["2026".into(), "source.tar.gz".into(), "tmp.a.b".into()]);
 
         assert_eq!(Volumes::find(root, &[]).unwrap().deletable(), trash);
-        tidy(root).unwrap();
+        tidy(root, true).unwrap();
         assert_eq!(entries(&root.join(WORKSPACE)).unwrap(), kept);
 
         let linked = tempfile::tempdir().unwrap();

@@ -10,7 +10,6 @@
 //! | `claim_histories`, `replay_claim` | the same for the model of a claim |
 
 mod accidents;
-#[path = "../../../../data/restore/src/model/histories.rs"]
 mod claim_histories;
 mod cluster;
 mod commands;

@@ -4,10 +4,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
-use api_client::{
-    Client, Error, Patch, Resource,
-    resource::{NAMESPACES, PERSISTENT_VOLUMES},
-};
+use api_client::{Client, Error, Patch, Resource, resource::NAMESPACES};
 use backup::stored;
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
@@ -16,8 +13,9 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     claims::{self, Data},
+    data,
     plan::{self, FORMER_UID, Step, kind, remove},
-    trash, workloads,
+    workloads,
 };
 use crate::history::{kinds, past::Past, volumes::is_local_path};
 
@@ -65,7 +63,7 @@ pub async fn run(client: &Client, past: &Past, request: &Request<'_>) -> anyhow:
             "PersistentVolumeClaim" if skipped.is_none() => {
                 claims::secure(client, past, object, deleting.is_some(), dry_run).await
             }
-            "PersistentVolume" if skipped.is_none() => claims::check_volume(client, object).await,
+            "PersistentVolume" if skipped.is_none() => claims::check_volume(client, past, object).await,
             _ => Ok(Data::Unchanged),
         };
         secured.push(data.and_then(|data| {
@@ -118,7 +116,7 @@ pub async fn run(client: &Client, past: &Past, request: &Request<'_>) -> anyhow:
         }
         emptied.extend((data == Data::Gone).then(|| shown(object)));
         awaited.extend(data.is_awaited().then(|| shown(object)));
-        copied.extend((matches!(data, Data::FromCopy(_)) && !dry_run).then_some(object));
+        copied.extend((matches!(data, Data::FromCopy(_) | Data::Reserved) && !dry_run).then_some(object));
         restored.push(object);
     }
     for object in restored {
@@ -135,8 +133,8 @@ pub async fn run(client: &Client, past: &Past, request: &Request<'_>) -> anyhow:
         print(&format!("{:12} {}: {reason}\n", "skipped", names.join(", ")))?;
     }
     for object in copied {
-        let step = progress::Step::begin(&format!("Restoring the copy of {}", shown(object)));
-        let outcome = trash::await_copy(client, claims::volume_name(object)).await;
+        let step = progress::Step::begin(&format!("Waiting for the data of {}", shown(object)));
+        let outcome = data::await_return(client, claims::volume_name(object)).await;
         drop(step);
         if let Err(error) = outcome {
             report("failed", object, &[format!("{error:#}")])?;
@@ -276,14 +274,11 @@ impl<'a> Run<'a> {
         if kind(stored) != "PersistentVolume" || !is_local_path(stored) {
             return Ok(None);
         }
-        let data = if self.dry_run {
-            trash::predict(self.client, past, stored).await?
-        } else {
-            let volume = self.client.get(&PERSISTENT_VOLUMES, "", stored.name()).await?;
-            trash::outcome(self.client, past, volume).await?
-        };
-        ensure!(data != Data::Gone, "its data is gone, and Rudder has no copy of it");
-        Ok(Some(data))
+        let found = data::find(self.client, past, stored, false).await?;
+        if !self.dry_run {
+            data::request(self.client, stored.name(), &found).await?;
+        }
+        Ok(Some(found.data))
     }
 
     fn has_created_definition(&self) -> bool {

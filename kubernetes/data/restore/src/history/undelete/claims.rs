@@ -11,12 +11,12 @@ use serde_json::json;
 
 use super::{
     apply::{find, retry_throttled},
+    data,
     plan::{self, FORMER_UID, remove},
-    trash,
 };
 use crate::history::{
     past::Past,
-    volumes::{self, RESTORE, has_delete_policy, is_local_path, request_data},
+    volumes::{self, has_delete_policy, is_local_path},
 };
 
 const BINDING: [&str; 2] = ["pv.kubernetes.io/bind-completed", "pv.kubernetes.io/bound-by-controller"];
@@ -38,7 +38,7 @@ pub enum Data {
     Reserved,
     /// The claim is still being deleted, and its volume outlasts it.
     Retained,
-    /// In a dry run: the node has not said whether its trash still has the data.
+    /// The node is too old to say whether its trash still has the data.
     Trashed,
     /// The data has left the trash, and the node restores the copy of this time.
     FromCopy(String),
@@ -63,10 +63,8 @@ enum Volume {
     Present(Object),
     /// The last version of a volume that a restore has removed. Its data stayed.
     Forgotten(Object),
-    /// The last version of a volume whose data may be in the trash.
+    /// The last version of a volume whose data may be in the trash, or have a copy.
     Trashed(Object),
-    /// The last version of a volume whose data did not go to the trash, but has a copy.
-    Copied(Object),
     /// The last version of any other volume that was deleted.
     Deleted(Object),
     Unknown,
@@ -112,7 +110,7 @@ impl Data {
             Self::Unchanged => return None,
             Self::Reserved => format!("with its volume {name}"),
             Self::Retained => format!("its volume {name} keeps its data, with the reclaim policy Retain"),
-            Self::Trashed => format!("with its volume {name}, if that is still in the trash or has a copy"),
+            Self::Trashed => format!("with its volume {name}, if that is still in the trash"),
             Self::FromCopy(time) => format!("its volume {name} has left the trash, and gets its COPY of {time}"),
             Self::NotFound(reason) => format!("the data of its volume {name} was NOT found: {reason}"),
             Self::Displaced(Former::Gone) => format!("it does NOT have its former volume {name}, which is gone"),
@@ -165,24 +163,25 @@ pub async fn secure(
             (Some(claim), Some(volume)) => beside_claim(&claim, &volume, is_deleting),
             (Some(_), None) => (Data::Unlisted, None),
             (None, Some(volume)) if is_local_path(&volume) && is_being_erased(&volume) => {
-                if dry_run {
-                    return trash::predict(client, past, &volume).await;
-                }
                 // A remover that is cancelled may leave half of the data.
-                trash::wait_until_deleted(client, &volume).await?;
-                without_claim(stored, &after_removal(past, volume).await?)?
+                if !dry_run {
+                    data::wait_until_deleted(client, &volume).await?;
+                }
+                without_claim(stored, &after_removal(volume))?
             }
             (None, Some(volume)) => without_claim(stored, &Volume::Present(volume))?,
             (None, None) => without_claim(stored, &last_known(past, name).await?)?,
         };
-        let resource = &PERSISTENT_VOLUMES;
-        let written = match write {
-            None => return Ok(data),
-            Some(Write::Create(volume)) if dry_run => return trash::predict(client, past, &volume).await,
-            Some(Write::Patch(_)) if dry_run && data == Data::Reserved => {
-                return trash::predict(client, past, &client.get(resource, "", name).await?).await;
+        let found = match (&write, &data) {
+            (Some(Write::Create(volume)), _) => data::find(client, past, volume, data == Data::Trashed).await?,
+            (Some(Write::Patch(_)), Data::Reserved) => {
+                data::find(client, past, &client.get(&PERSISTENT_VOLUMES, "", name).await?, false).await?
             }
-            Some(_) if dry_run => return Ok(data),
+            _ => data::Found::from(data),
+        };
+        let resource = &PERSISTENT_VOLUMES;
+        let written = match write.filter(|_| !dry_run && found.data != Data::Gone) {
+            None => return Ok(found.data),
             Some(Write::Create(volume)) => retry_throttled(|| client.create(resource, &volume)).await,
             Some(Write::Patch(patch)) => {
                 let patch = Patch::Merge(patch);
@@ -191,19 +190,22 @@ pub async fn secure(
         };
         match written {
             Err(error) if error.is_conflict() || error.is_already_exists() || error.is_not_found() => {}
-            Ok(volume) if data == Data::Reserved || data == Data::Trashed => {
-                return trash::outcome(client, past, volume).await;
+            written => {
+                written?;
+                data::request(client, name, &found).await?;
+                return Ok(found.data);
             }
-            written => return Ok(written.map(|_| data)?),
         }
     }
     bail!("its volume {name} keeps changing")
 }
 
-/// Whether an undeleted PersistentVolume can have its data. That of a local-path volume shows once it is created.
-pub async fn check_volume(client: &Client, stored: &Object) -> anyhow::Result<Data> {
-    let is_erased = !is_local_path(stored) && is_erased_on_release(stored);
-    let is_gone = is_erased && find(client, &PERSISTENT_VOLUMES, "", stored.name()).await?.is_none();
+/// Whether an undeleted PersistentVolume can have its data.
+pub async fn check_volume(client: &Client, past: &Past, stored: &Object) -> anyhow::Result<Data> {
+    let is_erased =
+        is_erased_on_release(stored) && find(client, &PERSISTENT_VOLUMES, "", stored.name()).await?.is_none();
+    let is_gone =
+        is_erased && (!is_local_path(stored) || data::find(client, past, stored, true).await?.data == Data::Gone);
     Ok(if is_gone { Data::Gone } else { Data::Unchanged })
 }
 
@@ -223,18 +225,11 @@ async fn last_known(past: &Past, name: &str) -> anyhow::Result<Volume> {
     if is_forgotten && !volume.is_deleted() && !is_being_erased(&volume) {
         return Ok(Volume::Forgotten(volume));
     }
-    after_removal(past, volume).await
+    Ok(after_removal(volume))
 }
 
-async fn after_removal(past: &Past, last: Object) -> anyhow::Result<Volume> {
-    let is_removed = is_local_path(&last) && has_delete_policy(&last);
-    Ok(if is_removed && trash::may_have(past, &last).await? {
-        Volume::Trashed(last)
-    } else if is_removed && trash::recorded_copy(&last).is_some() {
-        Volume::Copied(last)
-    } else {
-        Volume::Deleted(last)
-    })
+fn after_removal(last: Object) -> Volume {
+    if is_local_path(&last) && has_delete_policy(&last) { Volume::Trashed(last) } else { Volume::Deleted(last) }
 }
 
 /// For a name that a claim with another volume has now.
@@ -248,7 +243,7 @@ fn displaced(stored: &Object, claim: &Object, former: &Volume) -> Data {
         Volume::Forgotten(volume) => (volume, Former::Exists),
         Volume::Deleted(volume) if !is_erased_on_release(volume) => (volume, Former::Exists),
         Volume::Present(volume) if is_local_path(volume) => (volume, Former::Trashed),
-        Volume::Trashed(volume) | Volume::Copied(volume) => (volume, Former::Trashed),
+        Volume::Trashed(volume) => (volume, Former::Trashed),
         Volume::Present(_) | Volume::Deleted(_) | Volume::Unknown => return Data::Displaced(Former::Gone),
     };
     Data::Displaced(if is_free_for(volume, stored) { former } else { Former::Gone })
@@ -257,12 +252,11 @@ fn displaced(stored: &Object, claim: &Object, former: &Volume) -> Data {
 /// For a claim that exists with its volume. A deletion cannot be cancelled, but the volume can outlast it.
 fn beside_claim(claim: &Object, volume: &Object, is_deleting: bool) -> (Data, Option<Write>) {
     if !is_deleting && !claim.is_deleted() {
-        if volume.annotation(RESTORE).is_none() {
+        if !data::is_awaited(volume) {
             return (Data::Unchanged, None);
         }
         // The data was not found the last time.
-        let mut patch = json!({"metadata": {"resourceVersion": volume.resource_version()}});
-        request_data(volume, &mut patch);
+        let patch = json!({"metadata": {"resourceVersion": volume.resource_version()}});
         return (Data::Reserved, Some(Write::Patch(patch)));
     }
     let patch = json!({"metadata": {"uid": volume.uid()}, "spec": {"persistentVolumeReclaimPolicy": "Retain"}});
@@ -275,7 +269,7 @@ fn without_claim(stored: &Object, volume: &Volume) -> anyhow::Result<(Data, Opti
         Volume::Present(found) if is_being_erased(found) => return Ok((Data::Gone, None)),
         Volume::Present(found) => (found, true, Data::Reserved),
         Volume::Forgotten(found) => (found, false, Data::Reserved),
-        Volume::Trashed(found) | Volume::Copied(found) => (found, false, Data::Trashed),
+        Volume::Trashed(found) => (found, false, Data::Trashed),
         Volume::Deleted(last) if is_erased_on_release(last) => return Ok((Data::Gone, None)),
         Volume::Unknown if is_provisioned => return Ok((Data::Gone, None)),
         Volume::Deleted(_) | Volume::Unknown => return Ok((Data::Unlisted, None)),
@@ -291,21 +285,15 @@ fn without_claim(stored: &Object, volume: &Volume) -> anyhow::Result<(Data, Opti
     );
     // Without a uid the volume is available again, but only to a claim of this name.
     let write = if exists {
-        let mut patch = json!({
+        Write::Patch(json!({
             "metadata": {"resourceVersion": found.resource_version()},
             "spec": {"claimRef": {
                 "namespace": stored.namespace(), "name": stored.name(), "uid": null, "resourceVersion": null,
             }},
-        });
-        request_data(found, &mut patch);
-        Write::Patch(patch)
+        }))
     } else {
         let mut manifest = plan::manifest(found);
         manifest["spec"]["claimRef"] = json!({"namespace": stored.namespace(), "name": stored.name()});
-        // A node without a trash would answer that its disk may not be mounted.
-        if matches!(volume, Volume::Copied(_)) {
-            manifest["metadata"]["annotations"][RESTORE] = trash::GONE.into();
-        }
         Write::Create(manifest)
     };
     Ok((data, Some(write)))
@@ -367,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reserved_volume_asks_for_its_data_and_names_no_deleted_claim() {
+    fn a_reserved_volume_names_no_deleted_claim() {
         let (_, Some(Write::Patch(patch))) = without_claim(&claim("v"), &Volume::Present(volume(json!({})))).unwrap()
         else {
             panic!("the volume is not patched");
@@ -380,26 +368,9 @@ mod tests {
         };
         for reserved in [volume(patch), created] {
             assert_eq!(reserved["spec"]["claimRef"], json!({"namespace": "shop", "name": "data"}));
-            assert_eq!(reserved.annotation(RESTORE), Some(volumes::REQUESTED));
             let (repeated, _) = without_claim(&claim("v"), &Volume::Present(reserved)).unwrap();
             assert_eq!(repeated, Data::Reserved);
         }
-    }
-
-    #[test]
-    fn a_volume_that_has_only_a_copy_does_not_ask_the_trash() {
-        let last = json!({"snapshot": "s", "time": 1, "bytes": 1, "consistency": "frozen", "node": "n"});
-        let backups = json!({"repository": "r", "last": last}).to_string();
-        let metadata = json!({"name": "pvc-1", "annotations": {"rudder.io/node": "n", "rudder.io/backups": backups}});
-        let copied = volume(json!({"metadata": metadata, "spec": {"local": {"path": "/volumes/pvc-1"}}}));
-        let (Data::Trashed, Some(Write::Create(created))) =
-            without_claim(&claim("pvc-1"), &Volume::Copied(copied)).unwrap()
-        else {
-            panic!("the volume is not created");
-        };
-        assert_eq!(created.annotation(RESTORE), Some(trash::GONE));
-        assert_eq!(trash::recorded_copy(&created).unwrap().snapshot, "s");
-        assert_eq!(trash::recorded_copy(&volume(json!({}))), None);
     }
 
     #[test]
@@ -453,7 +424,7 @@ mod tests {
             (Volume::Present(volume(json!({}))), Former::Exists),
             (Volume::Forgotten(volume(json!({}))), Former::Exists),
             (Volume::Present(volume(json!({"status": {"phase": "Released"}}))), Former::Trashed),
-            (Volume::Copied(volume(json!({}))), Former::Trashed),
+            (Volume::Trashed(volume(json!({}))), Former::Trashed),
             (Volume::Present(volume(json!({"spec": {"claimRef": {"name": "other"}}}))), Former::Gone),
             (Volume::Deleted(volume(json!({}))), Former::Gone),
             (Volume::Unknown, Former::Gone),

@@ -1,11 +1,11 @@
 //! `rudder undelete`: creates deleted objects again through the API. [`plan`] chooses and cleans them, [`apply`] creates
-//! them, and [`claims`] reconnects claims to their volumes, whose data may be in a node's [`trash`]. [`workloads`] says
+//! them, and [`claims`] reconnects claims to their volumes, whose [`data`] may be in a node's trash. [`workloads`] says
 //! what must not start without a claim's data.
 
 mod apply;
 mod claims;
+mod data;
 mod plan;
-mod trash;
 mod workloads;
 
 use anyhow::{Context as _, bail, ensure};

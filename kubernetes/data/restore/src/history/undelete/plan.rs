@@ -4,11 +4,11 @@ use std::collections::HashSet;
 
 use anyhow::{bail, ensure};
 use backup::stored::{built_in, group_version};
+use local_volume::state::{self, Check, token};
 use schema::{Object, ObjectExt as _};
-use volume_backup::state::{self, Volume};
 
 use super::workloads;
-use crate::history::volumes::{is_remover, request_data};
+use crate::history::volumes::is_remover;
 
 /// Holds the uid that an object had, so that a repeated command and the object's dependents recognize it.
 pub const FORMER_UID: &str = "rudder.io/undeleted-uid";
@@ -173,8 +173,7 @@ pub fn manifest(stored: &Object) -> Object {
         // With the uid of a deleted claim the volume would be released, and its data deleted.
         "PersistentVolume" => {
             remove(&mut object, "/spec/claimRef", &["uid", "resourceVersion"]);
-            request_data(stored, &mut object);
-            state::edit(&mut object, Volume::forget_work);
+            state::edit(&mut object, |volume| volume.rewind(Check { id: token(), ..Check::default() }));
         }
         _ => {}
     }

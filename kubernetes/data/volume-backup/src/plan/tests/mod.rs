@@ -21,8 +21,8 @@ use super::*;
 use crate::{
     copies::{VolumeCopy, choice},
     placement::Refusal,
-    state::{Access, Due},
-};
+    };
+use local_volume::state::{Access, Due};
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 const VOLUMES: [&str; 2] = ["pvc-0", "pvc-1"];

@@ -1,17 +1,13 @@
 //! What a volume records about its backups.
 
-use node_agent::volumes::protocol::Consistency;
 use serde::{Deserialize, Serialize};
 
-/// How much of a node's error is kept.
-const ERROR_CHARS_MAX: usize = 1000;
-/// How many of a node's paths are kept.
-const SET_ASIDE_MAX: usize = 8;
+use crate::{printable, task::Consistency};
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Backups {
-    /// The repository's id. The endpoint sets it with [`Volume::set_repository`] before it hands out a task.
+    /// The repository's id. The endpoint sets it with [`super::Volume::set_repository`] before it hands out a task.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repository: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -36,15 +32,12 @@ pub struct Backups {
     /// Why the latest backup failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// Whether it held the pods up until a time limit, or filled the target. Such a backup is not tried again early.
+    /// Whether it has filled the target. Such a backup is not tried again early.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_stalled: bool,
     /// Whether a restore has replaced the data, or damage was found, since the latest backup was requested.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_outdated: bool,
-    /// What the node of the last backup or restore has reported.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub set_aside: Option<SetAside>,
     /// Whether the claim has opted out of the schedule. The controller copies that from its annotation.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_excluded: bool,
@@ -54,14 +47,14 @@ pub struct Backups {
     pub read_back: ReadBack,
 }
 
-/// The state of the [daily check](crate::read_back). Times are in seconds since the epoch, and 0 is never.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The state of the daily check. Times are in seconds since the epoch, and 0 is never.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ReadBack {
     pub tried: i64,
     pub succeeded: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_pack: Option<restic::Id>,
+    pub last_pack: Option<String>,
     /// `rudder backup verify` or a restore has failed on the repository, and no pass has read all of it since.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_requested: bool,
@@ -78,36 +71,14 @@ impl ReadBack {
     }
 }
 
-/// Directories that a restore or a move has replaced. Only the user removes them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetAside {
-    pub node: String,
-    pub paths: Vec<String>,
-}
-
-impl SetAside {
-    /// `None` without paths. The last ones are the newest.
-    pub fn new(node: &str, paths: &[String]) -> Option<Self> {
-        let paths: Vec<String> = paths.iter().rev().take(SET_ASIDE_MAX).map(|path| printable(path)).collect();
-        (!paths.is_empty()).then(|| Self { node: node.to_owned(), paths })
-    }
-}
-
-impl std::fmt::Display for SetAside {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let paths = self.paths.join(", ");
-        write!(f, "node {} has former data of this claim, which stays in {paths} until you remove it", self.node)
-    }
-}
-
-/// Volumes that are [copied at one moment](crate::sets).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Volumes that are copied at one moment.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Set {
     pub request: String,
     pub volumes: Vec<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LastCopy {
     pub snapshot: String,
     /// When it was reported, in seconds since the epoch by the server's clock.
@@ -123,9 +94,4 @@ pub struct LastCopy {
     /// Why its pods were not kept as still as they have asked for, so that it may be inconsistent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub doubt: Option<String>,
-}
-
-/// A node's text, as it is kept and shown.
-pub fn printable(text: &str) -> String {
-    text.chars().take(ERROR_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

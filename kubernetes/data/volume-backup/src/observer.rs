@@ -1,0 +1,135 @@
+//! Gathers the controller's [`Facts`] in the background, so that a node or a target that hangs delays no other volume.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use local_volume::{generation::Located, state::Volume};
+use tokio::{
+    sync::Semaphore,
+    task::JoinSet,
+    time::{Instant, timeout},
+};
+
+use crate::{
+    markers,
+    placement::{Cluster, has_volumes},
+    server::Server,
+    survey::{Facts, NODES_AT_ONCE, Question, Report},
+};
+
+/// How often a node is asked while all is well, and while a volume has a problem or the node has not answered.
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+const PROBLEM_INTERVAL: Duration = Duration::from_secs(5);
+/// A target that takes longer counts as out of reach.
+const TARGET_TIMEOUT: Duration = Duration::from_secs(10);
+
+enum Finding {
+    Node(String, Report),
+    Target(String, Vec<Located>),
+}
+
+pub struct Observer {
+    pub server: Arc<Server>,
+    /// By node, with the time of the question.
+    reports: BTreeMap<String, (Instant, Report)>,
+    /// By volume, with the time at which the reading began.
+    in_target: HashMap<String, (Instant, Vec<Located>)>,
+    /// The nodes, and the volumes with a slash after their names, that have a task in `tasks`.
+    pending: BTreeSet<String>,
+    tasks: JoinSet<(Instant, Finding)>,
+    turns: Arc<Semaphore>,
+}
+
+impl Observer {
+    pub fn new(server: Arc<Server>) -> Self {
+        let (reports, in_target, pending, tasks) = Default::default();
+        Self { server, reports, in_target, pending, tasks, turns: Arc::new(Semaphore::new(NODES_AT_ONCE)) }
+    }
+
+    /// What has been learned about the volume from questions that were asked at `since` or later.
+    pub fn facts(&self, volume: &Volume, since: Instant) -> Facts {
+        let fresh = self.reports.iter().filter(|(_, (asked, _))| *asked >= since);
+        let in_target = self.in_target.get(&volume.name).filter(|(asked, _)| *asked >= since);
+        let in_target = in_target.map(|(_, found)| found.clone());
+        Facts { in_target, ..Facts::of(volume, fresh.map(|(node, (_, report))| (node, report))) }
+    }
+
+    /// Asks for what is outdated. `since` gives the time of each volume's last change.
+    pub fn ask(&mut self, cluster: &Cluster, since: impl Fn(&Volume) -> Instant) {
+        self.reports.retain(|node, _| cluster.nodes.contains_key(node));
+        self.in_target.retain(|name, _| cluster.volumes.get(name).is_some_and(|one| one.generations.check.is_some()));
+        let volumes = || cluster.volumes.values();
+        let has_problem = |volume: &&Volume| volume.generations.problem.is_some() || volume.generations.check.is_some();
+        let question = Question::new(volumes(), volumes().filter(has_problem).map(|volume| volume.name.as_str()));
+        let is_calm = !volumes().any(|volume| has_problem(&volume));
+        let checked = || volumes().filter(|volume| volume.generations.check.is_some());
+        let last_check = checked().map(&since).max();
+        let mut changed: HashMap<&str, Instant> = HashMap::new();
+        for volume in volumes() {
+            changed.entry(&volume.home.node).and_modify(|last| *last = since(volume).max(*last)).or_insert(since(volume));
+        }
+
+        for (name, _) in cluster.nodes.iter().filter(|(_, node)| has_volumes(node) && !cluster.volumes.is_empty()) {
+            let is_ready = cluster.working_node(name).is_ok();
+            let is_due = self.reports.get(name).is_none_or(|(asked, report)| {
+                let is_urgent = is_ready && !(is_calm && report.is_ok());
+                asked.elapsed() >= if is_urgent { PROBLEM_INTERVAL } else { IDLE_INTERVAL }
+                    || Some(*asked) < last_check.max(changed.get(name.as_str()).copied())
+            });
+            if is_due && self.pending.insert(name.clone()) {
+                let client = self.server.client.clone();
+                let question = question.clone();
+                let name = name.clone();
+                self.spawn(async move { Finding::Node(name.clone(), question.ask(&client, &name).await) });
+            }
+        }
+        for volume in checked() {
+            let is_due = self.in_target.get(&volume.name).is_none_or(|(asked, _)| *asked < since(volume));
+            if is_due && self.pending.insert(format!("{}/", volume.name)) {
+                self.spawn(read_target(self.server.clone(), volume.clone()));
+            }
+        }
+    }
+
+    fn spawn(&mut self, find: impl Future<Output = Finding> + Send + 'static) {
+        let turns = self.turns.clone();
+        let asked = Instant::now();
+        self.tasks.spawn(async move {
+            let _turn = turns.acquire().await;
+            (asked, find.await)
+        });
+    }
+
+    /// Returns when something has arrived. It is cancel safe.
+    pub async fn learn(&mut self) {
+        let mut done = self.tasks.join_next().await;
+        if done.is_none() {
+            std::future::pending::<()>().await;
+        }
+        while let Some(result) = done {
+            match result.expect("no task is cancelled or panics") {
+                (asked, Finding::Node(node, report)) => {
+                    self.pending.remove(&node);
+                    self.reports.insert(node, (asked, report));
+                }
+                (asked, Finding::Target(volume, found)) => {
+                    self.pending.remove(&format!("{volume}/"));
+                    self.in_target.insert(volume, (asked, found));
+                }
+            }
+            done = self.tasks.try_join_next();
+        }
+    }
+}
+
+async fn read_target(server: Arc<Server>, volume: Volume) -> Finding {
+    let read = timeout(TARGET_TIMEOUT, markers::read(&server.repositories.target, &volume)).await;
+    let found = read.unwrap_or_else(|elapsed| Err(elapsed.into())).unwrap_or_else(|error| {
+        tracing::warn!(volume = volume.name, "the check of a volume goes on without the backup target: {error:#}");
+        Vec::new()
+    });
+    Finding::Target(volume.name, found)
+}
