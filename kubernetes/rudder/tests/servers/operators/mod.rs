@@ -7,10 +7,10 @@
 //! | `commands`, `accidents`, `harmless` | the steps |
 //! | `cures` | what the operator does about a refusal |
 //! | `model`, `replay` | with `--model`: the model of restores, and its histories on real servers |
-//! | `claim_histories`, `replay_claim` | the same for the model of a claim |
+//! | `claim` | with `--claim`: sequences of operations on a claim whose pod keeps writing |
 
 mod accidents;
-mod claim_histories;
+mod claim;
 mod cluster;
 mod commands;
 mod cures;
@@ -19,7 +19,6 @@ mod harmless;
 #[path = "../../../../cluster/lifecycle/tests/restores/model/mod.rs"]
 mod model;
 mod replay;
-mod replay_claim;
 mod sequence;
 
 use std::{env, iter, ops::RangeInclusive, process::ExitCode, time::Instant};
@@ -40,6 +39,9 @@ const PROGRAM_VARIABLE: &str = "RUDDER";
 const CASE_PREFIX: &str = "seed-";
 /// In the place of the seeds, it selects the model's histories: the known ones by their names, and random ones.
 const MODEL_FLAG: &str = "--model";
+/// Before the seeds, it selects the sequences of [`claim`].
+const CLAIM_FLAG: &str = "--claim";
+const CLAIM_PREFIX: &str = "claim-";
 const WALK_PREFIX: &str = "walk-";
 const WALKS: RangeInclusive<u64> = 1..=30;
 
@@ -49,17 +51,20 @@ pub fn main() -> ExitCode {
     if arguments.next_if_eq(MODEL_FLAG).is_some() {
         let walks = WALKS.map(|seed| -> &str { format!("{WALK_PREFIX}{seed:02}").leak() });
         let names = HISTORIES.iter().map(|history| history.name).chain(walks);
-        let mut cases: Vec<runner::Case> = names.map(|name| -> runner::Case { (name, replay_case) }).collect();
-        cases.extend(claim_histories::HISTORIES.iter().map(|(name, _)| -> runner::Case { (name, replay_claim_case) }));
+        let cases: Vec<runner::Case> = names.map(|name| -> runner::Case { (name, replay_case) }).collect();
         return runner::main_with(arguments, &cases);
     }
+    // A sequence of servers mostly waits, so more of them run at a time than of the scenarios.
+    let (prefix, run, threads): (_, fn(), _) = match arguments.next_if_eq(CLAIM_FLAG) {
+        Some(_) => (CLAIM_PREFIX, claim_case, 1),
+        None => (CASE_PREFIX, run_case, 4),
+    };
     let Some(seeds) = arguments.next().and_then(|text| parse_seeds(&text)) else {
         eprintln!("error: the first argument must be a seed or a range of seeds, such as 1-100, or {MODEL_FLAG}");
         return ExitCode::FAILURE;
     };
-    let case = |seed: u64| -> runner::Case { (format!("{CASE_PREFIX}{seed}").leak(), run_case) };
-    // A sequence mostly waits, so more of them run at a time than of the scenarios.
-    let arguments = iter::once("--test-threads=4".to_owned()).chain(arguments);
+    let case = |seed: u64| -> runner::Case { (format!("{prefix}{seed}").leak(), run) };
+    let arguments = iter::once(format!("--test-threads={threads}")).chain(arguments);
     runner::main_with(arguments, &seeds.map(case).collect::<Vec<_>>())
 }
 
@@ -82,10 +87,10 @@ fn replay_case() {
     Lab::run(program(), name, async |lab| replay::run(lab, world, &steps).await);
 }
 
-fn replay_claim_case() {
-    let case = runner::current_case().unwrap();
-    let (name, history) = claim_histories::HISTORIES.iter().find(|(name, _)| *name == case).unwrap();
-    Lab::run(program(), name, async |lab| replay_claim::run(lab, history).await);
+fn claim_case() {
+    let name: &str = runner::current_case().unwrap().leak();
+    let seed = name.strip_prefix(CLAIM_PREFIX).unwrap().parse().unwrap();
+    Lab::run(program(), name, async |lab| claim::run(lab, seed).await);
 }
 
 fn run_case() {
