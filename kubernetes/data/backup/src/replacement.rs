@@ -1,7 +1,7 @@
 //! The statement that a cluster is replaced. `rudder restore --replace` puts it into the cluster's branch of the backup
 //! target, which is all that a former server and its successor have in common.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use client::{Client, Get};
@@ -9,7 +9,6 @@ use cluster_config::{data_dir::DataDir, options::ClusterOptions};
 use control_plane::halt::Removed;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use lifecycle::lineage::Lineage;
-use offline::backup::Time;
 use serde::{Deserialize, Serialize};
 use target::{Target, directory::STATEMENT_PREFIX};
 use tokio::time::{sleep, timeout};
@@ -36,31 +35,6 @@ impl Statement {
         let text = target.read_text(&name(cluster)).await?;
         let parsed = text.map(|text| serde_json::from_str(&text)).transpose();
         parsed.with_context(|| format!("the file {} is damaged; delete it", name(cluster)))
-    }
-
-    /// An epoch for a new statement. An earlier one with a later epoch would stop the successor.
-    pub async fn next_epoch(targets: &[Target], cluster: &str) -> anyhow::Result<i64> {
-        let mut epoch = Time::now().unix_ms;
-        for target in targets {
-            let earlier = Self::read(target, cluster).await;
-            let earlier = earlier.with_context(|| format!("the replacement needs {}", target.place))?;
-            epoch = earlier.map_or(epoch, |earlier| epoch.max(earlier.epoch.saturating_add(1)));
-        }
-        Ok(epoch)
-    }
-
-    /// The trials that were promoted in these targets, other than those of `own`. Whatever replaces the cluster again
-    /// must state that in their branches too.
-    pub async fn promoted(targets: &[Target], cluster: &str, own: &Lineage) -> anyhow::Result<BTreeSet<String>> {
-        let mut trials = BTreeSet::new();
-        for target in targets {
-            let earlier = Self::read(target, cluster).await;
-            let earlier = earlier.with_context(|| format!("the replacement needs {}", target.place))?;
-            trials.extend(earlier.and_then(|earlier| earlier.trial));
-        }
-        // An id becomes part of a path.
-        trials.retain(|id| !own.trials.contains(id) && id.chars().all(|c| c.is_ascii_hexdigit() || c == '-'));
-        Ok(trials)
     }
 
     pub async fn write(&self, target: &Target, cluster: &str) -> anyhow::Result<()> {

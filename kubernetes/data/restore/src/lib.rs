@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`restore`], [`inspect`] | `rudder restore`; `rudder backup list` and `verify` |
 //! | [`promotion`] | `rudder backup promote` |
+//! | [`replacement`] | the step of both that stops the former servers |
 //! | [`activity`] | whether the original's backups still grow |
 //! | [`history`] | the past of objects: `rudder history` and `rudder undelete` |
 //! | [`export`] | all objects of one moment, for `rudder dev --from-backup` |
@@ -17,4 +18,5 @@ pub mod history;
 pub mod inspect;
 pub mod on_disk;
 mod promotion;
+mod replacement;
 pub mod restore;

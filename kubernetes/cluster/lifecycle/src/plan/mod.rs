@@ -12,8 +12,7 @@ pub use self::{
     rebuild::{Answer, recover, restore},
     start::{Start, Stored, open_store, start},
     succession::{
-        Activity, Intent, Purpose, Succession, promote, promoted_lineage, promoted_over, replace, restore_ids,
-        succession,
+        Activity, Intent, Purpose, Stated, Succession, promotion, replace, replaced_branches, restore_ids, succession,
     },
 };
 use crate::{

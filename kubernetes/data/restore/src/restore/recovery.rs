@@ -25,10 +25,6 @@ pub fn parse_grace(text: &str) -> Result<Grace, &'static str> {
 pub struct Recovery {
     pub copies: Copies,
     pub goal: Goal,
-    pub grace: Grace,
-    /// The restored cluster's [`Lineage::restores`](lifecycle::lineage::Lineage::restores).
-    pub restores: Vec<i64>,
-    pub is_trial: bool,
 }
 
 /// What the command says about one claim.
@@ -57,12 +53,8 @@ struct Facts {
 pub type Read<'a> = &'a dyn Fn(&[u8], &[u8]) -> anyhow::Result<Object>;
 
 impl Recovery {
-    /// Tells a restored volume its cluster, and completes its `check`. It blocks.
-    pub fn apply(&self, volume: &mut Volume, check: &mut Check, store: &Store, read: Read<'_>) -> Option<Finding> {
-        volume.origin.restores.retain(|id| !self.restores.contains(id));
-        volume.origin.restores.extend(&self.restores);
-        volume.origin.is_trial = self.is_trial;
-        check.grace = self.grace;
+    /// Finds the copy of a restored volume, and completes its `check`. It blocks.
+    pub fn find_copy(&self, volume: &Volume, check: &mut Check, store: &Store, read: Read<'_>) -> Option<Finding> {
         check.nodes.extend(
             find(&format!("/registry/minions/{}", volume.home.node), store, read).map(|_| volume.home.node.clone()),
         );
@@ -80,8 +72,6 @@ impl Recovery {
             finding.has_problem = true;
         }
         check.fallback = finding.copy.as_ref().map(|copy| copy.backup_of(&volume.name));
-        // The state may be from before the first pod's start, and the copy from after it.
-        volume.has_directory |= check.fallback.is_some();
         Some(finding)
     }
 
@@ -165,29 +155,27 @@ impl Recovery {
         let claim = format!("{}/{}", volume.namespace, volume.claim);
         Finding { claim, node: volume.home.node.clone(), copy, notes, has_problem, is_uncopied }
     }
+}
 
-    pub fn print(&self, findings: &[Finding], moment: Time) {
-        let mut lines: Vec<String> = findings.iter().map(|finding| finding.line(moment)).collect();
-        lines.sort();
-        if !lines.is_empty() {
-            println!("The copies of the claims' data:\n  {}", lines.join("\n  "));
-        }
-        if findings.iter().any(|finding| finding.copy.is_some()) {
-            let lost = match self.grace {
-                Grace::UntilDeleted => {
-                    "A claim waits for its node; if you delete that Node, another gets the copy".into()
-                }
-                Grace::Seconds(seconds) => {
-                    format!("If a node has not reported {seconds} s after the start, another gets its claims")
-                }
-                Grace::Forever => "The claims of a lost node wait for `rudder volume restore --node`".into(),
-            };
-            println!(
-                "A claim keeps its present data, also if it was moved or restored since. It gets this OLDER copy only if \
+pub fn print(findings: &[Finding], grace: Grace, moment: Time) {
+    let mut lines: Vec<String> = findings.iter().map(|finding| finding.line(moment)).collect();
+    lines.sort();
+    if !lines.is_empty() {
+        println!("The copies of the claims' data:\n  {}", lines.join("\n  "));
+    }
+    if findings.iter().any(|finding| finding.copy.is_some()) {
+        let lost = match grace {
+            Grace::UntilDeleted => "A claim waits for its node; if you delete that Node, another gets the copy".into(),
+            Grace::Seconds(seconds) => {
+                format!("If a node has not reported {seconds} s after the start, another gets its claims")
+            }
+            Grace::Forever => "The claims of a lost node wait for `rudder volume restore --node`".into(),
+        };
+        println!(
+            "A claim keeps its present data, also if it was moved or restored since. It gets this OLDER copy only if \
                  that data is gone. {lost}.\n\
                  Start the server with the --backup-dir or --backup-s3 that has the copies, and their passphrase."
-            );
-        }
+        );
     }
 }
 
@@ -228,8 +216,7 @@ mod tests {
         let matches = SourceOptions::augment_args(Command::new("test")).get_matches_from(["test"]);
         let copies = Copies::open(&SourceOptions::from_arg_matches(&matches).unwrap()).unwrap();
         let moment = Time { unix_ms: 150_000 };
-        let recovery =
-            Recovery { copies, goal: Goal::Time(moment), grace: Grace::Forever, restores: Vec::new(), is_trial: false };
+        let recovery = Recovery { copies, goal: Goal::Time(moment) };
         let volume = Volume { is_bound: true, has_directory: true, ..Volume::default() };
         let copy = |seconds: i64| VolumeCopy {
             snapshot: seconds.to_string(),

@@ -8,7 +8,8 @@ use std::collections::{HashMap, HashSet};
 
 use backup::{collection::each_key, stored};
 use credentials::encryption::Decryptor;
-use local_volume::state::{self, Check, token};
+use lifecycle::lineage::Lineage;
+use local_volume::state::{self, Check, Grace, token};
 use proto::{
     command::command::Op,
     etcdserverpb::{DeleteRangeRequest, PutRequest},
@@ -107,17 +108,25 @@ impl Objects {
     }
 }
 
-/// Returns the writes that stop all removals of data, and that have the servers check each local-path volume.
-/// Without `recovery` none gets a copy. It blocks.
-pub fn protect(store: &Store, decryptor: &Decryptor, recovery: Option<&Recovery>) -> anyhow::Result<(Vec<Op>, Report)> {
+/// What a store has of volumes.
+#[derive(Default)]
+pub struct Volumes {
+    /// The keys of the pods that remove data.
+    removers: Vec<Vec<u8>>,
+    /// The key and the value of each volume that may need a change, and its check.
+    affected: Vec<(Vec<u8>, Object, Check)>,
+    objects: Objects,
+    report: Report,
+}
+
+/// Without `recovery` no volume gets a copy. It blocks.
+pub fn read(store: &Store, decryptor: &Decryptor, recovery: Option<&Recovery>) -> anyhow::Result<Volumes> {
     let read = |key: &[u8], value: &[u8]| stored::decode(&Handle::current().block_on(decryptor.decrypt(key, value))?);
-    let mut writes = Vec::new();
-    let mut report = Report::default();
-    let mut candidates = Vec::new();
+    let mut found = Volumes::default();
     each_key(store, REMOVERS, |key, value| {
         // A pod that cannot be read counts as one: the controller makes a remover again if it is needed.
         if read(key, value).ok().is_none_or(|pod| is_remover(&pod)) {
-            writes.push(Op::DeleteRange(DeleteRangeRequest { key: key.to_vec().into(), ..Default::default() }));
+            found.removers.push(key.to_vec());
         }
         Ok(())
     })?;
@@ -125,44 +134,71 @@ pub fn protect(store: &Store, decryptor: &Decryptor, recovery: Option<&Recovery>
         match read(key, value) {
             Ok(volume) => {
                 let is_affected = has_delete_policy(&volume) || is_local_path(&volume);
-                candidates.extend(is_affected.then(|| (key.to_vec(), volume)));
+                found
+                    .affected
+                    .extend(is_affected.then(|| (key.to_vec(), volume, Check { id: token(), ..Check::default() })));
             }
-            Err(_) => report.unreadable.push(String::from_utf8_lossy(&key[volumes::PREFIX.len()..]).into_owned()),
+            Err(_) => found.report.unreadable.push(String::from_utf8_lossy(&key[volumes::PREFIX.len()..]).into_owned()),
         }
         Ok(())
     })?;
-    if candidates.is_empty() {
-        return Ok((writes, report));
+    if found.affected.is_empty() {
+        return Ok(found);
     }
-    let mut objects = Objects::default();
     each_key(store, "/registry/", |key, value| {
         // An object that cannot be read counts as gone.
         if !key.starts_with(b"/registry/events/")
             && let Ok(object) = read(key, value)
         {
-            objects.add(&object);
+            found.objects.add(&object);
         }
         Ok(())
     })?;
-    for (key, stored) in candidates {
-        let mut volume = stored.clone();
-        state::edit(&mut volume, |volume| {
-            let mut check = Check { id: token(), ..Check::default() };
-            report.copies.extend(recovery.and_then(|recovery| recovery.apply(volume, &mut check, store, &read)));
-            volume.rewind(check);
-        });
-        if objects.would_erase(&stored) {
-            let claim = &stored["spec"]["claimRef"];
-            report.retained.push(format!("{} ({}/{})", stored.name(), claim.text("/namespace"), claim.text("/name")));
-            volume["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into();
-        }
-        if volume == stored {
-            continue;
-        }
-        let value = serde_json::to_vec(&volume)?.into();
-        writes.push(Op::Put(PutRequest { key: key.into(), value, ..Default::default() }));
+    for (_, stored, check) in &mut found.affected {
+        let finding = state::edit(&mut stored.clone(), |volume| recovery?.find_copy(volume, check, store, &read));
+        found.report.copies.extend(finding.flatten());
     }
-    Ok((writes, report))
+    Ok(found)
+}
+
+impl Volumes {
+    /// Returns the writes that stop all removals of data, and that have the servers check each local-path volume.
+    /// `restored` has the lineage of a restored cluster, and how long it waits for nodes.
+    pub fn protect(self, restored: Option<(&Lineage, Grace)>) -> anyhow::Result<(Vec<Op>, Report)> {
+        let Self { removers, affected, objects, mut report } = self;
+        let delete = |key: Vec<u8>| Op::DeleteRange(DeleteRangeRequest { key: key.into(), ..Default::default() });
+        let mut writes: Vec<Op> = removers.into_iter().map(delete).collect();
+        for (key, stored, mut check) in affected {
+            let mut volume = stored.clone();
+            state::edit(&mut volume, |volume| {
+                if let Some((lineage, grace)) = restored {
+                    volume.origin.restores.retain(|id| !lineage.restores.contains(id));
+                    volume.origin.restores.extend(&lineage.restores);
+                    volume.origin.is_trial = lineage.branch().is_some();
+                    check.grace = grace;
+                }
+                // The state may be from before the first pod's start, and the copy from after it.
+                volume.has_directory |= check.fallback.is_some();
+                volume.rewind(check);
+            });
+            if objects.would_erase(&stored) {
+                let claim = &stored["spec"]["claimRef"];
+                report.retained.push(format!(
+                    "{} ({}/{})",
+                    stored.name(),
+                    claim.text("/namespace"),
+                    claim.text("/name")
+                ));
+                volume["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into();
+            }
+            if volume == stored {
+                continue;
+            }
+            let value = serde_json::to_vec(&volume)?.into();
+            writes.push(Op::Put(PutRequest { key: key.into(), value, ..Default::default() }));
+        }
+        Ok((writes, report))
+    }
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use lifecycle::{
     Refusal,
     disk::StoreKind,
-    lineage::{Descent, Lineage},
-    plan::{self, Activity, Answer, Intent, Join, Purpose, Reply, Reset, Start, Token},
+    lineage::Descent,
+    plan::{self, Activity, Answer, Intent, Join, Purpose, Reply, Reset, Start, Stated, Succession, Token},
 };
 
 use super::world::{
@@ -71,12 +71,12 @@ impl World {
         let stopped = set(each(known).filter(|other| self.reaches(host, *other) && !self.answers(host, *other)));
         let restored = (Some(CLUSTER), &backup.descent.lineage);
         let trial = self.now.to_string();
-        let succession = plan::succession(&disk, intent, restored, trial, || each(stopped).map(url).collect())?;
+        let succession = plan::succession(&disk, intent, restored, trial, &each(stopped).map(url).collect::<Vec<_>>())?;
         plan::restore(&disk, &self.ask(host, asked), intent.is_forced)?;
         let is_replacement = succession.purpose == Purpose::Replacement;
         let is_trial = succession.is_trial(backup.descent.is_trial());
         let has_place = is_replacement && !is_trial && restore.names_target && self.target != Target::Missing;
-        let uses_target = has_place && plan::replace(&succession, &self.activity(None), intent.is_forced)?;
+        let uses_target = has_place && plan::replace(&succession, &self.activity(None))?;
 
         let former = &mut self.hosts[host].disk;
         former.set_aside |= former.store.take().unwrap_or(0);
@@ -90,7 +90,7 @@ impl World {
         if intent.replaces || own.is_some() && !intent.is_forced {
             self.permit_stops(intent.is_forced);
         }
-        let mut lineage = succession.lineage;
+        let mut lineage = succession.lineage.clone();
         if is_replacement {
             lineage.epoch = lineage.epoch.max(time);
         }
@@ -102,7 +102,7 @@ impl World {
         expected.is_known_as_promoted &= !intent.is_forced && !intent.replaces;
         expected.may_stop &= succession.purpose == Purpose::InPlace;
         if uses_target && interruption.is_none() {
-            self.state(&[lineage.branch()], &lineage, &Statement { epoch: lineage.epoch, trial: None });
+            self.state(&succession, &Statement { epoch: lineage.epoch, trial: None });
             self.give_up(|other| {
                 let trials = &other.descent.lineage.trials;
                 *trials == lineage.trials || other.expected.is_known_as_promoted && trials.starts_with(&lineage.trials)
@@ -145,22 +145,19 @@ impl World {
         let cluster = self.server(host).expect("it serves").cluster;
         let own = self.clusters[cluster].descent.clone();
         let has_place = names_target && self.target != Target::Missing;
-        plan::promote(&if has_place { self.activity(Some(cluster)) } else { Activity::Quiet }, is_forced)?;
+        let succession = plan::promotion(&own.lineage, is_forced);
+        plan::replace(&succession, &if has_place { self.activity(Some(cluster)) } else { Activity::Quiet })?;
         let epoch = self.tick();
         let may_stop = self.clusters[cluster].expected.may_stop;
         self.permit_stops(is_forced);
         self.clusters[cluster].expected.may_stop = may_stop;
         if has_place && !is_interrupted {
             let statement = Statement { epoch, trial: own.lineage.branch().map(str::to_owned) };
-            let named: Vec<_> =
-                own.lineage.inherited().filter_map(|branch| self.statement(branch)?.trial.clone()).collect();
-            let is_known = |trial: &str| self.statement(Some(trial)).is_some() || named.iter().any(|id| id == trial);
-            let branches = plan::promoted_over(&own.lineage, is_forced, is_known);
-            self.state(&branches, &own.lineage, &statement);
-            self.give_up(|other| branches.contains(&other.descent.lineage.branch()));
+            let branches = self.state(&succession, &statement);
+            self.give_up(|other| branches.contains(&other.descent.lineage.trials.last().cloned()));
             self.clusters[cluster].expected.is_known_as_promoted = true;
         }
-        let lineage = plan::promoted_lineage(&own.lineage, is_forced);
+        let lineage = succession.lineage;
         self.clusters[cluster].descent = Arc::new(Descent { lineage, is_promoted: true, generation: own.generation });
         Ok(())
     }
@@ -251,12 +248,15 @@ impl World {
         *disk = Disk { server, store: Some(writes), set_aside: disk.set_aside, ..Disk::default() };
     }
 
-    /// Writes the statement to the branches, and to those of the trials that were promoted in them.
-    fn state(&mut self, branches: &[Option<&str>], own: &Lineage, statement: &Statement) {
-        let promoted = branches.iter().filter_map(|branch| self.statement(*branch)?.trial.clone());
-        let mut all: Vec<_> = promoted.filter(|trial| !own.trials.contains(trial)).map(Some).collect();
-        all.extend(branches.iter().map(|branch| branch.map(str::to_owned)));
-        self.statements.extend(all.into_iter().map(|branch| (branch, statement.clone())));
+    /// Writes the statement, and returns to which branches.
+    fn state(&mut self, succession: &Succession, statement: &Statement) -> Vec<Option<String>> {
+        let earlier = self.statements.clone().into_iter();
+        let stated: Vec<_> =
+            earlier.map(|(branch, Statement { epoch, trial })| Stated { branch, epoch, trial }).collect();
+        let branches = plan::replaced_branches(succession, &stated);
+        let branches: Vec<_> = branches.into_iter().map(|branch| branch.map(str::to_owned)).collect();
+        self.statements.extend(branches.iter().map(|branch| (branch.clone(), statement.clone())));
+        branches
     }
 
     fn give_up(&mut self, is_replaced: impl Fn(&Cluster) -> bool) {

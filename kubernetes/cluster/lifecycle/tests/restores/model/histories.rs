@@ -160,4 +160,21 @@ pub const HISTORIES: &[History] = &[
         steps: &[restore(SPARE, FORCE), Start(SPARE), promote(SPARE, true), restore(0, BOTH), Start(0)],
         serving: &[0],
     },
+    History {
+        name: "a-promotion-stops-a-promoted-trial-that-no-statement-names",
+        servers: 1,
+        target: Target::Works,
+        steps: &[
+            restore(SPARE, FORCE),
+            Start(SPARE),
+            promote(SPARE, true),
+            restore(0, BOTH),
+            Step::Restore(Restore::new(SPARE, 2, REPLACE)),
+            Step::Restore(Restore::new(1, 2, NO_FLAG)),
+            Start(1),
+            promote(1, false),
+            Start(SPARE),
+        ],
+        serving: &[1],
+    },
 ];
