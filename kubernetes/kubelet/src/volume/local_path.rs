@@ -5,7 +5,7 @@
 
 use std::{fs, io, os::unix::fs::PermissionsExt, path::Path};
 
-use local_volume::layout::{DEFAULT_ROOT, RECORDS, TRASH, WORKSPACE};
+use local_volume::layout::{DEFAULT_ROOT, RECORDS, TRASH, WORKSPACE, root_of};
 use tracing::warn;
 
 use super::{Error, Request, claim::Persistent, directories, in_use, mounter, root::Root, trash};
@@ -19,16 +19,20 @@ pub fn ensure_directory(request: &Request, persistent: &Persistent, path: &Path)
     if let Some(reason) = &persistent.hold {
         return Err(Error::Held(reason.clone()));
     }
-    let (Some(root), Some(name)) = (path.parent(), path.file_name()) else {
-        return Err(Error::LocalPathType(path.to_owned()));
-    };
+    let root = path.parent().ok_or_else(|| Error::LocalPathType(path.to_owned()))?;
     // Read first: the directory of a pod that starts at the same time exists before its marker does.
     let has_existed = persistent.had_directory || persistent.pointer.is_recorded || in_use::has_user(request);
-    trash::learn(root);
     if !has_existed || root.try_exists().map_err(at(root))? {
         create_root(root, request.first_use)?;
     }
-    Ok(Root(root).with_disk(&name.to_string_lossy(), &request.options.node_name, |disk| {
+    // An edited copy of a PersistentVolume may have another name than its directory, and then has no generations.
+    if root_of(&persistent.name, path).is_none() {
+        let is_new = !has_existed && directories::create(path, 0o777)?;
+        fs::metadata(path).map_err(at(path))?;
+        return Ok(is_new);
+    }
+    trash::learn(root);
+    Ok(Root(root).with_disk(&persistent.name, &request.options.node_name, |disk| {
         let is_new = !has_existed && disk.create()?;
         disk.activate(&persistent.pointer, &persistent.argument).map(|_| is_new)
     })?)

@@ -2,7 +2,13 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use kubelet::{HOLD_ANNOTATION, LocalVolume, Protection, VolumeError};
+use kubelet::{LocalVolume, Protection, VolumeError};
+use local_volume::{
+    disk::Source,
+    generation::{Generation, Id, Located},
+    resolve::Pointer,
+    state::HOLD,
+};
 use schema::{Object, ObjectExt};
 use serde_json::json;
 use tokio::sync::oneshot;
@@ -30,7 +36,7 @@ fn is_frozen(pod: &Pod) -> bool {
 
 pub async fn a_pod_is_frozen_for_a_capture_and_always_thawed(api: &Api, kubelet: &Kubelet) {
     let (volume, of_pod) = provision(api, kubelet, "pvc-frozen", json!({"rudder.io/directory": "pending"})).await;
-    assert!(matches!(volume.check_exists().await, Err(VolumeError::Missing(_))));
+    assert_eq!(volume.with_disk(|disk| Ok(disk.held())).await.unwrap(), []);
     let start = |name: &str, limit: &str| {
         let probe = json!({"exec": {"command": ["true"]}, "periodSeconds": 1, "timeoutSeconds": 60});
         let script = "while echo >>/pvc-frozen/rows; do sleep 0.1; done &";
@@ -119,29 +125,34 @@ pub async fn hooks_surround_a_capture(api: &Api, kubelet: &Kubelet) {
 }
 
 pub async fn a_held_volume_is_mounted_after_its_restore(api: &Api, kubelet: &Kubelet) {
-    let annotations = json!({"rudder.io/directory": "created", HOLD_ANNOTATION: "it is being moved"});
+    let annotations = json!({"rudder.io/directory": "created", HOLD: "it is being moved"});
     let (volume, of_pod) = provision(api, kubelet, "pvc-held", annotations).await;
     sh(&format!("mkdir -p {ROOT}/pvc-held; echo leftover >{ROOT}/pvc-held/file"));
     let pod = Pod::new(api, "held", "cat /pvc-held/file", of_pod).create();
     pod.is_held_up_by("the volume is on hold: it is being moved").await;
 
-    let scratch = volume.scratch().await.unwrap();
+    let scratch = volume.scratch(0o777).await.unwrap();
     fs::write(scratch.path().join("file"), "restored").unwrap();
     let unused = volume.unused().await.unwrap();
-    assert!(volume.install(scratch, "request", Some(unused)).await.unwrap());
+    let first = Located { generation: Generation::first("pvc-held", volume.node()), node: volume.node().to_owned() };
+    let pointer = Pointer { to: first, ..Pointer::default() };
+    let restored = pointer.origin.new_generation(Id::random());
+    let staged = scratch.name();
+    volume.with_disk(move |disk| disk.install(&pointer, restored.clone(), Source::Staged(&staged))).await.unwrap();
+    drop(unused);
     assert_eq!(sh(&format!("cat {ROOT}/pvc-held.before-restore-*/file")), "leftover");
+    // The store still points to the first generation, whose seal leads to the restored one.
     api.change("persistentvolumes", "pvc-held", |volume| {
-        volume["metadata"]["annotations"].as_object_mut().unwrap().remove(HOLD_ANNOTATION);
+        volume["metadata"]["annotations"].as_object_mut().unwrap().remove(HOLD);
     });
     kubelet.volumes.wake_pods();
     assert_eq!(pod.output().await, "restored");
 
     let mounts_of_pod = format!("{}/volumes", pod.directory());
-    let discard = async {
-        volume.discard(Some(Duration::from_secs(3600))).await.unwrap();
-        assert_eq!(mounts(&mounts_of_pod), [""; 0], "the directory was discarded under its pod");
+    let take = async {
+        let _unused = volume.unused().await.unwrap();
+        assert_eq!(mounts(&mounts_of_pod), [""; 0], "the volume counts as unused under its pod");
     };
-    tokio::join!(discard, pod.delete());
-    assert!(!exists(&format!("{ROOT}/pvc-held")));
+    tokio::join!(take, pod.delete());
     println!("backups::a_held_volume_is_mounted_after_its_restore: ok");
 }

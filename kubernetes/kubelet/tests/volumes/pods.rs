@@ -157,17 +157,15 @@ pub async fn a_lost_directory_is_not_created_again(api: &Api) {
         start("lost-gone", volume("pvc-gone", Some("created"))),
     ];
     for pod in &waiting {
-        pod.is_held_up_by("the volume's directory is missing on the node").await;
+        pod.is_held_up_by("is missing on node machine: mount the disk that has it").await;
     }
     assert_eq!(sh("ls /run/data/lost"), "");
 
     let [second, older, gone] = waiting;
     sh(mount_disk);
-    let message = api.events("lost-gone").into_iter().find(|message| message.contains('`')).unwrap();
-    sh(message.rsplit('`').nth(1).unwrap());
     assert_eq!([second.output().await, older.output().await], ["row", "old"]);
-    gone.output().await;
-    assert_eq!(sh("cat /run/data/lost-disk/volumes/pvc-gone/rows"), "row");
+    gone.is_held_up_by("`rudder volume choose -n default pvc-gone --empty` starts without data").await;
+    assert!(!exists("/run/data/lost-disk/volumes/pvc-gone"));
     tokio::join!(first.delete(), second.delete(), older.delete(), gone.delete());
 
     // A disk on the volume's own directory leaves its mount point behind.
@@ -179,7 +177,7 @@ pub async fn a_lost_directory_is_not_created_again(api: &Api) {
     mounted.delete().await;
     sh("umount /run/data/lost/volumes/pvc-own");
     let unmounted = start("own-unmounted", own);
-    unmounted.is_held_up_by("is missing: mount it").await;
+    unmounted.is_held_up_by("mount or unmount the right disk").await;
     sh(mount_own_disk);
     assert_eq!(unmounted.output().await, "own\nrow");
     unmounted.delete().await;
@@ -190,11 +188,11 @@ pub async fn a_failed_fs_group_is_retried(api: &Api) {
         touch shared/pvc-1/file; mount -o remount,ro shared/pvc-1");
     let volumes = vec![
         local_path(api, "old", "/run/data/shared/pvc-1"),
-        local_path(api, "new", "/run/data/made/pvc-2"),
+        local_path(api, "pvc-2", "/run/data/made/pvc-2"),
         older_local_path(api, "older", "/run/data/made/pvc-3"),
     ];
     let context = json!({"fsGroup": 3000, "fsGroupChangePolicy": "OnRootMismatch"});
-    let pod = Pod::new(api, "group", "stat -c '%a %g' /old/file /new /older", volumes)
+    let pod = Pod::new(api, "group", "stat -c '%a %g' /old/file /pvc-2 /older", volumes)
         .spec("securityContext", context)
         .create();
     pod.is_held_up_by("applying fsGroup failed").await;
