@@ -84,7 +84,8 @@ pub async fn a_deployment_serves_through_an_update_and_a_kill() {
     client.delete(&JOBS, "default", "keep", &with_pods).await.unwrap();
     client.delete(&PERSISTENT_VOLUME_CLAIMS, "default", "data", &DeleteOptions::default()).await.unwrap();
     gone(&client, &PERSISTENT_VOLUMES, &Selection::all()).await;
-    assert_eq!(fs::read_dir("/var/lib/rudder/volumes").unwrap().count(), 1);
+    let left = fs::read_dir("/var/lib/rudder/volumes").unwrap().map(|entry| entry.unwrap().file_name());
+    assert_eq!(left.collect::<BTreeSet<_>>(), [".trash".into(), "generations".into()].into());
     let entry = fs::read_dir("/var/lib/rudder/volumes/.trash").unwrap().next().unwrap().unwrap();
     assert_eq!(fs::read_to_string(entry.path().join("file")).unwrap(), "kept\n");
     rudder.stop();

@@ -12,6 +12,8 @@ mod config;
 mod console;
 mod credentials;
 #[cfg(feature = "embedded-store")]
+mod database;
+#[cfg(feature = "embedded-store")]
 mod dev;
 mod doctor;
 mod failover;
@@ -39,6 +41,8 @@ mod upgrade;
 #[cfg(feature = "embedded-store")]
 mod volume_backups;
 #[cfg(feature = "embedded-store")]
+mod volume_rollbacks;
+#[cfg(feature = "embedded-store")]
 mod volume_sets;
 #[cfg(feature = "embedded-store")]
 mod volumes;
@@ -60,6 +64,10 @@ fn main() -> ExitCode {
     let mut all = Vec::new();
     #[cfg(feature = "embedded-store")]
     {
+        // Within one release it has nothing to migrate.
+        if std::env::var_os(upgrade::PREVIOUS_VARIABLE).is_some() {
+            all.extend(testkit::scenarios![PROGRAM; upgrade::volumes::the_data_of_the_previous_release_is_kept]);
+        }
         all.extend(cases![async lifecycle::an_installation_goes_from_start_to_reset]);
         all.extend(testkit::scenarios![PROGRAM;
             credentials::rotation::keys_are_rotated_without_a_failed_request,
@@ -73,6 +81,7 @@ fn main() -> ExitCode {
             traffic::addresses::the_pool_skips_the_virtual_ip_and_survives_its_leader,
             traffic::pods_do_not_notice_that_rudder_is_away,
             volume_backups::a_claim_is_backed_up_moved_and_restored_on_a_new_machine,
+            volume_rollbacks::a_claim_keeps_its_present_data,
             backups::one_server_has_history_undelete_and_restore,
             backups::a_restore_keeps_volumes_and_undelete_follows_it,
             backups::a_lost_cluster_returns_from_s3_and_its_worker_follows,

@@ -11,7 +11,7 @@ use schema::{Object, ObjectExt as _};
 use serde_json::json;
 use testkit::{Lab, Machine, eventually, lan::SHARED, until, workloads};
 
-use crate::{backups::backed_up, cluster::claim};
+use crate::{backups::backed_up, cluster::claim, database::generation_in};
 
 pub const VOLUMES: &str = "/var/lib/rudder/volumes";
 /// Each pod appends lines with its own name.
@@ -63,7 +63,7 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     // The target gets every line that the source has ever had.
     server.must(&format!("mkdir -p {VOLUMES}/{volume}; echo unknown >{log}"));
     let printed = server.must(&move_command);
-    assert!(printed.contains(&format!("stays in {VOLUMES}/{volume}.before-restore-")), "{printed}");
+    generation_in(&printed, &format!("{VOLUMES}/{volume}.before-restore-"));
     assert_eq!(server.must(&format!("cat {VOLUMES}/{volume}.before-restore-*/log")), "unknown");
     until("the former directory is in the trash", async || !worker.path(&log).exists()).await;
     let last_on_worker = worker.must(&format!("cat {VOLUMES}/.trash/{volume}.*/log"));
@@ -71,7 +71,9 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
     let written = grown(&server, &log, &last_on_worker).await;
     assert!(server.must(&move_command).contains("already"));
     assert!(server.must(&format!("rudder volume list --node {}", server.name())).contains(&volume));
-    assert!(!server.must(&format!("rudder volume list --node {}", worker.name())).contains(&volume));
+    let on_worker = format!("rudder volume list --node {}", worker.name());
+    assert!(!server.must(&format!("{on_worker} 2>/dev/null")).contains(&volume));
+    generation_in(&server.must(&on_worker), &format!(" in {VOLUMES}/.trash/{volume}."));
 
     // The former node has no access to the repository any more.
     let stored = client.get(&PERSISTENT_VOLUMES, "", &volume).await.unwrap();
@@ -132,18 +134,26 @@ pub async fn a_claim_is_backed_up_moved_and_restored_on_a_new_machine(lab: Lab) 
         new.must("rudder volume list").contains(&cure)
     })
     .await;
-    // An earlier drill has left a directory of the claim's name.
+    // A directory of the claim's name without a record may be newer than the copy, so a person decides.
     new.must(&format!("mkdir -p {VOLUMES}/{volume}; echo drill >{VOLUMES}/{volume}/drill"));
+    let unknown = generation_in(&new.must("rudder volume list"), &format!(" in {VOLUMES}/{volume}"));
+    let candidate = format!("{unknown} on node {} (last write", new.name());
+    for command in ["rudder volume list", "rudder status", "rudder why pvc/data"] {
+        until(&format!("`{command}` names the candidate"), async || {
+            let printed = crate::doctor::run(&new, command).1;
+            printed.split_whitespace().collect::<Vec<_>>().join(" ").contains(&candidate)
+        })
+        .await;
+    }
     client.delete(&NODES, "", server.name(), &DeleteOptions::default()).await.unwrap();
+    until("the claim still waits", async || new.must("rudder volume list").contains("join it again")).await;
+    new.refused(&format!("rudder volume remove {unknown} --yes"), "may still need");
+    assert!(!new.path(&log).exists(), "the claim has got its copy unasked");
+    new.must(&format!("timeout 300 rudder volume restore data --node {} --yes {flags}", new.name()));
     let restored = grown(&new, &log, &written).await;
     let aside = new.must(&format!("test ! -e {VOLUMES}/{volume}/drill && dirname {VOLUMES}/{volume}.*/drill"));
     until("the list names the drill's directory", async || new.must("rudder volume list 2>&1").contains(&aside)).await;
     grown(&new, &log, &restored).await;
-    until("no restorer is left on the lost node", async || {
-        let restorer = client.get(&PODS, "kube-system", &format!("restore-{volume}")).await;
-        restorer.is_err_and(|error| error.is_not_found())
-    })
-    .await;
 
     // The trial has changed nothing in the original's target, and says so.
     let promote = "`rudder backup promote`";
@@ -242,13 +252,16 @@ pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
     server.must("timeout 300 rudder volume backup -n default data");
     assert!(!server.must("rudder backup verify").contains("Not checked"));
 
-    // The mount point of a disk that is missing is no volume, and gets no copy.
+    // A disk with a copy is the same volume. What lies below its mount point is none then, and gets no backup.
     let directory = format!("{VOLUMES}/{volume}");
-    server.must(&format!("mount --bind {directory} {directory}; timeout 300 rudder volume backup data"));
-    server.must(&format!("umount {directory}"));
-    assert!(state().contains("is missing: mount it"), "{}", state());
-    server.refused("timeout 300 rudder volume backup data", "is missing: mount it");
-    server.must(&format!("rmdir {VOLUMES}/.backup/mounted.{volume}.*"));
+    server.must(&format!("cp -a {directory} /run/own-disk; mount --bind /run/own-disk {directory}"));
+    server.must(&format!("timeout 300 rudder volume backup data; umount {directory}"));
+    let cure = "mount or unmount the right disk";
+    assert!(state().contains(cure), "{}", state());
+    server.refused("timeout 300 rudder volume backup data", cure);
+    let below = generation_in(&server.must("rudder volume list 2>&1"), &format!(" in {directory}"));
+    server.must(&format!("timeout 300 rudder volume choose data {below} --yes"));
+    grown(&server, &format!("{directory}/log"), &server.must(&format!("cat {directory}/log"))).await;
 
     an_overrun_leaves_a_marked_copy(&server, &directory).await;
 

@@ -134,8 +134,8 @@ pub async fn a_reset_deletes_only_rudders_volumes(lab: Lab) {
     let file = fill_volume(&server, "own").await;
     let own = file.trim_end_matches("/file");
     server.stop().await;
-    // Earlier releases set no mark.
-    rustix::fs::removexattr(server.path(own), "user.rudder.volume").unwrap();
+    // Earlier releases wrote no record.
+    server.must("rm -r /var/lib/disk/volumes/generations");
     let foreign = "pvc-0b5e0a52-1111-4222-8333-944445555666";
     let others = format!("{foreign} {foreign}_default_photos .backup/photos .trash/photos");
     server.must(&format!("cd /var/lib/disk/volumes; mkdir -p {others}"));

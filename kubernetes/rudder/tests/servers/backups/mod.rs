@@ -2,7 +2,7 @@
 
 mod after_restore;
 pub mod guides;
-mod history;
+pub mod history;
 mod passphrase;
 pub mod replacement;
 mod restore;
@@ -11,11 +11,11 @@ mod restore;
 pub mod s3_mock;
 pub mod target;
 
+use ::target::keys::{self, Keys};
 use api_client::{Client, resource::CONFIG_MAPS};
 use http::Method;
 use schema::{Object, ObjectExt as _};
 use serde_json::json;
-use target::keys::{self, Keys};
 use testkit::{Lab, Machine, until};
 
 pub use self::after_restore::a_restore_keeps_volumes_and_undelete_follows_it;

@@ -1,5 +1,8 @@
 //! A rolling upgrade, one machine at a time, the growth of the upgraded cluster to three servers, and the way back.
 
+#[cfg(feature = "embedded-store")]
+pub mod volumes;
+
 use std::{env, path::PathBuf};
 
 use api_client::{Client, Patch, Resource, Selection};
