@@ -313,14 +313,15 @@ async fn an_overrun_leaves_a_marked_copy(server: &Machine, directory: &str) {
     assert!(!copy_with(json!({freeze: "5m", from: null, hook: null}), "frozen").await);
 
     assert!(copy_with(json!({freeze: "1ms", hook: r#"["sh", "-c", "echo >/data/dump"]"#}), "hooks").await);
-    let restore = "timeout 300 rudder volume restore data --yes";
-    let printed = server.must(&format!("{restore} --allow-inconsistent && test -e {directory}/dump"));
-    assert!(printed.contains("takes the last consistent one"), "{printed}");
     // A restore is also the cure for a directory that is lost.
     server.must(&format!("mv {directory} {VOLUMES}/lost"));
     assert!(server.must("rudder volume list").contains(&format!("{directory} is missing")));
+    let restore = "timeout 300 rudder volume restore data --yes";
     let printed = server.must(&format!("{restore} && test -s {directory}/log && test ! -e {directory}/dump"));
-    assert!(printed.contains("--allow-inconsistent` takes it"), "{printed}");
+    let advice = printed.split('`').find_map(|part| part.strip_prefix("rudder volume restore CLAIM "));
+    let advice = advice.filter(|flags| flags.ends_with("--allow-inconsistent")).unwrap_or_else(|| panic!("{printed}"));
+    let printed = server.must(&format!("{restore} {advice} && test -e {directory}/dump"));
+    assert!(printed.contains("takes the last consistent one"), "{printed}");
 }
 
 /// No freeze fits into the pod's limit, so a consistent copy shows that there was none.
