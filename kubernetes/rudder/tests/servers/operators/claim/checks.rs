@@ -164,7 +164,7 @@ impl World {
         lost
     }
 
-    /// Excuses the lines that only this machine's mounted disk has, which the sequence is about to wipe or hide.
+    /// Excuses the lines that only these roots of a machine have, which the sequence is about to wipe or hide.
     pub fn destroy(&mut self, machine: &Machine, roots: &[&str]) {
         let mut only_there: Lines = roots.iter().flat_map(|root| read_root(machine, root)).collect();
         for (node, root) in self.nodes().into_iter().flat_map(|node| [(node, VOLUMES), (node, UNMOUNTED)]) {

@@ -52,6 +52,10 @@ impl World {
     pub fn draw(&mut self) -> Operation {
         let node = self.rng.random_range(0..if self.worker.is_running() { 2 } else { 1 });
         let upset = *[Upset::Nothing, Upset::Nothing, Upset::Cancel, Upset::Kill(node)].choose(&mut self.rng).unwrap();
+        // Little can go wrong while the claim has only one generation.
+        if self.moments.len() == 1 {
+            return if self.rng.random() { Move(upset) } else { Restore(upset) };
+        }
         let mut possible = vec![RollBackToMoment, RollBackToMoment, RollBackToSnapshot, LoseServer, CopyDisk(node)];
         possible.extend(self.repairs().repeat(2));
         possible.extend(self.worker.is_running().then_some([WorkerOff, RecoverMember]).into_iter().flatten());
@@ -116,6 +120,7 @@ impl World {
                 self.restore_cluster("--replace --force").await;
             }
             RecoverMember => {
+                // An only server has no majority to lose.
                 self.spare.join_server(&self.server, SERVER_FLAGS).await;
                 self.spare.wipe();
                 self.server.stop().await;
