@@ -51,6 +51,8 @@ pub struct Data {
     pub stat: Stat,
     /// False for a directory of an earlier release, and for one that a person or a mount has put there.
     pub is_recorded: bool,
+    /// Whether a copy has taken the place of the recorded directory, as on a new disk.
+    pub is_copy: bool,
     /// The newest modification time in it, in seconds since the epoch, if that was asked for.
     pub last_write: Option<u64>,
 }

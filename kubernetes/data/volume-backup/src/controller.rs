@@ -12,7 +12,10 @@ use api_types::{
     ApiObject,
     core::{Node, PersistentVolume, PersistentVolumeClaim, Pod},
 };
-use local_volume::{generation::Id, state::{Transfer, Volume}};
+use local_volume::{
+    generation::Id,
+    state::{Transfer, Volume},
+};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -141,7 +144,8 @@ impl Controller {
         let since = self.stages[&volume.name].1;
         let clock = Clock { now, waited: since.elapsed() };
         let facts = self.observer.facts(volume, since);
-        let Plan { mut next, evict, delete } = plan::plan(volume, cluster, &facts, self.settings.interval, clock, Id::random());
+        let Plan { mut next, evict, delete } =
+            plan::plan(volume, cluster, &facts, self.settings.interval, clock, Id::random());
         for pod in delete {
             let uid = Some(pod.uid().to_owned());
             let options = DeleteOptions { grace_period_seconds: Some(0), uid, ..DeleteOptions::default() };
@@ -165,7 +169,12 @@ impl Controller {
         }
         let updated = self.client.api::<PersistentVolume>().update(&changed).await?;
         log(volume, &next);
-        if let Some(backup) = next.transfer.as_ref().filter(|one| one.is_automatic && volume.transfer.is_none()).and_then(Transfer::snapshot) {
+        if let Some(backup) = next
+            .transfer
+            .as_ref()
+            .filter(|one| one.is_automatic && volume.transfer.is_none())
+            .and_then(Transfer::snapshot)
+        {
             let message = format!("the claim's data is gone, so it gets its backup {backup:.8}");
             self.observer.server.warn(&next.name, "VolumeRestoredFromBackup", &message);
         }
@@ -174,7 +183,8 @@ impl Controller {
     }
 
     fn note_stages(&mut self, cluster: &Cluster) {
-        self.stages.retain(|name, (stage, _)| cluster.volumes.get(name).is_some_and(|volume| Stage::of(volume) == *stage));
+        self.stages
+            .retain(|name, (stage, _)| cluster.volumes.get(name).is_some_and(|volume| Stage::of(volume) == *stage));
         for volume in cluster.volumes.values() {
             self.stages.entry(volume.name.clone()).or_insert_with(|| (Stage::of(volume), Instant::now()));
         }

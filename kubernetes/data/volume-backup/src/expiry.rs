@@ -87,12 +87,17 @@ async fn expire(server: &Server, name: &str, now: i64, days: u16) -> anyhow::Res
     let is_open = |id: &&str| id.parse().is_ok_and(|id| !own.supersedes(id));
     let last_of_each: HashMap<&str, Id> = contents
         .iter()
-        .filter_map(|one| Some((one.tags.iter().find_map(|tag| tag.strip_prefix(GENERATION_TAG)).filter(is_open)?, one.id)))
+        .filter_map(|one| {
+            Some((one.tags.iter().find_map(|tag| tag.strip_prefix(GENERATION_TAG)).filter(is_open)?, one.id))
+        })
         .collect();
     let is_separate = volume.backups.last.as_ref().is_some_and(|last| last.is_separate);
     let mut old: Vec<Id> =
         retention::unwanted(&stored, now, days, is_separate).into_iter().map(|index| snapshots[index].0).collect();
-    old.retain(|id| !last_of_each.values().any(|last| last == id) && volume.pinned_snapshots().all(|pinned| pinned != id.to_string()));
+    old.retain(|id| {
+        !last_of_each.values().any(|last| last == id)
+            && volume.pinned_snapshots().all(|pinned| pinned != id.to_string())
+    });
     // A prune that hangs gives no event, and would keep all other repositories from theirs.
     timeout(PRUNE_TIMEOUT, repository.forget_and_prune(&old)).await.context("the prune takes too long")??;
     let packs = files.listed(FileKind::Pack).await?;

@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use schema::time::human_duration;
 
-use crate::{
-    placement::{Cluster, Refusal},
-    };
+use crate::placement::{Cluster, Refusal};
 use local_volume::state::{LastCopy, Volume};
 
 /// A copy is old after two intervals and this time, which lets a short interval have a long backup.

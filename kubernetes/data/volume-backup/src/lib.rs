@@ -36,6 +36,8 @@ mod health;
 mod key_cache;
 mod markers;
 mod metrics;
+#[cfg(test)]
+mod model;
 mod observer;
 pub mod placement;
 mod plan;

@@ -24,7 +24,10 @@ pub async fn read(target: &Target, volume: &Volume) -> anyhow::Result<Vec<Locate
     let directory = format!("{}/", volume.name);
     let mut found = Vec::new();
     for file in target.children(&directory).await?.1 {
-        let id = file.name.strip_prefix(&directory).and_then(|name| name.strip_prefix(GENERATION_PREFIX)?.parse::<Id>().ok());
+        let id = file
+            .name
+            .strip_prefix(&directory)
+            .and_then(|name| name.strip_prefix(GENERATION_PREFIX)?.parse::<Id>().ok());
         if id.is_some_and(|id| id != own.id && !own.supersedes(id))
             && let Some(bytes) = target.read(&file.name, None, BYTES_MAX).await?
         {

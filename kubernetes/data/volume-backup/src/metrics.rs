@@ -12,7 +12,7 @@ use prometheus::{
     proto::MetricFamily,
 };
 
-use crate::{health, server::Server, };
+use crate::{health, server::Server};
 use local_volume::state::Volume;
 
 pub const INTERVAL: &str = "rudder_volume_backup_interval_seconds";

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// How often a node is asked while all is well, and while a volume has a problem or the node has not answered.
-const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+const IDLE_INTERVAL: Duration = Duration::from_secs(15);
 const PROBLEM_INTERVAL: Duration = Duration::from_secs(5);
 /// A target that takes longer counts as out of reach.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(10);
@@ -69,7 +69,10 @@ impl Observer {
         let last_check = checked().map(&since).max();
         let mut changed: HashMap<&str, Instant> = HashMap::new();
         for volume in volumes() {
-            changed.entry(&volume.home.node).and_modify(|last| *last = since(volume).max(*last)).or_insert(since(volume));
+            changed
+                .entry(&volume.home.node)
+                .and_modify(|last| *last = since(volume).max(*last))
+                .or_insert(since(volume));
         }
 
         for (name, _) in cluster.nodes.iter().filter(|(_, node)| has_volumes(node) && !cluster.volumes.is_empty()) {

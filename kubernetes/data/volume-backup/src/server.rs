@@ -11,7 +11,7 @@ use api_types::{
 use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
 
-use crate::{repositories::Repositories, settings::Settings, };
+use crate::{repositories::Repositories, settings::Settings};
 use local_volume::state::Volume;
 
 /// How often a change is tried when others write the same volume.

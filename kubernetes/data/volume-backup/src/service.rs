@@ -25,7 +25,7 @@ use crate::{
     repositories::Repositories,
     server::{CountServers, Server},
     settings::Settings,
-    };
+};
 use local_volume::state::Volume;
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3600);
@@ -92,7 +92,9 @@ impl Service {
         });
         let settings = server.settings;
         let own = server.clone();
-        leader.spawn(supervisor, "volume moves", move |term, stop| controller::run(term.fence(&own.client), own.clone(), stop));
+        leader.spawn(supervisor, "volume moves", move |term, stop| {
+            controller::run(term.fence(&own.client), own.clone(), stop)
+        });
         if let Some(days) = days.filter(|_| settings.has_target) {
             leader.spawn(supervisor, "expiry of volume backups", move |_, stop| {
                 let server = server.clone();

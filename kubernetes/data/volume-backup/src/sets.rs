@@ -3,9 +3,7 @@
 //! One volume gets a request that names the set, and the controller passes it on to the others. The endpoint lists
 //! their tasks only together, and the node tags the snapshots of one capture alike.
 
-use crate::{
-    placement::Cluster,
-    };
+use crate::placement::Cluster;
 use local_volume::state::{Set, Volume};
 
 /// Each member has a worker process until all are captured. Larger groups are copied one volume at a time.

@@ -55,7 +55,8 @@ impl Question {
     /// It names the roots of `volumes`, which a node may have forgotten. `measured` names those whose last writes are
     /// wanted, or is `former` for all directories that are not at a volume's path.
     pub fn new<'a>(volumes: impl IntoIterator<Item = &'a Volume>, measured: impl IntoIterator<Item = &'a str>) -> Self {
-        let roots: BTreeSet<&str> = volumes.into_iter().filter_map(|one| Path::new(&one.directory).parent()?.to_str()).collect();
+        let roots: BTreeSet<&str> =
+            volumes.into_iter().filter_map(|one| Path::new(&one.directory).parent()?.to_str()).collect();
         let mut query = form_urlencoded::Serializer::new(String::new());
         query.extend_pairs(roots.into_iter().map(|root| ("root", root)));
         query.extend_pairs(measured.into_iter().take(MEASURED_MAX).map(|name| ("lastWrite", name)));
@@ -68,7 +69,9 @@ impl Question {
         match timeout(TIMEOUT, client.request_bytes(Method::GET, &path, None)).await {
             Err(_) => Err(failed(&"it does not answer")),
             // The API server's own 404, for a Node that is gone, is a Status with a reason.
-            Ok(Err(error)) if error.code() == Some(404) && !error.to_string().contains("nodes \"") => Err(Silence::OldNode),
+            Ok(Err(error)) if error.code() == Some(404) && !error.to_string().contains("nodes \"") => {
+                Err(Silence::OldNode)
+            }
             Ok(Err(error)) => Err(failed(&error)),
             Ok(Ok(body)) => serde_json::from_slice::<Vec<Root>>(&body).map(Arc::from).map_err(|error| failed(&error)),
         }
@@ -84,7 +87,12 @@ impl Question {
 }
 
 /// Has a node delete a generation of the volume with this path.
-pub(crate) async fn remove(client: &Client, node: &str, directory: &Path, generation: Id) -> Result<(), api_client::Error> {
+pub(crate) async fn remove(
+    client: &Client,
+    node: &str,
+    directory: &Path,
+    generation: Id,
+) -> Result<(), api_client::Error> {
     let pairs = [("directory", directory.display().to_string()), ("generation", generation.to_string())];
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
     client.request_bytes(Method::DELETE, &path(node, &query), None).await.map(drop)
@@ -97,7 +105,8 @@ fn path(node: &str, query: &str) -> String {
 impl Facts {
     pub fn of<'a>(volume: &Volume, reports: impl IntoIterator<Item = (&'a String, &'a Report)>) -> Self {
         let answer = |(node, report): (&String, &Report)| {
-            let held = |roots: Arc<[Root]>| held::of_volume(&roots, node, volume.directory.as_ref()).map_err(Silence::Failed);
+            let held =
+                |roots: Arc<[Root]>| held::of_volume(&roots, node, volume.directory.as_ref()).map_err(Silence::Failed);
             (node.clone(), report.clone().and_then(held))
         };
         Self { answers: reports.into_iter().map(answer).collect(), in_target: None }

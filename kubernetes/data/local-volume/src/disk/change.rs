@@ -8,7 +8,7 @@ use tracing::{info, warn};
 use super::{Disk, Record, Recorded, Seen, Slot};
 use crate::{
     generation::{Generation, Id, Located},
-    held::{Stamp, Stat},
+    held::Stat,
     layout::{Entry, Spot, aside_name, record_name, trash_name},
     resolve::{Pointer, resolve},
 };
@@ -51,12 +51,20 @@ impl Disk<'_> {
         let before = self.slots.clone();
         let slot = &self.slots[index];
         let is_sealed = slot.record.seal.is_some();
-        // The original of a copy may come back, as from below a mount, and must not pass for the copy then.
-        let is_copy = slot.record.seen.as_ref().map(|seen| seen.stat.stamp).is_some_and(|stamp| !slot.has_stamp(stamp));
-        if is_sealed || is_copy {
-            let cause = format!("{:?} {:?}", slot.record.seal, slot.directory);
+        // The original may come back, as from below a mount, and must not pass for the copy then. So the servers give a
+        // copy a new id before it is used.
+        if slot.is_copy() && pointer.is_recorded {
+            let path = self.files.root().join(slot.name());
+            return Err(io::Error::other(format!(
+                "{} is a copy, which the servers are about to record",
+                path.display()
+            )));
+        }
+        // The seal of an abandoned transfer cannot be taken back, so the directory goes on under a new id.
+        if let Some(seal) = &slot.record.seal {
             let own = &slot.record.generation;
-            let mut next = Generation { id: Id::derive(&[&own.id.to_string(), &cause]), ..own.clone() };
+            let mut next =
+                Generation { id: Id::derive(&[&own.id.to_string(), &seal.generation.id.to_string()]), ..own.clone() };
             next.inherit(own);
             next.replace(&current.generation);
             index = self.relabel(index, next);
@@ -242,7 +250,7 @@ impl Disk<'_> {
         for slot in &mut self.slots {
             let is_at_path = slot.spot() == Some(Spot::Path);
             let is_current = match &slot.record.seen {
-                Some(seen) => !is_at_path || slot.has_stamp(seen.stat.stamp),
+                Some(_) => !is_at_path || !slot.is_copy(),
                 None => is_own && is_at_path && slot.record.generation.id == first,
             };
             if is_current {
@@ -363,8 +371,10 @@ impl Slot {
         self.directory.as_ref().map(|(entry, _)| entry.name.clone()).unwrap_or_default()
     }
 
-    fn has_stamp(&self, stamp: Stamp) -> bool {
-        self.directory.as_ref().is_some_and(|(_, stat)| stat.stamp == stamp)
+    /// Whether its directory is another than the recorded one.
+    pub(super) fn is_copy(&self) -> bool {
+        let both = self.record.seen.as_ref().zip(self.directory.as_ref());
+        both.is_some_and(|(seen, (_, stat))| seen.stat.stamp != stat.stamp)
     }
 
     fn is_mount_point(&self) -> bool {

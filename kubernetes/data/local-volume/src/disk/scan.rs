@@ -102,6 +102,7 @@ impl<'a> Disk<'a> {
                 spot: entry.spot,
                 stat: *stat,
                 is_recorded: slot.is_recorded,
+                is_copy: slot.is_copy(),
                 last_write: None,
             }),
         };

@@ -16,14 +16,14 @@ use local_volume::{
     layout::Spot,
     printable,
     resolve::Resolution,
-    state::{self, Source, Transfer, Volume},
+    state::{self, Place, Source, Transfer, Volume},
 };
 use terminal::confirm;
 use tokio_util::sync::CancellationToken;
 
 use super::{Scope, check_destination, connect, ensure_free, find, progress, read_cluster, read_nodes, update};
 use crate::{
-    placement::Cluster,
+    placement::{Cluster, Refusal},
     survey::{self, Facts, Question, Report},
 };
 
@@ -59,6 +59,10 @@ pub struct RemoveOptions {
     /// A generation that `rudder volume list` prints below its table.
     generation: Id,
 
+    /// The claim whose generation it is. Claims that were moved or restored together have the same id.
+    #[arg(long, value_name = "NAME")]
+    claim: Option<String>,
+
     /// The node from which it is removed, if several have it.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
@@ -90,7 +94,9 @@ pub struct Inventory {
 
 impl Inventory {
     pub async fn read(client: &Client) -> anyhow::Result<Self> {
-        let list = async || anyhow::Ok(client.api::<PersistentVolume>().list(&Selection::all()).await?.into_iter().map(Arc::new));
+        let list = async || {
+            anyhow::Ok(client.api::<PersistentVolume>().list(&Selection::all()).await?.into_iter().map(Arc::new))
+        };
         let mut stored: Vec<_> = list().await?.collect();
         let cluster = Cluster::new(&stored, read_nodes(client).await?);
         let troubled = cluster.volumes.values().filter(|volume| volume.generations.problem.is_some());
@@ -108,21 +114,26 @@ impl Inventory {
             let resolution = facts.resolve(volume);
             let is_unsettled = volume.transfer.is_some() || volume.generations.check.is_some();
             // Nodes may share a root, so only the volume's own node shows that it does not use a directory at the path.
-            let may_be_used = |held: &Held| held.spot() == Some(Spot::Path) && facts.held_on(&volume.home.node).is_none();
+            let may_be_used =
+                |held: &Held| held.spot() == Some(Spot::Path) && facts.held_on(&volume.home.node).is_none();
             let rivals = resolution.rivals.iter().map(|held| (held, true));
             let others = resolution.others.iter().map(|held| (held, is_unsettled || may_be_used(held)));
-            unused.extend(rivals.chain(others).filter(|(held, _)| held.data.is_some()).map(|(held, is_needed)| Unused {
-                held: held.clone(),
-                volume: volume.name.clone(),
-                claim: Some((volume.namespace.clone(), volume.claim.clone())),
-                is_needed,
+            unused.extend(rivals.chain(others).filter(|(held, _)| held.data.is_some()).map(|(held, is_needed)| {
+                Unused {
+                    held: held.clone(),
+                    volume: volume.name.clone(),
+                    claim: Some((volume.namespace.clone(), volume.claim.clone())),
+                    is_needed,
+                }
             }));
         }
         for (node, roots) in self.reports.iter().filter_map(|(node, report)| Some((node, report.as_ref().ok()?))) {
             for (root, name) in roots.iter().flat_map(|root| root.volumes.keys().map(move |name| (root, name))) {
                 // Other provisioners use the same names.
                 let is_own = |held: &Held| {
-                    held.data.as_ref().is_some_and(|data| data.is_recorded || data.stat.is_marked || data.spot != Spot::Path)
+                    held.data
+                        .as_ref()
+                        .is_some_and(|data| data.is_recorded || data.stat.is_marked || data.spot != Spot::Path)
                 };
                 if self.stored.iter().all(|stored| stored.name() != name) {
                     let all = held::of_volume(roots, node, &root.path.join(name)).unwrap_or_default();
@@ -172,15 +183,18 @@ pub async fn choose(options: &ChooseOptions, stop: &CancellationToken) -> anyhow
             let node = options.node.as_deref().unwrap_or(&volume.home.node);
             println!("{} gets an EMPTY directory on node {node}.", volume.claim);
             // It may be the mount point of a new disk, which cannot be renamed.
-            let blank = resolution.at_path(node).filter(|held| held.data.iter().any(|data| data.stat.empty_since.is_some()));
+            let blank =
+                resolution.at_path(node).filter(|held| held.data.iter().any(|data| data.stat.empty_since.is_some()));
             (blank.map_or(Source::Empty, |blank| Source::Generation(blank.generation.id)), node)
         }
     };
     let to = check_destination(&client, &cluster, &volume, node, &source, |_| true).await?;
-    let mut transfer = Transfer::new(&volume, Id::random(), source, to);
-    transfer.generation.replace(&resolution.current.generation);
-    resolution.rivals.iter().for_each(|rival| transfer.generation.replace(&rival.generation));
-    transfer.stops_pods = must_stop_pods(&volume, &transfer, &resolution, &cluster);
+    if let Err(Refusal::StaysBehind { pod, claim, node }) = cluster.check_target(&volume, node, |_| false) {
+        println!(
+            "WARNING: pod {pod} also uses the claim {claim} on node {node}, and starts only once both are on one node."
+        );
+    }
+    let transfer = choice(&volume, Id::random(), source, to, &resolution, &cluster);
     if transfer.stops_pods {
         cluster.check_controllers(&volume)?;
     }
@@ -194,6 +208,22 @@ pub async fn choose(options: &ChooseOptions, stop: &CancellationToken) -> anyhow
         Ok(())
     };
     progress::finish(&client, vec![update(&client, &volume.name, begin).await?], "switched").await
+}
+
+/// The transfer that ends all doubt about a volume.
+pub(crate) fn choice(
+    volume: &Volume,
+    id: Id,
+    source: Source,
+    to: Place,
+    resolution: &Resolution,
+    cluster: &Cluster,
+) -> Transfer {
+    let mut transfer = Transfer::new(volume, id, source, to);
+    transfer.generation.replace(&resolution.current.generation);
+    resolution.rivals.iter().for_each(|rival| transfer.generation.replace(&rival.generation));
+    transfer.stops_pods = must_stop_pods(volume, &transfer, resolution, cluster);
+    transfer
 }
 
 /// A pod that waits for its volume can stay, unless a directory is taken from under it. One that runs can stay if it has
@@ -213,7 +243,8 @@ fn must_stop_pods(volume: &Volume, transfer: &Transfer, resolution: &Resolution,
 }
 
 fn pick<'a>(all: impl Iterator<Item = &'a Held>, id: Id, node: Option<&str>) -> anyhow::Result<&'a Held> {
-    let is_named = |held: &&Held| held.generation.id == id && held.data.is_some() && node.is_none_or(|node| node == held.node);
+    let is_named =
+        |held: &&Held| held.generation.id == id && held.data.is_some() && node.is_none_or(|node| node == held.node);
     match all.filter(is_named).collect::<Vec<_>>()[..] {
         [] => bail!("no ready node has the data of generation {id}{}", node.map_or("", |_| " under that --node")),
         [one] => Ok(one),
@@ -226,15 +257,23 @@ pub async fn remove(options: &RemoveOptions, stop: &CancellationToken) -> anyhow
     let inventory = Inventory::read(&client).await?;
     let id = options.generation;
     let mut unused = inventory.unused();
-    // The volumes of one command have new generations with the same id.
-    unused.retain(|one| one.held.generation.id == id && options.node.as_ref().is_none_or(|node| *node == one.held.node));
+    unused.retain(|one| options.claim.is_none() || options.claim.as_ref() == one.claim.as_ref().map(|(_, name)| name));
+    unused
+        .retain(|one| one.held.generation.id == id && options.node.as_ref().is_none_or(|node| *node == one.held.node));
     ensure!(!unused.is_empty(), "no ready node has an unused generation {id}: see `rudder volume list`");
-    ensure!(unused.iter().all(|one| one.held.node == unused[0].held.node), "several nodes have generation {id}: name one with --node");
+    ensure!(
+        unused.iter().all(|one| one.held.node == unused[0].held.node),
+        "several nodes have generation {id}: name one with --node"
+    );
     let mut directories = Vec::new();
     for one in &unused {
-        ensure!(!one.is_needed, "its claim may still need {one}. First let `rudder volume list` show the claim as settled");
+        ensure!(
+            !one.is_needed,
+            "its claim may still need {one}. First let `rudder volume list` show the claim as settled"
+        );
         let path = &one.held.data.as_ref().context("it has no data")?.path;
-        let user = inventory.stored.iter().find(|pv| pv.name() != one.volume && Path::new(state::path(pv)).starts_with(path));
+        let user =
+            inventory.stored.iter().find(|pv| pv.name() != one.volume && Path::new(state::path(pv)).starts_with(path));
         ensure!(user.is_none(), "the PersistentVolume {} points into {one}", user.map_or("", |pv| pv.name()));
         let depth = if matches!(one.held.spot(), Some(Spot::Trash { .. })) { 2 } else { 1 };
         directories.push(path.ancestors().nth(depth).context("it has no root")?.join(&one.volume));

@@ -53,7 +53,8 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         options.namespace.as_ref().is_none_or(|wanted| Some(wanted) == namespace)
             && options.node.as_ref().is_none_or(|wanted| wanted == node)
     };
-    let volumes = inventory.cluster.volumes.values().filter(|volume| is_wanted(Some(&volume.namespace), &volume.home.node));
+    let volumes =
+        inventory.cluster.volumes.values().filter(|volume| is_wanted(Some(&volume.namespace), &volume.home.node));
     let mut rows: Vec<_> = volumes.map(|volume| row(volume, &inventory, interval, now)).collect();
     rows.sort();
     table::print(["NAMESPACE", "CLAIM", "VOLUME", "NODE", "LAST COPY", "SIZE", "CONSISTENCY", "STATE"], &rows);
@@ -109,7 +110,8 @@ fn row(volume: &Volume, inventory: &Inventory, interval: Option<Duration>, now: 
         }
     }
     let state = progress::describe(&volume).unwrap_or_else(|| {
-        health::check(&volume, &inventory.cluster, interval, now).map_or_else(|concern| concern.to_string(), |_| "ok".into())
+        health::check(&volume, &inventory.cluster, interval, now)
+            .map_or_else(|concern| concern.to_string(), |_| "ok".into())
     });
     let last = volume.backups.last.as_ref();
     [

@@ -1,7 +1,7 @@
 //! `rudder volume`. Each command asks for its work in the volumes' [state](local_volume::state), and then only watches, so it
 //! can be interrupted.
 
-mod generations;
+pub(crate) mod generations;
 mod list;
 mod new_claim;
 mod progress;
@@ -23,7 +23,11 @@ use terminal::progress::Step;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::{placement::Cluster, sets, survey::{Facts, Question, Silence}};
+use crate::{
+    placement::Cluster,
+    sets,
+    survey::{Facts, Question, Silence},
+};
 
 /// How often a volume is read again because someone else has changed it.
 const ATTEMPTS: usize = 10;
@@ -207,7 +211,10 @@ async fn check_destination(
 /// Fails only for a node that is too old to seal or install a generation.
 async fn ask(client: &Client, volume: &Volume, node: &str) -> anyhow::Result<Facts> {
     let reports = Question::new([volume], []).ask_all(client, vec![node.to_owned()]).await;
-    ensure!(reports[node].as_ref().err() != Some(&Silence::OldNode), "node {node} runs an older Rudder: upgrade it first");
+    ensure!(
+        reports[node].as_ref().err() != Some(&Silence::OldNode),
+        "node {node} runs an older Rudder: upgrade it first"
+    );
     Ok(Facts::of(volume, &reports))
 }
 

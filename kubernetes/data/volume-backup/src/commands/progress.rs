@@ -27,7 +27,9 @@ pub fn describe(volume: &Volume) -> Option<String> {
         Source::Generation(_) | Source::Empty => format!("switching on {to}"),
     };
     let step = match transfer.phase {
-        Phase::Preparing if is_move && volume.backups.is_queued => "waiting until no other replica is being copied".into(),
+        Phase::Preparing if is_move && volume.backups.is_queued => {
+            "waiting until no other replica is being copied".into()
+        }
         Phase::Preparing if is_move => format!("copying on {home} while the pods run"),
         Phase::Preparing => format!("downloading on {to}"),
         Phase::Prepared => "ready to stop the pods".into(),
@@ -70,7 +72,10 @@ pub async fn finish(client: &Client, volumes: Vec<Volume>, done: &str) -> anyhow
         let asked = before.transfer.map(|transfer| transfer.generation.id);
         let current = volume.pointer().to.generation;
         if asked.is_some_and(|id| id != current.id && !current.continues.contains(&id)) {
-            failures.push(format!("{} was not {done}: something else has changed it. See `rudder volume list`", volume.claim));
+            failures.push(format!(
+                "{} was not {done}: something else has changed it. See `rudder volume list`",
+                volume.claim
+            ));
             continue;
         }
         println!("{} is {done}, and on node {} now.", volume.claim, volume.home.node);

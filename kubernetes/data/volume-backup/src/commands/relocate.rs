@@ -10,10 +10,11 @@ use http::Method;
 use schema::ObjectExt as _;
 
 use super::{Scope, ask, check_destination, connect, ensure_idle, find, progress, read_cluster, update};
-use crate::{
-    placement::Cluster,
-    };
-use local_volume::{generation::Id, state::{Place, Source, Transfer, Volume}};
+use crate::placement::Cluster;
+use local_volume::{
+    generation::Id,
+    state::{Place, Source, Transfer, Volume},
+};
 
 #[derive(Debug, Args)]
 #[group(skip)]
@@ -79,10 +80,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 }
 
 fn is_moving_to(volume: &Volume, node: &str) -> bool {
-    volume
-        .transfer
-        .as_ref()
-        .is_some_and(|transfer| transfer.source == Source::Home && transfer.to.node == node)
+    volume.transfer.as_ref().is_some_and(|transfer| transfer.source == Source::Home && transfer.to.node == node)
 }
 
 async fn check(
@@ -95,7 +93,8 @@ async fn check(
     ensure_idle(volume)?;
     ensure!(volume.has_directory, "no pod has used it yet, so it has no data: delete the claim and create it again");
     volume.hold().map_or(Ok(()), |reason| Err(anyhow::anyhow!(reason)))?;
-    let place = check_destination(client, cluster, volume, to, &Source::Home, |other| all.contains_key(&other.name)).await?;
+    let place =
+        check_destination(client, cluster, volume, to, &Source::Home, |other| all.contains_key(&other.name)).await?;
     cluster.working_node(&volume.home.node).with_context(|| {
         let namespace = &volume.namespace;
         let claim = &volume.claim;

@@ -4,15 +4,19 @@ use anyhow::{Context as _, bail, ensure};
 use api_client::Client;
 use clap::Args;
 use cluster_config::options::backup::StorageOptions;
+use local_volume::{
+    generation::Id,
+    state::{Source, Transfer, Volume},
+};
 use offline::backup::catalog::Goal;
 use schema::time::{self, human_duration};
 use target::{moment, source::SourceOptions};
 use terminal::{confirm, table};
-use local_volume::{generation::Id, state::{Source, Transfer, Volume}};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    ClaimOptions, Scope, check_destination, connect, ensure_free, find, list::size, new_claim, progress, read_cluster, short_id, update,
+    ClaimOptions, Scope, check_destination, connect, ensure_free, find, list::size, new_claim, progress, read_cluster,
+    short_id, update,
 };
 use crate::{
     copies::{
@@ -79,7 +83,8 @@ pub struct Options {
 }
 
 async fn open(scope: &Scope, storage: &StorageOptions, volume: &Volume) -> anyhow::Result<Copies> {
-    let source = SourceOptions { data: scope.data.clone(), storage: storage.clone(), from: Vec::new(), from_server: None };
+    let source =
+        SourceOptions { data: scope.data.clone(), storage: storage.clone(), from: Vec::new(), from_server: None };
     Copies::for_volume(&source, &volume.name).await
 }
 

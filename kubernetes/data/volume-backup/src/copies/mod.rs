@@ -11,7 +11,11 @@ use std::{
 use anyhow::{Context as _, anyhow, ensure};
 use control_plane::membership::state::State;
 use lifecycle::lineage::Lineage;
-use local_volume::{generation::{Generation, Id}, state::Volume, task::Failure};
+use local_volume::{
+    generation::{Generation, Id},
+    state::Volume,
+    task::Failure,
+};
 use node_agent::volumes::protocol::{GENERATION_TAG, INCONSISTENT_TAG, MOMENT_TAG, failure_of};
 use parking_lot::Mutex;
 use restic::{FileKind, Repository};

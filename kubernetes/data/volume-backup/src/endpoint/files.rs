@@ -15,10 +15,7 @@ use tokio::{
 };
 
 use super::{Endpoint, Node, Refusal, read_body, to_json};
-use crate::{
-    repositories::not_shared,
-    storage::RepositoryFiles,
-};
+use crate::{repositories::not_shared, storage::RepositoryFiles};
 use local_volume::state::{Access, Volume};
 
 /// How much the files in transit may take, for all nodes and for one. Further requests wait.
@@ -156,7 +153,8 @@ impl Endpoint {
                     return Err(Refusal::bad_request("the id is not the hash of the contents"));
                 }
                 if !target.has_room(bytes.len() as u64).await.with_context(|| files.place())? {
-                    let why = format!("the disk of {} is nearly full; free space, or lower --backup-keep", target.place);
+                    let why =
+                        format!("the disk of {} is nearly full; free space, or lower --backup-keep", target.place);
                     return Err(Refusal(TARGET_FULL, why));
                 }
                 target.add_by_hash(&files.name(kind, id), bytes).await.with_context(|| files.place())?;

@@ -16,11 +16,7 @@ use tokio::{
 };
 
 use super::{Endpoint, Node};
-use crate::{
-    expiry, markers,
-    repositories::Wanted,
-    sets,
-    };
+use crate::{expiry, markers, repositories::Wanted, sets};
 use local_volume::{
     generation::Located,
     printable,
@@ -58,7 +54,11 @@ fn busy_nodes(object: &PersistentVolume) -> Vec<Str> {
 /// The index of volumes by the node that they are being restored on.
 fn restoring_node(object: &PersistentVolume) -> Vec<Str> {
     let transfer = Volume::read(object).ok().and_then(|volume| volume.transfer);
-    transfer.iter().filter(|one| matches!(one.source, Source::Backup(_))).map(|one| Str::from(one.to.node.as_str())).collect()
+    transfer
+        .iter()
+        .filter(|one| matches!(one.source, Source::Backup(_)))
+        .map(|one| Str::from(one.to.node.as_str()))
+        .collect()
 }
 
 fn is_due(volume: &Volume, node: &str, request: &str) -> bool {
@@ -181,11 +181,7 @@ impl Endpoint {
             Ok(repository) => repository,
             Err(error) => {
                 let outcome = Outcome::Failed { error: format!("{error:#}"), kind: failure_of(&error) };
-                let report = Report {
-                    volume: volume.clone(),
-                    request: due.request.clone(),
-                    outcome,
-                };
+                let report = Report { volume: volume.clone(), request: due.request.clone(), outcome };
                 if let Err(unrecorded) = self.report(&node, &report).await {
                     tracing::warn!(volume, "a task failed ({error:#}), and that was not recorded: {unrecorded:#}");
                 }
@@ -228,12 +224,8 @@ impl Endpoint {
              --backup-dir"
         );
         server.repositories.target.check_is_apart(volume.directory.as_ref()).await?;
-        let mut wanted = Wanted {
-            cluster: server.cluster().await?,
-            recorded: volume.repository().1,
-            is_backup,
-            is_only_server,
-        };
+        let mut wanted =
+            Wanted { cluster: server.cluster().await?, recorded: volume.repository().1, is_backup, is_only_server };
         let inherited = match wanted.recorded.and_then(|id| id.parse().ok()) {
             Some(id) if locked.find().await?.is_none_or(|own| own.id != id) => {
                 // A backup does not need the original's repository, so one that cannot be opened does not stop it.
@@ -254,7 +246,9 @@ impl Endpoint {
         };
         let id = opened.id.to_string();
         let used = match &due.action {
-            Action::Install { generation, .. } => Some(Located { generation: generation.clone(), node: node.to_owned() }),
+            Action::Install { generation, .. } => {
+                Some(Located { generation: generation.clone(), node: node.to_owned() })
+            }
             action => (*action == Action::BACKUP).then(|| volume.pointer().to),
         };
         // A restore must work from a target that is full or only read. The next backup writes the file then.

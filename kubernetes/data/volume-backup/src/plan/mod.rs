@@ -13,7 +13,10 @@ pub(crate) mod transfer;
 use std::{sync::Arc, time::Duration};
 
 use api_types::core::Pod;
-use local_volume::{generation::Id, state::{Phase, Volume}};
+use local_volume::{
+    generation::Id,
+    state::{Phase, Volume},
+};
 
 use self::{reconcile::Reconcile, transfer::Step};
 use crate::{placement::Cluster, sets, survey::Facts};
@@ -66,7 +69,14 @@ impl Stage {
 
 /// `facts` must be newer than the volume's [`Stage`]. `interval` is that of the scheduled backups, and `new_id` is
 /// random.
-pub fn plan(volume: &Volume, cluster: &Cluster, facts: &Facts, interval: Option<Duration>, clock: Clock, new_id: Id) -> Plan {
+pub fn plan(
+    volume: &Volume,
+    cluster: &Cluster,
+    facts: &Facts,
+    interval: Option<Duration>,
+    clock: Clock,
+    new_id: Id,
+) -> Plan {
     let mut plan = Plan { next: volume.clone(), evict: Vec::new(), delete: Vec::new() };
     let backups = &mut plan.next.backups;
     backups.is_excluded = cluster.excluded.contains(&volume.name);
@@ -81,6 +91,11 @@ pub fn plan(volume: &Volume, cluster: &Cluster, facts: &Facts, interval: Option<
     match &volume.transfer {
         Some(transfer) => Step { volume, transfer, cluster, facts, waited }.take(&mut plan),
         None => Reconcile { volume, cluster, facts, waited, new_id }.apply(&mut plan),
+    }
+    if volume.generations.check.is_some() {
+        // A rollback brings back the pods of a former node, which could never start.
+        let is_stranded = |pod: &&Arc<Pod>| !["", &plan.next.home.node].contains(&pod.spec.node_name.as_str());
+        plan.delete.extend(cluster.users(volume).into_iter().filter(is_stranded).cloned());
     }
     let is_idle = volume.transfer.is_none() && plan.next.transfer.is_none();
     if is_idle && interval.is_some_and(|interval| is_backup_due(volume, cluster, interval, clock.now)) {

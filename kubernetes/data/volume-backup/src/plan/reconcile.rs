@@ -51,9 +51,6 @@ impl Reconcile<'_> {
         if let Some(check) = &mut generations.check {
             let nodes = resolution.rivals.iter().map(|rival| &rival.node).chain([&volume.home.node]);
             check.nodes.extend(nodes.filter(|node| self.cluster.nodes.contains_key(*node)).cloned());
-            // A rollback brings back the pods of a former node, which could never start.
-            let users = self.cluster.users(volume).into_iter();
-            plan.delete.extend(users.filter(|pod| !["", &volume.home.node].contains(&pod.spec.node_name.as_str())).cloned());
             if !self.has_heard_all() {
                 return;
             }
@@ -84,27 +81,32 @@ impl Reconcile<'_> {
             return next.point_to(to.generation, self.volume.home.clone());
         }
         next.point_to(to.generation, self.place_of(&to.node));
-        let check = next.generations.check.get_or_insert_with(|| Check { id: self.new_id.to_string(), ..Check::default() });
+        let check =
+            next.generations.check.get_or_insert_with(|| Check { id: self.new_id.to_string(), ..Check::default() });
         check.nodes.extend(self.cluster.nodes.get(&to.node).map(|node| node.name().to_owned()));
     }
 
     fn settle(&self, held: &Held, resolution: &Resolution, next: &mut Volume) {
         let volume = self.volume;
-        let is_checked = volume.generations.check.is_some();
         next.generations.problem = None;
         // A pod's start would bring it back too, but the trash must not delete it while no pod runs.
-        if matches!(held.spot(), Some(Spot::Trash { .. })) || (is_checked && held.spot() != Some(Spot::Path)) {
-            return self.begin(Source::Generation(held.generation.id), volume.home.clone(), resolution, next);
-        }
-        if is_checked {
-            next.generations.check = None;
-            next.home = self.place_of(&volume.home.node);
+        let is_trashed = matches!(held.spot(), Some(Spot::Trash { .. }));
+        // A check cannot see a disk that is away. With a new id, a successor there shows up as a rival when it returns.
+        if is_trashed || volume.generations.check.is_some() || held.data.as_ref().is_some_and(|data| data.is_copy) {
+            self.begin(Source::Generation(held.generation.id), self.place_of(&volume.home.node), resolution, next);
+            // A trial on one of the original's machines must not take that one's directory away.
+            if let Some(transfer) = &mut next.transfer {
+                transfer.generation.restore = held.generation.restore;
+                transfer.generation.is_trial = held.generation.is_trial;
+            }
+            return;
         }
         if held.data.as_ref().is_some_and(|data| data.is_recorded) {
             next.generations.current.get_or_insert_with(|| held.generation.clone());
         }
         let is_left = |other: &Held| {
-            let is_movable = other.data.as_ref().is_some_and(|data| data.spot == Spot::Path && !data.stat.is_mount_point);
+            let is_movable =
+                other.data.as_ref().is_some_and(|data| data.spot == Spot::Path && !data.stat.is_mount_point);
             resolution.current.generation.supersedes(other.generation.id)
                 && (other.seal.is_none() || (is_movable && other.node != volume.home.node))
         };
@@ -118,7 +120,8 @@ impl Reconcile<'_> {
     }
 
     fn begin(&self, source: Source, to: Place, resolution: &Resolution, next: &mut Volume) {
-        let stops_pods = to.node != self.volume.home.node || resolution.at_path(&to.node).is_some();
+        let is_in_the_way = |held: &Held| source != Source::Generation(held.generation.id);
+        let stops_pods = to.node != self.volume.home.node || resolution.at_path(&to.node).is_some_and(is_in_the_way);
         let transfer = Transfer { stops_pods, is_automatic: true, ..Transfer::new(next, self.new_id, source, to) };
         next.begin(transfer);
     }
@@ -133,7 +136,9 @@ impl Reconcile<'_> {
                 if let Some(successor) = self.only_successor(resolution, &check) {
                     return self.follow(successor.located(), next);
                 }
-                if let Some(backup) = check.fallback.clone().filter(|_| !volume.is_released && self.is_all_gone(resolution, &check)) {
+                if let Some(backup) =
+                    check.fallback.clone().filter(|_| !volume.is_released && self.is_all_gone(resolution, &check))
+                {
                     match if has_reported { Ok(volume.home.clone()) } else { self.new_home() } {
                         Ok(to) => return self.begin(Source::Backup(backup), to, resolution, next),
                         Err(cause) => obstacle = Some(cause),
@@ -163,10 +168,17 @@ impl Reconcile<'_> {
             Some(Err(cause)) if self.cluster.working_node(home).is_ok() => format!(" ({cause})"),
             _ => String::new(),
         };
-        let ends_with_node = next.generations.check.as_ref().is_some_and(|check| check.grace == Grace::UntilDeleted);
+        let has_other_data = |check: &Check| check.fallback.is_some() || !next.generations.rivals.is_empty();
+        let ends_with_node = next
+            .generations
+            .check
+            .as_ref()
+            .is_some_and(|check| check.grace == Grace::UntilDeleted && has_other_data(check));
         let advice = match obstacle {
             Some(obstacle) => obstacle,
-            None if !self.cluster.nodes.contains_key(home) => "join it again, or add --node to the restore below".into(),
+            None if !self.cluster.nodes.contains_key(home) => {
+                "join it again, or add --node to the restore below".into()
+            }
             None if ends_with_node => format!("bring it back, or give it up with `kubectl delete node {home}`"),
             None => "bring it back, or add --node to the restore below".into(),
         };
@@ -193,13 +205,17 @@ impl Reconcile<'_> {
             let is_covered = |id: Id| id == last.generation.id || last.generation.supersedes(id);
             rivals.iter().all(|rival| is_covered(rival.generation.id)) && is_covered(resolution.current.generation.id)
         };
-        rivals.iter().filter(is_last).find(|last| self.volume.origin.owns(&last.generation) && !self.is_gone(last, check))
+        rivals
+            .iter()
+            .filter(is_last)
+            .find(|last| self.volume.origin.owns(&last.generation) && !self.is_gone(last, check))
     }
 
     /// Whether nothing is left that may be newer than a backup.
     fn is_all_gone(&self, resolution: &Resolution, check: &Check) -> bool {
         let may_be_newer = |other: &Held| {
-            let has_files = other.data.as_ref().is_some_and(|data| data.spot != Spot::Aside && data.stat.empty_since.is_none());
+            let has_files =
+                other.data.as_ref().is_some_and(|data| data.spot != Spot::Aside && data.stat.empty_since.is_none());
             // The right disk may belong on the directory that is at the volume's path.
             let is_in_place = other.node == self.volume.home.node && other.spot() == Some(Spot::Path);
             !self.volume.origin.ignores(&other.generation)
@@ -214,11 +230,14 @@ impl Reconcile<'_> {
         let is_waiting = |other: &Volume| other.transfer.is_none() && other.generations.check.is_some();
         let mut group = cluster.group(self.volume);
         group.retain(|other| is_waiting(other));
-        let mut candidates: Vec<&String> = cluster.nodes.keys().filter(|node| self.facts.held_on(node).is_some()).collect();
-        candidates.sort_by_cached_key(|node| cluster.volumes.values().filter(|other| destination(other) == *node).count());
+        let mut candidates: Vec<&String> =
+            cluster.nodes.keys().filter(|node| self.facts.held_on(node).is_some()).collect();
+        candidates
+            .sort_by_cached_key(|node| cluster.volumes.values().filter(|other| destination(other) == *node).count());
         let mut obstacle = None;
         for node in candidates {
-            let check = |member: &Volume| cluster.check_apart(member, node).and(cluster.check_target(member, node, is_waiting));
+            let check =
+                |member: &Volume| cluster.check_apart(member, node).and(cluster.check_target(member, node, is_waiting));
             match group.iter().try_for_each(|member| check(member).map(drop)).and(check(self.volume)) {
                 Ok(to) => return Ok(to),
                 Err(refusal) => obstacle = obstacle.or(Some(format!(" ({refusal})"))),

@@ -51,7 +51,8 @@ impl Step<'_> {
             Next::Commit => {
                 // The scheduler may have bound a pod to the former node just as the volume was held. It cannot start.
                 let is_stranded = |pod: &&Arc<Pod>| {
-                    !["", transfer.to.node.as_str()].contains(&pod.spec.node_name.as_str()) && pod.controller().is_some()
+                    !["", transfer.to.node.as_str()].contains(&pod.spec.node_name.as_str())
+                        && pod.controller().is_some()
                 };
                 plan.delete.extend(self.cluster.users(self.volume).into_iter().filter(is_stranded).cloned());
                 return plan.next.commit();
@@ -59,6 +60,10 @@ impl Step<'_> {
             Next::Abandon(reason) => {
                 if let Some(check) = plan.next.generations.check.as_mut().filter(|_| transfer.is_cancelled) {
                     check.fallback = None;
+                }
+                // A disk that is too full for the record stops no pod.
+                if transfer.is_automatic && !transfer.stops_pods && transfer.error.is_some() && self.is_choice() {
+                    plan.next.generations.check = None;
                 }
                 return plan.next.abandon(reason);
             }
@@ -72,7 +77,7 @@ impl Step<'_> {
         let transfer = self.transfer;
         let is_gone = |node: &str| !self.cluster.nodes.contains_key(node);
         let abandon = |reason: &str| Some(Next::Abandon(reason.to_owned()));
-        let is_choice = matches!(transfer.source, Source::Generation(_));
+        let is_choice = self.is_choice();
         let is_fallback = transfer.is_automatic && !is_choice;
         if is_gone(&transfer.to.node) {
             abandon(&format!("node {} was deleted", transfer.to.node))
@@ -88,10 +93,12 @@ impl Step<'_> {
         } else if is_fallback {
             let resolution = self.facts.resolve(volume);
             let is_other = |held: &&Held| held.generation.id != transfer.generation.id;
-            let is_back = resolution.found.iter().chain(&resolution.rivals).filter(is_other).any(|held| held.data.is_some());
+            let is_back =
+                resolution.found.iter().chain(&resolution.rivals).filter(is_other).any(|held| held.data.is_some());
             abandon("the claim's data is back").filter(|_| is_back)
         } else {
-            transfer.error.as_deref().filter(|_| transfer.failures >= ATTEMPTS).and_then(abandon)
+            let is_checked = transfer.is_automatic && !transfer.stops_pods && volume.generations.check.is_some();
+            transfer.error.as_deref().filter(|_| transfer.failures >= ATTEMPTS || is_checked).and_then(abandon)
         }
     }
 
@@ -99,7 +106,8 @@ impl Step<'_> {
         let home = &self.volume.home.node;
         let transfer = self.transfer;
         let is_move = transfer.source == Source::Home;
-        let wait_for = |node: &str| Next::Wait(self.cluster.working_node(node).err().map(|refusal| refusal.to_string()));
+        let wait_for =
+            |node: &str| Next::Wait(self.cluster.working_node(node).err().map(|refusal| refusal.to_string()));
         match &transfer.phase {
             Phase::Preparing | Phase::Sealing if is_move => wait_for(home),
             Phase::Preparing | Phase::Installing => wait_for(&transfer.to.node),
@@ -113,6 +121,10 @@ impl Step<'_> {
             Phase::Sealing => Next::Wait(None),
             Phase::Installed => self.await_companions().unwrap_or(Next::Commit),
         }
+    }
+
+    fn is_choice(&self) -> bool {
+        matches!(self.transfer.source, Source::Generation(_))
     }
 
     fn is_home_down(&self) -> bool {
@@ -142,7 +154,9 @@ impl Step<'_> {
     fn await_companions(&self) -> Option<Next> {
         let mut next = None;
         for other in self.companions().filter(|other| !self.has_arrived(other)) {
-            let Some(theirs) = other.transfer.as_ref().filter(|theirs| theirs.generation.id == self.transfer.generation.id) else {
+            let Some(theirs) =
+                other.transfer.as_ref().filter(|theirs| theirs.generation.id == self.transfer.generation.id)
+            else {
                 let reason = other.failure.as_deref().unwrap_or("the command has not reached it");
                 return Some(Next::Abandon(format!("the claim {} of the same pod stays: {reason}", other.claim)));
             };

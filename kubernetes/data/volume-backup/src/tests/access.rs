@@ -3,7 +3,7 @@
 use node_agent::volumes::protocol::File;
 
 use super::*;
-use local_volume::state::{Kind, Phase, Place, Transfer};
+use local_volume::state::Phase;
 
 #[tokio::test]
 async fn a_node_reaches_only_the_repository_of_its_own_task() {
@@ -35,7 +35,7 @@ async fn a_node_reaches_only_the_repository_of_its_own_task() {
         }
     }
     assert!(one.poll("b", vec![Default::default()]).await.is_empty());
-    let failure = || Outcome::Failed { error: "no disk".into(), kind: None };
+    let failure = || Outcome::Failed { error: "no disk".into(), kind: Failure::Other };
     one.report("b", &task, failure()).await;
     assert_eq!(one.state().await.backups.request.as_ref(), Some(&task.request));
 
@@ -46,13 +46,17 @@ async fn a_node_reaches_only_the_repository_of_its_own_task() {
     one.state().await;
     assert_eq!(codes("a", &task, FileKind::Pack).await, [403; 3]);
 
-    let to = Place { node: "b".into(), hostname: "b".into() };
-    let mut transfer = Transfer::new(token(), Kind::Move { with: Vec::new() }, to, Some(Id::of(b"text").to_string()));
-    transfer.enter(Phase::Restoring);
+    let mut transfer = transfer(&one.state().await, "b", None);
+    transfer.copy = Some(Id::of(b"text").to_string());
+    transfer.enter(Phase::Installing);
     one.change(|volume| volume.begin(transfer.clone())).await;
     let restore = one.poll("b", Vec::new()).await.pop().unwrap();
     assert_eq!(codes("b", &restore, FileKind::Pack).await, [200, 200, 403]);
     assert_eq!(codes("a", &restore, FileKind::Pack).await, [403; 3]);
+
+    // The target knows of the new generation before the node has it, in case the former node cannot be sealed.
+    let known = crate::markers::read(&one.server.repositories.target, &one.state().await).await.unwrap();
+    assert_eq!(known, [local_volume::generation::Located { generation: transfer.generation, node: "b".into() }]);
 }
 
 #[tokio::test]
@@ -91,7 +95,7 @@ async fn a_waiting_poll_ends_when_its_task_does() {
     let task = one.task().await.unwrap();
     let mut poll = std::pin::pin!(one.poll("a", vec![(task.volume.clone(), task.request.clone())]));
     assert!(futures::poll!(&mut poll).is_pending());
-    one.report("a", &task, Outcome::Failed { error: "no disk".into(), kind: None }).await;
+    one.report("a", &task, Outcome::Failed { error: "no disk".into(), kind: Failure::Other }).await;
     assert!(poll.await.is_empty());
 }
 
@@ -100,12 +104,11 @@ async fn a_node_without_a_task_learns_whether_its_download_is_still_needed() {
     let cluster = Cluster::new().await;
     let one = cluster.start("one", 1, &[cluster.directory("backups")]);
     let restoring = async |node: &str| {
-        let poll = serde_json::to_vec(&Poll { known: vec![Default::default()], fetches: true }).unwrap();
+        let poll = serde_json::to_vec(&Poll { known: vec![Default::default()], generations: true }).unwrap();
         let (_, response) = one.ask(node, Method::POST, &Route::Tasks.path(), &poll).await;
-        serde_json::from_slice::<Tasks>(&response).unwrap().restoring.unwrap()
+        serde_json::from_slice::<Tasks>(&response).unwrap().restoring
     };
-    let to = Place { node: "b".into(), hostname: "b".into() };
-    let mut transfer = Transfer::new(token(), Kind::Restore, to, Some(Id::of(b"text").to_string()));
+    let mut transfer = transfer(&one.state().await, "b", Some("snapshot"));
     transfer.enter(Phase::Stopping { pods: Some(Vec::new()) });
     one.change(|volume| volume.begin(transfer.clone())).await;
     assert_eq!(restoring("b").await, [VOLUME]);

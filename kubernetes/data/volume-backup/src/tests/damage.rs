@@ -3,8 +3,7 @@
 use prometheus::core::Collector as _;
 
 use super::*;
-use crate::{metrics::Metrics, read_back, retention::DAY, };
-use local_volume::state;
+use crate::{metrics::Metrics, read_back, retention::DAY};
 
 /// Returns the metrics afterwards.
 async fn read_on(running: &Running, day: i64) -> String {
@@ -90,18 +89,14 @@ async fn damage_that_a_restore_finds_is_shown_until_a_copy_follows_the_read_back
     let one = cluster.start("one", 1, &[cluster.directory("target")]);
     one.back_up("text").await;
     for (outcome, is_damage) in [
-        (Outcome::Failed { error: "the disk is full".into(), kind: None }, false),
-        (Outcome::Failed { error: restic::Error::Damaged("a pack".into()).to_string(), kind: None }, true),
-        (Outcome::Failed { error: "any text".into(), kind: Some(Failure::Damage) }, true),
-        (
-            Outcome::Failed { error: "cannot write `the repository is damaged: `".into(), kind: Some(Failure::Other) },
-            false,
-        ),
+        (Outcome::Failed { error: "the disk is full".into(), kind: Failure::Other }, false),
+        (Outcome::Failed { error: "any text".into(), kind: Failure::Damage }, true),
+        (Outcome::Failed { error: "cannot write `the repository is damaged: `".into(), kind: Failure::Other }, false),
         (Outcome::Fetched { lost: Some("table".into()) }, true),
     ] {
         let restore = |volume: &mut Volume| {
             let home = volume.home.clone();
-            volume.begin(state::Transfer::new(token(), state::Kind::Restore, home.clone(), Some("snapshot".into())));
+            volume.begin(transfer(volume, &home.node, Some("snapshot")));
             let request = volume.due(&home.node, 0).unwrap().request;
             assert!(volume.report(&home.node, &request, &outcome, 0));
             volume.abandon("refused".into());

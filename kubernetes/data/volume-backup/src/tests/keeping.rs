@@ -7,12 +7,7 @@ use prometheus::core::Collector as _;
 use target::source::SourceOptions;
 
 use super::*;
-use crate::{
-    copies::Copies,
-    expiry,
-    metrics::Metrics,
-    };
-use local_volume::state::{Kind, Transfer};
+use crate::{copies::Copies, expiry, metrics::Metrics};
 
 pub(super) fn copies(flags: &StorageOptions) -> Copies {
     let command = DataOptions::augment_args(clap::Command::new("")).mut_args(|flag| flag.env(None));
@@ -97,7 +92,7 @@ async fn old_copies_expire_and_so_do_those_of_the_clusters_own_deleted_volumes()
     fs::write(file("pvc-foreign/deleted"), "99").unwrap();
     fs::write(file("pvc-1/deleted"), "99").unwrap();
     let pinned = Some(snapshots[0].clone());
-    one.change(|volume| volume.begin(Transfer::new(token(), Kind::Restore, volume.home.clone(), pinned.clone()))).await;
+    one.change(|volume| volume.begin(transfer(volume, "a", pinned.as_deref()))).await;
     assert_eq!(expire().await, [""; 0]);
     snapshots.remove(1);
     let left: Vec<String> =
@@ -161,7 +156,7 @@ async fn a_separate_copy_is_reported_until_the_next_common_one() {
         one.report(
             "a",
             &task,
-            Outcome::BackedUp { snapshot, time: 0, bytes: 0, consistency, is_separate, doubt: None },
+            Outcome::BackedUp(BackedUp { snapshot, time: 0, bytes: 0, consistency, is_separate, doubt: None }),
         )
         .await;
         one.state().await;
@@ -184,7 +179,7 @@ async fn after_an_overrun_the_next_backup_is_rehearsed() {
         one.report(
             "a",
             &task,
-            Outcome::BackedUp { snapshot, time: 0, bytes: 0, consistency, is_separate: false, doubt },
+            Outcome::BackedUp(BackedUp { snapshot, time: 0, bytes: 0, consistency, is_separate: false, doubt }),
         )
         .await;
     }
@@ -199,7 +194,7 @@ async fn what_a_failed_backup_has_uploaded_is_removed() {
     let stays = async |content: &[u8], error: &str| {
         let task = one.task().await.unwrap();
         assert_eq!(one.put("a", &task, FileKind::Pack, content).await, 200);
-        one.report("a", &task, Outcome::Failed { error: error.into(), kind: None }).await;
+        one.report("a", &task, Outcome::Failed { error: error.into(), kind: Failure::Other }).await;
         path(FileKind::Pack, Id::of(content)).exists()
     };
     let full = "the disk of /b is nearly full; free space, or lower --backup-keep";

@@ -4,7 +4,6 @@ mod access;
 mod damage;
 mod exposure;
 mod keeping;
-mod set_aside;
 mod targets;
 mod trials;
 mod week;
@@ -24,7 +23,11 @@ use futures::FutureExt as _;
 use http::{Method, Request};
 use http_body_util::BodyExt as _;
 use lifecycle::lineage::Lineage;
-use node_agent::volumes::protocol::{Consistency, Failure, Outcome, Poll, Report, Route, Task, Tasks};
+use local_volume::{
+    state::{Backup, Place, Source, Transfer},
+    task::{BackedUp, Consistency, Failure, Outcome},
+};
+use node_agent::volumes::protocol::{Poll, Report, Route, Task, Tasks};
 use restic::{FileKind, Id, Repository, Worker};
 use serde_json::json;
 use tempfile::TempDir;
@@ -85,7 +88,7 @@ impl Cluster {
     /// Its node affinity names `b`, as if that node had taken the label of the volume's node.
     fn add_volume(&self, name: &str, node: &str) {
         let hostname = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["b"]});
-        let annotations = json!({"pv.kubernetes.io/provisioned-by": "rudder.io/local-path", "rudder.io/node": node});
+        let annotations = json!({"pv.kubernetes.io/provisioned-by": "rudder.io/local-path", "rudder.io/node": node, "rudder.io/provisioned-path": format!("/v/{name}")});
         let spec = json!({
             "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "local": {"path": format!("/v/{name}")},
             "claimRef": {"namespace": "default", "name": format!("of-{name}"), "uid": "1"},
@@ -144,6 +147,14 @@ fn path(task: &Task, kind: FileKind, id: Option<Id>) -> String {
     Route::Files { volume, repository, kind: kind.name().into(), id: id.map(|id| id.to_string()) }.path()
 }
 
+/// A move to the node, or with a snapshot a restore there.
+fn transfer(volume: &Volume, node: &str, snapshot: Option<&str>) -> Transfer {
+    let repository = volume.backups.repository.clone().unwrap_or_default();
+    let backup = snapshot.map(|id| Backup { volume: VOLUME.into(), repository, snapshot: id.into() });
+    let to = Place { node: node.into(), hostname: node.into() };
+    Transfer::new(volume, 7.into(), backup.map_or(Source::Home, Source::Backup), to)
+}
+
 impl Running {
     async fn ask(&self, node: &str, method: Method, path: &str, content: &[u8]) -> (u16, Bytes) {
         let user = User { name: format!("system:node:{node}"), ..User::default() };
@@ -158,20 +169,14 @@ impl Running {
     }
 
     async fn poll(&self, node: &str, known: Vec<(String, String)>) -> Vec<Task> {
-        let poll = serde_json::to_vec(&Poll { known, fetches: true }).unwrap();
+        let poll = serde_json::to_vec(&Poll { known, generations: true }).unwrap();
         let (code, response) = self.ask(node, Method::POST, &Route::Tasks.path(), &poll).await;
         assert_eq!(code, 200, "{response:?}");
         serde_json::from_slice::<Tasks>(&response).unwrap().tasks
     }
 
     async fn report(&self, node: &str, task: &Task, outcome: Outcome) {
-        let report = Report {
-            volume: task.volume.clone(),
-            request: task.request.clone(),
-            outcome,
-            set_aside: None,
-            generation: None,
-        };
+        let report = Report { volume: task.volume.clone(), request: task.request.clone(), outcome };
         let report = serde_json::to_vec(&report).unwrap();
         assert_eq!(self.ask(node, Method::POST, &Route::Reports.path(), &report).await.0, 200);
     }
@@ -230,14 +235,14 @@ impl Running {
         let repository = repository.with_parent(task.parent.as_ref().map(|id| id.parse().unwrap()));
         let backup = repository.begin_backup(data.path(), staging.path(), tags).await.unwrap();
         let id = backup.finish().await.unwrap().id;
-        let outcome = Outcome::BackedUp {
+        let outcome = Outcome::BackedUp(BackedUp {
             snapshot: id.to_string(),
             time: 0,
             bytes: 0,
             consistency: Consistency::Unused,
             is_separate: false,
             doubt: None,
-        };
+        });
         self.report("a", &task, outcome).await;
         id
     }

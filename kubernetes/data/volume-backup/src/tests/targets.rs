@@ -5,10 +5,7 @@ use target::testing::s3_mock;
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::{
-    expiry,
-    };
-use local_volume::state::{Kind, Place, Transfer};
+use crate::expiry;
 
 /// Starts an S3 server, and returns the flags that make it the target.
 pub(super) async fn bucket(cluster: &Cluster) -> (Vec<String>, Arc<Mutex<s3_mock::State>>) {
@@ -108,8 +105,7 @@ async fn without_a_target_only_a_move_has_a_repository() {
     let cluster = Cluster::new().await;
     let one = cluster.start("one", 1, &[]);
     assert!(one.repository_id().await.unwrap_err().contains("--backup-s3 or --backup-dir"));
-    let to = Place { node: "c".into(), hostname: "c".into() };
-    one.change(|volume| volume.begin(Transfer::new(token(), Kind::Move { with: Vec::new() }, to.clone(), None))).await;
+    one.change(|volume| volume.begin(transfer(volume, "c", None))).await;
     assert_eq!(one.poll("a", Vec::new()).await.len(), 1);
     expiry::remove_temporary(&one.server).await.unwrap();
     assert!(cluster.path("one/backups/moves/pvc-1/config").exists());
@@ -123,8 +119,7 @@ async fn without_a_target_only_a_move_has_a_repository() {
 async fn several_servers_without_a_target_refuse_the_first_copy_of_a_move() {
     let cluster = Cluster::new().await;
     let one = cluster.start("one", 2, &[]);
-    let to = Place { node: "c".into(), hostname: "c".into() };
-    one.change(|volume| volume.begin(Transfer::new(token(), Kind::Move { with: Vec::new() }, to.clone(), None))).await;
+    one.change(|volume| volume.begin(transfer(volume, "c", None))).await;
     let mut changes = one.server.volumes.subscribe();
     assert!(one.poll("a", vec![Default::default()]).await.is_empty());
     let error = loop {

@@ -4,11 +4,8 @@ use cluster_config::options::DataOptions;
 use target::source::SourceOptions;
 
 use super::*;
-use crate::{
-    copies::Copies,
-    expiry,
-    };
-use local_volume::state::{Kind, Phase, Transfer};
+use crate::{copies::Copies, expiry};
+use local_volume::state::Phase;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trial_restores_from_the_originals_files_and_changes_none() {
@@ -28,8 +25,8 @@ async fn a_trial_restores_from_the_originals_files_and_changes_none() {
     let flags = [directory, cluster.passphrase("another")];
     let trial = cluster.start_as(&lineage, "trial", 2, &flags);
     let restore = |volume: &mut Volume| {
-        let mut transfer = Transfer::new(token(), Kind::Restore, volume.home.clone(), Some(snapshot.to_string()));
-        transfer.enter(Phase::Restoring);
+        let mut transfer = transfer(volume, "a", Some(&snapshot.to_string()));
+        transfer.enter(Phase::Installing);
         volume.begin(transfer);
     };
     trial.change(restore).await;
@@ -40,7 +37,8 @@ async fn a_trial_restores_from_the_originals_files_and_changes_none() {
     };
     let file = path(&task, FileKind::Snapshot, Some(snapshot));
     assert_eq!(trial.ask("a", Method::GET, &file, b"").await.0, 200);
-    trial.report("a", &task, Outcome::Restored).await;
+    let generation = trial.state().await.transfer.unwrap().generation;
+    trial.report("a", &task, Outcome::Installed { generation }).await;
 
     trial.back_up("trial").await;
     assert_ne!(trial.state().await.backups.repository, task.repository.map(|repository| repository.id));

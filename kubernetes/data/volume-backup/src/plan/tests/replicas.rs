@@ -4,7 +4,7 @@ use super::*;
 
 /// Two pods of one controller that must not share a node, each with a volume: the first on `a`, the second on `b`.
 fn replicas() -> Cluster {
-    let mut cluster = World::new(0).cluster;
+    let mut cluster = cluster();
     for (name, node) in VOLUMES.into_iter().zip(NODES) {
         let mut replica = pod(name, node).to_json();
         let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "db"}}});
@@ -24,8 +24,7 @@ fn a_replica_waits_while_another_is_copied() {
         let mut cluster = replicas();
         cluster.volumes.get_mut(VOLUMES[0]).unwrap().request_backup("first".into(), true, 0);
         change(&mut cluster);
-        let clock = Clock { now, waited: Duration::ZERO };
-        plan(&cluster.volumes[VOLUMES[1]], &cluster, Some(HOUR), clock, String::new).next.backups.request.is_some()
+        next(&cluster.volumes[VOLUMES[1]], &cluster, Some(HOUR), now).backups.request.is_some()
     };
     assert_eq!([3599, 3600].map(|now| is_requested(now, |_| {})), [false, true]);
     assert!(is_requested(1, |cluster| cluster.volumes.get_mut(VOLUMES[0]).unwrap().backups.request = None));
@@ -37,8 +36,7 @@ fn a_replica_waits_while_another_is_copied() {
 fn simultaneous_commands_copy_one_replica_at_a_time() {
     let control = |cluster: &mut Cluster| {
         for name in VOLUMES {
-            let clock = Clock { now: 10_000, waited: Duration::ZERO };
-            let next = plan(&cluster.volumes[name], cluster, None, clock, String::new).next;
+            let next = next(&cluster.volumes[name], cluster, None, 10_000);
             cluster.volumes.insert(name.into(), next);
         }
     };
@@ -48,8 +46,7 @@ fn simultaneous_commands_copy_one_replica_at_a_time() {
         for (volume, is_move) in cluster.volumes.values_mut().zip(moves) {
             let token = volume.name.clone();
             if is_move {
-                let to = Place { node: "c".into(), hostname: "c".into() };
-                volume.begin(Transfer::new(token, Kind::Move { with: Vec::new() }, to, None));
+                volume.begin(Transfer::new(volume, Id::random(), Source::Home, place("c")));
                 volume.backups.is_queued = true;
             } else {
                 sets::request(volume, &[], token, false, 0);
@@ -68,12 +65,9 @@ fn simultaneous_commands_copy_one_replica_at_a_time() {
 #[test]
 fn a_recovery_waits_for_a_node_without_another_replica() {
     let mut cluster = replicas();
-    let mut volume = cluster.volumes[VOLUMES[0]].clone();
-    let kind = Kind::Recovery { revision: 0, grace_seconds: Some(0) };
-    volume.begin(Transfer::new("id".into(), kind, volume.home.clone(), Some("snapshot".into())));
-    for (reported, expected) in [("b", "a"), ("c", "c")] {
-        cluster.heartbeats.insert(reported.into(), 1);
-        let next = plan(&volume, &cluster, None, Clock { now: 0, waited: HOUR }, String::new).next;
-        assert_eq!(destination(&next), expected);
+    cluster.nodes.remove("a");
+    let volume = recovery::rewound(&cluster, VOLUMES[0], Grace::UntilDeleted);
+    for (answering, expected) in [(&["b"][..], "a"), (&["b", "c"], "c")] {
+        assert_eq!(destination(&recovery::decide(&volume, &cluster, answering, HOUR)), expected);
     }
 }
