@@ -266,7 +266,10 @@ impl Kubelet {
             Containers::Exited { code } => (if code == 0 { "Succeeded" } else { "Failed" }, false),
         };
         if is_terminal(pod) {
-            let is_removable = phase != "Running" && pod.int("/metadata/deletionGracePeriodSeconds") > Some(0);
+            // An immediate deletion is two writes, and its client may crash between them.
+            let is_half_deleted = pod.is_deleted() && pod.items("/metadata/finalizers").is_empty();
+            let has_grace = pod.int("/metadata/deletionGracePeriodSeconds") > Some(0);
+            let is_removable = phase != "Running" && (has_grace || is_half_deleted);
             if is_removable && self.is_due(pod) {
                 let [uid, resource_version] = [pod.uid(), pod.resource_version()].map(|text| Some(text.to_owned()));
                 let options = DeleteOptions { grace_period_seconds: Some(0), uid, resource_version, propagation: None };
