@@ -56,10 +56,11 @@ pub async fn run(lab: Lab, seed: u64) {
         }
     }
     println!("{:>4} s  all nodes and disks return", began.elapsed().as_secs());
-    while let Some(repair) = world.repairs().pop() {
+    for repair in world.repairs() {
         world.perform(repair).await;
         world.check().await;
     }
+    assert!(world.view.has_claim, "the claim has not come back");
     world.follow_advice().await;
 }
 

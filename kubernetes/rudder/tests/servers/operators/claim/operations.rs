@@ -70,11 +70,11 @@ impl World {
         *possible.choose(&mut self.rng).unwrap()
     }
 
-    /// What brings back all that is away, if it is done from the last to the first.
+    /// What brings back all that is away, in a possible order.
     pub fn repairs(&self) -> Vec<Operation> {
-        let mut repairs = Vec::from_iter((!self.view.has_claim).then_some(Undelete));
+        let mut repairs = Vec::from_iter((!self.worker.is_running()).then_some(WorkerOn));
         repairs.extend((0..2).filter(|node| self.nodes()[*node].path(UNMOUNTED).exists()).map(Mount));
-        repairs.extend((!self.worker.is_running()).then_some(WorkerOn));
+        repairs.extend((!self.view.has_claim).then_some(Undelete));
         repairs
     }
 
@@ -97,7 +97,7 @@ impl World {
                 client.delete(&PERSISTENT_VOLUME_CLAIMS, "default", "data", &DeleteOptions::default()).await.unwrap();
             }
             Undelete => {
-                let (_, printed) = self.command("undelete deploy/writer pvc/data", Upset::Nothing).await;
+                let (_, printed) = self.command("undelete deploy/writer", Upset::Nothing).await;
                 self.writer.is_backup_announced |= printed.to_lowercase().contains("copy");
             }
             RollBackToMoment => {
