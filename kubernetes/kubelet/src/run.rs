@@ -210,6 +210,7 @@ async fn run_parts(
         pressure,
         shutting_down,
         terminations,
+        has_volume_agent: volumes.has_agent(),
         options,
     });
     volumes.attach(&host);

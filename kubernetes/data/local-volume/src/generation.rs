@@ -104,6 +104,10 @@ impl Generation {
         Self { id: Id::derive(&[volume, node]), ..Self::default() }
     }
 
+    pub fn has_ancestors(&self) -> bool {
+        !self.continues.is_empty() || !self.replaces.is_empty()
+    }
+
     pub fn supersedes(&self, id: Id) -> bool {
         self.continues.contains(&id) || self.replaces.contains(&id)
     }

@@ -9,7 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    generation::{Generation, Located},
+    generation::{Generation, Id, Located},
     layout::{Spot, format_time},
     origin::Mark,
     printable,
@@ -81,6 +81,13 @@ pub struct Stamp {
     pub born: Option<u64>,
 }
 
+/// One directory of a generation. A mount may put another in its place at any time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Directory {
+    pub generation: Id,
+    pub stamp: Stamp,
+}
+
 /// The generations of the volume with this path that a node has reported.
 pub fn of_volume(roots: &[Root], node: &str, directory: &Path) -> Result<Vec<Held>, String> {
     let root = roots.iter().find(|root| Some(root.path.as_path()) == directory.parent());
@@ -100,6 +107,11 @@ impl Held {
 
     pub fn matches(&self, other: &Located) -> bool {
         self.generation.id == other.generation.id && self.node == other.node
+    }
+
+    /// `None` without data.
+    pub fn directory(&self) -> Option<Directory> {
+        self.data.as_ref().map(|data| Directory { generation: self.generation.id, stamp: data.stat.stamp })
     }
 
     pub fn spot(&self) -> Option<Spot> {

@@ -74,8 +74,7 @@ pub fn resolve(pointer: &Pointer, known: &[Held]) -> Resolution {
 
 /// A first generation has the id of any directory at the volume's path, so more than the id must speak for it.
 fn is_genuine(pointer: &Pointer, generation: &Generation, data: &Data) -> bool {
-    let is_first = generation.continues.is_empty() && generation.replaces.is_empty();
-    let is_outdated = is_first && data.stat.mark.is_some_and(|mark| !pointer.origin.accepts(mark));
+    let is_outdated = !generation.has_ancestors() && data.stat.mark.is_some_and(|mark| !pointer.origin.accepts(mark));
     let is_blank = !data.is_recorded && data.stat.empty_since.is_some();
     !is_outdated && !(is_blank && (pointer.is_recorded || data.stat.is_mount_point))
 }
@@ -94,6 +93,23 @@ impl Resolution {
     /// The directory at the volume's path on a node.
     pub fn at_path(&self, node: &str) -> Option<&Held> {
         self.candidates().find(|held| held.node == node && held.spot() == Some(Spot::Path))
+    }
+
+    /// Whether one of the [other](Self::others) directories may be newer than the volume's backups.
+    pub fn may_have_newer(&self, origin: &Origin) -> bool {
+        let current = &self.current.generation;
+        self.others.iter().filter(|other| !origin.ignores(&other.generation)).any(|other| {
+            let has_files = other.data.as_ref().is_some_and(|data| data.stat.empty_since.is_none());
+            let is_on_same_node = other.node == self.current.node;
+            // A transfer may have ended between the seal and the install, and the right disk may belong on the path.
+            match other.spot() {
+                Some(Spot::Path) => has_files || is_on_same_node,
+                Some(Spot::Trash { is_former, .. }) => {
+                    has_files && !(is_former && current.supersedes(other.generation.id))
+                }
+                _ => is_on_same_node && other.seal.as_ref().is_some_and(|seal| seal.generation.id == current.id),
+            }
+        })
     }
 
     /// Why nothing is [usable](Self::usable), and the way out. `claim` names the claim as a command takes it, and

@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::generation::{Generation, Id, Located};
+use crate::{
+    generation::{Generation, Id, Located},
+    held::Directory,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "camelCase", rename_all_fields = "camelCase")]
@@ -39,8 +42,8 @@ impl Action {
 #[serde(rename_all = "camelCase")]
 pub enum Content {
     Snapshot(String),
-    /// The directory of a generation that the node has.
-    Generation(Id),
+    /// A directory that the node has.
+    Existing(Directory),
     Empty,
 }
 

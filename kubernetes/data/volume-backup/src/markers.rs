@@ -12,7 +12,7 @@ const BYTES_MAX: u64 = 1 << 20;
 /// A first generation supersedes nothing, and needs no file.
 pub async fn write(target: &Target, volume: &str, located: &Located) -> anyhow::Result<()> {
     let generation = &located.generation;
-    if generation.continues.is_empty() && generation.replaces.is_empty() {
+    if !generation.has_ancestors() {
         return Ok(());
     }
     target.replace(&format!("{volume}/{GENERATION_PREFIX}{}", generation.id), serde_json::to_vec(located)?.into()).await

@@ -10,7 +10,7 @@ use local_volume::{generation::Located, state::Volume};
 use tokio::{
     sync::Semaphore,
     task::JoinSet,
-    time::{Instant, timeout},
+    time::{Instant, timeout, timeout_at},
 };
 
 use crate::{
@@ -25,6 +25,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(15);
 const PROBLEM_INTERVAL: Duration = Duration::from_secs(5);
 /// A target that takes longer counts as out of reach.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long after the first answer the others are awaited.
+const GATHER_TIME: Duration = Duration::from_millis(200);
 
 enum Finding {
     Node(String, Report),
@@ -108,10 +110,10 @@ impl Observer {
 
     /// Returns when something has arrived. It is cancel safe.
     pub async fn learn(&mut self) {
-        let mut done = self.tasks.join_next().await;
-        if done.is_none() {
-            std::future::pending::<()>().await;
-        }
+        let Some(first) = self.tasks.join_next().await else { return std::future::pending().await };
+        // The nodes are asked together, and a pass over all volumes for each answer would be wasted.
+        let deadline = Instant::now() + GATHER_TIME;
+        let mut done = Some(first);
         while let Some(result) = done {
             match result.expect("no task is cancelled or panics") {
                 (asked, Finding::Node(node, report)) => {
@@ -123,7 +125,7 @@ impl Observer {
                     self.in_target.insert(volume, (asked, found));
                 }
             }
-            done = self.tasks.try_join_next();
+            done = timeout_at(deadline, self.tasks.join_next()).await.unwrap_or(None);
         }
     }
 }

@@ -88,6 +88,8 @@ pub struct Host {
     pub shutting_down: watch::Receiver<bool>,
     /// Requests to the pod manager. A sender waits while the channel is full.
     pub terminations: mpsc::Sender<TerminationRequest>,
+    /// Whether something in this process carries out the servers' tasks for local-path volumes.
+    pub has_volume_agent: bool,
     /// Why the pod network is not ready, if it is not.
     pub network_error: watch::Receiver<Option<String>>,
 }

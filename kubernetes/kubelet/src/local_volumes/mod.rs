@@ -87,6 +87,11 @@ impl LocalVolumes {
         self.0.send_replace(Arc::downgrade(host));
     }
 
+    /// Whether the embedding program has kept a link. A kubelet that runs by itself has the only one.
+    pub(crate) fn has_agent(&self) -> bool {
+        self.0.sender_count() > 1
+    }
+
     /// Waits until a kubelet runs.
     async fn host(&self) -> Arc<Host> {
         let mut hosts = self.0.subscribe();

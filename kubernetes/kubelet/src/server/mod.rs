@@ -214,6 +214,8 @@ async fn route(server: &Server, parts: &[&str], request: Request<Body>) -> Resul
         ["pods"] if is_get => Ok(json(&pods::pods(host))),
         ["runningpods"] if is_get => pods::running_pods(host).await.map(|pods| json(&pods)),
         ["reach"] if is_get => reach::handle(query).await.map(|results| json(&results)),
+        // The servers would otherwise wait for tasks that nothing carries out.
+        ["localVolumes"] if !host.has_volume_agent => Err(unknown_path()),
         ["localVolumes"] if is_get => Ok(json(&serde_json::json!(crate::inventory::read(&host.options, query).await))),
         ["localVolumes"] if request.method() == Method::DELETE => {
             match crate::inventory::remove(&host.options, query).await {

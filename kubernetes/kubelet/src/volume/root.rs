@@ -211,3 +211,6 @@ fn attribute(path: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
         Err(error) => Err(at(path)(error)),
     }
 }
+
+#[cfg(test)]
+mod tests;

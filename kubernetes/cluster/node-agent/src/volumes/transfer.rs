@@ -48,11 +48,12 @@ impl Runner {
         let unused = if displaces { Some(volume.unused().await?) } else { None };
         let pointer = task.pointer_on(volume.node());
         let generation = generation.clone();
-        let existing = if let Content::Generation(existing) = content { *existing } else { id };
+        let existing =
+            if let Content::Existing(existing) = content { Source::Existing(*existing) } else { Source::Installed };
         let installed = volume.with_disk(move |disk| {
             let _held = &unused;
             let staged = scratch.as_ref().map(Scratch::name);
-            let source = staged.as_deref().map_or(Source::Generation(existing), Source::Staged);
+            let source = staged.as_deref().map_or(existing, Source::Staged);
             disk.check_install(&pointer, id, source, displaces, is_automatic)?;
             disk.install(&pointer, generation.clone(), source)
         });
@@ -62,7 +63,7 @@ impl Runner {
     /// `None` if the content is a directory that the node has.
     async fn stage(&self, task: &Task, volume: &LocalVolume, content: &Content) -> anyhow::Result<Option<Scratch>> {
         let scratch = match content {
-            Content::Generation(_) => return Ok(None),
+            Content::Existing(_) => return Ok(None),
             // The claim's pods need not run as root.
             Content::Empty => volume.scratch(0o777).await?,
             // Only a fetch may lack files, since only its loss is reported to the command.

@@ -8,7 +8,7 @@ use tracing::{info, warn};
 use super::{Disk, Record, Recorded, Seen, Slot};
 use crate::{
     generation::{Generation, Id, Located},
-    held::Stat,
+    held::{Directory, Stat},
     layout::{Entry, Spot, aside_name, record_name, trash_name},
     resolve::{Pointer, resolve},
 };
@@ -21,7 +21,9 @@ const WITHOUT_DATA_MAX: usize = 32;
 pub enum Source<'a> {
     /// The name of a complete directory in the workspace.
     Staged(&'a str),
-    Generation(Id),
+    Existing(Directory),
+    /// For a generation that an earlier attempt has recorded with its directory.
+    Installed,
 }
 
 impl Disk<'_> {
@@ -40,7 +42,7 @@ impl Disk<'_> {
     pub fn activate(&mut self, pointer: &Pointer, claim: &str) -> io::Result<Generation> {
         let resolution = resolve(pointer, &self.held());
         let current = &resolution.current;
-        let Some(mut index) = resolution.usable().and_then(|held| self.index_of(held.generation.id)) else {
+        let Some(index) = resolution.usable().and_then(|held| self.index_of(held.generation.id)) else {
             let absence = if current.node == self.node {
                 resolution.missing(&self.files.root().join(self.volume).to_string_lossy())
             } else {
@@ -48,40 +50,25 @@ impl Disk<'_> {
             };
             return Err(io::Error::other(resolution.explain(claim, &absence)));
         };
-        let before = self.slots.clone();
+        // Pods write only under an id that the store has, and that no other directory can have. Otherwise the original of a
+        // copy could come back, as from below a mount, and pass for it.
         let slot = &self.slots[index];
-        let is_sealed = slot.record.seal.is_some();
-        // The original may come back, as from below a mount, and must not pass for the copy then. So the servers give a
-        // copy a new id before it is used.
-        if slot.is_copy() && pointer.is_recorded {
+        if pointer.is_recorded && (slot.is_copy() || slot.record.seal.is_some() || *current != pointer.to) {
             let path = self.files.root().join(slot.name());
-            return Err(io::Error::other(format!(
-                "{} is a copy, which the servers are about to record",
-                path.display()
-            )));
+            return Err(io::Error::other(format!("the servers are about to give {} a new generation", path.display())));
         }
-        // The seal of an abandoned transfer cannot be taken back, so the directory goes on under a new id.
-        if let Some(seal) = &slot.record.seal {
-            let own = &slot.record.generation;
-            let mut next =
-                Generation { id: Id::derive(&[&own.id.to_string(), &seal.generation.id.to_string()]), ..own.clone() };
-            next.inherit(own);
-            next.replace(&current.generation);
-            index = self.relabel(index, next);
-        }
+        let before = self.slots.clone();
         if self.slots[index].spot() != Some(Spot::Path) {
             self.vacate()?;
         }
         let generation = self.slots[index].record.generation.clone();
         let from = self.slots[index].name();
         self.settle_at_path(index);
-        if !self.has_record_of(&before) || from != self.volume {
-            match self.save() {
-                Err(error) if is_sealed => return Err(error),
-                // A full or read-only disk stops no pod. The next start or backup tries again.
-                Err(error) => warn!(%error, volume = self.volume, "cannot record the generation of a volume"),
-                Ok(()) => {}
-            }
+        // A full or read-only disk stops no pod. The next start or backup tries again.
+        if !self.has_record_of(&before)
+            && let Err(error) = self.save()
+        {
+            warn!(%error, volume = self.volume, "cannot record the generation of a volume");
         }
         if from != self.volume {
             self.files.rename(&from, self.volume)?;
@@ -141,7 +128,7 @@ impl Disk<'_> {
     ) -> io::Result<()> {
         let refuse =
             |why: &str| Err(io::Error::other(format!("{}: {why}", self.files.root().join(self.volume).display())));
-        let is_source = |other: Id| matches!(source, Source::Generation(chosen) if chosen == other);
+        let is_source = |other: Id| matches!(source, Source::Existing(chosen) if chosen.generation == other);
         let in_the_way = self.at_path().filter(|index| !is_source(self.slots[*index].record.generation.id));
         if self.slots.iter().any(|slot| slot.record.generation.supersedes(id)) {
             refuse("a later generation has taken its place")
@@ -267,10 +254,12 @@ impl Disk<'_> {
     /// Also returns the index of the generation that has it.
     fn directory_of(&self, source: Source) -> io::Result<(Option<usize>, (Entry, Stat))> {
         match source {
-            Source::Generation(id) => {
-                let index = self.index_of(id).ok_or_else(|| lacks(id))?;
-                Ok((Some(index), self.slots[index].directory.clone().ok_or_else(|| lacks(id))?))
+            Source::Existing(Directory { generation, stamp }) => {
+                let index = self.index_of(generation).ok_or_else(|| lacks(generation))?;
+                let directory = self.slots[index].directory.clone().filter(|(_, stat)| stat.stamp == stamp);
+                Ok((Some(index), directory.ok_or_else(|| lacks(generation))?))
             }
+            Source::Installed => Err(io::Error::other("the new generation has vanished")),
             Source::Staged(name) => {
                 let stat = self.files.stat(name)?.ok_or_else(|| io::Error::other("the download has vanished"))?;
                 Ok((None, (Entry { name: name.to_owned(), volume: self.volume.to_owned(), spot: Spot::Aside }, stat)))

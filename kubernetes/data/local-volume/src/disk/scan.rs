@@ -54,15 +54,24 @@ impl<'a> Disk<'a> {
         let is_unchanged =
             |seen: &Seen, entry: &Entry, stat: &Stat| seen.name == entry.name && seen.stat.stamp == stat.stamp;
         self.claim(&mut directories, is_unchanged, |_, _| true);
-        self.claim(&mut directories, is_renamed, |_, _| true);
+        // Release 0.4 restores without touching the record: it moves the directory away, and puts another at the path.
+        let volume = self.volume;
+        let may_be_replaced = |seen: &Seen, entry: &Entry| {
+            seen.name == volume && matches!(entry.spot, Spot::Aside | Spot::Trash { is_former: true, .. })
+        };
+        let is_moved =
+            |seen: &Seen, entry: &Entry, stat: &Stat| !may_be_replaced(seen, entry) && is_renamed(seen, entry, stat);
+        self.claim(&mut directories, is_moved, |_, _| true);
         self.claim(&mut directories, |seen, entry, _| seen.name == entry.name, may_be_copy);
+        self.claim(&mut directories, is_renamed, |_, _| true);
 
         let has_path = names.iter().any(|name| name == self.volume);
+        let has_successor = self.slots.iter().any(|slot| slot.record.generation.has_ancestors());
         for (entry, stat) in directories {
             let mut generation = Generation::first(self.volume, self.node);
             // An earlier release has put a deleted claim's directory into the trash.
             let is_deleted = !has_path && matches!(entry.spot, Spot::Trash { is_former: false, .. });
-            if !(entry.spot == Spot::Path || is_deleted) || self.index_of(generation.id).is_some() {
+            if !(entry.spot == Spot::Path || is_deleted) || has_successor || self.index_of(generation.id).is_some() {
                 generation.id = Id::derive(&[self.volume, &entry.name, &format!("{:?}", stat.stamp)]);
             }
             let record = Recorded { generation, seal: None, seen: None };

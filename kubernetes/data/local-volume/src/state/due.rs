@@ -90,7 +90,7 @@ impl Volume {
                 generation: transfer.generation.clone(),
                 content: match transfer.source {
                     Source::Home | Source::Backup(_) => Content::Snapshot(snapshot?),
-                    Source::Generation(id) => Content::Generation(id),
+                    Source::Existing(directory) => Content::Existing(directory),
                     Source::Empty => Content::Empty,
                 },
                 displaces: transfer.stops_pods,

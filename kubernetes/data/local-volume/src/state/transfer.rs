@@ -11,7 +11,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Leftover, Place, Volume};
-use crate::generation::{Generation, Id};
+use crate::{
+    generation::{Generation, Id},
+    held::{Directory, Held},
+};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -27,6 +30,8 @@ pub struct Transfer {
     pub stops_pods: bool,
     /// Whether the controller has begun it, and not a person. It is then never given up for its failures.
     pub is_automatic: bool,
+    /// Whether it only gives the current generation a new id.
+    pub is_renewal: bool,
     /// Whether it goes on if its download finds the backup damaged.
     pub allows_incomplete: bool,
     /// The files that the download lacks.
@@ -49,7 +54,7 @@ pub enum Source {
     Home,
     Backup(Backup),
     /// A directory that the target node has.
-    Generation(Id),
+    Existing(Directory),
     Empty,
 }
 
@@ -77,6 +82,13 @@ pub enum Phase {
     Installed,
 }
 
+impl Source {
+    /// Whether it is the directory of this generation.
+    pub fn is(&self, held: &Held) -> bool {
+        held.directory().is_some_and(|directory| *self == Self::Existing(directory))
+    }
+}
+
 impl Transfer {
     /// A transfer for this volume. The new generation supersedes all that the store knows of.
     pub fn new(volume: &Volume, id: Id, source: Source, to: Place) -> Self {
@@ -95,6 +107,7 @@ impl Transfer {
             with: Vec::new(),
             stops_pods: true,
             is_automatic: false,
+            is_renewal: false,
             allows_incomplete: false,
             lost: None,
             copy: None,
@@ -131,7 +144,7 @@ impl Volume {
             Source::Backup(backup) if backup.volume == self.name => {
                 self.set_repository(Some(backup.repository.clone()))
             }
-            Source::Generation(id) => self.generations.leftovers.retain(|leftover| leftover.generation != *id),
+            Source::Existing(chosen) => self.generations.leftovers.retain(|one| one.generation != chosen.generation),
             _ => {}
         }
         // The kubelet must not create an empty directory in the place of the one that is restored.
@@ -160,9 +173,9 @@ impl Volume {
     /// Ends the transfer with the volume where it was.
     pub fn abandon(&mut self, reason: String) {
         let Some(transfer) = self.transfer.take() else { return };
-        // A node may have sealed or installed something. This voids the seal. A chosen directory may have its new id by
-        // now, so its seals stay valid.
-        if transfer.phase >= Phase::Sealing && !matches!(transfer.source, Source::Generation(_)) {
+        // A node may have sealed or installed something. This voids the seal. A renewed generation may have its new id by
+        // now, so its seal stays valid.
+        if transfer.phase >= Phase::Sealing && !transfer.is_renewal {
             let mut current = self.pointer().to.generation;
             current.replaces.insert(transfer.generation.id);
             self.generations.current = Some(current);

@@ -177,7 +177,7 @@ pub async fn choose(options: &ChooseOptions, stop: &CancellationToken) -> anyhow
                 return Ok(());
             }
             println!("{} gets generation {chosen}.", volume.claim);
-            (Source::Generation(id), chosen.node.as_str())
+            (Source::Existing(chosen.directory().context("it has no data")?), chosen.node.as_str())
         }
         None => {
             let node = options.node.as_deref().unwrap_or(&volume.home.node);
@@ -185,7 +185,7 @@ pub async fn choose(options: &ChooseOptions, stop: &CancellationToken) -> anyhow
             // It may be the mount point of a new disk, which cannot be renamed.
             let blank =
                 resolution.at_path(node).filter(|held| held.data.iter().any(|data| data.stat.empty_since.is_some()));
-            (blank.map_or(Source::Empty, |blank| Source::Generation(blank.generation.id)), node)
+            (blank.and_then(Held::directory).map_or(Source::Empty, Source::Existing), node)
         }
     };
     let to = check_destination(&client, &cluster, &volume, node, &source, |_| true).await?;
@@ -220,8 +220,10 @@ pub(crate) fn choice(
     cluster: &Cluster,
 ) -> Transfer {
     let mut transfer = Transfer::new(volume, id, source, to);
-    transfer.generation.replace(&resolution.current.generation);
+    let current = &resolution.current;
+    transfer.generation.replace(&current.generation);
     resolution.rivals.iter().for_each(|rival| transfer.generation.replace(&rival.generation));
+    transfer.is_renewal = resolution.found.as_ref().is_some_and(|found| transfer.source.is(found));
     transfer.stops_pods = must_stop_pods(volume, &transfer, resolution, cluster);
     transfer
 }
@@ -236,7 +238,7 @@ fn must_stop_pods(volume: &Volume, transfer: &Transfer, resolution: &Resolution,
     let is_running = cluster.users(volume).iter().any(runs);
     match resolution.at_path(&transfer.to.node) {
         _ if transfer.to.node != volume.home.node => true,
-        Some(held) if transfer.source != Source::Generation(held.generation.id) => true,
+        Some(held) if !transfer.source.is(held) => true,
         Some(held) => is_running && resolution.found.as_ref() != Some(held),
         None => is_running,
     }

@@ -197,7 +197,7 @@ async fn check_destination(
     let facts = ask(client, volume, node).await?;
     let mounted = facts.held_on(node).unwrap_or_default().iter().find(|held| {
         let is_mounted = held.data.as_ref().is_some_and(|data| data.spot == Spot::Path && data.stat.is_mount_point);
-        is_mounted && *source != Source::Generation(held.generation.id)
+        is_mounted && !source.is(held)
     });
     ensure!(
         mounted.is_none(),

@@ -24,7 +24,7 @@ pub fn describe(volume: &Volume) -> Option<String> {
         _ if transfer.is_automatic => "recovering".into(),
         Source::Home => format!("moving to {to}"),
         Source::Backup(_) => format!("restoring on {to}"),
-        Source::Generation(_) | Source::Empty => format!("switching on {to}"),
+        Source::Existing(_) | Source::Empty => format!("switching on {to}"),
     };
     let step = match transfer.phase {
         Phase::Preparing if is_move && volume.backups.is_queued => {

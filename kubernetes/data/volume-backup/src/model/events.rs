@@ -102,6 +102,8 @@ impl World {
             Event::LoseDisk(machine) => {
                 self.has_data(machine)?;
                 let lost = mem::take(&mut self.machines[machine].root);
+                // Without the record, the volume's own disk is like any other that the user mounts there.
+                self.expected.copies.extend(self.machines[machine].own_disk);
                 self.expected.lose(&lost, self.lasting());
                 self.reboot(machine);
             }
@@ -119,6 +121,7 @@ impl World {
                 (!disks.is_unmounted && disks.root.mounted.is_none()).then_some(())?;
                 disks.other = disks.root.clone();
                 disks.root.all_mut().for_each(|directory| directory.inode ^= offset);
+                self.expected.copies.extend(disks.root.get(VOLUME));
                 self.reboot(machine);
             }
             Event::OwnDisk(machine) => {
@@ -127,7 +130,8 @@ impl World {
                 let below = *disks.root.directories.get(VOLUME)?;
                 match (disks.root.mounted.take(), disks.own_disk.take()) {
                     (Some(mounted), None) => disks.own_disk = Some(mounted),
-                    (None, away) => disks.root.mounted = Some(away.unwrap_or(Directory { inode, ..below })),
+                    (None, Some(away)) => disks.root.mounted = Some(away),
+                    (None, None) => self.expected.copies.push(*disks.root.mounted.insert(Directory { inode, ..below })),
                     (Some(_), Some(_)) => return None,
                 }
                 self.reboot(machine);
@@ -213,7 +217,9 @@ impl World {
     }
 
     fn drill(&mut self, machine: usize, is_trial: bool) -> Option<()> {
-        let is_spare = self.has_data(machine).is_none() && (machine == self.home() || !self.store.nodes[machine]);
+        let is_spare = self.has_data(machine).is_none()
+            && self.machines[machine].root.record.is_none()
+            && (machine == self.home() || !self.store.nodes[machine]);
         (is_spare && self.has_target && !self.is_target_away && !self.expected.has_drilled).then_some(())?;
         let mut drill = self.clone();
         MACHINES.for_each(|other| drill.machines[other].is_on = other == machine);
@@ -283,7 +289,7 @@ impl World {
                 let chosen = resolution.candidates().filter(|held| held.data.is_some()).nth(candidate)?;
                 (resolution.usable() != Some(chosen) || volume.hold().is_some()).then_some(())?;
                 let machine = index(&chosen.node);
-                (Source::Generation(chosen.generation.id), machine, self.machines[machine].root.data_of(chosen)?)
+                (Source::Existing(chosen.directory()?), machine, self.machines[machine].root.data_of(chosen)?)
             }
         };
         self.expected.named.push(data);

@@ -3,7 +3,7 @@
 use local_volume::layout::Spot;
 
 use super::{
-    disk::{Data, Root, VOLUME},
+    disk::{Data, Directory, Root, VOLUME},
     events::Event,
     world::{HOUR, MACHINES, NAMES, World},
 };
@@ -21,6 +21,8 @@ pub struct Expected {
     pub latest: Data,
     /// The data that commands have named since the pod last started on a settled volume.
     pub named: Vec<Data>,
+    /// The copies that the user has made, until a pod has used them. Whoever mounts one asks for its data, however old.
+    pub copies: Vec<Directory>,
     /// Whether the latest data was gone while a restore or an undelete looked for it.
     pub was_gone: bool,
     /// The machines whose Node the user has deleted.
@@ -97,8 +99,8 @@ impl World {
         }
     }
 
-    /// The pod starts with this data.
-    pub fn start_with(&mut self, machine: usize, data: Data) {
+    /// The pod starts with this directory.
+    pub fn start_with(&mut self, machine: usize, Directory { inode, data, .. }: Directory) {
         let is_settled = self.store.volume.transfer.is_none();
         let expected = &mut self.expected;
         // The limit in storage.md: nothing that can be reached knows of the newer data.
@@ -106,8 +108,10 @@ impl World {
             && expected.was_unwritable[machine]
             && expected.has_lacked_target
             && expected.was_unreachable;
-        let may_be_older = data & DRILL == 0 && (expected.was_gone || is_unknowable);
-        if data != expected.latest && !expected.named.contains(&data) && !may_be_older {
+        let may_be_older = data & DRILL <= expected.latest & DRILL && (expected.was_gone || is_unknowable);
+        let is_copied = expected.copies.iter().any(|copy| copy.data == data);
+        expected.copies.retain(|copy| copy.inode != inode);
+        if data != expected.latest && !is_copied && !expected.named.contains(&data) && !may_be_older {
             expected
                 .broken
                 .get_or_insert(format!("the pod had {:b}, and starts with {data:b} unasked", expected.latest));

@@ -274,7 +274,7 @@ impl World {
                 let directory = root.get(VOLUME).expect("it was put at the volume's path");
                 self.running = Some((pod, directory.inode));
                 self.store.volume.has_directory = true;
-                self.start_with(pod.0, directory.data);
+                self.start_with(pod.0, directory);
             }
         }
         if let Some(((machine, _), inode)) =
@@ -378,7 +378,7 @@ impl World {
             }
             Action::Install { generation, content, displaces, is_automatic } => {
                 let (source, data) = match content {
-                    Content::Generation(id) => (Source::Generation(*id), None),
+                    Content::Existing(directory) => (Source::Existing(*directory), None),
                     Content::Empty => (Source::Staged(STAGED), Some(0)),
                     Content::Snapshot(id) => {
                         (Source::Staged(STAGED), Some(self.backups[id.parse::<usize>().unwrap()].data))

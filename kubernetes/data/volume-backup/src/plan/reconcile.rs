@@ -92,10 +92,14 @@ impl Reconcile<'_> {
         // A pod's start would bring it back too, but the trash must not delete it while no pod runs.
         let is_trashed = matches!(held.spot(), Some(Spot::Trash { .. }));
         // A check cannot see a disk that is away. With a new id, a successor there shows up as a rival when it returns.
-        if is_trashed || volume.generations.check.is_some() || held.data.as_ref().is_some_and(|data| data.is_copy) {
-            self.begin(Source::Generation(held.generation.id), self.place_of(&volume.home.node), resolution, next);
+        let is_checked = volume.generations.check.is_some();
+        // The seal of an abandoned transfer cannot be taken back, and a copy must not share its id with the original.
+        let needs_id = held.seal.is_some() || held.data.as_ref().is_some_and(|data| data.is_copy);
+        if let Some(directory) = held.directory().filter(|_| is_trashed || is_checked || needs_id) {
+            self.begin(Source::Existing(directory), self.place_of(&volume.home.node), resolution, next);
             // A trial on one of the original's machines must not take that one's directory away.
             if let Some(transfer) = &mut next.transfer {
+                transfer.is_renewal = true;
                 transfer.generation.restore = held.generation.restore;
                 transfer.generation.is_trial = held.generation.is_trial;
             }
@@ -120,7 +124,7 @@ impl Reconcile<'_> {
     }
 
     fn begin(&self, source: Source, to: Place, resolution: &Resolution, next: &mut Volume) {
-        let is_in_the_way = |held: &Held| source != Source::Generation(held.generation.id);
+        let is_in_the_way = |held: &Held| !source.is(held);
         let stops_pods = to.node != self.volume.home.node || resolution.at_path(&to.node).is_some_and(is_in_the_way);
         let transfer = Transfer { stops_pods, is_automatic: true, ..Transfer::new(next, self.new_id, source, to) };
         next.begin(transfer);
@@ -213,15 +217,8 @@ impl Reconcile<'_> {
 
     /// Whether nothing is left that may be newer than a backup.
     fn is_all_gone(&self, resolution: &Resolution, check: &Check) -> bool {
-        let may_be_newer = |other: &Held| {
-            let has_files =
-                other.data.as_ref().is_some_and(|data| data.spot != Spot::Aside && data.stat.empty_since.is_none());
-            // The right disk may belong on the directory that is at the volume's path.
-            let is_in_place = other.node == self.volume.home.node && other.spot() == Some(Spot::Path);
-            !self.volume.origin.ignores(&other.generation)
-                && (is_in_place || (has_files && !resolution.current.generation.supersedes(other.generation.id)))
-        };
-        resolution.rivals.iter().all(|rival| self.is_gone(rival, check)) && !resolution.others.iter().any(may_be_newer)
+        resolution.rivals.iter().all(|rival| self.is_gone(rival, check))
+            && !resolution.may_have_newer(&self.volume.origin)
     }
 
     /// The node for a volume whose own is lost, or why there is none.

@@ -61,10 +61,6 @@ impl Step<'_> {
                 if let Some(check) = plan.next.generations.check.as_mut().filter(|_| transfer.is_cancelled) {
                     check.fallback = None;
                 }
-                // A disk that is too full for the record stops no pod.
-                if transfer.is_automatic && !transfer.stops_pods && transfer.error.is_some() && self.is_choice() {
-                    plan.next.generations.check = None;
-                }
                 return plan.next.abandon(reason);
             }
         }
@@ -77,8 +73,7 @@ impl Step<'_> {
         let transfer = self.transfer;
         let is_gone = |node: &str| !self.cluster.nodes.contains_key(node);
         let abandon = |reason: &str| Some(Next::Abandon(reason.to_owned()));
-        let is_choice = self.is_choice();
-        let is_fallback = transfer.is_automatic && !is_choice;
+        let is_fallback = transfer.is_automatic && !transfer.is_renewal;
         if is_gone(&transfer.to.node) {
             abandon(&format!("node {} was deleted", transfer.to.node))
         } else if volume.is_reclaimed {
@@ -86,7 +81,7 @@ impl Step<'_> {
         } else if transfer.phase == Phase::Installed && self.companions().any(|other| self.has_arrived(other)) {
             // Their pods need both volumes, so it is too late to cancel.
             Some(Next::Commit)
-        } else if transfer.is_cancelled && !(is_choice && transfer.phase >= Phase::Sealing) {
+        } else if transfer.is_cancelled && !(transfer.is_renewal && transfer.phase >= Phase::Sealing) {
             abandon("it was cancelled")
         } else if transfer.source == Source::Home && transfer.phase < Phase::Installing && is_gone(&volume.home.node) {
             abandon(&format!("node {} was deleted", volume.home.node))
@@ -97,8 +92,7 @@ impl Step<'_> {
                 resolution.found.iter().chain(&resolution.rivals).filter(is_other).any(|held| held.data.is_some());
             abandon("the claim's data is back").filter(|_| is_back)
         } else {
-            let is_checked = transfer.is_automatic && !transfer.stops_pods && volume.generations.check.is_some();
-            transfer.error.as_deref().filter(|_| transfer.failures >= ATTEMPTS || is_checked).and_then(abandon)
+            transfer.error.as_deref().filter(|_| transfer.failures >= ATTEMPTS).and_then(abandon)
         }
     }
 
@@ -121,10 +115,6 @@ impl Step<'_> {
             Phase::Sealing => Next::Wait(None),
             Phase::Installed => self.await_companions().unwrap_or(Next::Commit),
         }
-    }
-
-    fn is_choice(&self) -> bool {
-        matches!(self.transfer.source, Source::Generation(_))
     }
 
     fn is_home_down(&self) -> bool {

@@ -60,7 +60,7 @@ pub async fn find(client: &Client, past: &Past, stored: &Object, is_removed: boo
     let node = &resolution.current.node;
     let roots = reports.get(node).and_then(|report| report.as_deref().ok()).unwrap_or_default();
     let has_disk = roots.iter().any(|root| root.has_been_used && root.path.join(&volume.name) == volume.directory);
-    let has_other_data = !resolution.rivals.is_empty() || resolution.at_path(node).is_some();
+    let has_other_data = !resolution.rivals.is_empty() || resolution.may_have_newer(&volume.origin);
     let not_found = |absence: String| Data::NotFound(resolution.explain(&volume.argument(), &absence));
     let mut fallback: Option<Backup> = None;
     let data = match facts.answers.get(node) {
