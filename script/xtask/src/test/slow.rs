@@ -22,11 +22,11 @@ pub const NOT_QUICK: &Table = &[
     (
         "kubernetes/data/volume-backup:lib-rudder_volume_backup",
         &[
+            "model::",
             "tests::access::",
             "tests::damage::",
             "tests::exposure::",
             "tests::keeping::",
-            "tests::set_aside::",
             "tests::targets::",
             "tests::trials::",
             "tests::week::",
