@@ -40,6 +40,9 @@ pub struct Held {
     pub seal: Option<Located>,
     /// `None` if only its record is left, or if it is known from elsewhere than its node.
     pub data: Option<Data>,
+    /// Whether its data was last seen on a disk of its own, which is not mounted now.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unmounted: bool,
 }
 
 /// The directory of a generation.
@@ -121,7 +124,7 @@ impl Held {
 
 impl From<Located> for Held {
     fn from(Located { generation, node }: Located) -> Self {
-        Self { generation, node, seal: None, data: None }
+        Self { generation, node, ..Self::default() }
     }
 }
 

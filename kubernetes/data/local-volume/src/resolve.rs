@@ -33,6 +33,8 @@ pub struct Resolution {
     pub rivals: Vec<Held>,
     /// All other directories.
     pub others: Vec<Held>,
+    /// Whether `current` is on a disk that is not mounted.
+    is_unmounted: bool,
 }
 
 /// `known` may name a generation more than once, and then the first one counts.
@@ -69,7 +71,13 @@ pub fn resolve(pointer: &Pointer, known: &[Held]) -> Resolution {
             others.push(held);
         }
     }
-    Resolution { current, found: found.cloned(), rivals, others }
+    Resolution {
+        current,
+        found: found.cloned(),
+        rivals,
+        others,
+        is_unmounted: own.is_some_and(|held| held.is_unmounted),
+    }
 }
 
 /// A first generation has the id of any directory at the volume's path, so more than the id must speak for it.
@@ -95,21 +103,22 @@ impl Resolution {
         self.candidates().find(|held| held.node == node && held.spot() == Some(Spot::Path))
     }
 
-    /// Whether one of the [other](Self::others) directories may be newer than the volume's backups.
+    /// Whether an unmounted disk or one of the [other](Self::others) directories may be newer than the volume's backups.
     pub fn may_have_newer(&self, origin: &Origin) -> bool {
         let current = &self.current.generation;
-        self.others.iter().filter(|other| !origin.ignores(&other.generation)).any(|other| {
-            let has_files = other.data.as_ref().is_some_and(|data| data.stat.empty_since.is_none());
-            let is_on_same_node = other.node == self.current.node;
-            // A transfer may have ended between the seal and the install, and the right disk may belong on the path.
-            match other.spot() {
-                Some(Spot::Path) => has_files || is_on_same_node,
-                Some(Spot::Trash { is_former, .. }) => {
-                    has_files && !(is_former && current.supersedes(other.generation.id))
+        self.is_unmounted
+            || self.others.iter().filter(|other| !origin.ignores(&other.generation)).any(|other| {
+                let has_files = other.data.as_ref().is_some_and(|data| data.stat.empty_since.is_none());
+                let is_on_same_node = other.node == self.current.node;
+                // A transfer may have ended between the seal and the install, and the right disk may belong on the path.
+                match other.spot() {
+                    Some(Spot::Path) => has_files || is_on_same_node,
+                    Some(Spot::Trash { is_former, .. }) => {
+                        has_files && !(is_former && current.supersedes(other.generation.id))
+                    }
+                    _ => is_on_same_node && other.seal.as_ref().is_some_and(|seal| seal.generation.id == current.id),
                 }
-                _ => is_on_same_node && other.seal.as_ref().is_some_and(|seal| seal.generation.id == current.id),
-            }
-        })
+            })
     }
 
     /// Why nothing is [usable](Self::usable), and the way out. `claim` names the claim as a command takes it, and

@@ -145,7 +145,7 @@ pub async fn remove_temporary(server: &Server) -> anyhow::Result<()> {
     for name in volumes {
         let locked = server.repositories.lock(&name).await;
         let release = |volume: &mut Volume| {
-            if !volume.transfer.is_some() {
+            if volume.transfer.is_none() {
                 volume.set_repository(None);
             }
             volume.transfer.is_some()

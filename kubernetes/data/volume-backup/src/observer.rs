@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use local_volume::{generation::Located, state::Volume};
+use local_volume::{
+    generation::Located,
+    state::{LastCopy, Volume},
+};
 use tokio::{
     sync::Semaphore,
     task::JoinSet,
@@ -25,12 +28,22 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(15);
 const PROBLEM_INTERVAL: Duration = Duration::from_secs(5);
 /// A target that takes longer counts as out of reach.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long after a failure the target is read again.
+const TARGET_RETRY: Duration = Duration::from_secs(30);
 /// How long after the first answer the others are awaited.
 const GATHER_TIME: Duration = Duration::from_millis(200);
 
 enum Finding {
     Node(String, Report),
-    Target(String, Vec<Located>),
+    Target(String, Markers),
+}
+
+/// One reading of a volume's [`markers`].
+struct Markers {
+    /// `None` if the target was out of reach.
+    found: Option<Vec<Located>>,
+    /// The volume's last backup at the time. A later one may have gone to a share that was not mounted before.
+    last_backup: Option<LastCopy>,
 }
 
 pub struct Observer {
@@ -38,37 +51,42 @@ pub struct Observer {
     /// By node, with the time of the question.
     reports: BTreeMap<String, (Instant, Report)>,
     /// By volume, with the time at which the reading began.
-    in_target: HashMap<String, (Instant, Vec<Located>)>,
+    in_target: HashMap<String, (Instant, Markers)>,
     /// The nodes, and the volumes with a slash after their names, that have a task in `tasks`.
     pending: BTreeSet<String>,
     tasks: JoinSet<(Instant, Finding)>,
-    turns: Arc<Semaphore>,
+    node_turns: Arc<Semaphore>,
+    target_turns: Arc<Semaphore>,
 }
 
 impl Observer {
     pub fn new(server: Arc<Server>) -> Self {
         let (reports, in_target, pending, tasks) = Default::default();
-        Self { server, reports, in_target, pending, tasks, turns: Arc::new(Semaphore::new(NODES_AT_ONCE)) }
+        let turns = || Arc::new(Semaphore::new(NODES_AT_ONCE));
+        Self { server, reports, in_target, pending, tasks, node_turns: turns(), target_turns: turns() }
     }
 
     /// What has been learned about the volume from questions that were asked at `since` or later.
     pub fn facts(&self, volume: &Volume, since: Instant) -> Facts {
         let fresh = self.reports.iter().filter(|(_, (asked, _))| *asked >= since);
-        let in_target = self.in_target.get(&volume.name).filter(|(asked, _)| *asked >= since);
-        let in_target = in_target.map(|(_, found)| found.clone());
+        let in_target = self.markers(volume, since).map(|(_, markers)| markers.found.clone().unwrap_or_default());
         Facts { in_target, ..Facts::of(volume, fresh.map(|(node, (_, report))| (node, report))) }
+    }
+
+    /// The target never loses a marker, so only a check needs a fresh reading.
+    fn markers(&self, volume: &Volume, since: Instant) -> Option<&(Instant, Markers)> {
+        self.in_target.get(&volume.name).filter(|(asked, _)| *asked >= since || volume.generations.check.is_none())
     }
 
     /// Asks for what is outdated. `since` gives the time of each volume's last change.
     pub fn ask(&mut self, cluster: &Cluster, since: impl Fn(&Volume) -> Instant) {
         self.reports.retain(|node, _| cluster.nodes.contains_key(node));
-        self.in_target.retain(|name, _| cluster.volumes.get(name).is_some_and(|one| one.generations.check.is_some()));
+        self.in_target.retain(|name, _| cluster.volumes.contains_key(name));
         let volumes = || cluster.volumes.values();
         let has_problem = |volume: &&Volume| volume.generations.problem.is_some() || volume.generations.check.is_some();
         let question = Question::new(volumes(), volumes().filter(has_problem).map(|volume| volume.name.as_str()));
         let is_calm = !volumes().any(|volume| has_problem(&volume));
-        let checked = || volumes().filter(|volume| volume.generations.check.is_some());
-        let last_check = checked().map(&since).max();
+        let last_check = volumes().filter(|volume| volume.generations.check.is_some()).map(&since).max();
         let mut changed: HashMap<&str, Instant> = HashMap::new();
         for volume in volumes() {
             changed
@@ -88,19 +106,24 @@ impl Observer {
                 let client = self.server.client.clone();
                 let question = question.clone();
                 let name = name.clone();
-                self.spawn(async move { Finding::Node(name.clone(), question.ask(&client, &name).await) });
+                self.spawn(self.node_turns.clone(), async move {
+                    Finding::Node(name.clone(), question.ask(&client, &name).await)
+                });
             }
         }
-        for volume in checked() {
-            let is_due = self.in_target.get(&volume.name).is_none_or(|(asked, _)| *asked < since(volume));
+        // A check goes on without the target, so what that knows must also count when it is back.
+        for volume in volumes().filter(|one| one.generations.check.is_some() || one.backups.repository.is_some()) {
+            let is_due = self.markers(volume, since(volume)).is_none_or(|(asked, markers)| {
+                markers.last_backup != volume.backups.last
+                    || (markers.found.is_none() && asked.elapsed() >= TARGET_RETRY)
+            });
             if is_due && self.pending.insert(format!("{}/", volume.name)) {
-                self.spawn(read_target(self.server.clone(), volume.clone()));
+                self.spawn(self.target_turns.clone(), read_target(self.server.clone(), volume.clone()));
             }
         }
     }
 
-    fn spawn(&mut self, find: impl Future<Output = Finding> + Send + 'static) {
-        let turns = self.turns.clone();
+    fn spawn(&mut self, turns: Arc<Semaphore>, find: impl Future<Output = Finding> + Send + 'static) {
         let asked = Instant::now();
         self.tasks.spawn(async move {
             let _turn = turns.acquire().await;
@@ -132,9 +155,9 @@ impl Observer {
 
 async fn read_target(server: Arc<Server>, volume: Volume) -> Finding {
     let read = timeout(TARGET_TIMEOUT, markers::read(&server.repositories.target, &volume)).await;
-    let found = read.unwrap_or_else(|elapsed| Err(elapsed.into())).unwrap_or_else(|error| {
+    let found = read.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    if let (Err(error), Some(_)) = (&found, &volume.generations.check) {
         tracing::warn!(volume = volume.name, "the check of a volume goes on without the backup target: {error:#}");
-        Vec::new()
-    });
-    Finding::Target(volume.name, found)
+    }
+    Finding::Target(volume.name, Markers { found: found.ok(), last_backup: volume.backups.last })
 }

@@ -87,6 +87,14 @@ pub async fn findings(reader: &mut Reader<'_>, pod: &Pod) -> Vec<Finding> {
         let findings = references::claims(reader, pod).await;
         return if findings.is_empty() { vec![scheduling::finding(reader, pod).await] } else { findings };
     }
+    // After a reboot the containers show how they ended, not why they do not start again.
+    if pod.status.phase == PodPhase::Running && statuses(pod).all(|status| status.state.running.is_none()) {
+        let mut waiting = references::claims(reader, pod).await;
+        waiting.retain(|finding| finding.reason == "ClaimWaitsForData");
+        if !waiting.is_empty() {
+            return waiting;
+        }
+    }
     let events = Events::of(reader, &pod.metadata).await;
     let mut findings = Vec::new();
     for status in statuses(pod).collect::<Vec<_>>() {

@@ -209,6 +209,8 @@ mod tests {
     use api_types::Json as _;
     use serde_json::json;
 
+    use local_volume::state::HOLD;
+
     use super::*;
 
     #[test]

@@ -160,7 +160,7 @@ mod tests {
             fixture(json!({"spec": {"securityContext": of_pod, "volumes": volumes, "containers": containers}}));
         let bound = fixture(json!({"spec": {"accessModes": [access_mode]}}));
         let volume = &pod.spec.volumes[0];
-        let persistent = claim::resolve(&pod, volume, &fixture(json!({})), &bound, Time(0)).unwrap();
+        let persistent = claim::resolve(&pod, volume, &fixture(json!({})), &bound, "n", Time(0)).unwrap();
         node.context(&pod, volume, &persistent)
     }
 

@@ -60,7 +60,7 @@ fn every_field_of_a_persistent_volume_is_handled_or_rejected_by_name() {
         let pod = Pod::default();
         let volume = Volume::default();
         let claim = PersistentVolumeClaim::default();
-        let resolved = claim::resolve(&pod, &volume, &claim, &persistent, Default::default());
+        let resolved = claim::resolve(&pod, &volume, &claim, &persistent, "n", Default::default());
         resolved.err().map(|error| error.to_string())
     };
     let all = fields("PersistentVolumeSpec");

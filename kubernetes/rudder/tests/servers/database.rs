@@ -61,7 +61,7 @@ impl Database {
         .await;
     }
 
-    async fn volume(&self) -> Option<Object> {
+    pub async fn volume(&self) -> Option<Object> {
         let bound = self.client.get(&PERSISTENT_VOLUME_CLAIMS, "default", &self.claim).await.ok()?;
         self.client.get(&PERSISTENT_VOLUMES, "", bound["spec"]["volumeName"].as_str()?).await.ok()
     }

@@ -1,6 +1,8 @@
 //! A rollback rewinds the store, but a claim keeps the data that it has got since by a move or a restore.
 
-use testkit::{Lab, Machine, lan::SHARED};
+use schema::ObjectExt as _;
+use serde_json::{Value, json};
+use testkit::{Lab, Machine, lan::SHARED, until};
 
 use crate::{
     backups::{backed_up, history::assert_has},
@@ -55,11 +57,29 @@ pub async fn a_claim_keeps_its_present_data(lab: Lab) {
     assert_eq!(database.read(&worker).await, "");
     worker.must(&format!("grep -q undone {VOLUMES}/pvc-*.before-restore-*/lines"));
     copies_have_ended(&server).await;
+    a_successor_that_only_the_target_knows_is_reported(&server, &database).await;
+}
+
+/// The target may have been out of reach when the rollback's check ran.
+async fn a_successor_that_only_the_target_knows_is_reported(server: &Machine, database: &Database) {
+    let stored = database.volume().await.unwrap();
+    let generations: Value = serde_json::from_str(stored.annotation("rudder.io/generations").unwrap()).unwrap();
+    let current = generations["current"]["id"].as_str().unwrap();
+    let successor = "0123456789ab";
+    let marker = json!({"id": successor, "replaces": [current], "node": "lost"});
+    let beside = server.must(&format!("find {SHARED}/backups -name generation-{current}"));
+    server.must(&format!("echo '{marker}' >{}", beside.trim().replace(current, successor)));
+    database.command("backup", "");
+    until("the fork is reported", async || server.must("rudder volume list").contains("has diverged")).await;
+    database.command("choose", &format!("{current} --yes"));
+    copies_have_ended(server).await;
+    assert!(!server.must("rudder volume list").contains("has diverged"));
 }
 
 async fn an_old_backup_is_restored_beside_the_claim(server: &Machine, worker: &Machine, database: &Database) {
     let containers = worker.containers();
     let oldest = oldest_backup(database);
+    server.refused(&format!("rudder volume restore {0} --into {0}", database.claim), "omit it");
     database.command("restore", &format!("--backup {oldest} --into data-copy-0 --node {}", server.name()));
     assert_eq!(Database::create(server, "copy").await.read(server).await, "monday");
     assert_eq!(database.read(worker).await, "monday tuesday wednesday undone");

@@ -114,6 +114,8 @@ impl<'a> Disk<'a> {
                 is_copy: slot.is_copy(),
                 last_write: None,
             }),
+            is_unmounted: slot.directory.is_none()
+                && slot.record.seen.as_ref().is_some_and(|seen| seen.stat.is_mount_point),
         };
         self.slots.iter().map(held).collect()
     }

@@ -1,6 +1,10 @@
 //! `rudder volume choose` and `remove`, and the generations that `list` shows below its table.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+};
 
 use anyhow::{Context as _, bail, ensure};
 use api_client::{Client, Selection};
@@ -99,12 +103,25 @@ impl Inventory {
         };
         let mut stored: Vec<_> = list().await?.collect();
         let cluster = Cluster::new(&stored, read_nodes(client).await?);
-        let troubled = cluster.volumes.values().filter(|volume| volume.generations.problem.is_some());
-        let measured = ["former"].into_iter().chain(troubled.map(|volume| volume.name.as_str()));
-        let reports = Question::new(cluster.volumes.values(), measured).ask_all(client, cluster.working_nodes()).await;
+        let question = Question::new(cluster.volumes.values(), ["former"]);
+        let reports = question.ask_all(client, cluster.working_nodes()).await;
         // A node may have the directory of a volume that was created since the first list.
         stored.extend(list().await?);
-        Ok(Self { stored, cluster, reports })
+        let mut inventory = Self { stored, cluster, reports };
+        inventory.measure_paths(client).await;
+        // The same holds for the second answers.
+        inventory.stored.extend(list().await?);
+        Ok(inventory)
+    }
+
+    /// Asks again for the last writes of unused directories at a path. Those in use are not walked.
+    async fn measure_paths(&mut self, client: &Client) {
+        let mut unused = self.unused();
+        unused.retain(|one| one.held.spot() == Some(Spot::Path));
+        let nodes: BTreeSet<String> = unused.iter().map(|one| one.held.node.clone()).collect();
+        let measured = ["former"].into_iter().chain(unused.iter().map(|one| one.volume.as_str()));
+        let question = Question::new(self.cluster.volumes.values(), measured);
+        self.reports.extend(question.ask_all(client, nodes.into_iter().collect()).await);
     }
 
     pub fn unused(&self) -> Vec<Unused> {
@@ -112,7 +129,8 @@ impl Inventory {
         for volume in self.cluster.volumes.values() {
             let facts = Facts::of(volume, &self.reports);
             let resolution = facts.resolve(volume);
-            let is_unsettled = volume.transfer.is_some() || volume.generations.check.is_some();
+            let is_waiting = facts.held_on(&volume.home.node).is_some() && resolution.usable().is_none();
+            let is_unsettled = is_waiting || volume.transfer.is_some() || volume.generations.check.is_some();
             // Nodes may share a root, so only the volume's own node shows that it does not use a directory at the path.
             let may_be_used =
                 |held: &Held| held.spot() == Some(Spot::Path) && facts.held_on(&volume.home.node).is_none();
@@ -193,6 +211,11 @@ pub async fn choose(options: &ChooseOptions, stop: &CancellationToken) -> anyhow
         println!(
             "WARNING: pod {pod} also uses the claim {claim} on node {node}, and starts only once both are on one node."
         );
+    }
+    let present = resolution.current.generation.id;
+    let is_companion = |other: &&Volume| other.name != volume.name && other.pointer().to.generation.id == present;
+    for other in cluster.volumes.values().filter(is_companion) {
+        println!("WARNING: the claim {} was moved or restored with this one, and stays as it is.", other.claim);
     }
     let transfer = choice(&volume, Id::random(), source, to, &resolution, &cluster);
     if transfer.stops_pods {

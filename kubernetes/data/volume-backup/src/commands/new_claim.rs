@@ -28,6 +28,7 @@ pub async fn begin(
     backup: Backup,
     allows_incomplete: bool,
 ) -> anyhow::Result<Volume> {
+    ensure!(name != original.claim, "--into names a new claim: omit it to restore {name} in place");
     let model = client.api::<PersistentVolume>().get("", &original.name).await?;
     let claims = || client.api::<PersistentVolumeClaim>();
     let claim = match claims().create(&claim_like(&model, &original.namespace, name, &backup)).await {
@@ -38,12 +39,13 @@ pub async fn begin(
     ensure!(is_ours, "the claim {name} exists already: delete it, or give --into another name");
 
     let begin = |volume: &mut Volume| {
-        // An abandoned transfer may have left the volume a generation, but none that came from a backup.
-        let is_restored = volume.generations.current.as_ref().is_some_and(|current| current.backup.is_some());
-        if volume.transfer.is_none() && volume.failure.is_some() && !is_restored || !volume.has_directory {
+        if volume.transfer.is_none() && !volume.has_directory {
             let transfer = Transfer::new(volume, Id::random(), Source::Backup(backup.clone()), to.clone());
             // Pods may wait for the new claim already, and can stay.
             volume.begin(Transfer { allows_incomplete, stops_pods: to != volume.home, ..transfer });
+            // Until the commit there is no directory to reclaim, and with a recorded generation no kubelet creates one.
+            volume.has_directory = false;
+            volume.generations.current = Some(volume.pointer().to.generation);
         }
         Ok(())
     };

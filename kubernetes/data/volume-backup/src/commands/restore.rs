@@ -162,6 +162,11 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         let to = check_destination(&client, &cluster, volume, node, &source, follows).await?;
         cluster.check_controllers(volume)?;
         announce(&copies, volume, &copy, options, moment).await;
+        for rival in &volume.generations.rivals {
+            let (id, node) = (rival.generation.id, local_volume::printable(&rival.node));
+            let choose = format!("rudder volume choose {} {id}", volume.argument());
+            println!("WARNING: node {node} may have newer data than this copy. `{choose}` takes that instead.");
+        }
         let with = volumes.iter().map(|other| other.name.clone()).filter(|name| *name != volume.name).collect();
         let transfer = Transfer::new(volume, id, source, to);
         transfers.push((volume, Transfer { with, allows_incomplete: options.allow_incomplete, ..transfer }));

@@ -220,8 +220,7 @@ impl World {
     }
 
     pub fn ask(&mut self) {
-        let in_target = self.store.volume.generations.check.as_ref().map(|_| self.markers.clone());
-        let in_target = in_target.map(|markers| if self.is_target_away { Vec::new() } else { markers });
+        let in_target = Some(if self.is_target_away { Vec::new() } else { self.markers.clone() });
         self.facts = Some(Arc::new((Stage::of(&self.store.volume), Facts { in_target, ..self.survey() })));
         self.watch();
     }

@@ -8,6 +8,7 @@ use local_volume::{
     generation::{Id, Located},
     held::Held,
     layout::Spot,
+    printable,
     resolve::Resolution,
     state::{Check, Grace, Leftover, Place, Source, Transfer, Volume},
 };
@@ -43,7 +44,10 @@ impl Reconcile<'_> {
             return;
         }
         let resolution = self.facts.resolve(volume);
-        generations.rivals = resolution.rivals.iter().take(RECORDED_MAX).map(Held::located).collect();
+        // A rival's ancestry names those that it supersedes.
+        let is_last =
+            |rival: &&Held| !resolution.rivals.iter().any(|next| next.generation.supersedes(rival.generation.id));
+        generations.rivals = resolution.rivals.iter().filter(is_last).take(RECORDED_MAX).map(Held::located).collect();
         generations.rivals.sort_by_cached_key(|rival| (rival.generation.id, rival.node.clone()));
         if resolution.current.generation.id != volume.pointer().to.generation.id {
             return self.follow(resolution.current, &mut plan.next);
@@ -161,7 +165,10 @@ impl Reconcile<'_> {
         let is_being_asked = !self.facts.answers.contains_key(home) && self.cluster.working_node(home).is_ok();
         if !is_being_asked {
             let has_problem = is_held || (has_reported && volume.has_directory);
-            next.generations.problem = has_problem.then(|| resolution.explain(&volume.argument(), &absence));
+            let unclaimed = ". These commands need a claim: bind a new one, or delete the PersistentVolume";
+            let unclaimed = if volume.is_released { unclaimed } else { "" };
+            next.generations.problem =
+                has_problem.then(|| resolution.explain(&volume.argument(), &absence) + unclaimed);
         }
     }
 
@@ -186,7 +193,10 @@ impl Reconcile<'_> {
             None if ends_with_node => format!("bring it back, or give it up with `kubectl delete node {home}`"),
             None => "bring it back, or add --node to the restore below".into(),
         };
-        format!("node {home} has the claim's data, and has not reported{cause}: {advice}")
+        let mut elsewhere = next.generations.rivals.iter().map(|rival| &rival.node);
+        let absent = elsewhere.find(|node| *node != home && !self.cluster.nodes.contains_key(*node));
+        let absent = absent.map(|node| format!(". Node {} may have newer data: join it again", printable(node)));
+        format!("node {home} has the claim's data, and has not reported{cause}: {advice}{}", absent.unwrap_or_default())
     }
 
     /// Whether the user has given a silent node up.

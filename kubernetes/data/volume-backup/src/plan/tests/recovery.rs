@@ -84,6 +84,20 @@ fn a_recovery_that_keeps_failing_backs_off_and_is_not_given_up() {
 }
 
 #[test]
+fn no_backup_takes_the_place_of_an_unmounted_disk() {
+    let cluster = cluster();
+    let volume = rewound(&cluster, VOLUMES[0], Grace::UntilDeleted);
+    let is_restored = |is_unmounted| {
+        let held = local_volume::held::Held { is_unmounted, ..volume.pointer().to.into() };
+        let on = |node: &str| Ok(Vec::from_iter((node == "a").then(|| held.clone())));
+        let facts =
+            Facts { answers: NODES.map(|node| (node.to_owned(), on(node))).into(), in_target: Some(Vec::new()) };
+        plan(&volume, &cluster, &facts, None, Clock { now: 0, waited: HOUR }, Id::random()).next.transfer.is_some()
+    };
+    assert_eq!([false, true].map(is_restored), [true, false]);
+}
+
+#[test]
 fn a_node_of_release_0_4_is_not_held_up() {
     let cluster = cluster();
     let answers = NODES.map(|node| (node.to_owned(), Err(crate::survey::Silence::OldNode))).into();
