@@ -191,14 +191,14 @@ async fn what_a_failed_backup_has_uploaded_is_removed() {
     let one = cluster.start("one", 1, &[cluster.directory("target")]);
     let files = RepositoryFiles::new(&one.server.repositories.target, VOLUME);
     let path = |kind, id| cluster.path("target/volumes").join(files.name(kind, id));
-    let stays = async |content: &[u8], error: &str| {
+    let stays = async |content: &[u8], kind: Failure| {
         let task = one.task().await.unwrap();
         assert_eq!(one.put("a", &task, FileKind::Pack, content).await, 200);
-        one.report("a", &task, Outcome::Failed { error: error.into(), kind: Failure::Other }).await;
+        one.report("a", &task, Outcome::Failed { error: "it has failed".into(), kind }).await;
         path(FileKind::Pack, Id::of(content)).exists()
     };
-    let full = "the disk of /b is nearly full; free space, or lower --backup-keep";
-    assert!(stays(b"old", "the link is down").await);
+    let full = Failure::TargetFull;
+    assert!(stays(b"old", Failure::Other).await);
     assert!(!stays(b"old", full).await);
     one.back_up("text").await;
     assert!(stays(b"old", full).await);

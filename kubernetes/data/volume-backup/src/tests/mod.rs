@@ -24,7 +24,7 @@ use http::{Method, Request};
 use http_body_util::BodyExt as _;
 use lifecycle::lineage::Lineage;
 use local_volume::{
-    state::{Backup, Place, Source, Transfer},
+    state::{Backup, Place, Source, Transfer, Volume, token},
     task::{BackedUp, Consistency, Failure, Outcome},
 };
 use node_agent::volumes::protocol::{Poll, Report, Route, Task, Tasks};
@@ -41,7 +41,6 @@ use crate::{
     settings::Settings,
     storage::RepositoryFiles,
 };
-use local_volume::state::{Volume, token};
 
 const VOLUME: &str = "pvc-1";
 

@@ -142,8 +142,9 @@ async fn a_volumes_own_directory_never_becomes_its_repository() {
 
     fs::remove_file(directory.join("ibdata1")).unwrap();
     std::os::unix::fs::symlink(cluster.path("disk"), cluster.path("link")).unwrap();
-    let local = json!({"path": cluster.path("link/volumes/pvc-1")});
-    cluster.api.merge("persistentvolumes", VOLUME, json!({"spec": {"local": local}}));
+    let path = cluster.path("link/volumes/pvc-1");
+    let metadata = json!({"annotations": {"rudder.io/provisioned-path": path}});
+    cluster.api.merge("persistentvolumes", VOLUME, json!({"metadata": metadata, "spec": {"local": {"path": path}}}));
     assert!(one.repository_id().await.unwrap_err().contains("has the volumes themselves"));
     assert_eq!(fs::read_dir(directory).unwrap().count(), 0);
 }
