@@ -62,6 +62,7 @@ pub async fn a_claim_keeps_its_present_data(lab: Lab) {
 
 /// The target may have been out of reach when the rollback's check ran.
 async fn a_successor_that_only_the_target_knows_is_reported(server: &Machine, database: &Database) {
+    database.command("backup", "");
     let stored = database.volume().await.unwrap();
     let generations: Value = serde_json::from_str(stored.annotation("rudder.io/generations").unwrap()).unwrap();
     let current = generations["current"]["id"].as_str().unwrap();

@@ -6,6 +6,7 @@ use clap::Args;
 use cluster_config::options::backup::StorageOptions;
 use local_volume::{
     generation::Id,
+    printable,
     state::{Source, Transfer, Volume},
 };
 use offline::backup::catalog::Goal;
@@ -163,8 +164,8 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> anyhow::Result<
         cluster.check_controllers(volume)?;
         announce(&copies, volume, &copy, options, moment).await;
         for rival in &volume.generations.rivals {
-            let (id, node) = (rival.generation.id, local_volume::printable(&rival.node));
-            let choose = format!("rudder volume choose {} {id}", volume.argument());
+            let node = printable(&rival.node);
+            let choose = format!("rudder volume choose {} {}", volume.argument(), rival.generation.id);
             println!("WARNING: node {node} may have newer data than this copy. `{choose}` takes that instead.");
         }
         let with = volumes.iter().map(|other| other.name.clone()).filter(|name| *name != volume.name).collect();
