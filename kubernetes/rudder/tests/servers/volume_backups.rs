@@ -255,6 +255,11 @@ pub async fn lost_copies_are_noticed_and_made_again(lab: Lab) {
     // A disk with a copy is the same volume. What lies below its mount point is none then, and gets no backup.
     let directory = format!("{VOLUMES}/{volume}");
     server.must(&format!("cp -a {directory} /run/own-disk; mount --bind /run/own-disk {directory}"));
+    until("the copy has a generation of its own", async || {
+        let stored = client.get(&PERSISTENT_VOLUMES, "", &volume).await.unwrap();
+        stored.annotation("rudder.io/generations").is_some_and(|generations| generations.contains("continues"))
+    })
+    .await;
     server.must(&format!("timeout 300 rudder volume backup data; umount {directory}"));
     let cure = "mount or unmount the right disk";
     assert!(state().contains(cure), "{}", state());
