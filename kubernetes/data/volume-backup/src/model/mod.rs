@@ -48,8 +48,8 @@ fn check(world: &World, result: Result<(), String>, history: impl std::fmt::Debu
         let held: String = MACHINES.map(held).collect();
         let Volume { home, generations, transfer, .. } = &store.volume;
         panic!(
-            "{broken}\nhistory: {history:?}\ntarget: {}\n{home:?} {generations:?} {transfer:?}\n{held}{expected:?}",
-            world.has_target
+            "{broken}\nhistory: {history:?}\ntarget: {}\n{home:?} {generations:?} {transfer:?}\n{held}{expected:?}\npod: {:?}, running: {:?}",
+            world.has_target, store.pod, world.running
         );
     }
 }

@@ -161,12 +161,11 @@ impl World {
         self.events += 1;
         self.is_target_away = false;
         for machine in MACHINES {
-            self.machines[machine].root.is_full = false;
-            self.machines[machine].root.fuse = None;
             if self.machines[machine].is_unmounted {
                 self.perform(Event::Mount(machine));
-                self.machines[machine].root.is_full = false;
             }
+            self.machines[machine].root.is_full = false;
+            self.machines[machine].root.fuse = None;
             if !self.is_up(machine)
                 && (self.store.nodes[machine] || !self.machines[machine].root.directories.is_empty())
             {
@@ -176,9 +175,9 @@ impl World {
         self.watch();
         self.settle();
         self.check_at_rest()?;
-        let mut way_out =
-            [Event::Undelete, Event::Choose { candidate: 0 }, Event::Choose { candidate: 1 }, Event::StartEmpty]
-                .into_iter();
+        // The chosen generation may have a successor that only the target knows. That takes a second choice.
+        let choices = [0, 0, 1].map(|candidate| Event::Choose { candidate });
+        let mut way_out = [Event::Undelete].into_iter().chain(choices).chain([Event::StartEmpty]);
         let node = self.home();
         if !self.is_up(node) {
             self.perform(Event::Power(node));
