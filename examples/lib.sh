@@ -2,7 +2,7 @@
 set -euo pipefail
 
 fail() { echo "$*" >&2; exit 1; }
-. "$(dirname "${BASH_SOURCE[0]}")/../kubernetes/testbed/machines/wait.sh"
+. "$(dirname "${BASH_SOURCE[0]}")/../kubernetes/testing/testbed/machines/wait.sh"
 poll_seconds=2
 
 # prints TEXT COMMAND…: whether the command's output contains the text.

@@ -28,8 +28,8 @@ mod worker;
 
 use std::process::ExitCode;
 
-use components::Component;
 use node_agent::{node, volumes};
+use standalone::Component;
 
 use crate::{cli::why, process::run};
 

@@ -445,7 +445,7 @@ mod tests {
     #[test]
     fn kubeadms_token_key_is_read_and_a_damaged_one_is_named() {
         let directory = tempfile::tempdir().unwrap();
-        let pkcs1 = include_str!("../../../apiserver/src/authentication/testdata/rsa.pem");
+        let pkcs1 = include_str!("../../../components/apiserver/src/authentication/testdata/rsa.pem");
         fs::write(directory.path().join("sa.key"), pkcs1).unwrap();
         assert_eq!(Keys::open(directory.path()).unwrap().service_accounts, pkcs1);
         fs::write(directory.path().join("sa.key"), "").unwrap();

@@ -225,7 +225,7 @@ fn write_credentials() {
         write(&format!("{file}.crt"), &params.signed_by(&key, &authority).expect("a certificate").pem());
         write(&format!("{file}.key"), &key.serialize_pem());
     }
-    write("sa.key", include_str!("../../../apiserver/src/authentication/testdata/rsa.pem"));
+    write("sa.key", include_str!("../../../components/apiserver/src/authentication/testdata/rsa.pem"));
     write("tokens.csv", "admin,admin,1,system:masters");
     let config = json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "a",

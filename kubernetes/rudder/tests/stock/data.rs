@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Recorded requests, which include the creation of one fully populated object of each kind.
-const REQUESTS: &[u8] = include_bytes!("../../../apiserver/tests/answers/common.jsonl.gz");
+const REQUESTS: &[u8] = include_bytes!("../../../components/apiserver/tests/answers/common.jsonl.gz");
 /// Admission plugins are off where the test's own webhooks, policies and quotas would reject its other objects.
 const FLAGS: [&str; 3] = [
     // Upstream rejects requests while it fills its watch cache.

@@ -4,11 +4,11 @@ use std::{fs, sync::Arc};
 
 use anyhow::{Context as _, anyhow, ensure};
 use apiserver::{Admission, Authenticator, AuthorizationMode, Authorizer, Change, Config, Status, View};
-use components::api_server;
 use flags::Flags;
 use futures::{future::BoxFuture, stream::BoxStream};
 use schema::Object;
 use serde_json::json;
+use standalone::api_server;
 
 use super::{
     arguments::{self, Part},

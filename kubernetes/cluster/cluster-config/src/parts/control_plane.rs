@@ -1,8 +1,8 @@
 //! `--controller-manager-arg` and `--scheduler-arg`.
 
 use api_client::{BoxError, Client, Service};
-use components::controller_manager;
 use ipnet::IpNet;
+use standalone::controller_manager;
 
 use super::{arguments::Part, feature_gates};
 use crate::options::ClusterOptions;

@@ -52,8 +52,8 @@ pub fn read(given: &[String]) -> Result<Vec<String>, BadSetting> {
         let parse = |declarations: &[_]| flags::Flags::parse(declarations, [format!("--{KEY}={gate}")]);
         let of_kubelet = parse(&kubelet::FLAG_DECLARATIONS).map_err(|error| bad(&error))?;
         kubelet::Options::from_flags(&of_kubelet).map_err(|error| bad(&error))?;
-        let of_manager = parse(&components::controller_manager::declarations()).map_err(|error| bad(&error))?;
-        super::quietly(|| components::controller_manager::reject(&of_manager)).map_err(|error| bad(&error))?;
+        let of_manager = parse(&standalone::controller_manager::declarations()).map_err(|error| bad(&error))?;
+        super::quietly(|| standalone::controller_manager::reject(&of_manager)).map_err(|error| bad(&error))?;
         Ok(gate)
     };
     given.iter().filter(|item| !item.is_empty()).map(read).collect()
@@ -61,7 +61,7 @@ pub fn read(given: &[String]) -> Result<Vec<String>, BadSetting> {
 
 /// Whether `--feature-gates` turns on gang scheduling's API.
 pub fn has_pod_groups(given: &[String]) -> bool {
-    read(given).unwrap_or_default().contains(&format!("{}=true", components::controller_manager::WORKLOAD_GATE))
+    read(given).unwrap_or_default().contains(&format!("{}=true", standalone::controller_manager::WORKLOAD_GATE))
 }
 
 #[cfg(test)]

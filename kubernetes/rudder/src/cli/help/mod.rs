@@ -13,8 +13,8 @@ pub mod terminal;
 mod tests;
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
-use components::{COMPONENTS, Component};
 use flags::Takes;
+use standalone::{COMPONENTS, Component};
 
 use super::CommandLine;
 

@@ -2,7 +2,7 @@
 //!
 //! It assumes that the clocks agree, and that a minute passes between two steps. A restore may take any backup that
 //! still exists, as with `--from` and `--to`. Interrupted joins, copied disks and rotations are in `tests/operators`,
-//! and the data of a claim is in `rudder-restore`'s model.
+//! and the data of a claim is in `volume-backup`'s model.
 //!
 //! | module | what it is |
 //! |---|---|

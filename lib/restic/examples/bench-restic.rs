@@ -1,0 +1,184 @@
+//! Compares a first backup, an unchanged one and a restore with restic's, on large files and on small ones.
+//!
+//! `cargo run --release -p restic --example bench-restic -- --directory /var/tmp`
+//!
+//! Both use a repository in a local directory and sync its files. Each step is a process that starts from the password.
+//! Its CPU time includes its workers, and its peak memory is that of the largest, which is at least the 128 MiB of
+//! scrypt. The backups include a capture, which restic lacks.
+
+#[path = "../tests/backups/directory.rs"]
+mod directory;
+
+use std::{
+    fs::{self, File},
+    io::Write,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, ensure};
+use clap::{Parser, ValueEnum};
+use rand::{Rng, RngCore, SeedableRng, rngs::StdRng};
+use rudder_restic::{Repository, Worker};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+const PASSWORD: &str = "benchmark";
+const MIB: usize = 1 << 20;
+
+#[derive(Parser)]
+struct Options {
+    /// Where to work. It needs four times the data's size.
+    #[arg(long, default_value = "/var/tmp")]
+    directory: PathBuf,
+    /// The size of the large files together.
+    #[arg(long, default_value_t = 5120)]
+    mib: usize,
+    /// The number of small files, of up to 8 KiB.
+    #[arg(long, default_value_t = 200_000)]
+    files: usize,
+    #[arg(long, hide = true)]
+    step: Option<Step>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Step {
+    Init,
+    Backup,
+    Restore,
+}
+
+fn main() -> Result<()> {
+    if Worker::is_this_process() {
+        rudder_restic::worker_main();
+    }
+    let options = Options::parse();
+    if let Some(step) = options.step {
+        return tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?
+            .block_on(run(step, &options.directory));
+    }
+    Command::new("restic").arg("version").status().context("cannot run restic")?;
+    println!("{:36}{:>26}{:>26}{:>8}", "", "this: s, CPU s, MiB", "restic: s, CPU s, MiB", "time");
+    if options.mib > 0 {
+        compare(&options.directory, &format!("{} MiB", options.mib), |volume| large_files(volume, options.mib))?;
+    }
+    if options.files > 0 {
+        compare(&options.directory, &format!("{} files", options.files), |volume| small_files(volume, options.files))?;
+    }
+    Ok(())
+}
+
+/// Half of each 512 bytes is random, so it compresses to about a half.
+fn content(random: &mut StdRng, length: usize) -> Vec<u8> {
+    let mut content = vec![b' '; length];
+    content.chunks_mut(256).step_by(2).for_each(|part| random.fill_bytes(part));
+    content
+}
+
+fn large_files(volume: &Path, mib: usize) -> Result<()> {
+    let mut random = StdRng::seed_from_u64(0);
+    for number in 0..mib {
+        let mut file = File::options().create(true).append(true).open(volume.join((number * 5 / mib).to_string()))?;
+        file.write_all(&content(&mut random, MIB))?;
+    }
+    Ok(())
+}
+
+fn small_files(volume: &Path, count: usize) -> Result<()> {
+    let mut random = StdRng::seed_from_u64(0);
+    for number in 0..count {
+        let directory = volume.join(format!("{}/{}", number / 10_000, number / 100));
+        if number % 100 == 0 {
+            fs::create_dir_all(&directory)?;
+        }
+        let length = random.random_range(0..8192);
+        fs::write(directory.join(format!("{number}.dat")), content(&mut random, length))?;
+    }
+    Ok(())
+}
+
+fn compare(parent: &Path, name: &str, generate: impl Fn(&Path) -> Result<()>) -> Result<()> {
+    let work = tempfile::tempdir_in(parent)?;
+    let work = work.path();
+    fs::create_dir(work.join("volume"))?;
+    generate(&work.join("volume"))?;
+    // A backup does not trust the timestamps of files that are younger than this, and no event marks their age.
+    std::thread::sleep(Duration::from_secs(2));
+    let ours =
+        |step: &str| measure(Command::new(std::env::current_exe()?).args(["--step", step, "--directory"]).arg(work));
+    let restic = |arguments: &[&str]| {
+        let mut restic = Command::new("restic");
+        restic.current_dir(work).env("RESTIC_PASSWORD", PASSWORD).args(["-q", "-r", "restic", "--cache-dir", "cache"]);
+        measure(restic.args(arguments))
+    };
+    ours("init")?;
+    restic(&["init"])?;
+    let report = |step: &str, ours: Usage, restic: Usage| {
+        println!("{:36}{ours}{restic}{:8.2}", format!("{name}, {step}"), ours.seconds / restic.seconds);
+    };
+    report("first backup", ours("backup")?, restic(&["backup", "volume"])?);
+    report("unchanged backup", ours("backup")?, restic(&["backup", "volume"])?);
+    let restored = ours("restore")?;
+    ensure!(Command::new("diff").current_dir(work).args(["-rq", "volume", "restored"]).status()?.success());
+    report("restore", restored, restic(&["restore", "latest", "--target", "restored by restic"])?);
+    Ok(())
+}
+
+async fn run(step: Step, work: &Path) -> Result<()> {
+    let worker = Worker::new(std::env::current_exe()?, &[]);
+    let storage = Arc::new(directory::Directory { path: work.join("repository"), syncs: true });
+    let open = async || {
+        let (_, key) = rudder_restic::unlock(&worker, storage.clone(), PASSWORD).await?;
+        anyhow::Ok(Repository::new(&worker, storage.clone(), key))
+    };
+    match step {
+        Step::Init => drop(rudder_restic::create(&worker, storage.clone(), PASSWORD).await?),
+        Step::Backup => {
+            let mut backup = open().await?.begin_backup(&work.join("volume"), work, &[]).await?;
+            backup.capture(Duration::from_secs(3600)).await?;
+            backup.finish().await?;
+        }
+        Step::Restore => {
+            let repository = open().await?;
+            let snapshot = repository.snapshots().await?.pop().context("there is no snapshot")?;
+            fs::create_dir(work.join("restored"))?;
+            repository.restore(snapshot.id, &work.join("restored")).await?;
+        }
+    }
+    // A worker's usage is added to this process's once it has been waited for.
+    while rustix::process::wait(rustix::process::WaitOptions::empty()).is_ok() {}
+    Ok(())
+}
+
+struct Usage {
+    seconds: f64,
+    cpu_seconds: f64,
+    /// Of the largest process.
+    peak_mib: i64,
+}
+
+impl std::fmt::Display for Usage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:12.2}{:8.2}{:6}", self.seconds, self.cpu_seconds, self.peak_mib)
+    }
+}
+
+fn measure(command: &mut Command) -> Result<Usage> {
+    // The last step's dirty pages would slow this one.
+    rustix::fs::sync();
+    let start = Instant::now();
+    let pid = command.stdout(Stdio::null()).spawn()?.id() as i32;
+    // SAFETY: zeros are a valid `rusage`.
+    let mut status = 0;
+    let mut usage = unsafe { std::mem::zeroed::<libc::rusage>() };
+    // SAFETY: both pointers are valid for the call.
+    ensure!(unsafe { libc::wait4(pid, &mut status, 0, &mut usage) } == pid && status == 0, "{command:?} failed");
+    let cpu_seconds =
+        [usage.ru_utime, usage.ru_stime].iter().map(|time| time.tv_sec as f64 + time.tv_usec as f64 / 1e6).sum();
+    Ok(Usage { seconds: start.elapsed().as_secs_f64(), cpu_seconds, peak_mib: usage.ru_maxrss >> 10 })
+}
