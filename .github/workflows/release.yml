@@ -6,7 +6,7 @@ on:
     tags: ["v*"]
     # A tag can read only the caches of main, so main builds whenever the cache's key changes. Tags ignore `paths`.
     branches: [main]
-    paths: [.github/workflows/release.yml, Cargo.lock, Cargo.toml, script/build-rocksdb, script/env, xtask/features/Cargo.toml]
+    paths: [.github/workflows/release.yml, Cargo.lock, Cargo.toml, xtask/build-rocksdb, script/env, xtask/features/Cargo.toml]
 
 permissions:
   contents: read
@@ -44,7 +44,7 @@ jobs:
             ~/.cache/pintle/rocksdb
             ~/.cache/pintle/target/portable
             ~/.cargo/registry
-          key: package-${{ env.RUST_VERSION }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'script/build-rocksdb', 'script/env', 'xtask/features/Cargo.toml') }}
+          key: package-${{ env.RUST_VERSION }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'xtask/build-rocksdb', 'script/env', 'xtask/features/Cargo.toml') }}
       - run: script/package --arch amd64 "$RUNNER_TEMP/built"
       - run: script/package --arch arm64 "$RUNNER_TEMP/built"
       # GitHub replaces the tilde in the file names of a release candidate with a dot, so SHA256SUMS must have a dot too.

@@ -57,5 +57,5 @@ jobs:
             ~/.cache/pintle/rocksdb
             ~/.cache/pintle/target
             ~/.cargo/registry
-          key: test-${{ runner.arch }}-${{ env.RUST_VERSION }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'script/build', 'script/build-rocksdb', 'script/env', 'xtask/features/Cargo.toml') }}
+          key: test-${{ runner.arch }}-${{ env.RUST_VERSION }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'script/build', 'xtask/build-rocksdb', 'script/env', 'xtask/features/Cargo.toml') }}
       - run: script/test --ci

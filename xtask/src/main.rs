@@ -7,6 +7,7 @@ mod layout;
 #[cfg(test)]
 mod links;
 mod lint;
+mod long_run;
 #[cfg(test)]
 mod module_cycles;
 mod notices;
@@ -32,6 +33,7 @@ fn run() -> Result<()> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     match arguments.split_first().map(|(task, rest)| (task.as_str(), rest)) {
         Some(("lint", [])) => lint::run(),
+        Some(("long-run", arguments)) => long_run::run(arguments),
         Some(("notices", packages)) => notices::run(packages),
         Some(("operators", arguments)) => test::operators(arguments),
         Some(("release", arguments)) => release::run(arguments),

@@ -1,4 +1,4 @@
-//! `script/notices`: the crates that are compiled into some packages, and each of their licence texts once.
+//! `xtask/packaging/notices`: the crates that are compiled into some packages, and each of their licence texts once.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -16,7 +16,7 @@ use crate::command;
 const LICENCE_PREFIXES: [&str; 4] = ["license", "licence", "copying", "notice"];
 
 pub fn run(packages: &[String]) -> Result<()> {
-    ensure!(!packages.is_empty(), "usage: script/notices PACKAGE…");
+    ensure!(!packages.is_empty(), "usage: xtask/packaging/notices PACKAGE…");
     let mut tree = Command::new("cargo");
     tree.args(["tree", "--locked", "--edges", "normal", "--prefix", "none", "--format", "{p}: {l}"]);
     let tree = command::output(tree.args(packages.iter().flat_map(|name| ["-p", name])))?;

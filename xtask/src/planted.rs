@@ -1,4 +1,4 @@
-//! `script/simulate-planted`: checks that the control plane's simulation finds the bugs of `planted.toml`.
+//! `script/long-run simulation planted`: checks that the control plane's simulation finds the bugs of `planted.toml`.
 //!
 //! It plants all of them in a copy of the source, builds that once, and makes one active for each run.
 
@@ -14,7 +14,7 @@ use toml_edit::{Document, Item, Table};
 
 use crate::command::{self, caller_directory, target_directory};
 
-const USAGE: &str = "Usage: script/simulate-planted [--program PROGRAM] [NAME…]
+const USAGE: &str = "Usage: script/long-run simulation planted [--program PROGRAM] [NAME…]
 
   NAME               a bug of kubernetes/testing/simulation/planted.toml; by default all
   --program PROGRAM  a rudder-simulate in which the bugs are planted already";

@@ -1,4 +1,4 @@
-//! The source and the program of the release whose commit `script/last-release` names.
+//! The source and the program of the release whose commit `xtask/last-release` names.
 
 use std::{
     fs,
@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::command;
 
-const FILE: &str = "script/last-release";
+const FILE: &str = "xtask/last-release";
 
 pub struct LastRelease {
     commit: String,

@@ -21,10 +21,10 @@ use self::{
 };
 use crate::{
     command::{self, setup, target_directory, test_build},
-    suites, workspace,
+    long_run, suites, workspace,
 };
 
-/// What `script/conformance` needs in the directory of `--programs`.
+/// What `script/long-run conformance` needs in the directory of `--programs`.
 const CONFORMANCE_PROGRAMS: [&str; 7] = ["e2e.test", "ginkgo", "kubectl", "agnhost", "nnp", "sample-apiserver", "etcd"];
 /// The only default feature in the workspace.
 const STORE_FEATURE: &str = "embedded-store";
@@ -83,7 +83,8 @@ impl Release {
                 // Without the compilers, `script/package` would build for this machine's glibc.
                 ["aarch64", "x86_64"].iter().try_for_each(|architecture| setup(&["--portable", architecture]))?;
                 if self.options.is_optimized {
-                    command::run(Command::new("script/optimize").arg("--check")).context("leave out --optimized")?;
+                    command::run(Command::new("xtask/packaging/optimize").arg("--check"))
+                        .context("leave out --optimized")?;
                 }
                 return Ok(());
             }
@@ -124,14 +125,14 @@ impl Release {
             }
             Step::Distributions => {
                 self.rudder()?;
-                command::run(Command::new("script/test-packages").arg(self.packages()))
+                command::run(long_run::program("packages").arg(self.packages()))
             }
             Step::Upgrade => {
                 let next = self.rudder()?;
                 self.scenario("upgrade::", ("RUDDER_TEST_NEXT", &next))
             }
             Step::Conformance => {
-                let mut conformance = Command::new("script/conformance");
+                let mut conformance = long_run::program("conformance");
                 conformance.env("RUDDER", self.rudder()?).arg(self.upstream_programs()?).arg(self.kubernetes_source()?);
                 command::run(&mut conformance)
             }
@@ -142,11 +143,11 @@ impl Release {
                 suites::run(&options)
             }
             Step::Installation => command::run(
-                Command::new("script/test-install").arg(self.debian_package()?).arg(self.upstream_program("kubectl")?),
+                long_run::program("install").arg(self.debian_package()?).arg(self.upstream_program("kubectl")?),
             ),
             Step::Arm64 => {
                 self.rudder()?;
-                command::run(Command::new("script/test-arm64").arg(self.packages().join("arm64")).arg(self.packages()))
+                command::run(long_run::program("arm64").arg(self.packages().join("arm64")).arg(self.packages()))
             }
             Step::Record => self.scenario("releases::", ("RUDDER_TEST_RECORD", Path::new(&last_release::name()?))),
         }

@@ -46,9 +46,9 @@ pub fn help() -> String {
     let steps: Vec<String> = STEPS.iter().map(|(_, name, purpose)| format!("  {name:<19}{purpose}\n")).collect();
     format!(
         "Usage: script/release [OPTION…] [STEP…]\n\nSteps, by default all:\n{}\nOptions:
-  --programs DIR     upstream's programs, as for script/conformance, and a directory for each suite
+  --programs DIR     upstream's programs, as for script/long-run conformance, and a directory for each suite
   --source DIR       a tree of Kubernetes, likewise
-  --previous RUDDER  the last release's program; by default it is built from the commit in script/last-release
+  --previous RUDDER  the last release's program; by default it is built from the commit in xtask/last-release
   --optimized        packages the profile-guided build for x86-64
   --plain            packages the plain release build, which is the default\n",
         steps.concat()

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
-pub const HELP: &str = "Usage: script/build run -p xtask -- suites FOLDER [OPTION…] [SUITE…]
+pub const HELP: &str = "Usage: script/long-run outside-suites FOLDER [OPTION…] [SUITE…]
 
 Runs the named suites in FOLDER, or all that it has. It needs root.
 

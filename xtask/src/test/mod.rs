@@ -147,7 +147,7 @@ fn run_selection(options: &Options, packages: &[Value]) -> Result<()> {
 
 /// What a run does not test. `slow` has the lines about its slow tests.
 fn left_out(tiers: Tiers, packages: &[Value], slow: Vec<String>) -> String {
-    const LONG_RUNS: &str = "conformance, soaks and benchmarks are separate commands: see docs/development/testing.md.";
+    const LONG_RUNS: &str = "conformance, soaks and benchmarks are long runs: `script/long-run` lists them.";
     let mixed = packages.iter().filter(|package| jobs::mixed_targets(package).is_some());
     let mut mixed: Vec<&str> = mixed.map(workspace::name).collect();
     let mut lines = match tiers {
@@ -173,7 +173,7 @@ fn left_out(tiers: Tiers, packages: &[Value], slow: Vec<String>) -> String {
     format!("Left out (`script/test --all` adds them):\n  {}\nAlso, {LONG_RUNS}", lines.join("\n  "))
 }
 
-/// `script/test-operators`.
+/// `script/long-run operators`.
 pub fn operators(arguments: &[String]) -> Result<()> {
     command::run(test_build("test").args(["-p", "rudder", "--test", "servers", "--", "--operators"]).args(arguments))
 }

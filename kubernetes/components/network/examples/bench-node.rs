@@ -1,4 +1,4 @@
-//! Runs parts of a node's network without a kubelet, for `kubernetes/testing/testbed/comparisons/network-scale`.
+//! Runs parts of a node's network without a kubelet, for `script/long-run benchmark-network`.
 //!
 //! `bench-node KUBECONFIG packets` runs the service proxy and the NetworkPolicies of the node `node`, and
 //! `bench-node KUBECONFIG dns` runs the DNS server as `rudder-dns` does: from a copy of the objects, on one thread.

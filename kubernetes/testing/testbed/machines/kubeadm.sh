@@ -1,4 +1,4 @@
-# Sourced by script/test-kubeadm and script/test-kubeadm-etcd: boots two test hosts for kubeadm, which end with the script.
+# Sourced by script/long-run kubeadm and script/long-run kubeadm-etcd: boots two test hosts for kubeadm, which end with the script.
 # The script sets `programs` (kubeadm, kubectl and the components), `testbed` (this directory) and `out` (for logs).
 mkdir -p "$out"
 # These images are large, so they stay out of the cache from which the other scripts fill their hosts.

@@ -1,7 +1,7 @@
 //! Every order of a few recovery commands, writes and accidents, among any starts, stops and repairs. The program's own
 //! plans make the decisions, and Stateright visits every state.
 //!
-//! `RUDDER_TEST_RESTORES=EVENTS` sets a larger bound. `script/test-operators --model` replays histories on real servers.
+//! `RUDDER_TEST_RESTORES=EVENTS` sets a larger bound. `script/long-run operators --model` replays histories on real servers.
 
 mod model;
 

@@ -1,4 +1,4 @@
-//! Replays what kube-scheduler did in random clusters, as `testbed/comparisons/scheduler-differential` records it. Each pod must get
+//! Replays what kube-scheduler did in random clusters, as `script/long-run scheduler-differential` records it. Each pod must get
 //! the same feasible nodes with the same scores, or the same message and victims.
 //!
 //! Each cluster is reached through a different earlier state, so a cached result that misses a change fails too.

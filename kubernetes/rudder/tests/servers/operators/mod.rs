@@ -1,4 +1,4 @@
-//! `script/test-operators`: generated sequences of commands and accidents, on real processes.
+//! `script/long-run operators`: generated sequences of commands and accidents, on real processes.
 //!
 //! | module | what it is |
 //! |---|---|

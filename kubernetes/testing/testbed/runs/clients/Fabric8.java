@@ -9,7 +9,7 @@ import java.io.InputStreamReader;
 import java.util.List;
 import java.util.concurrent.LinkedBlockingQueue;
 
-/** Lists, watches, runs a command and reads logs with the fabric8 client. script/test-clients runs it. */
+/** Lists, watches, runs a command and reads logs with the fabric8 client. script/long-run clients runs it. */
 class Fabric8 {
     static void expect(String what, Object found, Object expected) {
         if (!expected.equals(found)) throw new AssertionError(what + ": expected " + expected + ", found " + found);

@@ -11,7 +11,7 @@ import java.io.InputStream;
 import java.io.InputStreamReader;
 import java.util.List;
 
-/** Lists, watches, runs a command and reads logs with the official Java client. script/test-clients runs it. */
+/** Lists, watches, runs a command and reads logs with the official Java client. script/long-run clients runs it. */
 class Official {
     static void expect(String what, Object found, Object expected) {
         if (!expected.equals(found)) throw new AssertionError(what + ": expected " + expected + ", found " + found);

@@ -1,4 +1,4 @@
-// Lists, watches, runs a command and reads logs with the JavaScript client. script/test-clients runs it.
+// Lists, watches, runs a command and reads logs with the JavaScript client. script/long-run clients runs it.
 const assert = require("node:assert/strict");
 const { once } = require("node:events");
 const { PassThrough } = require("node:stream");

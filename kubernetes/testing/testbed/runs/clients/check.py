@@ -1,4 +1,4 @@
-"""Lists, watches, runs a command and reads logs with the Python client. script/test-clients runs it."""
+"""Lists, watches, runs a command and reads logs with the Python client. script/long-run clients runs it."""
 import sys
 
 from kubernetes import client, config, watch

@@ -1,4 +1,4 @@
-# The sites whose certificates cert-manager orders. script/test-https fills in the CA bundle.
+# The sites whose certificates cert-manager orders. script/long-run https fills in the CA bundle.
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata: {name: pebble}

@@ -27,7 +27,7 @@ DASHBOARDS = re.compile(
 )
 # The severity of Watchdog and InfoInhibitor, which report no problem.
 HARMLESS = "none"
-# These are true in script/test-platform, whose certificates last for minutes.
+# These are true in script/long-run platform, whose certificates last for minutes.
 EXPECTED = re.compile("Kube(Client|letClient|letServer)CertificateExpiration|RudderCertificateExpires(Soon)?")
 
 

@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # cluster.sh sets the variables
-# The hosts of script/test-platform. Hosts 1 to 3 are servers, and 4 is a worker. Host 5 is the world outside: an S3
+# The hosts of script/long-run platform. Hosts 1 to 3 are servers, and 4 is a worker. Host 5 is the world outside: an S3
 # server, a git server, a certificate authority and the site's visitor.
 virtual_ip=10.88.0.100
 
