@@ -23,7 +23,6 @@ use crate::{
 
 /// How full a managed member is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Space {
     /// The current versions of all keys, before compression. It is equal on all members at the same revision.
     pub live_bytes: u64,
@@ -93,7 +92,7 @@ impl EmbeddedKv {
         counted(self.txn.clone(), bytes, service.txn(request)).await
     }
 
-    /// None unless the member runs, is [managed](crate::start::run_managed) and has a quota.
+    /// None unless the member runs, is [managed](crate::member::Mode::Managed) and has a quota.
     pub fn space(&self) -> Option<Space> {
         self.service.upgrade()?.space()
     }

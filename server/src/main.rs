@@ -13,7 +13,9 @@ use server::{
     config::{self, Config},
     config_file,
     flags::{self, FlagError, Flags},
-    logging, start, workers,
+    logging,
+    member::Mode,
+    start, workers,
 };
 
 /// Most of what a request allocates is small and freed on another thread.
@@ -87,7 +89,7 @@ fn run(config: Config) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     workers::rest_when_idle(&runtime);
     runtime.spawn(memory::use_huge_pages_when_large());
-    let ended = runtime.block_on(start::run(config, memory::release));
+    let ended = runtime.block_on(start::run(config, Mode::Standalone, |_| memory::release(), None));
     // So that the store is closed before the process ends; a read that still blocks then has nobody to answer.
     runtime.shutdown_timeout(CLOSE_MAX);
     ended

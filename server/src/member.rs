@@ -65,10 +65,13 @@ impl Machine {
 
 /// Who looks after the store's size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub enum Mode {
     /// The operator does, as with etcd.
     Standalone,
-    /// The member and the program that it is a part of do: see [`crate::start::run_managed`].
+    /// The member and the program that it is a part of do. The member has a smaller block cache, bounds its history,
+    /// its Raft log and its backups by size, and never raises NOSPACE for the cluster. The quota applies to live data,
+    /// and the program enforces it with [`EmbeddedKv::space`](crate::embedded::EmbeddedKv::space), because only the
+    /// program knows which writes must go on when the store is full.
     Managed,
 }
 
@@ -88,16 +91,7 @@ pub struct Member {
 impl Member {
     /// # Errors
     /// When the store or the log is damaged, cannot be read, or they do not fit to each other.
-    pub async fn start(config: &Config, dir: &DataDir, machine: Machine) -> anyhow::Result<Member> {
-        Member::start_as(Mode::Standalone, config, dir, machine).await
-    }
-
-    pub(crate) async fn start_as(
-        mode: Mode,
-        config: &Config,
-        dir: &DataDir,
-        machine: Machine,
-    ) -> anyhow::Result<Member> {
+    pub async fn start(config: &Config, dir: &DataDir, mode: Mode, machine: Machine) -> anyhow::Result<Member> {
         let (fatal, failures) = Fatal::new();
         let (hub, clock) = (watch::Hub::new(), lease::Clock::new());
         let tokens = Arc::new(Tokens::new(&config.auth.tokens)?);

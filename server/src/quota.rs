@@ -5,7 +5,8 @@
 //! so it is not asked for with every put: the last measurement, and what was let through since, stand for it, until it
 //! is old or would refuse.
 //!
-//! A managed member holds the quota against its live data instead, and raises no alarm ([`crate::start::run_managed`]).
+//! A managed member holds the quota against its live data instead, and raises no alarm
+//! ([`crate::member::Mode::Managed`]).
 
 use std::time::{Duration, Instant};
 

@@ -84,59 +84,32 @@ impl Listeners {
     }
 }
 
-/// Runs until a signal (then all is well) or a failure of this node. `ready` is called before clients are served.
-pub async fn run(config: Config, ready: impl FnOnce()) -> anyhow::Result<()> {
-    live(config, Mode::Standalone, None, Box::new(|_| ready()), Stop::Signals(Signals::new()?)).await
-}
+/// The block cache of a managed member. Its host caches what it reads often, and the page cache holds the files.
+const MANAGED_CACHE_BYTES: usize = 16 << 20;
 
-/// The same as a part of another program, which says when to stop and keeps the process's signals.
-pub async fn run_until(config: Config, ready: impl FnOnce(), stop: CancellationToken) -> anyhow::Result<()> {
-    live(config, Mode::Standalone, None, Box::new(|_| ready()), Stop::Asked(stop)).await
-}
-
-/// The block cache of an embedded member. Its host caches what it reads often, and the page cache holds the files.
-const EMBEDDED_CACHE_BYTES: usize = 16 << 20;
-
-/// Like [`run_until`], but with a smaller block cache, and `ready` gets the member's services.
-pub async fn run_embedded(
+/// Runs until it is told to stop (then all is well) or until this node fails. `ready` gets the member's services before
+/// clients are served. A signal stops it, unless the caller gives `stop` and so keeps the process's signals.
+pub async fn run(
     config: Config,
+    mode: Mode,
     ready: impl FnOnce(EmbeddedKv),
-    stop: CancellationToken,
+    stop: Option<CancellationToken>,
 ) -> anyhow::Result<()> {
-    live(config, Mode::Standalone, Some(EMBEDDED_CACHE_BYTES), Box::new(ready), Stop::Asked(stop)).await
-}
-
-/// Like [`run_embedded`], but the member needs no operator. It bounds its history, its Raft log and its backups by size,
-/// and never raises NOSPACE for the cluster. The quota applies to live data, and the caller enforces it with
-/// [`EmbeddedKv::space`], because only the caller knows which writes must go on when the store is full.
-pub async fn run_managed(
-    config: Config,
-    ready: impl FnOnce(EmbeddedKv),
-    stop: CancellationToken,
-) -> anyhow::Result<()> {
-    live(config, Mode::Managed, Some(EMBEDDED_CACHE_BYTES), Box::new(ready), Stop::Asked(stop)).await
+    let stop = match stop {
+        Some(stop) => Stop::Asked(stop),
+        None => Stop::Signals(Signals::new()?),
+    };
+    live(config, mode, Box::new(ready), stop).await
 }
 
 type Ready<'a> = Box<dyn FnOnce(EmbeddedKv) + 'a>;
 
 /// Boxed, so that all of it is compiled with this crate, not with each program that runs a member.
-fn live(
-    config: Config,
-    mode: Mode,
-    cache_bytes: Option<usize>,
-    ready: Ready<'_>,
-    signals: Stop,
-) -> LocalBoxFuture<'_, anyhow::Result<()>> {
-    Box::pin(serve(config, mode, cache_bytes, ready, signals))
+fn live(config: Config, mode: Mode, ready: Ready<'_>, signals: Stop) -> LocalBoxFuture<'_, anyhow::Result<()>> {
+    Box::pin(serve(config, mode, ready, signals))
 }
 
-async fn serve(
-    config: Config,
-    mode: Mode,
-    cache_bytes: Option<usize>,
-    ready: Ready<'_>,
-    mut signals: Stop,
-) -> anyhow::Result<()> {
+async fn serve(config: Config, mode: Mode, ready: Ready<'_>, mut signals: Stop) -> anyhow::Result<()> {
     config.tuning.apply_to_process()?;
     tracing::info!(
         etcd_version = crate::ETCD_VERSION,
@@ -178,8 +151,10 @@ async fn serve(
         "opened the data directory"
     );
     let mut machine = Machine::this(tls.dialer.clone(), config.election_timeout);
-    machine.cache_bytes = cache_bytes.unwrap_or(machine.cache_bytes);
-    let member = Member::start_as(mode, &config, &dir, machine).await?;
+    if mode == Mode::Managed {
+        machine.cache_bytes = MANAGED_CACHE_BYTES;
+    }
+    let member = Member::start(&config, &dir, mode, machine).await?;
     let services = member.grpc(&config).await?;
     drop((member.hub, member.clock));
     let (ctx, mut failures, backups) = (member.ctx.clone(), member.failures, member.backups);

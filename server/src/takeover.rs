@@ -8,7 +8,7 @@ use crate::{config::Config, systemd};
 pub fn take_over(config: Config, progress: &Progress) -> Result<Config, ImportError> {
     let place = Place { name: config.name.clone(), data_dir: config.data_dir.clone(), wal_dir: config.wal_dir.clone() };
     let begins = || systemd::notify(systemd::STARTS_FOR_LONG);
-    let taken = import::take_over_with(&place, config.tuning.v2_data, begins, progress)?;
+    let taken = import::take_over(&place, config.tuning.v2_data, begins, progress)?;
     let Some(Place { data_dir, wal_dir, .. }) = taken else { return Ok(config) };
     Ok(Config { data_dir, wal_dir, ..config })
 }

@@ -15,7 +15,7 @@ use offline::{
         archive::describe,
         catalog::{Catalog, Goal},
         manifest::write_json,
-        restore::{Request, Restored, Settings, restore, restore_with},
+        restore::{Request, Restored, restore},
         segment,
         verify::verify,
     },
@@ -73,7 +73,7 @@ async fn wait_archived(member: &Member) {
 
 fn restore_to(backups: &Path, goal: Goal, member: Option<u64>, to: &Path) -> Result<Restored, BackupError> {
     let membership = Membership { data_dir: Some(to.into()), ..Membership::default() };
-    let request = Request { dir: backups.into(), goal, cluster: None, member, membership };
+    let request = Request { dir: backups.into(), goal, cluster: None, member, chain: None, bump: None, membership };
     restore(&request, &Progress::hidden())
 }
 
@@ -606,7 +606,15 @@ async fn a_member_that_is_sent_a_snapshot_begins_a_chain_behind_it() {
         initial_advertise_peer_urls: Some(url.clone()),
         ..Membership::default()
     };
-    let request = Request { dir: backups.path().into(), goal: Goal::Newest, cluster: None, member: None, membership };
+    let request = Request {
+        dir: backups.path().into(),
+        goal: Goal::Newest,
+        cluster: None,
+        member: None,
+        chain: None,
+        bump: None,
+        membership,
+    };
     let restored = restore(&request, &Progress::hidden()).unwrap();
     let first = Member::start_on(&to.path().join("r0"), client, peer, &["--name=r0"]);
     let channel = channel(&[first.endpoint()]);
@@ -682,11 +690,11 @@ async fn run_and_put(dir: &Path, backups: &Path, takes_base: bool, value: &str) 
 }
 
 async fn restored_value(backups: &Path, chain: Option<u64>) -> Result<String, BackupError> {
-    let (to, mut settings) = (TempDir::new().unwrap(), Settings::default());
-    settings.chain = chain;
+    let to = TempDir::new().unwrap();
     let membership = Membership { data_dir: Some(to.path().into()), ..Membership::default() };
-    let request = Request { dir: backups.into(), goal: Goal::Newest, cluster: None, member: None, membership };
-    let revision = restore_with(&request, &settings, &Progress::hidden())?.revision;
+    let request =
+        Request { dir: backups.into(), goal: Goal::Newest, cluster: None, member: None, chain, bump: None, membership };
+    let revision = restore(&request, &Progress::hidden())?.revision;
     Ok(String::from_utf8(restored_keys(to.path(), revision).await[0].value.to_vec()).unwrap())
 }
 

@@ -6,7 +6,7 @@ use futures::{StreamExt as _, stream};
 use proto::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, request_op, watch_request,
 };
-use server::{config::Config, embedded::EmbeddedKv, flags::Flags, start};
+use server::{config::Config, embedded::EmbeddedKv, flags::Flags, member::Mode, start};
 use tokio::{
     sync::oneshot,
     time::{self, timeout},
@@ -42,7 +42,8 @@ async fn a_watch_has_past_and_new_events_and_ends_with_the_member() {
     let dir = tempfile::tempdir().unwrap();
     let (ready, is_ready) = oneshot::channel();
     let stop = CancellationToken::new();
-    let run = start::run_embedded(config(dir.path(), "new"), |member| drop(ready.send(member)), stop.clone());
+    let run =
+        start::run(config(dir.path(), "new"), Mode::Standalone, |member| drop(ready.send(member)), Some(stop.clone()));
     let calls = async {
         let member: EmbeddedKv = is_ready.await.unwrap();
         let start_revision = put(&member, "old").await;
@@ -73,7 +74,8 @@ async fn a_managed_member_clears_an_old_alarm_and_compacts_by_size() {
     let large = || vec![7; 900_000];
     let (ready, is_ready) = oneshot::channel();
     let stop = CancellationToken::new();
-    let run = start::run_embedded(config(dir.path(), "new"), |member| drop(ready.send(member)), stop.clone());
+    let run =
+        start::run(config(dir.path(), "new"), Mode::Standalone, |member| drop(ready.send(member)), Some(stop.clone()));
     let fill = async {
         let member: EmbeddedKv = is_ready.await.unwrap();
         while try_put(&member, "busy", large()).await.is_ok() {}
@@ -88,7 +90,12 @@ async fn a_managed_member_clears_an_old_alarm_and_compacts_by_size() {
     assert!(Command::new("cp").arg("-a").arg(dir.path().join("data")).arg(copy.path()).status().unwrap().success());
     let (ready, is_ready) = oneshot::channel();
     let stop = CancellationToken::new();
-    let run = start::run_managed(config(copy.path(), "existing"), |member| drop(ready.send(member)), stop.clone());
+    let run = start::run(
+        config(copy.path(), "existing"),
+        Mode::Managed,
+        |member| drop(ready.send(member)),
+        Some(stop.clone()),
+    );
     let calls = async {
         let member: EmbeddedKv = is_ready.await.unwrap();
         let mut revisions = Vec::new();

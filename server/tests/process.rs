@@ -279,7 +279,7 @@ fn a_panic_while_applying_ends_the_process() {
     let store = dir.path().join("member/store");
     let options = storage::Options { observer: std::sync::Arc::new(Nobody), cache_bytes: 1 << 20 };
     let applied = storage::Store::open(&store, options).unwrap().applied();
-    storage::settle(&store, Some(i64::MAX), &applied).unwrap();
+    storage::settle(&store, Some(i64::MAX), &applied, &[]).unwrap();
 
     let member = Member::start_on(dir.path(), client, peer, &[]);
     let mut put = Command::new(launch::etcd().with_file_name("etcdctl"));

@@ -70,7 +70,7 @@ pub use export::Export;
 pub use hash::HashKv;
 pub use history::Version;
 pub use lease::LeaseInfo;
-pub use load::{Compaction, Loader, Settled, settle, settle_with_members};
+pub use load::{Compaction, Loader, Settled, settle};
 pub use range::is_plain;
 pub use record::Kind;
 pub use room::free_bytes;

@@ -198,12 +198,9 @@ pub struct Settled {
 ///
 /// As in etcd the new revision holds an empty version of the empty key, and counts from the newest version there is.
 /// (etcd: `etcdutl/snapshot/v3_snapshot.go`, modifyLatestRevision.)
-pub fn settle(dir: &Path, bump: Option<i64>, applied: &Applied) -> Result<Settled, StorageError> {
-    settle_with_members(dir, bump, applied, &[])
-}
-
-/// [`settle`] for a cluster that goes on, and whose `members` have published their attributes already.
-pub fn settle_with_members(
+///
+/// `members` are those of a cluster that goes on, which have published their attributes already.
+pub fn settle(
     dir: &Path,
     bump: Option<i64>,
     applied: &Applied,

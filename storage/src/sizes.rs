@@ -18,7 +18,6 @@ const WAIT_STEP: Duration = Duration::from_millis(10);
 
 /// Upper bounds of what [`Export::each_encoded_version`](crate::Export::each_encoded_version) visits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct VersionsSize {
     /// With tombstones.
     pub count: u64,

@@ -22,7 +22,6 @@ const HISTORY_STEP_BYTES: u64 = 64 << 10;
 
 /// Sizes in bytes, before compression.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Usage {
     /// The current versions of all keys.
     pub live: u64,

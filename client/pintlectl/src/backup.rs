@@ -309,8 +309,6 @@ impl Restore {
         if self.mark_compacted != (self.bump_revision > 0) {
             bail!("--bump-revision and --mark-compacted go together");
         }
-        let mut settings = restore::Settings::default();
-        (settings.chain, settings.bump) = (self.from_chain, self.mark_compacted.then_some(self.bump_revision));
         let member = match &self.from_member {
             Some(wanted) => Some(find_member(&Catalog::read(&self.dir)?, self.from_cluster, wanted)?),
             None => None,
@@ -320,9 +318,11 @@ impl Restore {
             goal,
             cluster: self.from_cluster,
             member,
+            chain: self.from_chain,
+            bump: self.mark_compacted.then_some(self.bump_revision),
             membership: self.member.into(),
         };
-        let restored = with_progress(move |progress| restore::restore_with(&request, &settings, progress)).await??;
+        let restored = with_progress(move |progress| restore::restore(&request, progress)).await??;
         for warning in &restored.warnings {
             eprintln!("Warning: {warning}");
         }

@@ -211,6 +211,7 @@ impl Restore {
             bump_revision: self.bump_revision,
             mark_compacted: self.mark_compacted,
             skip_hash_check: self.skip_hash_check,
+            v2_data: import::V2Data::Refuse,
         };
         match import::import_on_terminal(options).await {
             Ok(imported) => {

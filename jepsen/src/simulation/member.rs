@@ -23,7 +23,7 @@ use server::{
     config::Config,
     flags::Flags,
     identity::Identity,
-    member::{Machine, Member},
+    member::{Machine, Member, Mode},
     start,
 };
 use storage::host::{self, Host};
@@ -333,7 +333,7 @@ async fn live(
     life: &Mutex<Life>,
     serve: impl FnOnce(Router),
 ) -> Result<String> {
-    let mut member = Member::start(config, data, machine).await?;
+    let mut member = Member::start(config, data, Mode::Standalone, machine).await?;
     let (_, none) = tokio::sync::mpsc::channel(1);
     let mut failures = std::mem::replace(&mut member.failures, none);
     let routes = apart(member.peer_routes(), member.client_routes(config).await?);

@@ -21,7 +21,6 @@ use super::{entropy, member::End};
 const TIME_LIMIT: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-#[non_exhaustive]
 pub enum Scenario {
     /// A crash before entries are written to the log loses no acknowledged put (etcd #14370)
     CrashBeforeLogWrite,

@@ -32,7 +32,6 @@ macro_rules! declare {
 
 /// Everything about a flag except its Rust type, so that a program's flags fit in one list.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Declaration {
     pub flag: Flag,
     /// The placeholder for the value in `--help`.

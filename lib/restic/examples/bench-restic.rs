@@ -21,7 +21,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, ValueEnum};
 use rand::{Rng, RngCore, SeedableRng, rngs::StdRng};
-use rudder_restic::{Repository, Worker};
+use rudder_restic::{OnDamage, Repository, Worker};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -141,13 +141,13 @@ async fn run(step: Step, work: &Path) -> Result<()> {
         Step::Backup => {
             let mut backup = open().await?.begin_backup(&work.join("volume"), work, &[]).await?;
             backup.capture(Duration::from_secs(3600)).await?;
-            backup.finish().await?;
+            backup.finish(Vec::new()).await?;
         }
         Step::Restore => {
             let repository = open().await?;
             let snapshot = repository.snapshots().await?.pop().context("there is no snapshot")?;
             fs::create_dir(work.join("restored"))?;
-            repository.restore(snapshot.id, &work.join("restored")).await?;
+            repository.restore(snapshot.id, &work.join("restored"), OnDamage::Fail).await?;
         }
     }
     // A worker's usage is added to this process's once it has been waited for.

@@ -8,7 +8,6 @@ use crate::storage::Id;
 
 /// Why an operation failed.
 #[derive(Debug, thiserror::Error, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Error {
     #[error("the repository does not exist")]
     NoRepository,

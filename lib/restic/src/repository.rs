@@ -110,13 +110,9 @@ impl Repository {
     /// Writes a snapshot into an existing empty directory, which gets the owner, mode and attributes of the original.
     /// Runs of zeros become holes. The caller syncs the file system, and removes what a failure leaves.
     ///
-    /// Extended attributes that the file system does not support are left out. It returns up to 16 of their names.
-    pub async fn restore(&self, snapshot: Id, directory: &Path) -> Result<Vec<String>, Error> {
-        Ok(self.restore_with(snapshot, directory, OnDamage::Fail).await?.unsupported_xattrs)
-    }
-
-    /// Like [`restore`](Self::restore). A snapshot whose top directory is lost always fails.
-    pub async fn restore_with(&self, snapshot: Id, directory: &Path, on_damage: OnDamage) -> Result<Restored, Error> {
+    /// Extended attributes that the file system does not support are left out. The result has up to 16 of their names.
+    /// A snapshot whose top directory is lost fails whatever `on_damage` is.
+    pub async fn restore(&self, snapshot: Id, directory: &Path, on_damage: OnDamage) -> Result<Restored, Error> {
         self.run(Operation::Restore { snapshot, directory: directory.into(), on_damage }).await
     }
 
@@ -177,13 +173,9 @@ impl Backup {
         Ok(())
     }
 
-    /// Writes the snapshot: of the captured state, or else of what the first pass read.
-    pub async fn finish(self) -> Result<Snapshot, Error> {
-        self.finish_with(Vec::new()).await
-    }
-
-    /// Like [`finish`](Self::finish), with further tags.
-    pub async fn finish_with(mut self, tags: Vec<String>) -> Result<Snapshot, Error> {
+    /// Writes the snapshot: of the captured state, or else of what the first pass read. `tags` are added to those
+    /// that the backup began with.
+    pub async fn finish(mut self, tags: Vec<String>) -> Result<Snapshot, Error> {
         self.process.call(&Command::Finish { is_captured: self.is_captured, tags }).await
     }
 }

@@ -38,7 +38,6 @@ impl fmt::Debug for Id {
 /// A text that is no [`Id`].
 #[derive(Debug, thiserror::Error)]
 #[error("an id has 64 hexadecimal digits")]
-#[non_exhaustive]
 pub struct InvalidId;
 
 impl FromStr for Id {

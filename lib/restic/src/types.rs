@@ -29,7 +29,6 @@ impl Eq for MasterKey {}
 
 /// One copy of a directory. All but the id is what its writer claims.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Snapshot {
     /// The name of its file of the kind [`FileKind::Snapshot`](crate::FileKind::Snapshot).
     pub id: Id,

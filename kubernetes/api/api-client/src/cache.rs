@@ -1,9 +1,6 @@
 //! A cache of JSON objects, for custom resources. Built-in kinds have the much smaller [`crate::Informer`].
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use schema::{Object, ObjectExt};
@@ -34,33 +31,6 @@ impl Change {
 
     pub fn key(&self) -> Key {
         Key::of(self.object())
-    }
-}
-
-/// The JSON caches of one client, each started on first use.
-pub struct Caches {
-    client: Client,
-    caches: Mutex<HashMap<Resource, Arc<Cache>>>,
-}
-
-impl Caches {
-    pub fn new(client: Client) -> Self {
-        Self { client, caches: Mutex::default() }
-    }
-
-    /// The client that lists and watches for these caches.
-    pub fn client(&self) -> &Client {
-        &self.client
-    }
-
-    pub fn of(&self, resource: &Resource) -> Arc<Cache> {
-        let mut caches = self.caches.lock();
-        if let Some(cache) = caches.get(resource) {
-            return cache.clone();
-        }
-        let cache = Arc::new(Cache::start(self.client.clone(), resource.clone(), Selection::all()));
-        caches.insert(resource.clone(), cache.clone());
-        cache
     }
 }
 
@@ -122,48 +92,6 @@ impl Cache {
         state.subscribers.push(sender);
         receiver
     }
-
-    /// Adds an index over the values that `keys` returns for each object, such as a pod's node.
-    pub fn index(&self, keys: fn(&Object) -> Vec<String>) -> Index {
-        let index = Index { keys, found: Arc::default() };
-        let mut state = self.state.lock();
-        for object in state.objects.values() {
-            index.apply(&Change { old: None, new: Some(object.clone()) });
-        }
-        state.indexes.push(index.clone());
-        index
-    }
-}
-
-#[derive(Clone)]
-pub struct Index {
-    keys: fn(&Object) -> Vec<String>,
-    found: Arc<Mutex<HashMap<String, BTreeMap<Key, Arc<Object>>>>>,
-}
-
-impl Index {
-    pub fn get(&self, key: &str) -> Vec<Arc<Object>> {
-        self.found.lock().get(key).map_or_else(Vec::new, |objects| objects.values().cloned().collect())
-    }
-
-    fn apply(&self, change: &Change) {
-        let mut found = self.found.lock();
-        if let Some(old) = &change.old {
-            for key in (self.keys)(old) {
-                if let Some(objects) = found.get_mut(&key) {
-                    objects.remove(&Key::of(old));
-                    if objects.is_empty() {
-                        found.remove(&key);
-                    }
-                }
-            }
-        }
-        if let Some(new) = &change.new {
-            for key in (self.keys)(new) {
-                found.entry(key).or_default().insert(Key::of(new), new.clone());
-            }
-        }
-    }
 }
 
 struct JsonStore {
@@ -174,7 +102,6 @@ struct JsonStore {
 #[derive(Default)]
 struct State {
     objects: BTreeMap<Key, Arc<Object>>,
-    indexes: Vec<Index>,
     subscribers: Vec<mpsc::UnboundedSender<Change>>,
 }
 
@@ -209,7 +136,7 @@ impl Store for JsonStore {
             let item = Arc::new(item);
             let old = match gone.remove(&key) {
                 // Compared by content, because a restored store gives the same revisions to other writes. The old
-                // allocation is kept, since indexes and subscribers share it.
+                // allocation is kept, since subscribers share it.
                 Some(old) if old == item => {
                     state.objects.insert(key, old);
                     continue;
@@ -245,9 +172,6 @@ impl Store for JsonStore {
 
 impl State {
     fn notify(&mut self, change: Change) {
-        for index in &self.indexes {
-            index.apply(&change);
-        }
         self.subscribers.retain(|subscriber| subscriber.send(change.clone()).is_ok());
     }
 }
@@ -267,21 +191,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lists_changes_and_indexes() {
+    async fn lists_and_changes() {
         let silent = tower::service_fn(|_| std::future::pending());
         let cache = Cache::start(Client::over(crate::Service::new(silent)), PODS, Selection::all());
         let mut store = JsonStore { resource: PODS, state: cache.state.clone() };
         let x = store.decode(pod("x", "n1", 1).to_string().as_bytes()).unwrap();
         store.replace(vec![x, pod("y", "n1", 2)]);
-        let by_node = cache.index(|pod| vec![pod.text("/spec/nodeName").to_owned()]);
         let mut changes = cache.subscribe();
-        assert_eq!(by_node.get("n1").len(), 2);
         assert!(cache.get("a", "x").unwrap()["metadata"].get("managedFields").is_none());
 
         store.upsert(pod("x", "n2", 6));
         store.replace(vec![pod("x", "n2", 6), pod("z", "n2", 8)]);
-        assert!(by_node.get("n1").is_empty());
-        assert_eq!(by_node.get("n2").len(), 2);
+        assert_eq!(cache.get("a", "x").unwrap().text("/spec/nodeName"), "n2");
         assert_eq!(cache.list("a").len(), 2);
         assert!(cache.list("b").is_empty());
 

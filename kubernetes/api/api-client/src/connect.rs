@@ -56,7 +56,6 @@ impl From<ConnectError> for Error {
 
 /// Everything that is needed to connect to an API server.
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct ClientConfig {
     /// `https://10.0.0.1:6443`. A path becomes the prefix of all requests.
     pub server: String,

@@ -145,7 +145,7 @@ impl LeaderLease {
         stop: &CancellationToken,
         work: impl FnOnce(Term) -> F,
     ) -> Result<(), LeaseLost> {
-        let Some(lease) = stop.run_until_cancelled(self.acquire_lease()).await else { return Ok(()) };
+        let Some(lease) = stop.run_until_cancelled(self.acquire()).await else { return Ok(()) };
         let term = Term(CancellationToken::new());
         let end_of_term = term.0.clone().drop_guard();
         let events = EventRecorder::new(term.fence(&self.client), component, "");
@@ -159,12 +159,8 @@ impl LeaderLease {
         Ok(())
     }
 
-    /// Waits until this process holds the lease.
-    pub async fn acquire(&mut self) {
-        self.acquire_lease().await;
-    }
-
-    async fn acquire_lease(&mut self) -> Lease {
+    /// Waits until this process holds the lease, and returns the Lease.
+    pub async fn acquire(&mut self) -> Lease {
         let mut warned = false;
         loop {
             match self.renew_before(Instant::now() + self.timings.renew_deadline).await {

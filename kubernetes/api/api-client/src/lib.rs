@@ -39,7 +39,7 @@ mod turns;
 mod watcher;
 
 pub use api::Api;
-pub use cache::{Cache, Caches, Change, Index};
+pub use cache::{Cache, Change};
 pub use client::informer::{Cached, Delta, Informer, Subscription};
 pub use client::{Client, DeleteOptions, List, Patch, Selection};
 pub use connect::ClientConfig;

@@ -37,7 +37,6 @@ pub fn compute<T>(work: impl FnOnce() -> T) -> T {
 
 /// A component that has stopped making progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Stall {
     pub component: &'static str,
     /// It may name a user's object, so it is for the log and not for anonymous clients.

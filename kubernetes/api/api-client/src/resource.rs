@@ -99,9 +99,7 @@ pub const CONFIG_MAPS: Resource = Resource::built_in("", "v1", "configmaps", "Co
 pub const SECRETS: Resource = Resource::built_in("", "v1", "secrets", "Secret", true);
 pub const SERVICE_ACCOUNTS: Resource = Resource::built_in("", "v1", "serviceaccounts", "ServiceAccount", true);
 pub const EVENTS: Resource = Resource::built_in("", "v1", "events", "Event", true);
-pub const LIMIT_RANGES: Resource = Resource::built_in("", "v1", "limitranges", "LimitRange", true);
 pub const RESOURCE_QUOTAS: Resource = Resource::built_in("", "v1", "resourcequotas", "ResourceQuota", true);
-pub const POD_TEMPLATES: Resource = Resource::built_in("", "v1", "podtemplates", "PodTemplate", true);
 pub const REPLICATION_CONTROLLERS: Resource =
     Resource::built_in("", "v1", "replicationcontrollers", "ReplicationController", true);
 pub const PERSISTENT_VOLUMES: Resource = Resource::built_in("", "v1", "persistentvolumes", "PersistentVolume", false);
@@ -111,8 +109,6 @@ pub const DEPLOYMENTS: Resource = Resource::built_in("apps", "v1", "deployments"
 pub const REPLICA_SETS: Resource = Resource::built_in("apps", "v1", "replicasets", "ReplicaSet", true);
 pub const STATEFUL_SETS: Resource = Resource::built_in("apps", "v1", "statefulsets", "StatefulSet", true);
 pub const DAEMON_SETS: Resource = Resource::built_in("apps", "v1", "daemonsets", "DaemonSet", true);
-pub const CONTROLLER_REVISIONS: Resource =
-    Resource::built_in("apps", "v1", "controllerrevisions", "ControllerRevision", true);
 pub const JOBS: Resource = Resource::built_in("batch", "v1", "jobs", "Job", true);
 pub const CRON_JOBS: Resource = Resource::built_in("batch", "v1", "cronjobs", "CronJob", true);
 pub const HORIZONTAL_POD_AUTOSCALERS: Resource =
@@ -127,21 +123,9 @@ pub const NETWORK_POLICIES: Resource =
 pub const INGRESSES: Resource = Resource::built_in("networking.k8s.io", "v1", "ingresses", "Ingress", true);
 pub const INGRESS_CLASSES: Resource =
     Resource::built_in("networking.k8s.io", "v1", "ingressclasses", "IngressClass", false);
-pub const SERVICE_CIDRS: Resource = Resource::built_in("networking.k8s.io", "v1", "servicecidrs", "ServiceCIDR", false);
 pub const IP_ADDRESSES: Resource = Resource::built_in("networking.k8s.io", "v1", "ipaddresses", "IPAddress", false);
 pub const STORAGE_CLASSES: Resource =
     Resource::built_in("storage.k8s.io", "v1", "storageclasses", "StorageClass", false);
-pub const CSI_NODES: Resource = Resource::built_in("storage.k8s.io", "v1", "csinodes", "CSINode", false);
-pub const CSI_DRIVERS: Resource = Resource::built_in("storage.k8s.io", "v1", "csidrivers", "CSIDriver", false);
-pub const CSI_STORAGE_CAPACITIES: Resource =
-    Resource::built_in("storage.k8s.io", "v1", "csistoragecapacities", "CSIStorageCapacity", true);
-pub const VOLUME_ATTACHMENTS: Resource =
-    Resource::built_in("storage.k8s.io", "v1", "volumeattachments", "VolumeAttachment", false);
-pub const VOLUME_ATTRIBUTES_CLASSES: Resource =
-    Resource::built_in("storage.k8s.io", "v1", "volumeattributesclasses", "VolumeAttributesClass", false);
-pub const PRIORITY_CLASSES: Resource =
-    Resource::built_in("scheduling.k8s.io", "v1", "priorityclasses", "PriorityClass", false);
-pub const RUNTIME_CLASSES: Resource = Resource::built_in("node.k8s.io", "v1", "runtimeclasses", "RuntimeClass", false);
 pub const ROLES: Resource = Resource::built_in("rbac.authorization.k8s.io", "v1", "roles", "Role", true);
 pub const ROLE_BINDINGS: Resource =
     Resource::built_in("rbac.authorization.k8s.io", "v1", "rolebindings", "RoleBinding", true);

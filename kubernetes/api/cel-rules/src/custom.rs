@@ -3,7 +3,9 @@
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
-use schema::validate::{Cause, Rule, Rules, quote};
+use schema::Cause;
+use schema::go_format::quote;
+use schema::structural::{Rule, Rules};
 use serde_json::Value;
 
 use crate::budget::Budget;
@@ -39,9 +41,6 @@ pub struct ValidationResult {
     /// Ratcheted errors: the value violates a rule, but the update did not change it.
     pub warnings: Vec<String>,
 }
-
-#[deprecated(note = "use `ValidationResult`")]
-pub type Judgement = ValidationResult;
 
 const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
@@ -145,11 +144,6 @@ impl CustomRules {
         // The reason for an early stop is already recorded as an error.
         let _ = validator.value(self, schema, "", new, old, false);
         validator.result
-    }
-
-    #[deprecated(note = "use `CustomRules::validate`")]
-    pub fn judge(&self, schema: &Rules, new: &Value, old: Option<&Value>) -> ValidationResult {
-        self.validate(schema, new, old)
     }
 }
 

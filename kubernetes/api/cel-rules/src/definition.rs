@@ -1,7 +1,9 @@
 //! Type-checks the rules in a CustomResourceDefinition and limits their estimated cost. The schema gives `self` its
 //! type.
 
-use schema::validate::{Cause, Rule, Rules, go_json, quote};
+use schema::Cause;
+use schema::go_format::{go_json, quote};
+use schema::structural::{Rule, Rules};
 
 use crate::budget::Budget;
 use crate::custom::declarations;
@@ -56,11 +58,6 @@ pub fn validate_rules(schema: &Rules, place: &str) -> Vec<Cause> {
         errors.push(too_costly(place, what, total, SCHEMA_COST_MAX));
     }
     errors
-}
-
-#[deprecated(note = "use `validate_rules`")]
-pub fn rule_faults(schema: &Rules, place: &str) -> Vec<Cause> {
-    validate_rules(schema, place)
 }
 
 fn forbidden(field: &str, reason: &str) -> Cause {

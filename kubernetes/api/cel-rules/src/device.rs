@@ -2,7 +2,9 @@
 
 use std::sync::LazyLock;
 
-use schema::validate::{Cause, Rules, quote};
+use schema::Cause;
+use schema::go_format::quote;
+use schema::structural::Rules;
 use serde_json::{Value, json};
 
 use crate::estimate;
@@ -52,9 +54,4 @@ pub fn validate_device_selector(expression: &str, field: String) -> Option<Cause
         }
     };
     Some(Cause { reason, field, message })
-}
-
-#[deprecated(note = "use `validate_device_selector`")]
-pub fn selector_fault(expression: &str, field: String) -> Option<Cause> {
-    validate_device_selector(expression, field)
 }

@@ -13,7 +13,6 @@ pub const UNEXPECTED_END: &str = "Syntax error: mismatched input '<EOF>' expecti
     'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum CompileError {
     #[error("ERROR: <input>:1:0: {UNEXPECTED_END}")]
     Empty,
@@ -36,7 +35,6 @@ pub enum CompileError {
 
 /// An expression is unusable for the field that holds it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ExpressionError {
     #[error("compilation failed: {0}")]
     Compile(#[from] CompileError),

@@ -7,7 +7,7 @@ mod calls;
 mod sizes;
 
 use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, LiteralValue};
-use schema::validate::Rules;
+use schema::structural::Rules;
 
 pub use self::sizes::max_cardinality;
 use crate::check::{bound, qualified_function, qualified_type};

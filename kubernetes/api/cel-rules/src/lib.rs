@@ -44,6 +44,3 @@ pub use policy::{
 pub use program::Program;
 pub use types::Type;
 pub use value::{Host, Val};
-
-#[allow(deprecated)]
-pub use {custom::Judgement, definition::rule_faults, device::selector_fault};

@@ -54,7 +54,6 @@ fn aggregate(errors: &[EvalError]) -> String {
 
 /// Why a mutation expression gave no [`Mutation`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum MutationError {
     #[error(transparent)]
     Compile(ExpressionError),
@@ -97,11 +96,6 @@ impl Conditions {
             }
         }
         if failures.is_empty() { Ok(true) } else { Err(MatchError(failures)) }
-    }
-
-    #[deprecated(note = "use `Conditions::matches`")]
-    pub fn hold<'a>(&'a self, input: &Input<'a>) -> Result<bool, String> {
-        self.matches(input).map_err(|error| error.to_string())
     }
 }
 
@@ -201,16 +195,6 @@ impl Policy {
         self.conditions.matches(input)
     }
 
-    #[deprecated(note = "use `Policy::matches`")]
-    pub fn wants<'a>(&'a self, input: &Input<'a>) -> Result<bool, String> {
-        self.matches(input).map_err(|error| error.to_string())
-    }
-
-    #[deprecated(note = "use `Policy::validate`")]
-    pub fn judge<'a>(&'a self, input: &Input<'a>) -> Verdict {
-        self.validate(input)
-    }
-
     /// Evaluates the match conditions, the validations and the audit annotations.
     pub fn validate<'a>(&'a self, input: &Input<'a>) -> Verdict {
         let mut verdict = Verdict::default();
@@ -303,11 +287,6 @@ impl Policy {
             (false, _, true) => Ok(Mutation::Apply(value.to_field_value())),
             (false, ..) => Err(MutationError::ApplyNotObject { found: value.type_name().to_string() }),
         })
-    }
-
-    #[deprecated(note = "use `Policy::evaluate_mutation`")]
-    pub fn mutation<'a>(&'a self, number: usize, input: &Input<'a>) -> Option<Result<Mutation, String>> {
-        Some(self.evaluate_mutation(number, input)?.map_err(|error| error.to_string()))
     }
 }
 

@@ -32,16 +32,6 @@ pub struct Program {
 }
 
 impl Program {
-    #[deprecated(note = "use `Program::compile_untyped`")]
-    pub fn new(source: &str, variables: &[&str]) -> Result<Program, String> {
-        Program::compile_untyped(source, variables).map_err(|error| error.to_string())
-    }
-
-    #[deprecated(note = "use `Program::compile_typed`")]
-    pub fn typed(source: &str, variables: &[(&str, Type)]) -> Result<Program, String> {
-        Program::compile_typed(source, variables).map_err(|error| error.to_string())
-    }
-
     /// Compiles an expression that may reference `variables`, without type checking. Errors are worded as by cel-go.
     pub fn compile_untyped(source: &str, variables: &[&str]) -> Result<Program, CompileError> {
         let variables: Vec<(&str, Type)> = variables.iter().map(|name| (*name, Type::Dyn)).collect();

@@ -1,6 +1,6 @@
 //! Derives the CEL types of custom resources from their structural schemas.
 
-use schema::validate::Rules;
+use schema::structural::Rules;
 
 use crate::types::Type;
 

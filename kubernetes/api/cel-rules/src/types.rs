@@ -119,16 +119,6 @@ impl Type {
         }
     }
 
-    /// Whether the type has fewer than `most` nodes. It decrements `most` for each node.
-    pub fn is_smaller(&self, most: &mut usize) -> bool {
-        *most = most.saturating_sub(1);
-        *most > 0
-            && match self {
-                Type::Named(_, parts) => parts.iter().all(|part| part.is_smaller(most)),
-                _ => true,
-            }
-    }
-
     /// Replaces type variables with `dyn`, because they have no meaning in another expression.
     pub(crate) fn without_variables(self) -> Type {
         match self {

@@ -17,7 +17,7 @@ use base64::engine::general_purpose::STANDARD;
 use cel::common::ast::LiteralValue;
 use jiff::{SignedDuration, Timestamp};
 use schema::Quantity;
-use schema::validate::{Rules, parse_duration_format};
+use schema::structural::{Rules, parse_duration_format};
 use serde_json::{Map, Value};
 
 use crate::budget::Budget;

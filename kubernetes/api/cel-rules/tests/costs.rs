@@ -2,7 +2,7 @@
 //! means that the rule is accepted. The rules with `dyn` were recorded from 1.36.2.
 
 use cel_rules::validate_rules;
-use schema::validate::Rules;
+use schema::structural::Rules;
 use serde_json::json;
 
 #[test]

@@ -2,7 +2,7 @@
 
 use cel_rules::{Budget, Input, Policy, Program, validate_device_selector, validate_rules};
 use proptest::prelude::*;
-use schema::validate::Rules;
+use schema::structural::Rules;
 use serde_json::{Value, json};
 
 fn read(text: &str) -> Result<(), String> {

@@ -5,7 +5,6 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 
 /// One block of a PEM text.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Block<'a> {
     /// The text after `BEGIN`, such as `CERTIFICATE`.
     pub label: &'a str,

@@ -30,7 +30,6 @@ const P224: &str = "1.3.132.0.33";
 
 /// Why a key was not generated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum GenerateError {
     #[error("unknown key type {0:?}")]
     UnknownType(String),
@@ -40,7 +39,6 @@ pub enum GenerateError {
 
 /// Why a public key is not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Refusal {
     #[error("the encoding is invalid")]
     Malformed,
@@ -55,7 +53,6 @@ pub enum Refusal {
 }
 
 /// A new key pair. It has no `Debug`, so that the private key cannot end up in a log.
-#[non_exhaustive]
 pub struct PodKey {
     /// PKCS #8 in PEM.
     pub private_key: String,

@@ -30,8 +30,6 @@ use crate::types::TypeRef;
 use crate::{Object, ObjectExt};
 use compare::{Comparison, compare};
 pub use conflict::Conflict;
-#[allow(deprecated)]
-pub use managers::fault;
 pub use managers::managed_fields_error;
 use managers::{ManagerId, Managers};
 use set::Set;

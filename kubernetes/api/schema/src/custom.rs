@@ -22,8 +22,6 @@ use crate::types::{Field, Shape, Text, Type, TypeRef, builtin};
 
 pub use defaulting::{default, fill_defaults};
 pub use metadata::{CoerceError, coerce_embedded_metadata, coerce_metadata};
-#[allow(deprecated)]
-pub use metadata::{coerce, coerce_embedded};
 pub use numbers::{may_have_whole_floats, normalize_numbers};
 pub use pruning::prune;
 pub(crate) use pruning::prune_value;
@@ -34,7 +32,7 @@ pub(crate) const OBJECT_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 /// Builds the type of one version of a custom resource from its entry in the CRD's `spec.versions`.
 pub fn type_of(version: &Value, group: &str, kind: &str, keeps_unknown: bool) -> TypeRef {
     let schema = version.pointer("/schema/openAPIV3Schema");
-    let mut rules = Rules::lazy(schema.unwrap_or(&json!({})));
+    let mut rules = Rules::new(schema.unwrap_or(&json!({})));
     defaulting::prune_defaults(&mut rules);
     let metadata = Shape::Struct(builtin("meta/v1.ObjectMeta").expect("all objects have metadata"));
     let fields = OBJECT_FIELDS.into_iter().zip([Shape::String, Shape::String, metadata]);

@@ -5,10 +5,6 @@
 /// The error messages for one string.
 pub type Messages = Vec<String>;
 
-/// The former name of [`Messages`].
-#[deprecated(note = "renamed to `Messages`")]
-pub type Faults = Messages;
-
 const DNS_LABEL: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
 const DNS_SUBDOMAIN: &str = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*";
 const LABEL_KEY: &str = "([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]";

@@ -9,7 +9,6 @@ pub use fields::drop_disabled_fields;
 
 /// A feature gate.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Gate {
     /// The name in `--feature-gates`.
     pub name: &'static str,

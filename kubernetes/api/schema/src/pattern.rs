@@ -57,11 +57,6 @@ pub fn parse(pattern: &str) -> Result<Regex, PatternError> {
     compiled.map_err(PatternError)
 }
 
-#[deprecated(note = "use `parse`")]
-pub fn compile(pattern: &str) -> Result<Regex, String> {
-    parse(pattern).map_err(|error| error.to_string())
-}
-
 /// Rewrites an error of the `regex` crate, which would show the translated pattern instead of the user's.
 fn compile_error(error: &dyn std::error::Error, pattern: &str) -> Reason {
     let message = error.to_string();

@@ -5,11 +5,8 @@ mod strfmt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use regex::Regex;
 use serde_json::Value;
 
-#[allow(deprecated)]
-pub use strfmt::loose_duration;
 pub use strfmt::{Format, parse_duration_format};
 
 /// The structural schema of one version of a CRD.
@@ -35,9 +32,8 @@ pub struct Rules {
     pub multiple_of: Option<f64>,
     pub max_length: Option<u64>,
     pub min_length: Option<u64>,
-    /// The source of the pattern, for [`Pattern::get`](crate::pattern::Pattern::get). Only [`Rules::new`] also
-    /// compiles it; after [`Rules::lazy`] the second element is an error.
-    pub pattern: Option<(String, Result<Regex, String>)>,
+    /// The source of the pattern, for [`Pattern::get`](crate::pattern::Pattern::get).
+    pub pattern: Option<String>,
     pub max_items: Option<u64>,
     pub min_items: Option<u64>,
     pub has_unique_items: bool,
@@ -82,18 +78,8 @@ pub struct Rule {
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
 
 impl Rules {
-    /// Reads a schema, and compiles each of its patterns.
+    /// Reads a schema. Validation compiles its patterns at first use, and shares them.
     pub fn new(schema: &Value) -> Rules {
-        Rules::read(schema, |source| crate::pattern::parse(source).map_err(|error| error.to_string()))
-    }
-
-    /// Reads a schema without compiling its patterns. Validation compiles them at first use, and shares them.
-    pub fn lazy(schema: &Value) -> Rules {
-        Rules::read(schema, |_| Err(String::new()))
-    }
-
-    fn read(schema: &Value, compile: fn(&str) -> Result<Regex, String>) -> Rules {
-        let read = |schema: &Value| Rules::read(schema, compile);
         let text = |name: &str| schema.get(name).and_then(Value::as_str).unwrap_or("");
         let flag = |name: &str| schema.get(name).and_then(Value::as_bool).unwrap_or(false);
         let count = |name: &str| schema.get(name).and_then(Value::as_u64);
@@ -101,8 +87,9 @@ impl Rules {
         let list = |name: &str| schema.get(name).and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
         let texts =
             |name: &str| -> Vec<String> { list(name).iter().filter_map(Value::as_str).map(str::to_owned).collect() };
-        let rules = |name: &str| -> Vec<Rules> { list(name).iter().map(read).collect() };
-        let inner = |name: &str| schema.get(name).filter(|rules| rules.is_object()).map(|rules| Box::new(read(rules)));
+        let rules = |name: &str| -> Vec<Rules> { list(name).iter().map(Rules::new).collect() };
+        let inner =
+            |name: &str| schema.get(name).filter(|rules| rules.is_object()).map(|rules| Box::new(Rules::new(rules)));
         let bound =
             |name: &str, exclusive: &str| number(name).map(|value| Bound { value, is_exclusive: flag(exclusive) });
         let types = if flag("x-kubernetes-int-or-string") {
@@ -131,14 +118,18 @@ impl Rules {
             multiple_of: number("multipleOf"),
             max_length: count("maxLength"),
             min_length: count("minLength"),
-            pattern: pattern.map(|text| (text.to_owned(), compile(text))),
+            pattern: pattern.map(str::to_owned),
             max_items: count("maxItems"),
             min_items: count("minItems"),
             has_unique_items: flag("uniqueItems"),
             max_properties: count("maxProperties"),
             min_properties: count("minProperties"),
             required: texts("required"),
-            properties: properties.into_iter().flatten().map(|(name, rules)| (name.clone(), read(rules))).collect(),
+            properties: properties
+                .into_iter()
+                .flatten()
+                .map(|(name, rules)| (name.clone(), Rules::new(rules)))
+                .collect(),
             additional: match schema.get("additionalProperties") {
                 Some(Value::Bool(allows)) => Some(Box::new(Rules::boolean(*allows))),
                 _ => inner("additionalProperties"),

@@ -5,8 +5,6 @@ use serde_json::{Value, json};
 use crate::{Object, ObjectExt};
 
 pub const NO_SCHEDULE: &str = "NoSchedule";
-pub const PREFER_NO_SCHEDULE: &str = "PreferNoSchedule";
-pub const NO_EXECUTE: &str = "NoExecute";
 
 /// A node's taint. The API identifies a taint by its key and effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -70,12 +68,6 @@ impl Toleration {
         }
         object
     }
-
-    pub fn tolerates(&self, taint: &Taint) -> bool {
-        let Self { key, operator, value, effect, .. } = self;
-        let taint = TaintRef { key: &taint.key, value: &taint.value, effect: &taint.effect };
-        tolerates(TolerationRef { key, operator, value, effect }, taint)
-    }
 }
 
 /// The fields of a taint, borrowed from any representation.
@@ -106,34 +98,9 @@ pub fn tolerates(toleration: TolerationRef<'_>, taint: TaintRef<'_>) -> bool {
         && (toleration.key.is_empty() || toleration.key == taint.key)
 }
 
-/// The first taint with one of these effects that no toleration matches.
-pub fn untolerated<'a>(taints: &'a [Taint], tolerations: &[Toleration], effects: &[&str]) -> Option<&'a Taint> {
-    let has_effect = |taint: &&Taint| effects.contains(&taint.effect.as_str());
-    taints.iter().filter(has_effect).find(|taint| !tolerations.iter().any(|toleration| toleration.tolerates(taint)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_first_untolerated_taint_is_found() {
-        let node = json!({"spec": {"taints": [
-            {"key": "team", "value": "a", "effect": "NoSchedule"},
-            {"key": "node.kubernetes.io/not-ready", "effect": "NoExecute"},
-            {"key": "old", "effect": "PreferNoSchedule"},
-        ]}});
-        let taints = Taint::of_node(&node);
-        let first = |tolerations: Value| {
-            let tolerations = Toleration::of_pod(&json!({"spec": {"tolerations": tolerations}}));
-            untolerated(&taints, &tolerations, &[NO_SCHEDULE, NO_EXECUTE]).map_or("", |taint| &taint.key)
-        };
-        assert_eq!(first(json!([])), "team");
-        assert_eq!(first(json!([{"key": "team", "value": "b"}])), "team");
-        assert_eq!(first(json!([{"key": "team", "value": "a"}])), "node.kubernetes.io/not-ready");
-        assert_eq!(first(json!([{"key": "team", "operator": "Exists", "effect": "NoExecute"}])), "team");
-        assert_eq!(first(json!([{"operator": "Exists"}])), "");
-    }
 
     #[test]
     fn a_toleration_survives_a_round_trip() {

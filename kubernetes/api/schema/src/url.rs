@@ -6,7 +6,6 @@ use crate::go_format::quote;
 
 /// Why a URL is invalid. The messages are those of Go's `net/url`.
 #[derive(Debug, PartialEq, thiserror::Error)]
-#[non_exhaustive]
 pub enum UrlError {
     #[error("empty url")]
     Empty,
@@ -35,7 +34,6 @@ pub enum UrlError {
 /// An invalid URL and the reason, like Go's `url.Error`.
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[error("parse {}: {reason}", quote(.url))]
-#[non_exhaustive]
 pub struct ParseError {
     pub url: String,
     pub reason: UrlError,
@@ -58,11 +56,6 @@ pub fn validate_request_uri(text: &str) -> Result<(), ParseError> {
     Url::cut(text, true).map(drop).map_err(|reason| ParseError { url: text.to_owned(), reason })
 }
 
-#[deprecated(note = "use `validate_request_uri`")]
-pub fn check(text: &str) -> Result<(), String> {
-    validate_request_uri(text).map_err(|error| error.to_string())
-}
-
 impl<'t> Url<'t> {
     /// Parses a URL that passes [`validate_request_uri`], dropping its fragment.
     pub fn parse(text: &'t str) -> Result<Url<'t>, ParseError> {
@@ -71,11 +64,6 @@ impl<'t> Url<'t> {
         validate_escapes(fragment, |_| true)
             .and(Url::cut(rest, false))
             .map_err(|reason| ParseError { url: text.to_owned(), reason })
-    }
-
-    #[deprecated(note = "use `Url::parse`")]
-    pub fn read(text: &'t str) -> Result<Url<'t>, String> {
-        Url::parse(text).map_err(|error| error.to_string())
     }
 
     fn cut(text: &'t str, is_request: bool) -> Result<Url<'t>, UrlError> {
@@ -152,9 +140,4 @@ pub fn validate_escapes(text: &str, is_allowed: impl Fn(u8) -> bool) -> Result<(
         }
     }
     Ok(())
-}
-
-#[deprecated(note = "use `validate_escapes`")]
-pub fn escapes(text: &str, is_allowed: impl Fn(u8) -> bool) -> Result<(), String> {
-    validate_escapes(text, is_allowed).map_err(|error| error.to_string())
 }

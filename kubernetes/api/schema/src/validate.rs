@@ -50,17 +50,10 @@ mod workloads;
 use at::{At, Report};
 pub(crate) use crd::is_structural;
 pub use crd::{api_approval_condition, non_structural_message, schema_field_path};
-#[allow(deprecated)]
-pub use crd::{approval_of, schema_place, violations_of_structure};
 pub use custom::{CustomType, OldItems, blocks_expressions, finalizer_warnings};
 pub use ip::{parse as parse_ip, parse_cidr};
 
-pub use crate::cause::Cause;
-pub use crate::go_format::{go_json, go_text, quote};
-#[allow(deprecated)]
-pub use crate::structural::loose_duration;
-pub use crate::structural::{Format as TextFormat, Rule, Rules, parse_duration_format};
-use crate::{Object, ResourceInfo, Shape};
+use crate::{Cause, Object, ResourceInfo, Shape};
 
 /// An object that is about to be stored, after defaulting and with all server-generated metadata.
 #[derive(Clone, Copy)]
@@ -120,11 +113,6 @@ impl Change<'_> {
             }
         }
         report.take()
-    }
-
-    #[deprecated(note = "use `Change::validate`")]
-    pub fn faults(&self) -> Vec<Cause> {
-        self.validate()
     }
 
     /// The type of the objects, if it is that of the resource. Errors of CRDs have the paths of another version.

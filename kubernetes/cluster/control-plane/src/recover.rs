@@ -17,7 +17,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use cluster_config::data_dir::DataDir;
 use host::systemd;
-use offline::import::{self, Progress, V2Data};
+use offline::import::{self, Progress};
 use terminal::confirm;
 use tokio_util::sync::CancellationToken;
 
@@ -143,7 +143,6 @@ async fn rebuild(data_dir: &DataDir, snapshot: &Path, target: &Path, adjust: Adj
     };
     let data_dir = data_dir.clone();
     let adjust = move |store: &Path| adjust(&data_dir, store).map_err(|error| io::Error::other(format!("{error:#}")));
-    tokio::task::spawn_blocking(move || import::import_with(&options, V2Data::Refuse, &Progress::hidden(), adjust))
-        .await??;
+    tokio::task::spawn_blocking(move || import::import(&options, &Progress::hidden(), adjust)).await??;
     Ok(())
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::Context as _;
-use api_client::{ClientConfig, Error};
+use api_client::{ClientConfig, Error, Trust};
 use cluster_config::data_dir::DataDir;
 use host::{address, files, name};
 use http::Method;
@@ -77,10 +77,12 @@ async fn runs_at(node: &str, kubelet: SocketAddr, data_dir: &DataDir) -> bool {
     }
     let authority = if data_dir.is_worker() { data_dir.authority() } else { data_dir.pki().join("ca.crt") };
     let Ok(authority) = fs::read(authority) else { return false };
-    let mut config = ClientConfig::default();
-    config.server = format!("https://{kubelet}");
-    config.trust.authorities = Some(authority);
-    config.tls_server_name = Some(node.to_owned());
+    let config = ClientConfig {
+        server: format!("https://{kubelet}"),
+        trust: Trust { authorities: Some(authority), identity: None },
+        tls_server_name: Some(node.to_owned()),
+        ..ClientConfig::default()
+    };
     let Ok(client) = config.connect() else { return false };
     let response = timeout(RESPONSE_TIMEOUT, client.request_bytes(Method::GET, "/healthz", None)).await;
     matches!(response, Ok(Ok(_) | Err(Error::Status { .. })))

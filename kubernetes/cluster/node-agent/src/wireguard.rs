@@ -108,12 +108,10 @@ impl Switch {
             let running = async {
                 match is_on {
                     None => stop.cancelled().await,
-                    Some(true) => {
-                        network::run_encrypted_node_network(client, network, self.key()?, stop.clone()).await?
-                    }
+                    Some(true) => network::run_node_network(client, network, Some(self.key()?), stop.clone()).await?,
                     Some(false) => {
                         files::remove(&self.key_file)?;
-                        network::run_node_network(client, network, stop.clone()).await?;
+                        network::run_node_network(client, network, None, stop.clone()).await?;
                     }
                 }
                 anyhow::Ok(())

@@ -102,7 +102,7 @@ pub fn declarations() -> Vec<Declaration> {
 pub async fn run(flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
     let config = config(&flags)?;
     // The start waits for a store that is down. Its steps can be repeated, so it may end at any point.
-    let Some(started) = stop.run_until_cancelled(apiserver::start(config.clone())).await else { return Ok(()) };
+    let Some(started) = stop.run_until_cancelled(apiserver::start(config.clone(), None)).await else { return Ok(()) };
     let server = started?;
     stop.run_until_cancelled(certificates::reload_periodically(&flags, config, &server)).await;
     server.stop().await;

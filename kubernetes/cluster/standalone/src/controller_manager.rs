@@ -9,7 +9,7 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
 use api_client::Client;
-use controllers::{NodeOptions, Options, Tuning, VolumeOptions};
+use controllers::{NodeOptions, Options, Tuning};
 use flags::{Declaration, Flags, TypedFlag};
 use tokio_util::sync::CancellationToken;
 
@@ -87,11 +87,11 @@ pub async fn run(flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
     let kubeconfig = flags.get(KUBECONFIG)?;
     let master = flags.get(connection::MASTER)?;
     let client = connection::connect(kubeconfig.as_deref(), master.as_deref(), "kube-controller-manager")?;
-    let options = options(&flags, client.clone())?;
+    let mut options = options(&flags, client.clone())?;
     options.check().map_err(name_the_flag)?;
-    let tuning = tuning(&flags, &[])?;
+    options.tuning = tuning(&flags, &[])?;
     health_server::start(&flags, flags.get(SECURE_PORT)?, client, [].into(), stop.clone()).await?;
-    Ok(controllers::run_tuned(options, tuning, VolumeOptions::default(), stop).await?)
+    Ok(controllers::run(options, stop).await?)
 }
 
 fn options(flags: &Flags, client: Client) -> anyhow::Result<Options> {

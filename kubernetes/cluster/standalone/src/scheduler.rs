@@ -27,7 +27,7 @@ pub fn declarations() -> Vec<Declaration> {
 }
 
 pub async fn run(flags: Flags, stop: CancellationToken) -> anyhow::Result<()> {
-    let mut options = scheduler::Options::from_flags(&flags)?;
+    let mut options = scheduler::Options::from_flags(&flags, &[])?;
     let master = flags.get(connection::MASTER)?;
     let client = connection::connect(options.kubeconfig.as_deref(), master.as_deref(), "kube-scheduler")?;
     if options.elects_leader {
@@ -83,6 +83,6 @@ mod tests {
                     leaderElection: {leaderElect: false}\n";
         std::fs::write(file.path(), Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
         let flags = Flags::parse(&declarations(), [format!("--config={}", file.path().display())]).unwrap();
-        assert!(!scheduler::Options::from_flags(&flags).unwrap().elects_leader);
+        assert!(!scheduler::Options::from_flags(&flags, &[]).unwrap().elects_leader);
     }
 }

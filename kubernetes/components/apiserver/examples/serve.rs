@@ -56,7 +56,7 @@ async fn main() -> Result<(), Failure> {
         }),
         ..Config::default()
     };
-    let handle = apiserver::start(config).await?;
+    let handle = apiserver::start(config, None).await?;
     let address = handle.address().expect("it listens");
     let data = |bytes: &[u8]| STANDARD.encode(bytes);
     fs::write(

@@ -7,7 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use schema::{Encoding, ObjectExt, Strictness, codec::decode_untyped, validate::quote};
+use schema::{Encoding, ObjectExt, Strictness, codec::decode_untyped, go_format::quote};
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 
 use crate::api::aggregate;
@@ -27,13 +27,6 @@ pub enum FileError {
     Strict(#[source] serde_json::Error),
     #[error("{}", aggregate(.0))]
     Invalid(Vec<String>),
-}
-
-/// For the public functions whose error is a `String`.
-impl From<FileError> for String {
-    fn from(error: FileError) -> String {
-        error.to_string()
-    }
 }
 
 /// Reads a file. An empty file is an error.

@@ -62,6 +62,6 @@ pub use config::{
 };
 pub use loopback::{Change, Served, View};
 pub use registry::{servers::Servers, space::StoreSpace};
-pub use server::{Error, Handle, Service, start, start_with_quota, start_with_store};
+pub use server::{Error, Handle, Service, StoreAccess, start};
 pub use storage::Fence;
 pub use transport::{Egress, Identity, Network, Peer};

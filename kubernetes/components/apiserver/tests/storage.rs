@@ -44,7 +44,7 @@ async fn writes_are_conditional_on_the_revision_that_was_read() {
 #[tokio::test]
 async fn servers_may_start_together() {
     let store = common::Store::start().await;
-    let start = || apiserver::start(Config { store: vec![store.url()], ..Config::default() });
+    let start = || apiserver::start(Config { store: vec![store.url()], ..Config::default() }, None);
     let servers = futures::future::join_all([start(), start(), start()]).await;
     for server in servers {
         server.expect("each of them finds or writes what every cluster has").stop().await;

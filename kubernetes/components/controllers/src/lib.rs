@@ -34,8 +34,6 @@
 //! `kubernetes/README.md` describes how to add a controller.
 
 mod auth;
-#[deprecated(note = "controllers work on typed objects now, and their API is private to this crate")]
-mod compat;
 mod controller_manager;
 mod deletion;
 mod devices;
@@ -50,12 +48,7 @@ mod volumes;
 mod workloads;
 
 pub use auth::{certificates::CertificateOptions, tokens::KeyError};
-#[allow(deprecated)]
-pub use compat::{
-    Action, Answer, Controller, Event, Outcome, Plan, Planned, Question, Step, Stop, Then, View, Watch, Write,
-    by_controller,
-};
-pub use controller_manager::{Error, Options, account_client, known_controllers, run, run_tuned, run_with_volumes};
+pub use controller_manager::{Error, Options, account_client, known_controllers, run};
 pub use nodes::{CidrError, NodeOptions};
 pub use runner::{Counter, leads};
 pub use tuning::Tuning;

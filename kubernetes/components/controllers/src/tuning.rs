@@ -4,7 +4,6 @@ use std::time::Duration;
 
 /// The defaults are those of kube-controller-manager.
 #[derive(Clone, Copy, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Tuning {
     /// The time between two syncs of a HorizontalPodAutoscaler. It must not be zero.
     pub autoscaler_sync_period: Duration,

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 
 use crate::runtime::cri::AuthConfig;
 
-/// The settings for [`crate::run_extended`]. Registries and mirrors are named by `host` or `host:port`.
+/// The image settings of an [`Embedding`](crate::Embedding). Registries and mirrors are named by `host` or `host:port`.
 #[derive(Clone, Default)]
 pub struct Images {
     logins: BTreeMap<String, AuthConfig>,

@@ -17,7 +17,7 @@
 //! | `pod` | the pod manager and the pod workers |
 //! | `shutdown`, `stats`, `log` | graceful node shutdown, resource usage, container logs |
 //! | `host` | the state that all of the above share |
-//! | `images` | registry logins, mirrors and imported images that the caller of [`run_extended`] knows |
+//! | `images` | registry logins, mirrors and imported images that the caller of [`run`] knows |
 //! | `credential_provider` | runs image credential provider plugins and caches their responses |
 //! | `cgroup`, `node`, `volume` | pod and QoS cgroups; the Node object and its Lease; the volume manager, volume plugins and CSI |
 //! | `dra` | dynamic resource allocation: drivers prepare the devices of ResourceClaims |
@@ -87,7 +87,7 @@ pub use local_volumes::{LocalVolume, LocalVolumes, Protection, Unused, VolumeErr
 pub use network_gate::NetworkGate;
 pub use options::{BadOption, FLAG_DECLARATIONS, FLAGS, Options, config_fields};
 pub use reset::{remove_all, thaw_pods};
-pub use run::{run, run_extended, run_with_volumes};
+pub use run::{Embedding, run};
 pub use runtime::{RuntimeSettings, runtime_settings};
 pub use server::Extension;
 pub use standalone::{connect, renew_certificates, renewed, run_alone};

@@ -2,9 +2,8 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use api_types::{Json, core::Pod};
+use api_types::core::Pod;
 use futures::future::BoxFuture;
-use schema::Object;
 
 /// After this time the pod's status says what it waits for, and the kubelet tries again.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -19,19 +18,11 @@ pub struct NetworkGate(Arc<dyn Fn(&Pod, &[String]) -> BoxFuture<'static, ()> + S
 impl NetworkGate {
     /// `wait` gets a pod and the addresses of its sandbox before each of its containers is created. It is not called
     /// for pods on the host network.
-    pub fn typed<F>(wait: impl Fn(&Pod, &[String]) -> F + Send + Sync + 'static) -> Self
+    pub fn new<F>(wait: impl Fn(&Pod, &[String]) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
     {
         Self(Arc::new(move |pod, addresses| Box::pin(wait(pod, addresses))))
-    }
-
-    /// Like [`NetworkGate::typed`], but `wait` gets the pod as JSON.
-    pub fn new<F>(wait: impl Fn(&Object, &[String]) -> F + Send + Sync + 'static) -> Self
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        Self::typed(move |pod, addresses| wait(&pod.to_json(), addresses))
     }
 
     pub(crate) async fn pass(&self, pod: &Pod, addresses: &[String]) -> Result<(), GateTimeout> {

@@ -36,35 +36,27 @@ const TERMINATION_QUEUE: usize = 64;
 /// How often the node's address and the runtime's cgroup driver are checked.
 const RECHECK: Duration = Duration::from_secs(5);
 
+/// What the program around the kubelet adds to it. The default adds nothing.
+#[derive(Clone, Default)]
+pub struct Embedding {
+    /// One more path on the kubelet's server.
+    pub extension: Option<server::Extension>,
+    pub images: Images,
+    /// Gives the holders of its clones access to this kubelet's pods.
+    pub volumes: LocalVolumes,
+}
+
 /// Runs the kubelet until `stop` is cancelled. Containers keep running after that.
-pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
-    run_extended(client, options, None, Images::default(), stop)
-}
-
-/// Like [`run`], with one more path on the kubelet's server, and with registry logins and imported images.
-pub fn run_extended(
+pub fn run(
     client: Client,
     options: Options,
-    extension: Option<server::Extension>,
-    images: Images,
-    stop: CancellationToken,
-) -> BoxFuture<'static, Result<(), Error>> {
-    run_with_volumes(client, options, extension, images, LocalVolumes::default(), stop)
-}
-
-/// Like [`run_extended`], and gives `volumes` access to this kubelet's pods.
-pub fn run_with_volumes(
-    client: Client,
-    options: Options,
-    extension: Option<server::Extension>,
-    images: Images,
-    volumes: LocalVolumes,
+    embedding: Embedding,
     stop: CancellationToken,
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         let registered = AtomicBool::new(false);
         tokio::select! {
-            ended = supervise(&client, &options, extension, &images, &volumes, &registered) => ended,
+            ended = supervise(&client, &options, &embedding, &registered) => ended,
             () = stop.cancelled() => Ok(()),
         }
     })
@@ -74,9 +66,7 @@ pub fn run_with_volumes(
 pub async fn supervise(
     client: &Client,
     options: &Options,
-    extension: Option<server::Extension>,
-    images: &Images,
-    volumes: &LocalVolumes,
+    embedding: &Embedding,
     registered: &AtomicBool,
 ) -> Result<(), Error> {
     cgroup::Cgroups::new(false).thaw_all();
@@ -86,7 +76,7 @@ pub async fn supervise(
     node::preflight::adjust_oom_score(options);
     loop {
         // The future is large, and an unoptimized build has copies of it on the stack of each caller.
-        Box::pin(run_parts(client.clone(), options.clone(), extension.clone(), images, volumes, registered)).await?;
+        Box::pin(run_parts(client.clone(), options.clone(), embedding, registered)).await?;
     }
 }
 
@@ -107,9 +97,7 @@ async fn outdated(options: &Options, runtime: &runtime::Runtime, addresses: &[Ip
 async fn run_parts(
     client: Client,
     mut options: Options,
-    extension: Option<server::Extension>,
-    images: &Images,
-    volumes: &LocalVolumes,
+    embedding: &Embedding,
     registered: &AtomicBool,
 ) -> Result<(), Error> {
     let endpoint = options.runtime_endpoint.clone();
@@ -202,7 +190,7 @@ async fn run_parts(
         csi: Arc::new(csi),
         disks: volume::scsi::Disks::new(options.root_dir.clone()),
         selinux: volume::selinux::SeLinux::of_machine(&options, Path::new("/"))?,
-        images: images.clone(),
+        images: embedding.images.clone(),
         credential_providers: crate::credential_provider::plugins(&options),
         image_pulls: Arc::new(Semaphore::new(options.pulls)),
         network_error,
@@ -210,10 +198,10 @@ async fn run_parts(
         pressure,
         shutting_down,
         terminations,
-        has_volume_agent: volumes.has_agent(),
+        has_volume_agent: embedding.volumes.has_agent(),
         options,
     });
-    volumes.attach(&host);
+    embedding.volumes.attach(&host);
     let stats = StatsProvider::new(host.clone());
     let plugin_handlers: Vec<(_, Arc<dyn plugins::Handler>)> = vec![
         ("CSIPlugin", host.csi.clone()),
@@ -240,7 +228,7 @@ async fn run_parts(
             follow_network,
             sync_status,
             node::renew_lease(client.clone(), lease_owner, host.options.lease_duration),
-            server::serve(host.clone(), stats.clone(), extension),
+            server::serve(host.clone(), stats.clone(), embedding.extension.clone()),
             cgroup::reconcile(&host.cgroups, &host.options, &host.machine, &host.status_cache),
             plugins::run(&host.options.root_dir, plugin_handlers),
             host.devices.run(&runtime, || host.pod_uids()),

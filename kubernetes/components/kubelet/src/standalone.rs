@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{
-    Error, Images, LocalVolumes, Options,
+    Embedding, Error, Options,
     certificate::{self, Purpose},
     run::supervise,
     tree::at,
@@ -20,13 +20,12 @@ use crate::{
 /// tasks, which does not affect the pods.
 pub fn run_alone(options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
     let work = async move {
-        let images = Images::default();
-        let volumes = LocalVolumes::default();
+        let embedding = Embedding::default();
         let registered = AtomicBool::new(false);
         loop {
             let client = connect(&options).await?;
             tokio::select! {
-                ended = supervise(&client, &options, None, &images, &volumes, &registered) => return ended,
+                ended = supervise(&client, &options, &embedding, &registered) => return ended,
                 () = renewed(&client, &options) => {}
             }
         }

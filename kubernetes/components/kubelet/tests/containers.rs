@@ -68,7 +68,7 @@ impl Node {
         let down = tower::service_fn(|_: Request<Body>| async { Err::<Response<Body>, _>(BoxError::from("away")) });
         let client = Client::over(BoxCloneSyncService::new(down));
         let stop = CancellationToken::new();
-        (tokio::spawn(kubelet::run(client, options.clone(), stop.clone())), stop)
+        (tokio::spawn(kubelet::run(client, options.clone(), kubelet::Embedding::default(), stop.clone())), stop)
     }
 
     /// Stops the kubelet and starts a new one with the same options.

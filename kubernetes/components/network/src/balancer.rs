@@ -16,13 +16,12 @@ mod sharing;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use api_client::{Caches, Client, EventRecorder, Informer, Patch, Selection};
+use api_client::{Client, EventRecorder, Informer, Patch, Selection};
 use api_types::{
     ApiObject,
-    core::{ConfigMap, LoadBalancerIngress, Node, NodeAddressType, Service, ServiceType},
+    core::{LoadBalancerIngress, Node, NodeAddressType, Service, ServiceType},
     discovery::EndpointSlice,
 };
-use futures::future::{BoxFuture, OptionFuture};
 use ipnet::IpNet;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -54,28 +53,10 @@ impl Default for Options {
     }
 }
 
-/// Runs the controller without a pool until `stop`. One process in the cluster is enough.
-pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        stop.run_until_cancelled(reconcile(&client, &options, None, &[])).await;
-    })
-}
-
 /// Runs the controller until `stop`. Only one process in the cluster may run it at a time, and its client must be
 /// allowed to watch [`POOL_CONFIG_MAP`]. No address in `reserved` is given to a Service.
-pub async fn run_with_pool(client: Client, options: Options, reserved: Vec<IpNet>, stop: CancellationToken) {
-    let pools = settings::watch(&client, POOL_CONFIG_MAP);
-    stop.run_until_cancelled(reconcile(&client, &options, Some(pools), &reserved)).await;
-}
-
-#[deprecated(note = "use `balancer::run`, which needs no `Caches`")]
-pub fn load_balancers(
-    client: Client,
-    caches: Arc<Caches>,
-    options: Options,
-    stop: CancellationToken,
-) -> BoxFuture<'static, ()> {
-    run(client.with_informers_of(caches.client()), options, stop)
+pub async fn run(client: Client, options: Options, reserved: Vec<IpNet>, stop: CancellationToken) {
+    stop.run_until_cancelled(reconcile(&client, &options, &reserved)).await;
 }
 
 /// Removes the rules of [`announce`]. Its addresses expire.
@@ -83,14 +64,15 @@ pub async fn remove() -> Result<(), Error> {
     kernel::delete_table(announcer::TABLE).await
 }
 
-async fn reconcile(client: &Client, options: &Options, pools: Option<Informer<ConfigMap>>, reserved: &[IpNet]) {
+async fn reconcile(client: &Client, options: &Options, reserved: &[IpNet]) {
+    let pools = settings::watch(client, POOL_CONFIG_MAP);
     let mut changes = Changes::new(client);
-    let mut pool_changes = pools.as_ref().map(Informer::subscribe);
-    tokio::join!(changes.synced(), OptionFuture::from(pools.as_ref().map(Informer::synced)));
+    let mut pool_changes = pools.subscribe();
+    tokio::join!(changes.synced(), pools.synced());
     let mut warnings = WarningEvents::new(EventRecorder::new(client.clone(), "service-controller", ""));
     loop {
         changes.any();
-        let map = pools.as_ref().and_then(|pools| pools.get(settings::NAMESPACE, POOL_CONFIG_MAP));
+        let map = pools.get(settings::NAMESPACE, POOL_CONFIG_MAP);
         let pool = map.as_deref().map(Pool::parse).unwrap_or_default();
         let plan_for = |all: &[Arc<Service>]| {
             plan(all, &changes.nodes.list(""), |service| changes.slices(service), options, (&pool, reserved))
@@ -118,7 +100,7 @@ async fn reconcile(client: &Client, options: &Options, pools: Option<Informer<Co
         }
         tokio::select! {
             () = changes.next() => {}
-            Some(_) = OptionFuture::from(pool_changes.as_mut().map(|changes| changes.recv())) => {}
+            _ = pool_changes.recv() => {}
             () = tokio::time::sleep(WARN_EVERY) => {}
         }
     }

@@ -10,7 +10,7 @@ pub enum Error {
     /// A program that the node needs could not be started.
     #[error("cannot run {program}: {source}")]
     Program { program: &'static str, source: io::Error },
-    /// The kernel or a program failed. For a program, `message` is the start of its standard error.
+    /// A program failed. `message` is the start of its standard error.
     #[error("{program} refused: {message}")]
     Refused { program: &'static str, message: String },
     /// The kernel refused a transaction because of this object.
@@ -23,14 +23,9 @@ pub enum Error {
     /// An option has an invalid value, or the node is not set up as the options require.
     #[error("{0}")]
     Option(String),
-}
-
-/// The failures that [`Error`] reports as `Refused` or `Option`.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
-    #[error("invalid JSON: {cause}")]
+    #[error("{program} refused: invalid JSON: {cause}")]
     InvalidOutput { program: &'static str, cause: serde_json::Error },
-    #[error(transparent)]
+    #[error("netlink refused: {0}")]
     Netlink(io::Error),
     /// The file is not a `KubeProxyConfiguration`.
     #[error("{}: {cause}", path.display())]
@@ -53,17 +48,6 @@ pub(crate) enum Failure {
     /// The patch failed or timed out.
     #[error("cannot annotate the Node: {0}")]
     AnnotateNode(BoxError),
-}
-
-impl From<Failure> for Error {
-    fn from(failure: Failure) -> Self {
-        let message = failure.to_string();
-        match failure {
-            Failure::InvalidOutput { program, .. } => Self::Refused { program, message },
-            Failure::Netlink(_) => Self::Refused { program: "netlink", message },
-            _ => Self::Option(message),
-        }
-    }
 }
 
 impl From<flags::Error> for Error {

@@ -18,7 +18,6 @@ use socket2::{Domain, Protocol, Socket, Type};
 pub(crate) use self::neighbours::Neighbours;
 use crate::{
     Error,
-    error::Failure,
     kernel::{
         Family,
         addresses::{self, Address},
@@ -48,7 +47,7 @@ impl FloatingAddress {
     /// Finds the interface whose subnet has the address. Fails if the address cannot float there.
     pub fn new(address: IpAddr) -> Result<Self, Error> {
         let refuse = |reason: &str| Error::Option(format!("{address} {reason}"));
-        let mut fixed = addresses::all().map_err(Failure::Netlink)?;
+        let mut fixed = addresses::all().map_err(Error::Netlink)?;
         fixed.retain(|own| !own.is_floating);
         if fixed.iter().any(|own| own.net.addr() == address) {
             return Err(refuse("is this machine's own address"));
@@ -59,7 +58,7 @@ impl FloatingAddress {
         if address == own.net.network() || address.is_ipv4() && address == own.net.broadcast() {
             return Err(refuse(&format!("is not a host address of {}", own.net.trunc())));
         }
-        let mac = addresses::ethernet_address(own.interface).map_err(Failure::Netlink)?;
+        let mac = addresses::ethernet_address(own.interface).map_err(Error::Netlink)?;
         let mac = mac.ok_or_else(|| refuse("is on an interface that is not Ethernet, where it cannot be announced"))?;
         Ok(Self { address, interface: own.interface, mac })
     }
@@ -86,15 +85,13 @@ impl FloatingAddress {
         // Lifetimes are whole seconds, and the kernel's timer may be late.
         const KERNEL_DELAY: Duration = Duration::from_millis(1250);
         match u32::try_from(limit.saturating_sub(KERNEL_DELAY).as_secs()) {
-            Ok(seconds @ 1..) => {
-                Ok(addresses::add_floating(self.interface, self.address, seconds).map_err(Failure::Netlink)?)
-            }
+            Ok(seconds @ 1..) => addresses::add_floating(self.interface, self.address, seconds).map_err(Error::Netlink),
             _ => Ok(()),
         }
     }
 
     pub fn release(&self) -> Result<(), Error> {
-        Ok(addresses::delete(self.interface, IpNet::from(self.address)).map_err(Failure::Netlink)?)
+        addresses::delete(self.interface, IpNet::from(self.address)).map_err(Error::Netlink)
     }
 
     /// Tells the link that this machine has the address: by gratuitous ARP, or an unsolicited neighbour advertisement.
@@ -160,5 +157,5 @@ pub(crate) fn remove() -> Result<(), Error> {
     let delete = |held: &Address| addresses::delete(held.interface, held.net);
     let removed =
         addresses::all().and_then(|all| all.iter().filter(|address| address.is_floating).try_for_each(delete));
-    Ok(removed.map_err(Failure::Netlink)?)
+    removed.map_err(Error::Netlink)
 }

@@ -3,16 +3,15 @@
 //! | module | entry point | upstream counterpart | informers |
 //! |---|---|---|---|
 //! | `node` | [`run_node_network`] | a CNI provider such as flannel | Nodes, Services, this node's pods |
-//! | [`mod@services`] | [`services::run`] | kube-proxy | Services, EndpointSlices, this Node |
-//! | [`mod@dns`] | [`dns::run`] | CoreDNS | Services, EndpointSlices, Namespaces |
-//! | [`mod@policies`] | [`policies::run`] | a network policy agent | NetworkPolicies, pods, Namespaces, Nodes |
-//! | [`balancer`] | [`balancer::run_with_pool`], [`balancer::announce`] | the cloud provider's service controller, or MetalLB | Services, EndpointSlices, Nodes |
+//! | [`services`] | [`services::run`] | kube-proxy | Services, EndpointSlices, this Node |
+//! | [`dns`] | [`dns::run`] | CoreDNS | Services, EndpointSlices, Namespaces |
+//! | [`policies`] | [`policies::run`] | a network policy agent | NetworkPolicies, pods, Namespaces, Nodes |
+//! | [`balancer`] | [`balancer::run`], [`balancer::announce`] | the cloud provider's service controller, or MetalLB | Services, EndpointSlices, Nodes |
 //!
-//! `node` drives `pod_network` (the CNI configuration and masquerading; alone: [`pods`]), `routes` (to other nodes:
-//! direct, VXLAN or WireGuard; alone: [`run_routes`]), `host_ports`, `perimeter` (what others
-//! may reach) and `firewall`.
-//! [`floating`] holds and announces an address that moves
-//! between machines, and [`api_connections`] frees pods from a lost API server. `remove` undoes everything.
+//! `node` drives `pod_network` (the CNI configuration and masquerading), `routes` (to other nodes: direct, VXLAN or
+//! WireGuard), `host_ports`, `perimeter` (what others may reach) and `firewall`. [`floating`] holds and announces an
+//! address that moves between machines, and [`api_connections`] frees pods from a lost API server. `remove` undoes
+//! everything.
 //! [`inspect`] reads the host's routes and firewall for `rudder doctor`.
 //!
 //! Imports point down this list:
@@ -59,12 +58,7 @@ mod settings;
 
 pub use error::Error;
 pub use ipnet::IpNet;
-pub use node::{NodeNetwork, run_encrypted_node_network, run_node_network};
-pub use pod_network::{Configuration, PodNetwork, advertisements::keep_router_advertisements, pods};
+pub use node::{NodeNetwork, run_node_network};
+pub use pod_network::{PodNetwork, advertisements::keep_router_advertisements};
 pub use remove::{remove_all, remove_pod_network, remove_policies};
-pub use routes::{WireGuardKey, check_wireguard, run_routes};
-
-#[allow(deprecated)]
-pub use self::{
-    balancer::load_balancers, dns::dns, node::node_network, policies::policies, routes::routes, services::services,
-};
+pub use routes::{WireGuardKey, check_wireguard};

@@ -1,8 +1,8 @@
 //! The loop that reconciles one node's pod network, host ports, perimeter, firewall openings and routes.
 
-use std::{path::PathBuf, sync::Arc};
+use std::path::PathBuf;
 
-use api_client::{Caches, Client, Informer, Selection};
+use api_client::{Client, Informer, Selection};
 use api_types::{
     core::{Pod, Service},
     networking::ServiceCIDR,
@@ -72,30 +72,18 @@ impl NodeNetwork {
 ///
 /// The client has the node's identity: it watches the node's pods and annotates the Node. Its shared informers must be
 /// allowed to watch all Nodes and ServiceCIDRs.
-pub async fn run_node_network(client: Client, options: NodeNetwork, stop: CancellationToken) -> Result<(), Error> {
-    run(client, options, None, stop).await
-}
-
-/// Like [`run_node_network`], but pod traffic leaves and enters the node only through WireGuard, also after `stop`.
-/// Nodes that have published no public key are out of reach. [`run_node_network`] removes the tunnel.
-pub async fn run_encrypted_node_network(
-    client: Client,
-    options: NodeNetwork,
-    key: WireGuardKey,
-    stop: CancellationToken,
-) -> Result<(), Error> {
-    if options.cluster_ranges.is_empty() {
-        return Err(Error::Option("WireGuard needs the cluster's pod ranges".into()));
-    }
-    run(client, options, Some(key), stop).await
-}
-
-async fn run(
+///
+/// With a `key`, pod traffic leaves and enters the node only through WireGuard, also after `stop`, and nodes that have
+/// published no public key are out of reach. Without one, the WireGuard tunnel is removed.
+pub async fn run_node_network(
     client: Client,
     options: NodeNetwork,
     key: Option<WireGuardKey>,
     stop: CancellationToken,
 ) -> Result<(), Error> {
+    if key.is_some() && options.cluster_ranges.is_empty() {
+        return Err(Error::Option("WireGuard needs the cluster's pod ranges".into()));
+    }
     options.check()?;
     let NodeNetwork { force_vxlan, mtu, .. } = options;
     let settings = Settings { cluster_ranges: options.cluster_ranges.clone(), force_vxlan, mtu, key: None };
@@ -103,16 +91,6 @@ async fn run(
     let pods = Informer::start(client.clone(), Selection::all().fields(format!("spec.nodeName={}", options.node)));
     stop.run_until_cancelled(reconcile(router, &client, &pods, &options, key.as_ref())).await;
     Ok(())
-}
-
-#[deprecated(note = "use `run_node_network`, which needs no `Caches`")]
-pub async fn node_network(
-    client: Client,
-    caches: Arc<Caches>,
-    options: NodeNetwork,
-    stop: CancellationToken,
-) -> Result<(), Error> {
-    run_node_network(client.with_informers_of(caches.client()), options, stop).await
 }
 
 async fn reconcile(

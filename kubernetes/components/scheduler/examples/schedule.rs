@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     tracing_subscriber::fmt().init();
-    let mut options = Options::from_flags(&Flags::read(FLAGS, std::env::args().skip(1))?)?;
+    let mut options = Options::from_flags(&Flags::read(FLAGS, std::env::args().skip(1))?, &[])?;
     let path = options.kubeconfig.clone().ok_or("--kubeconfig is needed")?;
     options.identity = options.elects_leader.then(|| format!("example_{}", std::process::id()));
     let client = Client::from_kubeconfig(&path)?.with_user_agent("kube-scheduler");

@@ -10,7 +10,7 @@ use api_types::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::{Request, StatusCode, header};
 use http_client::{Client, parse_url, read_body, without_password};
-use schema::{Object, ObjectExt};
+use schema::ObjectExt;
 use serde_json::{Value, json};
 
 use crate::framework::MAX_NODE_SCORE;
@@ -40,7 +40,6 @@ pub struct Extender {
 
 /// An entry of `extenders` in the configuration file cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ExtenderConfigError {
     #[error("extenders: {field} {}: {source}", path.display())]
     ReadFile { field: &'static str, path: PathBuf, source: io::Error },
@@ -56,7 +55,6 @@ pub enum ExtenderConfigError {
 
 /// A call to an extender failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ExtenderError {
     /// The `Error` field of the extender's response.
     #[error("{0}")]
@@ -90,10 +88,12 @@ fn client(config: &Value) -> Result<Client, ExtenderConfigError> {
     };
     let authorities = read("caData", "caFile")?;
     let identity = read("certData", "certFile")?.zip(read("keyData", "keyFile")?);
-    let mut connection = ClientConfig::default();
-    connection.trust = Trust { authorities, identity };
-    connection.insecure_skip_tls_verify = tls.flag("/insecure");
-    connection.tls_server_name = text("serverName").map(str::to_owned);
+    let connection = ClientConfig {
+        trust: Trust { authorities, identity },
+        insecure_skip_tls_verify: tls.flag("/insecure"),
+        tls_server_name: text("serverName").map(str::to_owned),
+        ..ClientConfig::default()
+    };
     Ok(Client::new(connection.http_settings()?))
 }
 
@@ -213,42 +213,7 @@ impl Extender {
 }
 
 /// The same operations for JSON objects.
-impl Extender {
-    #[deprecated(note = "use `from_config`")]
-    pub fn read(config: &Value) -> Result<Self, String> {
-        Self::from_config(config).map_err(|error| error.to_string())
-    }
-
-    #[deprecated(note = "use `is_interested_in`")]
-    pub fn is_interested(&self, pod: &Object) -> bool {
-        self.is_interested_in(&Pod::from_json(pod).unwrap_or_default())
-    }
-
-    #[deprecated(note = "use `filter_nodes`")]
-    pub async fn filter(&self, pod: &Object, nodes: &mut Vec<Object>) -> Result<Vec<String>, String> {
-        let (pod, mut accepted) = decode(pod, nodes).map_err(|error| error.to_string())?;
-        let reasons = self.filter_nodes(&pod, &mut accepted).await.map_err(|error| error.to_string())?;
-        nodes.retain(|node| accepted.iter().any(|accepted| accepted.name() == node.name()));
-        Ok(reasons)
-    }
-
-    #[deprecated(note = "use `score_nodes`")]
-    pub async fn prioritize(&self, pod: &Object, nodes: &[Object]) -> Vec<(String, i64)> {
-        let Ok((pod, nodes)) = decode(pod, nodes) else { return Vec::new() };
-        self.score_nodes(&pod, &nodes).await
-    }
-
-    #[deprecated(note = "use `bind_pod`")]
-    pub async fn bind(&self, pod: &Object, node: &str) -> Result<(), String> {
-        let pod = Pod::from_json(pod).map_err(|error| error.to_string())?;
-        self.bind_pod(&pod, node).await.map_err(|error| error.to_string())
-    }
-}
-
-fn decode(pod: &Object, nodes: &[Object]) -> Result<(Pod, Vec<Arc<Node>>), api_types::DecodeError> {
-    let nodes = nodes.iter().map(|node| Node::from_json(node).map(Arc::new));
-    Ok((Pod::from_json(pod)?, nodes.collect::<Result<_, _>>()?))
-}
+impl Extender {}
 
 #[cfg(test)]
 mod tests {

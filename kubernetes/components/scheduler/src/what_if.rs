@@ -4,12 +4,10 @@ use std::sync::Arc;
 
 use api_client::Delta;
 use api_types::{
-    Json, Str,
+    Str,
     core::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Service},
     storage::StorageClass,
 };
-use schema::Object;
-use tracing::warn;
 
 use crate::{
     cache::Cache,
@@ -87,27 +85,5 @@ impl WhatIf {
         let name = self.cache.nodes()[node].name.clone();
         self.cache.set_pod(pod, &name);
         Ok(&self.cache.nodes()[node].name)
-    }
-
-    #[deprecated(note = "use `insert_node`")]
-    pub fn add_node(&mut self, node: Object) {
-        match Node::from_json(&node) {
-            Ok(node) => self.insert_node(node.into()),
-            Err(error) => warn!(%error, "ignoring an invalid Node"),
-        }
-    }
-
-    #[deprecated(note = "use `insert_service`")]
-    pub fn add_service(&mut self, service: Object) {
-        match Service::from_json(&service) {
-            Ok(service) => self.insert_service(service.into()),
-            Err(error) => warn!(%error, "ignoring an invalid Service"),
-        }
-    }
-
-    #[deprecated(note = "use `schedule`")]
-    pub fn add_pod(&mut self, pod: &Object) -> Result<&str, String> {
-        let pod = Pod::from_json(pod).map_err(|error| error.to_string())?;
-        self.schedule(pod.into()).map_err(|error| error.to_string())
     }
 }

@@ -107,7 +107,6 @@ impl Options {
     }
 }
 
-#[non_exhaustive]
 pub struct Summary {
     pub revision: i64,
     /// How many objects `--skip-encrypted` has left out.

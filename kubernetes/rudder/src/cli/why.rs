@@ -106,9 +106,9 @@ async fn answer(options: &Options) -> anyhow::Result<ExitCode> {
     let named = options.namespace.as_deref().filter(|name| !name.is_empty());
     let namespace = named.unwrap_or(&default);
     let object = options.object.join("/");
-    let report = if let Some((from, to)) = options.from.as_ref().zip(options.to.as_ref()) {
+    let explanation = if let Some((from, to)) = options.from.as_ref().zip(options.to.as_ref()) {
         let connection = Connection::parse(from, to, namespace)?;
-        explain::report_connection(&client, &connection, !options.no_connect).await?
+        explain::explain_connection(&client, &connection, !options.no_connect).await?
     } else if !object.contains('/') {
         anyhow::ensure!(options.url.is_none(), "--url needs the object that serves it, such as ingress/web");
         let is_everywhere = options.all_namespaces || object.is_empty() && named.is_none();
@@ -121,10 +121,10 @@ async fn answer(options: &Options) -> anyhow::Result<ExitCode> {
     } else {
         anyhow::ensure!(!options.all_namespaces, "--all-namespaces takes a kind, but no name");
         let target = Target::parse(&object, namespace)?;
-        explain::report(&client, &target, !options.no_connect, options.url.as_deref()).await?
+        explain::explain(&client, &target, !options.no_connect, options.url.as_deref()).await?
     };
-    print(&report, options.output)?;
-    Ok(exit_code(report.explanation.healthy, report.explanation.findings.len()))
+    print(&explanation, options.output)?;
+    Ok(exit_code(explanation.healthy, explanation.findings.len()))
 }
 
 fn exit_code(is_healthy: bool, problems: usize) -> ExitCode {

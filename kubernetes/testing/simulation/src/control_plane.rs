@@ -43,7 +43,8 @@ pub async fn start_api_server(world: &'static World) {
         let crashed = CancellationToken::new();
         let channel = store::server::channel(world, crashed.clone());
         let connect = Box::new(|options| client::Client::over("store", channel, options));
-        match apiserver::start_with_store(config, connect).await {
+        let store_access = apiserver::StoreAccess { connect, space: None };
+        match apiserver::start(config, Some(store_access)).await {
             Ok(handle) => {
                 *world.control_plane.api_server.lock() = Some((handle, crashed));
                 return;

@@ -69,7 +69,8 @@ impl Api {
         let store = Shared::default();
         let channel = store::server::channel(store.clone(), CancellationToken::new());
         let connect = Box::new(|options| client::Client::over("store", channel, options));
-        let service = apiserver::start_with_store(config, connect).await.expect("the API server starts").service();
+        let store_access = apiserver::StoreAccess { connect, space: None };
+        let service = apiserver::start(config, Some(store_access)).await.expect("the API server starts").service();
         Self { store, service, runtime: runtime::Handle::current(), link: watch::Sender::default(), _thread: None }
     }
 }

@@ -5,11 +5,11 @@
 
 use api_client::Resource;
 use http::Method;
-use schema::{FieldSelector, Object, ObjectExt as _};
+use schema::{FieldSelector, Object, ObjectExt as _, changes};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::{archive::Version, changes, error::Error, kinds, object::Query, state::Console};
+use crate::{archive::Version, error::Error, kinds, object::Query, state::Console};
 
 const VERSIONS_MAX: usize = 50;
 /// Limits the response for large objects.

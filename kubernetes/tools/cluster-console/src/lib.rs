@@ -17,11 +17,9 @@
 //! | [`usage`] | five minutes of CPU and memory, sampled from `metrics.k8s.io` |
 //! | [`feeds`] | background tasks that run while the page asks for their data |
 //! | [`pod`] | a pod's containers and volumes, as tables |
-//! | [`changes`] | an object as YAML, and what a version changed |
 
 mod access;
 mod archive;
-pub mod changes;
 mod error;
 mod feeds;
 mod findings;

@@ -2,12 +2,11 @@
 
 use api_client::{Resource, resource::PODS};
 use http::{Method, StatusCode};
-use schema::ObjectExt as _;
+use schema::{ObjectExt as _, changes};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::{
-    changes,
     error::Error,
     kinds, pod,
     row::{Reference, Row},
@@ -75,7 +74,7 @@ pub async fn explanation(console: &Console, query: &Query) -> Result<Value, Erro
         namespace: query.namespace.clone(),
         name: query.name.clone(),
     };
-    Ok(json!(explain::report(&console.client, &target, false, None).await?))
+    Ok(json!(explain::explain(&console.client, &target, false, None).await?))
 }
 
 pub async fn logs(console: &Console, query: &Query) -> Result<Value, Error> {

@@ -5,7 +5,10 @@ use std::fmt;
 use api_types::{ApiObject, BuiltIn};
 use serde::Serialize;
 
-use crate::text::{printable, shell_word};
+use crate::{
+    reader::Reader,
+    text::{paragraph, printable, shell_word},
+};
 
 /// The reason of a finding that quotes an event.
 pub const WARNING: &str = "Warning";
@@ -24,6 +27,11 @@ pub struct Explanation {
     pub findings: Vec<Finding>,
     /// What could not be read, and why.
     pub not_checked: Vec<String>,
+    /// What may be a mistake, and may be intended or over. It has no effect on `healthy`.
+    pub hints: Vec<Finding>,
+    pub checked: Vec<String>,
+    /// What the verdict says nothing about.
+    pub not_tried: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -132,13 +140,17 @@ pub fn through(object: &ObjectRef, findings: Vec<Finding>) -> Vec<Finding> {
 
 impl Explanation {
     /// The only constructor, so that all text passes [`printable`].
-    pub(crate) fn new(object: ObjectRef, summary: String, findings: Vec<Finding>, not_checked: Vec<String>) -> Self {
+    pub(crate) fn new(object: ObjectRef, summary: String, findings: Vec<Finding>, reader: &Reader<'_>) -> Self {
+        let printable_lines = |lines: &[String]| lines.iter().map(|line| printable(line)).collect();
         Self {
             object: ObjectRef::new(&printable(&object.kind), &printable(&object.namespace), &printable(&object.name)),
-            healthy: findings.is_empty() && not_checked.is_empty(),
+            healthy: findings.is_empty() && reader.not_checked.is_empty(),
             summary: printable(&summary),
             findings: findings.into_iter().map(Finding::printable).collect(),
-            not_checked: not_checked.iter().map(|line| printable(line)).collect(),
+            not_checked: printable_lines(&reader.not_checked),
+            hints: reader.hints.iter().cloned().map(Finding::printable).collect(),
+            checked: printable_lines(&reader.evidence),
+            not_tried: printable_lines(&reader.untried),
         }
     }
 }
@@ -157,6 +169,11 @@ impl fmt::Display for Explanation {
         if !self.not_checked.is_empty() {
             writeln!(f, "\nNot checked:")?;
         }
-        self.not_checked.iter().try_for_each(|line| writeln!(f, "  {line}"))
+        self.not_checked.iter().try_for_each(|line| writeln!(f, "  {line}"))?;
+        self.hints.iter().try_for_each(|hint| hint.write(f, "Hint, ", &self.object.namespace))?;
+        if !self.findings.is_empty() {
+            return Ok(());
+        }
+        write!(f, "{}{}", paragraph("Checked", &self.checked), paragraph("Not tried", &self.not_tried))
     }
 }

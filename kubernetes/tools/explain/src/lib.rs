@@ -19,7 +19,7 @@
 //! | `disk` | full disks, and the claims that fill them |
 //! | `failing_parts` | what a node keeps retrying, and the pods and Services that it affects |
 //! | `reader`, `kinds`, `events` | cached reads; kubectl's names of kinds; an object's events |
-//! | `question`, `explanation`, `report`, `text` | the input, the output, and the wording that checks share |
+//! | `question`, `explanation`, `text` | the input, the output, and the wording that checks share |
 //!
 //! Invariants:
 //! - It changes nothing, and reads with the caller's client. A read that fails is listed in `not_checked`, and the
@@ -50,7 +50,6 @@ mod object;
 mod pod;
 mod question;
 mod reader;
-mod report;
 mod severity;
 mod survey;
 mod text;
@@ -63,7 +62,6 @@ use api_client::Client;
 pub use explanation::{Explanation, Finding, ObjectRef};
 use futures::FutureExt as _;
 pub use question::{Connection, Target};
-pub use report::Report;
 pub use survey::{RootCause, Scope, Survey};
 pub use text::printable;
 
@@ -89,33 +87,24 @@ impl Error {
     }
 }
 
-/// Follows the chain from an object to the root causes of its problems.
-pub async fn explain(client: &Client, target: &Target) -> Result<Explanation, Error> {
-    verdict::explain(client, target, false, None).boxed().await.map(|report| report.explanation)
-}
-
-/// Like [`explain`], and tries a Node's kubelet and pod network where the caller may use the API server's proxy.
-pub async fn explain_and_connect(client: &Client, target: &Target) -> Result<Explanation, Error> {
-    verdict::explain(client, target, true, None).boxed().await.map(|report| report.explanation)
-}
-
-/// Says whether a new connection from a pod reaches the endpoints of a Service, and what stops it. It sends no packet.
-pub async fn explain_connection(client: &Client, connection: &Connection) -> Result<Explanation, Error> {
-    traffic::connection::explain(client, connection, false).boxed().await.map(|report| report.explanation)
-}
-
-/// Like [`explain_connection`], and has the API server connect to the endpoints where the caller may use its proxy.
-pub async fn try_connection(client: &Client, connection: &Connection) -> Result<Explanation, Error> {
-    traffic::connection::explain(client, connection, true).boxed().await.map(|report| report.explanation)
-}
-
-/// Like [`explain`], or with `connects` like [`explain_and_connect`]. `url` is requested once, from this machine.
-pub async fn report(client: &Client, target: &Target, connects: bool, url: Option<&str>) -> Result<Report, Error> {
+/// Follows the chain from an object to the root causes of its problems. With `connects` it tries a Node's kubelet and
+/// pod network where the caller may use the API server's proxy. `url` is requested once, from this machine.
+pub async fn explain(
+    client: &Client,
+    target: &Target,
+    connects: bool,
+    url: Option<&str>,
+) -> Result<Explanation, Error> {
     verdict::explain(client, target, connects, url).boxed().await
 }
 
-/// Like [`explain_connection`], or with `connects` like [`try_connection`].
-pub async fn report_connection(client: &Client, connection: &Connection, connects: bool) -> Result<Report, Error> {
+/// Says whether a new connection from a pod reaches the endpoints of a Service, and what stops it. It sends no packet,
+/// except that with `connects` the API server connects to the endpoints where the caller may use its proxy.
+pub async fn explain_connection(
+    client: &Client,
+    connection: &Connection,
+    connects: bool,
+) -> Result<Explanation, Error> {
     traffic::connection::explain(client, connection, connects).boxed().await
 }
 

@@ -338,8 +338,8 @@ mod tests {
 
     #[tokio::test]
     async fn no_read_follows_a_list_that_has_timed_out() {
-        let mut config = api_client::ClientConfig::default();
-        config.server = "http://127.0.0.1:0".to_owned();
+        let config =
+            api_client::ClientConfig { server: "http://127.0.0.1:0".to_owned(), ..api_client::ClientConfig::default() };
         let client = config.connect().unwrap();
         let mut reader = Reader::new(&client);
         let elapsed = tokio::time::timeout(Duration::ZERO, std::future::pending::<()>()).await.unwrap_err();

@@ -5,7 +5,7 @@ use api_types::{core::Node, meta::PartialObjectMetadata};
 use schema::{Object, ObjectExt as _};
 
 use crate::{
-    Error, Finding, ObjectRef, Report, RootCause, Target,
+    Error, Explanation, Finding, ObjectRef, RootCause, Target,
     explanation::{Diagnosis, through},
     kinds, object,
     question::is_name,
@@ -18,7 +18,12 @@ use crate::{
 };
 
 /// `connects` says whether connections to a Node, or to the pods behind a URL that fails, are tried.
-pub async fn explain(client: &Client, target: &Target, connects: bool, url: Option<&str>) -> Result<Report, Error> {
+pub async fn explain(
+    client: &Client,
+    target: &Target,
+    connects: bool,
+    url: Option<&str>,
+) -> Result<Explanation, Error> {
     let resource = kinds::resolve(client, &target.kind).await?;
     let namespace = if resource.namespaced { target.namespace.as_str() } else { "" };
     if !is_name(&target.name) || resource.namespaced && !is_name(namespace) {
@@ -65,7 +70,7 @@ pub async fn explain(client: &Client, target: &Target, connects: bool, url: Opti
         (false, _) if progress::is_starting(&findings) => format!("{this} is still starting: {state}."),
         (false, _) => format!("{this} is not healthy: {state}."),
     };
-    Ok(Report::new(this, summary, findings, &reader))
+    Ok(Explanation::new(this, summary, findings, &reader))
 }
 
 fn warned(this: &ObjectRef, reader: &Reader<'_>) -> String {
@@ -74,7 +79,7 @@ fn warned(this: &ObjectRef, reader: &Reader<'_>) -> String {
 }
 
 /// A namespace has the problems of its objects, and its own warnings.
-async fn namespace_contents(mut reader: Reader<'_>, this: ObjectRef, namespace: &Object) -> Result<Report, Error> {
+async fn namespace_contents(mut reader: Reader<'_>, this: ObjectRef, namespace: &Object) -> Result<Explanation, Error> {
     let survey = survey::survey(reader.client, &Scope::namespace(&this.name)).await?;
     let metadata = object::decode::<PartialObjectMetadata>(namespace)?.metadata;
     let mut findings = Vec::new();
@@ -88,5 +93,5 @@ async fn namespace_contents(mut reader: Reader<'_>, this: ObjectRef, namespace: 
         number => format!("{this} has {}.", text::count(number, "problem")),
     };
     (reader.evidence, reader.untried, reader.not_checked) = (survey.checked, survey.not_tried, survey.not_checked);
-    Ok(Report::new(this.clone(), summary, through(&this, findings), &reader))
+    Ok(Explanation::new(this.clone(), summary, through(&this, findings), &reader))
 }

@@ -98,7 +98,7 @@ async fn gives_the_state_at_the_capture(fixture: Fixture) {
     fixture.write("new", "later");
     fs::remove_file(fixture.volume.join("moved")).unwrap();
 
-    let snapshot = backup.finish().await.unwrap();
+    let snapshot = backup.finish(Vec::new()).await.unwrap();
     assert_same(&fixture.restore(&snapshot).await, &expected);
     assert_eq!(fixture.repository().snapshots().await.unwrap(), [snapshot]);
     fixture.repository().check(true).await.unwrap();
@@ -131,12 +131,12 @@ async fn a_capture_stages_only_changed_blocks_and_leaves_space_for_the_writer() 
     let mut backup = fixture.begin().await;
     open(&fixture, "database").write_all_at(b"changed", 0).unwrap();
     backup.capture(NO_LIMIT).await.unwrap();
-    assert_same(&fixture.restore(&backup.finish().await.unwrap()).await, &describe(&fixture.volume));
+    assert_same(&fixture.restore(&backup.finish(Vec::new()).await.unwrap()).await, &describe(&fixture.volume));
 
     open(&fixture, "database").write_all_at(&noise(2, 3 * MIB), 0).unwrap();
     let error = refused.capture(NO_LIMIT).await.unwrap_err();
     assert!(error.to_string().contains("free space"), "{error}");
-    assert_same(&fixture.restore(&refused.finish().await.unwrap()).await, &first);
+    assert_same(&fixture.restore(&refused.finish(Vec::new()).await.unwrap()).await, &first);
 }
 
 /// The names sort differently by themselves and in a path, since `-` is less than `/`.
@@ -180,7 +180,7 @@ async fn any_change_after_the_first_pass_is_noticed_and_captured() {
     backup.capture(NO_LIMIT).await.unwrap();
     let expected = describe(&fixture.volume);
     roots.iter().for_each(|root| fs::remove_dir_all(root).unwrap());
-    let snapshot = backup.finish().await.unwrap();
+    let snapshot = backup.finish(Vec::new()).await.unwrap();
     assert_same(&fixture.restore(&snapshot).await, &expected);
     fixture.restic(&["check"]);
 }
@@ -230,5 +230,5 @@ async fn a_capture_that_timed_out_can_be_repeated() {
     fixture.write("new", "content");
     assert!(matches!(backup.capture(Duration::ZERO).await, Err(Error::CaptureTimedOut(_))));
     backup.capture(NO_LIMIT).await.unwrap();
-    assert_same(&fixture.restore(&backup.finish().await.unwrap()).await, &describe(&fixture.volume));
+    assert_same(&fixture.restore(&backup.finish(Vec::new()).await.unwrap()).await, &describe(&fixture.volume));
 }

@@ -95,7 +95,7 @@ async fn a_failure_of_any_call_of_the_storage_fails_the_backup() {
             let mut backup = repository.begin_backup(&fixture.volume, &fixture.disk, &[]).await?;
             fixture.write("file", format!("second {failing}"));
             backup.capture(NO_LIMIT).await?;
-            backup.finish().await
+            backup.finish(Vec::new()).await
         };
         match backup.await {
             Err(Error::Storage(error)) => assert_eq!(error.kind(), io::ErrorKind::StorageFull),
@@ -178,11 +178,11 @@ async fn a_prune_spares_a_running_backup_or_fails_it() {
     for _ in 0..2 {
         fixture.repository().forget_and_prune(&[]).await.unwrap();
     }
-    let snapshot = spared.finish().await.unwrap();
+    let snapshot = spared.finish(Vec::new()).await.unwrap();
     assert_same(&fixture.restore(&snapshot).await, &describe(&fixture.volume));
 
     fixture.repository().with_prune_delay(Duration::ZERO).forget_and_prune(&[snapshot.id]).await.unwrap();
-    assert!(matches!(failed.finish().await, Err(Error::Damaged(_))));
+    assert!(matches!(failed.finish(Vec::new()).await, Err(Error::Damaged(_))));
     assert_eq!(fixture.bytes(FileKind::Snapshot), 0);
 }
 
@@ -274,7 +274,7 @@ async fn a_flipped_bit_fails_the_check_and_the_restore_until_its_pack_is_deleted
     fixture.repository().check(false).await.unwrap();
     let found = fixture.repository().check(true).await;
     assert!(matches!(&found, Err(Error::Damaged(why)) if why.contains(&format!("{pack:.8}"))), "{found:?}");
-    let restored = fixture.repository().restore(snapshot.id, &fixture.empty_directory()).await;
+    let restored = fixture.repository().restore(snapshot.id, &fixture.empty_directory(), OnDamage::Fail).await;
     assert!(matches!(restored, Err(Error::Damaged(_))), "{restored:?}");
 
     // Its size is right, so a backup avoids the pack only once that is deleted.
@@ -314,7 +314,7 @@ async fn a_restore_can_give_all_that_is_readable_and_list_the_rest() {
         damage(&pack);
         damage(&fixture.storage.path.join(FileKind::Snapshot.path(older.id)));
 
-        let restored = fixture.repository().restore_with(snapshot.id, &directory, OnDamage::Continue).await.unwrap();
+        let restored = fixture.repository().restore(snapshot.id, &directory, OnDamage::Continue).await.unwrap();
         assert_eq!(restored.incomplete, ["damaged"]);
         assert!(fs::read(directory.join("damaged")).unwrap() == [vec![0; first.len()], rest].concat());
         assert_eq!(fs::read(directory.join("sound")).unwrap(), b"content");

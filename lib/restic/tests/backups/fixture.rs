@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use rudder_restic::{Backup, Error, FileKind, Id, MasterKey, Repository, Snapshot, Worker};
+use rudder_restic::{Backup, Error, FileKind, Id, MasterKey, OnDamage, Repository, Snapshot, Worker};
 use rustix::{
     mount::{MountPropagationFlags, UnmountFlags},
     thread::UnshareFlags,
@@ -113,7 +113,7 @@ impl Fixture {
     }
 
     pub async fn back_up_to(&self, repository: &Repository) -> Result<Snapshot, Error> {
-        repository.begin_backup(&self.volume, &self.disk, &[]).await?.finish().await
+        repository.begin_backup(&self.volume, &self.disk, &[]).await?.finish(Vec::new()).await
     }
 
     pub fn empty_directory(&self) -> PathBuf {
@@ -122,7 +122,7 @@ impl Fixture {
 
     pub async fn restore(&self, snapshot: &Snapshot) -> PathBuf {
         let directory = self.empty_directory();
-        self.repository().restore(snapshot.id, &directory).await.unwrap();
+        self.repository().restore(snapshot.id, &directory, OnDamage::Fail).await.unwrap();
         directory
     }
 

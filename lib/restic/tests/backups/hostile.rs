@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use rudder_restic::{FileKind, Id};
+use rudder_restic::{FileKind, Id, OnDamage};
 use rustic_core::{
     BackupOptions, BytesList, Credentials, FileType, ReadBackend, ReadSource, ReadSourceEntry, Repository,
     RepositoryBackends, RepositoryOptions, RusticResult, WriteBackend,
@@ -50,7 +50,7 @@ async fn links_that_are_swapped_in_leak_nothing() {
     let back_up = async {
         let mut captured = fixture.begin().await;
         captured.capture(NO_LIMIT).await.unwrap();
-        [captured.finish().await.unwrap(), fixture.back_up().await]
+        [captured.finish(Vec::new()).await.unwrap(), fixture.back_up().await]
     };
     for snapshot in beside(swap, back_up).await {
         let restored = describe(&fixture.restore(&snapshot).await);
@@ -88,7 +88,8 @@ async fn a_forged_snapshot_writes_nothing_outside() {
         (true, vec![("", linked(link(&outside.join("file")))), ("", linked(file("same")))]),
     ];
     for (is_harmless, entries) in forgeries {
-        let result = fixture.repository().restore(forge(&fixture, &entries), &fixture.empty_directory()).await;
+        let result =
+            fixture.repository().restore(forge(&fixture, &entries), &fixture.empty_directory(), OnDamage::Fail).await;
         assert_eq!(result.is_ok(), is_harmless, "{entries:?}: {result:?}");
         assert_same(&outside, &before);
         assert!(!fixture.temporary.path().join("new").exists());

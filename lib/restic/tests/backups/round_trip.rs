@@ -10,7 +10,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use rudder_restic::{Error, FileKind, Id};
+use rudder_restic::{Error, FileKind, Id, OnDamage};
 use rustix::fs::{FileType, XattrFlags};
 
 use crate::{
@@ -92,13 +92,13 @@ async fn a_snapshot_has_its_tags_and_totals() {
     let tags = ["claim=a".to_owned(), "namespace=b".to_owned()];
     let backup = fixture.repository().begin_backup(&fixture.volume, &fixture.disk, &tags).await.unwrap();
     assert_eq!(fixture.bytes(FileKind::Snapshot), 0);
-    let snapshot = backup.finish().await.unwrap();
+    let snapshot = backup.finish(Vec::new()).await.unwrap();
     assert_eq!((&snapshot.tags[..], snapshot.bytes, snapshot.files), (&tags[..], 5, 1));
     assert!((start..SystemTime::now()).contains(&snapshot.time));
 
-    let occupied = fixture.repository().restore(snapshot.id, &fixture.volume).await.unwrap_err();
+    let occupied = fixture.repository().restore(snapshot.id, &fixture.volume, OnDamage::Fail).await.unwrap_err();
     assert!(occupied.to_string().contains("not empty"), "{occupied}");
-    let missing = fixture.repository().restore(Id::of(b""), &fixture.empty_directory()).await;
+    let missing = fixture.repository().restore(Id::of(b""), &fixture.empty_directory(), OnDamage::Fail).await;
     assert!(matches!(missing, Err(Error::NoSnapshot(_))), "{missing:?}");
 }
 
@@ -143,7 +143,10 @@ async fn an_attribute_that_the_file_system_does_not_support_is_left_out_and_name
         rustix::fs::setxattr(path, "trusted.origin", b"here", XattrFlags::empty()).unwrap();
     }
     let snapshot = source.back_up().await;
-    assert_eq!(source.repository().restore(snapshot.id, &target.volume).await.unwrap(), ["trusted.origin"]);
+    assert_eq!(
+        source.repository().restore(snapshot.id, &target.volume, OnDamage::Fail).await.unwrap().unsupported_xattrs,
+        ["trusted.origin"]
+    );
     assert_eq!(fs::read(target.volume.join("file")).unwrap(), b"content");
     let [before, after] = [&source, &target].map(|fixture| fs::metadata(fixture.volume.join("file")).unwrap());
     assert_eq!((after.mode(), after.mtime()), (before.mode(), before.mtime()));

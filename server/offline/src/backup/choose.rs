@@ -20,7 +20,6 @@ use super::{
 
 /// A range of states without a gap.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Covered<'a> {
     /// The number that the caller gave with the member.
     pub source: usize,

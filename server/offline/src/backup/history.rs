@@ -25,7 +25,6 @@ use crate::import::Progress;
 
 /// What one write made of a key.
 #[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
 pub struct Version {
     pub revision: i64,
     /// None if the write is older than the archived log.

@@ -40,6 +40,10 @@ pub struct Request {
     /// Whose backups, where there are those of several clusters or members.
     pub cluster: Option<u64>,
     pub member: Option<u64>,
+    /// Only the chain with this number is read.
+    pub chain: Option<u64>,
+    /// The revision grows by so much, and everything before it is compacted.
+    pub bump: Option<i64>,
     /// Of the new cluster.
     pub membership: Membership,
 }
@@ -65,28 +69,13 @@ pub struct Restored {
 
 /// Makes a data directory with the state asked for, of a member of a new cluster. When it fails nothing is left behind.
 pub fn restore(request: &Request, progress: &Progress) -> Result<Restored, BackupError> {
-    restore_with(request, &Settings::default(), progress)
-}
-
-/// What can be asked for besides a [`Request`].
-#[derive(Debug, Default)]
-#[non_exhaustive]
-pub struct Settings {
-    /// Only the chain with this number is read.
-    pub chain: Option<u64>,
-    /// The revision grows by so much, and everything before it is compacted.
-    pub bump: Option<i64>,
-}
-
-/// [`restore`] with further settings.
-pub fn restore_with(request: &Request, settings: &Settings, progress: &Progress) -> Result<Restored, BackupError> {
     let target = Target::new(&request.membership)?;
     let catalog = Catalog::read(&request.dir)?;
-    let choice = catalog.choose_in(request.goal, request.cluster, request.member, settings.chain)?;
+    let choice = catalog.choose_in(request.goal, request.cluster, request.member, request.chain)?;
     let bypassed = catalog.problems.iter().filter(|problem| catalog.is_bypassed(problem));
     let warnings = Warnings(RefCell::new(bypassed.map(describe_bypassed).collect()));
     let unchanged = |_: &Store| Ok::<_, BackupError>(());
-    let restored = restore_into(&target, &choice, &warnings, request.goal, settings.bump, progress, unchanged)?;
+    let restored = restore_into(&target, &choice, &warnings, request.goal, request.bump, progress, unchanged)?;
     Ok(Restored { warnings: warnings.0.into_inner(), ..restored })
 }
 

@@ -4,7 +4,7 @@ use std::{fmt, path::PathBuf, process::ExitCode};
 
 use tokio_util::sync::CancellationToken;
 
-use super::{ImportError, Imported, Options, Progress, V2Data, import_with};
+use super::{ImportError, Imported, Options, Progress, V2Data, import};
 
 const HELP: &str = "\
 Makes a data directory for Pintle out of a snapshot (etcdctl snapshot save) or the data directory of a stopped etcd,
@@ -31,7 +31,7 @@ const BAD_ARGUMENTS: u8 = 2;
 
 /// Runs until it is done, or there is a signal.
 pub fn run(arguments: impl IntoIterator<Item = String>) -> ExitCode {
-    let (options, v2_data) = match parse(arguments) {
+    let options = match parse(arguments) {
         Ok(Some(parsed)) => parsed,
         Ok(None) => {
             print!("{HELP}");
@@ -49,7 +49,7 @@ pub fn run(arguments: impl IntoIterator<Item = String>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match runtime.block_on(on_terminal(options, v2_data)) {
+    match runtime.block_on(import_on_terminal(options)) {
         Ok(imported) => {
             print!("{imported}");
             ExitCode::SUCCESS
@@ -63,14 +63,10 @@ pub fn run(arguments: impl IntoIterator<Item = String>) -> ExitCode {
 
 /// An interrupt ends the import in order, so that nothing is left behind.
 pub async fn import_on_terminal(options: Options) -> Result<Imported, ImportError> {
-    on_terminal(options, V2Data::Refuse).await
-}
-
-async fn on_terminal(options: Options, v2_data: V2Data) -> Result<Imported, ImportError> {
     let unwanted = CancellationToken::new();
     let progress = Progress::on_terminal(unwanted.clone());
     let work = progress.clone();
-    let mut work = tokio::task::spawn_blocking(move || import_with(&options, v2_data, &work, |_| Ok(())));
+    let mut work = tokio::task::spawn_blocking(move || import(&options, &work, |_| Ok(())));
     let ended = tokio::select! {
         ended = &mut work => ended,
         _ = tokio::signal::ctrl_c() => {
@@ -83,9 +79,8 @@ async fn on_terminal(options: Options, v2_data: V2Data) -> Result<Imported, Impo
 }
 
 /// None when help is asked for.
-fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Option<(Options, V2Data)>, String> {
+fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Option<Options>, String> {
     let (mut options, mut source) = (Options::default(), None);
-    let mut v2_data = V2Data::default();
     let mut arguments = arguments.into_iter();
     while let Some(argument) = arguments.next() {
         let Some(flag) = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-')).filter(|f| !f.is_empty())
@@ -122,7 +117,7 @@ fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Option<(Options,
             "initial-cluster-token" => membership.initial_cluster_token = Some(value()?),
             "initial-advertise-peer-urls" => membership.initial_advertise_peer_urls = Some(value()?),
             "etcd-wal-dir" => options.source_wal_dir = Some(value()?.into()),
-            "v2-deprecation" => v2_data = V2Data::from_deprecation(&value()?),
+            "v2-deprecation" => options.v2_data = V2Data::from_deprecation(&value()?),
             "bump-revision" => {
                 let value = value()?;
                 options.bump_revision = value.parse().map_err(|_| format!("--{flag} is a number, not {value:?}"))?;
@@ -132,7 +127,7 @@ fn parse(arguments: impl IntoIterator<Item = String>) -> Result<Option<(Options,
     }
     options.source =
         source.ok_or("a snapshot file or etcd's data directory is to be given; see pintle import --help")?;
-    Ok(Some((options, v2_data)))
+    Ok(Some(options))
 }
 
 /// What there is now, and what its owner should know.
@@ -157,7 +152,7 @@ mod tests {
     use super::*;
 
     fn parsed(arguments: &[&str]) -> Result<Option<Options>, String> {
-        Ok(parse(arguments.iter().map(|argument| argument.to_string()))?.map(|(options, _)| options))
+        parse(arguments.iter().map(|argument| argument.to_string()))
     }
 
     #[test]

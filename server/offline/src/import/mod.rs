@@ -46,7 +46,7 @@ pub use self::{
     maintenance::{defragment, hash_kv},
     progress::Progress,
     status::{Status, status},
-    takeover::{Place, configured_wal_dir, take_over, take_over_with},
+    takeover::{Place, configured_wal_dir, take_over},
     target::{Membership, Target, lock_wal_dir, refuse_interrupted},
     v2::V2Data,
 };
@@ -66,6 +66,8 @@ pub struct Options {
     pub mark_compacted: bool,
     /// A snapshot file need not end with its checksum.
     pub skip_hash_check: bool,
+    /// What happens to data of the v2 API.
+    pub v2_data: V2Data,
 }
 
 /// What came of it.
@@ -151,16 +153,10 @@ impl ImportError {
     }
 }
 
-/// Imports; when it fails, nothing is left behind. A data directory with data of the v2 API is refused.
-pub fn import(options: &Options, progress: &Progress) -> Result<Imported, ImportError> {
-    import_with(options, V2Data::Refuse, progress, |_| Ok(()))
-}
-
-/// [`import`] with a choice of what happens to data of the v2 API. `adjust` may open and change the store in the
-/// directory that it is given, before that becomes a member's.
-pub fn import_with(
+/// Imports; when it fails, nothing is left behind. `adjust` may open and change the store in the directory that it is
+/// given, before that becomes a member's.
+pub fn import(
     options: &Options,
-    v2_data: V2Data,
     progress: &Progress,
     adjust: impl FnOnce(&std::path::Path) -> std::io::Result<()>,
 ) -> Result<Imported, ImportError> {
@@ -175,7 +171,7 @@ pub fn import_with(
     let source = Source::open(options, progress)?;
     let mut imported = None;
     let settled = target.build(bump, |store| {
-        imported = Some(source.fill(store, v2_data, progress)?);
+        imported = Some(source.fill(store, options.v2_data, progress)?);
         adjust(store).map_err(|error| ImportError::io(store, error))
     })?;
     let source::Filled { loaded, replayed, mut warnings, log } = imported.expect("a store that was built was filled");

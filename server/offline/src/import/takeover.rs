@@ -44,13 +44,7 @@ pub struct Place {
 
 /// Where Pintle's data is, if a member whose data should be in `place` has taken it over from etcd. Makes it first, where
 /// there is data of etcd's and none of Pintle's; `begins` is called before that. Blocks.
-/// A data directory with data of the v2 API is refused.
-pub fn take_over(place: &Place, begins: impl FnOnce(), progress: &Progress) -> Result<Option<Place>, ImportError> {
-    take_over_with(place, V2Data::Refuse, begins, progress)
-}
-
-/// [`take_over`] with a choice of what happens to data of the v2 API.
-pub fn take_over_with(
+pub fn take_over(
     place: &Place,
     v2_data: V2Data,
     begins: impl FnOnce(),

@@ -148,7 +148,7 @@ impl Target {
         published: &[MemberAttributes],
         mut unfinished: Unfinished,
     ) -> Result<Settled, ImportError> {
-        let settled = storage::settle_with_members(store, bump, &beginning.applied, published)?;
+        let settled = storage::settle(store, bump, &beginning.applied, published)?;
         if bump.is_some() {
             check_bumped(settled.revision)?;
         }

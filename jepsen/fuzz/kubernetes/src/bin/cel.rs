@@ -1,7 +1,7 @@
 //! Rules of a custom resource: checked, estimated and evaluated.
 #![no_main]
 
-use schema::validate::Rules;
+use schema::structural::Rules;
 use serde_json::json;
 
 libfuzzer_sys::fuzz_target!(|rule: &str| {

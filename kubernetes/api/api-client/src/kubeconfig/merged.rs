@@ -21,7 +21,6 @@ pub struct Context {
 
 /// A user's credential plugin. This crate does not run it.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct ExecPlugin {
     /// The user's field `exec`.
     pub settings: Value,

@@ -64,7 +64,7 @@ async fn one_of_two_on_a_host_leads_until_it_releases() {
     first.acquire().await;
     tokio::select! {
         () = first.hold() => panic!("the leader gave up"),
-        () = second.acquire() => panic!("both lead"),
+        _ = second.acquire() => panic!("both lead"),
         () = sleep(MINUTE) => {}
     }
     first.release().await;

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use schema::validate::Rules;
+use schema::structural::Rules;
 use serde_json::json;
 
 use super::Origin;

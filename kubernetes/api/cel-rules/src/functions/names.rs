@@ -4,7 +4,8 @@ use std::cmp::Ordering;
 use std::rc::Rc;
 
 use schema::Quantity;
-use schema::validate::{TextFormat, formats};
+use schema::structural::Format;
+use schema::validate::formats;
 use semver::Version;
 
 use crate::failure::Failure;
@@ -60,7 +61,7 @@ fn format_errors(format: &str, text: &str) -> Vec<String> {
     // A name prefix may end with a dash.
     let start = || text.strip_suffix('-').map_or_else(|| text.to_owned(), |text| format!("{text}a"));
     let of = |name: &str, what: &str| {
-        let fits = TextFormat::named(name).is_none_or(|format| format.fits(text));
+        let fits = Format::named(name).is_none_or(|format| format.fits(text));
         if fits { Vec::new() } else { vec![what.to_owned()] }
     };
     match format {

@@ -92,7 +92,6 @@ pub struct Expression {
 
 /// Why a policy expression could not be evaluated.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum EvalError {
     #[error("compilation error: {0}")]
     Compile(ExpressionError),

@@ -1,6 +1,7 @@
 //! API validation of the expressions in admission policies and webhook configurations.
 
-use schema::validate::{Cause, quote};
+use schema::Cause;
+use schema::go_format::quote;
 use serde_json::Value;
 
 use super::expression::{Environment, list, mutation, text};

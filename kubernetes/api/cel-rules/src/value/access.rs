@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use schema::validate::Rules;
+use schema::structural::Rules;
 use serde_json::Value;
 
 use super::{Val, equal};

@@ -1,7 +1,7 @@
 //! The text form of values.
 
 use jiff::SignedDuration;
-use schema::validate::quote;
+use schema::go_format::quote;
 
 use super::Val;
 

@@ -49,11 +49,6 @@ pub fn managed_fields_error(list: &Value) -> Option<&'static str> {
     list.as_array()?.iter().find_map(entry_error)
 }
 
-#[deprecated(note = "use `managed_fields_error`")]
-pub fn fault(list: &Value) -> Option<&'static str> {
-    managed_fields_error(list)
-}
-
 fn entry_error(entry: &Value) -> Option<&'static str> {
     if !matches!(entry.text("/operation"), "Apply" | "Update") {
         Some("operation must be `Apply` or `Update`")

@@ -12,7 +12,6 @@ use crate::types::{Type, builtin};
 
 /// Why an embedded resource is invalid.
 #[derive(Debug, PartialEq, thiserror::Error)]
-#[non_exhaustive]
 pub enum CoerceError {
     #[error("{path}: Invalid value: {value}: must be a string")]
     TypeMeta { path: String, value: String },
@@ -25,11 +24,6 @@ pub enum CoerceError {
 pub fn coerce_metadata(object: &mut Value) -> Result<Vec<String>, DecodeError> {
     let unknown = coerce_own(object)?;
     Ok(unknown.iter().map(|error| with_prefix(error, "metadata")).collect())
-}
-
-#[deprecated(note = "use `coerce_metadata`")]
-pub fn coerce(object: &mut Value) -> Result<Vec<String>, String> {
-    coerce_metadata(object).map_err(|error| error.to_string())
 }
 
 /// Returns strict decoding errors with paths that start inside `metadata`.
@@ -54,11 +48,6 @@ pub fn coerce_embedded_metadata(object: &mut Value, of: &Type) -> Result<Vec<Str
         coercer.children(object, &structural.rules)?;
     }
     Ok(coercer.strict_errors)
-}
-
-#[deprecated(note = "use `coerce_embedded_metadata`")]
-pub fn coerce_embedded(object: &mut Value, of: &Type) -> Result<Vec<String>, String> {
-    coerce_embedded_metadata(object, of).map_err(|error| error.to_string())
 }
 
 /// Coerces the embedded resources in a value, and drops the malformed fields of their metadata. It stops at a resource

@@ -9,7 +9,6 @@ use super::{merge_v2, protobuf, v2};
 
 /// The version and encoding of a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Format {
     V3,
     V2,

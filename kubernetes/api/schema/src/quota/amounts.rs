@@ -46,8 +46,3 @@ pub(super) fn pod_total(pod: &Object, side: Side, options: &PodResourcesOptions<
     let pod = JsonPod::new(pod);
     pod_resources::total(&pod, side, options).into_iter().map(|(name, amount)| (name.to_owned(), amount)).collect()
 }
-
-#[deprecated(note = "use `pod_resources::is_supported_pod_level_resource`")]
-pub fn is_of_pods(resource: &str) -> bool {
-    pod_resources::is_supported_pod_level_resource(resource)
-}

@@ -122,11 +122,6 @@ pub fn parse_duration_format(text: &str) -> Option<i64> {
     })
 }
 
-#[deprecated(note = "use `parse_duration_format`")]
-pub fn loose_duration(text: &str) -> Option<i64> {
-    parse_duration_format(text)
-}
-
 /// Accepts `a@b.c`, `a@b.c (Name)` and `Name <a@b.c>`.
 fn email(text: &str) -> bool {
     let text = text.trim().strip_suffix(')').and_then(|rest| rest.rsplit_once('(')).map_or(text, |(rest, _)| rest);

@@ -12,7 +12,8 @@ use std::fmt::Write;
 use serde_json::Value;
 
 use super::formats::Messages;
-use super::{Cause, quote};
+use crate::Cause;
+use crate::go_format::quote;
 use crate::{Quantity, Shape, interrupt};
 
 static NULL: Value = Value::Null;

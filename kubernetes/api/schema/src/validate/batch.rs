@@ -7,7 +7,8 @@ use std::collections::HashSet;
 use serde_json::Value;
 
 use super::at::At;
-use super::{formats, internal, meta, pod, quote, schedule};
+use super::{formats, internal, meta, pod, schedule};
+use crate::go_format::quote;
 use crate::{LabelSelector, ObjectExt};
 pub use status::job_status;
 

@@ -8,8 +8,10 @@ use serde_json::Value;
 
 use super::at::{At, Report};
 use super::formats::{self, Messages};
-use super::{TextFormat, admission_registration, internal, meta, quote};
+use super::{admission_registration, internal, meta};
 use crate::ObjectExt;
+use crate::go_format::quote;
+use crate::structural::Format;
 
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
 const COLUMN_FORMATS: [&str; 8] = ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
@@ -152,17 +154,12 @@ pub fn schema_field_path(definition: &Value, version: usize) -> Option<String> {
     (version == 0).then(|| "spec.validation.openAPIV3Schema".to_owned())
 }
 
-#[deprecated(note = "use `schema_field_path`")]
-pub fn schema_place(definition: &Value, version: usize) -> Option<String> {
-    schema_field_path(definition, version)
-}
-
 /// Returns the formats in a CRD's schemas that are not recognized, and so not validated.
 pub fn unknown_formats(definition: &Value) -> Vec<&str> {
     let unknown = schemas(definition).into_iter().filter_map(|schema| {
         let format = schema.text("/format");
         let is_known = match schema.text("/type") {
-            "" | "string" => TextFormat::named(&format.replace('-', "")).is_some(),
+            "" | "string" => Format::named(&format.replace('-', "")).is_some(),
             "integer" => ["int32", "int64"].contains(&format),
             "number" => ["float", "double"].contains(&format),
             _ => false,
@@ -426,11 +423,6 @@ pub fn api_approval_condition(definition: &Value) -> Option<(&'static str, Strin
     })
 }
 
-#[deprecated(note = "use `api_approval_condition`")]
-pub fn approval_of(definition: &Value) -> Option<(&'static str, String)> {
-    api_approval_condition(definition)
-}
-
 /// Whether a version's `openAPIV3Schema` is structural.
 pub fn is_structural(schema: &Value) -> bool {
     let report = Report::default();
@@ -455,9 +447,4 @@ pub fn non_structural_message(definition: &Value) -> Option<String> {
         [one] => Some(one.clone()),
         all => Some(format!("[{}]", all.join(", "))),
     }
-}
-
-#[deprecated(note = "use `non_structural_message`")]
-pub fn violations_of_structure(definition: &Value) -> Option<String> {
-    non_structural_message(definition)
 }

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::at::{At, Report};
-use super::{Cause, formats, meta, quote};
+use super::{formats, meta};
+use crate::Cause;
+use crate::go_format::{go_text, quote};
 use crate::structural::Rules;
 use crate::{Object, Type};
 use check::SchemaError;
@@ -50,7 +52,7 @@ impl CustomType {
         let row = spec.get("versions")?.as_array()?.iter().find(|row| row["name"] == version)?;
         let rules = match &of.structural {
             Some(structural) => structural.rules.clone(),
-            None => Arc::new(Rules::lazy(&row["schema"]["openAPIV3Schema"])),
+            None => Arc::new(Rules::new(&row["schema"]["openAPIV3Schema"])),
         };
         let scale = row.pointer("/subresources/scale").map(|scale| {
             let path = |name: &str| scale.get(name).and_then(Value::as_str).map(str::to_owned);
@@ -118,11 +120,6 @@ impl CustomType {
             common();
         }
         report.take()
-    }
-
-    #[deprecated(note = "use `CustomType::validate`")]
-    pub fn faults(&self, new: &Object, old: Option<&Object>, subresource: &str) -> Vec<Cause> {
-        self.validate(new, old, subresource)
     }
 
     fn names(&self, at: At<'_>) -> bool {
@@ -206,7 +203,7 @@ fn accessor_error(path: &str, value: &Value, wanted: &str) -> String {
         Value::Array(_) => "[]interface {}",
         Value::Object(_) => "map[string]interface {}",
     };
-    let value = super::go_text(value);
+    let value = go_text(value);
     format!("{path} accessor error: {value} is of the type {kind}, expected {wanted}")
 }
 

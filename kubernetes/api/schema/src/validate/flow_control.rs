@@ -5,6 +5,7 @@ use std::collections::HashSet;
 
 use super::at::At;
 use super::{formats, meta};
+use crate::go_format::quote;
 
 const VERBS: [&str; 9] = ["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
 const QUEUES_MAX: i64 = 10_000_000;
@@ -27,7 +28,7 @@ pub fn flow_schema(schema: At<'_>) {
         const METHODS: [&str; 2] = ["ByNamespace", "ByUser"];
         let kind = method.at("type");
         if !METHODS.contains(&kind.text()) {
-            kind.unsupported_as(format!("{{\"Type\":{}}}", super::quote(kind.text())), &METHODS);
+            kind.unsupported_as(format!("{{\"Type\":{}}}", quote(kind.text())), &METHODS);
         }
     }
     let level = spec.at("priorityLevelConfiguration").at("name");

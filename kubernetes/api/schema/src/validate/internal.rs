@@ -15,7 +15,7 @@ use std::sync::LazyLock;
 use serde_json::Value;
 
 use super::at::At;
-use super::go_json;
+use crate::go_format::go_json;
 
 struct Field {
     name: &'static str,

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::net::{IpAddr, Ipv6Addr};
 
 use super::at::At;
+use crate::go_format::quote;
 pub use crate::ip::{parse, parse_cidr};
 
 /// Whether the address is IPv4 or IPv4-mapped IPv6.
@@ -58,7 +59,7 @@ pub fn address_error(text: &str) -> Option<String> {
         return Some(detail.to_owned());
     }
     let canonical = parse(text)?.to_canonical().to_string();
-    (text != canonical).then(|| format!("must be in canonical form ({})", super::quote(&canonical)))
+    (text != canonical).then(|| format!("must be in canonical form ({})", quote(&canonical)))
 }
 
 pub fn legacy_cidr(at: At<'_>, text: &str, old: &HashSet<&str>) -> bool {
@@ -88,7 +89,7 @@ pub fn cidr(at: At<'_>) -> bool {
     }
     let canonical = parse_cidr(at.text()).map(|(address, length)| format!("{address}/{length}")).unwrap_or_default();
     if at.text() != canonical {
-        at.invalid(&format!("must be in canonical form ({})", super::quote(&canonical)));
+        at.invalid(&format!("must be in canonical form ({})", quote(&canonical)));
     }
     at.text() == canonical
 }

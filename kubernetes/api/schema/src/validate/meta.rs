@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::at::At;
 use super::formats::{self, Messages};
 use crate::LabelSelector;
+use crate::go_format::quote;
 
 /// A function that validates the names of one kind.
 pub type Name = fn(&str) -> Messages;
@@ -79,7 +80,7 @@ pub fn generic_update(meta: At<'_>, old: At<'_>) {
         let mut added: Vec<&str> = finalizers.texts().filter(|finalizer| !before.contains(finalizer)).collect();
         added.sort_unstable();
         if !added.is_empty() {
-            let added: Vec<String> = added.into_iter().map(super::quote).collect();
+            let added: Vec<String> = added.into_iter().map(quote).collect();
             finalizers.forbidden(&format!(
                 "no new finalizers can be added if the object is being deleted, found new finalizers []string{{{}}}",
                 added.join(", ")

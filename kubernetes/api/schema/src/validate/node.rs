@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::at::At;
 use super::pod::taint_effect;
 use super::{formats, ip, meta, resources};
+use crate::go_format::quote;
 
 const TAINTS: &str = "scheduler.alpha.kubernetes.io/taints";
 
@@ -53,7 +54,7 @@ fn features(at: At<'_>) {
     let list: Vec<At<'_>> = at.items().collect();
     for (index, feature) in list.iter().enumerate() {
         let text = feature.text();
-        let rendered = super::quote(feature.text());
+        let rendered = quote(feature.text());
         let is_name = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric());
         let is_ok = text.starts_with(|c: char| c.is_ascii_uppercase())
             && text.split('/').all(is_name)

@@ -22,6 +22,7 @@ use serde_json::Value;
 use super::at::At;
 use super::{formats, ip, meta, resources};
 use crate::ObjectExt;
+use crate::go_format::quote;
 pub use container::{containers, protocol};
 pub use handler::port;
 pub use options::{Options, has_invalid_node_values};
@@ -352,7 +353,7 @@ fn operating_system(spec: At<'_>) {
         "" => at.at("name").required(""),
         "linux" => security::only_linux(spec),
         "windows" => security::only_windows(spec),
-        name => at.unsupported_as(super::quote(name), &["linux", "windows"]),
+        name => at.unsupported_as(quote(name), &["linux", "windows"]),
     }
 }
 

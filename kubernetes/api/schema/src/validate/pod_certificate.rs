@@ -1,7 +1,9 @@
 //! Validation of PodCertificateRequest. The API server's strategy checks the key and the issued certificate.
 
 use super::at::At;
-use super::{Cause, formats, internal, meta, quote, signer};
+use super::{formats, internal, meta, signer};
+use crate::Cause;
+use crate::go_format::quote;
 
 const FINAL_CONDITIONS: [&str; 3] = ["Issued", "Denied", "Failed"];
 /// The fields of the status that describe the certificate.

@@ -6,6 +6,7 @@ use super::at::At;
 use super::pod::{driver_name, node_selector, path_without_backsteps, source, source_name_in_errors};
 use super::{formats, internal, meta, pod, pvc, resources};
 use crate::ObjectExt;
+use crate::go_format::go_json;
 
 const KINDS: [&str; 22] = [
     "hostPath",
@@ -85,7 +86,7 @@ pub fn spec(at: At<'_>, name: &str, is_inline: bool, old: Option<&Value>) {
         if !capacity.at("storage").is_set() || capacity.len() > 1 {
             let empty = Value::Object(Map::new());
             let rendered = if capacity.is_set() { capacity.value } else { &empty };
-            let rendered = if capacity.is_set() { super::go_json(rendered) } else { "null".to_owned() };
+            let rendered = if capacity.is_set() { go_json(rendered) } else { "null".to_owned() };
             capacity.unsupported_as(rendered, &["storage"]);
         }
         for (_, amount) in capacity.entries() {

@@ -5,6 +5,7 @@ use serde_json::Value;
 use super::at::{At, quantity};
 use super::{formats, internal, meta, resources};
 use crate::ObjectExt;
+use crate::go_format::quote;
 
 const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 pub const ACCESS_MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
@@ -50,7 +51,7 @@ pub fn spec_create(at: At<'_>) {
 
 pub fn access_modes(at: At<'_>) {
     for mode in at.texts().filter(|mode| !ACCESS_MODES.contains(mode)) {
-        at.unsupported_as(super::quote(mode), &ACCESS_MODES);
+        at.unsupported_as(quote(mode), &ACCESS_MODES);
     }
     let has_other = at.texts().any(|mode| ACCESS_MODES[..3].contains(&mode));
     if has_other && at.texts().any(|mode| mode == "ReadWriteOncePod") {
@@ -183,7 +184,7 @@ pub fn status_update(claim: At<'_>, old: At<'_>) {
             at.invalid_as(name, &error);
         }
         if at.count() == before && resources::is_native(name) && name != "storage" {
-            at.unsupported_as(super::quote(name), &["storage"]);
+            at.unsupported_as(quote(name), &["storage"]);
         }
         at.count() == before
     };
@@ -198,7 +199,7 @@ pub fn status_update(claim: At<'_>, old: At<'_>) {
             "NodeResizePending",
         ];
         if !STATES.contains(&value.text()) {
-            statuses.unsupported_as(super::quote(name), &STATES);
+            statuses.unsupported_as(quote(name), &STATES);
         }
     }
     for (name, amount) in status.at("allocatedResources").entries() {

@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::at::{At, quantity};
 use super::formats;
-use super::quote;
 use crate::Quantity;
+use crate::go_format::quote;
 
 const CONTAINER_RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 const OBJECT_COUNTS: [&str; 9] = [

@@ -2,7 +2,7 @@
 
 use super::at::At;
 use super::formats::{self, Messages};
-use super::quote;
+use crate::go_format::quote;
 
 pub fn is_kubernetes(name: &str) -> bool {
     let host = name.split('/').next().unwrap_or("");

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::at::At;
 use super::{formats, internal, meta, pod, pv, resources};
+use crate::go_format::quote;
 
 const BYTES_MAX: usize = 256 << 10;
 
@@ -220,7 +221,7 @@ pub fn csi_driver(driver: At<'_>, old: Option<At<'_>>) {
     }
     let modes = spec.at("volumeLifecycleModes");
     for mode in modes.texts().filter(|mode| !["Persistent", "Ephemeral"].contains(mode)) {
-        modes.unsupported_as(super::quote(mode), &["Persistent", "Ephemeral"]);
+        modes.unsupported_as(quote(mode), &["Persistent", "Ephemeral"]);
     }
     if !spec.at("seLinuxMount").is_set() {
         spec.at("seLinuxMount").required("");

@@ -2,7 +2,7 @@
 
 use std::{fs, sync::Arc};
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, ensure};
 use apiserver::{Admission, Authenticator, AuthorizationMode, Authorizer, Change, Config, Status, View};
 use flags::Flags;
 use futures::{future::BoxFuture, stream::BoxStream};
@@ -50,6 +50,7 @@ pub fn api_server_config(options: &ClusterOptions) -> anyhow::Result<Config> {
 
 /// Also loads the authentication, authorization and admission settings, as the server does at its start.
 pub(super) fn check(options: &ClusterOptions) -> anyhow::Result<()> {
+    // The messages include their causes, which anyhow would repeat if it kept the errors' sources.
     let load = |config: &Config| {
         let view: Arc<dyn View> = Arc::new(NoCluster);
         let authorizer = Authorizer::new(view.clone());
@@ -57,8 +58,11 @@ pub(super) fn check(options: &ClusterOptions) -> anyhow::Result<()> {
             Some(path) => authorizer.with_file(path),
             None => authorizer.with(&config.authorization),
         };
-        Admission::new(config, view.clone(), Arc::new(authorizer?))?;
-        Authenticator::new(&Config { service_accounts: None, ..config.clone() }, view).map(drop)
+        let authorizer = authorizer.map_err(anyhow::Error::msg)?;
+        Admission::new(config, view.clone(), Arc::new(authorizer)).map_err(anyhow::Error::msg)?;
+        Authenticator::new(&Config { service_accounts: None, ..config.clone() }, view)
+            .map(drop)
+            .map_err(anyhow::Error::msg)
     };
     if options.parts.apiserver_arg.is_empty() {
         return Ok(());
@@ -74,7 +78,7 @@ pub(super) fn check(options: &ClusterOptions) -> anyhow::Result<()> {
         feature_gates::check_names(config.features.iter().map(|(name, _)| name.as_str()))?;
         let is_secure = flags.text("oidc-issuer-url").is_none_or(|url| url.starts_with("https://"));
         ensure!(is_secure, "oidc-issuer-url must start with https://");
-        load(config).map_err(|reason: String| anyhow!(reason))
+        load(config)
     };
     read(options, check).map(drop)
 }

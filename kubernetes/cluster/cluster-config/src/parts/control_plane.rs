@@ -29,11 +29,11 @@ const CONTROLLER_MANAGER: Part = Part {
 
 const SCHEDULER: Part = Part { key: "scheduler-arg", owned: &["kubeconfig", "leader-elect*", "master"] };
 
-/// Applies the flags to options that Rudder has filled in, and returns them with the controllers' tuning.
+/// Applies the flags to options that Rudder has filled in.
 pub fn tune_controllers(
     cluster: &ClusterOptions,
     options: controllers::Options,
-) -> anyhow::Result<(controllers::Options, controllers::Tuning)> {
+) -> anyhow::Result<controllers::Options> {
     let declarations = controller_manager::declarations();
     let given = &cluster.parts.controller_manager_arg;
     // The check of `--feature-gates` reports its errors.
@@ -56,7 +56,8 @@ pub fn tune_controllers(
         if !given.is_empty() {
             tuned.check()?;
         }
-        Ok((tuned, controller_manager::tuning(flags, &gates)?))
+        tuned.tuning = controller_manager::tuning(flags, &gates)?;
+        Ok(tuned)
     })
 }
 
@@ -74,7 +75,7 @@ pub fn scheduler_options(cluster: &ClusterOptions) -> anyhow::Result<scheduler::
     // The check of the node's settings reports the errors in these gates.
     let gates = feature_gates::read(&cluster.node.parts.feature_gates).unwrap_or_default();
     SCHEDULER.read(scheduler::FLAG_DECLARATIONS, &[], &cluster.parts.scheduler_arg, |flags| {
-        let options = scheduler::Options::from_flags_and_gates(flags, &gates)?;
+        let options = scheduler::Options::from_flags(flags, &gates)?;
         let defaults = scheduler::Options::default();
         if options.kubeconfig.is_some() || !options.elects_leader {
             tracing::warn!("the scheduler's clientConnection and leaderElection have no effect in Rudder");

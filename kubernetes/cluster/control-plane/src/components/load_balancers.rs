@@ -20,7 +20,7 @@ pub async fn run(
     while let Some(virtual_ips) = stop.run_until_cancelled(virtual_ip::in_use(&store)).await.transpose()? {
         let reserved = node.ranges.both().into_iter().chain(virtual_ips.iter().copied().map(Into::into)).collect();
         tokio::select! {
-            () = network::balancer::run_with_pool(client.clone(), options.clone(), reserved, stop.clone()) => break,
+            () = network::balancer::run(client.clone(), options.clone(), reserved, stop.clone()) => break,
             changed = virtual_ip::changed(&store, &virtual_ips) => changed?,
         }
     }

@@ -117,11 +117,10 @@ pub fn start(
             reserved_node_names: vec![node.name.clone()],
             ..controllers::CertificateOptions::default()
         },
+        volumes: controllers::VolumeOptions { trash_retention: options.volume_trash },
         ..controllers::Options::new(manager, account)
     };
-    let (controllers, tuning) = parts::tune_controllers(options, controllers)?;
-    let mut volumes = controllers::VolumeOptions::default();
-    volumes.trash_retention = options.volume_trash;
+    let controllers = parts::tune_controllers(options, controllers)?;
     let keys = credentials.clone();
     let records = store.clone();
     managing.spawn(supervisor, "controllers", move |term, stop| {
@@ -138,8 +137,6 @@ pub fn start(
             reserved::run_controllers(
                 store.clone(),
                 controllers::Options { root_ca, signer, service_account_key: Some(token_key), ..options.clone() },
-                tuning,
-                volumes,
                 Arc::clone(&has_run),
                 stop,
             )
@@ -192,7 +189,7 @@ pub fn start(
         let client = term.fence(&admin);
         let remover = term.fence(&admin);
         let run = move |stop: CancellationToken| {
-            let running = ingress::controller::run_with(client.clone(), started, has_cloud);
+            let running = ingress::controller::run(client.clone(), started, has_cloud);
             async move { stop.run_until_cancelled(running).await.transpose().map(drop) }
         };
         parts.switch(BuiltIn::Ingress, run, move || ingress::controller::remove(remover.clone()))(stop)

@@ -54,8 +54,6 @@ impl Reserved {
 pub async fn run_controllers(
     store: client::Client,
     options: controllers::Options,
-    tuning: controllers::Tuning,
-    volumes: controllers::VolumeOptions,
     has_run: Arc<AtomicBool>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
@@ -66,7 +64,7 @@ pub async fn run_controllers(
         }
         let reserved = reserved?;
         let restart = stop.child_token();
-        let mut running = controllers::run_tuned(reserved.add_to(&options), tuning, volumes, restart.clone());
+        let mut running = controllers::run(reserved.add_to(&options), restart.clone());
         let changed = async {
             // A slow store is no reason to restart the controllers.
             while let Err(error) = reserved.changed(&store).await {

@@ -41,9 +41,7 @@ pub async fn former_cluster(address: SocketAddr, api_port: u16) -> Option<String
 
 /// This machine has no authority to verify the server with, and sends no credential.
 async fn status(api: SocketAddr) -> Option<protocol::Status> {
-    let mut config = ClientConfig::default();
-    config.server = peer::url(api);
-    config.insecure_skip_tls_verify = true;
+    let config = ClientConfig { server: peer::url(api), insecure_skip_tls_verify: true, ..ClientConfig::default() };
     let client = config.connect().ok()?;
     let path = format!("{}status", protocol::PREFIX);
     let answer = client.request_bytes(Method::POST, &path, None).await.ok()?;

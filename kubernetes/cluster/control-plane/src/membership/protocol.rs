@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use anyhow::Context as _;
-use api_client::{ClientConfig, Error, Token};
+use api_client::{ClientConfig, Error, Token, Trust};
 use cluster_config::data_dir::DataDir;
 use http::Method;
 use lifecycle::lineage::{Descent, Lineage};
@@ -163,11 +163,13 @@ pub struct Remote {
 
 impl Remote {
     pub fn new(url: &str, authority: String, credential: String) -> anyhow::Result<Self> {
-        let mut config = ClientConfig::default();
-        config.server = url.to_owned();
-        config.trust.authorities = Some(authority.into());
-        config.tls_server_name = Some(SERVER_NAME.to_owned());
-        config.token = Some(Token::Fixed(credential));
+        let config = ClientConfig {
+            server: url.to_owned(),
+            trust: Trust { authorities: Some(authority.into()), identity: None },
+            tls_server_name: Some(SERVER_NAME.to_owned()),
+            token: Some(Token::Fixed(credential)),
+            ..ClientConfig::default()
+        };
         Ok(Self { url: url.to_owned(), client: config.connect()? })
     }
 

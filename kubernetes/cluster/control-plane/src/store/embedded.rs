@@ -7,7 +7,7 @@ use apiserver::StoreSpace;
 use client::{LocalCall, LocalKv, LocalStream, LocalWatch, pb};
 use cluster_config::data_dir::DataDir;
 use proto::{ClusterId, MemberId};
-use server::{config::Config, embedded::EmbeddedKv, flags::Flags, identity::Identity, start};
+use server::{config::Config, embedded::EmbeddedKv, flags::Flags, identity::Identity, member::Mode, start};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
@@ -105,5 +105,5 @@ pub async fn run(
         // The receiver is gone if the start was cancelled.
         let _ = ready.send(Arc::new(Direct(kv)));
     };
-    start::run_managed(config, ready, stop).await
+    start::run(config, Mode::Managed, ready, Some(stop)).await
 }

@@ -94,7 +94,7 @@ impl Store {
                 None => client,
             })
         };
-        apiserver::start_with_quota(config, Box::new(connect), space)
+        apiserver::start(config, Some(apiserver::StoreAccess { connect: Box::new(connect), space }))
     }
 
     /// Waits until the store exits, and returns the cause: a failure, or its member's removal.

@@ -169,14 +169,16 @@ impl Node {
         let run = move |stop| network::policies::run(client.clone(), policies.clone(), opener.clone(), pods, stop);
         supervisor.spawn("network policies", built_ins.switch(BuiltIn::Policies, run, network::remove_policies));
         let switches = built_ins.clone();
-        let network_gate = Some(kubelet::NetworkGate::typed(move |pod, addresses| {
+        let network_gate = Some(kubelet::NetworkGate::new(move |pod, addresses| {
             switches.unless_disabled(BuiltIn::Policies, gate.wait_for_pod(pod, addresses))
         }));
         let kubelet = kubelet::Options { network_gate, metrics_pages: pages.clone(), ..kubelet };
-        let mut extras = ingress::node::Extras::default();
-        extras.virtual_ip = self.virtual_ip;
-        extras.cluster_domain.clone_from(&cluster_domain);
-        (extras.pages, extras.ranges) = (pages.clone(), [cluster_cidr.to_vec(), service_cidr.to_vec()].concat());
+        let proxy_options = ingress::node::Options {
+            pages: pages.clone(),
+            ranges: [cluster_cidr.to_vec(), service_cidr.to_vec()].concat(),
+            cluster_domain: cluster_domain.clone(),
+            virtual_ip: self.virtual_ip,
+        };
         let resolv_conf = kubelet.resolv_conf.clone();
         let run = move |stop| {
             dns::run(network.clone(), dns.clone(), cluster_domain.clone(), resolv_conf.clone(), pages.clone(), stop)
@@ -201,7 +203,7 @@ impl Node {
         let client = node.clone();
         let name = self.name.clone();
         let run = move |stop: CancellationToken| {
-            let running = ingress::node::run_with(client.clone(), secrets.clone(), name.clone(), extras.clone());
+            let running = ingress::node::run(client.clone(), secrets.clone(), name.clone(), proxy_options.clone());
             stop.run_until_cancelled_owned(running).map(|ended| ended.transpose().map(drop))
         };
         let client = node.clone();
@@ -218,17 +220,13 @@ impl Node {
             isolation::run(tasks.map(|_| anyhow::Ok(())))
         });
 
-        let extension = self.kubelet_extension.clone();
+        let embedding =
+            kubelet::Embedding { extension: self.kubelet_extension.clone(), images, volumes: local_volumes };
         supervisor.spawn("kubelet", move |stop| {
             let client = node.clone();
-            let extension = extension.clone();
-            let images = images.clone();
-            let volumes = local_volumes.clone();
+            let embedding = embedding.clone();
             run_kubelet(credentials.clone(), kubelet.clone(), stop, move |options, stop| {
-                let client = client.clone();
-                let extension = extension.clone();
-                let images = images.clone();
-                isolation::run(kubelet::run_with_volumes(client, options, extension, images, volumes.clone(), stop))
+                isolation::run(kubelet::run(client.clone(), options, embedding.clone(), stop))
             })
         });
         Ok(())

@@ -31,7 +31,7 @@ impl Captured {
             Protection::Unused => Consistency::Unused,
             Protection::Frozen => Consistency::Frozen,
             Protection::Hooks => Consistency::Hooks,
-            _ => Consistency::None,
+            Protection::None => Consistency::None,
         };
         Self { consistency, doubt }
     }
@@ -47,7 +47,7 @@ pub fn has_hook(pod: &Pod, claim: &str) -> bool {
 /// so a freeze would add nothing. Do not call it for pods with hooks: [`run`] would run those again.
 pub async fn unchanged(volumes: &[LocalVolume], backups: &mut [Backup]) -> Option<Captured> {
     let others = Vec::from_iter(&volumes[1..]);
-    let compared = volumes[0].unfrozen_with(&others, move |_, _| are_unchanged(backups));
+    let compared = volumes[0].unfrozen(&others, move |_, _| are_unchanged(backups));
     // An error is left for `run` to meet and report.
     let Ok((protection, Some(Ok(true)))) = compared.await else { return None };
     Some(Captured::new(protection.min(Protection::Frozen), None))
@@ -70,7 +70,7 @@ pub async fn run(volumes: &[LocalVolume], backups: &mut [Backup], rehearses: boo
         return Ok(captured);
     }
     let all = &mut *backups;
-    match first.paused_with(&others, move |limit| pin(all, limit)).await {
+    match first.paused(&others, move |limit| pin(all, limit)).await {
         Err(VolumeError::FreezeExceeded(_)) => Ok(rehearse(first, &others, backups).await?.0),
         paused => judge(paused, None),
     }
@@ -83,7 +83,7 @@ async fn rehearse(
     backups: &mut [Backup],
 ) -> Result<(Captured, bool), VolumeError> {
     let mut left_out = None;
-    let pause = first.unfrozen_with(others, |limit, freeze| {
+    let pause = first.unfrozen(others, |limit, freeze| {
         left_out = freeze;
         pin(backups, limit)
     });

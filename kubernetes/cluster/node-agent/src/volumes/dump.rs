@@ -38,7 +38,7 @@ pub async fn write(volumes: &[&LocalVolume]) -> anyhow::Result<Option<Vec<Dump>>
         former.push((version_of(volume, &name).await?, name));
     }
     let Some((first, others)) = volumes.split_first() else { return Ok(None) };
-    if first.unfrozen_with(others, |_, _| async {}).await?.0 != Protection::Hooks {
+    if first.unfrozen(others, |_, _| async {}).await?.0 != Protection::Hooks {
         return Ok(None);
     }
     let mut dumps = Vec::new();

@@ -116,7 +116,7 @@ fn failed(error: &anyhow::Error) -> Outcome {
 async fn finish(backup: Backup, captured: Captured, moment: Option<String>) -> anyhow::Result<Outcome> {
     let Captured { consistency, doubt } = captured;
     let mark = (doubt.is_some() || consistency == Consistency::None).then(|| INCONSISTENT_TAG.to_owned());
-    let snapshot = backup.finish_with(moment.into_iter().chain(mark).collect()).await?;
+    let snapshot = backup.finish(moment.into_iter().chain(mark).collect()).await?;
     let time = snapshot.time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs().try_into()?;
     Ok(Outcome::BackedUp(BackedUp {
         snapshot: snapshot.id.to_string(),
@@ -381,7 +381,7 @@ impl Runner {
         let snapshot = id.parse()?;
         let _turn = self.lanes.turn(volume.root(), None).await?;
         let scratch = volume.scratch(0o700).await?;
-        let restored = volume.within_space(repository.restore_with(snapshot, &scratch.path(), on_damage)).await??;
+        let restored = volume.within_space(repository.restore(snapshot, &scratch.path(), on_damage)).await??;
         let left_out = restored.unsupported_xattrs;
         let lost = restored.incomplete;
         if !left_out.is_empty() {

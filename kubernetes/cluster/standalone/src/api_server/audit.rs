@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use apiserver::{
     audit::{Audit, Delivery, Mode, Rotation, Truncation},
-    authorization::peer,
+    authorization::peer_from_kubeconfig,
 };
 use flags::{Flags, TypedFlag};
 
@@ -48,7 +48,7 @@ pub fn read(flags: &Flags) -> anyhow::Result<Option<Audit>> {
     let Some(path) = flags.get(POLICY_FILE)? else { return Ok(None) };
     let policy = host::text::read(&path).with_context(|| format!("{POLICY_FILE} {}", path.display()))?;
     let policy = serde_saphyr::from_str(&policy).context(POLICY_FILE)?;
-    let webhook = flags.get(WEBHOOK_CONFIG_FILE)?.map(|path| peer(&path));
+    let webhook = flags.get(WEBHOOK_CONFIG_FILE)?.map(|path| peer_from_kubeconfig(&path));
     Ok(Some(Audit {
         policy,
         log: flags.get(LOG_PATH)?,

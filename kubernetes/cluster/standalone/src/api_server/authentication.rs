@@ -2,8 +2,8 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use anyhow::{anyhow, bail, ensure};
-use apiserver::{Config, TokenWebhook, authorization::peer};
+use anyhow::{bail, ensure};
+use apiserver::{Config, TokenWebhook, authorization::peer_from_kubeconfig};
 use flags::Flags;
 use serde_json::{Value, json};
 
@@ -109,7 +109,7 @@ fn oidc_issuer(flags: &Flags) -> anyhow::Result<Option<Value>> {
 fn token_webhook(flags: &Flags) -> anyhow::Result<Option<TokenWebhook>> {
     let Some(path) = flags.get(WEBHOOK_CONFIG_FILE)? else { return Ok(None) };
     Ok(Some(TokenWebhook {
-        peer: peer(&path).map_err(|why| anyhow!(why))?,
+        peer: peer_from_kubeconfig(&path).map_err(anyhow::Error::msg)?,
         version: flags.get(WEBHOOK_VERSION)?,
         kept_for: flags.get(WEBHOOK_CACHE_TTL)?,
     }))

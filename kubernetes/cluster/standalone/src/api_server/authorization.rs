@@ -2,8 +2,8 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use anyhow::{Context as _, anyhow, bail, ensure};
-use apiserver::{AuthorizationMode, AuthorizationWebhook, Config, authorization::peer};
+use anyhow::{Context as _, bail, ensure};
+use apiserver::{AuthorizationMode, AuthorizationWebhook, Config, authorization::peer_from_kubeconfig};
 use flags::Flags;
 
 use crate::serving::read_file;
@@ -83,7 +83,7 @@ fn mode(flags: &Flags, name: &str) -> anyhow::Result<AuthorizationMode> {
             let path = flags.get(WEBHOOK_CONFIG_FILE)?;
             let path = path.context("authorization-mode Webhook's authorization config file not passed")?;
             AuthorizationMode::Webhook(AuthorizationWebhook {
-                peer: peer(&path).map_err(|why| anyhow!(why))?,
+                peer: peer_from_kubeconfig(&path).map_err(anyhow::Error::msg)?,
                 version: flags.get(WEBHOOK_VERSION)?,
                 conditions: Vec::new(),
                 timeout: Duration::from_secs(30),

@@ -56,5 +56,6 @@ pub fn read(flags: &Flags) -> anyhow::Result<Limits> {
         ready_check: flags.get(READYCHECK_TIMEOUT)?,
         compaction: flags.get(COMPACTION_INTERVAL)?,
         cache_bytes: if flags.get(WATCH_CACHE)? { defaults.cache_bytes } else { 0 },
+        flow_bytes: defaults.flow_bytes,
     })
 }

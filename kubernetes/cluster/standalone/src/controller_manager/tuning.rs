@@ -46,23 +46,24 @@ flags::declare! {
 }
 
 pub fn tuning(flags: &Flags) -> Result<Tuning, flags::Error> {
-    let mut tuning = Tuning::default();
-    tuning.autoscaler_sync_period = period(flags, AUTOSCALER_SYNC_PERIOD)?;
-    tuning.autoscaler_tolerance = flags.get(TOLERANCE)?;
-    tuning.autoscaler_downscale_stabilization = flags.get(DOWNSCALE_STABILIZATION)?;
-    tuning.autoscaler_cpu_initialization_period = flags.get(CPU_INITIALIZATION_PERIOD)?;
-    tuning.autoscaler_initial_readiness_delay = flags.get(INITIAL_READINESS_DELAY)?;
-    tuning.node_monitor_period = period(flags, MONITOR_PERIOD)?;
-    tuning.node_eviction_rate = flags.get(EVICTION_RATE)?;
-    tuning.secondary_node_eviction_rate = flags.get(SECONDARY_EVICTION_RATE)?;
-    tuning.large_cluster_size_threshold = flags.get(LARGE_CLUSTER_SIZE)?;
-    tuning.unhealthy_zone_threshold = flags.get(UNHEALTHY_ZONE_THRESHOLD)?;
-    tuning.max_endpoints_per_slice = endpoint_count(flags, ENDPOINTS_PER_SLICE)?;
-    tuning.mirroring_max_endpoints_per_subset = endpoint_count(flags, ENDPOINTS_PER_SUBSET)?;
-    tuning.legacy_token_clean_up_period = period(flags, TOKEN_CLEAN_UP_PERIOD)?;
-    tuning.force_detach_on_timeout = !flags.get(DISABLE_FORCE_DETACH)?;
-    tuning.dynamic_provisioning = flags.get(DYNAMIC_PROVISIONING)?;
-    Ok(tuning)
+    Ok(Tuning {
+        autoscaler_sync_period: period(flags, AUTOSCALER_SYNC_PERIOD)?,
+        autoscaler_tolerance: flags.get(TOLERANCE)?,
+        autoscaler_downscale_stabilization: flags.get(DOWNSCALE_STABILIZATION)?,
+        autoscaler_cpu_initialization_period: flags.get(CPU_INITIALIZATION_PERIOD)?,
+        autoscaler_initial_readiness_delay: flags.get(INITIAL_READINESS_DELAY)?,
+        node_monitor_period: period(flags, MONITOR_PERIOD)?,
+        node_eviction_rate: flags.get(EVICTION_RATE)?,
+        secondary_node_eviction_rate: flags.get(SECONDARY_EVICTION_RATE)?,
+        large_cluster_size_threshold: flags.get(LARGE_CLUSTER_SIZE)?,
+        unhealthy_zone_threshold: flags.get(UNHEALTHY_ZONE_THRESHOLD)?,
+        max_endpoints_per_slice: endpoint_count(flags, ENDPOINTS_PER_SLICE)?,
+        mirroring_max_endpoints_per_subset: endpoint_count(flags, ENDPOINTS_PER_SUBSET)?,
+        legacy_token_clean_up_period: period(flags, TOKEN_CLEAN_UP_PERIOD)?,
+        force_detach_on_timeout: !flags.get(DISABLE_FORCE_DETACH)?,
+        dynamic_provisioning: flags.get(DYNAMIC_PROVISIONING)?,
+        ..Tuning::default()
+    })
 }
 
 /// Reads a duration that must not be zero.

@@ -2,7 +2,7 @@
 
 use api_client::Body;
 use http::{Request, Response};
-use schema::{ObjectExt, validate::go_json};
+use schema::{ObjectExt, go_format::go_json};
 use serde_json::{Value, json};
 
 use crate::{

@@ -36,9 +36,9 @@ use std::{sync::Arc, time::Instant};
 pub(crate) use pod_security::template;
 pub use webhooks::PATCH_ANNOTATION;
 
+pub use self::error::ConfigError;
 use self::{
     cluster::Cluster,
-    error::ConfigError,
     plugins::{Plugin, Plugins},
     policies::{Engine, PolicyReinvocation},
     resource_quota::Quotas,
@@ -95,11 +95,7 @@ pub struct Admission {
 
 impl Admission {
     /// Must be called in a Tokio runtime, because it starts informer caches.
-    pub fn new(config: &Config, view: Arc<dyn View>, authorizer: Arc<Authorizer>) -> Result<Self, String> {
-        Self::build(config, view, authorizer).map_err(|error| error.to_string())
-    }
-
-    fn build(config: &Config, view: Arc<dyn View>, authorizer: Arc<Authorizer>) -> Result<Self, ConfigError> {
+    pub fn new(config: &Config, view: Arc<dyn View>, authorizer: Arc<Authorizer>) -> Result<Self, ConfigError> {
         let mut enabled = Plugins::new(&config.plugins)?;
         if config.node_restriction {
             enabled.set(Plugin::NodeRestriction, true);

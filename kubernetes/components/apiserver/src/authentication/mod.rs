@@ -29,6 +29,7 @@ use futures::future::OptionFuture;
 use http::request::Parts;
 use parking_lot::{Mutex, RwLock};
 
+pub use self::error::ConfigError;
 pub(crate) use self::{
     aggregate::texts as aggregate,
     certificate::common_name,
@@ -39,7 +40,6 @@ pub(crate) use self::{
 use self::{
     certificate::Certificates,
     configuration::{Anonymous, Configuration},
-    error::ConfigError,
     front_proxy::FrontProxy,
     lookup::Failure,
     tokens::Tokens,
@@ -72,11 +72,7 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    pub fn new(config: &Config, view: Arc<dyn View>) -> Result<Self, String> {
-        Self::build(config, view).map_err(|error| error.to_string())
-    }
-
-    fn build(config: &Config, view: Arc<dyn View>) -> Result<Self, ConfigError> {
+    pub fn new(config: &Config, view: Arc<dyn View>) -> Result<Self, ConfigError> {
         let service_account_issuers =
             config.service_accounts.as_ref().map(|own| own.issuers.clone()).unwrap_or_default();
         let mut configured = Configuration::default();
@@ -106,18 +102,21 @@ impl Authenticator {
             configuration: Mutex::new(followed),
             service_account_issuers,
         };
-        authenticator.load_authorities(config)?;
+        authenticator.renew(config)?;
         Ok(authenticator)
     }
 
     /// Reloads the client and front proxy CAs from `config`. The change also applies to open connections.
-    pub fn renew(&self, config: &Config) -> Result<(), String> {
-        self.load_authorities(config).map_err(|error| error.to_string())
+    pub fn renew(&self, config: &Config) -> Result<(), ConfigError> {
+        let front_proxy = config.front_proxy.as_ref().map(FrontProxy::new).transpose()?;
+        *self.certificates.write() = config.client_ca.as_deref().map(Certificates::new).transpose()?;
+        *self.front_proxy.write() = front_proxy;
+        Ok(())
     }
 
     /// Reloads the keys that sign and verify service account tokens from `config`.
-    pub(crate) fn renew_token_keys(&self, config: &Config) -> Result<(), String> {
-        self.tokens.replace_keys(config).map_err(|error| error.to_string())
+    pub(crate) fn renew_token_keys(&self, config: &Config) -> Result<(), ConfigError> {
+        self.tokens.replace_keys(config)
     }
 
     /// Whether a client CA has signed this certificate.
@@ -130,17 +129,10 @@ impl Authenticator {
         self.certificates.read().as_ref()?.authenticate(peer).ok()?
     }
 
-    fn load_authorities(&self, config: &Config) -> Result<(), ConfigError> {
-        let front_proxy = config.front_proxy.as_ref().map(FrontProxy::new).transpose()?;
-        *self.certificates.write() = config.client_ca.as_deref().map(Certificates::new).transpose()?;
-        *self.front_proxy.write() = front_proxy;
-        Ok(())
-    }
-
     /// Starts the service account authenticator and waits for the external signer, if any.
-    pub async fn start(&self) -> Result<(), String> {
+    pub async fn start(&self) -> Result<(), ConfigError> {
         match self.tokens.service_accounts() {
-            Some(accounts) => accounts.start().await.map_err(|error| error.to_string()),
+            Some(accounts) => accounts.start().await,
             None => Ok(()),
         }
     }

@@ -74,11 +74,7 @@ pub fn read(text: &[u8]) -> Result<Vec<(String, AuthorizationMode)>, ConfigError
 }
 
 /// Reads a server's address and credentials from a kubeconfig.
-pub fn peer(path: &Path) -> Result<Peer, String> {
-    Ok(peer_from_kubeconfig(path)?)
-}
-
-pub(crate) fn peer_from_kubeconfig(path: &Path) -> Result<Peer, ConfigError> {
+pub fn peer_from_kubeconfig(path: &Path) -> Result<Peer, ConfigError> {
     let found = ClientConfig::from_kubeconfig(path).map_err(|error| ConfigError::Kubeconfig(error.into()))?;
     let identity = found.trust.identity.map(|(certificates, key)| Identity { certificates, key });
     Ok(Peer {

@@ -30,13 +30,6 @@ pub enum ConfigError {
     Policy { number: usize, line: String, source: PolicyError },
 }
 
-/// For the public functions whose error is a `String`.
-impl From<ConfigError> for String {
-    fn from(error: ConfigError) -> String {
-        error.to_string()
-    }
-}
-
 /// What is wrong with a line of an ABAC policy file.
 #[derive(Debug, thiserror::Error)]
 pub enum PolicyError {

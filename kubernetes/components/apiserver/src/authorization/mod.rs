@@ -17,9 +17,9 @@ use parking_lot::{Mutex, RwLock};
 use self::{abac::Policies, node::Nodes, rbac::Rbac, webhook::Webhook};
 pub use self::{
     action::{Action, Decision},
-    configuration::peer,
+    configuration::peer_from_kubeconfig,
+    error::ConfigError,
 };
-pub(crate) use self::{configuration::peer_from_kubeconfig, error::ConfigError};
 use crate::{
     api::User,
     config::AuthorizationMode,
@@ -94,13 +94,13 @@ impl Authorizer {
     }
 
     /// Uses these modes, in order.
-    pub fn with(self, modes: &[AuthorizationMode]) -> Result<Self, String> {
+    pub fn with(self, modes: &[AuthorizationMode]) -> Result<Self, ConfigError> {
         self.replace(&Vec::from_iter(modes.iter().map(|mode| (DEFAULT_WEBHOOK_NAME.to_owned(), mode.clone()))))?;
         Ok(self)
     }
 
     /// Uses the modes in an `AuthorizationConfiguration` file.
-    pub fn with_file(self, path: &Path) -> Result<Self, String> {
+    pub fn with_file(self, path: &Path) -> Result<Self, ConfigError> {
         let text = read(path)?;
         self.replace(&configuration::read(&text)?)?;
         *self.configuration.lock() = Some(ReloadableFile::new(path, text));

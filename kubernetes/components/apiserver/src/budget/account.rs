@@ -188,8 +188,8 @@ pub struct Reservation {
 struct Queued<'a>(&'a Arc<Account>, Key, Place);
 
 impl Account {
-    pub fn set_limit(self: &Arc<Self>, bytes: usize) {
-        self.change(|state| state.limit = bytes);
+    pub fn new(limit: usize) -> Arc<Self> {
+        Arc::new(Self { state: Mutex::new(State { limit, ..State::default() }), ..Self::default() })
     }
 
     pub fn limit(&self) -> usize {

@@ -31,8 +31,7 @@ pub struct Pool {
 impl Pool {
     pub fn new(cpus: usize, account_bytes: usize) -> Pool {
         let threads_per_flow = (cpus / 2).max(1);
-        let account = Arc::<Account>::default();
-        account.set_limit(account_bytes);
+        let account = Account::new(account_bytes);
         Pool {
             unsent: Unsent::new(account.clone()),
             account,

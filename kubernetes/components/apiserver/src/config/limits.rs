@@ -24,6 +24,9 @@ pub struct Limits {
     pub compaction: Duration,
     /// The memory limit of the list cache. Zero disables it, and the index except for the lists of a node's pods.
     pub cache_bytes: usize,
+    /// The memory limit of a flow's requests, and of all connections without a flow. All flows together get twice as
+    /// much. `None` is an eighth of the process's limit.
+    pub flow_bytes: Option<usize>,
 }
 
 impl Default for Limits {
@@ -39,6 +42,7 @@ impl Default for Limits {
             ready_check: Duration::from_secs(2),
             compaction: Duration::from_secs(300),
             cache_bytes: 128 << 20,
+            flow_bytes: None,
         }
     }
 }

@@ -66,7 +66,7 @@ impl Check {
                 Ok(revision) => revision.map(drop).map_err(|status| status.to_string()),
                 Err(_) => Err(format!("the store did not respond within {time:?}")),
             },
-            Check::Kms => storage.encryption().health(),
+            Check::Kms => storage.encryption().health().map_err(|error| error.to_string()),
         };
         server.metrics.health.checked(name, path, result.is_ok());
         result

@@ -32,13 +32,6 @@ pub enum WebhookError {
     Decode(#[source] serde_json::Error),
 }
 
-/// For the public functions whose error is a `String`.
-impl From<WebhookError> for String {
-    fn from(error: WebhookError) -> String {
-        error.to_string()
-    }
-}
-
 impl WebhookError {
     /// The error for a response with an unsuccessful status code.
     pub(super) fn of_response(response: &Response<Bytes>) -> Self {

@@ -57,7 +57,7 @@ use crate::{
 /// The service that in-process clients send requests to.
 pub type Service = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
 
-/// An error during startup or certificate renewal.
+/// An error during startup or certificate renewal. The messages of the configuration errors include their causes.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the store: {0}")]
@@ -65,15 +65,15 @@ pub enum Error {
     #[error("{0:?} is no built-in resource that can have a store of its own")]
     Override(String),
     #[error("encryption: {0}")]
-    Encryption(String),
+    Encryption(crate::storage::encryption::ConfigError),
     #[error("certificates: {0}")]
     Tls(String),
     #[error("authentication: {0}")]
-    Authentication(String),
+    Authentication(crate::authentication::ConfigError),
     #[error("authorization: {0}")]
-    Authorization(String),
+    Authorization(crate::authorization::ConfigError),
     #[error("admission: {0}")]
-    Admission(String),
+    Admission(crate::admission::ConfigError),
     #[error("the audit log: {0}")]
     Audit(String),
     #[error("cannot listen on {address}: {source}")]
@@ -98,29 +98,23 @@ const ASSUMED_MEMORY_BYTES: usize = 2 << 30;
 /// The timeout of store requests.
 const STORE_TIMEOUT: Duration = Duration::from_secs(34);
 
-/// Starts a server. When this returns, the server is serving and the bootstrap objects exist.
-pub fn start(config: Config) -> BoxFuture<'static, Result<Handle, Error>> {
-    let endpoints = config.store.clone();
-    start_with_store(config, Box::new(move |options| Client::with_options(endpoints, options)))
+/// How the program around the server reaches the main store, which may be in the same process.
+pub struct StoreAccess {
+    /// Makes the store's client.
+    pub connect: Box<dyn FnOnce(Options) -> client::Result<Client> + Send>,
+    /// With it the server enforces the store's quota, and slows the clients that write most.
+    pub space: Option<Arc<dyn StoreSpace>>,
 }
 
-/// Like [`start`], but `connect` makes the client of the main store, which may be one in the same process.
-pub fn start_with_store(
-    config: Config,
-    connect: Box<dyn FnOnce(Options) -> client::Result<Client> + Send>,
-) -> BoxFuture<'static, Result<Handle, Error>> {
-    start_with_quota(config, connect, None)
-}
-
-/// Like [`start_with_store`]. With `space` the server enforces the store's quota, and slows the clients that write most.
-pub fn start_with_quota(
-    mut config: Config,
-    connect: Box<dyn FnOnce(Options) -> client::Result<Client> + Send>,
-    space: Option<Arc<dyn StoreSpace>>,
-) -> BoxFuture<'static, Result<Handle, Error>> {
+/// Starts a server. When this returns, the server is serving and the bootstrap objects exist. Without `store` it
+/// connects to [`Config::store`].
+pub fn start(mut config: Config, store: Option<StoreAccess>) -> BoxFuture<'static, Result<Handle, Error>> {
     Box::pin(async move {
         let options = Options { tls: config.store_tls.clone(), request_timeout: STORE_TIMEOUT, ..Options::default() };
-        let client = connect(options.clone())?;
+        let (client, space) = match store {
+            Some(StoreAccess { connect, space }) => (connect(options.clone())?, space),
+            None => (Client::with_options(config.store.clone(), options.clone())?, None),
+        };
         let mut storage = Storage::new(client, &config.store_prefix);
         for (resource, urls) in &config.store_overrides {
             let client = Client::with_options(urls.clone(), options.clone())?;
@@ -133,7 +127,8 @@ pub fn start_with_quota(
             storage = storage.with_encryption(rules);
         }
         let memory = space::memory_limit().unwrap_or(ASSUMED_MEMORY_BYTES);
-        let pool = Arc::new(Pool::new(std::thread::available_parallelism().map_or(1, usize::from), memory / 4));
+        let all_flows_bytes = config.limits.flow_bytes.map_or(memory / 4, |bytes| bytes.saturating_mul(2));
+        let pool = Arc::new(Pool::new(std::thread::available_parallelism().map_or(1, usize::from), all_flows_bytes));
         config.limits.cache_bytes = config.limits.cache_bytes.min(memory / 16);
         let registry = Arc::new(Registry::new(config, storage));
         if let Some(space) = space {
@@ -285,12 +280,6 @@ impl Handle {
     /// Encrypts and decrypts with this `EncryptionConfiguration` from now on.
     pub async fn renew_encryption(&self, path: &std::path::Path) -> Result<(), Error> {
         self.server.registry.storage.encryption().reload(path).await.map_err(Error::Encryption)
-    }
-
-    /// Limits the memory of a flow's requests, and of all connections without a flow. All flows together get twice as
-    /// much. The default is an eighth of the process's limit.
-    pub fn limit_connection_memory(&self, bytes: usize) {
-        self.server.pool.account.set_limit(bytes.saturating_mul(2));
     }
 
     /// The listen address, if there is a listener.

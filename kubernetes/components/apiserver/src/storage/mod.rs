@@ -345,7 +345,7 @@ impl Storage {
             None => value,
         };
         let encrypted = self.encryption.encrypt(keys::resource(self.path(key)), &value, key);
-        let value = encrypted.map_err(|why| Status::new(500, "", why))?;
+        let value = encrypted.map_err(|why| Status::new(500, "", why.to_string()))?;
         let mut put = Put::new(key.clone(), value);
         if ttl_seconds > 0 {
             let leases = self.leases.clone();

@@ -24,13 +24,6 @@ pub enum TlsError {
     Identity(#[from] rustls::Error),
 }
 
-/// For the public functions whose error is a `String`.
-impl From<TlsError> for String {
-    fn from(error: TlsError) -> String {
-        error.to_string()
-    }
-}
-
 pub const CONNECT: Duration = Duration::from_secs(30);
 
 /// Connects to a host in the cluster, with TLS if `tls` is given. `name` is the TLS server name.

@@ -29,13 +29,6 @@ pub enum CallError {
     Timeout,
 }
 
-/// For the public functions whose error is a `String`.
-impl From<CallError> for String {
-    fn from(error: CallError) -> String {
-        error.to_string()
-    }
-}
-
 /// A channel that connects on first use and reconnects after the plugin restarts.
 pub struct Socket(Channel);
 

@@ -36,7 +36,7 @@ impl Server {
         // No controller creates the default service accounts in these tests.
         config.plugins = vec![("ServiceAccount".to_owned(), false)];
         change(&mut config);
-        let handle = apiserver::start(config).await.unwrap();
+        let handle = apiserver::start(config, None).await.unwrap();
         let admin = PeerCertificates([admin.der().clone()].into());
         Server { service: handle.service(), handle, admin, _store: store }
     }

@@ -264,6 +264,7 @@ async fn a_user_who_leaves_many_responses_unread_waits_and_others_are_served() {
     let listening = Listening::start(|config| {
         config.token_file = Some("a,a,1,system:masters\nb,b,2,system:masters".to_owned());
         config.limits.streams = 1000;
+        config.limits.flow_bytes = Some(8 << 20);
     });
     let listening = listening.await;
     listening.server.create(MAPS, &json!({"metadata": {"name": "large"}, "data": {"a": "x".repeat(1_000_000)}})).await;
@@ -278,7 +279,6 @@ async fn a_user_who_leaves_many_responses_unread_waits_and_others_are_served() {
     };
     let path = format!("{MAPS}/large");
     let mut unread = Vec::new();
-    listening.server.handle.limit_connection_memory(8 << 20);
     while let response = get("a", &format!("{path}?timeout=1s")).await
         && response.status() != 429
     {
@@ -299,9 +299,9 @@ async fn a_user_who_leaves_many_responses_unread_waits_and_others_are_served() {
 async fn the_watches_of_a_user_and_idle_connections_are_limited() {
     let listening = Listening::start(|config| {
         config.token_file = Some("a,a,1,system:masters\nb,b,2,system:masters".to_owned());
+        config.limits.flow_bytes = Some(512 << 10);
     });
     let listening = listening.await;
-    listening.server.handle.limit_connection_memory(512 << 10);
     let watch = async |user: &str| {
         let mut client = listening.connect().await;
         let request = format!("GET {MAPS}?watch=1 HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {user}\r\n\r\n");
@@ -373,8 +373,7 @@ async fn uploads_that_stall_give_up_their_seats() {
 
 #[tokio::test]
 async fn a_slow_upload_outlasts_idle_connections_from_its_address() {
-    let listening = Listening::start(|_| {}).await;
-    listening.server.handle.limit_connection_memory(512 << 10);
+    let listening = Listening::start(|config| config.limits.flow_bytes = Some(512 << 10)).await;
     let mut upload = listening.connect().await;
     let body = named("slow").to_string();
     let head = format!(

@@ -22,6 +22,10 @@ async fn filled_with(bytes: usize) -> (Server, Client) {
 async fn filled_by(text: impl Fn() -> String) -> (Server, Client) {
     let mut urls = Vec::new();
     let server = Server::start(|config| urls.clone_from(&config.store)).await;
+    (server, fill(urls, text).await)
+}
+
+async fn fill(urls: Vec<String>, text: impl Fn() -> String) -> Client {
     let store = Client::connect(urls).unwrap();
     for first in (0..COUNT).step_by(25) {
         let puts = (first..first + 25).map(|number| {
@@ -38,7 +42,7 @@ async fn filled_by(text: impl Fn() -> String) -> (Server, Client) {
         });
         store.txn(puts.fold(Txn::new(), Txn::then)).await.unwrap();
     }
-    (server, store)
+    store
 }
 
 #[tokio::test]
@@ -300,11 +304,16 @@ async fn an_eviction_finds_its_budget_on_a_later_page() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn pages_of_large_objects_end_early_and_unread_ones_hold_up_nothing() {
-    let (server, _) = filled_with(30_000).await;
+    let mut urls = Vec::new();
+    let server = Server::start(|config| {
+        urls.clone_from(&config.store);
+        config.limits.flow_bytes = Some(64 << 20);
+    });
+    let server = server.await;
+    fill(urls, || "x".repeat(30_000)).await;
     let path = format!("{MAPS}?limit=500");
     // The index tells the size of the objects, and the first list starts it.
     crate::soon(async || server.bytes(&path, ("accept", "*/*")).await.len() < 12 << 20).await;
-    server.handle.limit_connection_memory(64 << 20);
     let mut unread = Vec::new();
     for _ in 0..8 {
         unread.push(server.open(&path, ("accept", "*/*")).await);

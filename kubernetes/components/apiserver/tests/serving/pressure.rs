@@ -95,9 +95,8 @@ async fn large_objects_pass_through_every_verb_and_their_errors_stay_small() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_burst_of_writes_waits_its_turn_beside_the_reads_and_leases_of_its_flow() {
     const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
-    let server = Server::start(|_| {}).await;
+    let server = Server::start(|config| config.limits.flow_bytes = Some(64 << 20)).await;
     let sending = CancellationToken::new();
-    server.handle.limit_connection_memory(64 << 20);
     let uploads = (0..300).map(|number| {
         let rest = sending.clone().cancelled_owned().map(move |()| named(&format!("m{number}")).to_string());
         let parts = stream::iter([" ".repeat(33_000)]).chain(rest.into_stream());
@@ -137,8 +136,7 @@ async fn a_watch_is_aborted_only_if_its_unread_initial_events_are_large() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn requests_that_need_more_than_the_whole_account_all_succeed() {
-    let server = Server::start(|_| {}).await;
-    server.handle.limit_connection_memory(256 << 10);
+    let server = Server::start(|config| config.limits.flow_bytes = Some(256 << 10)).await;
     let client = async |number: usize| {
         let name = format!("m{number}");
         let text = "x".repeat(200_000);

@@ -2,7 +2,7 @@
 
 use api_types::{apps::ReplicaSet, core::ReplicationController};
 
-use super::Settings;
+use super::Options;
 use crate::{
     auth::{
         certificates::{Approver, PodRequestCleaner, RequestCleaner, ServingApprover, Signer},
@@ -33,7 +33,7 @@ use crate::{
     },
 };
 
-type Constructor = fn(&Settings) -> Option<Box<dyn Controller>>;
+type Constructor = fn(&Options) -> Option<Box<dyn Controller>>;
 
 pub struct Descriptor {
     /// The name in `--controllers`.

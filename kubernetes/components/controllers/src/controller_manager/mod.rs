@@ -9,10 +9,9 @@ mod options;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
-use crate::{auth::tokens::KeyError, nodes::CidrError, runner, tuning::Tuning, volumes::VolumeOptions};
+use crate::{auth::tokens::KeyError, nodes::CidrError, runner};
 pub use accounts::account_client;
 pub use options::Options;
-use options::Settings;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -36,26 +35,6 @@ pub fn known_controllers() -> impl Iterator<Item = (&'static str, &'static str)>
 
 /// Runs the controllers until `stop`, then lets them finish their writes and releases the lease.
 pub fn run(options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
-    run_with_volumes(options, VolumeOptions::default(), stop)
-}
-
-/// Like [`run`], with other settings for volumes than the defaults.
-pub fn run_with_volumes(
-    options: Options,
-    volumes: VolumeOptions,
-    stop: CancellationToken,
-) -> BoxFuture<'static, Result<(), Error>> {
-    run_tuned(options, Tuning::default(), volumes, stop)
-}
-
-/// Like [`run_with_volumes`], with other periods, rates and thresholds than the defaults.
-pub fn run_tuned(
-    options: Options,
-    tuning: Tuning,
-    volumes: VolumeOptions,
-    stop: CancellationToken,
-) -> BoxFuture<'static, Result<(), Error>> {
-    let options = Settings { options, tuning, volumes };
     Box::pin(async move {
         options.check()?;
         for name in options.controllers.iter().map(|name| names::canonical(name)).filter(|name| names::is_absent(name))
@@ -73,7 +52,7 @@ pub fn run_tuned(
 }
 
 /// Runs the enabled controllers until `stop`.
-async fn run_controllers(options: &Settings, stop: CancellationToken) {
+async fn run_controllers(options: &Options, stop: CancellationToken) {
     let mut instances = Vec::new();
     for descriptor in
         descriptors::ALL.iter().filter(|descriptor| options.is_enabled(descriptor.name, descriptor.by_default))

@@ -1,6 +1,6 @@
 //! The settings of the controller manager, and which controllers they enable.
 
-use std::{ops::Deref, sync::Arc};
+use std::sync::Arc;
 
 use api_client::{Client, Key, LeaseTimings};
 use time::OffsetDateTime;
@@ -32,6 +32,8 @@ pub struct Options {
     /// Whether each node gets a subnet of `cluster_cidrs`.
     pub allocate_node_cidrs: bool,
     pub nodes: NodeOptions,
+    pub volumes: VolumeOptions,
+    pub tuning: Tuning,
     /// The CA certificate (PEM) with which pods verify the API server.
     pub root_ca: Option<String>,
     /// Certificate and key (PEM) that sign certificate requests.
@@ -40,21 +42,6 @@ pub struct Options {
     /// The private key (PEM) that signs the tokens in service account token Secrets.
     pub service_account_key: Option<String>,
     pub clock: fn() -> OffsetDateTime,
-}
-
-/// [`Options`] with the settings that it cannot take as fields, because its users construct it field by field.
-pub(super) struct Settings {
-    pub options: Options,
-    pub tuning: Tuning,
-    pub volumes: VolumeOptions,
-}
-
-impl Deref for Settings {
-    type Target = Options;
-
-    fn deref(&self) -> &Options {
-        &self.options
-    }
 }
 
 impl Options {
@@ -69,6 +56,8 @@ impl Options {
             cluster_cidrs: Vec::new(),
             allocate_node_cidrs: false,
             nodes: NodeOptions::default(),
+            volumes: VolumeOptions::default(),
+            tuning: Tuning::default(),
             root_ca: None,
             signer: None,
             certificates: CertificateOptions::default(),

@@ -64,7 +64,6 @@ const MISSING: &str = "the directory is missing: mount the disk that has it, or 
 
 /// The settings of the volume controllers.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct VolumeOptions {
     /// How long a node keeps the data of a deleted local-path volume. Zero turns the trash off.
     pub trash_retention: Duration,

@@ -37,13 +37,9 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 const WARN_EVERY: Duration = Duration::from_secs(1800);
 
 /// Runs until it is dropped. `client` needs an administrator's permissions. `started` is the start of this server.
-pub fn run(client: Client, started: Time) -> BoxFuture<'static, Result<Infallible, Error>> {
-    run_with(client, started, false)
-}
-
-/// Like [`run`]. `has_cloud` is whether the cluster is set up for a cloud provider. A Node's provider ID does not tell:
-/// any kubelet may set its own.
-pub fn run_with(client: Client, started: Time, has_cloud: bool) -> BoxFuture<'static, Result<Infallible, Error>> {
+/// `has_cloud` is whether the cluster is set up for a cloud provider. A Node's provider ID does not tell: any kubelet
+/// may set its own.
+pub fn run(client: Client, started: Time, has_cloud: bool) -> BoxFuture<'static, Result<Infallible, Error>> {
     Box::pin(async move {
         let client = client.with_user_agent(NAME);
         class::create(&client, started).await?;

@@ -56,16 +56,9 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The state's patch must not hold up changes of endpoints for long.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs until it is dropped, which leaves the process running. `client` has the node's identity. On a server, `reader`
-/// may read all Secrets; a worker has none, and reads the controller's copies.
-pub fn run(client: Client, reader: Option<Client>, name: String) -> BoxFuture<'static, io::Result<Infallible>> {
-    run_with(client, reader, name, Extras::default())
-}
-
-/// What a node adds to [`run`].
-#[derive(Clone, Default)]
-#[non_exhaustive]
-pub struct Extras {
+/// What the proxy needs to know of its node and of the cluster.
+#[derive(Clone)]
+pub struct Options {
     /// They get the page `ingress` while a proxy is needed.
     pub pages: Pages,
     /// The ranges of pods and Services, to which no external name may lead.
@@ -76,22 +69,23 @@ pub struct Extras {
     pub virtual_ip: Option<IpAddr>,
 }
 
-/// Like [`run`], with metrics and the cluster's ranges.
-pub fn run_with(
+/// Runs until it is dropped, which leaves the process running. `client` has the node's identity. On a server, `reader`
+/// may read all Secrets; a worker has none, and reads the controller's copies.
+pub fn run(
     client: Client,
     reader: Option<Client>,
     name: String,
-    extras: Extras,
+    options: Options,
 ) -> BoxFuture<'static, io::Result<Infallible>> {
     Box::pin(async move {
         let mut own = OwnNode::new(client, name).await;
-        own.virtual_ip = extras.virtual_ip.map(|address| address.to_string());
+        own.virtual_ip = options.virtual_ip.map(|address| address.to_string());
         loop {
             let mut is_chosen = Watched::new(own.node.cache.clone()).await;
             if own.is_chosen() {
                 // A worker's informers may never sync once it has lost its permissions.
                 tokio::select! {
-                    Err(error) = serve_when_needed(&mut own, reader.as_ref(), &extras) => return Err(error),
+                    Err(error) = serve_when_needed(&mut own, reader.as_ref(), &options) => return Err(error),
                     () = until_chosen(&mut is_chosen, false) => {}
                 }
             }
@@ -193,7 +187,7 @@ impl OwnNode {
     }
 }
 
-async fn serve_when_needed(own: &mut OwnNode, reader: Option<&Client>, extras: &Extras) -> io::Result<Infallible> {
+async fn serve_when_needed(own: &mut OwnNode, reader: Option<&Client>, options: &Options) -> io::Result<Infallible> {
     let has_copies = reader.is_none();
     let reader = reader.unwrap_or(&own.client).clone();
     let mut objects = Objects::new(&own.client, &reader).await;
@@ -201,9 +195,9 @@ async fn serve_when_needed(own: &mut OwnNode, reader: Option<&Client>, extras: &
         if objects.is_used() {
             let mut sources = Sources::new(&reader, own.client.informer(), has_copies).await;
             // An empty domain would match the aliases of any domain.
-            let domain = extras.cluster_domain.as_str();
+            let domain = options.cluster_domain.as_str();
             sources.cluster_domain = if domain.is_empty() { "cluster.local" } else { domain }.to_owned();
-            serve(own, &mut objects, sources, extras).await;
+            serve(own, &mut objects, sources, options).await;
         } else {
             tokio::select! {
                 Err(error) = own.stay_off() => return Err(error),
@@ -214,7 +208,7 @@ async fn serve_when_needed(own: &mut OwnNode, reader: Option<&Client>, extras: &
 }
 
 /// Returns when no Ingress and no Gateway is left.
-async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, extras: &Extras) {
+async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, options: &Options) {
     let (mut services, mut slices, mut nodes, mut pods, mut policies, mut namespace) = tokio::join!(
         Watched::<Service>::new(own.client.informer()),
         Watched::<EndpointSlice>::new(own.client.informer()),
@@ -226,7 +220,7 @@ async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, e
     let service_cache = services.cache.clone();
     let slice_cache = slices.cache.clone();
     let read_service = |key: &Key| (service_cache.by_key(key), slice_cache.by_index(by_service, &key.to_string()));
-    let (_page, mut scrapes) = register(&extras.pages);
+    let (_page, mut scrapes) = register(&options.pages);
     let mut link = Link::new(own.get().as_ref().and_then(|node| node.annotation(NODE_STATE)));
     let mut backends = Backends::default();
     let mut needs_plan = true;
@@ -250,7 +244,7 @@ async fn serve(own: &mut OwnNode, objects: &mut Objects, mut sources: Sources, e
             // Without a plan the last one stays, also one that the process has from before this start.
             if let Some(mut plan) = sources.plan(objects) {
                 let reach = &mut plan.config.settings.reach;
-                (reach.cluster, reach.nodes) = (extras.ranges.clone(), addresses(&nodes.cache.list("")));
+                (reach.cluster, reach.nodes) = (options.ranges.clone(), addresses(&nodes.cache.list("")));
                 let node = nodes.cache.get("", &own.name);
                 plan.config.settings.node_port_addresses = node.iter().flat_map(|it| node_port_addresses(it)).collect();
                 update = link.replace(plan.config);

@@ -48,7 +48,6 @@ const SPACE_MARGIN: i64 = 256 << 20;
 const SPACE_ALLOWANCE: i64 = 64 << 20;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum VolumeError {
     #[error("{} is not the directory of a volume named {volume}", .directory.display())]
     NotAVolume { volume: String, directory: PathBuf },
@@ -78,7 +77,7 @@ pub enum VolumeError {
     Io(#[from] io::Error),
 }
 
-/// The link to the kubelet that [`crate::run_with_volumes`] runs. It stays valid when that is restarted.
+/// The link to the kubelet that [`crate::run`] runs. It stays valid when that is restarted.
 #[derive(Clone, Default)]
 pub struct LocalVolumes(watch::Sender<Weak<Host>>);
 

@@ -26,7 +26,6 @@ const CAPTURE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What kept a volume's files still, from the strongest to the weakest. With several pods, the weakest counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Protection {
     /// No container ran with the volume.
     Unused,
@@ -40,15 +39,8 @@ pub enum Protection {
 impl LocalVolume {
     /// Runs `capture`, which gets its time limit, while the volume's pods do not write. It is left out, and its result is
     /// `None`, if none of them can be kept from writing. It may take the space that [`Self::within_space`] allows.
+    /// The pods of `others` are paused with them, and each pod's hooks run once.
     pub async fn paused<F: Future>(
-        &self,
-        capture: impl FnOnce(Duration) -> F,
-    ) -> Result<(Protection, Option<F::Output>), VolumeError> {
-        self.paused_with(&[], capture).await
-    }
-
-    /// Like [`Self::paused`], with one pause of the pods of all these volumes. Each pod's hooks run once.
-    pub async fn paused_with<F: Future>(
         &self,
         others: &[&Self],
         capture: impl FnOnce(Duration) -> F,
@@ -56,9 +48,9 @@ impl LocalVolume {
         self.pause(others, true, |limit, _| capture(limit)).await
     }
 
-    /// Like [`Self::paused_with`], but it runs only the hooks, and freezes no pod. After its own limit, `capture` gets
+    /// Like [`Self::paused`], but it runs only the hooks, and freezes no pod. After its own limit, `capture` gets
     /// that of the freeze which is left out, if any, so the caller can tell whether that would have been long enough.
-    pub async fn unfrozen_with<F: Future>(
+    pub async fn unfrozen<F: Future>(
         &self,
         others: &[&Self],
         capture: impl FnOnce(Duration, Option<Duration>) -> F,

@@ -103,7 +103,7 @@ impl Kubelet {
         Self {
             authority: authority.pem(),
             _signer: AbortOnDropHandle::new(tokio::spawn(sign(api.clone(), authority))),
-            running: tokio::spawn(kubelet::run(api.client(), options, stop.clone())),
+            running: tokio::spawn(kubelet::run(api.client(), options, kubelet::Embedding::default(), stop.clone())),
             api,
             stop,
         }

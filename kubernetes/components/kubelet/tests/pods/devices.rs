@@ -45,7 +45,7 @@ pub async fn run(mut options: Options) {
     }
     let start = || {
         let stop = CancellationToken::new();
-        (tokio::spawn(kubelet::run(api.client(), options.clone(), stop.clone())), stop)
+        (tokio::spawn(kubelet::run(api.client(), options.clone(), kubelet::Embedding::default(), stop.clone())), stop)
     };
     let has_huge_pages = pretend_huge_pages();
     let (running, stop) = start();

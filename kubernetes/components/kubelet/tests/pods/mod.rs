@@ -35,7 +35,7 @@ pub async fn run() {
     let (arrive, arrivals) = tokio::sync::mpsc::unbounded_channel();
     let gate = kubelet::NetworkGate::new(move |pod, addresses| {
         let (open, opened) = tokio::sync::oneshot::channel();
-        if pod.name() == "gated" {
+        if pod.metadata.name == "gated" {
             let _ = arrive.send((addresses.to_vec(), open));
         }
         async { drop(opened.await) }
@@ -52,7 +52,8 @@ pub async fn run() {
         healthz_port: 0,
         ..Options::default()
     };
-    let running = tokio::spawn(kubelet::run(api.client(), options.clone(), stop.clone()));
+    let running =
+        tokio::spawn(kubelet::run(api.client(), options.clone(), kubelet::Embedding::default(), stop.clone()));
     tokio::join!(
         a_dead_sandbox_gives_back_its_address(&api),
         a_private_image_needs_credentials(&api),
@@ -200,7 +201,7 @@ async fn a_pod_comes_back_after_a_power_cut(api: &Api, options: Options) {
         fs::write(result.unwrap().path(), "").unwrap();
     }
     let stop = CancellationToken::new();
-    let running = tokio::spawn(kubelet::run(api.client(), options, stop.clone()));
+    let running = tokio::spawn(kubelet::run(api.client(), options, kubelet::Embedding::default(), stop.clone()));
     only_lease(api, 3).await;
     resources::the_resize_is_still_deferred(api).await;
     stop.cancel();

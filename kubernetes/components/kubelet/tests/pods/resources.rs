@@ -91,7 +91,7 @@ pub async fn a_pod_is_evicted_for_allocatable_memory(mut options: Options) {
     let api = &Api::start();
     let stop = CancellationToken::new();
     options.reserved.memory = machine_memory() - (400 << 20);
-    let running = tokio::spawn(kubelet::run(api.client(), options, stop.clone()));
+    let running = tokio::spawn(kubelet::run(api.client(), options, kubelet::Embedding::default(), stop.clone()));
     // One volume cannot be larger than the allocatable 300 MiB. Unlike a process's memory, files outlast an OOM kill.
     let script = "for v in a b; do dd if=/dev/zero of=/$v/file bs=1M count=160; done; sleep 1000";
     let mounts = ["a", "b"].map(|name| json!({"name": name, "mountPath": format!("/{name}")}));

@@ -33,7 +33,7 @@ pub async fn running_and_waiting_pods_are_ended(options: Options) {
     let api = &Api::start();
     let stop = CancellationToken::new();
     let options = Options { shutdown_grace: (Duration::from_secs(60), Duration::ZERO), ..options };
-    let running = tokio::spawn(kubelet::run(api.client(), options, stop.clone()));
+    let running = tokio::spawn(kubelet::run(api.client(), options, kubelet::Embedding::default(), stop.clone()));
     until("the short delay is reported", || api.has_event("test", "ShutdownDelayTooShort")).await;
     let exiting = json!({"name": "c", "command": ["sh", "-c", "exit 0"]});
     create(api, "long-done", json!({"restartPolicy": "Never", "containers": [exiting]}));

@@ -15,7 +15,7 @@ pub async fn only_allowlisted_images_are_open(login: Object, mut options: Option
     api.change("secrets", "login", |secret| *secret = login);
     options.document["imagePullCredentialsVerificationPolicy"] = "NeverVerifyAllowlistedImages".into();
     options.document["preloadedImagesVerificationAllowlist"] = json!(["busybox"]);
-    let running = tokio::spawn(kubelet::run(api.client(), options, stop.clone()));
+    let running = tokio::spawn(kubelet::run(api.client(), options, kubelet::Embedding::default(), stop.clone()));
     let starts = async |name: &str, image: &str, policy: &str, secrets: &[&str]| {
         let container = json!({"name": "c", "image": image, "imagePullPolicy": policy});
         let secrets: Vec<_> = secrets.iter().map(|name| json!({"name": name})).collect();

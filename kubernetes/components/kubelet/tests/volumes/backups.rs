@@ -49,7 +49,7 @@ pub async fn a_pod_is_frozen_for_a_capture_and_always_thawed(api: &Api, kubelet:
     until(|| pod.describe("a row"), || (rows() > 0).then_some(())).await;
 
     let (protection, counts) = volume
-        .paused(|_| async {
+        .paused(&[], |_| async {
             let before = rows();
             // A delay: that nothing is written, and that no probe fails, has no event.
             tokio::time::sleep(Duration::from_secs(2)).await;
@@ -68,7 +68,7 @@ pub async fn a_pod_is_frozen_for_a_capture_and_always_thawed(api: &Api, kubelet:
         std::future::pending::<()>().await;
     };
     tokio::select! {
-        ended = volume.paused(endless) => panic!("{ended:?}"),
+        ended = volume.paused(&[], endless) => panic!("{ended:?}"),
         was_frozen = has_begun => assert!(was_frozen.unwrap()),
     }
     assert!(!is_frozen(&pod), "a cancelled capture has left the pod frozen");
@@ -76,7 +76,7 @@ pub async fn a_pod_is_frozen_for_a_capture_and_always_thawed(api: &Api, kubelet:
     // The shortest limit of the volume's pods counts.
     let hasty = start("frozen-hasty", "100ms");
     hasty.output().await;
-    let exceeded = volume.paused(|_| std::future::pending::<()>()).await.unwrap_err();
+    let exceeded = volume.paused(&[], |_| std::future::pending::<()>()).await.unwrap_err();
     assert!(matches!(exceeded, VolumeError::FreezeExceeded(_)) && exceeded.to_string().contains(FREEZE), "{exceeded}");
     assert!(!is_frozen(&pod) && !is_frozen(&hasty));
     hasty.delete().await;
@@ -85,9 +85,9 @@ pub async fn a_pod_is_frozen_for_a_capture_and_always_thawed(api: &Api, kubelet:
         pod.request_deletion();
         std::future::pending::<()>()
     };
-    assert!(matches!(volume.paused(deleting).await, Err(VolumeError::Interrupted)));
+    assert!(matches!(volume.paused(&[], deleting).await, Err(VolumeError::Interrupted)));
     drop(volume.unused().await.unwrap());
-    assert_eq!(volume.paused(|_| async {}).await.unwrap(), (Protection::Unused, Some(())));
+    assert_eq!(volume.paused(&[], |_| async {}).await.unwrap(), (Protection::Unused, Some(())));
     until(|| pod.describe("the removal"), || (!exists(&pod.directory())).then_some(())).await;
     println!("backups::a_pod_is_frozen_for_a_capture_and_always_thawed: ok");
 }
@@ -103,7 +103,7 @@ pub async fn hooks_surround_a_capture(api: &Api, kubelet: &Kubelet) {
     let pod = pod.create();
     pod.output().await;
     let is_locked = || exists(&format!("{ROOT}/pvc-hooks/locked"));
-    let captured = volume.paused(|_| async { (is_locked(), is_frozen(&pod)) }).await.unwrap();
+    let captured = volume.paused(&[], |_| async { (is_locked(), is_frozen(&pod)) }).await.unwrap();
     assert_eq!((captured, is_locked()), ((Protection::Hooks, Some((true, false))), false));
 
     let (began, has_begun) = oneshot::channel();
@@ -112,13 +112,13 @@ pub async fn hooks_surround_a_capture(api: &Api, kubelet: &Kubelet) {
         std::future::pending::<()>().await;
     };
     tokio::select! {
-        ended = volume.paused(endless) => panic!("{ended:?}"),
+        ended = volume.paused(&[], endless) => panic!("{ended:?}"),
         _ = has_begun => {}
     }
     until(|| "the post hook of a cancelled capture".into(), || (!is_locked()).then_some(())).await;
 
     sh(&format!("touch {ROOT}/pvc-hooks/broken"));
-    let failed = volume.paused(|_| async {}).await.unwrap_err().to_string();
+    let failed = volume.paused(&[], |_| async {}).await.unwrap_err().to_string();
     assert!(failed.starts_with("pod hooks: the pre hook failed: exit code 1") && !is_locked(), "{failed}");
     pod.delete().await;
     println!("backups::hooks_surround_a_capture: ok");

@@ -21,7 +21,7 @@ use std::{
 };
 
 use futures::{FutureExt, future::LocalBoxFuture};
-use kubelet::{Images, LocalVolumes, Options};
+use kubelet::{Embedding, LocalVolumes, Options};
 use schema::{Object, ObjectExt};
 use serde_json::json;
 use testkit::image;
@@ -155,8 +155,8 @@ impl Kubelet {
     fn with_options(api: &Api, options: Options) -> Self {
         let volumes = LocalVolumes::default();
         let stop = CancellationToken::new();
-        let kubelet =
-            kubelet::run_with_volumes(api.client(), options, None, Images::default(), volumes.clone(), stop.clone());
+        let embedding = Embedding { volumes: volumes.clone(), ..Embedding::default() };
+        let kubelet = kubelet::run(api.client(), options, embedding, stop.clone());
         Self { volumes, running: tokio::spawn(kubelet), stop }
     }
 

@@ -58,7 +58,7 @@ pub async fn a_private_directory_is_made_shared() {
         let api = Api::start();
         let stop = CancellationToken::new();
         let options = Options { root_dir: root.into(), cert_dir: root.join("pki"), ..options() };
-        let running = tokio::spawn(kubelet::run(api.client(), options, stop.clone()));
+        let running = tokio::spawn(kubelet::run(api.client(), options, kubelet::Embedding::default(), stop.clone()));
         let is_done = || api.get("nodes", "machine").is_some() && !root.join("pods").join(OLD_POD).exists();
         until(|| "the old pod to go".into(), || is_done().then_some(())).await;
         stop.cancel();

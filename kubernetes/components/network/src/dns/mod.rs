@@ -29,9 +29,8 @@ mod zone;
 
 use std::{net::IpAddr, sync::Arc};
 
-use api_client::{Caches, Client, EventRecorder};
+use api_client::{Client, EventRecorder};
 use api_types::{
-    Json,
     core::{IPFamilyPolicy, Protocol, Service, ServicePort, ServiceSpec},
     meta::ObjectMeta,
 };
@@ -58,7 +57,6 @@ pub use self::{
 };
 use crate::{
     Error,
-    error::Failure,
     objects::SERVICE_PROXY_NAME_LABEL,
     settings::{self, WARN_EVERY, WarningEvents},
 };
@@ -91,7 +89,7 @@ impl Options {
 
     fn zone(&self) -> Result<Zone, Error> {
         let mut domain = Name::from_ascii(&self.domain)
-            .map_err(|error| Failure::ClusterDomain { domain: self.domain.clone(), cause: error.into() })?;
+            .map_err(|error| Error::ClusterDomain { domain: self.domain.clone(), cause: error.into() })?;
         domain.set_fqdn(true);
         Ok(Zone { domain: domain.to_lowercase(), ttl: self.ttl, pods: self.pods, addresses: self.addresses.clone() })
     }
@@ -154,11 +152,6 @@ fn new_server<C: Cluster + Send + Sync + 'static>(options: &Options, cluster: C)
     Ok(Arc::new(Server::new(options.zone()?, cluster, forwarder)))
 }
 
-#[deprecated(note = "use `dns::run`, which needs no `Caches`")]
-pub fn dns(caches: Arc<Caches>, options: Options, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
-    run(caches.client().clone(), options, stop)
-}
-
 /// Returns the Service that makes the DNS server visible to users. Its label makes service proxies ignore it.
 pub fn service(options: &Options) -> Service {
     let labels = [
@@ -184,9 +177,4 @@ pub fn service(options: &Options) -> Service {
         service.spec.ip_family_policy = Some(IPFamilyPolicy::RequireDualStack);
     }
     service
-}
-
-#[deprecated(note = "use `dns::service`, which returns a typed object")]
-pub fn dns_service(options: &Options) -> schema::Object {
-    service(options).to_json()
 }

@@ -6,7 +6,7 @@ use super::{
     Family, Protocol,
     netlink::{self, attributes, nested, value},
 };
-use crate::{Error, error::Failure};
+use crate::Error;
 
 // Message and attribute types of linux/netfilter/nfnetlink_conntrack.h.
 const GET: u16 = 0x0101;
@@ -40,7 +40,7 @@ pub async fn delete_flows(
     is_stale: impl Fn(&Flow) -> bool + Send + 'static,
 ) -> Result<(), Error> {
     let deleted = tokio::task::spawn_blocking(move || delete(family, protocol, is_stale)).await;
-    deleted.unwrap_or_else(|error| Err(error.into())).map_err(|error| Failure::Netlink(error).into())
+    deleted.unwrap_or_else(|error| Err(error.into())).map_err(Error::Netlink)
 }
 
 fn delete(family: Family, protocol: Option<Protocol>, is_stale: impl Fn(&Flow) -> bool) -> io::Result<()> {

@@ -10,7 +10,7 @@ use socket2::Socket;
 use tokio::sync::RwLock;
 
 use super::{batch::Batch, netlink};
-use crate::{Error, error::Failure};
+use crate::Error;
 
 const GET_GENERATION: u16 = 0x0a10;
 const GENERATION_ID: u16 = 1;
@@ -70,5 +70,5 @@ pub async fn commit_elements(socket: Arc<Socket>, batch: Batch) -> Result<(), Er
 }
 
 async fn blocking(commit: impl FnOnce() -> Result<(), Error> + Send + 'static) -> Result<(), Error> {
-    tokio::task::spawn_blocking(commit).await.map_err(|error| Failure::Netlink(error.into()))?
+    tokio::task::spawn_blocking(commit).await.map_err(|error| Error::Netlink(error.into()))?
 }

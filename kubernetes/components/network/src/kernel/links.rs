@@ -7,7 +7,7 @@ use schema::ObjectExt;
 use serde_json::Value;
 
 use super::{addresses::FLOATING_METRIC, exec};
-use crate::{Error, error::Failure};
+use crate::Error;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Link {
@@ -66,7 +66,7 @@ pub async fn listing(program: &'static str, arguments: &[&str]) -> Result<Vec<Va
     if output.trim().is_empty() {
         return Ok(Vec::new());
     }
-    serde_json::from_str(&output).map_err(|cause| Failure::InvalidOutput { program, cause }.into())
+    serde_json::from_str(&output).map_err(|cause| Error::InvalidOutput { program, cause })
 }
 
 /// Runs all commands, also those after one that fails.

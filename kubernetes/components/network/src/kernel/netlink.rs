@@ -11,7 +11,7 @@ use rustix::net::netlink::SocketAddrNetlink;
 use socket2::{Domain, Socket, Type};
 
 use super::addresses::Address;
-use crate::{Error, error::Failure};
+use crate::Error;
 
 const HEADER: usize = 16;
 /// The kernel sends at most 32 KiB at once.
@@ -181,7 +181,7 @@ impl RouteEvents {
             rustix::net::bind(&socket, &SocketAddrNetlink::new(0, groups as u32))?;
             Ok(Self(socket))
         });
-        subscribed.map_err(|error| Failure::Netlink(error).into())
+        subscribed.map_err(Error::Netlink)
     }
 
     /// Whether anything changed since the last call. ARP changes neighbours all the time, so they count only on the

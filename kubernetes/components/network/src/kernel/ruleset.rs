@@ -17,7 +17,7 @@ use super::{
     generation::own_batches,
     netlink::{self, attributes, bytes, text, value},
 };
-use crate::{Error, error::Failure};
+use crate::Error;
 
 // Message and attribute types of linux/netfilter/nf_tables.h.
 const GET_CHAIN: u16 = 0x0a04;
@@ -251,7 +251,7 @@ async fn read<T: Send + 'static>(read: impl Fn(&mut Reader) -> io::Result<T> + S
         read(&mut Reader(None))
     });
     let result = attempts.await.unwrap_or_else(|error| Err(io::Error::other(error)));
-    result.map_err(|error| Failure::Netlink(error).into())
+    result.map_err(Error::Netlink)
 }
 
 struct Reader(Option<Socket>);

@@ -11,11 +11,7 @@ use schema::ObjectExt;
 use serde_json::{Value, json};
 
 use super::{BRIDGE, NAME, PodNetwork};
-use crate::{
-    Error,
-    error::{Failure, join_paths},
-    kernel::Family,
-};
+use crate::{Error, error::join_paths, kernel::Family};
 
 const FILE: &str = "10-rudder.conflist";
 /// The runtime uses the first file by name. Ours has this name where an unused file would come before it.
@@ -144,7 +140,7 @@ fn has_iptables() -> bool {
 pub fn conflist(network: &PodNetwork, service_ranges: &[IpNet], bridged: bool) -> Result<Value, Error> {
     let missing = missing_plugins(network, bridged);
     if !missing.is_empty() {
-        return Err(Failure::MissingPlugins { plugins: missing, directories: network.plugin_dirs.clone() }.into());
+        return Err(Error::MissingPlugins { plugins: missing, directories: network.plugin_dirs.clone() });
     }
     let ranges: Vec<Value> =
         network.ranges.iter().map(|range| json!([{"subnet": range.trunc().to_string()}])).collect();

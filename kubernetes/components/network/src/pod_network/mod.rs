@@ -19,7 +19,6 @@ use tracing::{info, warn};
 use self::ingress::{Ingress, Rules};
 use crate::{
     Error,
-    error::Failure,
     kernel::{Commands, Family, Field, Hook, Rule, Table, sysctl},
     retry::Warnings,
 };
@@ -70,12 +69,8 @@ pub enum Configuration {
     Foreign(PathBuf),
 }
 
-/// Sets up the node's pod network, or removes it if another one is installed. The call is idempotent.
-pub async fn pods(network: &PodNetwork) -> Result<Configuration, Error> {
-    Configurator::default().sync(network, &[], &Ingress::default(), |_| Commands::default()).await
-}
-
-/// Does what [`pods`] does, cheaply enough to be repeated every second.
+/// Sets up the node's pod network, or removes it if another one is installed. A sync is idempotent, and cheap enough to
+/// be repeated every second.
 pub struct Configurator {
     table: Table,
     /// Whether pods are on the bridge. It is decided once, since running pods cannot move.
@@ -113,7 +108,7 @@ impl Configurator {
             return Ok(Configuration::Foreign(foreign));
         }
         if network.ranges.is_empty() {
-            return Err(Failure::NoPodRange.into());
+            return Err(Error::NoPodRange);
         }
         enable_forwarding(&network.ranges)?;
         match self.bridged {

@@ -6,16 +6,14 @@
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use api_types::{
-    ApiObject, Json,
+    ApiObject,
     core::{Pod, PodPhase, PodStatus},
 };
-use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     time::Instant,
 };
-use tracing::warn;
 
 use super::cluster::Cluster;
 use crate::{kernel::Family, objects::pod_address};
@@ -93,17 +91,6 @@ impl Gate {
             }
             // `shared` keeps the sender alive.
             let _ = served.wait_for(|served| *served >= Some(request)).await;
-        }
-    }
-
-    /// Like [`Gate::wait_for_pod`], for a pod as JSON. It never completes for a pod that cannot be decoded.
-    pub fn wait(&self, pod: &schema::Object, addresses: &[String]) -> impl Future<Output = ()> + Send + use<> {
-        match Pod::from_json(pod) {
-            Ok(pod) => self.wait_for_pod(&pod, addresses).left_future(),
-            Err(error) => {
-                warn!(%error, "cannot apply network policies to an invalid pod");
-                std::future::pending().right_future()
-            }
         }
     }
 

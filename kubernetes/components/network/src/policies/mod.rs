@@ -25,9 +25,9 @@ mod sources;
 mod tests;
 mod verdict;
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{net::IpAddr, time::Duration};
 
-use api_client::{Caches, Client, Delta, EventRecorder, Kind, Subscription};
+use api_client::{Client, Delta, EventRecorder, Kind, Subscription};
 use api_types::{
     ApiObject,
     core::{Namespace, Node},
@@ -89,25 +89,6 @@ pub fn run(
 pub(crate) async fn remove_tables() -> Result<(), Error> {
     sources::Sources::default().remove().await?;
     kernel::delete_table(TABLE).await
-}
-
-#[deprecated(note = "use `policies::run`, which needs no `Caches`")]
-pub fn policies(
-    caches: Arc<Caches>,
-    options: Options,
-    stop: CancellationToken,
-) -> BoxFuture<'static, Result<(), Error>> {
-    run(caches.client().clone(), options, Gate::default(), PodSource::PodNetworks, stop)
-}
-
-#[deprecated(note = "use `policies::run`, which needs no `Caches`")]
-pub fn gated(
-    caches: Arc<Caches>,
-    options: Options,
-    gate: Gate,
-    stop: CancellationToken,
-) -> BoxFuture<'static, Result<(), Error>> {
-    run(caches.client().clone(), options, gate, PodSource::PodNetworks, stop)
 }
 
 /// The sync loop. The gate opens only after rules for everything that the informers had cached have reached the kernel.

@@ -9,13 +9,11 @@ pub mod wireguard;
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
-use api_client::{Caches, Client, Informer, Patch, Subscription};
+use api_client::{Client, Informer, Patch, Subscription};
 use api_types::{ApiObject, core::Node};
-use futures::future::BoxFuture;
 use ipnet::IpNet;
 use schema::ObjectExt;
 use serde_json::{Map, Value, json};
-use tokio_util::sync::CancellationToken;
 
 pub use self::{
     plan::Plan,
@@ -28,13 +26,12 @@ use self::{
 };
 use crate::{
     Error,
-    error::Failure,
     kernel::{
         self, Commands, Family, RouteEvents, Table, exec,
         links::{self, Link},
     },
     objects,
-    retry::{Retry, Warnings},
+    retry::Warnings,
 };
 
 const DEFAULT_MTU: u32 = 1500;
@@ -51,40 +48,6 @@ pub struct Settings {
     pub force_vxlan: bool,
     pub mtu: Option<u32>,
     pub key: Option<WireGuardKey>,
-}
-
-/// Maintains the routes until `stop`, and leaves them in place. The client must be allowed to patch the Node `node`.
-pub fn run_routes(client: Client, node: String, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
-    Box::pin(async move {
-        let mut router = Router::new(client, node, Settings::default())?;
-        let reconcile = async {
-            let mut checks = kernel::checks();
-            let mut retry = Retry::new("pod network");
-            loop {
-                let sync = async {
-                    router.observe().await?;
-                    router.sync(true).await
-                };
-                retry.run("pods of other nodes may be out of reach", sync).await;
-                tokio::select! {
-                    () = router.node_changed() => {}
-                    _ = checks.tick() => {}
-                }
-            }
-        };
-        stop.run_until_cancelled(reconcile).await;
-        Ok(())
-    })
-}
-
-#[deprecated(note = "use `run_routes`, which needs no `Caches`")]
-pub fn routes(
-    client: Client,
-    caches: Arc<Caches>,
-    node: String,
-    stop: CancellationToken,
-) -> BoxFuture<'static, Result<(), Error>> {
-    run_routes(client.with_informers_of(caches.client()), node, stop)
 }
 
 /// Keeps the kernel's routes and the tunnel in line with the cluster's Nodes.
@@ -289,8 +252,8 @@ impl Router {
         let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
         let written =
             tokio::time::timeout(PATCH_TIMEOUT, self.client.api::<Node>().patch("", own.name(), &patch)).await;
-        let written = written.map_err(|elapsed| Failure::AnnotateNode(elapsed.into()))?;
-        written.map(drop).map_err(|error| Failure::AnnotateNode(error.into()).into())
+        let written = written.map_err(|elapsed| Error::AnnotateNode(elapsed.into()))?;
+        written.map(drop).map_err(|error| Error::AnnotateNode(error.into()))
     }
 }
 

@@ -13,7 +13,6 @@ use serde_json::{Map, Value, json};
 use super::plan::{Plan, first_of_family};
 use crate::{
     Error,
-    error::Failure,
     kernel::{
         Commands, Family, Field, Hook, Protocol, Rule, exec,
         links::{self, Link},
@@ -92,7 +91,7 @@ pub async fn open(
     mtu: u32,
 ) -> Result<String, Error> {
     let name = name(family);
-    let missing = |field| Failure::IncompleteNode { field, tunnel: name };
+    let missing = |field| Error::IncompleteNode { field, tunnel: name };
     let local = first_of_family(&plan.own_addresses, family).ok_or_else(|| missing("InternalIP"))?;
     let range = family.ranges(&plan.own_ranges).first().copied().ok_or_else(|| missing("podCIDR"))?;
     let mut commands = Vec::new();

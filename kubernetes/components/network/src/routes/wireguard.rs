@@ -12,7 +12,6 @@ use ipnet::IpNet;
 use super::plan::Plan;
 use crate::{
     Error,
-    error::Failure,
     kernel::{
         Commands, Family, Field, Hook, Rule,
         links::{self, Link},
@@ -76,8 +75,8 @@ pub fn check_wireguard() -> Result<(), Error> {
 
 fn connect() -> Result<WireGuard, Error> {
     WireGuard::connect().map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => Failure::NoWireGuard.into(),
-        _ => Failure::Netlink(error).into(),
+        io::ErrorKind::NotFound => Error::NoWireGuard,
+        _ => Error::Netlink(error),
     })
 }
 
@@ -124,7 +123,7 @@ pub fn configure(key: &WireGuardKey, plan: &Plan) -> Result<Key, Error> {
         }
         io::Result::Ok(state.public_key)
     };
-    configure().map_err(|error| Failure::Netlink(error).into())
+    configure().map_err(Error::Netlink)
 }
 
 pub async fn remove(links: &[Link]) -> Result<(), Error> {

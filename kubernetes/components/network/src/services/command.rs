@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tracing::warn;
 
 use super::{Conntrack, FLAGS, NodePorts, Options, flag_declarations as flag};
-use crate::{Error, error::Failure};
+use crate::Error;
 
 /// The parsed command line of kube-proxy.
 #[derive(Clone, Debug)]
@@ -209,7 +209,7 @@ fn conntrack(document: &Object) -> Result<Conntrack, Error> {
 
 fn read_config(path: &Path) -> Result<Object, Error> {
     let bytes = fs::read(path).map_err(|source| Error::File { path: path.into(), source })?;
-    let invalid_config = |cause| Error::from(Failure::ProxyConfiguration { path: path.into(), cause });
+    let invalid_config = |cause| Error::ProxyConfiguration { path: path.into(), cause };
     let text = host::text::decode(&bytes).ok_or_else(|| invalid_config(host::text::ReadError::Encoding.into()))?;
     let document: Object = serde_saphyr::from_str(&text).map_err(|error| invalid_config(error.into()))?;
     if document["kind"] != KIND || document["apiVersion"] != API_VERSION {

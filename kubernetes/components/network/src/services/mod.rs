@@ -26,7 +26,7 @@ mod table;
 
 use std::{net::Ipv6Addr, sync::Arc};
 
-use api_client::{Caches, Client};
+use api_client::Client;
 use futures::future::BoxFuture;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -89,20 +89,4 @@ pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFutu
         stop.run_until_cancelled(proxier.run()).await;
         Ok(())
     })
-}
-
-#[deprecated(note = "use `services::run`, which needs no `Caches`")]
-pub fn services(
-    client: Client,
-    caches: Arc<Caches>,
-    options: Options,
-    stop: CancellationToken,
-) -> BoxFuture<'static, Result<(), Error>> {
-    run(client.with_informers_of(caches.client()), options, stop)
-}
-
-#[deprecated(note = "read the EndpointSlice's label `kubernetes.io/service-name`")]
-pub fn service_of(slice: &schema::Object) -> Option<api_client::Key> {
-    use schema::ObjectExt;
-    Some(api_client::Key::new(slice.namespace(), slice.label(crate::objects::SERVICE_NAME_LABEL)?))
 }

@@ -12,7 +12,7 @@ fn a_load_balancer_that_cannot_have_its_port_gets_a_warning() {
         world.api.put("services", json!({"metadata": meta, "spec": spec}));
     }
     world.spawn_component(|client, stop| async {
-        network::balancer::run(client, Default::default(), stop).await;
+        network::balancer::run(client, Default::default(), Vec::new(), stop).await;
         Ok(())
     });
     let expected = [

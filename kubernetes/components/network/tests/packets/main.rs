@@ -1,6 +1,6 @@
 //! Sends real packets through the kernel's packet filter, between network namespaces that the tests create.
 //!
-//! They need root: `cargo test -p network --features packets --test packets`.
+//! They need root: `cargo test -p network --test packets`.
 
 mod advertisements;
 mod api_connections;

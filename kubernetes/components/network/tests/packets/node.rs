@@ -201,7 +201,7 @@ fn remove_all_removes_what_is_ours_and_nothing_else() {
             ..network::services::Options::new("node")
         };
         let parts = futures::future::try_join4(
-            network::run_node_network(client.clone(), options, never()),
+            network::run_node_network(client.clone(), options, None, never()),
             network::services::run(client.clone(), services, never()),
             policies::run(
                 client.clone(),

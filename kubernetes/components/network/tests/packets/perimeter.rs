@@ -23,7 +23,7 @@ fn with_neighbour(direct_clients: &[&str]) -> World {
     world.service(spec, &["10.1.0.2", "fd00:1::2"]);
     let direct_clients = direct_clients.iter().map(|range| range.parse().unwrap()).collect();
     let options = NodeNetwork { direct_clients, ..node_options("node", world.files.path()) };
-    world.spawn_component(move |client, stop| network::run_node_network(client, options, stop));
+    world.spawn_component(move |client, stop| network::run_node_network(client, options, None, stop));
     world.proxy();
     world.dns();
     expect(&world.outside, "192.168.7.1:81", "first 192.168.7.9");

@@ -13,7 +13,9 @@ use crate::{
 /// Does what the kubelet does before it starts a container of this pod.
 fn pass_gate(world: &World, pod: &Value, address: &str) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let passed = async { tokio::time::timeout(Duration::from_secs(60), world.gate.wait(pod, &[address.into()])).await };
+    let pod = Pod::from_json(pod).unwrap();
+    let passed =
+        async { tokio::time::timeout(Duration::from_secs(60), world.gate.wait_for_pod(&pod, &[address.into()])).await };
     runtime.block_on(passed).expect("the gate opens");
 }
 
@@ -77,7 +79,7 @@ fn a_policy_holds_when_the_gate_opens_even_if_the_api_shows_another_pod_at_the_a
     world.policy("closed", deny_all("new"));
     // As after a reboot, bridged packets are not filtered yet, and the kubelet waits before any rule is written.
     world.node.sh("echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables");
-    let early = world.gate.wait(&pod("early", &[]), &[]);
+    let early = world.gate.wait_for_pod(&Pod::from_json(&pod("early", &[])).unwrap(), &[]);
     world.policies();
     futures::executor::block_on(early);
     expect(&world.first, "10.1.0.3:8080", "second 10.1.0.2");

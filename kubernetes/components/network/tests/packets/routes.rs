@@ -17,7 +17,7 @@ fn pods_of_other_nodes_are_reached_on_the_link_and_through_a_router() {
          ip addr add 10.0.1.254/24 dev link1");
     let nodes = [("first", "10.0.1.1", 1), ("near", "10.0.1.2", 2), ("far", "10.0.2.1", 3)];
     let nodes = nodes.map(|(name, address, number)| {
-        let node = Host::new();
+        let node = Host::node();
         router.connect(name, &node, "eth0");
         let gateway = if name == "far" { "10.0.2.254" } else { "10.0.1.254" };
         node.sh(&format!(
@@ -40,8 +40,10 @@ fn pods_of_other_nodes_are_reached_on_the_link_and_through_a_router() {
         serve(&node, name);
         node
     });
-    for (node, name) in nodes.iter().zip(["first", "near", "far"]) {
-        start(node, &api, stop.clone(), move |client, stop| network::run_routes(client, name.into(), stop));
+    let files = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    for ((node, name), files) in nodes.iter().zip(["first", "near", "far"]).zip(&files) {
+        let options = node_options(name, files.path());
+        start(node, &api, stop.clone(), move |client, stop| network::run_node_network(client, options, None, stop));
     }
     expect(&nodes[0], "10.1.2.5:8080", "near 10.0.1.1");
     // The source is the tunnel's address, which shows that the packets did not use the router's routes.
@@ -77,7 +79,7 @@ fn a_forced_tunnel_is_used_by_both_ends_and_is_restored() {
         api.put("nodes", json!({"metadata": {"name": name}, "spec": spec, "status": addresses(number)}));
         serve(&node, name);
         let options = network::NodeNetwork { force_vxlan: number == 1, ..node_options(name, files.path()) };
-        start(&node, &api, stop.clone(), move |client, stop| network::run_node_network(client, options, stop));
+        start(&node, &api, stop.clone(), move |client, stop| network::run_node_network(client, options, None, stop));
         (node, files)
     });
     let connected = || {

@@ -82,10 +82,7 @@ impl Node {
         let (guard, ended) = std::sync::mpsc::channel();
         start(&self.host, &self.api, stop.clone(), move |client, stop| async move {
             let _guard = guard;
-            match key {
-                Some(key) => network::run_encrypted_node_network(client, options, key, stop).await,
-                None => network::run_node_network(client, options, stop).await,
-            }
+            network::run_node_network(client, options, key, stop).await
         });
         self.running = Some((stop, ended));
     }

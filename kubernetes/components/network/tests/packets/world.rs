@@ -79,7 +79,7 @@ impl World {
     /// Runs the pod network on the node.
     pub fn network(&self) {
         let options = node_options("node", self.files.path());
-        self.spawn_component(move |client, stop| network::run_node_network(client, options, stop));
+        self.spawn_component(move |client, stop| network::run_node_network(client, options, None, stop));
     }
 
     /// Creates the pods `first` and `second`, which serve on port 8080. The first has the host port 81.

@@ -57,12 +57,8 @@ pub const FLAGS: &[Flag] = &flags::untyped::<{ FLAG_DECLARATIONS.len() }>(FLAG_D
 
 impl Options {
     /// As upstream, the configuration file overrides the flags, except for those of leader election.
-    pub fn from_flags(flags: &Flags) -> Result<Self, ConfigError> {
-        Self::from_flags_and_gates(flags, &[])
-    }
-
-    /// Like [`Options::from_flags`], with feature gates (`Name=false`) that `--feature-gates` overrides.
-    pub fn from_flags_and_gates(flags: &Flags, gates: &[String]) -> Result<Self, ConfigError> {
+    /// `gates` are feature gates (`Name=false`) that `--feature-gates` overrides.
+    pub fn from_flags(flags: &Flags, gates: &[String]) -> Result<Self, ConfigError> {
         let mut options = Self {
             kubeconfig: flags.get(KUBECONFIG)?,
             elects_leader: flags.get(LEADER_ELECT)?.unwrap_or(true),

@@ -18,7 +18,6 @@ pub enum ConfigError {
 
 /// A `KubeSchedulerConfiguration` is invalid, or uses something that is not supported.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum InvalidConfig {
     #[error("no kind {kind:?} is registered for version {api_version:?}")]
     UnknownKind { kind: String, api_version: String },

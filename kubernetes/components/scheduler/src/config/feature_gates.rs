@@ -7,15 +7,15 @@ type TurnOff = fn(&mut Profile) -> Result<(), InvalidConfig>;
 
 const GATES: [(&str, TurnOff); 3] = [
     ("DRADeviceTaintRules", |profile| {
-        profile.settings_mut().applies_taint_rules = false;
+        profile.applies_taint_rules = false;
         Ok(())
     }),
     ("StorageCapacityScoring", |profile| {
         profile.weights.set(Plugin::VolumeBinding, 0);
-        if profile.settings().storage_shape.is_some() { Err(InvalidConfig::StorageCapacityScoring) } else { Ok(()) }
+        if profile.storage_shape.is_some() { Err(InvalidConfig::StorageCapacityScoring) } else { Ok(()) }
     }),
     ("VolumeLimitScaling", |profile| {
-        profile.settings_mut().checks_missing_drivers = false;
+        profile.checks_missing_drivers = false;
         Ok(())
     }),
 ];

@@ -96,11 +96,6 @@ impl Options {
             None => Ok(()),
         }
     }
-
-    #[deprecated(note = "use `apply_config`")]
-    pub fn configure(&mut self, config: &Value) -> Result<(), String> {
-        self.apply_config(config).map_err(|error| error.to_string())
-    }
 }
 
 #[cfg(test)]

@@ -125,7 +125,7 @@ fn apply_arguments(profile: &mut Profile, plugin: &str, args: &Value) -> Result<
             }
         }
         Some(Plugin::VolumeBinding) => {
-            profile.settings_mut().storage_shape = storage_shape(args.items("/shape"))?;
+            profile.storage_shape = storage_shape(args.items("/shape"))?;
             if let Some(seconds) = number(args, "bindTimeoutSeconds", INT32_MAX)? {
                 // The timeout includes the writes, so it cannot be zero.
                 profile.bind_timeout = Duration::from_secs(seconds.max(1) as u64);
@@ -142,7 +142,7 @@ fn apply_arguments(profile: &mut Profile, plugin: &str, args: &Value) -> Result<
                 tracing::warn!("filterTimeout of DynamicResources has no effect: the limits are fixed");
             }
             if !args["bindingTimeout"].is_null() {
-                profile.settings_mut().device_binding_timeout = binding_timeout(&args["bindingTimeout"])?;
+                profile.device_binding_timeout = binding_timeout(&args["bindingTimeout"])?;
             }
         }
         _ => return Err(InvalidConfig::UnexpectedArguments(plugin.into())),

@@ -117,7 +117,7 @@ fn the_last_state_of_a_gate_counts() {
 
 #[test]
 fn flags_choose_the_lease() {
-    let read = |line: &str| Options::from_flags(&Flags::read(FLAGS, line.split(' ').map(str::to_owned)).unwrap());
+    let read = |line: &str| Options::from_flags(&Flags::read(FLAGS, line.split(' ').map(str::to_owned)).unwrap(), &[]);
     let options = read("--leader-elect-resource-name=second --leader-elect-lease-duration=1m").unwrap();
     assert_eq!((options.lease.name.as_str(), options.lease_timings.lease_duration().as_secs()), ("second", 60));
     for flag in ["--leader-elect-renew-deadline=20s", "--leader-elect-retry-period=soon"] {

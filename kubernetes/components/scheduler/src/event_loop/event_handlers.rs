@@ -85,7 +85,7 @@ impl Subscriptions {
             on(client, Scheduler::on_resource_claim),
         ];
         // An API server of an earlier version refuses the list of rules. Devices are allocated without them then.
-        let applies_rules = options.profiles.iter().any(|profile| profile.settings().applies_taint_rules);
+        let applies_rules = options.profiles.iter().any(|profile| profile.applies_taint_rules);
         let taint_rules = applies_rules.then(|| on(client, Scheduler::on_taint_rule));
         informers.iter().for_each(|(informer, _, resource)| progress.needs(informer.clone(), resource));
         for (informer, ..) in devices.iter().chain(&taint_rules) {

@@ -222,7 +222,7 @@ impl Scheduler {
             node: self.cache.nodes()[reservation.node].object.clone().expect("a feasible node exists"),
             timeout: self.options.profiles[profile].bind_timeout,
         };
-        let timeout = self.options.profiles[profile].settings().device_binding_timeout;
+        let timeout = self.options.profiles[profile].device_binding_timeout;
         let claims = ClaimBinder::new(
             self.client.clone(),
             self.resource_claims.clone(),

@@ -40,19 +40,19 @@ pub struct Profile {
     pub preemption_candidates: (usize, usize),
     /// VolumeBinding's `bindTimeoutSeconds`.
     pub bind_timeout: Duration,
+    /// VolumeBinding's `shape`, as points of utilization and score. Without one, more free capacity scores higher.
+    pub storage_shape: Option<Vec<(i64, i64)>>,
+    /// DynamicResources' `bindingTimeout`.
+    pub device_binding_timeout: Duration,
+    /// The gate VolumeLimitScaling.
+    pub checks_missing_drivers: bool,
+    /// The gate DRADeviceTaintRules.
+    pub applies_taint_rules: bool,
 }
 
 impl Profile {
     pub(crate) fn is_enabled(&self, plugin: Plugin) -> bool {
         self.rules.contains(plugin)
-    }
-
-    pub(crate) fn settings(&self) -> &Settings {
-        &self.weights.settings
-    }
-
-    pub(crate) fn settings_mut(&mut self) -> &mut Settings {
-        &mut self.weights.settings
     }
 
     pub(crate) fn feasible_nodes_to_find(&self, node_count: usize) -> usize {
@@ -84,27 +84,6 @@ impl Default for Profile {
             percentage_to_score: 100,
             preemption_candidates: (10, 100),
             bind_timeout: Duration::from_secs(600),
-        }
-    }
-}
-
-/// The plugin arguments and feature gates that [`Profile`] cannot take as fields, because its users construct it field by
-/// field. [`Weights`] holds them: users cannot name that type.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Settings {
-    /// VolumeBinding's `shape`, as points of utilization and score. Without one, more free capacity scores higher.
-    pub storage_shape: Option<Vec<(i64, i64)>>,
-    /// DynamicResources' `bindingTimeout`.
-    pub device_binding_timeout: Duration,
-    /// The gate VolumeLimitScaling.
-    pub checks_missing_drivers: bool,
-    /// The gate DRADeviceTaintRules.
-    pub applies_taint_rules: bool,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self {
             storage_shape: None,
             device_binding_timeout: Duration::from_secs(600),
             checks_missing_drivers: true,
@@ -119,12 +98,11 @@ macro_rules! weights {
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub struct Weights {
             $(#[doc = concat!("The weight of ", stringify!($plugin), ".")] pub $field: i64,)*
-            settings: Settings,
         }
 
         impl Default for Weights {
             fn default() -> Self {
-                Self { $($field: $default,)* settings: Settings::default() }
+                Self { $($field: $default,)* }
             }
         }
 

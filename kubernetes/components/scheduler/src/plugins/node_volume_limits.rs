@@ -28,7 +28,7 @@ pub(super) fn pre_filter(cycle: Cycle<'_>) -> Option<Box<dyn Filter + '_>> {
         return None;
     }
     let drivers: BTreeSet<_> = volumes.iter().map(|(driver, _)| *driver).collect();
-    let checks_drivers = cycle.profile.settings().checks_missing_drivers;
+    let checks_drivers = cycle.profile.checks_missing_drivers;
     let is_required = |driver: &&str| checks_drivers && cycle.cache.storage.must_be_installed(driver);
     let required = drivers.iter().copied().filter(is_required).collect();
     let slots = drivers.into_iter().map(|driver| cycle.cache.volume_slots(driver)).collect();

@@ -24,7 +24,7 @@ fn start(api: &Api, options: Options) -> JoinHandle<Result<(), Error>> {
 
 fn with_gate(gate: &str) -> Options {
     let flags = flags::Flags::read(scheduler::FLAGS, [format!("--feature-gates={gate}")]).unwrap();
-    Options::from_flags(&flags).unwrap()
+    Options::from_flags(&flags, &[]).unwrap()
 }
 
 fn with_arguments(plugin: &str, args: &Value) -> Options {

@@ -51,7 +51,7 @@ async fn the_read_back_finds_damage_and_the_next_copy_repairs_it() {
         let second = one.back_up(&text).await;
         let directory = TempDir::new().unwrap();
         assert_eq!(one.state().await.backups.read_back.damage, None);
-        repository.restore(second, directory.path()).await.unwrap();
+        repository.restore(second, directory.path(), restic::OnDamage::Fail).await.unwrap();
         assert!(fs::read_to_string(directory.path().join("file")).unwrap() == text);
     }
     fs::remove_dir_all(cluster.path("target/volumes").join(VOLUME)).unwrap();

@@ -233,7 +233,7 @@ impl Running {
         let repository = Repository::new(&worker(), files.storage(), task.repository.clone().unwrap().key);
         let repository = repository.with_parent(task.parent.as_ref().map(|id| id.parse().unwrap()));
         let backup = repository.begin_backup(data.path(), staging.path(), tags).await.unwrap();
-        let id = backup.finish().await.unwrap().id;
+        let id = backup.finish(Vec::new()).await.unwrap().id;
         let outcome = Outcome::BackedUp(BackedUp {
             snapshot: id.to_string(),
             time: 0,

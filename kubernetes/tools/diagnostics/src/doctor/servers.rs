@@ -101,9 +101,7 @@ impl Contact {
 
 /// A client without credentials. It does not verify the server, which fails when the clock is far off.
 fn anonymous(url: &str) -> anyhow::Result<Client> {
-    let mut config = ClientConfig::default();
-    config.server = url.to_owned();
-    config.insecure_skip_tls_verify = true;
+    let config = ClientConfig { server: url.to_owned(), insecure_skip_tls_verify: true, ..ClientConfig::default() };
     Ok(config.connect()?)
 }
 

@@ -8,7 +8,6 @@ use crate::{Finding, ObjectRef, text};
 
 /// What a survey covers. The default is the whole cluster, with reads only.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Scope {
     /// Empty for the whole cluster.
     pub namespace: String,
@@ -25,11 +24,6 @@ impl Scope {
         Self { namespace: namespace.into(), ..Self::default() }
     }
 
-    #[must_use]
-    pub fn with_connections(self) -> Self {
-        Self { connects: true, ..self }
-    }
-
     /// For monitoring: it tries the kubelets and the pod network, and reads no log.
     #[must_use]
     pub fn as_overview(&self) -> Self {
@@ -40,7 +34,6 @@ impl Scope {
 /// Everything that is broken, grouped by root cause.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Survey {
     /// Nothing was found, and nothing was left unchecked.
     pub healthy: bool,
@@ -59,7 +52,6 @@ pub struct Survey {
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct RootCause {
     /// A fixed word for scripts, such as `CrashLoop`.
     pub reason: &'static str,

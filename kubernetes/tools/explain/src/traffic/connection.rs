@@ -16,7 +16,7 @@ use super::{
     probe, service,
 };
 use crate::{
-    Connection, Error, Finding, ObjectRef, Report,
+    Connection, Error, Explanation, Finding, ObjectRef,
     explanation::through,
     pod,
     reader::{Lookup, Reader},
@@ -33,7 +33,7 @@ struct Tally {
     findings: Vec<Finding>,
 }
 
-pub async fn explain(client: &Client, connection: &Connection, connects: bool) -> Result<Report, Error> {
+pub async fn explain(client: &Client, connection: &Connection, connects: bool) -> Result<Explanation, Error> {
     let source: Pod = read(client, &connection.pod_namespace, &connection.pod).await?;
     let service = match read::<Service>(client, &connection.service_namespace, &connection.service).await {
         Err(Error::NotFound(missing)) => {
@@ -84,7 +84,7 @@ pub async fn explain(client: &Client, connection: &Connection, connects: bool) -
     }
     let port = port.map_or_else(|| describe_port(connection), |port| format!("{}/{}", port.port, port.protocol));
     let summary = tally.summary(&from, &format!("{to} on port {port}"), reader.has_connected);
-    Ok(Report::new(to, summary, through(&from, tally.findings), reader))
+    Ok(Explanation::new(to, summary, through(&from, tally.findings), reader))
 }
 
 async fn read<K: BuiltIn>(client: &Client, namespace: &str, name: &str) -> Result<K, Error> {

@@ -6,7 +6,7 @@ use api_types::{
     core::{Pod, Service},
 };
 
-use crate::{Finding, ObjectRef, Report, reader::Reader, text};
+use crate::{Explanation, Finding, ObjectRef, reader::Reader, text};
 
 /// Names the namespaces with pods that the selector would match. It is only a hint, so a failed read is not reported.
 pub async fn pods(client: &Client, selector: &str) -> Option<String> {
@@ -24,12 +24,17 @@ fn describe_pods(pods: &[Pod]) -> Option<String> {
 }
 
 /// Explains a connection to a Service that does not exist, if another namespace has one of this name.
-pub async fn service(client: &Client, from: &ObjectRef, missing: &ObjectRef) -> Option<Report> {
+pub async fn service(client: &Client, from: &ObjectRef, missing: &ObjectRef) -> Option<Explanation> {
     let fields = format!("metadata.name={}", missing.name);
     let selection = Selection::all().fields(fields.as_str());
     let namesakes = client.api::<Service>().list(&selection).await.ok()?;
     let finding = describe_namesakes(missing, &namesakes)?.at(missing.clone()).at(from.clone());
-    Some(Report::new(missing.clone(), format!("{from} does not reach {missing}."), vec![finding], &Reader::new(client)))
+    Some(Explanation::new(
+        missing.clone(),
+        format!("{from} does not reach {missing}."),
+        vec![finding],
+        &Reader::new(client),
+    ))
 }
 
 fn describe_namesakes(missing: &ObjectRef, namesakes: &[Service]) -> Option<Finding> {

@@ -182,8 +182,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_denial_is_only_a_hint_where_policies_are_disabled() {
-        let mut config = ClientConfig::default();
-        config.server = "http://127.0.0.1:0".to_owned();
+        let config = ClientConfig { server: "http://127.0.0.1:0".to_owned(), ..ClientConfig::default() };
         let client = config.connect().unwrap();
         let metadata = json!({"namespace": "a", "name": "b"});
         let pod = json!({"metadata": metadata, "status": {"podIPs": [{"ip": "10.0.0.1"}]}});

@@ -145,7 +145,8 @@ fn is_table(path: &Path) -> bool {
 pub fn restore_to(backups: &Path, goal: Goal) -> Result<Restored, BackupError> {
     let to = TempDir::new().unwrap();
     let membership = Membership { data_dir: Some(to.path().into()), ..Membership::default() };
-    let request = Request { dir: backups.into(), goal, cluster: None, member: None, membership };
+    let request =
+        Request { dir: backups.into(), goal, cluster: None, member: None, chain: None, bump: None, membership };
     let restored = restore(&request, &Progress::hidden())?;
     let store = open(&to.path().join("member/store"));
     assert_eq!(store.revision(), restored.revision);

@@ -26,7 +26,6 @@ const NAMED_MAX: usize = 5;
 
 /// What an import or a takeover does if etcd has data of the v2 API.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum V2Data {
     /// It fails, and names some of the data.
     #[default]

@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
+use crate::structural::Rules;
 use crate::validate::at::At;
-use crate::validate::{Rules, internal};
+use crate::validate::internal;
 use crate::{custom, validate};
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
@@ -140,7 +141,7 @@ fn root_with_status(schema: At<'_>) {
 fn default_values(at: At<'_>, is_metadata: bool) {
     let default = at.at("default");
     if default.is_set() {
-        let rules = Rules::lazy(at.value);
+        let rules = Rules::new(at.value);
         let mut pruned = default.value.clone();
         custom::prune_value(&mut pruned, &rules);
         if !is_metadata && pruned != *default.value {

@@ -7,9 +7,10 @@ use serde_json::{Map, Number, Value};
 
 use super::ROOT_PATH;
 use super::numbers::{self, Violation};
+use crate::Cause;
+use crate::go_format::{go_json, quote};
 use crate::interrupt;
 use crate::structural::Rules;
-use crate::validate::{Cause, go_json, quote};
 
 /// The budget of one validation. A step is about the work of checking one scalar. A schema multiplies the work for an
 /// object through its junctors and enums; without those, the largest request takes a tenth of the budget.
@@ -239,7 +240,7 @@ impl Checker {
             self.record(outcome, "FieldValueTooLong", message.clone(), &message);
         } else if let Some(min) = rules.min_length.filter(|min| length() < *min) {
             self.invalid(outcome, &quote(text), &format!("should be at least {min} chars long"));
-        } else if let Some((pattern, _)) = &rules.pattern {
+        } else if let Some(pattern) = &rules.pattern {
             match crate::pattern::Pattern::get(pattern) {
                 Ok(regex) if regex.is_match(text) => {}
                 Ok(_) => self.invalid(outcome, &quote(text), &format!("should match '{pattern}'")),

@@ -37,13 +37,6 @@ impl Rules {
         OldItems { keys: &self.list_keys, by_key }
     }
 
-    /// Finds the item of the old list that has the same `x-kubernetes-list-map-keys` as `item`. For all items of a list,
-    /// use [`Rules::old_items`].
-    pub fn same_item<'a>(&self, item: &Value, old: &'a Value) -> Option<&'a Value> {
-        let key = key_of(&self.list_keys, item).filter(|_| self.list_type == "map")?;
-        old.as_array()?.iter().find(|old| key_of(&self.list_keys, old).is_some_and(|old| old == key))
-    }
-
     /// Whether a value is unchanged, ignoring the order of lists of type `map`. As in upstream, an object with a field
     /// that has no schema counts as changed.
     pub fn is_same(&self, value: &Value, old: &Value) -> bool {

@@ -6,9 +6,10 @@ use serde_json::{Map, Value, json};
 
 use crate::ObjectExt;
 use crate::custom::coerce_metadata;
+use crate::go_format::go_json;
 use crate::structural::Rules;
 use crate::validate::at::{At, Report};
-use crate::validate::{formats, go_json, meta};
+use crate::validate::{formats, meta};
 
 /// No further errors are recorded beyond this many, because each repeats the path of its list or resource.
 const ERRORS_MAX: usize = 100;

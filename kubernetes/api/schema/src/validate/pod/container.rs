@@ -87,7 +87,7 @@ fn resize_policy(at: At<'_>, restart: &str) {
         let one_of = |value: &str, supported: [&str; 2]| match value {
             "" => at.required(""),
             _ if supported.contains(&value) => {}
-            _ => at.unsupported_as(crate::validate::quote(value), &supported),
+            _ => at.unsupported_as(crate::go_format::quote(value), &supported),
         };
         one_of(resource, ["cpu", "memory"]);
         one_of(how, ["NotRequired", "RestartContainer"]);

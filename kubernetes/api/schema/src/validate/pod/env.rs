@@ -2,9 +2,9 @@
 
 use super::all_containers;
 use super::volume::path_without_backsteps;
+use crate::go_format::quote;
 use crate::validate::at::At;
 use crate::validate::formats;
-use crate::validate::quote;
 
 const FIELDS: [&str; 9] = [
     "metadata.name",

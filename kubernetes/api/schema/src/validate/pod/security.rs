@@ -203,7 +203,7 @@ pub fn annotations(at: At<'_>, spec: At<'_>) {
         }
         let text = annotation.text();
         if !["", "runtime/default", "unconfined"].contains(&text) && !text.starts_with("localhost/") {
-            annotation.invalid(&format!("invalid AppArmor profile name: {}", crate::validate::quote(text)));
+            annotation.invalid(&format!("invalid AppArmor profile name: {}", crate::go_format::quote(text)));
         }
     }
 }

@@ -6,8 +6,9 @@ use serde_json::Value;
 
 use super::{MIRROR, Options, annotations, metadata_and_spec, scheduling};
 use crate::ObjectExt;
+use crate::go_format::quote;
 use crate::validate::at::At;
-use crate::validate::{internal, meta, quote};
+use crate::validate::{internal, meta};
 
 const MUTABLE_FIELDS: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 

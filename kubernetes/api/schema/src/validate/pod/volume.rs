@@ -124,7 +124,7 @@ fn of_pod(volume: At<'_>, pod: &str, options: &Options<'_>) {
                 if !pod.is_empty() && !name.is_empty() {
                     let claim = format!("{pod}-{}", name.text());
                     for error in formats::dns_subdomain(&claim) {
-                        name.invalid(&format!("PVC name {}: {error}", crate::validate::quote(&claim)));
+                        name.invalid(&format!("PVC name {}: {error}", crate::go_format::quote(&claim)));
                     }
                 }
             }

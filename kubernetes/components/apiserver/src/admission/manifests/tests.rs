@@ -84,6 +84,7 @@ impl Fixture {
 
     fn start(&self) -> Result<Admission, String> {
         Admission::new(&self.config, self.view.clone(), Arc::new(Authorizer::new(self.view.clone())))
+            .map_err(|error| error.to_string())
     }
 }
 

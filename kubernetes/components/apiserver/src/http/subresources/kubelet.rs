@@ -181,7 +181,7 @@ fn log_error(code: u16, pod: &str, text: &str) -> Status {
         ),
         503 => ("ServiceUnavailable", "the server is currently unable to handle the request".to_owned()),
         501.. => {
-            let text = schema::validate::quote(text);
+            let text = schema::go_format::quote(text);
             ("InternalError", format!("an error on the server ({text}) has prevented the request from succeeding"))
         }
         _ => ("", format!("the server responded with the status code {code} but did not return more information")),

@@ -2,7 +2,7 @@
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use pki::pod_key::{Refusal, verify_proof, verify_stub_request};
-use schema::{Cause, Object, ObjectExt, time, validate::quote};
+use schema::{Cause, Object, ObjectExt, go_format::quote, time};
 use x509_parser::{extensions::GeneralName, prelude::X509Certificate};
 
 use super::x509::{self, invalid, too_long};
@@ -74,8 +74,8 @@ pub fn key_error(request: &Object) -> Option<Cause> {
         Refusal::UnknownType => {
             invalid(field, shown, "unknown public key type; supported types are Ed25519, ECDSA, and RSA")
         }
-        _ if is_stub => invalid(field, None, "must be a valid PKCS#10 CSR"),
-        _ => invalid(field, shown, "must be a valid PKIX-serialized public key"),
+        Refusal::Malformed if is_stub => invalid(field, None, "must be a valid PKCS#10 CSR"),
+        Refusal::Malformed => invalid(field, shown, "must be a valid PKIX-serialized public key"),
     })
 }
 

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 use schema::{
     Object, ObjectExt, ResourceInfo,
-    validate::{Change, Rules, blocks_expressions, finalizer_warnings, schema_field_path},
+    structural::Rules,
+    validate::{Change, blocks_expressions, finalizer_warnings, schema_field_path},
 };
 
 use super::{
@@ -223,7 +224,7 @@ fn rule_compile_errors(new: &Object, old: Option<&Object>) -> Vec<schema::Cause>
             continue;
         }
         let Some(path) = schema_field_path(new, at) else { continue };
-        faults.extend(cel_rules::validate_rules(&Rules::lazy(&version["schema"]["openAPIV3Schema"]), &path));
+        faults.extend(cel_rules::validate_rules(&Rules::new(&version["schema"]["openAPIV3Schema"]), &path));
     }
     faults
 }

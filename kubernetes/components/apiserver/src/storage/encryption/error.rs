@@ -37,13 +37,6 @@ pub enum CryptoError {
     Several(Vec<CryptoError>),
 }
 
-/// For the public functions whose error is a `String`.
-impl From<CryptoError> for String {
-    fn from(error: CryptoError) -> String {
-        error.to_string()
-    }
-}
-
 impl CryptoError {
     /// The errors of all keys or providers that were tried, or `if_none` if none was.
     pub(super) fn of_attempts(errors: Vec<CryptoError>, if_none: CryptoError) -> CryptoError {
@@ -86,13 +79,6 @@ pub enum ConfigError {
     KmsV1,
     #[error("{}", aggregate(.0))]
     Unhealthy(Vec<Arc<ProbeError>>),
-}
-
-/// For the public functions whose error is a `String`.
-impl From<ConfigError> for String {
-    fn from(error: ConfigError) -> String {
-        error.to_string()
-    }
 }
 
 const KMS_V1_DISABLED: &str =

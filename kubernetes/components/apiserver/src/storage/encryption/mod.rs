@@ -21,12 +21,8 @@ use std::{collections::HashMap, path::Path, sync::Arc, time::Instant};
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-pub use self::error::CryptoError;
-use self::{
-    cipher::AnyCipher,
-    error::{ConfigError, ProbeError},
-    kms::Kms,
-};
+pub use self::error::{ConfigError, CryptoError};
+use self::{cipher::AnyCipher, error::ProbeError, kms::Kms};
 use crate::{
     config_file::{ReloadableFile, read},
     metrics::steps,
@@ -132,14 +128,14 @@ impl std::fmt::Debug for Encryption {
 
 impl Encryption {
     /// Loads the configuration file.
-    pub async fn load(path: &Path) -> Result<(Arc<Encryption>, ReloadableFile), String> {
+    pub async fn load(path: &Path) -> Result<(Arc<Encryption>, ReloadableFile), ConfigError> {
         let text = read(path)?;
         let rules = config::load(&text).await?;
         Ok((Arc::new(Encryption(RwLock::new(Arc::new(rules)))), ReloadableFile::new(path, text)))
     }
 
     /// Reloads the configuration file now.
-    pub(crate) async fn reload(&self, path: &Path) -> Result<(), String> {
+    pub(crate) async fn reload(&self, path: &Path) -> Result<(), ConfigError> {
         let rules = config::load(&read(path)?).await?;
         *self.0.write() = Arc::new(rules);
         Ok(())
@@ -200,19 +196,9 @@ impl Encryption {
         Err(CryptoError::of_attempts(errors, CryptoError::NoMatchingPrefix))
     }
 
-    #[deprecated(note = "use `encrypt`")]
-    pub fn seal(&self, resource: (&str, &str), plain: &Bytes, store_key: &[u8]) -> Result<Bytes, String> {
-        Ok(self.encrypt(resource, plain, store_key)?)
-    }
-
-    #[deprecated(note = "use `decrypt`")]
-    pub async fn open(&self, resource: (&str, &str), value: Bytes, store_key: &[u8]) -> Result<(Bytes, bool), String> {
-        Ok(self.decrypt(resource, value, store_key).await?)
-    }
-
     /// Checks that all KMS plugins are healthy.
-    pub fn health(&self) -> Result<(), String> {
-        Ok(check_health(&self.0.read())?)
+    pub fn health(&self) -> Result<(), ConfigError> {
+        check_health(&self.0.read())
     }
 }
 

@@ -85,11 +85,7 @@ struct Tls {
 }
 
 impl Egress {
-    pub fn read(path: &Path) -> Result<Egress, String> {
-        Egress::load(path).map_err(|error| error.to_string())
-    }
-
-    fn load(path: &Path) -> Result<Egress, ConfigError> {
+    pub fn read(path: &Path) -> Result<Egress, ConfigError> {
         Egress::parse(&read(path)?)
             .map_err(|error| ConfigError::InFile { path: path.to_owned(), source: Box::new(error) })
     }

@@ -7,7 +7,7 @@ use schema::ObjectExt as _;
 use serde_json::Value;
 
 use super::{Hook, Manager, Match, Packet, Table, Verdict, is_interface};
-use crate::{Error, error::Failure, kernel::Family};
+use crate::{Error, kernel::Family};
 
 /// The statements that neither match nor have a verdict.
 const NEUTRAL: [&str; 5] = ["counter", "log", "mangle", "notrack", "flow"];
@@ -35,7 +35,7 @@ enum Field<'a> {
 impl Listing {
     pub fn new(family: &'static str, name: &str, json: &str) -> Result<Self, Error> {
         let listed: Value =
-            serde_json::from_str(json).map_err(|cause| Failure::InvalidOutput { program: "nft", cause })?;
+            serde_json::from_str(json).map_err(|cause| Error::InvalidOutput { program: "nft", cause })?;
         let mut table =
             Self { family, name: name.into(), chains: Vec::new(), rules: HashMap::new(), sets: HashMap::new() };
         for (kind, object) in listed.items("/nftables").iter().filter_map(single) {

@@ -15,7 +15,7 @@ use super::{
     netlink,
     ruleset::{Fingerprint, fingerprint},
 };
-use crate::{Error, error::Failure};
+use crate::Error;
 
 pub struct Table {
     name: &'static str,
@@ -175,7 +175,7 @@ impl Table {
         if let Some(socket) = &self.socket {
             return Ok(socket.clone());
         }
-        let socket = Arc::new(netlink::open(libc::NETLINK_NETFILTER).map_err(Failure::Netlink)?);
+        let socket = Arc::new(netlink::open(libc::NETLINK_NETFILTER).map_err(Error::Netlink)?);
         if let Some(name) = &self.owned_copy {
             let mut probe = Batch::new(name);
             probe.delete_table(Family::V4.into(), true);

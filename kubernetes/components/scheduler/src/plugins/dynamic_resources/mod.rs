@@ -110,7 +110,7 @@ impl<'a> PodClaims<'a> {
                     claim,
                     allocation,
                     nodes,
-                    has_failed: is_ready_for_binding(claim, profile.settings().device_binding_timeout).is_err(),
+                    has_failed: is_ready_for_binding(claim, profile.device_binding_timeout).is_err(),
                 });
             } else if let Some((request, class)) = class_names(claim).find(|(_, class)| devices.class(class).is_none())
             {

@@ -34,7 +34,7 @@ pub fn score(cycle: Cycle<'_>, feasible: &[NodeIndex]) -> Option<Vec<i64>> {
     if !claims.delayed.iter().any(|claim| claim.has_known_capacity()) {
         return None;
     }
-    let shape = cycle.profile.settings().storage_shape.as_deref().unwrap_or(&DEFAULT_SHAPE);
+    let shape = cycle.profile.storage_shape.as_deref().unwrap_or(&DEFAULT_SHAPE);
     let score = |node: &Node| {
         let classes = usage_by_class(&claims, node);
         let sum: i64 = classes.values().map(|usage| interpolate(shape, usage.percentage())).sum();
