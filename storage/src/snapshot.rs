@@ -10,7 +10,6 @@
 
 use std::{
     fs,
-    io::Write as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -145,16 +144,13 @@ fn generation_of(folder: &Path) -> Result<u64, StorageError> {
 }
 
 fn point_to(dir: &Path, generation: u64) -> Result<(), StorageError> {
-    let (pointer, new) = (dir.join(POINTER), dir.join("generation.new"));
-    let mut file = fs::File::create(&new).map_err(|e| StorageError::io(&new, e))?;
-    file.write_all(generation.to_string().as_bytes()).map_err(|e| StorageError::io(&new, e))?;
-    file.sync_all().map_err(|e| StorageError::io(&new, e))?;
-    fs::rename(&new, &pointer).map_err(|e| StorageError::io(&pointer, e))?;
-    sync_dir(dir)
+    let pointer = dir.join(POINTER);
+    atomic_file::replace(&pointer, generation.to_string(), atomic_file::DEFAULT_MODE)
+        .map_err(|e| StorageError::io(&pointer, e))
 }
 
 fn sync_dir(dir: &Path) -> Result<(), StorageError> {
-    fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(|e| StorageError::io(dir, e))
+    atomic_file::sync_directory(dir).map_err(|e| StorageError::io(dir, e))
 }
 
 #[cfg(test)]

@@ -231,8 +231,7 @@ fn create(path: &Path) -> std::io::Result<File> {
 }
 
 fn sync_folder(file: &Path) -> anyhow::Result<()> {
-    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(folder).and_then(|folder| folder.sync_all()).with_context(|| folder.display().to_string())
+    atomic_file::sync_parent(file).with_context(|| atomic_file::parent(file).display().to_string())
 }
 
 #[cfg(test)]

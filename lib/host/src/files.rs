@@ -5,8 +5,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::atomic;
-
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {error}", path.display())]
 pub struct Error {
@@ -32,7 +30,7 @@ pub fn write_bytes(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {
         if let Some(directory) = path.parent() {
             fs::create_dir_all(directory)?;
         }
-        atomic::replace(path, bytes, mode)
+        atomic_file::replace(path, bytes, mode)
     };
     replace().map_err(|error| Error { path: path.to_owned(), error })
 }

@@ -2,7 +2,6 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | [`atomic`] | replaces a file so that a crash leaves the old content or the new one |
 //! | [`log_file`] | a log file that is rotated by size |
 //! | [`text`] | decodes text files as people save them |
 //! | [`files`], [`directory`] | small state files, with errors that name them; a directory into which people put files |
@@ -15,7 +14,6 @@
 //! | [`task`] | spawns tasks without compiling tokio's machinery for each |
 
 pub mod address;
-pub mod atomic;
 pub mod directory;
 pub mod failures;
 pub mod families;

@@ -19,8 +19,6 @@ use tokio::{
 };
 use tracing::warn;
 
-use crate::atomic;
-
 const GZIP: &str = ".gz";
 
 /// When a log is rotated, and which backups are kept. Zero means no limit.
@@ -51,7 +49,7 @@ async fn open(path: &Path) -> io::Result<(File, u64)> {
 fn compress(path: &Path) -> io::Result<()> {
     let mut compressed = path.as_os_str().to_owned();
     compressed.push(GZIP);
-    atomic::replace_with(compressed.as_ref(), 0o600, |file| {
+    atomic_file::replace_with(compressed.as_ref(), 0o600, |file| {
         let mut encoder = GzEncoder::new(file, Compression::default());
         io::copy(&mut std::fs::File::open(path)?, &mut encoder)?;
         encoder.try_finish()
@@ -108,7 +106,7 @@ impl Log {
     }
 
     async fn remove_old_backups(&self, start: &str, end: &str) -> io::Result<()> {
-        let directory = atomic::parent(&self.path);
+        let directory = atomic_file::parent(&self.path);
         let mut entries = tokio::fs::read_dir(directory).await?;
         let mut backups: Vec<(String, SystemTime)> = Vec::new();
         while let Some(entry) = entries.next_entry().await? {

@@ -9,12 +9,7 @@
 //!
 //! Earlier releases of Pintle ignore both files.
 
-use std::{
-    ffi::OsStr,
-    fs::{self, File},
-    io,
-    path::Path,
-};
+use std::{ffi::OsStr, fs, io, path::Path};
 
 /// In `member/`.
 pub const SNAP: &str = "snap";
@@ -50,5 +45,5 @@ fn write(dir: &Path, name: &str) -> io::Result<()> {
     if !path.is_file() {
         fs::write(&path, TEXT)?;
     }
-    File::open(dir)?.sync_all()
+    atomic_file::sync_directory(dir)
 }

@@ -11,8 +11,7 @@
 //! Source of the ids: etcd, `server/etcdserver/api/membership/member.go` (computeMemberID), `cluster.go` (genID).
 
 use std::{
-    fs::{self, File},
-    io::Write as _,
+    fs,
     path::{Path, PathBuf},
 };
 
@@ -101,16 +100,8 @@ impl Identity {
 
     /// Durable when it returns, and never there in part.
     pub fn write(&self, path: &Path) -> Result<(), IdentityError> {
-        let write = || {
-            let temporary = path.with_extension("tmp");
-            let mut file = File::create(&temporary)?;
-            file.write_all(self.encode().as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&temporary, path)?;
-            let folder = path.parent().unwrap_or(Path::new("."));
-            File::open(folder)?.sync_all()
-        };
-        write().map_err(|error| IdentityError::Io { path: path.into(), error })
+        atomic_file::replace(path, self.encode(), atomic_file::DEFAULT_MODE)
+            .map_err(|error| IdentityError::Io { path: path.into(), error })
     }
 
     fn encode(&self) -> String {

@@ -4,9 +4,8 @@
 //! etcd's key is on the curve P-521, which ring does not have; Pintle's is on P-256.
 
 use std::{
-    fs::{self, DirBuilder, OpenOptions},
-    io::{self, Write as _},
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
+    fs::DirBuilder,
+    os::unix::fs::DirBuilderExt as _,
     path::Path,
     time::{Duration, SystemTime},
 };
@@ -54,20 +53,14 @@ fn params(auto: &Auto, until: SystemTime) -> Result<CertificateParams, TlsError>
     Ok(params)
 }
 
-/// Written whole under another name first, so that a crash leaves no half of it.
 fn write(path: &Path, text: &str) -> Result<(), TlsError> {
-    let write = || -> io::Result<()> {
-        let unfinished = path.with_extension("new");
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&unfinished, path)
-    };
-    write().map_err(|error| TlsError::Io { path: path.into(), error })
+    atomic_file::replace(path, text, 0o600).map_err(|error| TlsError::Io { path: path.into(), error })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::tls::files;
 

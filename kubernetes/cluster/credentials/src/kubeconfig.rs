@@ -4,7 +4,7 @@ use std::{os::unix::fs::MetadataExt as _, path::Path};
 
 use apiserver::Identity;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use host::{atomic, files};
+use host::files;
 use schema::ObjectExt as _;
 use serde_json::{Value, json};
 use time::{Duration, OffsetDateTime};
@@ -49,7 +49,7 @@ fn ensure_admin_at(path: &Path, server: &str, authority: &Authority, now: Offset
     let new = with_certificate(server, authority.certificate(), "rudder", "admin", &admin);
     if has_same_keys {
         let before = path.symlink_metadata();
-        match before.and_then(|before| atomic::replace_owned(path, &new, 0o600, before.uid(), before.gid())) {
+        match before.and_then(|before| atomic_file::replace_owned(path, &new, 0o600, before.uid(), before.gid())) {
             Ok(()) => return Ok(()),
             Err(error) => warn!(%error, path = %path.display(), "cannot keep the file's owner"),
         }
@@ -64,7 +64,7 @@ fn convert_key(path: &Path, text: &str) -> anyhow::Result<()> {
     let path = path.canonicalize()?;
     let before = path.metadata()?;
     let text = text.replace(config.text(KEY), &BASE64_STANDARD.encode(key));
-    atomic::replace_owned(&path, text, 0o600, before.uid(), before.gid())?;
+    atomic_file::replace_owned(&path, text, 0o600, before.uid(), before.gid())?;
     Ok(std::fs::set_permissions(&path, before.permissions())?)
 }
 

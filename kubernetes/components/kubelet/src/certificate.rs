@@ -16,7 +16,6 @@ use api_types::{
     ApiObject, Json, Str,
     certificates::{CertificateSigningRequest, KeyUsage, RequestConditionType},
 };
-use host::atomic;
 use rand::Rng;
 use rcgen::{CertificateParams, DnType, KeyPair, SanType};
 
@@ -301,15 +300,15 @@ fn store(options: &Options, purpose: Purpose, chain: &str, key: &str) -> io::Res
     let stamp = format_description!("[year]-[month]-[day]-[hour]-[minute]-[second]");
     let stamp = OffsetDateTime::now_utc().format(&stamp).map_err(io::Error::other)?;
     let file = options.cert_dir.join(format!("{}-{stamp}.pem", purpose.name()));
-    atomic::replace(&file, format!("{chain}{}", pki::with_sec1_key(key).as_deref().unwrap_or(key)), 0o600)?;
-    atomic::replace_link(&purpose.file(options), &file)
+    atomic_file::replace(&file, format!("{chain}{}", pki::with_sec1_key(key).as_deref().unwrap_or(key)), 0o600)?;
+    atomic_file::replace_link(&purpose.file(options), &file)
 }
 
 /// Rewrites the PKCS #8 client key of an earlier release in the form that every client library reads.
 pub fn convert_client_key(options: &Options) {
     let Ok(file) = Purpose::Client.file(options).canonicalize() else { return };
     if let Some(pem) = fs::read_to_string(&file).ok().and_then(|pem| pki::with_sec1_key(&pem))
-        && let Err(error) = atomic::replace(&file, pem, 0o600)
+        && let Err(error) = atomic_file::replace(&file, pem, 0o600)
     {
         warn!(%error, file = %file.display(), "cannot rewrite the key in a form that Java clients read");
     }
@@ -331,7 +330,7 @@ pub fn write_kubeconfig(options: &Options, bootstrap: &Path, own: &Path) -> Resu
         }],
     });
     own.parent().map_or(Ok(()), fs::create_dir_all)?;
-    Ok(atomic::replace(own, config.to_string(), 0o600)?)
+    Ok(atomic_file::replace(own, config.to_string(), 0o600)?)
 }
 
 #[cfg(test)]

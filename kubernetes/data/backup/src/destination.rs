@@ -6,7 +6,7 @@
 
 use std::{
     fs::{self, DirBuilder},
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     path::{Path, PathBuf, absolute},
 };
 
@@ -119,9 +119,7 @@ impl Destination {
         if !link.is_symlink() {
             kubelet::remove_tree(&link)?;
         }
-        let new = host::atomic::temporary_path(&link);
-        files::remove(&new)?;
-        symlink(series, &new).and_then(|()| fs::rename(&new, &link)).with_context(|| link.display().to_string())
+        atomic_file::replace_link(&link, series).with_context(|| link.display().to_string())
     }
 
     /// Where the backup directory's file system is mounted, unless the data directory is below that too.

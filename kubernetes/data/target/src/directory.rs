@@ -184,7 +184,7 @@ impl Directory {
             if is_renamed {
                 fs::rename(&partial, &path)?;
             }
-            sync_parent(&path)?;
+            atomic_file::sync_parent(&path)?;
             Ok(is_linked || is_renamed)
         };
         let written = write();
@@ -196,7 +196,7 @@ impl Directory {
     pub fn remove(&self, name: &str) -> anyhow::Result<()> {
         let path = self.root.join(name);
         // A prune relies on the order of its removals.
-        self.found(fs::remove_file(&path).and_then(|()| sync_parent(&path))).map(drop)
+        self.found(fs::remove_file(&path).and_then(|()| atomic_file::sync_parent(&path))).map(drop)
     }
 
     pub fn remove_repository(&self, volume: &str) -> anyhow::Result<()> {
@@ -230,12 +230,8 @@ fn reserve(size: u64) -> u64 {
 fn make(dir: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(dir) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        made => made.and_then(|()| sync_parent(dir)),
+        made => made.and_then(|()| atomic_file::sync_parent(dir)),
     }
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }
 
 #[cfg(test)]

@@ -59,5 +59,5 @@ impl<T> At<T> for io::Result<T> {
 }
 
 pub(super) fn sync_dir(path: &Path) -> Result<(), BackupError> {
-    std::fs::File::open(path).and_then(|dir| dir.sync_all()).at(path)
+    atomic_file::sync_directory(path).at(path)
 }

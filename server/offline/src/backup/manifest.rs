@@ -8,20 +8,12 @@
 //! }
 //! ```
 
-use std::{
-    fs::{self, File},
-    io::{self, Write as _},
-    path::Path,
-};
+use std::{fs, io, path::Path};
 
 use proto::{ClusterId, MemberId};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{
-    BackupError, Time,
-    error::{At as _, sync_dir},
-    segment::ChainId,
-};
+use super::{BackupError, Time, error::At as _, segment::ChainId};
 
 pub const FORMAT: u32 = 1;
 /// Of a full backup's files, each piece of this size has a checksum of its own, so that damage has a place.
@@ -174,19 +166,7 @@ pub fn write_json<T: Serialize>(path: &Path, manifest: &T) -> Result<(), BackupE
 
 /// The same for any file. What a crash leaves of it ends in `.partial`.
 pub fn write_file(path: &Path, bytes: &[u8]) -> Result<(), BackupError> {
-    let partial = partial_path(path);
-    let write = || {
-        let mut file = File::create(&partial)?;
-        file.write_all(bytes)?;
-        file.sync_all()
-    };
-    if let Err(error) = write() {
-        // The failure itself is what is told.
-        let _ = fs::remove_file(&partial);
-        return Err(error).at(&partial);
-    }
-    fs::rename(&partial, path).at(path)?;
-    sync_dir(path.parent().expect("a file stands in a folder"))
+    atomic_file::replace_through(path, &partial_path(path), bytes, atomic_file::DEFAULT_MODE).at(path)
 }
 
 /// Where a file stands until it is whole.

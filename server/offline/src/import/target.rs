@@ -299,5 +299,5 @@ fn lock(partial: &Path) -> Result<File, ImportError> {
 }
 
 pub(super) fn sync(dir: &Path) -> Result<(), ImportError> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| ImportError::io(dir, error))
+    atomic_file::sync_directory(dir).map_err(|error| ImportError::io(dir, error))
 }

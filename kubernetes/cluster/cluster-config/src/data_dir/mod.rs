@@ -75,7 +75,7 @@ impl DataDir {
             let mut paths =
                 std::iter::once(FORMER_STORE.to_owned()).chain(numbered).map(|name| self.store().join(name));
             let former = paths.find(|path| !path.exists()).context("no name is free")?;
-            let moved = fs::rename(member, &former).and_then(|()| host::atomic::sync_parent(&former));
+            let moved = fs::rename(member, &former).and_then(|()| atomic_file::sync_parent(&former));
             moved.with_context(|| member.display().to_string())?;
         }
         Ok(())

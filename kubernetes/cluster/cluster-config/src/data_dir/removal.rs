@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Context as _;
 use credentials::key_files::{self, ENCRYPTION_FILE};
-use host::{atomic, files};
+use host::files;
 
 use super::{DataDir, FORMER_STORE, REPLACED_PKI};
 
@@ -75,7 +75,7 @@ pub fn store_entries(store: &Path) -> anyhow::Result<Vec<PathBuf>> {
 
 /// Removes a file, and the temporary one that a crash may have left with a key in it.
 fn remove(file: &Path) -> Result<(), files::Error> {
-    files::remove(&atomic::temporary_path(file))?;
+    files::remove(&atomic_file::temporary_path(file))?;
     files::remove(file)
 }
 
@@ -112,7 +112,7 @@ mod tests {
         ours.extend(data_dir.store_tls());
         ours.extend(["ca.key", "pending.json", ENCRYPTION_FILE, "kubelet-client-1.pem"].map(|name| pki.join(name)));
         for file in &ours {
-            files::write(&atomic::temporary_path(file), "key", 0o600).unwrap();
+            files::write(&atomic_file::temporary_path(file), "key", 0o600).unwrap();
         }
         let kept = [".mine.key.new", "ca.key.new", ENCRYPTION_FILE].map(|name| pki.join(name));
         for file in kept.iter().chain([&data_dir.external_store_marker()]) {

@@ -18,7 +18,7 @@ use cluster_config::{
     ranges::Ranges,
 };
 use credentials::{certificates, kubeconfig};
-use host::{atomic, files, name};
+use host::{files, name};
 use schema::ObjectExt as _;
 use terminal::progress::Step;
 use time::OffsetDateTime;
@@ -175,7 +175,7 @@ impl Membership {
         let links = [CLIENT_LINK, SERVER_LINK].map(|name| data_dir.pki().join(name));
         for link in &links {
             if let Some(target) = moved_target(link) {
-                atomic::replace_link(link, &target).with_context(|| link.display().to_string())?;
+                atomic_file::replace_link(link, &target).with_context(|| link.display().to_string())?;
             }
         }
         let saved = parse(&data_dir.node_conf())?;

@@ -116,7 +116,7 @@ pub fn write(path: &Path, claims: Vec<ClaimRecord>) -> io::Result<()> {
     let content =
         Content { kind: "DRACheckpoint".into(), api_version: "checkpoint.dra.kubelet.k8s.io/v1".into(), claims };
     let data = serde_json::to_string(&content)?;
-    host::atomic::replace(path, serde_json::to_vec(&Envelope { checksum: checksum(&data), data })?, 0o600)
+    atomic_file::replace(path, serde_json::to_vec(&Envelope { checksum: checksum(&data), data })?, 0o600)
 }
 
 fn checksum(data: &str) -> u32 {

@@ -73,7 +73,7 @@ pub fn mark_outdated(pod: &Pod, observed: &Observed, state: &mut WorkerState, no
 pub async fn save_finished(options: &Options, pod: &Pod, state: &WorkerState) -> io::Result<()> {
     let Some(sandbox) = state.finished_sandbox.clone().filter(|_| has_rule(pod)) else { return Ok(()) };
     let path = pod_directory(options, pod.uid()).join(FINISHED_FILE);
-    blocking::on_path(&path.clone(), move || host::atomic::replace(&path, sandbox.as_bytes(), 0o644)).await
+    blocking::on_path(&path.clone(), move || atomic_file::replace(&path, sandbox.as_bytes(), 0o644)).await
 }
 
 /// Sets `state.finished_sandbox` to what an earlier kubelet has stored.

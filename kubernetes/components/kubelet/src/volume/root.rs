@@ -172,7 +172,7 @@ impl Files for Root<'_> {
     fn write(&self, name: &str, content: &[u8]) -> io::Result<()> {
         let path = self.0.join(name);
         self.create_private(RECORDS)?;
-        host::atomic::replace(&path, content, 0o600).map_err(at(&path))?;
+        atomic_file::replace(&path, content, 0o600).map_err(at(&path))?;
         // A disk that is full later may have no room for the trash itself. Without one, a deletion says why it fails.
         let _ = self.create_private(TRASH);
         Ok(())

@@ -129,7 +129,7 @@ fn sync_roots(file: &Path) -> io::Result<()> {
     };
     ROOTS.lock().extend(stored.iter().cloned());
     let all = ROOTS.lock().clone();
-    if all == stored { Ok(()) } else { host::atomic::replace(file, serde_json::to_vec(&all)?, 0o600) }
+    if all == stored { Ok(()) } else { atomic_file::replace(file, serde_json::to_vec(&all)?, 0o600) }
 }
 
 fn is_nearly_full(disk: Disk) -> bool {

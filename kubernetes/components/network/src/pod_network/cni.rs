@@ -183,7 +183,7 @@ pub fn write(conf_dir: &Path, name: &str, mut conflist: Value) -> Result<bool, E
         return Ok(false);
     }
     fs::create_dir_all(conf_dir).map_err(|source| Error::File { path: conf_dir.into(), source })?;
-    host::atomic::replace(&file, format!("{conflist:#}\n"), 0o644)
+    atomic_file::replace(&file, format!("{conflist:#}\n"), 0o644)
         .map_err(|source| Error::File { path: file, source })?;
     Ok(true)
 }

@@ -61,7 +61,7 @@ impl Checkpoints {
     pub fn write(&mut self, texts: [Option<String>; 3]) -> io::Result<()> {
         for ((path, old), new) in self.0.iter_mut().zip(texts).filter(|((_, old), new)| old != new) {
             match &new {
-                Some(text) => host::atomic::replace(path, text, 0o600),
+                Some(text) => atomic_file::replace(path, text, 0o600),
                 None if path.exists() => fs::remove_file(&path),
                 None => Ok(()),
             }

@@ -73,7 +73,7 @@ fn first_id(root_dir: &Path, directory: &Path) -> Result<u32, Error> {
     // The write is atomic, because an unreadable file would let another pod get the same range.
     let path = directory.join(FILE);
     fs::create_dir_all(directory)
-        .and_then(|()| host::atomic::replace(&path, text, 0o644))
+        .and_then(|()| atomic_file::replace(&path, text, 0o644))
         .map_err(|source| Error::UserNamespaceFile { path, source })?;
     Ok(first)
 }

@@ -129,7 +129,7 @@ impl Records {
             return Ok(());
         }
         let path = root_dir.join(FILE);
-        let write = || host::atomic::replace(&path, serde_json::to_vec(&new)?, 0o600);
+        let write = || atomic_file::replace(&path, serde_json::to_vec(&new)?, 0o600);
         write().map_err(|source| Error { path, source })
     }
 

@@ -17,7 +17,6 @@ use std::{
 };
 
 use api_types::Str;
-use host::atomic;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -286,14 +285,14 @@ fn write_record(directory: &Path, record: &Value) -> io::Result<bool> {
         return if is_same { Ok(false) } else { Err(at(directory)(other())) };
     }
     directories::create(directory, directories::PRIVATE)?;
-    atomic::replace(&directory.join(RECORD), format!("{record}\n"), 0o644).map_err(at(directory))?;
+    atomic_file::replace(&directory.join(RECORD), format!("{record}\n"), 0o644).map_err(at(directory))?;
     Ok(true)
 }
 
 /// The directory stays if the driver keeps files of its own there.
 fn remove_record(directory: &Path) -> io::Result<()> {
     let record = directory.join(RECORD);
-    [directory.join(NEW_RECORD), atomic::temporary_path(&record), record]
+    [directory.join(NEW_RECORD), atomic_file::temporary_path(&record), record]
         .iter()
         .try_for_each(|file| remove_entry(file))?;
     let _ = fs::remove_dir(directory);

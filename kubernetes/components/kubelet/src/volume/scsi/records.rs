@@ -83,7 +83,7 @@ impl Disk {
     pub fn write_record(&self, root: &Path) -> io::Result<()> {
         let record = self.record(root);
         directories::create(&root.join(RECORDS), directories::PRIVATE)?;
-        host::atomic::replace(&record, serde_json::to_vec(self)?, 0o600).map_err(at(&record))
+        atomic_file::replace(&record, serde_json::to_vec(self)?, 0o600).map_err(at(&record))
     }
 
     /// A directory with an entry for each of the pod's volumes on this disk that is completely set up.

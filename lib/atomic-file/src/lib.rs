@@ -15,6 +15,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// The mode of [`File::create`]: the umask alone decides who has access.
+pub const DEFAULT_MODE: u32 = 0o666;
+
 /// Linux's longest file name, in bytes.
 const NAME_MAX: usize = 255;
 
@@ -34,16 +37,17 @@ pub fn replace_owned(path: &Path, content: impl AsRef<[u8]>, mode: u32, uid: u32
 
 /// Like [`replace`], with the content that `write` puts into the file.
 pub fn replace_with(path: &Path, mode: u32, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
-    install(path, |temporary| {
-        let mut file = File::options().write(true).create_new(true).mode(mode).open(temporary)?;
-        write(&mut file)?;
-        file.sync_all()
-    })
+    install(path, &temporary_path(path), |temporary| create(temporary, mode, write))
+}
+
+/// Like [`replace`], for formats that prescribe the name of an unfinished file. `temporary` is beside `path`.
+pub fn replace_through(path: &Path, temporary: &Path, content: impl AsRef<[u8]>, mode: u32) -> io::Result<()> {
+    install(path, temporary, |temporary| create(temporary, mode, |file| file.write_all(content.as_ref())))
 }
 
 /// Replaces or creates a symbolic link at `path`.
 pub fn replace_link(path: &Path, target: &Path) -> io::Result<()> {
-    install(path, |temporary| std::os::unix::fs::symlink(target, temporary))
+    install(path, &temporary_path(path), |temporary| std::os::unix::fs::symlink(target, temporary))
 }
 
 /// Where the new content of `path` is written. Code that empties a directory file by file removes this one too.
@@ -55,19 +59,30 @@ pub fn temporary_path(path: &Path) -> PathBuf {
 
 /// Makes the creation, renaming or removal of `path` durable.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
-    File::open(parent(path))?.sync_all()
+    sync_directory(parent(path))
 }
 
-pub(crate) fn parent(path: &Path) -> &Path {
+/// Makes the creation, renaming and removal of the directory's entries durable.
+pub fn sync_directory(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
+}
+
+/// The directory that holds `path`. Unlike [`Path::parent`], it is `.` for a bare name.
+pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-fn install(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
-    let temporary = temporary_path(path);
+fn create(path: &Path, mode: u32, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(path)?;
+    write(&mut file)?;
+    file.sync_all()
+}
+
+fn install(path: &Path, temporary: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     // A leftover is never reused: it may have another mode, or be a link. If it cannot be removed, `create` fails.
-    let _ = fs::remove_file(&temporary);
-    if let Err(error) = create(&temporary).and_then(|()| fs::rename(&temporary, path)) {
-        let _ = fs::remove_file(&temporary);
+    let _ = fs::remove_file(temporary);
+    if let Err(error) = create(temporary).and_then(|()| fs::rename(temporary, path)) {
+        let _ = fs::remove_file(temporary);
         return Err(error);
     }
     sync_parent(path)
@@ -127,6 +142,17 @@ mod tests {
         replace(&path, "new", 0o600).unwrap();
         assert_eq!([&path, &draft].map(|path| fs::read_to_string(path).unwrap()), ["new", "draft"]);
         assert_eq!(names(directory.path()), ["hosts.toml", "hosts.toml.new"]);
+    }
+
+    #[test]
+    fn a_leftover_under_a_given_temporary_name_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("chain.json");
+        let temporary = directory.path().join("chain.json.partial");
+        fs::write(&temporary, "a longer leftover").unwrap();
+        replace_through(&path, &temporary, "new", DEFAULT_MODE).unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "new");
+        assert_eq!(names(directory.path()), ["chain.json"]);
     }
 
     #[test]
