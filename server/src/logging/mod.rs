@@ -4,7 +4,7 @@
 //! ```text
 //! line.rs      an event as a line
 //! outputs.rs   where lines go
-//! rotate.rs    a file that is put aside when it is full
+//! rotate.rs    the settings of a file's rotation
 //! journal.rs   systemd's journal
 //! ```
 
@@ -15,10 +15,10 @@ mod rotate;
 
 use std::io;
 
+use host::log_file::Rotation;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{filter::Targets, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
-pub use self::rotate::Rotation;
 use self::{journal::Journal, line::Line, outputs::Outputs};
 
 /// The target of the event that says why the process ends. zap has a level for that, tracing has none; it is logged at
@@ -89,7 +89,7 @@ pub fn rotation(json: &str, outputs: &[Output]) -> Result<Rotation, LoggingError
     if files != 1 {
         return Err(LoggingError::RotationWithoutFile);
     }
-    Rotation::parse(json)
+    rotate::parse(json)
 }
 
 impl From<&str> for Output {
@@ -151,7 +151,7 @@ impl Logging {
                 (Output::Stdout, _) => sinks.push(Box::new(io::stdout())),
                 (Output::Journal, _) => journal = Some(Journal::connect()?),
                 (Output::File(path), None) => sinks.push(Box::new(outputs::open_file(path)?)),
-                (Output::File(path), Some(rotation)) => sinks.push(Box::new(rotate::File::open(path, *rotation)?)),
+                (Output::File(path), Some(rotation)) => sinks.push(Box::new(rotate::open(path, *rotation)?)),
             }
         }
         Ok(Outputs::new(sinks, journal))

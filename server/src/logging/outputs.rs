@@ -77,6 +77,9 @@ impl Write for LineWriter<'_> {
 }
 
 pub fn open_file(path: &str) -> io::Result<File> {
-    let opened = OpenOptions::new().create(true).append(true).open(path);
-    opened.map_err(|error| io::Error::new(error.kind(), format!("--log-outputs={path}: {error}")))
+    OpenOptions::new().create(true).append(true).open(path).map_err(|error| file_error(path, &error))
+}
+
+pub fn file_error(path: &str, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("--log-outputs={path}: {error}"))
 }

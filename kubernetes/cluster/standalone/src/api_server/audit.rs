@@ -4,10 +4,11 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use apiserver::{
-    audit::{Audit, Delivery, Mode, Rotation, Truncation},
+    audit::{Audit, Delivery, Mode, Truncation},
     authorization::peer_from_kubeconfig,
 };
 use flags::{Flags, TypedFlag};
+use host::log_file::Rotation;
 
 flags::declare! {
     pub const FLAGS = {
@@ -57,6 +58,7 @@ pub fn read(flags: &Flags) -> anyhow::Result<Option<Audit>> {
             files: flags.get(LOG_MAXBACKUP)?,
             days: flags.get(LOG_MAXAGE)?,
             is_compressed: flags.get(LOG_COMPRESS)?,
+            is_local_time: false,
         },
         to_log: Delivery {
             mode: mode(flags, LOG_MODE)?,

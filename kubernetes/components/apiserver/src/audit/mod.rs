@@ -3,12 +3,17 @@
 mod policy;
 mod sink;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    io::{self, Write as _},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
-use host::log_file::{self, Log};
+use host::log_file::Log;
 use host::task::SpawnTracked as _;
 use http::{HeaderMap, header};
+use parking_lot::Mutex;
 pub(crate) use policy::{Decision, Level};
 use schema::{Encoding, Object, Strictness, codec, time};
 use serde_json::{Value, json};
@@ -17,7 +22,7 @@ use tokio::io::AsyncWriteExt;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::warn;
 
-pub use crate::config::audit::{Audit, Delivery, Mode, Rotation, Truncation};
+pub use crate::config::audit::{Audit, Delivery, Mode, Truncation};
 use crate::{
     api::{RequestInfo, User, paths, type_of},
     loopback::View,
@@ -28,10 +33,13 @@ use crate::{
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StartError {
     #[error("{}: {source}", path.display())]
-    Log { path: std::path::PathBuf, source: std::io::Error },
+    Log { path: std::path::PathBuf, source: io::Error },
     #[error(transparent)]
     Webhook(#[from] WebhookError),
 }
+
+/// Events can hold Secrets, so only the owner may read the log.
+const LOG_MODE: u32 = 0o600;
 
 /// The timeout of one webhook call.
 const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -60,14 +68,14 @@ impl Auditor {
             queue
         };
         if let Some(path) = &audit.log {
-            let Rotation { megabytes, files, days, is_compressed } = audit.rotation;
             let opened = match path.as_os_str() == "-" {
                 true => None,
-                false => Some(
-                    Log::open(path, log_file::Rotation { megabytes, files, days, is_compressed })
-                        .await
-                        .map_err(|source| StartError::Log { path: path.clone(), source })?,
-                ),
+                false => {
+                    let file = path.clone();
+                    let rotation = audit.rotation;
+                    let opened = unblock(move || Log::open(&file, LOG_MODE, rotation)).await;
+                    Some(opened.map_err(|source| StartError::Log { path: path.clone(), source })?)
+                }
             };
             tasks.spawn_boxed(write(sink(audit.to_log), opened));
         }
@@ -173,11 +181,16 @@ pub(crate) fn decode_body(headers: &HeaderMap, body: &[u8], omits_managed_fields
     object
 }
 
-async fn write(mut queue: Queue, mut log: Option<Log>) {
+async fn unblock<T: Send + 'static>(call: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(call).await?
+}
+
+async fn write(mut queue: Queue, log: Option<Log>) {
+    let log = log.map(|log| Arc::new(Mutex::new(log)));
     while let Some(batch) = queue.next().await {
         let lines = batch.events.join("\n") + "\n";
-        let written = match &mut log {
-            Some(log) => log.write(lines.as_bytes()).await,
+        let written = match log.clone() {
+            Some(log) => unblock(move || log.lock().write_all(lines.as_bytes())).await,
             None => tokio::io::stdout().write_all(lines.as_bytes()).await,
         };
         match written {

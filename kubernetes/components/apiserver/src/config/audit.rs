@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use host::log_file::Rotation;
 use schema::Object;
 
 use crate::transport::Peer;
@@ -18,16 +19,6 @@ pub struct Audit {
     /// `--audit-webhook-config-file`.
     pub webhook: Option<Peer>,
     pub to_webhook: Delivery,
-}
-
-/// `--audit-log-maxsize`, `--audit-log-maxbackup` and `--audit-log-maxage`. Zero means no limit.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Rotation {
-    pub megabytes: u64,
-    pub files: usize,
-    pub days: u64,
-    /// `--audit-log-compress`
-    pub is_compressed: bool,
 }
 
 /// `--audit-log-mode` and `--audit-webhook-mode`: what happens when events arrive faster than they are written.
