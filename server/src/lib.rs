@@ -9,7 +9,7 @@
 //! bootstrap.rs                                 the data directory, and whose it is
 //! discovery/, join.rs                          who the other members are: of a new cluster, of one that runs
 //! member.rs                                    store, Raft node and services put together
-//! start.rs, systemd.rs                         a member's life as a process; the end in order
+//! start.rs                                     a member's life as a process; the end in order
 //! embedded.rs                                  calls of the program that the member is a part of
 //! workers.rs                                   how many of the process's threads work
 //! listen.rs, tls/, guard/                      ports, Unix sockets, TLS, and clients that do harm
@@ -89,7 +89,6 @@ mod serve;
 mod snapshot;
 pub mod start;
 mod streaming;
-mod systemd;
 mod takeover;
 mod tls;
 mod tracing_export;

@@ -15,6 +15,7 @@ use std::{
 use anyhow::{anyhow, bail};
 use axum::{Router, middleware};
 use futures::future::LocalBoxFuture;
+use host::systemd;
 use offline::import::Progress;
 use proto::command::{MemberAttributes, command::Op};
 use storage::host;
@@ -43,7 +44,7 @@ use crate::{
     metrics,
     peer_http::PeerHttp,
     serve::Server,
-    systemd, takeover,
+    takeover,
     tls::Tls,
     tracing_export::Tracing,
     upkeep, urls, version, web_pages,

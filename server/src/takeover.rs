@@ -1,8 +1,9 @@
 //! A member that is started on etcd's data directory goes on with it: [`offline::import::take_over`] makes Pintle's of it.
 
+use host::systemd;
 use offline::import::{self, ImportError, Place, Progress};
 
-use crate::{config::Config, systemd};
+use crate::config::Config;
 
 /// The configuration with the directories that Pintle uses, which are made first where there is only etcd's data. Blocks.
 pub fn take_over(config: Config, progress: &Progress) -> Result<Config, ImportError> {

@@ -1,4 +1,4 @@
-//! Reads, writes and removes the small files that Rudder keeps on a machine.
+//! Reads, writes and removes the small files that a program keeps on a machine.
 
 use std::{
     fs, io,

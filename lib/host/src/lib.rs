@@ -1,4 +1,4 @@
-//! The machine that Rudder runs on, for all of its components. Nothing here knows the Kubernetes API.
+//! The machine and the process that a program runs in.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -8,7 +8,7 @@
 //! | [`name`], [`address`], [`families`] | the node's name and address; one value for each IP family |
 //! | [`memory`] | the memory that this process uses, and its limit |
 //! | [`privileges`], [`process`] | what this process may do, and how it gives that up; the kernel settings that its children inherit |
-//! | [`systemd`] | the package's unit, and the readiness notification |
+//! | [`systemd`] | tells systemd that the program is ready, or stops |
 //! | [`supervisor`] | restarts the components of a process when they fail |
 //! | [`failures`] | what the process keeps retrying without success |
 //! | [`task`] | spawns tasks without compiling tokio's machinery for each |

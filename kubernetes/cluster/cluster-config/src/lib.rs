@@ -1,4 +1,4 @@
-//! Turns flags and files into validated settings, and knows the data directory. It starts nothing.
+//! Turns flags and files into validated settings, and knows the data directory. It runs no component.
 //!
 //! ```text
 //! config_file ─> options (Rudder's flags) ─> parts (each component's own settings)
@@ -16,6 +16,7 @@
 //! | [`options`] | the flags of a node, a server and a join |
 //! | [`built_ins`] | the parts that `--disable` turns off |
 //! | [`data_dir`] | the files of the data directory, and its lock |
+//! | [`unit`](mod@unit) | the package's systemd unit and its settings file |
 //! | [`cluster_info`], [`ranges`] | the settings that all nodes share |
 //! | [`yaml`] | YAML in which every value knows its line |
 //! | `mistakes`, [`spelling`] | several errors as one; the valid name for a misspelt one |
@@ -32,4 +33,5 @@ pub mod preflight;
 pub mod ranges;
 pub mod registries;
 pub mod spelling;
+pub mod unit;
 pub mod yaml;

@@ -9,13 +9,13 @@ use cluster_config::{
     built_ins::Disabled,
     data_dir::{self, DataDir},
     options::{ClusterOptions, JoinOptions},
-    preflight,
+    preflight, unit,
 };
 use credentials::{
     certificates,
     key_files::{self, ENCRYPTION_FILE},
 };
-use host::{files, systemd};
+use host::files;
 use lifecycle::plan::{self, Join, Reply};
 use node_agent::{
     join::{discovery, retry},
@@ -44,7 +44,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Leaves the data directory ready for a start.
 pub async fn prepare(options: &JoinOptions, data_dir: &DataDir, as_service: bool) -> anyhow::Result<()> {
     data_dir.check_is_free()?;
-    let is_boot = options.foreground || systemd::is_main_process();
+    let is_boot = options.foreground || unit::is_main_process();
     let given = options.token.as_deref().filter(|token| !token.is_empty());
     let parse = || anyhow::Ok((discovery::server_url(&options.server)?, given.map(str::parse::<Token>).transpose()?));
     let (server, token) = match parse() {
@@ -155,7 +155,7 @@ fn joining(options: &JoinOptions) -> Stage {
 
 async fn lock(data_dir: &DataDir, stops_service: bool) -> anyhow::Result<data_dir::Lock> {
     if stops_service {
-        systemd::stop().await?;
+        unit::stop().await?;
     }
     data_dir.lock()
 }

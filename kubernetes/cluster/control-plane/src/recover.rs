@@ -15,8 +15,7 @@ use std::{
 };
 
 use anyhow::{Context as _, ensure};
-use cluster_config::data_dir::DataDir;
-use host::systemd;
+use cluster_config::{data_dir::DataDir, unit};
 use offline::import::{self, Progress};
 use terminal::confirm;
 use tokio_util::sync::CancellationToken;
@@ -58,9 +57,9 @@ pub async fn run(
     if !is_confirmed {
         confirm::require(CONSEQUENCES, stop).await?;
     }
-    let was_running = systemd::is_available() && data_dir.lock().is_err();
+    let was_running = unit::is_available() && data_dir.lock().is_err();
     if was_running {
-        systemd::stop().await?;
+        unit::stop().await?;
     }
     let lock = data_dir.lock()?;
     let work = data_dir.store().join("recovery");
@@ -91,7 +90,7 @@ pub async fn run(
     identity::clear_recovery(data_dir)?;
     drop(lock);
     if was_running {
-        systemd::start().await?;
+        unit::start().await?;
     }
     let start = if was_running { "" } else { " Start it." };
     println!("This machine is now the cluster's only server.{start} Add others with `rudder token --control-plane`.");

@@ -8,13 +8,13 @@ use cluster_config::{
     config_file,
     data_dir::DataDir,
     options::{ClusterOptions, JoinOptions, NodeOptions, TOKEN_VARIABLE},
-    preflight,
+    preflight, unit,
 };
 use control_plane::{
     join::prepare,
     membership::{identity, state::State, token::KIND as SERVER_TOKEN},
 };
-use host::{files, systemd};
+use host::files;
 use node_agent::{join::membership::Membership, node::Node};
 use terminal::{confirm, progress::Step};
 use tokio_util::sync::CancellationToken;
@@ -77,7 +77,7 @@ pub async fn run(options: JoinOptions, stop: CancellationToken) -> anyhow::Resul
         confirm::ask(consequences, &stop).await?;
     }
     if as_service && data_dir.is_worker() {
-        systemd::stop().await?;
+        unit::stop().await?;
     }
     let lock = data_dir.lock()?;
     preflight::port_is_free("the kubelet's port", node.kubelet.port)?;
@@ -100,7 +100,7 @@ pub async fn run(options: JoinOptions, stop: CancellationToken) -> anyhow::Resul
 }
 
 fn is_for_service(options: &JoinOptions) -> bool {
-    !options.foreground && systemd::is_available() && !systemd::is_main_process()
+    !options.foreground && unit::is_available() && !unit::is_main_process()
 }
 
 /// Makes rudder.service run this command line, without the token.
@@ -112,7 +112,7 @@ async fn install_service(data_dir: &DataDir) -> anyhow::Result<()> {
     // The service has another working directory.
     arguments.extend(config_file::given().map(|path| format!("--config={}", path.display())));
     let _step = Step::begin("Starting rudder.service, and waiting until the node is Ready");
-    systemd::install(&arguments).await
+    unit::install(&arguments).await
 }
 
 /// Refuses a server's token and flags. A server's variables are ignored, since machines may share a settings file.
@@ -146,7 +146,7 @@ async fn join_as_server(options: JoinOptions, stop: CancellationToken) -> anyhow
     let installed = install_service(&data_dir).await;
     if installed.is_err() && State::read(&data_dir)?.is_some_and(|state| state.is_joining()) {
         // The unit would otherwise go on adding and removing a member.
-        systemd::uninstall().await?;
+        unit::uninstall().await?;
     }
     installed?;
     println!("{} is a server of the cluster, and runs as rudder.service.", data_dir.node_name(None)?);

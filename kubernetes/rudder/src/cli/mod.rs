@@ -33,6 +33,7 @@ use clap::{Parser, Subcommand};
 use cluster_config::{
     data_dir::DataDir,
     options::{ClusterOptions, DataOptions, JoinOptions},
+    unit,
 };
 use control_plane::replace_authority;
 use diagnostics::config_check;
@@ -170,7 +171,7 @@ pub fn run() -> ExitCode {
     let is_dev = std::env::args_os().nth(1).is_some_and(|command| command == "dev");
     if !is_dev {
         // SAFETY: the process has one thread so far.
-        unsafe { systemd::load_settings() };
+        unsafe { unit::load_settings() };
     }
     let line = parse::parse();
     if line.needs_root()

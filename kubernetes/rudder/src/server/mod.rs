@@ -22,7 +22,7 @@ use std::{
 };
 
 use api_client::Client;
-use cluster_config::{data_dir::DataDir, options::ClusterOptions, preflight};
+use cluster_config::{data_dir::DataDir, options::ClusterOptions, preflight, unit};
 use control_plane::{
     address, api_server,
     checks::{check_start, joining_node},
@@ -63,8 +63,8 @@ pub async fn run(options: ClusterOptions, stop: CancellationToken) -> anyhow::Re
     let Err(halt) = start_and_serve(&options, &stop).await else { return Ok(Ending::SUCCESS) };
     match halt {
         Halt::Removed(_) => {
-            if systemd::is_main_process() {
-                systemd::disable().await?;
+            if unit::is_main_process() {
+                unit::disable().await?;
             }
             return Err(halt.into_error());
         }

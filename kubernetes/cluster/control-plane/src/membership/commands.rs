@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use client::MemberId;
-use cluster_config::data_dir::DataDir;
+use cluster_config::{data_dir::DataDir, unit};
 use futures::future::join_all;
-use host::systemd;
 use lifecycle::plan::{self, Reset};
 use terminal::{confirm, table};
 use tokio::time::{sleep, timeout};
@@ -117,8 +116,8 @@ pub async fn leave(data_dir: &DataDir, is_confirmed: bool, stop: &CancellationTo
         .with_context(|| format!("{name} has left the cluster, but its process has not stopped yet"))?,
     };
     State { stage: Stage::Removed { reason: Removed::from_cluster().0 }, ..state }.write(data_dir)?;
-    systemd::disable().await?;
-    systemd::stop_and_clear_failure().await?;
+    unit::disable().await?;
+    unit::stop_and_clear_failure().await?;
     println!("{name} has left the cluster.");
     print_next_steps(&name, &roster);
     Ok(())

@@ -15,8 +15,8 @@ use std::{
     time::Duration,
 };
 
-use cluster_config::options::CONTAINERD_SOCKET;
-use host::{failures::Tracker, systemd};
+use cluster_config::{options::CONTAINERD_SOCKET, unit};
+use host::failures::Tracker;
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
     net::{UnixDatagram, UnixStream},
@@ -34,7 +34,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// `no_proxy` replaces `NO_PROXY` for a containerd that is started here.
 pub async fn run(no_proxy: Option<String>, stop: CancellationToken) -> io::Result<()> {
     // A containerd of our own would compete with systemd's for the socket whenever that one restarts.
-    if UnixStream::connect(CONTAINERD_SOCKET).await.is_ok() || systemd::start_containerd().await? {
+    if UnixStream::connect(CONTAINERD_SOCKET).await.is_ok() || unit::start_containerd().await? {
         tracing::info!(socket = CONTAINERD_SOCKET, "using the running containerd");
         if let Ok(socket) = UnixStream::connect(CONTAINERD_SOCKET).await {
             proxy::warn_if_unused(&socket);

@@ -13,10 +13,9 @@ use cluster_config::{
     },
     last_runtime,
     options::ClusterOptions,
-    parts, preflight,
+    parts, preflight, unit,
 };
 use control_plane::membership;
-use host::systemd;
 use node_agent::removal::{self, remove_node};
 use terminal::confirm;
 use tokio_util::sync::CancellationToken;
@@ -125,7 +124,7 @@ pub async fn run(options: &ResetOptions, stop: &CancellationToken) -> anyhow::Re
         membership::commands::leave_for_reset(&data_dir).await?;
     }
     if has_node {
-        systemd::uninstall().await?;
+        unit::uninstall().await?;
         remove_node(node, &kubelet).await?;
     }
     if options.volumes {
