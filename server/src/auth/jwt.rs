@@ -5,19 +5,15 @@
 //! {"alg":"ES256","typ":"JWT"} . {"username":"u","revision":7,"exp":1700000000} . signature
 //! ```
 
-mod signing;
-
 use std::{
     collections::BTreeMap,
-    io,
+    fs, io,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use jwt::{Method, MethodError};
 use proto::{EtcdError, command::AuthInfo};
-use serde_json::{Value, json};
-
-use self::signing::{KeyFile, Keys};
+use serde_json::json;
 
 const TTL_DEFAULT: Duration = Duration::from_secs(5 * 60);
 const OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
@@ -40,8 +36,7 @@ pub enum JwtError {
 }
 
 pub struct Jwt {
-    method: String,
-    keys: Keys,
+    method: Method,
     ttl: Duration,
 }
 
@@ -56,11 +51,22 @@ impl Jwt {
             Some(text) => flags::duration(text).ok_or_else(|| JwtError::Ttl(text.into()))?,
             None => TTL_DEFAULT,
         };
-        let public = given("pub-key").map(KeyFile::read).transpose()?;
-        let private = given("priv-key").map(KeyFile::read).transpose()?;
-        let method = given("sign-method").unwrap_or_default();
-        let keys = Keys::new(method, private.as_ref(), public.as_ref())?;
-        Ok(Jwt { method: method.into(), keys, ttl })
+        let public = given("pub-key").map(read_key).transpose()?;
+        let private = given("priv-key").map(read_key).transpose()?;
+        let name = given("sign-method").unwrap_or_default();
+        let wrong_key = |option, detail| JwtError::Key {
+            path: given(option).unwrap_or_default().into(),
+            method: name.into(),
+            detail,
+        };
+        let method = Method::new(name, private.as_deref(), public.as_deref()).map_err(|error| match error {
+            MethodError::UnknownAlgorithm => JwtError::Method(name.into()),
+            MethodError::MissingKey => JwtError::MissingKey,
+            MethodError::KeyMismatch => JwtError::KeyMismatch,
+            MethodError::PrivateKey(detail) => wrong_key("priv-key", detail),
+            MethodError::PublicKey(detail) => wrong_key("pub-key", detail),
+        })?;
+        Ok(Jwt { method, ttl })
     }
 
     /// Whose token it is; None when it is not signed by the right key, is no token of etcd's, or has run out.
@@ -69,12 +75,7 @@ impl Jwt {
     }
 
     fn info_at(&self, token: &str, now: Duration) -> Option<AuthInfo> {
-        let (message, signature) = token.rsplit_once('.')?;
-        let (header, claims) = message.split_once('.')?;
-        if decode(header)?.get("alg")?.as_str()? != self.method || !self.keys.verify(message, signature) {
-            return None;
-        }
-        let claims = decode(claims)?;
+        let claims = self.method.verify(token)?;
         let time = |name: &str| match claims.get(name) {
             None => Some(None),
             Some(time) => time.as_f64().map(Some),
@@ -88,20 +89,14 @@ impl Jwt {
     }
 
     pub fn issue(&self, name: &str, revision: u64) -> Result<String, EtcdError> {
-        let header = json!({"alg": self.method, "typ": "JWT"});
         let claims = json!({"username": name, "revision": revision, "exp": (now() + self.ttl).as_secs()});
-        let message = [encode(&header), encode(&claims)].join(".");
-        let signature = self.keys.sign(&message).ok_or(EtcdError::VerifyOnly)?;
-        Ok(format!("{message}.{signature}"))
+        let token = self.method.sign(&claims).inspect_err(|error| tracing::error!(%error, "cannot sign a token"));
+        token.ok().flatten().ok_or(EtcdError::VerifyOnly)
     }
 }
 
-fn encode(value: &Value) -> String {
-    URL_SAFE_NO_PAD.encode(value.to_string())
-}
-
-fn decode(part: &str) -> Option<Value> {
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
+fn read_key(path: &str) -> Result<Vec<u8>, JwtError> {
+    fs::read(path).map_err(|error| JwtError::File { path: path.into(), error })
 }
 
 fn now() -> Duration {

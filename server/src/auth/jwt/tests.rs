@@ -3,6 +3,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use serde_json::Value;
 use tempfile::TempDir;
 
 use super::*;
@@ -13,7 +15,15 @@ const METHODS: [&str; 13] = [
 
 /// Keys that `openssl` made, and what a token signed by them with each method looks like.
 fn key(name: &str) -> PathBuf {
-    Path::new("src/auth/jwt/keys").join(name)
+    Path::new("../lib/jwt/tests/keys").join(name)
+}
+
+fn encode(value: &Value) -> String {
+    URL_SAFE_NO_PAD.encode(value.to_string())
+}
+
+fn decode(part: &str) -> Option<Value> {
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
 }
 
 fn jwt(options: &[(&str, &str)]) -> Result<Jwt, JwtError> {
@@ -75,10 +85,7 @@ fn what_was_changed_or_signed_by_another_is_refused() {
 #[test]
 fn a_token_is_good_until_it_runs_out() {
     let jwt = whole("HS256");
-    let token = |claims: Value| {
-        let message = [encode(&json!({"alg": "HS256", "typ": "JWT"})), encode(&claims)].join(".");
-        format!("{message}.{}", jwt.keys.sign(&message).unwrap())
-    };
+    let token = |claims: Value| jwt.method.sign(&claims).unwrap().unwrap();
     let at = |token: &str, seconds| jwt.info_at(token, Duration::from_secs(seconds)).is_some();
     let timed = token(json!({"username": "u", "revision": 1, "exp": 100, "nbf": 50}));
     assert_eq!([49, 50, 99, 100].map(|now| at(&timed, now)), [false, true, true, false]);
