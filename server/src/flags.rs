@@ -11,6 +11,9 @@
 
 use std::{collections::BTreeMap, path::Path};
 
+use flags::Argument;
+use strsim::levenshtein;
+
 const CONFIG_FILE_VARIABLE: &str = "ETCD_CONFIG_FILE";
 
 /// The flags without which a member starts all the same, and admits more than it was meant to.
@@ -285,7 +288,7 @@ impl Flags {
                 None => {
                     // Other programs' variables begin with `ETCD_` too, so only a near miss is refused.
                     let nearest = nearest(&name);
-                    if RESTRICTIONS.contains(&nearest) && distance(&name, nearest) <= nearest.len() / 8 {
+                    if RESTRICTIONS.contains(&nearest) && levenshtein(&name, nearest) <= nearest.len() / 8 {
                         return Err(FlagError::MisspeltRestriction { variable, nearest });
                     }
                     flags.warnings.push(format!("{variable} in the environment belongs to no flag"));
@@ -320,32 +323,24 @@ impl Flags {
     }
 
     fn read_one(&mut self, argument: String, rest: &mut impl Iterator<Item = String>) -> Result<(), FlagError> {
-        let Some(text) = argument.strip_prefix('-').filter(|text| !text.is_empty()) else {
+        let Some(given) = Argument::with_any_dashes(&argument) else {
             return Err(FlagError::NotAFlag(argument));
         };
-        let text = text.strip_prefix('-').unwrap_or(text);
-        let (name, value) = match text.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_string())),
-            None => (text, None),
-        };
+        let name = given.name;
         if name == "help" || name == "h" {
             return Err(FlagError::Help);
         }
         let Some(flag) = find(name) else {
             return Err(FlagError::Unknown { name: name.into(), nearest: nearest(name) });
         };
-        let value = match (value, flag.kind) {
-            (Some(value), _) => value,
-            (None, Kind::Bool | Kind::Any) => "true".into(),
-            (None, Kind::Value) => rest.next().ok_or(FlagError::NoValue { name: flag.name })?,
-        };
+        let value = given.value(flag.kind != Kind::Value, rest).ok_or(FlagError::NoValue { name: flag.name })?;
         self.give(flag, value)
     }
 
     fn give(&mut self, flag: &'static Flag, value: String) -> Result<(), FlagError> {
         let value = match flag.kind {
             Kind::Value | Kind::Any => value,
-            Kind::Bool => match boolean(&value) {
+            Kind::Bool => match go_strconv::parse_bool(&value) {
                 Some(is_true) => is_true.to_string(),
                 None => return Err(FlagError::NotABool { name: flag.name, value }),
             },
@@ -406,15 +401,6 @@ pub fn is_bool(name: &str) -> bool {
     find(name).is_some_and(|flag| flag.kind == Kind::Bool)
 }
 
-/// A boolean as Go writes it.
-pub fn boolean(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
-    }
-}
-
 /// etcd moved flags out of `experimental-`; both names are one. `log-output` is etcd 3.4's older name of `log-outputs`.
 fn find(name: &str) -> Option<&'static Flag> {
     let name = if name == "log-output" { "log-outputs" } else { name };
@@ -423,29 +409,15 @@ fn find(name: &str) -> Option<&'static Flag> {
 }
 
 fn nearest(name: &str) -> &'static str {
-    let nearest = FLAGS.iter().filter(|flag| flag.used != Use::Obsolete).min_by_key(|flag| distance(flag.name, name));
+    let nearest =
+        FLAGS.iter().filter(|flag| flag.used != Use::Obsolete).min_by_key(|flag| levenshtein(flag.name, name));
     nearest.expect("there are flags").name
 }
 
 /// Proposes the nearest flag only if the name is a misspelling of it: one edit away, or two from eight letters on.
 fn proposal(name: &str, nearest: &str) -> String {
-    let is_close = distance(&name.replace('_', "-"), nearest) <= (name.len() / 4).clamp(1, 2);
+    let is_close = levenshtein(&name.replace('_', "-"), nearest) <= (name.len() / 4).clamp(1, 2);
     if is_close { format!("; the nearest is --{nearest}") } else { String::new() }
-}
-
-/// Edits that make one word the other.
-pub fn distance(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.bytes().enumerate() {
-            let replaced = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }
 
 /// The text of `--help`.

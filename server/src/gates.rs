@@ -121,7 +121,7 @@ impl Gates {
         for part in text.split(',').filter(|part| !part.is_empty()) {
             let (name, value) = part.split_once('=').ok_or_else(|| GateError::NoValue(part.trim().into()))?;
             let (name, value) = (name.trim(), value.trim());
-            let is_on = crate::flags::boolean(value)
+            let is_on = go_strconv::parse_bool(value)
                 .ok_or_else(|| GateError::NotABool { name: name.into(), value: value.into() })?;
             match name {
                 "AllAlpha" => gates.all_alpha = Some(is_on),

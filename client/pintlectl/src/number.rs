@@ -30,11 +30,7 @@ pub fn decimal(text: &str) -> Result<i64, String> {
 }
 
 pub fn switch(text: &str) -> Result<bool, String> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(complaint("ParseBool", text, false)),
-    }
+    go_strconv::parse_bool(text).ok_or_else(|| complaint("ParseBool", text, false))
 }
 
 /// `1.5s`, `500ms`, `2m`, `1h30m`; and, which Go does not take, seconds without a unit.

@@ -1,4 +1,4 @@
-//! Command lines as Kubernetes' programs take them: `--name=value`, `--name value`, `--switch`.
+//! Command lines as Go's `pflag` reads them: `--name=value`, `--name value`, `--switch`.
 //!
 //! A program declares each flag once, with its name, type, default and help text. Upstream's flags that mean nothing
 //! here are listed too, so that a command line written for upstream keeps working. Unknown flags are rejected with
@@ -28,17 +28,20 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `argument` | the syntax of one flag, also for programs that follow Go's package `flag` |
 //! | `parse` | splits the command line into text values |
 //! | `value` | converts text values to types |
 //! | `declare` | [`declare!`] and typed access |
 //! | `help` | the text of `--help` |
 
+mod argument;
 mod declare;
 mod duration;
 mod help;
 mod parse;
 mod value;
 
+pub use argument::Argument;
 pub use declare::{Declaration, TypedFlag, untyped};
 pub use duration::duration;
 pub use help::help;

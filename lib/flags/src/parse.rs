@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, fmt::Display, str::FromStr};
 
-use crate::duration;
+use go_strconv::parse_bool;
+
+use crate::{Argument, duration};
 
 /// The arguments that a flag takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,30 +83,22 @@ impl Flags {
             // Only `--v` has a short form: `-v 2`, `-v=2`.
             let argument =
                 if argument == "-v" || argument.starts_with("-v=") { format!("-{argument}") } else { argument };
-            let Some(text) = argument.strip_prefix("--").filter(|text| !text.is_empty()) else {
+            let Some(given) = Argument::with_two_dashes(&argument) else {
                 return Err(match argument.strip_prefix('-').and_then(|rest| rest.chars().next()) {
                     Some('h') => Error::Help,
                     Some(letter) if letter != '-' => Error::Shorthand(letter, argument),
                     _ => Error::Argument(argument),
                 });
             };
-            let (name, value) = match text.split_once('=') {
-                Some((name, value)) => (name, Some(value.to_owned())),
-                None => (text, None),
-            };
             // Upstream normalizes underscores to hyphens.
-            let name = name.replace('_', "-");
+            let name = given.name.replace('_', "-");
             if name == "help" {
                 return Err(Error::Help);
             }
             let flag = known.iter().find(|flag| flag.name == name).ok_or_else(|| Error::Unknown(name.clone()))?;
-            let value = match (value, flag.takes) {
-                (Some(value), _) => value,
-                (None, Takes::Switch) => "true".to_owned(),
-                (None, Takes::Value | Takes::List | Takes::Repeated) => arguments.next().ok_or(Error::NoValue(name))?,
-            };
+            let value = given.value(flag.takes == Takes::Switch, &mut arguments).ok_or(Error::NoValue(name))?;
             if flag.takes == Takes::Switch {
-                boolean(&value).ok_or_else(|| invalid(flag.name, &value, NOT_BOOLEAN))?;
+                parse_bool(&value).ok_or_else(|| invalid(flag.name, &value, NOT_BOOLEAN))?;
             }
             if !flag.counts {
                 flags.without_effect.push(flag.name);
@@ -144,7 +138,7 @@ impl Flags {
 
     /// Returns `None` if the switch is not given.
     pub fn switch(&self, name: &str) -> Option<bool> {
-        boolean(self.text(name)?)
+        parse_bool(self.text(name)?)
     }
 
     /// Parses a number, an address or a path. Returns `None` if the flag is not given.
@@ -166,15 +160,6 @@ pub fn invalid(name: &str, value: &str, why: &str) -> Error {
 }
 
 pub(crate) const NOT_BOOLEAN: &str = "it is neither true nor false";
-
-/// Accepts the same spellings as Go's `strconv.ParseBool`.
-pub(crate) fn boolean(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
-    }
-}
 
 #[cfg(test)]
 mod tests {

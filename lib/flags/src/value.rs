@@ -6,10 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{
-    Error, Takes, duration, invalid,
-    parse::{NOT_BOOLEAN, boolean},
-};
+use crate::{Error, Takes, duration, invalid, parse::NOT_BOOLEAN};
 
 /// A single value of a flag. Implement it for a type with a syntax of its own.
 pub trait Value: Sized {
@@ -45,7 +42,7 @@ impl Value for bool {
     const TAKES: Takes = Takes::Switch;
 
     fn parse(name: &str, text: &str) -> Result<Self, Error> {
-        boolean(text).ok_or_else(|| invalid(name, text, NOT_BOOLEAN))
+        go_strconv::parse_bool(text).ok_or_else(|| invalid(name, text, NOT_BOOLEAN))
     }
 }
 

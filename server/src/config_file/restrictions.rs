@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::{FileError, SECTIONS};
-use crate::flags::{self, Flags, RESTRICTIONS};
+use crate::flags::{Flags, RESTRICTIONS};
 
 /// A key is about TLS or authentication if one of these is part of its name.
 const WORDS: &[&str] = &["allowed", "auth", "cafile", "cert", "cipher", "crl", "secur", "ssl", "tls", "whitelist"];
@@ -64,7 +64,7 @@ fn letters(key: &str) -> String {
 }
 
 fn is_misspelling(key: &str, name: &str) -> bool {
-    flags::distance(&letters(key), &letters(name)) <= 2
+    strsim::levenshtein(&letters(key), &letters(name)) <= 2
 }
 
 fn is_about_security(key: &str) -> bool {
@@ -88,7 +88,7 @@ fn nearest_flag(path: &[&str]) -> Option<&'static str> {
     let by_flag = in_sections.clone().map(|(_, flag)| flag).chain(NAMES.iter().chain(RESTRICTIONS).copied());
     let names = in_sections.chain(by_flag.map(|flag| (flag, flag))).filter(|(name, _)| is_misspelling(key, name));
     let rank = |(name, flag): &(&str, &str)| {
-        (flags::distance(&letters(key), &letters(name)), flag.starts_with("peer-") != is_for_peers)
+        (strsim::levenshtein(&letters(key), &letters(name)), flag.starts_with("peer-") != is_for_peers)
     };
     names.min_by_key(rank).map(|(_, flag)| flag)
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+pub use go_strconv::quote_bytes as quote;
+
 /// A size: two digits, powers of 1000. Source: go-humanize, `Bytes`.
 pub fn size(bytes: i64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
@@ -44,37 +46,6 @@ pub fn duration(duration: Duration) -> String {
     }
 }
 
-/// Bytes between double quotes, with the escapes of `%q`.
-pub fn quote(bytes: &[u8]) -> String {
-    let mut out = String::from('"');
-    for chunk in bytes.utf8_chunks() {
-        chunk.valid().chars().for_each(|character| quote_char(&mut out, character));
-        chunk.invalid().iter().for_each(|byte| out += &format!("\\x{byte:02x}"));
-    }
-    out.push('"');
-    out
-}
-
-fn quote_char(out: &mut String, character: char) {
-    match character {
-        '"' => out.push_str("\\\""),
-        '\\' => out.push_str("\\\\"),
-        '\u{7}' => out.push_str("\\a"),
-        '\u{8}' => out.push_str("\\b"),
-        '\u{c}' => out.push_str("\\f"),
-        '\n' => out.push_str("\\n"),
-        '\r' => out.push_str("\\r"),
-        '\t' => out.push_str("\\t"),
-        '\u{b}' => out.push_str("\\v"),
-        '\0'..' ' | '\u{7f}' => *out += &format!("\\x{:02x}", u32::from(character)),
-        ' '..='~' => out.push(character),
-        // One character of its debugging form: it can be printed.
-        _ if character.escape_debug().count() == 1 => out.push(character),
-        '\u{80}'..='\u{ffff}' => *out += &format!("\\u{:04x}", u32::from(character)),
-        _ => *out += &format!("\\U{:08x}", u32::from(character)),
-    }
-}
-
 /// Bytes as `--hex` shows them: `\x61\x62`.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect()
@@ -95,13 +66,5 @@ mod tests {
         let nanos = [0, 999, 1_500, 1_876_922, 2_000_000, 1_001_252_560, 60_000_000_000, 3_662_500_000_000];
         let shown = nanos.map(|nanos| duration(Duration::from_nanos(nanos)));
         assert_eq!(shown, ["0s", "999ns", "1.5µs", "1.876922ms", "2ms", "1.00125256s", "1m0s", "1h1m2.5s"]);
-    }
-
-    #[test]
-    fn quotes_escape_what_cannot_be_printed() {
-        assert_eq!(quote(b"a\"\\\t\x01\x7f"), r#""a\"\\\t\x01\x7f""#);
-        assert_eq!(quote("é世".as_bytes()), "\"é世\"");
-        assert_eq!(quote(b"\xff\xc3"), r#""\xff\xc3""#);
-        assert_eq!(quote("\u{85}".as_bytes()), r#""\u0085""#);
     }
 }

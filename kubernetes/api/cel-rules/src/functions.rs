@@ -136,11 +136,9 @@ fn basic<'a>(name: &str, args: &[Val<'a>], budget: &Budget) -> Option<Result<'a>
         ("type", [value]) => Ok(Val::Type(value.type_name())),
         ("dyn", [value]) => Ok(value.clone()),
         ("bool", [Val::Bool(flag)]) => Ok(Val::Bool(*flag)),
-        ("bool", [Val::Text(text)]) => match text.as_ref() {
-            "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(Val::Bool(true)),
-            "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(Val::Bool(false)),
-            _ => Err(Failure::new("type conversion error from 'string' to 'bool'")),
-        },
+        ("bool", [Val::Text(text)]) => go_strconv::parse_bool(text)
+            .map(Val::Bool)
+            .ok_or_else(|| Failure::new("type conversion error from 'string' to 'bool'")),
         ("bytes", [Val::Text(text)]) => Ok(Val::Bytes(text.as_bytes().into())),
         ("bytes", [value @ Val::Bytes(_)]) | ("string", [value @ Val::Text(_)]) => Ok(value.clone()),
         ("string", [Val::Bytes(bytes)]) => match std::str::from_utf8(bytes) {

@@ -89,7 +89,7 @@ fn check_mirror_pod(attributes: &Attributes) -> Result<(), Status> {
 /// With `kubernetes.io/enforce-mountable-secrets`, a pod may use only the Secrets that its ServiceAccount lists.
 fn enforce_mountable_secrets(account: &Object, attributes: &Attributes) -> Result<(), Status> {
     let is_strict = account.annotation("kubernetes.io/enforce-mountable-secrets");
-    if !is_strict.is_some_and(|value| ["1", "t", "T", "TRUE", "true", "True"].contains(&value)) {
+    if is_strict.and_then(go_strconv::parse_bool) != Some(true) {
         return Ok(());
     }
     let pod = &attributes.object;

@@ -211,7 +211,7 @@ impl<'a> Clause<'a> {
 
 fn wants_pretty(headers: &HeaderMap, query: &Query) -> bool {
     if let Some(pretty) = query.find("pretty").filter(|pretty| !pretty.is_empty()) {
-        return matches!(pretty, "1" | "t" | "T" | "true" | "TRUE" | "True");
+        return go_strconv::parse_bool(pretty) == Some(true);
     }
     let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or("");
     ["curl", "Wget", "Mozilla/5.0"].iter().any(|name| agent.starts_with(name))

@@ -87,13 +87,9 @@ fn policy_options<'a>(document: &'a Object, field: &str) -> impl Iterator<Item =
     entries.map(|(name, value)| (name.as_str(), value.as_str().unwrap_or_default()))
 }
 
-/// The spellings are those of Go's `ParseBool`.
 fn switch(field: &str, name: &str, value: &str) -> Result<bool, BadOption> {
-    match value {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(BadOption::Value(format!("{field}: {name} is {value:?}, not true or false"))),
-    }
+    go_strconv::parse_bool(value)
+        .ok_or_else(|| BadOption::Value(format!("{field}: {name} is {value:?}, not true or false")))
 }
 
 fn cpu(document: &Object) -> Result<CpuOptions, BadOption> {

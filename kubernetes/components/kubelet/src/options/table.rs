@@ -182,11 +182,7 @@ impl Kind {
     pub fn parse(self, text: &str) -> Result<Value, ValueError> {
         let parts = || text.split(',').filter(|part| !part.is_empty());
         let value = match self {
-            Self::Bool => match text {
-                "true" | "1" | "t" | "T" | "TRUE" | "True" => true.into(),
-                "false" | "0" | "f" | "F" | "FALSE" | "False" => false.into(),
-                _ => text.into(),
-            },
+            Self::Bool => go_strconv::parse_bool(text).map_or_else(|| text.into(), Value::Bool),
             Self::Int | Self::Number => serde_json::from_str(text).unwrap_or_else(|_| text.into()),
             Self::List => parts().collect(),
             Self::Map | Self::Gates => {
